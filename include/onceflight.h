@@ -33,11 +33,13 @@
 #define ONCEFLIGHT_SESSION_STATS_INIT { sizeof(onceflight_session_stats), 0, 0, 0 }
 #define ONCEFLIGHT_HTTP_OPTIONS_INIT \
     { sizeof(onceflight_http_options), NULL, NULL, NULL, NULL, ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT, 0, 0, 0, NULL, NULL, 0, 0, \
-      NULL }
+      NULL, NULL }
 #define ONCEFLIGHT_HTTP_REQUEST_INIT \
     { sizeof(onceflight_http_request), NULL, NULL, 0, NULL, 0, NULL, 0, NULL, 0, NULL, 0, NULL, 0, 0, \
-      NULL, 0, NULL, NULL, 0, NULL, 0, NULL, 0, 0, NULL, 0 }
-#define ONCEFLIGHT_HTTP_VERDICT_INIT { sizeof(onceflight_http_verdict), 0, NULL, 0 }
+      NULL, 0, NULL, NULL, 0, NULL, 0, NULL, 0, 0, NULL, 0, NULL, 0, 0 }
+#define ONCEFLIGHT_HTTP_ANSWER_INIT { sizeof(onceflight_http_answer), 0, 0, NULL, 0, NULL, 0, NULL, 0, 0 }
+#define ONCEFLIGHT_HTTP_DEFAULTS_INIT { sizeof(onceflight_http_defaults), 0, 0, 0, 0 }
+#define ONCEFLIGHT_HTTP_VERDICT_INIT { sizeof(onceflight_http_verdict), 0, NULL, 0, 0, { 0 } }
 #define ONCEFLIGHT_HTTP_NAME_INIT \
     { sizeof(onceflight_http_name), 0, 0, 0, { 0 }, { 0 }, { 0 }, 0, { 0 }, 0, 0, { { 0 } }, { 0 } }
 
@@ -192,6 +194,39 @@
 // The request may have been executed. The next attempt leads, or nobody does, by the table's
 // on_lease_expired.
 #define ONCEFLIGHT_HTTP_MAY_HAVE_HAPPENED 6
+
+// For onceflight_http_defaults_of: a middleware before any application.
+#define ONCEFLIGHT_HTTP_MIDDLEWARE 0
+
+// For onceflight_http_defaults_of: a view that keeps its records in the application's database.
+#define ONCEFLIGHT_HTTP_VIEW 1
+
+// For onceflight_http_defaults_of: such a view in a server where a request that waits holds one of a few workers.
+#define ONCEFLIGHT_HTTP_VIEW_IN_WORKER 2
+
+// A sign: the view has rendered a form with its errors.
+#define ONCEFLIGHT_HTTP_SHOWS_ERRORS 1
+
+// A sign: the view has left the customer a message of an error, and none of a success.
+#define ONCEFLIGHT_HTTP_TELLS_OF_AN_ERROR 2
+
+// A sign: the view has written to the database, and not undone it.
+#define ONCEFLIGHT_HTTP_HAS_WRITTEN 4
+
+// A sign: the view has raised an exception, or its transaction can't commit.
+#define ONCEFLIGHT_HTTP_HAS_FAILED 8
+
+// A sign: the view changes nothing but the database that has the records, so a rollback undoes it.
+#define ONCEFLIGHT_HTTP_ONLY_DATABASE 16
+
+// A sign: this server repeats nothing that may have happened.
+#define ONCEFLIGHT_HTTP_AT_MOST_ONCE 32
+
+// A sign: the body is still to come. For onceflight_http_judge_answer, before the head of a stream is sent.
+#define ONCEFLIGHT_HTTP_HAS_BEGUN 64
+
+// A sign: the body broke off, or the server has stopped reading it.
+#define ONCEFLIGHT_HTTP_BROKE_OFF 128
 
 // For onceflight_http_refuse: the body ended too early.
 #define ONCEFLIGHT_HTTP_INCOMPLETE 400
@@ -413,7 +448,24 @@ typedef struct onceflight_http_options {
     // which says whether they have paid, and {advice}, which says what to do; also {status}, and {name}, the last
     // part of the problem's type. {form} becomes the comment "<!-- form -->". NULL: a plain page.
     const char *page;
+    // Fields of forms and members of JSON that don't count in a payload, one in each line. NULL: only the usual tokens
+    // of forms.
+    const char *ignore_fields;
 } onceflight_http_options;
+
+// The times that docs/http.md lists; start from ONCEFLIGHT_HTTP_DEFAULTS_INIT.
+typedef struct onceflight_http_defaults {
+    // sizeof(onceflight_http_defaults).
+    size_t struct_size;
+    // How long a request waits for another one with its key.
+    uint64_t wait_ms;
+    // How long an answer stays.
+    uint64_t keep_ms;
+    // When a refused client should try again.
+    uint64_t retry_after_ms;
+    // How long a stream may go on after its client has left.
+    uint64_t finish_within_ms;
+} onceflight_http_defaults;
 
 // An HTTP request with its body; start from ONCEFLIGHT_HTTP_REQUEST_INIT. The library reads it only during
 // the call.
@@ -474,7 +526,40 @@ typedef struct onceflight_http_request {
     const uint8_t *accept;
     // In bytes.
     size_t accept_len;
+    // The header Origin: a replay has no Access-Control- headers that were meant for another one. NULL: there is none.
+    const uint8_t *origin;
+    // In bytes.
+    size_t origin_len;
+    // 1: it has the header Onceflight-Attempt, so a onceflight proxy sent it. Then answers tell the proxy what became of
+    // the key.
+    uint64_t is_from_proxy;
 } onceflight_http_request;
+
+// What an application has answered; start from ONCEFLIGHT_HTTP_ANSWER_INIT. The library reads it only during
+// the call.
+typedef struct onceflight_http_answer {
+    // sizeof(onceflight_http_answer).
+    size_t struct_size;
+    // Three digits.
+    int32_t status;
+    // As for onceflight_http_settle.
+    int32_t keep;
+    // The header lines, as HTTP/1.1 sends them.
+    const uint8_t *head;
+    // In bytes.
+    size_t head_len;
+    // All of it.
+    const uint8_t *body;
+    // In bytes. SIZE_MAX: the body is too large to keep.
+    size_t body_len;
+    // The lines behind the body, such as grpc-status. A replay has them as headers, with onceflight-trailer- before
+    // their names.
+    const uint8_t *trailers;
+    // In bytes.
+    size_t trailers_len;
+    // What the server has seen beside the answer: 0, or the signs above, joined by |.
+    uint64_t signs;
+} onceflight_http_answer;
 
 // What a response says about its request; start from ONCEFLIGHT_HTTP_VERDICT_INIT.
 typedef struct onceflight_http_verdict {
@@ -487,6 +572,10 @@ typedef struct onceflight_http_verdict {
     // ONCEFLIGHT_HTTP_KEEP: store the record. _NOTHING_HAPPENED: the key is free. _MAY_HAVE_HAPPENED: the lead is
     // abandoned.
     int32_t keep;
+    // 1: roll back what the view has written, before you free the key.
+    uint64_t undoes;
+    // The header Onceflight-Keep of the first response, for a onceflight proxy in front. Empty: send none.
+    char told[32];
 } onceflight_http_verdict;
 
 // The limits of a table of sessions; start from ONCEFLIGHT_SESSION_LIMITS_INIT, which has ONCEFLIGHT_DEFAULT
@@ -952,6 +1041,9 @@ int32_t onceflight_fingerprint(const struct onceflight_slice *fields,
 // Makes the rules for Idempotency-Key with these choices. options may be NULL, for the defaults.
 int32_t onceflight_http_new(const struct onceflight_http_options *options, struct onceflight_http **http);
 
+// Returns the defaults of a kind of server.
+int32_t onceflight_http_defaults_of(int32_t server, struct onceflight_http_defaults *defaults);
+
 // Frees rules.
 void onceflight_http_free(struct onceflight_http *http);
 
@@ -978,7 +1070,7 @@ int32_t onceflight_http_check(const struct onceflight_http *http,
                               struct onceflight_response **response);
 
 // onceflight_http_check for a server that has the request: where its accept prefers HTML, as browsers do, a refusal
-// is a page for people. Only method, key and accept are read.
+// is a page for people. A call of gRPC needs no key, unless requirement says so. The payload isn't read.
 int32_t onceflight_http_check_for(const struct onceflight_http *http,
                                   int32_t requirement,
                                   const struct onceflight_http_request *request,
@@ -1023,6 +1115,33 @@ int32_t onceflight_http_settle_for(const struct onceflight_table *table,
                                    const uint8_t *body,
                                    size_t body_len);
 
+// onceflight_http_settle_for with all that a server may know of an answer. verdict may be NULL; it gets no record.
+int32_t onceflight_http_settle_answer(const struct onceflight_table *table,
+                                      onceflight_lead lead,
+                                      const struct onceflight_http *http,
+                                      const struct onceflight_http_request *request,
+                                      const struct onceflight_http_answer *answer,
+                                      struct onceflight_http_verdict *verdict);
+
+// Judges a response without settling anything, for programs that complete a request by SQL, in a transaction of
+// their own: see onceflight_sql. The arguments are those of onceflight_http_settle_for. If head can't be read, the
+// result is ONCEFLIGHT_E_INVALID, and the verdict counts anyway: its record says that the response wasn't kept.
+int32_t onceflight_http_judge(const struct onceflight_http *http,
+                              const struct onceflight_http_request *request,
+                              int32_t keep,
+                              int32_t status,
+                              const uint8_t *head,
+                              size_t head_len,
+                              const uint8_t *body,
+                              size_t body_len,
+                              struct onceflight_http_verdict *verdict);
+
+// onceflight_http_judge with all that a server may know of an answer.
+int32_t onceflight_http_judge_answer(const struct onceflight_http *http,
+                                     const struct onceflight_http_request *request,
+                                     const struct onceflight_http_answer *answer,
+                                     struct onceflight_http_verdict *verdict);
+
 // Makes the answer for a request whose begin returned the response kept. It is what the first client got,
 // marked as a replay; or a refusal, if that wasn't kept. *response has the status. Its bytes are the header
 // lines, an empty line and the body, as HTTP/1.1 sends them. Add Content-Length yourself.
@@ -1038,6 +1157,14 @@ int32_t onceflight_http_replay_for(const struct onceflight_http *http,
                                    const struct onceflight_response *kept,
                                    struct onceflight_response **response);
 
+// onceflight_http_replay_for with a status and bytes that the program has read from its database.
+int32_t onceflight_http_replay_stored(const struct onceflight_http *http,
+                                      const struct onceflight_http_request *request,
+                                      int32_t status,
+                                      const uint8_t *data,
+                                      size_t len,
+                                      struct onceflight_response **response);
+
 // Makes the answer for a request that wasn't executed, in the form that onceflight_http_replay describes.
 // reason is the negative result of the begin, ONCEFLIGHT_BYPASS, or one of ONCEFLIGHT_HTTP_INCOMPLETE, _LENGTH_REQUIRED,
 // _NOT_EXECUTED and _NO_RESPONSE.
@@ -1046,7 +1173,7 @@ int32_t onceflight_http_refuse(const struct onceflight_http *http,
                                struct onceflight_response **response);
 
 // onceflight_http_refuse for a server that has the request: where its accept prefers HTML, as browsers do, the answer is a
-// page for people.
+// page for people. A call of gRPC is refused by its own status.
 int32_t onceflight_http_refuse_for(const struct onceflight_http *http,
                                    const struct onceflight_http_request *request,
                                    int32_t reason,
@@ -1055,27 +1182,6 @@ int32_t onceflight_http_refuse_for(const struct onceflight_http *http,
 // Returns the status that the first client gets. It differs from the given one only if the options have a
 // first_status.
 int32_t onceflight_http_first_status(const struct onceflight_http *http, const char *method, int32_t status);
-
-// Judges a response without settling anything, for programs that complete a request by SQL, in a transaction of
-// their own: see onceflight_sql. The arguments are those of onceflight_http_settle_for. If head can't be read, the
-// result is ONCEFLIGHT_E_INVALID, and the verdict counts anyway: its record says that the response wasn't kept.
-int32_t onceflight_http_judge(const struct onceflight_http *http,
-                              const struct onceflight_http_request *request,
-                              int32_t keep,
-                              int32_t status,
-                              const uint8_t *head,
-                              size_t head_len,
-                              const uint8_t *body,
-                              size_t body_len,
-                              struct onceflight_http_verdict *verdict);
-
-// onceflight_http_replay_for with a status and bytes that the program has read from its database.
-int32_t onceflight_http_replay_stored(const struct onceflight_http *http,
-                                      const struct onceflight_http_request *request,
-                                      int32_t status,
-                                      const uint8_t *data,
-                                      size_t len,
-                                      struct onceflight_response **response);
 
 // Makes a table without sessions. The parameters are those of onceflight_session_limits; timeout_ms may be
 // ONCEFLIGHT_DEFAULT. All replicas need the same. ONCEFLIGHT_E_INVALID: a limit is out of range, such as 0.

@@ -27,6 +27,7 @@ class Forward(wsgi_target.Forward):
         method, query = scope["method"], scope["query_string"].decode()
         target = scope["raw_path"].decode() + (f"?{query}" if query else "")
         headers = {name.decode(): value for name, value in scope["headers"] if name.decode() not in wsgi_target.HOPS}
+        headers.pop("onceflight-attempt", None)
         body, more = b"", True
         while more:
             message = await receive()
@@ -34,9 +35,18 @@ class Forward(wsgi_target.Forward):
         asked = scope.get(EXECUTION), method, target, headers, body
         status, told, content = await asyncio.get_running_loop().run_in_executor(self.threads, self.ask, *asked)
         told = [(name.lower().encode(), value.encode("latin-1")) for name, value in told]
+        if isinstance(content, bytes):
+            told += [] if status in (204, 304) else [(b"content-length", b"%d" % len(content))]
+            content = iter([content[:1], content[1:]])
         await send({"type": "http.response.start", "status": status, "headers": told})
-        await send({"type": "http.response.body", "body": content[:1], "more_body": True})
-        await send({"type": "http.response.body", "body": content[1:]})
+        async for piece in self.pieces(content):
+            await send({"type": "http.response.body", "body": piece, "more_body": True})
+        await send({"type": "http.response.body"})
+
+    async def pieces(self, content):
+        loop = asyncio.get_running_loop()
+        while (piece := await loop.run_in_executor(self.threads, next, content, None)) is not None:
+            yield piece
 
 
 def by_uvicorn(app, listener):

@@ -88,6 +88,16 @@ class HttpVerdict(ctypes.Structure):
     _fields_ = [("struct_size", c_size_t), ("ttl_ms", c_uint64), ("record", c_void_p), ("keep", c_int32)]
 
 
+class HttpWholeVerdict(HttpVerdict):
+    _fields_ = [("undoes", c_uint64), ("told", ctypes.c_char * 32)]
+
+
+class HttpAnswer(ctypes.Structure):
+    _fields_ = [("struct_size", c_size_t), ("status", c_int32), ("keep", c_int32)] + [
+        field for name in ("head", "body", "trailers") for field in ((name, c_char_p), (f"{name}_len", c_size_t))
+    ] + [("signs", c_uint64)]  # fmt: skip
+
+
 class HttpRequest(ctypes.Structure):
     _fields_ = [("struct_size", c_size_t), ("method", c_char_p)] + [
         field
@@ -226,6 +236,9 @@ SIGNATURES = {
     "http_identify": (c_int32, [c_void_p, POINTER(HttpRequest), POINTER(HttpName), POINTER(c_void_p)]),
     "http_settle": (c_int32, [*TABLE_LEAD, c_void_p, c_int32, c_int32, *DATA, *DATA]),
     "http_settle_for": (c_int32, [*TABLE_LEAD, c_void_p, POINTER(HttpRequest), c_int32, c_int32, *DATA, *DATA]),
+    "http_settle_answer": (c_int32, [*TABLE_LEAD, c_void_p, POINTER(HttpRequest), POINTER(HttpAnswer), POINTER(HttpVerdict)]),
+    "http_judge_answer": (c_int32, [c_void_p, POINTER(HttpRequest), POINTER(HttpAnswer), POINTER(HttpVerdict)]),
+    "http_defaults_of": (c_int32, [c_int32, c_void_p]),
     "http_replay_for": (c_int32, [c_void_p, POINTER(HttpRequest), c_void_p, POINTER(c_void_p)]),
     "http_judge": (
         c_int32,

@@ -1,6 +1,7 @@
 """What test_django.py has Django's own test runner run."""
 
 import re
+import socket
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
@@ -227,9 +228,10 @@ class Requests(Orders, TestCase):
             self.assertEqual(answer.content, b"a file")
         self.assertIn("Idempotent-Replayed", answer.headers)
 
-    def test_what_is_streamed_is_executed_once_and_not_kept(self):
-        first, second = self.twice("/pages/", 1)
-        self.assertEqual((first.getvalue(), second.status_code), (b"onetwo", 409))
+    def test_what_is_streamed_is_kept_when_it_ends(self):
+        key = new_key()
+        self.assertEqual([self.post("/pages/", key).getvalue() for _ in range(2)], [b"onetwo"] * 2)
+        self.count(1)
 
     def test_once_says_when_it_has_no_effect(self):
         client = Client()
@@ -397,6 +399,18 @@ class LongViews(Orders, TransactionTestCase):
 
 
 @skipUnless(hasattr(django_views, "api"), "no Django REST framework")
+@skipIf(connection.vendor == "sqlite", "a file isn't away")
+class Outage(Orders, TransactionTestCase):
+    def test_a_database_that_is_away_is_unavailable(self):
+        connection.close()
+        with socket.socket() as closed, self.assertLogs("onceflight.django"):
+            closed.bind(("127.0.0.1", 0))
+            with mock.patch.dict(connection.settings_dict, HOST="127.0.0.1", PORT=closed.getsockname()[1]):
+                answer = self.post("/pages/", new_key())
+        self.assertEqual((answer.status_code, answer.headers["Onceflight-Problem"]), (503, "unavailable"))
+        self.count(0)
+
+
 class RestFramework(Orders, TestCase):
     def order(self, path, key, user=None, books=1):
         headers = {"Idempotency-Key": key, **({"Authorization": f"Token {user}"} if user else {})}

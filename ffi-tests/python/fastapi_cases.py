@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import socket
 import subprocess
 import sys
 import tempfile
@@ -141,6 +142,8 @@ class Endpoints(Case):
                 raise HTTPException(402)
             if how == "nothing":
                 raise NothingHappened
+            if how == "closed":
+                raise NothingHappened("The bank is closed")
             if how == "cart":
                 raise NothingHappened(RedirectResponse("/cart"))
             raise ConnectionError("the bank doesn't answer")
@@ -273,8 +276,19 @@ class Endpoints(Case):
 
     def test_what_is_streamed_is_executed_once(self):
         first, second = self.twice("/stream")
-        self.assertEqual((first.text, len(self.orders())), ("onetwo", 1))
-        self.assertIn(second.status_code, (200, 409))
+        self.assertEqual((first.text, second.text, len(self.orders())), ("onetwo", "onetwo", 1))
+
+    def test_a_text_that_says_nothing_happened_is_no_success(self):
+        for answer in self.twice("/fails/closed"):
+            self.assertEqual((answer.status_code, answer.headers["Onceflight-Problem"]), (503, "nothing-happened"))
+
+    def test_a_database_that_is_away_is_unavailable(self):
+        with socket.socket() as closed, self.assertLogs("onceflight.sqlalchemy"):
+            closed.bind(("127.0.0.1", 0))
+            self.engine = create_engine(f"postgresql+psycopg://shop@127.0.0.1:{closed.getsockname()[1]}/shop")
+            answer = self.post()
+        self.assertEqual((answer.status_code, answer.headers["Onceflight-Problem"]), (503, "unavailable"))
+        self.assertEqual(self.charged, [])
 
     def test_an_endpoint_can_be_called_by_itself(self):
         @once

@@ -3,6 +3,7 @@
 import io
 import os
 import re
+import socket
 import sqlite3
 import sys
 import tempfile
@@ -202,6 +203,21 @@ class Requests(Case):
             self.add()
             return request.files["file"].read()
 
+        @app.post("/closed")
+        @once
+        def closed():
+            raise NothingHappened("The bank is closed")
+
+        @app.post("/stream/breaks")
+        @once(only_database=True)
+        def breaks():
+            def pieces():
+                yield "one"
+                raise ConnectionError
+
+            self.add()
+            return pieces()
+
         @app.post("/stream")
         @once
         def stream():
@@ -359,10 +375,32 @@ class Requests(Case):
         self.assertEqual([send(b"one").data, send(b"one").data, send(b"two").status_code], [b"one", b"one", 422])
         self.assertEqual(len(self.orders()), 1)
 
-    def test_what_is_streamed_is_executed_once(self):
-        first, second = self.twice("/stream")
-        self.assertEqual((first.text, second.text), ("onetwo", "onetwo"))
+    def test_what_is_streamed_is_kept_when_it_ends(self):
+        self.key += "1"
+        first = self.post("/stream")
+        self.assertEqual(len(self.orders()), 1, "a stream may tell of the order")
+        self.assertEqual((first.text, self.post("/stream").text, len(self.orders())), ("onetwo", "onetwo", 1))
+
+    def test_a_stream_keeps_its_key_for_longer_than_a_lease(self):
+        with mock.patch("onceflight._once.LONG", -1), mock.patch("onceflight._once.Streaming.is_due", False):
+            first = self.post("/stream")
+            self.assertEqual(self.post("/stream").headers["Onceflight-Problem"], "outcome-unknown")
+        with mock.patch("onceflight._once.Streaming.is_due", True):
+            pieces = first.iter_encoded()
+            self.assertEqual([next(pieces), next(pieces)], [b"one", b"two"])
+        self.assertEqual(self.post("/stream").headers["Onceflight-Problem"], "in-progress")
+        first.close()
+        self.assertEqual(self.post("/stream").text, "onetwo")
+
+    def test_no_rollback_undoes_what_has_committed_before_a_stream(self):
+        first = self.post("/stream/breaks")
+        self.assertRaises(ConnectionError, first.get_data)
+        self.assertEqual(self.post("/stream/breaks").headers["Onceflight-Problem"], "outcome-unknown")
         self.assertEqual(len(self.orders()), 1)
+
+    def test_a_text_that_says_nothing_happened_is_no_success(self):
+        for answer in self.twice("/closed"):
+            self.assertEqual((answer.status_code, answer.headers["Onceflight-Problem"]), (503, "nothing-happened"))
 
     def test_a_login_that_has_expired_is_no_order(self):
         self.assertEqual(self.post("/account").status_code, 401)
@@ -904,6 +942,18 @@ class Mistakes(Case):
 
         answers = [app.test_client().post("/", headers={"Idempotency-Key": "1"}).text for _ in range(2)]
         self.assertEqual((answers, calls), (["ordered", "ordered"], [1]))
+
+
+class Outage(unittest.TestCase):
+    def test_a_database_that_is_away_is_unavailable(self):
+        app = Flask("shop")
+        with socket.socket() as closed:
+            closed.bind(("127.0.0.1", 0))
+            Idempotency(app, f"postgresql+psycopg://shop@127.0.0.1:{closed.getsockname()[1]}/shop")
+            app.post("/")(once(lambda: self.fail("it ran")))
+            with self.assertLogs("onceflight.sqlalchemy"):
+                answer = app.test_client().post("/", headers={"Idempotency-Key": "1"})
+        self.assertEqual((answer.status_code, answer.headers["Onceflight-Problem"]), (503, "unavailable"))
 
 
 class OwnPage(Case):

@@ -71,8 +71,12 @@ class App:
         return [execution.attempt for execution, _ in self.executions]
 
 
+LENGTH = (b"content-length", b"200")
+
+
 async def respond(send, body=b"", code=201, headers=()):
-    await send({"type": "http.response.start", "status": code, "headers": headers})
+    length = [] if code in (204, 304) else [(b"content-length", b"%d" % len(body))]
+    await send({"type": "http.response.start", "status": code, "headers": [*headers, *length]})
     await send({"type": "http.response.body", "body": body[:3], "more_body": True})
     await send({"type": "http.response.body", "body": body[3:]})
 
@@ -277,7 +281,7 @@ class Passing(Case):
             before = dict(scope)
             await served(scope, "receive", "send")
             self.assertIs(seen[-1][0], scope)
-            self.assertEqual((seen[-1], scope), ((scope, "receive", "send"), before))
+            self.assertEqual((seen[-1][1], scope), ("receive", before))
 
     @bounded
     async def test_bodies(self):
@@ -431,7 +435,7 @@ class Applications(Case):
     async def test_a_proxy_learns_what_the_application_decides_about_the_key(self):
         """And a client doesn't."""
         served = self.idempotency(App(headers=[(b"onceflight-keep", b"90s")]))
-        for headers, told in ([(b"onceflight-attempt", b"1")], "90s"), ([], None):
+        for headers, told in ([(b"onceflight-attempt", b"1")], "90000ms"), ([], None):
             answer = await self.ask(served, key=uuid.uuid4().hex, headers=headers)
             self.assertEqual(answer.header("onceflight-keep"), told)
 
@@ -447,7 +451,7 @@ class Applications(Case):
         """An application whose response is four times too large, and what its client gets."""
 
         async def app(scope, receive, send):
-            await send({"type": "http.response.start", "status": 200, "headers": [(b"onceflight-keep", b"1h")]})
+            await send({"type": "http.response.start", "status": 200, "headers": [(b"onceflight-keep", b"1h"), LENGTH]})
             for number in range(pieces):
                 if number == held:
                     app.begun.set()
@@ -467,8 +471,8 @@ class Applications(Case):
         app, served, told, ask = self.streaming()
         await ask()
         # Five pieces are collected. Before the sixth, the head and all of them are sent.
-        self.assertEqual(app.seen, [0] * 5 + list(range(3, 18)))
-        self.assertEqual((told[0]["status"], told[0]["headers"], Reply(told).body), (200, [], b"x" * 200))
+        self.assertEqual(app.seen, [0] * 5 + [*range(3, 17), 18])
+        self.assertEqual((told[0]["status"], told[0]["headers"], Reply(told).body), (200, [LENGTH], b"x" * 200))
         self.assertEqual((await self.ask(served)).problem, "response-not-kept")
 
     @bounded
@@ -486,20 +490,19 @@ class Applications(Case):
         seen, told = [], []
         served = self.idempotency(app)
         await served(self.scope(), receiving(b"payload"), send)
-        self.assertEqual(seen, [[None, b""], [None, b"", b"0"], [None, b"", b"0", b"1"]])
-        self.assertEqual(Reply(told).body, b"012")
-        self.assertEqual((await self.ask(served)).problem, "response-not-kept")
+        self.assertEqual(seen, [[None], [None, b"0"], [None, b"0", b"1"]])
+        self.assertEqual((Reply(told).body, (await self.ask(served)).body, len(seen)), (b"012", b"012", 3))
 
     @bounded
-    async def test_a_stream_of_events_ends_when_its_client_leaves(self):
+    async def test_a_stream_without_an_end_is_given_up_after_its_client_has_left(self):
         async def app(scope, receive, send):
             await receive()
             headers = [(b"content-type", b"text/event-stream")]
             await send({"type": "http.response.start", "status": 200, "headers": headers})
             if listens:
                 self.assertEqual(await receive(), {"type": "http.disconnect"})
-                await send({"type": "http.response.body"})
             while not listens:
+                await asyncio.sleep(0)
                 await send({"type": "http.response.body", "body": b"data: 1\n\n", "more_body": True})
 
         async def send(message):
@@ -513,13 +516,17 @@ class Applications(Case):
             async def receive():
                 return received.pop()
 
-            served = self.idempotency(app)
-            asked = served(self.scope(key=uuid.uuid4().hex), receive, send)
-            if listens:
-                await asked
-            else:
-                with self.assertRaises(OSError):
-                    await asked
+            served, key = self.idempotency(app, finish_within=0.01, at_most_once=True), uuid.uuid4().hex
+            await served(self.scope(key=key), receive, send)  # and the server has nothing to log
+            self.assertEqual((await self.ask(served, key=key, body=b"")).problem, "outcome-unknown")
+
+    @bounded
+    async def test_nothing_happened_is_no_crash(self):
+        async def app(scope, receive, send):
+            raise onceflight.NothingHappened("The bank is closed")
+
+        served = self.idempotency(app, at_most_once=True)
+        self.assertEqual([(await self.ask(served)).problem for _ in range(2)], ["nothing-happened"] * 2)
 
     @bounded
     async def test_its_client_may_leave_and_it_is_executed_to_the_end(self):

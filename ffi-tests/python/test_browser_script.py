@@ -3,6 +3,7 @@
 import re
 import threading
 import unittest
+import uuid
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import chromium
@@ -11,10 +12,11 @@ from support import ROOT
 
 GUIDE = (ROOT / "docs" / "http.md").read_text(encoding="utf-8")
 SCRIPT = re.search(r"^```js\n(.*?)^```$", GUIDE, re.MULTILINE | re.DOTALL)[1]
+FIELDS = '<input type="hidden" name="action" value="order"><button>Pay</button>'  # as WordPress has them
 
 
 def form(says):
-    return f'<form id="form" action="/orders">{says} <button>Pay</button></form><script>{SCRIPT}</script>'
+    return f'<form id="form" action="/orders">{says} {FIELDS}</form><script>{SCRIPT}</script>'
 
 
 class Shop(BaseHTTPRequestHandler):
@@ -30,7 +32,9 @@ class Shop(BaseHTTPRequestHandler):
         self.server.keys.append(self.headers["Idempotency-Key"])
         if self.server.says == "declined":
             self.answer(422, form("This card was declined"))
-        elif self.server.says == "paid":
+        elif self.server.says == "reused":
+            self.answer(422, "This form was sent before", **{"Onceflight-Problem": "key-reused"})
+        elif self.server.says == "paid" and self.path == "/orders":
             self.answer(303, "", Location="/thanks")
         # Otherwise the answer is lost.
 
@@ -71,8 +75,19 @@ class Customers(unittest.TestCase):
         self.browser.run("location.reload()")
         self.browser.until("Form 2")
         keys |= self.pay("declined", "This card was declined")
+        keys |= self.pay("paid", "Thank you")
         self.assertEqual(len(keys), 1)
+        self.assertEqual(uuid.UUID(*keys).version, 4)
+        self.browser.open(url, "Form 3")
         self.assertTrue(keys.isdisjoint(self.pay("paid", "Thank you")))
+
+    def test_another_payload_costs_a_question(self):
+        self.browser.open(f"http://127.0.0.1:{self.shop.server_port}/", "Form 1")
+        self.browser.run(
+            "confirm = () => (form.append('asked ' + ++confirm.count), confirm.count == 2); confirm.count = 0"
+        )
+        keys = self.pay("reused", "asked 1")
+        self.assertEqual(len(keys | self.pay("reused", "asked 3")), 2, "a new key only after a yes")
 
 
 if __name__ == "__main__":

@@ -5,7 +5,7 @@ from ctypes import byref, c_void_p, sizeof
 
 from test_capi_http import KEEP, MAY_HAVE_HAPPENED, NOTHING_HAPPENED, TOO_LARGE, USUAL, Answer, rules
 
-from capi import DEFAULT, E_INVALID, E_NULL, OK, HttpRequest, HttpVerdict, api, read
+from capi import DEFAULT, E_INVALID, E_NULL, OK, HttpAnswer, HttpRequest, HttpVerdict, api, read
 
 ASKED = HttpRequest(sizeof(HttpRequest), b"POST")
 
@@ -53,6 +53,16 @@ class Stored(unittest.TestCase):
                 self.assertEqual((result, keep), (code, KEEP))
                 told = replay(http, status, data)
                 self.assertEqual((told.status, told.problem), (409, "response-not-kept"))
+
+    def test_trailers_say_how_a_call_has_ended(self):
+        with rules() as http:
+            for trailers, keep in (b"grpc-status: 0", KEEP), (b"grpc-status: 13\r\n", MAY_HAVE_HAPPENED):
+                answer = HttpAnswer(sizeof(HttpAnswer), 200, trailers=trailers, trailers_len=len(trailers))
+                said = HttpVerdict(sizeof(HttpVerdict))
+                self.assertEqual(api.http_judge_answer(http.pointer, None, byref(answer), byref(said)), OK)
+                kept = replay(http, *read(said.record))
+                api.response_free(said.record)
+                self.assertEqual((said.keep, kept.headers[0][0]), (keep, "onceflight-trailer-grpc-status"))
 
     def test_nothing_is_written_without_a_place(self):
         with rules() as http:

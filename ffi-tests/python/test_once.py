@@ -55,7 +55,7 @@ class Steps(Sqlite, unittest.TestCase):
             return run(self.once.settle(asked, lead, verdict), self.execute)
 
     def answer(self, asked, status=200, headers=(), body=b"paid"):
-        return self.once.judge(asked, status, list(headers), body)
+        return self.once.judge(asked, Answer(status, list(headers), body or b""), is_whole=body is not None)
 
     def status(self, asked):
         found = self.begin(asked)
@@ -83,11 +83,11 @@ class Steps(Sqlite, unittest.TestCase):
 
     def test_nobody_is_told_to_send_a_routes_key_anew(self):
         asked = self.ask(route="order 7")
-        self.settle(asked, self.begin(asked), self.once.after(asked, ValueError()))
+        self.settle(asked, self.begin(asked), self.once.judge(asked, error=ValueError()))
         told = json.loads(self.begin(asked).body)
         self.assertIn("those who run the server can let you send it again", told["detail"])
         self.assertNotIn("key", told["detail"])
-        page = self.begin(self.ask(route="order 7", accept="text/html"))
+        page = self.begin(self.ask(route="order 7", field={"accept": "text/html"}.get))
         self.assertIn(b"You may have been charged", page.body)
 
     def test_what_an_exception_leaves(self):
@@ -99,7 +99,7 @@ class Steps(Sqlite, unittest.TestCase):
         ):
             with self.subTest(key, error=error):
                 asked = self.ask(key=key, only_database=only_database)
-                self.settle(asked, self.begin(asked), self.once.after(asked, error))
+                self.settle(asked, self.begin(asked), self.once.judge(asked, error=error))
                 self.assertEqual(isinstance(self.begin(asked), Lead), is_free)
 
     def test_work_that_outlives_its_lease_is_in_progress(self):
@@ -134,11 +134,11 @@ class Steps(Sqlite, unittest.TestCase):
         self.begin(self.ask())
         self.assertEqual(listed(), [], "it may still be going on")
         asked = self.ask(key="k2")
-        self.settle(asked, self.begin(asked), self.once.after(asked, ValueError()))
+        self.settle(asked, self.begin(asked), self.once.judge(asked, error=ValueError()))
         ((epoch, key),) = listed()
         self.assertTrue(key.endswith(b"\nPOST /pay, user 5"), key)
         with self.transaction():
-            self.assertTrue(run(self.once.records.decide(epoch, self.once.after(asked, Lost())), self.execute))
+            self.assertTrue(run(self.once.records.decide(epoch, self.once.judge(asked, error=Lost())), self.execute))
         self.assertEqual(listed(), [])
         self.assertIsInstance(self.begin(asked), Lead)
 
@@ -154,7 +154,7 @@ class Steps(Sqlite, unittest.TestCase):
 
     def test_an_answer_that_mysql_refuses_costs_no_order(self):
         asked, body = self.ask(), bytes(10 << 20)
-        kept = [len(once.judge(asked, 200, [], body).data) > len(body) for once in (self.once, Once("mysql"))]
+        kept = [len(once.judge(asked, Answer(200, [], body)).data) > len(body) for once in (self.once, Once("mysql"))]
         self.assertEqual(kept, [True, False])
 
     def test_tables_that_were_dropped_are_told_each_time(self):

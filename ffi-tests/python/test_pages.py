@@ -53,15 +53,15 @@ class AsgiPages(test_asgi.Case):
 
 class Reasons(unittest.TestCase):
     def test_an_execution_that_has_failed_says_what_happened(self):
-        from onceflight._http_rules import NO_RESPONSE, NOT_EXECUTED
+        from onceflight._http_rules import NO_RESPONSE, NOT_EXECUTED, to_request
         from onceflight.wsgi import Idempotency
 
         rules = Idempotency(lambda environ, start: [], "memory:")._rules
         for reason, status, payment in ((NO_RESPONSE, 500, "may have been"), (NOT_EXECUTED, 503, "haven’t been")):
-            answer = rules.refuse(reason, BROWSER)
+            answer = rules.refuse(reason, to_request("", {"accept": BROWSER}.get))
             self.assertEqual(answer.code, status)
             self.assertIn(f"You {payment} charged", answer.body.decode())
-            self.assertIn(b'"detail"', rules.refuse(reason).body)
+            self.assertIn(b'"detail"', rules.refuse(reason, to_request("")).body)
 
 
 if __name__ == "__main__":

@@ -85,13 +85,14 @@ class Case(Sqlite, unittest.TestCase):
         setup_testing_defaults(asked)
         asked.setdefault("QUERY_STRING", "")
         told = []
-        pieces = app(asked, lambda *head: told.append(head) or io.BytesIO().write)
+        written = io.BytesIO()
+        pieces = app(asked, lambda *head: told.append(head) or written.write)
         try:
-            content = b"".join(pieces)
+            written.writelines(pieces)
         finally:
             if hasattr(pieces, "close"):
                 pieces.close()
-        return Answer(told[-1][0], told[-1][1], content)
+        return Answer(told[-1][0], told[-1][1], written.getvalue())
 
 
 class Requests(Case):
@@ -175,7 +176,7 @@ class Requests(Case):
         """And a client doesn't."""
         for app in (App(headers=[("Onceflight-Keep", "90s")]), App(headers=[("Onceflight-Keep", "90s")], body=b"x" * 2000)):
             served = self.idempotency(app, max_response_len=1000)
-            for asked, told in ({"HTTP_ONCEFLIGHT_ATTEMPT": "1"}, "90s"), ({}, None):
+            for asked, told in ({"HTTP_ONCEFLIGHT_ATTEMPT": "1"}, "90000ms"), ({}, None):
                 self.assertEqual(self.ask(served, key=uuid.uuid4().hex, **asked).header("Onceflight-Keep"), told)
 
     def test_a_proxy_asks_again_for_a_replay(self):
@@ -498,7 +499,25 @@ class Responses(Case):
         served = self.idempotency(app)
         self.assertEqual(self.ask(server).body, b"012")
         self.assertEqual([pair for pair in sent if pair[0]], [(b"0", 1), (b"1", 2), (b"2", 3)])
-        self.assertEqual(self.ask(served).problem, "response-not-kept")
+        self.assertEqual((self.ask(served).body, made), (b"012", [0, 1, 2]))
+
+    def test_a_stream_without_an_end_is_given_up_after_its_client_has_left(self):
+        def app(environ, start_response):
+            attempts.append(environ[EXECUTION].attempt)
+            start_response("200 OK", [("Content-Type", "text/event-stream")])
+            return iter(lambda: b":\n", None)
+
+        attempts, served = [], self.idempotency(app, finish_within=0.01)
+        for _ in range(2):
+            served({"REQUEST_METHOD": "POST", "HTTP_IDEMPOTENCY_KEY": self.sent_key}, lambda *head: None).close()
+        self.assertEqual(attempts, [1, 2])
+
+    def test_nothing_happened_is_no_crash(self):
+        def app(environ, start_response):
+            raise onceflight.NothingHappened("The bank is closed")
+
+        served = self.idempotency(app, at_most_once=True)
+        self.assertEqual([self.ask(served).problem for _ in range(2)], ["nothing-happened"] * 2)
 
     def test_too_large_to_keep(self):
         for status, again in [("201 Created", "response-not-kept"), ("429 Busy", 1), ("500 Broke", 2)]:
@@ -584,7 +603,7 @@ class Large(Case):
                 self.closed += 1
 
         def app(environ, start_response):
-            start_response(status, [("Content-Type", "text/plain"), ("Onceflight-Keep", "1h")][: 1 + (status == "200 OK")])
+            start_response(status, [("Content-Length", "400"), ("Onceflight-Keep", "1h")][: 1 + (status == "200 OK")])
             return pieces()
 
         self.made = self.closed = 0
@@ -599,7 +618,7 @@ class Large(Case):
     def test_they_are_sent_as_they_come(self):
         served = self.idempotency(self.app(), max_response_len=50)
         head, response = self.begin(served)
-        self.assertEqual((head, self.made), (["200 OK", [("Content-Type", "text/plain")]], 6))
+        self.assertEqual((head, self.made), (["200 OK", [("Content-Length", "400")]], 6))
         pieces = iter(response)
         self.assertEqual([next(pieces) for _ in range(3)], [self.PIECE * 5, self.PIECE, self.PIECE])
         self.assertEqual(self.made, 7)
@@ -627,7 +646,7 @@ class Large(Case):
 
     def test_an_application_may_write_by_itself(self):
         def app(environ, start_response):
-            write = start_response("200 OK", [("Content-Type", "text/plain")])
+            write = start_response("200 OK", [("Content-Length", "94")])
             for number in range(9):
                 write(self.PIECE)
                 seen.append(len(sent))

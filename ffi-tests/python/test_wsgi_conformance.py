@@ -10,7 +10,7 @@ from capi import LIBRARY, PATIENCE, ROOT
 
 SUITE = ROOT / "tests" / "http" / "conformance"
 # Not how a server reads requests: that is the server's.
-CASES = ("test_keys", "test_pages", "test_progress", "test_checkpoints", "test_outcomes", "test_store")
+CASES = "answers checkpoints keys origins outcomes pages payloads progress store streams".split()
 
 
 @unittest.skipUnless(SUITE.exists(), "the suite isn't in this tree")
@@ -19,9 +19,9 @@ class Suite:
 
     def passes(self, python, server, *lacks, store="sqlite:"):
         """What raises is a 500, said by the server. And nobody tells a query that is empty."""
-        lacks = ",".join(["panics", "empty_query", *lacks])
+        lacks = ",".join(["panics", "empty_query", "trailers", *lacks])
         done = subprocess.run(
-            [sys.executable, str(SUITE), "--store", store, "--lacks", lacks, *CASES, "--", python, str(self.target), server],
+            [sys.executable, str(SUITE), "--store", store, "--lacks", lacks, *[f"test_{it}." for it in CASES], "--", python, str(self.target), *server.split()],
             env=dict(wsgi_servers.os.environ, ONCEFLIGHT_LIBRARY=LIBRARY), timeout=20 * PATIENCE,
             stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace",
         )  # fmt: skip

@@ -39,6 +39,7 @@ def idempotency(middleware, told, app):
         for option, name in [
             ("docs", "docs"),
             ("strip", "strip"),
+            ("ignore_fields", "ignore_fields"),
             ("max_in_flight", "max_in_flight"),
             ("max_request", "max_request"),
             ("max_response", "max_response_len"),
@@ -75,10 +76,10 @@ class Forward:
             environ.get(EXECUTION), environ["REQUEST_METHOD"], target(environ), dict(headers(environ)), body
         )
         start_response(f"{status} Said", told)
-        return [content[:1], content[1:]]  # as streams come: in pieces
+        return [content[:1], content[1:]] if isinstance(content, bytes) else content
 
     def ask(self, execution, method, target, headers, body):
-        """The origin's status, headers and body."""
+        """The origin's status, headers and body. A body in chunks is an iterator."""
         if "x-leave" in headers:
             execution.set_checkpoint(headers["x-leave"])
         connection = http.client.HTTPConnection(self.origin)
@@ -89,11 +90,10 @@ class Forward:
             connection.putheader("content-length", str(len(body)))
             connection.endheaders(body)
             answer = connection.getresponse()
-            content = answer.read()
+            content = iter(answer.read1, b"") if answer.chunked else answer.read()
         except (OSError, http.client.HTTPException) as error:
-            return 502, [("Content-Type", "text/plain")], f"{error!r}\n".encode()
-        finally:
             connection.close()
+            return 502, [("Content-Type", "text/plain")], f"{error!r}\n".encode()
         told = [(name, value) for name, value in answer.getheaders() if name.lower() not in HOPS]
         if "x-leave-late" in headers:
             told.append(("x-left", leave(execution, headers["x-leave-late"])))
@@ -116,7 +116,7 @@ def target(environ):
 def headers(environ):
     for name, value in environ.items():
         header = name[len("HTTP_") :].replace("_", "-").lower()
-        if name.startswith("HTTP_") and header not in HOPS:
+        if name.startswith("HTTP_") and header not in HOPS and header != "onceflight-attempt":
             yield header, value.encode("latin-1")
 
 

@@ -1,11 +1,12 @@
-"""An application's response: whole before anything is sent, unless it is too large to keep, or a stream of events."""
+"""An application's response: whole before anything is sent, unless it has no length, or is too large to keep."""
 
 from __future__ import annotations
 
-import io
+import asyncio
 from typing import Any, Awaitable, Callable, List, MutableMapping, Optional, Tuple
 
-from ._http_rules import Answer, Headers, is_endless
+from ._http_rules import BROKE_OFF, Answer, Headers
+from ._recording import Keeper, Recording, has_no_length
 
 Scope = MutableMapping[str, Any]
 Message = MutableMapping[str, Any]
@@ -14,43 +15,83 @@ Send = Callable[[Message], Awaitable[None]]
 App = Callable[[Scope, Receive, Send], Awaitable[None]]
 
 
+Aside = Callable[[Callable[[], Any]], Awaitable[Any]]
+"""Makes a call that may wait for the store."""
+
+BODY = "http.response.body"
+
+
 class Collector:
-    """What an application speaks to in the server's place."""
+    """What an application speaks to in the server's place. ``send`` returns True with the last message: then ``end`` is due."""
 
-    def __init__(self, method: str, most: int) -> None:
-        self._code = 0
-        self._headers: Optional[Headers] = None  # None: it hasn't begun
-        self._has_body = method != "HEAD"
-        self._most = most
-        self._body = io.BytesIO()
+    def __init__(self, method: str, keeper: Keeper, aside: Aside, client: Client) -> None:
+        self._method, self._keeper, self._aside, self._client = method, keeper, aside, client
+        self._recording: Optional[Recording] = None
         self._awaited = "http.response.start"
-        self.is_outgrown = False
-        """It has more than ``most`` bytes, or no end. It isn't collected any more: its messages go to the client."""
-        self.is_endless = False
-        self.is_whole = False
+        self._is_settled = False
+        self.has_sent = False
+        """The client has the head."""
 
-    def take(self, message: Message) -> Optional[Answer]:
-        """The response, with its last message; or what came before this one, which it is outgrown by."""
+    async def send(self, message: Message) -> bool:
         if message["type"] != self._awaited:
             raise RuntimeError(f"the application sent {message['type']}, not {self._awaited}")
-        if self._headers is None:
-            self._code, self._headers, *_ = head(message)
-            self._awaited = "http.response.body"
-            self.is_outgrown = self.is_endless = is_endless(self._headers)
-            return Answer(self._code, self._headers, b"") if self.is_endless else None
-        self.is_whole = not message.get("more_body", False)
-        if self.is_whole:
+        if self._client.is_overdue:
+            raise OSError("the client has left")  # as servers say it; nothing else may end the stream
+        recording = self._recording
+        if recording is None:
+            begun = head(message)
+            self._recording, self._awaited = Recording(begun, self._keeper.most), BODY
+            if has_no_length(self._method, begun) and _opens_events(begun):
+                await self._start(await self._aside(lambda: self._keeper.begin(begun)), b"")
+            return False
+        piece = message.get("body", b"") if self._method != "HEAD" else b""
+        is_last = not message.get("more_body", False)
+        if is_last:
             self._awaited = "nothing more"
-        if self.is_outgrown:
-            return None
-        piece = message.get("body", b"") if self._has_body else b""
-        self.is_outgrown = self._body.tell() + len(piece) > self._most
-        if not self.is_outgrown:
-            self._body.write(piece)
-            if not self.is_whole:
-                return None
-        collected, self._body = self._body.getvalue(), io.BytesIO()
-        return Answer(self._code, self._headers, collected)
+        if not self._is_settled and not recording.add(piece):
+            begun, self._is_settled = recording.take(), True
+            first = await self._aside(lambda: self._keeper.settle(begun, is_whole=False))
+            await self._start(first, begun.body)
+        elif not is_last and not self.has_sent and has_no_length(self._method, recording.head):
+            await self._start(await self._aside(lambda: self._keeper.begin(recording.head)), b"")
+        elif self._keeper.is_due:
+            await self._aside(self._keeper.go_on)
+        if self.has_sent and piece:
+            await self._client.send({"type": BODY, "body": piece, "more_body": True})
+        return is_last
+
+    def whole(self) -> Optional[Answer]:
+        """After the last message: what ``end`` settles with. None: the key is settled."""
+        return None if self._is_settled else self._recording.take()
+
+    async def end(self, answer: Optional[Answer]) -> Optional[Answer]:
+        """Settles the key. Returns what is to be sent, unless the client has got it as it came."""
+        self._is_settled = True
+        if answer is not None:
+            answer = await self._aside(lambda: self._keeper.settle(answer))
+        if not self.has_sent:
+            return answer
+        await self._client.send({"type": BODY, "body": b""})
+        return None
+
+    async def break_off(self) -> None:
+        """The application has stopped, because its client had left too long ago."""
+        if self._recording is not None and not self._is_settled:
+            begun, self._is_settled = self._recording.take(), True
+            await self._aside(lambda: self._keeper.settle(begun, is_whole=False, signs=BROKE_OFF))
+
+    async def _start(self, first: Answer, begun: bytes) -> None:
+        if not self.has_sent:
+            self.has_sent = True
+            self._client.expects_end()
+            await start(first, self._client.send)
+            if begun:
+                await self._client.send({"type": BODY, "body": begun, "more_body": True})
+
+
+def _opens_events(head: Answer) -> bool:
+    """Whether a client waits for the head alone. The first event may take long."""
+    return any(name.lower() == "content-type" and "text/event-stream" in value.lower() for name, value in head.headers)
 
 
 def head(message: Message) -> Answer:
@@ -73,21 +114,76 @@ async def tell(answer: Answer, method: str, send: Send) -> None:
     await send({"type": "http.response.body", "body": answer.body})
 
 
+def changed(change: Callable[[Answer], Answer], send: Send) -> Send:
+    """For an application whose response gets another head."""
+
+    async def tell_changed(message: Message) -> None:
+        if message["type"] == "http.response.start":
+            first = head(message)
+            answer = change(first)
+            if answer != first or not isinstance(message.get("headers", []), (list, tuple)):  # an iterator is spent
+                message = {**message, "status": answer.code, "headers": encoded(answer.headers)}
+        await send(message)
+
+    return tell_changed
+
+
+def header_of(scope: Scope, name: str) -> Optional[str]:
+    """Several of one name are joined, as in WSGI."""
+    wanted = name.encode()
+    values = [value.decode("latin-1") for field, value in scope["headers"] if field == wanted]
+    return ("; " if name == "cookie" else ",").join(values) if values else None
+
+
 class Client:
-    """Gets a response as it comes. It may leave, and the execution goes on."""
+    """Gets a response as it comes. It may leave, and the execution goes on: a stream for ``finish_within`` seconds."""
 
-    def __init__(self, send: Send) -> None:
-        self._send: Optional[Send] = send
+    def __init__(self, receive: Receive, send: Send, finish_within: float) -> None:
+        self._receive, self._send, self._finish_within = receive, send, finish_within
+        self._has_left = self._is_closed = self._streams = self.is_overdue = False
+        self._timer: Optional[asyncio.TimerHandle] = None
+        self._is_over = asyncio.Event()
 
-    def leave(self) -> None:
-        self._send = None
+    def expects_end(self) -> None:
+        """The client has got the head."""
+        self._streams = True
+        self._time()
 
-    def has_left(self) -> bool:
-        return self._send is None
+    def leave(self, *, is_closed: bool = True) -> None:
+        """After a disconnect alone the server still takes messages, and drops them."""
+        self._has_left, self._is_closed = True, self._is_closed or is_closed
+        self._time()
+
+    def end(self) -> None:
+        """The response is whole, or given up."""
+        self._is_over.set()
+        if self._timer is not None:
+            self._timer.cancel()
 
     async def send(self, message: Message) -> None:
-        if self._send is not None:
+        if not self._is_closed:
             try:
                 await self._send(message)
             except OSError:  # so servers say that it has left
                 self.leave()
+
+    async def disconnect(self) -> Message:
+        """What the application receives after the request's body. It comes when the response is over."""
+        listening = asyncio.ensure_future(self._listen())
+        try:
+            await self._is_over.wait()
+        finally:
+            listening.cancel()
+        return {"type": "http.disconnect"}
+
+    async def _listen(self) -> None:
+        if not self._has_left and (await self._receive())["type"] == "http.disconnect":
+            self.leave(is_closed=False)
+
+    def _time(self) -> None:
+        if self._has_left and self._streams and self._timer is None and not self._is_over.is_set():
+            self._timer = asyncio.get_running_loop().call_later(self._finish_within, self._give_up)
+
+    def _give_up(self) -> None:
+        self.is_overdue = True
+        self.end()

@@ -11,7 +11,7 @@ import inspect
 import sys
 import warnings
 from functools import lru_cache, partial, wraps
-from typing import TYPE_CHECKING, Any, Callable, Dict, Iterable, List, Mapping, Optional, TypeVar, Union
+from typing import TYPE_CHECKING, Any, Callable, Dict, Iterable, Mapping, NamedTuple, Optional, TypeVar, Union
 
 from sqlalchemy import Connection, Engine, create_engine
 from sqlalchemy.orm import Session, scoped_session
@@ -20,10 +20,22 @@ from starlette.datastructures import FormData, UploadFile
 from starlette.requests import Request
 from starlette.responses import Response
 
-from ._asgi_response import App, Collector, Message, Receive, Scope, Send, start, tell
+from . import _cors
+from ._asgi_response import App, Client, Collector, Message, Receive, Scope, Send, changed, header_of, tell
 from ._forms import FIELD, FORM, has_errors, is_form, payload
-from ._http_rules import NO_RESPONSE, NOT_EXECUTED, OFF, REQUIRED, Answer, Refused, requirement_of
-from ._once import GUEST, MONTH, Asked, Caller, Once, caller_of
+from ._http_rules import (
+    ATTEMPT,
+    NO_RESPONSE,
+    NOT_EXECUTED,
+    OFF,
+    REQUIRED,
+    VIEW,
+    Answer,
+    Refused,
+    key_of,
+    requirement_of,
+)
+from ._once import GUEST, Asked, Caller, Once, caller_of
 from ._pages import Document, Page
 from ._sqlalchemy_work import Work, lease_of
 from ._terms import DECLARED, TERMS, Terms, check_order
@@ -48,11 +60,11 @@ class IdempotencyMiddleware:
     | option | default |
     |-|-|
     | ``db``: an engine, or its URL, for endpoints that are given no session | the database of the endpoint's session |
-    | ``wait``: seconds that a request waits for another with its key | 10 |
-    | ``keep_for``: seconds for which an answer is kept | 30 days |
+    | ``wait``: seconds that a request waits for another with its key | see docs/http.md |
+    | ``keep_for``: seconds for which an answer is kept | see docs/http.md |
     | ``page``: what people read who are refused something: a template, or a function of a ``Problem`` | a plain one |
     | ``document``: a function that turns the problem document, a dict, into the JSON that programs get | the document |
-    | ``secret``, ``aliases``, ``login_pages``: see docs/http.md | |
+    | ``secret``, ``aliases``, ``login_pages``, ``ignore_fields``: see docs/http.md | |
     """
 
     def __init__(
@@ -60,13 +72,14 @@ class IdempotencyMiddleware:
         app: App,
         db: Union[Engine, AsyncEngine, str, None] = None,
         *,
-        wait: float = 10,
-        keep_for: float = MONTH,
+        wait: float = VIEW.wait,
+        keep_for: float = VIEW.keep,
         page: Optional[Page] = None,
         document: Optional[Document] = None,
         secret: Optional[bytes] = None,
         aliases: Iterable[str] = (),
         login_pages: Optional[Iterable[str]] = None,
+        ignore_fields: Iterable[str] = (),
     ) -> None:
         self.app = app
         self.db = create_engine(db) if isinstance(db, str) else db
@@ -78,26 +91,32 @@ class IdempotencyMiddleware:
             "secret": secret,
             "aliases": aliases,
             "login_pages": login_pages,
+            "ignore_fields": ignore_fields,
         }
         self.rules: Callable[[str], Once] = lru_cache(maxsize=None)(lambda dialect: Once(dialect, **options))
         self._is_checked = False
         self._views: Dict[Any, Callable[..., Any]] = {}
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["type"] != "http" or requirement_of(scope["method"]) == OFF:
+        if scope["type"] != "http":
+            return await self.app(scope, receive, send)
+        if header_of(scope, ATTEMPT) is None:
+            send = changed(Answer.telling, send)
+        if requirement_of(scope["method"]) == OFF:
             return await self.app(scope, receive, send)
         if not self._is_checked:
             for route in getattr(scope.get("app"), "routes", ()):
                 check_order(getattr(route, "endpoint", None))
             self._is_checked = True
-        exchange = Exchange(self, scope, send)
+        exchange = Exchange(self, scope, receive, send)
         scope[EXCHANGE] = exchange
         try:
-            await self.app(scope, receive, exchange.send)
+            await self.app(scope, exchange.receive, exchange.send)
         except BaseException as error:
-            await exchange.fail(error)
-            raise
-        await exchange.end()
+            if not await exchange.fail(error):
+                raise
+        else:
+            await exchange.end()
 
     def warn_of_twins(self, view: Callable[..., Any], name: str, terms: Terms) -> None:
         """All endpoints that one function makes have the same name."""
@@ -109,14 +128,20 @@ class IdempotencyMiddleware:
             warnings.warn(text, RuntimeWarning, stacklevel=2)
 
 
+class AtWork(NamedTuple):
+    work: Work
+    database: Database
+    client: Client
+    collector: Collector
+
+
 class Exchange:
     """A request, and what becomes of it."""
 
-    def __init__(self, middleware: IdempotencyMiddleware, scope: Scope, send: Send) -> None:
-        self._middleware, self._scope, self._send = middleware, scope, send
-        self._work: Optional[Work] = None
-        self._database: Optional[Database] = None
-        self._collector: Optional[Collector] = None
+    def __init__(self, middleware: IdempotencyMiddleware, scope: Scope, receive: Receive, send: Send) -> None:
+        self._middleware, self._scope, self._receive, self._send = middleware, scope, receive, send
+        self._at_work: Optional[AtWork] = None
+        self._has_returned = False  # the endpoint
         self._late: Optional[Answer] = None  # which waits for the commit of a dependency
 
     # For @once
@@ -143,7 +168,8 @@ class Exchange:
             assert begun is not None, "the last turn has a result"
             begun = await database.run(work.start, begun)
         if begun is None:
-            self._work, self._database = work, database
+            client = Client(self._receive, self._send, work.finish_within)
+            self._at_work = AtWork(work, database, client, Collector(request.method, work, database.run, client))
             # The answer is to come as bytes, and not as the path of a file.
             extensions = self._scope.get("extensions") or {}
             kept = {name: value for name, value in extensions.items() if not name.startswith("http.response.")}
@@ -152,81 +178,85 @@ class Exchange:
 
     @property
     def is_at_work(self) -> bool:
-        return self._work is not None
+        return self._at_work is not None
 
     def note(self, error: BaseException) -> None:
         """What the endpoint has raised."""
-        if self._work is not None:
-            self._work.error = error
+        if self._at_work is not None:
+            self._at_work.work.error = error
 
     def look(self, returned: T) -> T:
         """Notes whether the endpoint's template shows a form with its errors."""
+        self._has_returned = True
         context = getattr(returned, "context", None)
-        if self._work is not None and isinstance(context, Mapping):
-            self._work.came_back = has_errors(context.values())
+        if self._at_work is not None and isinstance(context, Mapping):
+            self._at_work.work.came_back = has_errors(context.values())
         return returned
 
     def refuse(self, reason: int) -> Answer:
-        assert self._work is not None, "it is at work"
-        return self._work.refuse(reason)
+        assert self._at_work is not None, "it is at work"
+        return self._at_work.work.refuse(reason)
 
     # For the middleware
 
+    async def receive(self) -> Message:
+        """A stream doesn't hear that its client has left, so it is finished."""
+        message = await self._receive()
+        if message["type"] != "http.disconnect" or self._at_work is None or not self._has_returned:
+            return message
+        self._at_work.client.leave(is_closed=False)
+        return await self._at_work.client.disconnect()
+
     async def send(self, message: Message) -> None:
-        work = self._work
-        if work is None:
+        it = self._at_work
+        if it is None:
             return await self._send(message)
-        if self._collector is None:
-            self._collector = Collector(self._scope["method"], work.once.max_response)
-        collector = self._collector
-        answer = collector.take(message)
-        if answer is not None and collector.is_outgrown:  # it is sent as it comes
-            work.judge(answer.code, answer.headers, None)
-            refusal = await self._finish()
-            if refusal is not None:
-                raise RuntimeError("another request has taken over")
-            await start(_public(answer), self._send)
-            await self._send({"type": "http.response.body", "body": answer.body, "more_body": True})
-            if message["type"] == "http.response.body":
-                await self._send(message)
-        elif answer is not None:
-            work.judge(answer.code, answer.headers, answer.body)
-            if work.awaits_commit:
+        if await it.collector.send(message):
+            answer = it.collector.whole()
+            if answer is not None and it.work.awaits_commit:
+                it.work.note(answer)
                 self._late = answer
             else:
-                await self._tell(answer)
+                await self._tell(it, answer)
 
     async def end(self) -> None:
         """The application has returned."""
-        if self._late is not None:
-            await self._tell(self._late)
-        elif self._work is not None:
-            await self._finish()
+        if self._at_work is not None and self._late is not None:
+            await self._tell(self._at_work, self._late)
+        elif self._at_work is not None:
+            await self.fail(RuntimeError("the application returned before its response was whole"))
 
-    async def fail(self, error: BaseException) -> None:
-        work = self._work
-        if work is None:
-            return
-        work.error = work.error or error
-        answer = self.refuse(NO_RESPONSE)
-        has_begun = self._collector is not None and self._late is None
-        refusal = await asyncio.shield(self._finish())
-        if isinstance(error, Exception) and not has_begun:
-            await tell(refusal or answer, self._scope["method"], self._send)
+    async def fail(self, error: BaseException) -> bool:
+        """Returns whether the error is only the end of a stream that we have given up."""
+        it, self._at_work = self._at_work, None
+        if it is None:
+            return False
+        it.client.end()
+        if it.client.is_overdue and isinstance(error, Exception):
+            await it.collector.break_off()
+            return True
+        await asyncio.shield(it.database.run(it.work.fail, error))
+        if isinstance(error, Exception) and not it.collector.has_sent:
+            await self._tell_lost(it, self._late)
+        return False
 
-    async def _tell(self, answer: Answer) -> None:
-        lost = self.refuse(NO_RESPONSE)
+    async def _tell(self, it: AtWork, answer: Optional[Answer]) -> None:
+        self._at_work = None
         try:
-            refusal = await self._finish()
+            first = await it.collector.end(answer)
         except Exception:
-            await tell(lost, self._scope["method"], self._send)
+            if not it.collector.has_sent:
+                await self._tell_lost(it, answer)
             raise
-        await tell(refusal or _public(answer), self._scope["method"], self._send)
+        else:
+            if first is not None:
+                await tell(first, self._scope["method"], self._send)
+        finally:
+            it.client.end()
 
-    async def _finish(self) -> Optional[Answer]:
-        work, self._work = self._work, None
-        assert work is not None and self._database is not None, "it is at work"
-        return await self._database.run(work.finish)
+    async def _tell_lost(self, it: AtWork, answer: Optional[Answer]) -> None:
+        lost = _cors.granted(it.work.refuse(NO_RESPONSE), [] if answer is None else answer.headers)
+        await tell(lost, self._scope["method"], self._send)
 
 
 class Database:
@@ -329,7 +359,8 @@ async def _run(
         return exchange.look(await call())
     except NothingHappened as error:
         exchange.note(error)
-        return _response(exchange.refuse(NOT_EXECUTED)) if error.response is None else error.response
+        # Anything else would get the status of a success.
+        return error.response if isinstance(error.response, Response) else _response(exchange.refuse(NOT_EXECUTED))
     except BaseException as error:
         exchange.note(error)
         raise
@@ -347,7 +378,7 @@ def _caller(request: Request, user: Any) -> Caller:
     if user is None and "user" in request.scope and request.user.is_authenticated:
         user = request.user
     session = request.session.get(GUEST, "") if "session" in request.scope else ""
-    authorization = _header(request.scope, b"authorization").encode("latin-1")
+    authorization = (header_of(request.scope, "authorization") or "").encode("latin-1")
     return caller_of(user=None if user is None else _identity(user), session=session, authorization=authorization)
 
 
@@ -366,35 +397,33 @@ def _identity(user: Any) -> str:
 
 async def _ask(once: Once, terms: Terms, route: Optional[str], request: Request, caller: Caller, lease: float) -> Asked:
     """Which record a request is about. Raises Refused."""
-    key, body, accept = None, b"", _header(request.scope, b"accept")
+    key, body, header = None, b"", partial(header_of, request.scope)
     content_type: Optional[str] = None
     if route is None:
-        key = request.headers.get("idempotency-key") or request.headers.get("x-idempotency-key")
+        key = key_of(header)
         content_type = request.headers.get("content-type", "")
         if is_form(content_type):
             if content_type.lower().startswith(FORM) and getattr(request, "_form", None) is None:
                 await request.body()  # so that an endpoint can read it as it came, too
             form = await request.form()
             field = form.get(FIELD)
-            key = key or (field if isinstance(field, str) else None)
+            key = field if not key and isinstance(field, str) else key
             content_type, body = FORM, await run_in_threadpool(_payload, form)
         else:
             body = await request.body()
-        once.rules.check(REQUIRED, request.method, key, str(len(body)), lambda: accept)
+        once.rules.check(REQUIRED, request.method, key, str(len(body)), header)
     return once.ask(
         request.method,
         request.scope["path"],
         caller=caller,
+        field=header,
         key=key,
         route=route,
         body=body,
         content_type=content_type,
-        content_encoding=request.headers.get("content-encoding", ""),
         query=request.scope["query_string"].decode("latin-1"),
         scheme=request.url.scheme,
         host=request.headers.get("host", ""),
-        cookie=_header(request.scope, b"cookie"),
-        accept=accept,
         only_database=terms.only_database,
         lease=lease,
     )
@@ -407,18 +436,9 @@ def _payload(form: FormData) -> bytes:
     return payload(fields, files)
 
 
-def _header(scope: Scope, name: bytes) -> str:
-    values: List[str] = [value.decode("latin-1") for field, value in scope["headers"] if field == name]
-    return ("; " if name == b"cookie" else ",").join(values)
-
-
 def _response(answer: Answer) -> Response:
     response = Response(answer.body, answer.code)
     kept = [pair for pair in answer.headers if pair[0].lower() != "content-length"]
     raw = [(name.lower().encode("latin-1"), value.encode("latin-1")) for name, value in kept]
     response.raw_headers = [*raw, (b"content-length", str(len(answer.body)).encode())]
     return response
-
-
-def _public(answer: Answer) -> Answer:
-    return answer._replace(headers=[pair for pair in answer.headers if pair[0].lower() != "onceflight-keep"])

@@ -9,11 +9,9 @@ method. So only one is asked that has been seen to answer other origins.
 
 from __future__ import annotations
 
-from typing import Callable, Generator, List, NamedTuple, Optional, Tuple
+from typing import Generator, List, NamedTuple, Optional, Tuple
 
-from ._http_rules import Answer, Headers
-
-KEYS = ("idempotency-key", "x-idempotency-key")
+from ._http_rules import KEYS, Answer, Field, Headers
 
 ORIGIN = "access-control-allow-origin"
 ALLOWED = "access-control-allow-headers"
@@ -35,9 +33,6 @@ NOT_ASKED_WITH = frozenset(
     ]
 )
 """Headers that browsers leave out when they ask about a request."""
-
-Field = Callable[[str], Optional[str]]
-"""Finds a header of a request, by its name in lower case."""
 
 
 class Preflight(NamedTuple):
@@ -85,13 +80,9 @@ class Cors:
         origin = field("origin")
         if origin is None or method == "OPTIONS" or _is_own(origin, field):
             return answer
-        self.learn(answer.headers)  # a replay's
-        if any(name.lower() == ORIGIN and value in ("*", origin) for name, value in answer.headers):
+        self.learn(answer.headers)
+        if _speaks(answer.headers):  # the library has left out what was for another origin
             return answer
-        others = [pair for pair in answer.headers if not pair[0].lower().startswith("access-control-")]
-        answer = answer._replace(headers=others)
-        if field("sec-fetch-site") not in ("cross-site", "same-site"):
-            return answer  # not surely of another origin; and a plain application takes a question for an order
         asked = [("origin", origin), (METHOD_ASKED, method)]
         if self._is_spoken is None:
             said = yield Preflight(asked, is_of_server=True)
@@ -100,10 +91,15 @@ class Cors:
             return answer
         sent = [name for name in ("authorization", "content-type") if field(name) is not None]
         said = yield Preflight([*asked, (HEADERS_ASKED, ",".join(sent))] if sent else asked)
-        if not _grants(said):
-            return answer
-        granted = [pair for pair in said.headers if pair[0].lower() in GRANTS]
-        return answer._replace(headers=[*others, *granted, ("Vary", "Origin")])
+        return granted(answer, said.headers) if _grants(said) else answer
+
+
+def granted(answer: Answer, said: Headers) -> Answer:
+    """Gives an answer of ours what the application has said to the same page."""
+    if _speaks(answer.headers) or not _speaks(said):
+        return answer
+    grants = [pair for pair in said if pair[0].lower() in GRANTS]
+    return answer._replace(headers=[*answer.headers, *grants, ("Vary", "Origin")])
 
 
 def _speaks(headers: Headers) -> bool:

@@ -19,8 +19,8 @@ from typing import Any, Callable, ClassVar, Dict, Generic, Iterable, Optional, T
 
 from . import _checks, _django
 from . import _http_rules as rules
-from ._cors import KEYS, Cors
-from ._http_rules import USUAL, Answer, Headers, Keyed, Refused, Rules, latin, to_request
+from ._cors import Cors
+from ._http_rules import AT_MOST_ONCE, HAS_BEGUN, MIDDLEWARE, USUAL, Answer, Keyed, Refused, Rules, latin, to_request
 from ._keys import to_key
 from ._pages import Document, Page
 from ._native import BYPASS
@@ -39,7 +39,6 @@ WARNING = (
     " caller, choose a principal that stays the same from a request to its retry"
 )
 
-DAY = 24 * 3600.0
 MAX_RESPONSE = 16 << 20  # the table's default
 
 App = TypeVar("App")
@@ -169,8 +168,10 @@ class Middleware(Generic[App, Asked]):
         payload: Callable[[Asked, bytes], Union[str, bytes]] = whole_body,
         keep: Callable[[int], Keep] = Keep.usual,
         strip: Iterable[str] = (),
-        wait: float = 10,
-        retry_after: float = 1,
+        wait: float = MIDDLEWARE.wait,
+        retry_after: float = MIDDLEWARE.retry_after,
+        finish_within: float = MIDDLEWARE.finish_within,
+        ignore_fields: Iterable[str] = (),
         max_request: int = 16 << 20,
         successes: Optional[Tuple[int, int]] = None,
         secret: Optional[bytes] = None,
@@ -197,6 +198,8 @@ class Middleware(Generic[App, Asked]):
         strip = _checks.headers("strip", strip, "Set-Cookie")
         wait = math.inf if wait is None else _checks.seconds("wait", wait, 10)
         retry_after = _checks.seconds("retry_after", retry_after, 1)
+        self._finish_within = _checks.seconds("finish_within", finish_within, 600)
+        ignore_fields = rules.checked_fields(ignore_fields)
         max_request = _checks.whole("max_request", max_request, 1 << 20)
         if successes is not None:
             successes = _checks.successes("successes", successes)
@@ -217,11 +220,12 @@ class Middleware(Generic[App, Asked]):
         if _checks.flag("disabled", disabled):
             warnings.warn(DISABLED, stacklevel=3)
         most = table.get("max_response_len")
-        table.setdefault("completed_ttl", DAY)  # in memory too; and so below
+        table.setdefault("completed_ttl", MIDDLEWARE.keep)  # in memory too; and so below
         table.setdefault("heartbeat", True)
         table.setdefault("open_timeout", 0)  # pages without a key need the thread meanwhile
         Unopened("memory:", **table)  # tells of a wrong option now, not at the first request
         self._max_response: int = MAX_RESPONSE if most is None else _checks.whole("max_response_len", most, 1 << 20)
+        self._signs = AT_MOST_ONCE if table.get("at_most_once") or table.get("on_lease_expired") == "hold" else 0
         self._app = app
         self._open: Callable[[], Table] = lambda: Table(url, **table)
         self._tables: Dict[int, Table] = {}
@@ -247,6 +251,7 @@ class Middleware(Generic[App, Asked]):
             old_names=old_names,
             page=page,
             document=document,
+            ignore_fields=ignore_fields,
         )
         self._make_rules()  # likewise
 
@@ -299,7 +304,7 @@ class Middleware(Generic[App, Asked]):
         """Whether there is a key that counts. With keys disabled none does, and the application finds an execution."""
         requirement = USUAL if self._require is None else _CODES[self._require(method, path)]
         if not self._disabled:
-            return self._rules.check(requirement, method, header, length, partial(self._field, asked, "accept"))
+            return self._rules.check(requirement, method, header, length, partial(self._field, asked))
         try:
             return self._rules.check(requirement, method, header) and self._unrecorded(header)
         except Refused:  # a key that nobody else has: what is sent downstream with it isn't taken for the same
@@ -314,39 +319,26 @@ class Middleware(Generic[App, Asked]):
         whole = self._payload is whole_body
         principal = to_key(self._principal(asked) if caller is None else caller)
         is_verified = principal[:1] == VERIFIED
-
-        def field(name: str) -> bytes:
-            return latin(self._field(asked, name) or "")
-
-        # A proxy that says nothing of the scheme may have undone TLS.
-        is_forwarded = any(self._field(asked, name) for name in ("x-forwarded-for", "x-real-ip", "via"))
-        scheme = self._field(asked, "x-forwarded-proto") or ("" if is_forwarded else self._scheme(asked))
+        field = partial(self._field, asked)
         request = to_request(
             method,
-            scheme=scheme,
+            field,
+            scheme=self._scheme(asked),
             body_len=len(body),
             key=latin(key),
             principal=principal,
             # The first release knew users by this header. Whoever sent none was a guest.
             former_principal=self._credentials(asked) or None if is_verified else None,
-            host=field("x-forwarded-host") or field("host"),
+            host=latin(field("x-forwarded-host") or field("host") or ""),
             path=self._path(asked),
             query=self._query(asked) or None,  # servers don't tell an empty one
-            cookie=field("cookie"),
-            content_type=field("content-type") if whole else None,
-            content_encoding=field("content-encoding") or None,
+            content_type=latin(field("content-type") or "") if whole else None,
             payload=body if whole else to_key(self._payload(asked, body)),
-            accept=field("accept"),
         )
         keyed = self._rules.identify(request)
         if keyed.is_from_another and not is_verified:  # another user is another caller
             self._log.warning(WARNING, keyed.key)
         return keyed
-
-    def _key(self, asked: Asked) -> Optional[str]:
-        """The header with the key. The rules refuse several that differ."""
-        found = [value for value in (self._field(asked, name) for name in KEYS) if value is not None]
-        return ",".join(dict.fromkeys(found)) if found else None
 
     def _field(self, asked: Asked, name: str) -> Optional[str]:
         """A header, by its name in lower case."""
@@ -364,7 +356,7 @@ class Middleware(Generic[App, Asked]):
 
     def _check_length(self, asked: Asked, header: str, length: int) -> None:
         """Of a body that didn't say how long it is."""
-        self._rules.check(rules.REQUIRED, "", header, str(length), partial(self._field, asked, "accept"))
+        self._rules.check(rules.REQUIRED, "", header, str(length), partial(self._field, asked))
 
     def _begun(self, asked: Asked, keyed: Keyed, begun: Begun) -> Union[Answer, Tuple[Lead, Execution]]:
         """What there is to tell, or who is to execute it."""
@@ -374,31 +366,56 @@ class Middleware(Generic[App, Asked]):
             raise self._refused(asked, BYPASS)  # not by us: another user of the table declines
         return begun, Execution(keyed.key, *begun.details(), begun)
 
-    def _record(self, keyed: Keyed, lead: Lead, code: int, headers: Headers, body: Optional[bytes]) -> None:
-        """Whatever fails here, the client has its response, and the library goes on storing it. ``body`` None: it is
-        too large to keep."""
-        with lead:
-            keep = USUAL
-            if self._keep is not None and (chosen := self._keep(code)) is not Keep.usual(code):
-                keep = _CODES[chosen]
-            try:
-                self._rules.settle(lead, keyed.request, keep, code, headers, body)
-            except InvalidArgument as error:
-                self._log.warning("%s", error)
-            except OnceflightError as error:
-                self._log.error("the response to a request isn't kept: %s", error)
-
-    def _first(self, method: str, answer: Answer, is_for_proxy: bool) -> Answer:
-        """The application's answer as its client gets it. A onceflight proxy also gets the application's decision about the
-        key, and follows it."""
+    def _first(self, method: str, answer: Answer) -> Answer:
+        """The application's answer with the status that its client gets."""
         self._cors.learn(answer.headers)
         code = self._rules.first_status(method, answer.code)
-        headers = [pair for pair in answer.headers if is_for_proxy or pair[0].lower() != "onceflight-keep"]
-        return Answer(code, headers, answer.body, answer.reason if code == answer.code else "")
+        return answer if code == answer.code else Answer(code, answer.headers, answer.body)
+
+    def _passed(self, asked: Asked, method: str, has_execution: bool, head: Answer) -> Answer:
+        """The answer to a request without a key. A onceflight proxy in front may know one."""
+        head = self._first(method, head) if has_execution else head
+        return head if self._field(asked, rules.ATTEMPT) is not None else head.telling()
 
     def _refused(self, asked: Asked, why: Union[int, OnceflightError]) -> Refused:
         reason = why if isinstance(why, int) else why.code
-        answer = self._rules.refuse(reason, self._field(asked, "accept"))
-        if answer.code == 503 and not isinstance(why, Overloaded):
+        answer = self._rules.refuse(reason, to_request("", partial(self._field, asked)))
+        if answer.code == 503 and not isinstance(why, (Overloaded, int)):
             self._log.error("a request is refused: %s", why)
         return Refused(answer)
+
+
+class LeadKeeper:
+    """The `Keeper` of a middleware's request. Whatever fails here, the client has its response, and the library goes on
+    storing it."""
+
+    is_due = False  # the table has a heartbeat
+
+    def __init__(self, middleware: Middleware[Any, Any], method: str, keyed: Keyed, lead: Lead) -> None:
+        self._middleware, self._method, self._request, self.lead = middleware, method, keyed.request, lead
+        self.most, self.finish_within = middleware._max_response, middleware._finish_within
+
+    def begin(self, head: Answer) -> Answer:
+        it = self._middleware
+        verdict = it._rules.judge(self._request, head, False, self._chosen(head), it._signs | HAS_BEGUN)
+        return it._first(self._method, head.telling(verdict.told))
+
+    def go_on(self) -> None:
+        """Is never due."""
+
+    def settle(self, answer: Answer, *, is_whole: bool = True, signs: int = 0) -> Answer:
+        it = self._middleware
+        with self.lead:
+            verdict = it._rules.settle(self.lead, self._request, answer, is_whole, self._chosen(answer), it._signs | signs)
+        if isinstance(verdict.fault, InvalidArgument):
+            it._log.warning("%s", verdict.fault)
+        elif verdict.fault is not None:
+            it._log.error("the response to a request isn't kept: %s", verdict.fault)
+        return it._first(self._method, answer.telling(verdict.told))
+
+    def fail(self, error: BaseException) -> None:
+        self.lead.__exit__(type(error), error, error.__traceback__)
+
+    def _chosen(self, answer: Answer) -> int:
+        keep = self._middleware._keep
+        return USUAL if keep is None or (chosen := keep(answer.code)) is Keep.usual(answer.code) else _CODES[chosen]

@@ -7,22 +7,32 @@ import json
 from ctypes import byref
 from typing import Callable, Iterable, List, Mapping, NamedTuple, Optional, Tuple
 
-from . import _native, _pages
+from . import _checks, _native, _pages
 from ._native import BYPASS, DEFAULT, REFUSED, ResponseHandle, check, lib, quick
+from .errors import OnceflightError
 from .outcome import Lead, Response
 
 Headers = List[Tuple[str, str]]
+Field = Callable[[str], Optional[str]]
+"""Finds a header of a request, by its name in lower case."""
 
 # As the header onceflight.h has them.
 USUAL, OFF, OPTIONAL, REQUIRED, KEEP, NOTHING_HAPPENED, MAY_HAVE_HAPPENED = range(7)
 INCOMPLETE, LENGTH_REQUIRED, NOT_EXECUTED, NO_RESPONSE = 400, 411, 503, 500
+SHOWS_ERRORS, TELLS_OF_AN_ERROR, HAS_WRITTEN, HAS_FAILED = 1, 2, 4, 8
+ONLY_DATABASE, AT_MOST_ONCE, HAS_BEGUN, BROKE_OFF = 16, 32, 64, 128
 UNKEPT = ctypes.c_size_t(-1).value
 """The length of a body that is too large to keep."""
 
 REPLAYED = ("Idempotent-Replayed", "true")
 PAGE = ("Content-Type", "text/html; charset=utf-8")
+DOCUMENT = ("Content-Type", "application/problem+json")
 
-EVENTS = ("text/event-stream", "multipart/x-mixed-replace")
+KEYS = ("idempotency-key", "x-idempotency-key")
+SAYS = "onceflight-keep"
+"""By this header an application decides about the key. Of all clients, only a onceflight proxy gets it."""
+ATTEMPT = "onceflight-attempt"
+"""A onceflight proxy sends this header with each request that has a key."""
 
 LONG = 1 << 14  # bytes, which take longer to read than the GIL takes to hand over
 
@@ -33,10 +43,22 @@ _NAME = _native.HttpName.name.offset
 _SCOPE = 32  # hexadecimal digits in front of the client's key
 
 
-def is_endless(headers: Headers) -> bool:
-    """Returns whether it is a stream of events, which can't be waited for, nor kept."""
-    kinds = [value.split(";")[0].strip().lower() for name, value in headers if name.lower() == "content-type"]
-    return any(kind in EVENTS for kind in kinds)
+class Defaults(NamedTuple):
+    """In seconds. The C library has them, and docs/http.md lists them."""
+
+    wait: float
+    keep: float
+    retry_after: float
+    finish_within: float
+
+    @classmethod
+    def of(cls, server: int) -> Defaults:
+        found = _native.HttpDefaults(ctypes.sizeof(_native.HttpDefaults))
+        check(quick.http_defaults_of(server, byref(found)))
+        return cls(*(getattr(found, f"{name}_ms") / 1000 for name in cls._fields))
+
+
+MIDDLEWARE, VIEW, VIEW_IN_WORKER = map(Defaults.of, range(3))
 
 
 class Answer(NamedTuple):
@@ -48,18 +70,24 @@ class Answer(NamedTuple):
     reason: str = ""
     """The application's own words for the code, where they are sent; they aren't kept."""
 
+    @property
+    def is_unframed(self) -> bool:
+        """Whether it may have a body, and has no ``Content-Length``."""
+        bodiless = self.code < 200 or self.code in (204, 304)
+        return not bodiless and not any(name.lower() == "content-length" for name, _ in self.headers)
+
     def framed(self, method: str) -> Answer:
         """Adds the length, unless the response may not have one."""
         if method == "HEAD":
             return self._replace(body=b"")
-        bodiless = self.code < 200 or self.code in (204, 304)
-        if bodiless or any(name.lower() == "content-length" for name, _ in self.headers):
+        if not self.is_unframed:
             return self
         return self._replace(headers=[*self.headers, ("Content-Length", str(len(self.body)))])
 
-    def unkept(self) -> Answer:
-        """For a onceflight proxy in front: it doesn't keep the response, and asks again."""
-        return self._replace(headers=[*self.headers, ("Onceflight-Keep", "no")])
+    def telling(self, told: str = "") -> Answer:
+        """With this ``Onceflight-Keep`` in place of the application's; by default with none."""
+        headers = [pair for pair in self.headers if pair[0].lower() != SAYS]
+        return self._replace(headers=[*headers, ("Onceflight-Keep", told)] if told else headers)
 
 
 class Refused(Exception):
@@ -82,6 +110,10 @@ class Verdict(NamedTuple):
     """The record: ``Rules.replay_stored`` reads it."""
     fault: Optional[Exception]
     """Why the response can't be kept whole, or its ``Onceflight-Keep`` was ignored."""
+    undoes: bool = False
+    """What the view has written is to be rolled back."""
+    told: str = ""
+    """For ``Answer.telling``."""
 
 
 class Keyed(NamedTuple):
@@ -101,17 +133,29 @@ class Keyed(NamedTuple):
         return bytes(self.record)[_NAME : _NAME + self.record.name_len]
 
 
-def _nothing() -> None:
-    """A request has no such header."""
+def no_field(name: str) -> None:
+    """Of a request without headers."""
+
+
+def key_of(field: Field) -> Optional[str]:
+    """The header with the key. The rules refuse several that differ."""
+    found = [value for value in map(field, KEYS) if value is not None]
+    return ",".join(dict.fromkeys(found)) if found else None
 
 
 def to_request(
-    method: str, *, scheme: str = "", body_len: int = 0, path_is_decoded: bool = True, **fields: Optional[bytes]
+    method: str, field: Field = no_field, *, scheme: str = "", body_len: int = 0, **fields: Optional[bytes]
 ) -> _native.HttpRequest:
-    """A request as the library reads it. Fields that are None aren't known, or aren't there."""
+    """A request as the library reads it, with a path that is decoded. Fields that are None aren't known, or aren't
+    there."""
     request = _native.HttpRequest(_REQUEST_SIZE, method.encode())
-    request.scheme = latin(scheme) or None
-    request.body_len, request.path_is_decoded = body_len, path_is_decoded
+    # A proxy that says nothing of the scheme may have undone TLS.
+    is_guessed = scheme == "http" and any(map(field, ("x-forwarded-for", "x-real-ip", "via")))
+    request.scheme = latin(field("x-forwarded-proto") or ("" if is_guessed else scheme)) or None
+    request.body_len, request.path_is_decoded = body_len, True
+    request.is_from_proxy = field(ATTEMPT) is not None
+    for name in "accept", "origin", "cookie", "content_encoding", "content_type":
+        fields.setdefault(name, latin(field(name.replace("_", "-")) or "") or None)
     for name, value in fields.items():
         if value is not None:
             setattr(request, name, value)
@@ -139,6 +183,7 @@ class Rules(_native.Handle):
         old_names: bool = False,
         page: Optional[_pages.Page] = None,
         document: Optional[_pages.Document] = None,
+        ignore_fields: Iterable[str] = (),
     ) -> None:
         self.changes_successes = successes is not None
         self._page, self._document = page, document
@@ -160,6 +205,7 @@ class Rules(_native.Handle):
             replay_all,
             old_names,
             None if template is None else template.encode(),
+            "\n".join(ignore_fields).encode(),
         )
         check(quick.http_new(byref(options), self._adopt()))
 
@@ -169,10 +215,9 @@ class Rules(_native.Handle):
         method: str,
         key: Optional[str],
         length: str = "",
-        accept: Callable[[], Optional[str]] = _nothing,
+        field: Field = no_field,
     ) -> bool:
-        """Returns whether a request has a key that counts. ``accept`` finds that header, for a request that is
-        refused."""
+        """Returns whether a request has a key that counts. Its other headers are read only if it may be refused."""
         header = None if key is None else latin(key)
         response = ResponseHandle()
         code = quick.http_check(
@@ -185,9 +230,10 @@ class Rules(_native.Handle):
             response._adopt(),
         )
         if code == REFUSED:
-            request = to_request(method, key=header, accept=latin(accept() or ""))
-            quick.http_check_for(self._pointer, requirement, byref(request), latin(length), response._adopt())
-            raise Refused(self._refusal(response))
+            request = byref(to_request(method, field, key=header))
+            code = quick.http_check_for(self._pointer, requirement, request, latin(length), response._adopt())
+        if code == REFUSED:
+            raise Refused(self._shown(_answer(response)))
         return check(code) != BYPASS
 
     def identify(self, request: _native.HttpRequest) -> Keyed:
@@ -196,35 +242,32 @@ class Rules(_native.Handle):
         calls = lib if request.payload_len > LONG or request.content_encoding_len else quick
         code = calls.http_identify(self._pointer, byref(request), byref(name), response._adopt())
         if code == REFUSED:
-            raise Refused(self._refusal(response))
+            raise Refused(self._shown(_answer(response)))
         check(code)
         key = bytes(name)[_KEY + _SCOPE : _KEY + name.key_len].decode()
         return Keyed(key, name, request, name.is_from_another != 0)
 
     def settle(
-        self, lead: Lead, request: _native.HttpRequest, keep: int, code: int, headers: Headers, body: Optional[bytes]
-    ) -> None:
-        """Settles the lead as the response says. ``body`` None: it is too large to keep."""
-        head = _head(headers)
-        length = UNKEPT if body is None else len(body)
-        lead._settle("http_settle_for", self._pointer, byref(request), keep, code, head, len(head), body, length)
-
-    def judge(
-        self, request: _native.HttpRequest, keep: int, code: int, headers: Headers, body: Optional[bytes]
+        self, lead: Lead, request: _native.HttpRequest, answer: Answer, is_whole: bool, keep: int, signs: int
     ) -> Verdict:
-        """Returns what a response says about its request, for a program that stores it itself. ``body`` None: it is too
-        large to keep.
-        """
-        head = _head(headers)
-        length = UNKEPT if body is None else len(body)
-        said = _native.HttpVerdict(ctypes.sizeof(_native.HttpVerdict))
-        result = quick.http_judge(self._pointer, byref(request), keep, code, head, len(head), body, length, byref(said))
+        """Settles the lead as the answer says. Whatever fails is the verdict's ``fault``."""
+        said, fault = _native.HttpVerdict(ctypes.sizeof(_native.HttpVerdict)), None
+        given = _given(answer, is_whole, keep, signs)
+        try:
+            lead._settle("http_settle_answer", self._pointer, byref(request), byref(given), byref(said))
+        except OnceflightError as error:
+            fault = error.with_traceback(None)
+        return _verdict(said, answer.code, b"", fault)
+
+    def judge(self, request: _native.HttpRequest, answer: Answer, is_whole: bool, keep: int, signs: int) -> Verdict:
+        """Returns what an answer says about its request, and settles nothing."""
+        said, given = _native.HttpVerdict(ctypes.sizeof(_native.HttpVerdict)), _given(answer, is_whole, keep, signs)
+        result = quick.http_judge_answer(self._pointer, byref(request), byref(given), byref(said))
         record = ResponseHandle()
         record._cell = ctypes.c_void_p(said.record)
         if not said.record:
             check(result)
-        ttl = None if said.ttl_ms == DEFAULT else said.ttl_ms / 1000
-        return Verdict(said.keep, ttl, *record.read(), _native.failure(result) if result else None)
+        return _verdict(said, *record.read(), _native.failure(result) if result else None)
 
     def replay_stored(self, request: _native.HttpRequest, code: int, data: bytes) -> Answer:
         """Makes the answer from what ``judge`` has returned to store."""
@@ -246,16 +289,16 @@ class Rules(_native.Handle):
         return self._replayed(response)
 
     def refuse(
-        self, reason: int, accept: Optional[str] = None, form: str = "", words: Optional[Mapping[str, str]] = None
+        self, reason: int, request: _native.HttpRequest, form: str = "", words: Optional[Mapping[str, str]] = None
     ) -> Answer:
         """Makes the answer for a request whose begin failed with this code; or for ``INCOMPLETE``,
-        ``LENGTH_REQUIRED``, ``NOT_EXECUTED``, ``NO_RESPONSE``. With the request's header ``Accept``, people get a page.
+        ``LENGTH_REQUIRED``, ``NOT_EXECUTED``, ``NO_RESPONSE``. People get a page.
         ``form`` is HTML for those who wait. ``words`` stand in a problem document in place of the usual ones.
         """
-        response, request = ResponseHandle(), to_request("", accept=latin(accept or ""))
+        response = ResponseHandle()
         check(quick.http_refuse_for(self._pointer, byref(request), reason, response._adopt()))
         answer = _answer(response)
-        if words is not None and PAGE not in answer.headers:
+        if words is not None and DOCUMENT in answer.headers:
             answer = answer._replace(body=json.dumps({**json.loads(answer.body), **words}).encode())
         return self._shown(answer, form)
 
@@ -263,13 +306,10 @@ class Rules(_native.Handle):
         answer = _answer(response)
         return answer if REPLAYED in answer.headers else self._shown(answer)
 
-    def _refusal(self, response: ResponseHandle) -> Answer:
-        return self._shown(_answer(response))
-
     def _shown(self, refusal: Answer, form: str = "") -> Answer:
         """The server's own page or document, if it has a function for that."""
         if PAGE not in refusal.headers:
-            if self._document is None:
+            if self._document is None or DOCUMENT not in refusal.headers:
                 return refusal
             kept = [pair for pair in refusal.headers if pair[0].lower() not in ("content-type", "content-length")]
             body = json.dumps(self._document(json.loads(refusal.body))).encode()
@@ -279,8 +319,21 @@ class Rules(_native.Handle):
         return refusal._replace(body=self._page(_pages.read(refusal.body, form)).encode())
 
 
-def _head(headers: Headers) -> bytes:
-    return "".join([f"{name}: {value}\r\n" for name, value in headers]).encode("latin-1")
+def _given(answer: Answer, is_whole: bool, keep: int, signs: int) -> _native.HttpAnswer:
+    head = "".join([f"{name}: {value}\r\n" for name, value in answer.headers]).encode("latin-1")
+    body, length = (answer.body, len(answer.body)) if is_whole else (None, UNKEPT)
+    size = ctypes.sizeof(_native.HttpAnswer)
+    return _native.HttpAnswer(size, answer.code, keep, head, len(head), body, length, None, 0, signs)
+
+
+def _verdict(said: _native.HttpVerdict, status: int, data: bytes, fault: Optional[Exception]) -> Verdict:
+    ttl = None if said.ttl_ms == DEFAULT else said.ttl_ms / 1000
+    return Verdict(said.keep, ttl, status, data, fault, bool(said.undoes), said.told.decode())
+
+
+def checked_fields(names: Iterable[str]) -> Tuple[str, ...]:
+    """The option ``ignore_fields``."""
+    return _checks._texts("ignore_fields", names, "a list of names", "sent_at", lambda name: name.isprintable())
 
 
 def latin(header: str) -> bytes:

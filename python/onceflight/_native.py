@@ -140,6 +140,7 @@ class HttpOptions(ctypes.Structure):
         ("replay_all", c_uint32),
         ("old_names", c_uint32),
         ("page", c_char_p),
+        ("ignore_fields", c_char_p),
     ]
 
 
@@ -172,11 +173,46 @@ class HttpRequest(ctypes.Structure):
         ("path_is_decoded", c_uint32),
         ("accept", c_char_p),
         ("accept_len", c_size_t),
+        ("origin", c_char_p),
+        ("origin_len", c_size_t),
+        ("is_from_proxy", c_uint64),
+    ]
+
+
+class HttpAnswer(ctypes.Structure):
+    _fields_ = [
+        ("struct_size", c_size_t),
+        ("status", c_int32),
+        ("keep", c_int32),
+        ("head", c_char_p),
+        ("head_len", c_size_t),
+        ("body", c_char_p),
+        ("body_len", c_size_t),
+        ("trailers", c_char_p),
+        ("trailers_len", c_size_t),
+        ("signs", c_uint64),
     ]
 
 
 class HttpVerdict(ctypes.Structure):
-    _fields_ = [("struct_size", c_size_t), ("ttl_ms", c_uint64), ("record", c_void_p), ("keep", c_int32)]
+    _fields_ = [
+        ("struct_size", c_size_t),
+        ("ttl_ms", c_uint64),
+        ("record", c_void_p),
+        ("keep", c_int32),
+        ("undoes", c_uint64),
+        ("told", ctypes.c_char * 32),
+    ]
+
+
+class HttpDefaults(ctypes.Structure):
+    _fields_ = [
+        ("struct_size", c_size_t),
+        ("wait_ms", c_uint64),
+        ("keep_ms", c_uint64),
+        ("retry_after_ms", c_uint64),
+        ("finish_within_ms", c_uint64),
+    ]
 
 
 class Slice(ctypes.Structure):
@@ -296,14 +332,12 @@ _PROTOTYPES: Dict[str, Tuple[Any, List[Any]]] = {
     "http_check": (c_int32, [c_void_p, c_int32, c_char_p, *_BYTES, c_char_p, POINTER(c_void_p)]),
     "http_check_for": (c_int32, [c_void_p, c_int32, POINTER(HttpRequest), c_char_p, POINTER(c_void_p)]),
     "http_identify": (c_int32, [c_void_p, POINTER(HttpRequest), POINTER(HttpName), POINTER(c_void_p)]),
-    "http_settle_for": (
+    "http_defaults_of": (c_int32, [c_int32, POINTER(HttpDefaults)]),
+    "http_settle_answer": (
         c_int32,
-        [c_void_p, c_uint64, c_void_p, POINTER(HttpRequest), c_int32, c_int32, *_BYTES, *_BYTES],
+        [c_void_p, c_uint64, c_void_p, POINTER(HttpRequest), POINTER(HttpAnswer), POINTER(HttpVerdict)],
     ),
-    "http_judge": (
-        c_int32,
-        [c_void_p, POINTER(HttpRequest), c_int32, c_int32, *_BYTES, *_BYTES, POINTER(HttpVerdict)],
-    ),
+    "http_judge_answer": (c_int32, [c_void_p, POINTER(HttpRequest), POINTER(HttpAnswer), POINTER(HttpVerdict)]),
     "http_replay_stored": (
         c_int32,
         [c_void_p, POINTER(HttpRequest), c_int32, *_BYTES, POINTER(c_void_p)],

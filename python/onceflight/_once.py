@@ -23,13 +23,12 @@ SQLAlchemy. ``Once`` itself does no I/O:
         with session.begin():                       # the view's transaction
             if not run(once.records.start(lead), on(session)):
                 raise Lost
-            status, headers, body = view()
-            verdict = once.judge(asked, status, headers, body)
+            verdict = once.judge(asked, Answer(*view()))
             if not run(once.settle(asked, lead, verdict), on(session)):
                 raise Lost                          # which rolls back
     except BaseException as error:
         with engine.begin() as connection:
-            run(once.settle(asked, lead, once.after(asked, error)), on(connection))
+            run(once.settle(asked, lead, once.judge(asked, error=error)), on(connection))
         raise
 
 A view that needs no transaction runs between ``turns`` and ``settle``, with a ``lease`` as long as it may take.
@@ -39,29 +38,53 @@ from __future__ import annotations
 
 import itertools
 import time
-from dataclasses import dataclass
-from typing import Callable, Dict, Iterable, Iterator, NamedTuple, Optional, Union
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Callable, Dict, Iterable, Iterator, NamedTuple, Optional, TypeVar, Union
 
 from . import _checks, _native
 from ._forms import FIELD as FIELD
 from ._forms import waiting_form
 from ._http_middleware import VERIFIED
 from ._http_rules import (
+    AT_MOST_ONCE,
+    HAS_FAILED,
     KEEP,
     MAY_HAVE_HAPPENED,
     NOTHING_HAPPENED,
+    ONLY_DATABASE,
+    SAYS,
     USUAL,
+    VIEW,
     Answer,
-    Headers,
+    Field,
     Rules,
     Verdict,
+    checked_fields,
     latin,
+    no_field,
     to_request,
 )
 from ._pages import Document, Page
-from ._records_in_sql import BRIEF, IN_PROGRESS, UNKNOWN, Claimed, Kept, Lead, Name, Records, Reply, Steps, Values, run
+from ._records_in_sql import (
+    BRIEF,
+    IN_PROGRESS,
+    MISMATCH,
+    UNKNOWN,
+    Claimed,
+    Kept,
+    Lead,
+    Name,
+    Records,
+    Reply,
+    Steps,
+    Values,
+    run,
+)
 from .errors import NothingHappened, NotKept, StoreFailed
 from .fingerprint import fingerprint
+
+T = TypeVar("T")
 
 REQUESTS, ROUTES = b"onceflight: requests", b"onceflight: routes"
 """The scopes of the records: those with a client's key, and those with a route's."""
@@ -69,16 +92,10 @@ REQUESTS, ROUTES = b"onceflight: requests", b"onceflight: routes"
 OWNER = "Onceflight-Owner"
 """Is kept with the answer to a route's key, and never sent: whose answer it is."""
 
-BRIEFLY = 10.0
-"""Seconds for which an answer is kept if its view has written something, and tells of an error. That may be a declined
-card, which was noted, or a mail that wasn't sent after the payment. So a second click doesn't pay, and another card can
-be tried later."""
-
 GUEST = "_onceflight_guest"
 """What a session calls a visitor who isn't logged in. Some kinds of sessions change their own name each time."""
 
 BUSY = StoreFailed.code
-MONTH = 30 * 24 * 3600.0
 LONG = 30.0
 """Seconds that a view may take if no lock says that it is at work. Then others hear that its outcome isn't known."""
 
@@ -116,7 +133,8 @@ class Asked:
     """The work changes nothing but this database. So after a rollback, nothing has happened."""
     lease: float = BRIEF
     """Seconds that the work may take, if it has no transaction."""
-    accept: str = ""
+    former: Optional[bytes] = None
+    """What an earlier release has stored as this payload's fingerprint."""
     form: str = ""
     """HTML for a person who is to wait."""
     only_waits: bool = False
@@ -151,9 +169,9 @@ class Once:
         self,
         dialect: str,
         *,
-        wait: float = 1,
-        keep_for: float = MONTH,
-        retry_after: float = 2,
+        wait: float = VIEW.wait,
+        keep_for: float = VIEW.keep,
+        ignore_fields: Iterable[str] = (),
         secret: Optional[bytes] = None,
         aliases: Iterable[str] = (),
         login_pages: Optional[Iterable[str]] = None,
@@ -164,7 +182,8 @@ class Once:
     ) -> None:
         self.records = Records(dialect)
         self.wait = _checks.seconds("wait", wait, 1)
-        self.keep_for = _checks.seconds("keep_for", keep_for, MONTH)
+        self.keep_for = _checks.seconds("keep_for", keep_for, 86400)
+        self.finish_within = VIEW.finish_within
         self.max_response = min(_checks.whole("max_response", max_response, 1 << 20), self.records.largest)
         if secret is not None:
             _checks.secret("secret", secret)
@@ -174,7 +193,7 @@ class Once:
         self.rules = Rules(
             strict_keys=False,
             strip=(),
-            retry_after=retry_after,
+            retry_after=VIEW.retry_after,
             max_request=max_request,
             successes=None,
             secret=secret,
@@ -184,6 +203,7 @@ class Once:
             login_pages=login_pages,
             page=page,
             document=document,
+            ignore_fields=checked_fields(ignore_fields),
         )
 
     def ask(
@@ -192,16 +212,14 @@ class Once:
         path: str,
         *,
         caller: Caller,
+        field: Field = no_field,
         key: Optional[str] = None,
         route: Optional[str] = None,
         body: bytes = b"",
         content_type: Optional[str] = None,
-        content_encoding: str = "",
         query: str = "",
         scheme: str = "",
         host: str = "",
-        cookie: str = "",
-        accept: str = "",
         waits: Optional[str] = None,
         hidden: Optional[str] = None,
         only_database: bool = False,
@@ -217,6 +235,7 @@ class Once:
         token. ``waits``: the field of that name, in a request of such a form."""
         request = to_request(
             method,
+            field,
             scheme=scheme,
             body_len=len(body),
             key=latin(key or "route"),
@@ -224,24 +243,22 @@ class Once:
             host=latin(host),
             path=path.encode("utf-8", "surrogateescape"),
             query=latin(query) or None,
-            cookie=latin(cookie),
             content_type=None if content_type is None else latin(content_type),
-            content_encoding=latin(content_encoding) or None,
             payload=body,
-            accept=latin(accept),
         )
         if route is not None:
             owner = fingerprint(b"caller", caller.principal).hex()
             form = "" if hidden is None else waiting_form(hidden)
             name = Name(ROUTES, route.encode())
-            return Asked(name, request, owner, only_database, lease, accept, form, waits is not None)
+            return Asked(name, request, owner, only_database, lease, None, form, waits is not None)
         keyed = self.rules.identify(request)
         # Staff read the second line.
         text = keyed.name + f"\n{method} {path}, {caller.label}".encode("utf-8", "replace")
         payload = bytes(keyed.record.fingerprint) if waits is None else _unhex(waits)
         form = "" if hidden is None else waiting_form(hidden, keyed.key, payload.hex())
         name = Name(REQUESTS, text, payload)
-        return Asked(name, request, "", only_database, lease, accept, form, waits is not None)
+        former = bytes(keyed.record.earlier_fingerprint) if waits is None else None
+        return Asked(name, request, "", only_database, lease, former, form, waits is not None)
 
     def turns(self, asked: Asked, wait: Optional[float] = None) -> Iterator[Turn]:
         """Take each turn in a short transaction of its own. The last one has the result: a Lead, or an Answer."""
@@ -264,7 +281,7 @@ class Once:
 
         def look() -> Steps[Optional[Claimed]]:
             nonlocal is_claimed
-            claimed = yield from self.records.look(asked.name)
+            claimed = yield from _by_either(asked, self.records.look)
             is_claimed = claimed == UNKNOWN
             return None if is_claimed else claimed
 
@@ -277,38 +294,39 @@ class Once:
                 if turn.pause:
                     break
 
-    def judge(self, asked: Asked, status: int, headers: Headers, body: Optional[bytes]) -> Verdict:
-        """What the view's answer says about the request. ``body`` None: it is streamed, and can't be kept."""
-        if asked.owner:
-            headers = [*headers, (OWNER, asked.owner)]
-        if body is not None and len(body) > self.max_response:
-            body = None
-        return self.rules.judge(asked.request, USUAL, status, headers, body)
-
-    @staticmethod
-    def undoes(asked: Asked, verdict: Verdict) -> bool:
-        """Whether the view has answered that it failed, and can run again once its transaction is rolled back."""
-        return asked.only_database and verdict.keep == MAY_HAVE_HAPPENED
-
-    def after(self, asked: Asked, error: BaseException) -> Verdict:
-        """What an exception of the view, or of the commit, says about the request, once all is rolled back."""
-        is_free = asked.only_database or isinstance(error, (NothingHappened, Lost))
-        return FREE if is_free else HELD
+    def judge(
+        self,
+        asked: Asked,
+        answer: Optional[Answer] = None,
+        *,
+        is_whole: bool = True,
+        signs: int = 0,
+        error: Optional[BaseException] = None,
+    ) -> Verdict:
+        """What the view's answer says about the request, with the signs that the framework has seen and what the view
+        has raised."""
+        signs |= AT_MOST_ONCE | (ONLY_DATABASE if asked.only_database else 0) | (0 if error is None else HAS_FAILED)
+        answer = answer or Answer(500, [], b"")
+        headers = [*answer.headers, (OWNER, asked.owner)] if asked.owner else answer.headers
+        is_undone = isinstance(error, (NothingHappened, Lost))
+        answer = answer._replace(headers=[(SAYS, "no")] if is_undone else headers)
+        is_whole = is_whole and len(answer.body) <= self.max_response
+        verdict = self.rules.judge(asked.request, answer, is_whole, USUAL, signs)
+        return verdict._replace(undoes=True) if is_undone else verdict
 
     def settle(self, asked: Asked, lead: Lead, verdict: Verdict) -> Steps[bool]:
         """False: another caller has taken over."""
         return self.records.settle(lead, verdict, None if asked.owner else self.keep_for)
 
-    def refuse(self, reason: int, asked: Optional[Asked] = None) -> Answer:
+    def refuse(self, reason: int, asked: Asked) -> Answer:
         """``reason`` is the ``code`` of an error such as Unknown, Timeout or StoreFailed; or ``NOT_EXECUTED`` or
         ``NO_RESPONSE``, if the view has failed."""
-        if asked is None:
-            return self.rules.refuse(reason)
         words = OF_ROUTES.get(reason) if asked.owner else None
-        return self.rules.refuse(reason, asked.accept, asked.form if reason == IN_PROGRESS else "", words)
+        return self.rules.refuse(reason, asked.request, asked.form if reason == IN_PROGRESS else "", words)
 
     def _claim(self, asked: Asked) -> Steps[Claimed]:
-        claimed = yield from self.records.claim(asked.name, lease=asked.lease, takes_over=asked.only_database)
+        claim = partial(self.records.claim, lease=asked.lease, takes_over=asked.only_database)
+        claimed = yield from _by_either(asked, claim)
         if isinstance(claimed, Lead) and claimed.token[0] < 3:  # by chance: a server's epochs may all be odd
             yield self.records.purge()
         return claimed
@@ -319,6 +337,30 @@ class Once:
         if owners and owners != [asked.owner]:
             return self.refuse(NotKept.code, asked)  # done, and what it came to is another caller's
         return answer._replace(headers=[pair for pair in answer.headers if pair[0].lower() != OWNER.lower()])
+
+
+class Streaming:
+    """The lead of a view whose rows are committed, and whose answer is still coming."""
+
+    def __init__(self, once: Once, asked: Asked, lead: Lead) -> None:
+        self.asked = replace(asked, only_database=False)  # no rollback undoes it any more
+        self._records, self._lead, self._due = once.records, lead, 0.0
+
+    @property
+    def is_due(self) -> bool:
+        return time.monotonic() >= self._due
+
+    def go_on(self) -> Steps[bool]:
+        self._due = time.monotonic() + LONG / 3
+        return self._records.go_on(self._lead, LONG)
+
+
+def _by_either(asked: Asked, ask: Callable[[Name], Steps[T]]) -> Steps[T]:
+    """Asks with today's fingerprint, and if the record has another one, with that of an earlier release."""
+    found = yield from ask(asked.name)
+    if found == MISMATCH and asked.former is not None:
+        found = yield from ask(asked.name._replace(fingerprint=asked.former))
+    return found
 
 
 def _unhex(digits: str) -> bytes:

@@ -10,10 +10,11 @@ text serves every driver, with threads and with tasks: see ``run``.
 | ``start`` | the work's, first | locks the record, or in SQLite the file |
 | ``settle`` | the work's, last | the result commits with the work's rows, or neither does |
 | ``settle`` | a short one, after a rollback | frees the key or holds it |
+| ``go_on`` | the work's, last; then short ones | the rows commit, and a stream's answer comes later |
 
-Nobody renews a lease. While the work goes on, its transaction has the lock, and the database gives that up when the
-process dies. A claimant that finds an old claim without a lock knows that its work has ended without a result. The
-lease only covers the moment between ``claim`` and ``start``, or all of the work if that has no transaction.
+Only a stream renews its lease. While the work goes on, its transaction has the lock, and the database gives that up
+when the process dies. A claimant that finds an old claim without a lock knows that its work has ended without a result.
+The lease only covers the moment between ``claim`` and ``start``, or all of the work if that has no transaction.
 """
 
 from __future__ import annotations
@@ -154,6 +155,14 @@ class Records:
             changed = yield self._abandon(lead)
         return (changed if isinstance(changed, int) else len(changed)) == 1
 
+    def go_on(self, lead: Lead, lease: float) -> Steps[bool]:
+        """Renews the lease. The work may have committed, so from now on nobody takes over. False: somebody has."""
+        changed = yield Query(f"UPDATE onceflight_records SET {self._going_on(lease)} WHERE {_LEADS}", lead._asdict())
+        return changed == 1
+
+    def _going_on(self, lease: float) -> str:
+        raise NotImplementedError
+
     def purge(self) -> Query:
         """Drops some of the records that have expired."""
         raise NotImplementedError
@@ -189,7 +198,8 @@ class Records:
 
 OLDEST_SQLITE = 3, 37
 
-HELD = "SELECT epoch FROM onceflight_records WHERE id = :id AND token = :token AND epoch = :epoch AND state = 1"
+_LEADS = "id = :id AND token = :token AND epoch = :epoch AND state = 1"
+HELD = f"SELECT epoch FROM onceflight_records WHERE {_LEADS}"
 
 
 class SqliteRecords(Records):
@@ -218,7 +228,8 @@ class SqliteRecords(Records):
         # With the lock, nobody else works in a transaction. A look without it couldn't be acted on.
         yield Query(_LOCK, {})
         token = os.urandom(16)
-        found = yield from self._look(name, token, takes_over)
+        is_held = takes_over and (yield Query(_KEPT_FOR_GOOD, {"id": name.id}))
+        found = yield from self._look(name, token, takes_over and not is_held)
         if not isinstance(found, tuple) or isinstance(found, Kept):
             return found
         attempt, checkpoint = found
@@ -270,6 +281,10 @@ class SqliteRecords(Records):
         rows = yield Query(HELD, lead._asdict())
         return bool(rows)
 
+    def _going_on(self, lease: float) -> str:
+        until, expires = _now() + int(lease * 1e9), _wall() + int(lease * 1000) + NEVER_MS
+        return f"lease_until = {until}, keep = {NEVER_MS}, expires = {expires}"
+
     def purge(self) -> Query:
         return Query(_sqlite("purge"), {"before": _wall() - 10_000, "max": 200})
 
@@ -304,11 +319,12 @@ class ServerRecords(Records):
             return found
         # Its lease is over. If a transaction has the record, the work goes on.
         rows = yield Query(
-            "SELECT epoch FROM onceflight_records WHERE id = :id FOR UPDATE SKIP LOCKED", {"id": name.id}
+            "SELECT keep IS NULL FROM onceflight_records WHERE id = :id FOR UPDATE SKIP LOCKED", {"id": name.id}
         )
         if not rows:
             return IN_PROGRESS
-        return (yield from self._claim(name, token, lease, takes_over, takes_over))
+        is_held = _rows(rows)[0][0]
+        return (yield from self._claim(name, token, lease, takes_over and not is_held, takes_over))
 
     def _claim(self, name: Name, token: bytes, lease: float, takes_over: bool, may_be_lost: bool) -> Steps[Claimed]:
         rows = yield self._query(
@@ -365,6 +381,9 @@ class PostgresRecords(ServerRecords):
             raise _were_dropped("DROP TYPE onceflight_claimed CASCADE")
         return bool(has_records and has_index and has_epochs and has_type)
 
+    def _going_on(self, lease: float) -> str:
+        return f"lease_until = clock_timestamp() + interval '{lease} s', keep = NULL, expires_at = 'infinity'"
+
     def _query(self, statement: str, **values: Any) -> Query:
         return Query(_postgres_text(statement, tuple(values)), values)
 
@@ -372,8 +391,12 @@ class PostgresRecords(ServerRecords):
 class MysqlRecords(ServerRecords):
     largest = 8 << 20  # MySQL takes a tenth of its redo log, 10 MB; MariaDB a packet of 16 MB, where quotes count twice
     _held = f"{HELD} FOR UPDATE"
+    _time = "timestampdiff(MICROSECOND, '1970-01-01', utc_timestamp(6))"
     lost = f"""state = 1 AND keep IS NULL AND (token = repeat(x'00', 16)
-        OR lease_until < timestampdiff(MICROSECOND, '1970-01-01', utc_timestamp(6)) - {QUIET * 1_000_000})"""
+        OR lease_until < {_time} - {QUIET * 1_000_000})"""
+
+    def _going_on(self, lease: float) -> str:
+        return f"lease_until = {self._time} + {int(lease * 1e6)}, keep = NULL, expires_at = {(1 << 63) - 1}"
 
     def are_complete(self) -> Steps[bool]:
         # The procedure is made last, so it is looked for first.
@@ -416,6 +439,9 @@ _PARTS = """
         LATERAL (SELECT to_regclass(here || 'records') AS records, to_regclass(here || 'epochs') AS epochs) AS found"""
 """What there is in the first schema, as the store looks for it. Not in another one of the ``search_path``: its orders
 may have the same numbers."""
+
+_KEPT_FOR_GOOD = f"SELECT 1 FROM onceflight_records WHERE id = :id AND state = 1 AND keep >= {NEVER_MS}"
+"""Finds a lead of SQLite that nobody may take over."""
 
 _LOCK = "UPDATE onceflight_meta SET value = value WHERE 0"
 """Changes nothing, and takes SQLite's write lock."""

@@ -16,24 +16,35 @@ All of this is synchronous. Asynchronous programs call it by ``AsyncSession.run_
 from __future__ import annotations
 
 import logging
+import sqlite3
 from contextlib import closing, contextmanager
 from functools import lru_cache
 from threading import Lock
-from typing import Any, Callable, Iterator, Optional, Set, Tuple, TypeVar, Union
+from typing import Any, Callable, Iterator, Optional, Set, TypeVar, Union
 from weakref import WeakSet
 
 from sqlalchemy import Connection, Engine, TextClause, event, text
-from sqlalchemy.exc import OperationalError
+from sqlalchemy.exc import DBAPIError, OperationalError
+from sqlalchemy.exc import TimeoutError as PoolTimeout
 from sqlalchemy.orm import Session, SessionTransactionOrigin
 from sqlalchemy.pool import ConnectionPoolEntry
 
-from . import _late_begin
-from ._http_rules import KEEP, MAY_HAVE_HAPPENED, NOT_EXECUTED, NOTHING_HAPPENED, Answer, Headers, Verdict
-from ._once import BRIEFLY, BUSY, FREE, HELD, LONG, Asked, Lost, Once, Turn
-from ._records_in_sql import BRIEF, Lead, Records, Reply, Values, run
+from . import _cors, _late_begin
+from ._http_rules import (
+    HAS_BEGUN,
+    HAS_WRITTEN,
+    KEEP,
+    MAY_HAVE_HAPPENED,
+    NOT_EXECUTED,
+    SHOWS_ERRORS,
+    TELLS_OF_AN_ERROR,
+    Answer,
+    Verdict,
+)
+from ._once import BUSY, FREE, HELD, LONG, Asked, Lost, Once, Streaming, Turn
+from ._records_in_sql import BRIEF, Lead, Records, Reply, Steps, Values, run
 from ._sqlite_log import Log
 from ._terms import Terms
-from .errors import NothingHappened
 
 T = TypeVar("T")
 
@@ -159,7 +170,16 @@ def is_locked(error: OperationalError) -> bool:
     return "locked" in str(error.orig)
 
 
+def is_away(error: BaseException) -> bool:
+    """Whether there is no connection to the database."""
+    if isinstance(error, DBAPIError):
+        return error.connection_invalidated or error.statement is None and not isinstance(error.orig, sqlite3.Error)
+    return isinstance(error, (OSError, PoolTimeout))
+
+
 class Work:
+    """It is the `Keeper` of its request."""
+
     error: Optional[BaseException] = None
     """What the view has raised."""
     came_back = False
@@ -176,7 +196,10 @@ class Work:
         self.once, self.asked, self.bind, self.session = once, asked, bind, session
         self._lead: Optional[Lead] = None
         self._connection: Optional[Connection] = None  # in the transaction that the view works in
-        self._verdict: Optional[Verdict] = None
+        self.most, self.finish_within = once.max_response, once.finish_within
+        self._answer: Optional[Answer] = None
+        self._is_whole, self._signs = True, 0
+        self._streaming: Optional[Streaming] = None
         self._is_joined = False  # the transaction is the application's
         self._has_changes = False
         self._has_committed = session is None  # as far as we know
@@ -187,14 +210,18 @@ class Work:
 
     def take(self, turn: Turn) -> None:
         """Takes a turn of ``once.turns``, in a transaction of its own."""
-        make_tables(self.bind)
         try:
+            make_tables(self.bind)
             with short_transaction(self.bind) as execute:
                 turn.take(execute)
-        except OperationalError as error:
-            if not is_locked(error):
+        except Exception as error:
+            if is_away(error):
+                log.error("%s is refused, because the database is away: %s", self.what, error)
+                turn.result, turn.pause = self.refuse(BUSY), 0
+            elif isinstance(error, OperationalError) and is_locked(error):
+                turn.put_off()
+            else:
                 raise
-            turn.put_off()
 
     def start(self, lead: Lead) -> Optional[Answer]:
         """Begins the view's transaction. An answer: the view mustn't run."""
@@ -210,11 +237,12 @@ class Work:
             else:
                 self._lend(self.session)
         except BaseException as error:
-            try:
-                self._roll_back()
-            finally:
-                self._settle_apart(FREE)  # nothing has happened yet
-            if isinstance(error, Lost) or isinstance(error, OperationalError) and is_locked(error):
+            with self._unless_away():
+                try:
+                    self._roll_back()
+                finally:
+                    self._settle_apart(FREE)  # nothing has happened yet
+            if isinstance(error, Lost) or is_away(error) or isinstance(error, OperationalError) and is_locked(error):
                 return self.refuse(BUSY)
             raise
         return None
@@ -232,79 +260,119 @@ class Work:
             return session is not None and session.in_transaction()
         return self._has_changes or bool(session.new or session.dirty or session.deleted)
 
-    def judge(self, status: int, headers: Headers, body: Optional[bytes]) -> None:
-        """Takes the view's answer. ``body`` None: it is a stream."""
-        verdict = self.once.judge(self.asked, status, headers, body)
-        if verdict.fault is not None:
-            log.warning("%s: %s", self.what, verdict.fault)
-        if verdict.keep == KEEP:
-            if self.came_back and status == 200 or self._tells_of_an_error and not self._has_committed:
-                verdict = FREE
-            elif self._tells_of_an_error:
-                verdict = verdict._replace(ttl=BRIEFLY)
-        self._verdict = verdict
+    def note(self, answer: Answer, *, is_whole: bool = True, signs: int = 0) -> None:
+        """Takes the view's answer, for a commit that comes before ``settle``."""
+        self._answer, self._is_whole, self._signs = answer, is_whole, signs
+
+    def begin(self, head: Answer) -> Answer:
+        """What the view has committed becomes final now. If a commit is still to come, the answer waits for that."""
+        self.note(head, is_whole=False, signs=HAS_BEGUN)
+        verdict = self._judge()
+        self._answer = None  # no commit may store half of it
+        if verdict.keep != KEEP:
+            return self.settle(head, is_whole=False)
+        if not self.awaits_commit:
+            assert self._lead is not None, "it leads"
+            self._streaming = Streaming(self.once, self.asked, self._lead)
+            if not self._end(verdict, self._streaming.go_on):
+                raise RuntimeError("another request has taken over")
+            self.asked = self._streaming.asked
+        return head.telling(verdict.told)
 
     @property
-    def _tells_of_an_error(self) -> bool:
-        """And of no success. Usually the view then redirects to the form, where the customer tries another card."""
-        return bool(self.said & {"error", "danger"}) and "success" not in self.said
+    def is_due(self) -> bool:
+        return self._lead is not None and self._streaming is not None and self._streaming.is_due
 
-    def finish(self) -> Optional[Answer]:
-        """Commits what the view has committed, and its answer. Returns what the client gets in place of that."""
-        if self._lead is None:
-            return None
-        verdict, stays = self._decide()
+    def go_on(self) -> None:
+        assert self._streaming is not None, "it is due"
+        with self._unless_away():
+            self._apart(self._streaming.go_on)
+
+    def settle(self, answer: Answer, *, is_whole: bool = True, signs: int = 0) -> Answer:
+        self.note(answer, is_whole=is_whole, signs=signs)
+        verdict = self._judge()
+        if self._finish(verdict):
+            return answer.telling(verdict.told)
+        if not is_whole:
+            raise RuntimeError("another request has taken over")
+        return _cors.granted(self.refuse(BUSY), answer.headers)
+
+    def fail(self, error: BaseException) -> None:
+        self.error = self.error or error
+        self._finish(self._judge())
+
+    def _judge(self) -> Verdict:
+        # Usually a view with such a message redirects to the form, where the customer tries another card.
+        tells_of_an_error = bool(self.said & {"error", "danger"}) and "success" not in self.said
+        signs = self._signs | SHOWS_ERRORS * self.came_back | TELLS_OF_AN_ERROR * tells_of_an_error
+        signs |= HAS_WRITTEN * self._has_committed
+        return self.once.judge(self.asked, self._answer, is_whole=self._is_whole, signs=signs, error=self.error)
+
+    def _finish(self, verdict: Verdict) -> bool:
+        """Commits what the view has committed, and its answer. False: another request has taken over."""
+        lead = self._lead
+        if lead is None:
+            return True
+        if verdict.fault is not None:
+            log.warning("%s: %s", self.what, verdict.fault)
         if verdict.keep == MAY_HAVE_HAPPENED:
             log.error("%s: it isn't known whether this took effect", self.what)
-        if not stays:
+        try:
+            return self._end(verdict, lambda: self.once.settle(self.asked, lead, verdict))
+        finally:
+            self._lead = None
+
+    def _end(self, verdict: Verdict, steps: Callable[[], Steps[bool]]) -> bool:
+        """Ends the view's transaction with these steps."""
+        if verdict.undoes:
             self._roll_back()
         connection = self._connection
         if connection is None or self._is_joined:
             self._let_go()
-            if self._lead is not None and not self._settle_apart(verdict):
+            if not self._apart(steps):
                 log.error("%s: the answer isn't kept, because the view took too long", self.what)
-            return None
+            return True
         try:
             self._take_back()
             if self._has_savepoint and verdict.keep == KEEP:
                 connection.exec_driver_sql(f"RELEASE {SAVEPOINT}")  # fails if what the view has committed is gone
-            if not run(self.once.settle(self.asked, self._lead, verdict), on(connection)):
+            if not run(steps(), on(connection)):
                 raise Lost
             self._commit(connection)
         except Lost:
             self._roll_back()
             log.error("%s: another request has taken over, so this one was rolled back", self.what)
-            return self.refuse(BUSY)
+            return False
         except BaseException:
             # Nobody knows whether it was committed. If it was, this changes nothing.
             self._roll_back()
             self._settle_apart(HELD)
             raise
-        self._lead = None
-        return None
+        return True
 
-    def _decide(self) -> Tuple[Verdict, bool]:
-        """What becomes of the key, and whether the view's commits stay. After an exception they do, as without us,
-        unless it says that nothing happened."""
-        verdict = self._verdict or HELD
-        if self.error is None and self.once.undoes(self.asked, verdict):
-            return FREE, False
-        if self.error is None or verdict.keep == NOTHING_HAPPENED and not isinstance(self.error, NothingHappened):
-            return verdict, True
-        verdict = self.once.after(self.asked, self.error)
-        return verdict, verdict.keep != NOTHING_HAPPENED
+    @contextmanager
+    def _unless_away(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:
+            if not is_away(error):
+                raise
+            log.error("%s: the database is away: %s", self.what, error)
 
     @property
     def what(self) -> str:
         return self.asked.name.key.decode("utf-8", "replace").split("\n")[-1]
 
-    def _settle_apart(self, verdict: Verdict) -> bool:
+    def _settle_apart(self, verdict: Verdict) -> None:
         lead, self._lead = self._lead, None
         assert lead is not None, "it is settled once"
+        self._apart(lambda: self.once.settle(self.asked, lead, verdict))
+
+    def _apart(self, steps: Callable[[], Steps[bool]]) -> bool:
         for _ in range(3):
             try:
                 with short_transaction(self.bind) as execute:
-                    return run(self.once.settle(self.asked, lead, verdict), execute)
+                    return run(steps(), execute)
             except OperationalError as error:
                 if not is_locked(error):
                     raise
@@ -415,9 +483,9 @@ class Work:
         event.listen(session, "before_commit", self._write_answer)
 
     def _write_answer(self, session: Session) -> None:
-        if self._lead is not None and self._verdict is not None and self.error is None:
+        if self._lead is not None and self._answer is not None and self.error is None:
             lead, self._lead = self._lead, None
-            if not run(self.once.settle(self.asked, lead, self._verdict), on(session.connection())):
+            if not run(self.once.settle(self.asked, lead, self._judge()), on(session.connection())):
                 raise Lost
 
     def _let_go(self) -> None:

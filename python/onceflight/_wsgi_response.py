@@ -1,14 +1,15 @@
-"""An application's response: whole before anything is sent, unless it is too large to keep, or a stream of events."""
+"""An application's response: whole before anything is sent, unless it has no length, or is too large to keep."""
 
 from __future__ import annotations
 
-import io
+import time
 from http.client import responses
 from itertools import chain
-from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Tuple, Union
+from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Tuple
 from wsgiref.util import FileWrapper
 
-from ._http_rules import Answer, Headers, is_endless
+from ._http_rules import Answer, Headers
+from ._recording import Keeper, Recording, Stream, has_no_length
 
 Environ = Dict[str, Any]
 Write = Callable[[bytes], object]
@@ -27,51 +28,73 @@ def tell(answer: Answer, environ: Environ, start_response: StartResponse) -> Lis
     return [answer.body]
 
 
-class Rest:
-    """A response that is sent as it comes."""
+def head_of(status: str, headers: Headers) -> Answer:
+    return Answer(int(status[:3]), list(headers), b"", status[4:])
 
-    def __init__(self, begun: List[bytes], pieces: Iterator[bytes], close: Callable[[], object]) -> None:
-        self._pieces = chain(begun, pieces)
-        self.close = close
 
-    def __iter__(self) -> Iterator[bytes]:
-        return self._pieces
+def changed(change: Callable[[Answer], Answer], start_response: StartResponse) -> StartResponse:
+    """For an application whose response gets another head."""
+
+    def starting(status: str, headers: Headers, *exc_info: Any) -> Write:
+        head = head_of(status, headers)
+        answer = change(head)
+        if answer == head:
+            return start_response(status, headers, *exc_info)
+        return start(answer, lambda *head: start_response(*head, *exc_info))
+
+    return starting
 
 
 class Collector:
-    """What an application speaks to in the server's place.
+    """What an application speaks to in the server's place."""
 
-    A response with more than ``most`` bytes, or without an end, isn't collected: ``outgrown`` is given its head, sends it, and gives the
-    server's ``write``."""
-
-    def __init__(self, method: str, most: int, outgrown: Callable[[Answer], Write]) -> None:
-        self._head: Optional[Tuple[str, Headers]] = None
-        self._has_body = method != "HEAD"
-        self._most, self._outgrown = most, outgrown
+    def __init__(self, environ: Environ, start_response: StartResponse, keeper: Keeper) -> None:
+        self._environ, self._start_response, self._keeper = environ, start_response, keeper
+        self._method = environ["REQUEST_METHOD"]
+        self._recording: Optional[Recording] = None
         self._began = False
-        self._body = io.BytesIO()
-        self._send: Optional[Write] = None  # the server's, from when the application's own write() has outgrown
+        self._left_at: Optional[float] = None
+        self._send: Optional[Write] = None  # the server's, from when the head is sent
+        self._rest: Iterator[bytes] = iter(())
+        self._close: Callable[[], object] = lambda: None
+        self._stream: Optional[Stream] = None
 
-    def collect(self, app: App, environ: Environ) -> Union[Answer, Iterable[bytes]]:
-        """Calls an application, and closes what it returned, unless that is the rest of its response."""
-        environ["wsgi.file_wrapper"] = FileWrapper  # the server's own may be for sending alone
-        returned = app(environ, self.start_response)
-        close = getattr(returned, "close", lambda: None)
-        rest = None
+    def collect(self, app: App) -> Iterable[bytes]:
+        """Calls an application, and returns what the server is to send."""
+        self._environ["wsgi.file_wrapper"] = FileWrapper  # the server's own may be for sending alone
         try:
-            pieces = iter(returned)
-            for piece in pieces:
-                if self._send is not None:
-                    self._send(piece)
-                elif not self._takes(piece):
-                    self._outgrown(self._answer(b""))
-                    rest = Rest([self._collected(), piece], pieces, close)
-                    return rest
-        finally:
-            if rest is None:
-                close()
-        self._started()
-        return [] if self._send is not None else self._answer(self._body.getvalue())
+            returned = app(self._environ, self.start_response)
+            self._close = getattr(returned, "close", self._close)
+            try:
+                stream = self._read(returned)
+            except BaseException:
+                self._close()
+                raise
+            if stream is not None:
+                return stream
+            self._close()
+            answer = self._keeper.settle(self._started().take())
+        except BaseException as error:
+            self._keeper.fail(error)
+            raise
+        return tell(answer, self._environ, self._start_response)
+
+    @property
+    def has_sent(self) -> bool:
+        return self._send is not None
+
+    def _read(self, returned: Iterable[bytes]) -> Optional[Iterable[bytes]]:
+        """Collects all pieces, or returns them as they come."""
+        self._rest = iter(returned)
+        while self._stream is None:
+            piece = next(self._rest, None)
+            if piece is None:
+                break
+            if self._stream is not None:  # the application has used write() meanwhile
+                self._rest = chain([piece], self._rest)
+            elif begun := self._take(piece, is_whole=isinstance(returned, (list, tuple))):
+                return _Begun(begun, self._stream)
+        return self._stream
 
     def start_response(
         self, status: str, headers: Headers, exc_info: Optional[Tuple[Any, Any, Any]] = None
@@ -82,37 +105,56 @@ class Collector:
                     raise exc_info[1].with_traceback(exc_info[2])
             finally:
                 exc_info = None  # else this frame holds itself
-        elif self._head is not None:
+        elif self._recording is not None:
             raise AssertionError("start_response was called before, and without exc_info")
-        self._head = status, list(headers)
+        self._recording = Recording(head_of(status, headers), self._keeper.most)
         return self.write
 
     def write(self, piece: bytes) -> None:
-        if self._send is None and not self._takes(piece):
-            self._send = self._outgrown(self._answer(b""))
-            self._send(self._collected())
-        if self._send is not None:
-            self._send(piece)
+        if self._stream is None:
+            pieces = self._take(piece, is_whole=False)
+        else:
+            self._stream.add(piece)
+            pieces = [piece]
+        try:
+            for piece in pieces if self._left_at is None else ():
+                self._send(piece)
+        except OSError:  # so servers say that the client has left
+            self._left_at = time.monotonic()
+        if self._left_at is not None:
+            if not self._stream.is_recorded or time.monotonic() > self._left_at + self._keeper.finish_within:
+                raise OSError("the client has left")
 
-    def _takes(self, piece: bytes) -> bool:
-        """Collects a piece, unless that is too much."""
-        _, headers = self._started()
+    def _take(self, piece: bytes, is_whole: bool) -> List[bytes]:
+        """Collects a piece. Returns what is to be sent now, if the response goes on as it comes."""
+        recording = self._started()
         self._began = self._began or bool(piece)
-        if self._has_body:
-            if is_endless(headers) or self._body.tell() + len(piece) > self._most:
-                return False
-            self._body.write(piece)
-        return True
+        if self._method == "HEAD" or not piece:
+            return []
+        if not recording.add(piece):
+            begun = recording.take()
+            head, pieces, recording = self._keeper.settle(begun, is_whole=False), [begun.body, piece], None
+        elif not is_whole and has_no_length(self._method, recording.head):
+            head, pieces = self._keeper.begin(recording.head), [piece]
+        else:
+            return []
+        rest = iter(lambda: next(self._rest, None), None)
+        self._stream = Stream(rest, lambda: self._close(), self._keeper, recording)
+        self._send = start(head, self._start_response)
+        return pieces
 
-    def _collected(self) -> bytes:
-        collected, self._body = self._body.getvalue(), io.BytesIO()
-        return collected
-
-    def _answer(self, body: bytes) -> Answer:
-        status, headers = self._started()
-        return Answer(int(status[:3]), headers, body, status[4:])
-
-    def _started(self) -> Tuple[str, Headers]:
-        if self._head is None:
+    def _started(self) -> Recording:
+        if self._recording is None:
             raise AssertionError("the application hasn't called start_response")
-        return self._head
+        return self._recording
+
+
+class _Begun:
+    """What was read of a response, and the rest."""
+
+    def __init__(self, begun: List[bytes], rest: Stream) -> None:
+        self._pieces = chain(begun, rest)
+        self.close = rest.close
+
+    def __iter__(self) -> Iterator[bytes]:
+        return self._pieces

@@ -3,8 +3,8 @@
 app = Idempotency(app, "sqlite:/var/lib/shop/once.db")
 
 What a client sees, what becomes of a key, and the options are those of `onceflight.wsgi`: its tables hold
-here. Processes of both kinds over one store replay each other's responses. WebSockets, lifespan, and requests
-without a key pass through untouched.
+here. Processes of both kinds over one store replay each other's responses. WebSockets and lifespan pass
+through untouched.
 
 The event loop waits for no other request and for no store: who waits has a place in the table's event queue,
 and threads of the middleware's own tell the store.
@@ -30,7 +30,6 @@ import asyncio
 import io
 import logging
 import os
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from inspect import isawaitable
@@ -38,12 +37,12 @@ from typing import Any, Awaitable, Callable, Dict, Optional, Set, Tuple, TypeVar
 from urllib.parse import unquote_to_bytes
 
 from . import _cors, _django
-from ._asgi_response import App, Client, Collector, Message, Receive, Scope, Send, encoded, head, start, tell
-from ._http_middleware import EXECUTION, Execution, Keep, Middleware, Requirement, known_as
-from ._http_rules import INCOMPLETE, Answer, Keyed, Refused
+from ._asgi_response import App, Client, Collector, Message, Receive, Scope, Send, changed, head, header_of, tell
+from ._http_middleware import EXECUTION, Execution, Keep, LeadKeeper, Middleware, Requirement, known_as
+from ._http_rules import INCOMPLETE, NOT_EXECUTED, Answer, Keyed, Refused, key_of
 from ._pages import Problem
 from ._request import make_http_request
-from .errors import OnceflightError, StoreFailed, Timeout
+from .errors import NothingHappened, OnceflightError, StoreFailed, Timeout
 from .outcome import Begun, Lead
 from .table import Table
 
@@ -51,7 +50,6 @@ __all__ = ["EXECUTION", "Execution", "Idempotency", "Keep", "Problem", "Requirem
 
 T = TypeVar("T")
 
-ATTEMPT = "onceflight-attempt"  # a onceflight proxy sends this header with each request that has a key
 HEADERS_ASKED = _cors.HEADERS_ASKED.encode()
 STORE_TIMEOUT = 5.0  # the table's default
 THREADS = 8  # that wait for the store at once
@@ -59,7 +57,7 @@ THREADS = 8  # that wait for the store at once
 
 def authorization(scope: Scope) -> bytes:
     """The header that tells who calls."""
-    return (_header(scope, b"authorization") or "").encode("latin-1")
+    return (header_of(scope, "authorization") or "").encode("latin-1")
 
 
 def user(scope: Scope) -> bytes:
@@ -128,23 +126,19 @@ class Idempotency(Middleware[App, Scope]):
         method = scope["method"]
         if method == "OPTIONS" and (asked := self._field(scope, _cors.HEADERS_ASKED)) is not None:
             return await self._allow(asked, scope, receive, send)
-        header = self._key(scope)
+        header = key_of(partial(self._field, scope))
         try:
             checked = self._check(scope, method, scope["path"], header, self._field(scope, "content-length") or "")
-            is_for_proxy = self._field(scope, ATTEMPT) is not None
-            if isinstance(checked, Execution):
-                first = partial(self._first, method, is_for_proxy=is_for_proxy)
-                return await self._app({**scope, EXECUTION: checked}, receive, _changed(first, send))
-            if not checked or header is None:
-                return await self._app(scope, receive, send)
+            has_execution = isinstance(checked, Execution)
+            if has_execution or not checked or header is None:
+                passed = changed(partial(self._passed, scope, method, has_execution), send)
+                return await self._app({**scope, EXECUTION: checked} if has_execution else scope, receive, passed)
             body = await self._read(scope, header, receive)
             caller = self._principal(scope)
             if isawaitable(caller):
                 caller = await caller
             keyed = self._keyed(scope, method, header, body, caller)
             begun = await self._begin(scope, keyed)
-            if isinstance(begun, Answer) and is_for_proxy:
-                begun = begun.unkept()
         except Refused as refused:
             begun = refused.answer
         if isinstance(begun, Answer):
@@ -158,7 +152,7 @@ class Idempotency(Middleware[App, Scope]):
         headers = [pair for pair in scope["headers"] if pair[0] != HEADERS_ASKED]
         if others:
             headers.append((HEADERS_ASKED, others.encode("latin-1")))
-        await self._app({**scope, "headers": headers}, receive, _changed(partial(self._cors.allow, keys), send))
+        await self._app({**scope, "headers": headers}, receive, changed(partial(self._cors.allow, keys), send))
 
     async def _readable(self, scope: Scope, answer: Answer) -> Answer:
         """The answer as a page of another origin may read it."""
@@ -177,22 +171,23 @@ class Idempotency(Middleware[App, Scope]):
         asked = {**scope, "method": "OPTIONS", "headers": headers}
         if question.is_of_server:
             asked.update(path="*", raw_path=b"*", query_string=b"")
-        collector = Collector("HEAD", 0)
-        whole: asyncio.Future[Optional[Answer]] = asyncio.get_running_loop().create_future()
+        heads = []
 
         async def send(message: Message) -> None:
-            answer = collector.take(message)
-            if answer is not None:
-                whole.set_result(answer)
+            if message["type"] == "http.response.start":
+                heads.append(head(message))
+            elif not message.get("more_body", False):
+                nobody.end()
 
+        nobody = Client(_never, send, 0)
         try:
-            await self._app(asked, _Replaying(b"", whole, _never), send)
+            await self._app(asked, _replaying(b"", nobody), send)
+            return heads[0]
         except Exception:  # then it allows nothing
             return _cors.NOTHING
-        return (whole.result() if whole.done() else None) or _cors.NOTHING
 
     def _field(self, scope: Scope, name: str) -> Optional[str]:
-        return _header(scope, name.encode())
+        return header_of(scope, name)
 
     def _scheme(self, scope: Scope) -> str:
         return scope.get("scheme", "")
@@ -278,8 +273,8 @@ class Idempotency(Middleware[App, Scope]):
         headers = [pair for pair in scope["headers"] if pair[0] != b"accept-encoding"]
         headers.append((b"accept-encoding", b"identity"))
         scope = {**scope, "headers": headers, "extensions": extensions, EXECUTION: execution}
-        client = Client(send)
-        task = loop.create_task(self._execute(keyed, lead, scope, _Replaying(body, whole, receive), whole, client))
+        client, keeper = Client(receive, send, self._finish_within), LeadKeeper(self, scope["method"], keyed, lead)
+        task = loop.create_task(self._execute(keeper, scope, body, whole, client))
         self._executions.add(task)
         task.add_done_callback(self._executions.discard)
         try:
@@ -293,51 +288,34 @@ class Idempotency(Middleware[App, Scope]):
         await asyncio.shield(task)
 
     async def _execute(
-        self,
-        keyed: Keyed,
-        lead: Lead,
-        scope: Scope,
-        receive: _Replaying,
-        whole: asyncio.Future[Optional[Answer]],
-        client: Client,
+        self, keeper: LeadKeeper, scope: Scope, body: bytes, whole: asyncio.Future[Optional[Answer]], client: Client
     ) -> None:
-        method = scope["method"]
-        collector = Collector(method, self._max_response)
+        aside = partial(self._aside, keeper.lead)
+        collector = Collector(scope["method"], keeper, aside, client)
 
         async def send(message: Message) -> None:
-            answer = collector.take(message)
-            if collector.is_endless:
-                receive.ends_with_client.set()
-            if answer is not None:
-                kept = None if collector.is_outgrown else answer.body
-                await self._aside(lead, self._record, keyed, lead, answer.code, answer.headers, kept)
-                answer = self._first(method, answer, self._field(scope, ATTEMPT) is not None)
-                if kept is not None:
-                    whole.set_result(answer)
-                    return
-                await start(answer, client.send)
-                await client.send({"type": "http.response.body", "body": answer.body, "more_body": True})
-            if collector.is_outgrown and message["type"] == "http.response.body":
-                await client.send(message)
-                if collector.is_endless and client.has_left():
-                    raise OSError("the client has left")  # as servers say it; nothing else would end the stream
-                if collector.is_whole:
-                    whole.set_result(None)
+            if await collector.send(message):
+                whole.set_result(await collector.end(collector.whole()))
+                client.end()
 
         try:
-            await self._app(scope, receive, send)
+            await self._app(scope, _replaying(body, client), send)
             if not whole.done():
                 raise RuntimeError("the application returned before its response was whole")
+        except BaseException as error:
+            if client.is_overdue and isinstance(error, Exception):  # we have ended it, and nobody has failed
+                return await collector.break_off()
+            if not keeper.lead.settled:
+                await aside(partial(keeper.fail, error))
+            if not isinstance(error, NothingHappened) or collector.has_sent or whole.done():
+                raise
+            whole.set_result(await self._readable(scope, self._refused(scope, NOT_EXECUTED).answer))
         finally:
-            if not lead.settled:
-                await self._aside(lead, lead.__exit__, *sys.exc_info())
+            client.end()
 
-    async def _aside(self, lead: Lead, settle: Callable[..., None], *arguments: Any) -> None:
+    async def _aside(self, lead: Lead, call: Callable[[], T]) -> T:
         """Settles where the loop doesn't wait for the store."""
-        if lead._core.durable:
-            await self._in_own_thread(settle, *arguments)
-        else:
-            settle(*arguments)
+        return await self._in_own_thread(call) if lead._core.durable else call()
 
     async def _in_own_thread(self, call: Callable[..., T], *arguments: Any) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._own_threads(), call, *arguments)
@@ -350,44 +328,16 @@ class Idempotency(Middleware[App, Scope]):
         return self._threads[process]
 
 
-class _Replaying:
-    """What an execution receives: the request's body, and a disconnect when its response is whole. Of a stream of events it also
-    hears when the client leaves."""
+def _replaying(body: bytes, client: Client) -> Receive:
+    """What an execution receives: the request's body, and a disconnect when its response is over."""
+    messages = [{"type": "http.request", "body": body, "more_body": False}]
 
-    def __init__(self, body: bytes, whole: asyncio.Future[Optional[Answer]], receive: Receive) -> None:
-        self._messages = [{"type": "http.request", "body": body, "more_body": False}]
-        self._whole, self._receive = whole, receive
-        self.ends_with_client = asyncio.Event()
+    async def receive() -> Message:
+        return messages.pop() if messages else await client.disconnect()
 
-    async def __call__(self) -> Message:
-        if self._messages:
-            return self._messages.pop()
-        streams = asyncio.ensure_future(self.ends_with_client.wait())
-        try:
-            await asyncio.wait((self._whole, streams), return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            streams.cancel()
-        return {"type": "http.disconnect"} if self._whole.done() else await self._receive()
+    return receive
 
 
 async def _never() -> Message:
     """Receives from nobody."""
     return await asyncio.Event().wait()
-
-
-def _changed(change: Callable[[Answer], Answer], send: Send) -> Send:
-    """For an application whose response gets another head."""
-
-    async def tell_changed(message: Message) -> None:
-        if message["type"] == "http.response.start":
-            answer = change(head(message))
-            message = {**message, "status": answer.code, "headers": encoded(answer.headers)}
-        await send(message)
-
-    return tell_changed
-
-
-def _header(scope: Scope, name: bytes) -> Optional[str]:
-    """Several of one name are joined, as in WSGI."""
-    values = [value.decode("latin-1") for field, value in scope["headers"] if field == name]
-    return ("; " if name == b"cookie" else ",").join(values) if values else None

@@ -34,14 +34,28 @@ from flask import (
 from sqlalchemy import Connection, Engine, create_engine
 from sqlalchemy.orm import Session, sessionmaker
 from werkzeug.exceptions import InternalServerError
+from werkzeug.wrappers import Response as BaseResponse
 
+from . import _cors
 from ._forms import FIELD, FORM, UPLOAD, WAITS, Html, guest_of, has_errors, hidden_field, is_form, payload
-from ._http_rules import NO_RESPONSE, NOT_EXECUTED, OFF, OPTIONAL, REQUIRED, Answer, Headers, Refused, requirement_of
-from ._once import GUEST, MONTH, Asked, Caller, Once, caller_of
+from ._http_rules import (
+    NO_RESPONSE,
+    NOT_EXECUTED,
+    OFF,
+    OPTIONAL,
+    REQUIRED,
+    VIEW_IN_WORKER,
+    Answer,
+    Headers,
+    Refused,
+    key_of,
+    requirement_of,
+)
+from ._once import GUEST, Asked, Caller, Once, caller_of
 from ._pages import Document, Page, Problem
 from ._sqlalchemy_work import Work, lease_of
 from ._terms import DECLARED, HONOURED, TERMS, Key, Terms, check_order
-from ._wsgi_response import App, Collector, Environ, StartResponse, Write, start, tell
+from ._wsgi_response import App, Collector, Environ, StartResponse, Write, changed, tell
 from .errors import NothingHappened
 from .sqlalchemy import UnknownOutcome, unknown_outcomes
 
@@ -67,11 +81,11 @@ class Idempotency:
     |-|-|
     | ``db``: an ``SQLAlchemy`` of Flask-SQLAlchemy, a ``scoped_session``, an ``Engine``, or its URL | that of the app |
     | ``user()``: what identifies who is logged in, or None | Flask-Login's user; or ``session["user_id"]`` |
-    | ``wait``: seconds that a request waits for another with its key | 1 |
-    | ``keep_for``: seconds for which an answer is kept | 30 days |
+    | ``wait``: seconds that a request waits for another with its key | see docs/http.md |
+    | ``keep_for``: seconds for which an answer is kept | see docs/http.md |
     | ``page``: what people read who are refused something: a template, or a function of a ``Problem`` | a plain one |
     | ``document``: a function that turns the problem document, a dict, into the JSON that programs get | the document |
-    | ``secret``, ``aliases``, ``login_pages``: see docs/http.md | |
+    | ``secret``, ``aliases``, ``login_pages``, ``ignore_fields``: see docs/http.md | |
     """
 
     def __init__(
@@ -80,13 +94,14 @@ class Idempotency:
         db: Any = None,
         *,
         user: Optional[Callable[[], Any]] = None,
-        wait: float = 1,
-        keep_for: float = MONTH,
+        wait: float = VIEW_IN_WORKER.wait,
+        keep_for: float = VIEW_IN_WORKER.keep,
         page: Optional[Page] = None,
         document: Optional[Document] = None,
         secret: Optional[bytes] = None,
         aliases: Iterable[str] = (),
         login_pages: Optional[Iterable[str]] = None,
+        ignore_fields: Iterable[str] = (),
     ) -> None:
         self._db, self._user = db, user
         options: Dict[str, Any] = {
@@ -97,6 +112,7 @@ class Idempotency:
             "secret": secret,
             "aliases": aliases,
             "login_pages": login_pages,
+            "ignore_fields": ignore_fields,
         }
         self._rules: Callable[[str], Once] = lru_cache(maxsize=None)(lambda dialect: Once(dialect, **options))
         self._engine: Callable[[str], Engine] = lru_cache(maxsize=None)(create_engine)
@@ -156,9 +172,7 @@ class Idempotency:
             return view()
         except NothingHappened as error:
             work.error = error
-            if error.response is not None:
-                return error.response
-            return _response(work.refuse(NOT_EXECUTED))
+            return error.response if _is_response(error.response) else _response(work.refuse(NOT_EXECUTED))
         except BaseException as error:
             work.error = error
             raise
@@ -181,7 +195,6 @@ class Idempotency:
 
     def _ask(self, once: Once, terms: Terms, names: Mapping[str, Any], lease: float) -> Optional[Asked]:
         """Which record a request is about. None: it has no key, and needs none. Raises Refused."""
-        accept = request.headers.get("Accept", "")
         endpoint = request.endpoint or ""
         if hasattr(current_app.view_functions.get(endpoint), "view_class"):  # whose methods do different things
             endpoint += f".{request.method.lower()}"
@@ -190,7 +203,7 @@ class Idempotency:
             key = self._key(terms)
             needed = REQUIRED if terms.is_key_needed else OPTIONAL
             length = "" if is_form(request.mimetype) else str(request.content_length or "")
-            if not once.rules.check(needed, request.method, key, length, lambda: accept):
+            if not once.rules.check(needed, request.method, key, length, request.headers.get):
                 return None
         content_type: Optional[str] = None
         body = b""
@@ -206,33 +219,31 @@ class Idempotency:
             request.method,
             request.script_root + request.path,
             caller=self._caller(key),
+            field=request.headers.get,
             key=key,
             route=route,
             body=body,
             content_type=content_type,
-            content_encoding=request.headers.get("Content-Encoding", ""),
             query=request.query_string.decode("latin-1"),
             scheme=request.scheme,
             host=request.host,
-            cookie=request.headers.get("Cookie", ""),
-            accept=accept,
             waits=request.form.get(WAITS) if request.mimetype == FORM else None,
-            hidden=_csrf_field() if accept else None,
+            hidden=_csrf_field() if request.headers.get("Accept") else None,
             only_database=terms.only_database,
             lease=lease,
         )
 
     def _key(self, terms: Terms) -> Optional[str]:
         """The header, or a form's hidden field."""
-        header = request.headers.get("Idempotency-Key") or request.headers.get("X-Idempotency-Key")
+        header = key_of(request.headers.get)
         if header or request.method != "POST":
             return header
         if request.mimetype == FORM and (terms.is_key_needed or 0 < (request.content_length or 0) <= SHORT):
             _read()
-            return request.form.get(FIELD)
+            return request.form.get(FIELD, header)
         if request.mimetype == UPLOAD and terms.is_key_needed:  # any other view may want to read the files itself
-            return request.form.get(FIELD)
-        return None
+            return request.form.get(FIELD, header)
+        return header
 
     def _caller(self, key: Optional[str]) -> Caller:
         user, guest = self.user(), session.get(GUEST, "")
@@ -355,6 +366,14 @@ def _note_message(app: Flask, category: str, **_: Any) -> None:
         work.said.add(category)
 
 
+def _is_response(value: Any) -> bool:
+    """Whether a view has chosen what its client gets: a response, a body with a status, or a page. Flask would send any
+    other text or data as a success."""
+    if isinstance(value, tuple):
+        return any(isinstance(part, (int, BaseResponse)) for part in value) or _is_response(value[0])
+    return isinstance(value, BaseResponse) or isinstance(value, str) and value.lstrip().startswith("<")
+
+
 def _response(answer: Answer) -> Response:
     return Response(answer.body, answer.code, answer.headers)
 
@@ -366,6 +385,8 @@ class _Outside:
         self._flask, self._app = flask, app
 
     def __call__(self, environ: Environ, start_response: StartResponse) -> Iterable[bytes]:
+        if "HTTP_ONCEFLIGHT_ATTEMPT" not in environ:
+            start_response = changed(Answer.telling, start_response)
         if requirement_of(environ["REQUEST_METHOD"]) == OFF:
             return self._app(environ, start_response)
         environ[OUTSIDE] = True
@@ -382,53 +403,51 @@ class _Outside:
         except BaseException as error:
             work: Optional[Work] = environ.pop(WORK, None)
             if work is not None:
-                work.error = work.error or error
-                work.finish()
+                work.fail(error)
             raise
         work = environ.pop(WORK, None)
         if work is not None:
-            return self._finish(work, begun[0], pieces, environ, start_response)
+
+            def application(_: Environ, start_collecting: StartResponse) -> Iterable[bytes]:
+                start_collecting(*begun[0])
+                return pieces
+
+            return Collector(environ, start_response, _Keeper(self._flask, environ, work)).collect(application)
         replay: Optional[Answer] = environ.pop(REPLAY, None)
         if replay is not None:  # as it was, with the session that it has set
             getattr(pieces, "close", lambda: None)()
-            return tell(replay, environ, start_response)
+            return tell(_cors.granted(replay, begun[0][1]), environ, start_response)
         return pieces
 
-    def _finish(
-        self,
-        work: Work,
-        begun: Tuple[str, Headers],
-        pieces: Iterable[bytes],
-        environ: Environ,
-        start_response: StartResponse,
-    ) -> Iterable[bytes]:
-        def outgrown(head: Answer) -> Write:
-            work.judge(head.code, head.headers, None)
-            refusal = work.finish()
-            if refusal is not None:
-                raise RuntimeError("another request has taken over")
-            return start(head, start_response)
 
-        def application(_: Environ, start_collecting: StartResponse) -> Iterable[bytes]:
-            start_collecting(*begun)
-            return pieces
+class _Keeper:
+    """A view's work, whose customer learns that they may have paid if it fails."""
 
-        collector = Collector(environ["REQUEST_METHOD"], work.once.max_response, outgrown)
-        collected = collector.collect(application, environ)
-        if not isinstance(collected, Answer):
-            return collected
-        work.judge(collected.code, collected.headers, collected.body)
-        has_failed = work.error is not None and collected.body == _NO_ANSWER
+    def __init__(self, flask: Flask, environ: Environ, work: Work) -> None:
+        self._flask, self._environ, self._work = flask, environ, work
+        self.most, self.finish_within = work.most, work.finish_within
+        self.go_on, self.fail = work.go_on, work.fail
+        self._has_begun = False
+
+    @property
+    def is_due(self) -> bool:
+        return self._work.is_due
+
+    def begin(self, head: Answer) -> Answer:
+        self._has_begun = True
+        return self._work.begin(head)
+
+    def settle(self, answer: Answer, *, is_whole: bool = True, signs: int = 0) -> Answer:
         try:
-            answer = work.finish() or collected
+            first = self._work.settle(answer, is_whole=is_whole, signs=signs)
+            if self._work.error is None or answer.body != _NO_ANSWER:
+                return first
         except Exception:
+            if self._has_begun or not is_whole:  # only an answer that breaks off can say so
+                raise
             self._flask.logger.exception("the view's transaction can't be committed")
-            has_failed = True
-        if has_failed:
-            with self._flask.request_context(environ):  # for a page of the application's own
-                answer = work.refuse(NO_RESPONSE)
-        headers = [pair for pair in answer.headers if pair[0].lower() != "onceflight-keep"]
-        return tell(answer._replace(headers=headers), environ, start_response)
+        with self._flask.request_context(self._environ):  # for a page of the application's own
+            return _cors.granted(self._work.refuse(NO_RESPONSE), answer.headers)
 
 
 _NO_ANSWER = InternalServerError().get_body().encode()

@@ -8,8 +8,8 @@ bodies those of RFC 9457.
 
 docs/http.md has the rules: which requests are executed, what a client is answered, and which responses the key keeps.
 
-The response of a request with a key is whole before the client has any of it: a record comes first. One that is
-too large to keep is passed on as it comes, and so is a stream of events. What has no key passes through untouched.
+A response with a length is stored before the client has any of it. One without, such as a stream of events, is passed
+on as it comes, and stored before its end is sent. A request without a key only loses the header ``Onceflight-Keep``.
 
 Processes: the table is opened by the first request that needs it, in the process that serves it. So a server
 may fork its workers when it likes (gunicorn, with or without ``--preload``; uWSGI), as long as no request is
@@ -26,14 +26,13 @@ from typing import Any, Callable, Iterable, Iterator, Optional, Union
 from wsgiref.util import FileWrapper
 
 from . import _cors, _django
-from ._http_middleware import EXECUTION, Execution, Keep, Middleware, Requirement, known_as
-from ._http_rules import INCOMPLETE, LENGTH_REQUIRED, Answer, Headers, Keyed, Refused
+from ._http_middleware import EXECUTION, Execution, Keep, LeadKeeper, Middleware, Requirement, known_as
+from ._http_rules import INCOMPLETE, LENGTH_REQUIRED, NOT_EXECUTED, Answer, Keyed, Refused, key_of
 from ._pages import Problem
 from ._request import make_http_request
-from ._wsgi_response import App, Collector, Environ, StartResponse, Write, start, tell
-from .errors import OnceflightError, StoreFailed
+from ._wsgi_response import App, Collector, Environ, StartResponse, changed, head_of, tell
+from .errors import NothingHappened, OnceflightError, StoreFailed
 
-ATTEMPT = "HTTP_ONCEFLIGHT_ATTEMPT"  # a onceflight proxy sends this header with each request that has a key
 HEADERS_ASKED = "HTTP_ACCESS_CONTROL_REQUEST_HEADERS"
 
 __all__ = ["EXECUTION", "Execution", "Idempotency", "Keep", "Problem", "Requirement", "authorization", "django_user", "user"]
@@ -74,8 +73,10 @@ class Idempotency(Middleware[App, Environ]):
     | ``login_pages``: paths, or parts of them. A redirect there says that nothing was executed | ``login``, ``signin``, ``auth``, ... |
     | ``replay_all``: replays every answer, whatever it says | no |
     | ``strip``: names of headers that aren't kept | what is of the connection, ``Date``, ``Content-Length`` |
-    | ``wait``: seconds a request waits for another with its key; 0: it is answered 409 at once | 10 |
-    | ``retry_after``: seconds that a client is told to wait | 1 |
+    | ``wait``: seconds a request waits for another with its key; 0: it is answered 409 at once | see docs/http.md |
+    | ``retry_after``: seconds that a client is told to wait | see docs/http.md |
+    | ``finish_within``: seconds that a stream may go on after its client has left | see docs/http.md |
+    | ``ignore_fields``: fields of forms and members of JSON that don't count in a payload | tokens of forms |
     | ``max_request``: the longest body of a request with a key, in bytes | 16 MiB |
     | ``successes``: the status of a POST's or PATCH's success at first, and when it is repeated | its own |
     | ``secret``: 16 bytes to hash callers and payloads with, the same in all processes | a public one |
@@ -113,15 +114,14 @@ class Idempotency(Middleware[App, Environ]):
         method = environ["REQUEST_METHOD"]
         if method == "OPTIONS" and HEADERS_ASKED in environ:
             return self._allow(environ, start_response)
-        header, length = self._key(environ), environ.get("CONTENT_LENGTH") or ""
+        header, length = key_of(partial(self._field, environ)), environ.get("CONTENT_LENGTH") or ""
         try:
             checked = self._check(environ, method, _path(environ), header, length)
-            if isinstance(checked, Execution):
+            has_execution = isinstance(checked, Execution)
+            if has_execution:
                 environ.update({EXECUTION: checked, "wsgi.file_wrapper": FileWrapper})  # as with a key
-                first = partial(self._first, method, is_for_proxy=ATTEMPT in environ)
-                return self._app(environ, _changed(first, start_response))
-            if not checked or header is None:
-                return self._app(environ, start_response)
+            if has_execution or not checked or header is None:
+                return self._app(environ, changed(partial(self._passed, environ, method, has_execution), start_response))
             keyed = self._keyed(environ, method, header, self._read(environ, header, length))
             return self._answer(environ, keyed, start_response)
         except Refused as refused:
@@ -132,7 +132,7 @@ class Idempotency(Middleware[App, Environ]):
         others, keys = _cors.split(environ.pop(HEADERS_ASKED))
         if others:
             environ[HEADERS_ASKED] = others
-        return self._app(environ, _changed(partial(self._cors.allow, keys), start_response))
+        return self._app(environ, changed(partial(self._cors.allow, keys), start_response))
 
     def _readable(self, environ: Environ, answer: Answer) -> Answer:
         """The answer as a page of another origin may read it."""
@@ -153,8 +153,14 @@ class Idempotency(Middleware[App, Environ]):
         asked.update({"REQUEST_METHOD": "OPTIONS", "wsgi.input": io.BytesIO()})
         if question.is_of_server:
             asked.update(SCRIPT_NAME="", PATH_INFO="*", QUERY_STRING="")
+        heads = []
         try:
-            return Collector("HEAD", 0, lambda head: io.BytesIO().write).collect(self._app, asked)
+            pieces = self._app(asked, lambda status, headers, *_: heads.append(head_of(status, headers)) or io.BytesIO().write)
+            try:
+                next(iter(pieces), None)
+            finally:
+                getattr(pieces, "close", lambda: None)()
+            return heads[-1]
         except Exception:  # then it allows nothing
             return _cors.NOTHING
 
@@ -187,22 +193,17 @@ class Idempotency(Middleware[App, Environ]):
             told = self._begun(environ, keyed, table.begin(keyed.name, same_thread=True, _request=request))
         except OnceflightError as error:
             raise self._refused(environ, error) from error
-        is_for_proxy = ATTEMPT in environ
         if isinstance(told, Answer):
-            told = self._readable(environ, told)
-            return tell(told.unkept() if is_for_proxy else told, environ, start_response)
+            return tell(self._readable(environ, told), environ, start_response)
         lead, environ[EXECUTION] = told
-
-        def outgrown(head: Answer) -> Write:
-            self._record(keyed, lead, head.code, head.headers, None)
-            return start(self._first(method, head, is_for_proxy), start_response)
-
-        with lead, _uncompressed(environ):  # what it raises abandons
-            collected = Collector(method, self._max_response, outgrown).collect(self._app, environ)
-            if not isinstance(collected, Answer):
-                return collected
-            self._record(keyed, lead, collected.code, collected.headers, collected.body)
-        return tell(self._first(method, collected, is_for_proxy), environ, start_response)
+        collector = Collector(environ, start_response, LeadKeeper(self, method, keyed, lead))
+        try:
+            with _uncompressed(environ):
+                return collector.collect(self._app)
+        except NothingHappened:
+            if collector.has_sent:
+                raise
+            raise self._refused(environ, NOT_EXECUTED) from None
 
     def _field(self, environ: Environ, name: str) -> Optional[str]:
         return environ.get(_name(name))
@@ -224,16 +225,6 @@ def _path(environ: Environ) -> str:
 def _name(header: str) -> str:
     name = header.upper().replace("-", "_")
     return name if name in ("CONTENT_TYPE", "CONTENT_LENGTH") else f"HTTP_{name}"
-
-
-def _changed(change: Callable[[Answer], Answer], start_response: StartResponse) -> StartResponse:
-    """For an application whose response gets another head."""
-
-    def starting(status: str, headers: Headers, *exc_info: Any) -> Write:
-        answer = change(Answer(int(status[:3]), headers, b"", status[4:]))
-        return start(answer, lambda *head: start_response(*head, *exc_info))
-
-    return starting
 
 
 @contextmanager

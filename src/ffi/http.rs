@@ -7,15 +7,17 @@ use std::time::Duration;
 use http::{HeaderName, Method, StatusCode};
 
 use super::code::{CallFailure, ONCEFLIGHT_BYPASS, ONCEFLIGHT_OK, ONCEFLIGHT_REFUSED, entry};
+use super::http_reply::message;
 use super::http_request::{HttpRequest, onceflight_http_request};
-use super::http_response::answer;
 use super::key::text;
 use super::options::ONCEFLIGHT_DEFAULT;
 use super::out::Out;
-use super::request::{Versioned, read};
+use super::request::{OutFields, Versioned, read};
 use super::response::onceflight_response;
-use crate::http::internal::{Format, LatestCallers, Rules, key};
-use crate::http::{Keep, Problem, Requirement};
+use crate::http::defaults::Defaults;
+use crate::http::internal::{LatestCallers, Rules};
+use crate::http::reply::Recipient;
+use crate::http::{Keep, Problem, Requirement, key};
 
 /// The usual rule: the method decides whether a request needs a key, and the status decides whether a
 /// response is kept.
@@ -80,6 +82,9 @@ pub struct onceflight_http_options {
     /// which says whether they have paid, and {advice}, which says what to do; also {status}, and {name}, the last
     /// part of the problem's type. {form} becomes the comment "<!-- form -->". NULL: a plain page.
     pub page: *const c_char,
+    /// Fields of forms and members of JSON that don't count in a payload, one in each line. NULL: only the usual tokens
+    /// of forms.
+    pub ignore_fields: *const c_char,
 }
 
 // SAFETY: repr(C), struct_size first, integers and raw pointers only.
@@ -100,6 +105,65 @@ pub unsafe extern "C" fn onceflight_http_new(
         let rules = if options.is_null() { Rules::default() } else { unsafe { rules(options) }? };
         let made = onceflight_http { rules, callers: LatestCallers::default() };
         out.put(Box::into_raw(Box::new(made)));
+        Ok(ONCEFLIGHT_OK)
+    })
+}
+
+/// For onceflight_http_defaults_of: a middleware before any application.
+pub const ONCEFLIGHT_HTTP_MIDDLEWARE: i32 = 0;
+/// For onceflight_http_defaults_of: a view that keeps its records in the application's database.
+pub const ONCEFLIGHT_HTTP_VIEW: i32 = 1;
+/// For onceflight_http_defaults_of: such a view in a server where a request that waits holds one of a few workers.
+pub const ONCEFLIGHT_HTTP_VIEW_IN_WORKER: i32 = 2;
+
+/// The times that docs/http.md lists; start from ONCEFLIGHT_HTTP_DEFAULTS_INIT.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct onceflight_http_defaults {
+    /// sizeof(onceflight_http_defaults).
+    pub struct_size: usize,
+    /// How long a request waits for another one with its key.
+    pub wait_ms: u64,
+    /// How long an answer stays.
+    pub keep_ms: u64,
+    /// When a refused client should try again.
+    pub retry_after_ms: u64,
+    /// How long a stream may go on after its client has left.
+    pub finish_within_ms: u64,
+}
+
+// SAFETY: repr(C), struct_size first, integers only.
+unsafe impl Versioned for onceflight_http_defaults {
+    const FIRST: usize = size_of::<Self>();
+}
+
+/// Returns the defaults of a kind of server.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn onceflight_http_defaults_of(
+    server: i32,
+    defaults: *mut onceflight_http_defaults,
+) -> i32 {
+    entry(|| {
+        // SAFETY: NULL, or the caller's to write.
+        let out = unsafe { OutFields::reset(defaults, "defaults") }?;
+        let it = match server {
+            ONCEFLIGHT_HTTP_MIDDLEWARE => Defaults::MIDDLEWARE,
+            ONCEFLIGHT_HTTP_VIEW => Defaults::VIEW,
+            ONCEFLIGHT_HTTP_VIEW_IN_WORKER => Defaults::VIEW_IN_WORKER,
+            other => {
+                let text =
+                    format!("{other} isn't a kind of server; pass ONCEFLIGHT_HTTP_MIDDLEWARE");
+                return Err(CallFailure::invalid(text));
+            }
+        };
+        let ms = |time: Duration| time.as_secs() * 1000;
+        out.put(&onceflight_http_defaults {
+            struct_size: 0,
+            wait_ms: ms(it.wait),
+            keep_ms: ms(it.keep),
+            retry_after_ms: ms(it.retry_after),
+            finish_within_ms: ms(it.finish_within),
+        });
         Ok(ONCEFLIGHT_OK)
     })
 }
@@ -155,6 +219,8 @@ unsafe fn rules(options: *const onceflight_http_options) -> Result<Rules, CallFa
     if let Some(pages) = text(options.login_pages, "login_pages")? {
         rules.login_pages = pages.split_ascii_whitespace().map(Into::into).collect();
     }
+    let ignored = text(options.ignore_fields, "ignore_fields")?.unwrap_or_default();
+    rules.ignored_fields = ignored.lines().map(Into::into).collect();
     rules.replay_all = options.replay_all != 0;
     rules.old_names = options.old_names != 0;
     rules.successes = match (options.first_status, options.repeated_status) {
@@ -227,13 +293,15 @@ pub unsafe extern "C" fn onceflight_http_requirement(method: *const c_char) -> i
 /// _MAY_HAVE_HAPPENED.
 #[unsafe(no_mangle)]
 pub extern "C" fn onceflight_http_keep(status: i32) -> i32 {
-    entry(|| {
-        Ok(match Keep::usual(self::status(status)?) {
-            Keep::Response => ONCEFLIGHT_HTTP_KEEP,
-            Keep::NothingHappened => ONCEFLIGHT_HTTP_NOTHING_HAPPENED,
-            Keep::MayHaveHappened => ONCEFLIGHT_HTTP_MAY_HAVE_HAPPENED,
-        })
-    })
+    entry(|| Ok(code_of(Keep::usual(self::status(status)?))))
+}
+
+pub(super) fn code_of(keep: Keep) -> i32 {
+    match keep {
+        Keep::Response => ONCEFLIGHT_HTTP_KEEP,
+        Keep::NothingHappened => ONCEFLIGHT_HTTP_NOTHING_HAPPENED,
+        Keep::MayHaveHappened => ONCEFLIGHT_HTTP_MAY_HAVE_HAPPENED,
+    }
 }
 
 /// Decides whether to read the body of a request. ONCEFLIGHT_OK: read it, and call onceflight_http_identify.
@@ -263,7 +331,7 @@ pub unsafe extern "C" fn onceflight_http_check(
 }
 
 /// onceflight_http_check for a server that has the request: where its accept prefers HTML, as browsers do, a refusal
-/// is a page for people. Only method, key and accept are read.
+/// is a page for people. A call of gRPC needs no key, unless requirement says so. The payload isn't read.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_check_for(
     http: *const onceflight_http,
@@ -277,7 +345,9 @@ pub unsafe extern "C" fn onceflight_http_check_for(
         refusable(http, response, |http| {
             let request = HttpRequest::read(request)?;
             let requirement = match requirement {
-                ONCEFLIGHT_HTTP_USUAL => self::requirement(request.asked.method),
+                ONCEFLIGHT_HTTP_USUAL => {
+                    self::requirement(request.asked.method).of(&request.asked.recipient)
+                }
                 ONCEFLIGHT_HTTP_OFF => Requirement::Off,
                 ONCEFLIGHT_HTTP_OPTIONAL => Requirement::Optional,
                 ONCEFLIGHT_HTTP_REQUIRED => Requirement::Required,
@@ -297,7 +367,7 @@ pub unsafe extern "C" fn onceflight_http_check_for(
                         .map(|()| ONCEFLIGHT_OK)
                 }
             };
-            Ok(checked.map_err(|problem| (problem, request.asked.format)))
+            Ok(checked.map_err(|problem| (problem, request.asked.recipient)))
         })
     }
 }
@@ -324,7 +394,7 @@ pub(super) fn check_len(rules: &Rules, len: usize) -> Result<(), Problem> {
 pub(super) unsafe fn refusable(
     http: *const onceflight_http,
     response: *mut *mut onceflight_response,
-    call: impl FnOnce(&onceflight_http) -> Result<Result<i32, (Problem, Format)>, CallFailure>,
+    call: impl FnOnce(&onceflight_http) -> Result<Result<i32, (Problem, Recipient)>, CallFailure>,
 ) -> i32 {
     entry(|| {
         // SAFETY: the caller's promise.
@@ -332,8 +402,8 @@ pub(super) unsafe fn refusable(
             unsafe { (Out::reset(response, std::ptr::null_mut(), "response")?, http_ref(http)?) };
         Ok(match call(http)? {
             Ok(code) => code,
-            Err((problem, format)) => {
-                out.put(answer(&http.rules, &problem, format));
+            Err((problem, to)) => {
+                out.put(message(&http.rules.refusal(&to, &problem)));
                 ONCEFLIGHT_REFUSED
             }
         })

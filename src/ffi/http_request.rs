@@ -11,8 +11,9 @@ use super::request::{OutFields, Versioned, read};
 use super::response::onceflight_response;
 use crate::error::Error;
 use crate::fingerprint::Fingerprint;
-use crate::http::Problem;
-use crate::http::internal::{Format, ReceivedRequest, key};
+use crate::http::internal::ReceivedRequest;
+use crate::http::reply::Recipient;
+use crate::http::{Problem, key};
 use crate::idempotency::internal::Former;
 use crate::store::RecordKey;
 
@@ -77,6 +78,13 @@ pub struct onceflight_http_request {
     pub accept: *const u8,
     /// In bytes.
     pub accept_len: usize,
+    /// The header Origin: a replay has no Access-Control- headers that were meant for another one. NULL: there is none.
+    pub origin: *const u8,
+    /// In bytes.
+    pub origin_len: usize,
+    /// 1: it has the header Onceflight-Attempt, so a onceflight proxy sent it. Then answers tell the proxy what became of
+    /// the key.
+    pub is_from_proxy: u64,
 }
 
 // SAFETY: repr(C), struct_size first, integers and raw pointers only.
@@ -148,7 +156,7 @@ pub unsafe extern "C" fn onceflight_http_identify(
             if named.is_ok() {
                 out.put(&made);
             }
-            Ok(named.map(|()| ONCEFLIGHT_OK).map_err(|problem| (problem, request.asked.format)))
+            Ok(named.map(|()| ONCEFLIGHT_OK).map_err(|problem| (problem, request.asked.recipient)))
         })
     }
 }
@@ -178,6 +186,9 @@ impl HttpRequest<'_> {
             // SAFETY: the caller's promise.
             Some(unsafe { text(it.scheme, "scheme") }?.to_bytes())
         };
+        let content_type = some(it.content_type, it.content_type_len, "content_type")?;
+        let accept = some(it.accept, it.accept_len, "accept")?;
+        let origin = some(it.origin, it.origin_len, "origin")?;
         Ok(Self {
             key: some(it.key, it.key_len, "key")?,
             asked: ReceivedRequest {
@@ -193,16 +204,14 @@ impl HttpRequest<'_> {
                 cookies: Cow::Borrowed(
                     some(it.cookie, it.cookie_len, "cookie")?.unwrap_or_default(),
                 ),
-                content_type: some(it.content_type, it.content_type_len, "content_type")?,
+                content_type,
                 content_encoding: some(
                     it.content_encoding,
                     it.content_encoding_len,
                     "content_encoding",
                 )?,
                 payload: some(it.payload, it.payload_len, "payload")?.unwrap_or_default(),
-                format: Format::preferred(
-                    some(it.accept, it.accept_len, "accept")?.unwrap_or_default(),
-                ),
+                recipient: Recipient::new(it.is_from_proxy != 0, [accept, origin, content_type]),
             },
             former_principal: some(
                 it.former_principal,
@@ -230,6 +239,8 @@ impl onceflight_http {
         name.is_from_another = self.callers.differ(&rules.secret, fields, &named.scope).into();
         name.fingerprint = *named.fingerprint.as_bytes();
         let [earlier, first] = rules.former_fingerprints(asked);
+        // There are two places, and the latest releases count most.
+        let [earlier, first] = named.fuller.map_or([earlier, first], |fuller| [fuller, earlier]);
         let is_old = asked.host.is_none() || rules.old_names;
         let has_earlier = !is_old || earlier != first;
         name.is_old = is_old.into();

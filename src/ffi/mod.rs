@@ -8,7 +8,7 @@
 //! | `table`, `begin`, `lead`, `settle`, `stored`, `stats` | the calls of a table, on threads that may block |
 //! | `queue`, `settle_async` | the same for event loops |
 //! | `sessions` | the sessions of a replicated state machine |
-//! | `http`, `http_request`, `http_response`, `http_stored` | the rules for `Idempotency-Key` |
+//! | `http`, `http_request`, `http_answer`, `http_reply` | the rules for `Idempotency-Key` |
 //! | `key`, `sql`, `events` | keys and fingerprints, SQL statements, the log |
 //! | `operate` | what operators do with records |
 //! | `backend` | a table in memory and one over a store, behind the same functions |
@@ -28,9 +28,9 @@ mod events;
 #[cfg(all(feature = "sqlite", target_os = "linux", target_pointer_width = "64"))]
 mod file_locks;
 mod http;
+mod http_answer;
+mod http_reply;
 mod http_request;
-mod http_response;
-mod http_stored;
 mod key;
 mod lead;
 mod operate;
@@ -49,9 +49,9 @@ mod table;
 mod turn;
 
 pub use self::http::*;
+pub use self::http_answer::*;
+pub use self::http_reply::*;
 pub use self::http_request::*;
-pub use self::http_response::*;
-pub use self::http_stored::*;
 pub use begin::*;
 pub use code::*;
 pub use events::*;

@@ -8,10 +8,10 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request};
 use percent_encoding::percent_decode;
 
 use super::call::HttpCall;
-use super::cookies;
 use super::name::bare;
-use super::page::Format;
 use super::policy::Rules;
+use super::reply::Recipient;
+use super::{cookies, same};
 use crate::fingerprint::Fingerprint;
 
 /// A request as a server has received it.
@@ -35,8 +35,7 @@ pub(crate) struct ReceivedRequest<'a> {
     pub content_type: Option<&'a [u8]>,
     pub content_encoding: Option<&'a [u8]>,
     pub payload: &'a [u8],
-    /// What its client wants a refusal as.
-    pub format: Format,
+    pub recipient: Recipient,
 }
 
 /// In a request's extensions: who calls, if our proxy has found that out by the cookies. It stands in the key's record behind the host, so
@@ -71,7 +70,7 @@ pub(crate) struct Remembered {
     /// By its cookies. `None`: it has sent none that tells it from others.
     pub client: Option<Fingerprint>,
     pub call: HttpCall,
-    pub format: Format,
+    pub recipient: Recipient,
 }
 
 impl Remembered {
@@ -101,11 +100,17 @@ impl Rules {
             path: asked.decoded_path().into_owned(),
             query: asked.query.unwrap_or_default().to_vec(),
             client: cookies::client(&self.secret, &asked.cookies),
-            call: asked
-                .content_type
-                .map_or(HttpCall::Plain, |kind| HttpCall::of(kind, asked.payload)),
-            format: asked.format,
+            call: self.call(asked).unwrap_or(HttpCall::Plain),
+            recipient: asked.recipient.clone(),
         }
+    }
+
+    fn call(&self, asked: &ReceivedRequest<'_>) -> Option<HttpCall> {
+        let (kind, coding) = (asked.content_type?, asked.content_encoding.unwrap_or_default());
+        Some(HttpCall::of(
+            kind,
+            &same::unpack(coding.trim_ascii(), asked.payload, self.max_request)?,
+        ))
     }
 
     /// Calls `with` with a request of the crate `http`, for this path. `body`: `None` if the payload doesn't matter. A server may
@@ -148,7 +153,7 @@ impl Rules {
             },
             content_encoding: header(CONTENT_ENCODING),
             payload: chosen.as_deref().or(body).unwrap_or_default(),
-            format: Format::of(headers),
+            recipient: Recipient::of(headers),
         })
     }
 }

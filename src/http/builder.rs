@@ -20,11 +20,12 @@ use crate::idempotency::IdempotencyTable;
 /// | [`principal`](Self::principal) | the header `Authorization` |
 /// | [`aliases`](Self::aliases) | none: each host is a service of its own, except for `www.` |
 /// | [`payload`](Self::payload) | what the body means, and the query |
+/// | [`ignore_fields`](Self::ignore_fields) | tokens against forgery and robots, in forms |
 /// | [`at_most_once`](Self::at_most_once) | no: what may have happened is executed again |
 /// | [`keep`](Self::keep), [`replay_all`](Self::replay_all) | by the response: see the [module](super) |
 /// | [`login_pages`](Self::login_pages) | `login`, `signin`, `sso` and the like |
 /// | [`strip`](Self::strip) | headers of the connection, `Date`, `Content-Length` |
-/// | [`wait`](Self::wait), [`retry_after`](Self::retry_after) | 10 s, 1 s |
+/// | [`wait`](Self::wait), [`retry_after`](Self::retry_after), [`finish_within`](Self::finish_within) | see `docs/http.md` |
 /// | [`max_request`](Self::max_request) | 16 MiB |
 /// | [`secret`](Self::secret) | a public one |
 /// | [`problems`](Self::problems), [`docs`](Self::docs) | `urn:onceflight:problem:`, none |
@@ -141,6 +142,13 @@ impl Builder {
         self
     }
 
+    /// Fields of forms and members of JSON, at any depth, that don't count in a payload, because a retry has them anew: `sent_at`,
+    /// for example.
+    pub fn ignore_fields(mut self, names: impl IntoIterator<Item: Into<String>>) -> Self {
+        self.rules.ignored_fields.extend(names.into_iter().map(Into::into));
+        self
+    }
+
     /// Decides by status what a response says about its request. The default is [`Keep::usual`].
     pub fn keep(mut self, keep: impl Fn(StatusCode) -> Keep + Send + Sync + 'static) -> Self {
         self.rules.keep = Box::new(keep);
@@ -182,6 +190,13 @@ impl Builder {
     /// How long a client should wait before it tries again, in whole seconds.
     pub fn retry_after(mut self, time: Duration) -> Self {
         self.rules.retry_after = time;
+        self
+    }
+
+    /// How long the layer reads a stream after its client has left, so that a retry finds all of it. Then the stream counts as
+    /// broken off.
+    pub fn finish_within(mut self, time: Duration) -> Self {
+        self.rules.finish_within = time;
         self
     }
 

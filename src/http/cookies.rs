@@ -1,9 +1,6 @@
 //! Which client sent a request, by its cookies: a `Set-Cookie` that was kept is for no other. The caller wouldn't do: guests have
 //! none, and a late retry mustn't log a caller in again.
 
-use http::header::SET_COOKIE;
-use http::{HeaderMap, HeaderValue};
-
 use super::policy::Rules;
 use crate::fingerprint::Fingerprint;
 
@@ -11,14 +8,10 @@ use crate::fingerprint::Fingerprint;
 pub(crate) const CLIENT: &str = "onceflight-client";
 
 impl Rules {
-    /// What a record says of its client. `None`: that doesn't matter.
-    pub fn mark(&self, response: &HeaderMap, client: Option<Fingerprint>) -> Option<HeaderValue> {
-        let sets = response.contains_key(SET_COOKIE) && !self.strips(&SET_COOKIE);
-        if !sets || self.old_names {
-            return None;
-        }
-        let Some(client) = client else { return Some(HeaderValue::from_static("none")) };
-        HeaderValue::try_from(client.to_string()).ok()
+    /// What a record that sets cookies says of its client. `None`: that doesn't matter.
+    pub fn mark(&self, client: Option<Fingerprint>) -> Option<String> {
+        let matters = !self.strips(b"set-cookie") && !self.old_names;
+        matters.then(|| client.map_or_else(|| "none".into(), |client| client.to_string()))
     }
 }
 

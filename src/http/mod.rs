@@ -17,11 +17,13 @@
 //!
 //! `docs/design/http.md` says which file does what.
 
+pub(crate) mod answer;
 mod asked;
 mod builder;
 mod call;
 mod callers;
 pub(crate) mod cookies;
+pub(crate) mod defaults;
 mod execution;
 pub(crate) mod grpc;
 pub(crate) mod key;
@@ -35,20 +37,19 @@ mod problem;
 pub(crate) mod record;
 mod redirect;
 mod replay;
+pub(crate) mod reply;
 mod same;
 mod settle;
+pub(crate) mod settlement;
 mod transaction;
 pub(crate) mod verdict;
 
 #[cfg(feature = "capi")]
 pub(crate) mod internal {
     //! What the C ABI builds on: the same rules, for requests that aren't of the crate `http`.
-    pub(crate) use super::asked::{ReceivedRequest, Remembered};
+    pub(crate) use super::asked::ReceivedRequest;
     pub(crate) use super::callers::LatestCallers;
-    pub(crate) use super::page::Format;
     pub(crate) use super::policy::Rules;
-    pub(crate) use super::verdict::{JudgedAnswer, Verdict};
-    pub(crate) use super::{cookies, key, record, verdict};
 }
 
 use std::fmt;
@@ -72,7 +73,6 @@ pub use asked::Caller;
 use asked::{ReceivedRequest, Remembered};
 use callers::LatestCallers;
 use name::NamedRequest;
-use page::Format;
 use policy::Rules;
 
 /// Executes requests with the same `Idempotency-Key` once.
@@ -114,7 +114,7 @@ use policy::Rules;
 /// ```
 pub struct Idempotency {
     table: IdempotencyTable,
-    rules: Rules,
+    pub(crate) rules: Rules,
     callers: LatestCallers,
 }
 
@@ -140,7 +140,7 @@ pub struct Keyed {
     named: NamedRequest,
     /// What release 0.1 may have called it.
     former: Option<Arc<Former>>,
-    asked: Remembered,
+    pub(crate) asked: Remembered,
     /// It came under other credentials before.
     is_from_another: bool,
 }
@@ -158,17 +158,6 @@ impl Keyed {
     #[cfg(feature = "tower")]
     pub(crate) fn record(&self) -> Result<RecordKey, Error> {
         RecordKey::new(self.named.scope, &self.named.key)
-    }
-
-    /// See [`Remembered::without_outcome`].
-    pub(crate) fn without_outcome(&self) -> String {
-        self.asked.without_outcome()
-    }
-
-    /// What its client wants a refusal as.
-    #[cfg(feature = "tower")]
-    pub(crate) fn format(&self) -> Format {
-        self.asked.format
     }
 }
 
@@ -196,37 +185,34 @@ impl Idempotency {
         mut request: Request<B>,
         handler: impl FnOnce(Request<B>) -> Response<Vec<u8>>,
     ) -> Response<Vec<u8>> {
-        let is_for_proxy = verdict::is_for_proxy(request.headers());
-        let format = Format::of(request.headers());
         let keyed = match self.identify(&request) {
             Ok(Some(keyed)) => keyed,
             Ok(None) => {
+                let is_for_proxy = verdict::is_for_proxy(request.headers());
                 let mut response = self.unkeyed(request, handler);
                 verdict::forget(is_for_proxy, response.headers_mut());
                 return response;
             }
-            Err(problem) => return self.refusal_as(format, &problem),
+            Err(problem) => return self.refusal_to(request.headers(), &problem),
         };
-        let method = request.method().clone();
+        let (method, to) = (request.method().clone(), &keyed.asked.recipient);
         match self.begin(&keyed) {
             Ok(Begin::Lead(lead)) => {
                 request.extensions_mut().insert(Execution::of(&keyed.key, &lead));
                 let mut response = handler(request);
-                let verdict = self.verdict_of(Some(&keyed), &response);
-                let settled = self.settle_for(&keyed, lead, &response);
+                let content = settle::whole(&response);
+                let (settlement, settled) = self.conclude(Some(&keyed), lead, &response, content);
                 if let Some(error) = settled.err().or_else(|| keyed.warning()) {
                     response.extensions_mut().insert(error);
                 }
-                let mut response = self.first_to(&method, response);
-                verdict.tell(is_for_proxy, response.headers_mut());
-                response
+                self.first_with(settlement.told, &method, response)
             }
             Ok(Begin::Shared(kept) | Begin::Replayed(kept)) => {
-                self.replay_through(is_for_proxy, &keyed, &method, &kept)
+                self.replay_for(&keyed, &method, &kept)
             }
             // Not by us: a table of the same keys that declines leaves nothing to answer with.
-            Ok(Begin::Bypass) => self.refusal_as(format, &Problem::InProgress),
-            Err(error) => self.refused(format, &Problem::of(&error), error),
+            Ok(Begin::Bypass) => self.refuse(to, &Problem::InProgress),
+            Err(error) => self.refused(to, &Problem::of(&error), error),
         }
     }
 
@@ -274,19 +260,13 @@ impl Idempotency {
             return Ok(None);
         }
         match key::of(request.headers(), &self.rules)? {
-            None if requirement == Requirement::Required
-                && (self.rules.requires_calls || !grpc::is_call(request.headers())) =>
-            {
-                Err(Problem::KeyMissing)
+            None if requirement == Requirement::Required => {
+                let usual = requirement.of(&reply::Recipient::of(request.headers()));
+                let is_missed = self.rules.requires_calls || usual == Requirement::Required;
+                if is_missed { Err(Problem::KeyMissing) } else { Ok(None) }
             }
             key => Ok(key),
         }
-    }
-
-    /// Whether no request is executed again that may have been executed.
-    #[cfg(feature = "tower")]
-    pub(crate) fn is_at_most_once(&self) -> bool {
-        self.rules.at_most_once
     }
 
     /// The longest body of a request with a key.

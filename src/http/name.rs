@@ -18,7 +18,7 @@ use super::asked::{ReceivedRequest, first};
 use super::key::LONGEST_HOST;
 use super::multipart;
 use super::policy::Rules;
-use super::same;
+use super::same::{self, LeftOut};
 use crate::fingerprint::{Fingerprint, Fingerprinter};
 use crate::idempotency::internal::Former;
 use crate::store::RecordKey;
@@ -29,6 +29,8 @@ pub(crate) struct NamedRequest {
     pub scope: Fingerprint,
     pub key: String,
     pub fingerprint: Fingerprint,
+    /// What a release has stored for this payload that left out less of it.
+    pub fuller: Option<Fingerprint>,
 }
 
 impl Rules {
@@ -36,11 +38,14 @@ impl Rules {
         let Some(host) = asked.host.filter(|_| !self.old_names) else {
             let [fingerprint, _] = self.former_fingerprints(asked);
             let scope = self.scope(asked.principal, asked.method, asked.path);
-            return NamedRequest { scope, key: key.into(), fingerprint };
+            return NamedRequest { scope, key: key.into(), fingerprint, fuller: None };
         };
         let scope = self.scope(asked.principal, asked.method, &asked.decoded_path());
         let key = self.key_at(key, host, asked.caller.map_or("", |it| &it.name));
-        NamedRequest { scope, key, fingerprint: self.fingerprint(asked) }
+        let left_out = LeftOut::with(&self.ignored_fields);
+        let fingerprint = self.fingerprint(asked, &left_out);
+        let fuller = left_out.has_more().then(|| self.fingerprint(asked, &LeftOut::as_at_first()));
+        NamedRequest { scope, key, fingerprint, fuller }
     }
 
     /// A key as its record has it. `caller`: empty, unless our proxy knows it by cookies.
@@ -78,7 +83,7 @@ impl Rules {
     }
 
     /// What says "the same request".
-    fn fingerprint(&self, asked: &ReceivedRequest<'_>) -> Fingerprint {
+    fn fingerprint(&self, asked: &ReceivedRequest<'_>, left_out: &LeftOut<'_>) -> Fingerprint {
         let mut fingerprinter = Fingerprinter::keyed(&self.secret);
         // `/a` and `/a?` aren't the same.
         let asks: &[u8] = if asked.query.is_some() { b"?" } else { b"" };
@@ -86,8 +91,8 @@ impl Rules {
         match asked.content_type {
             Some(kind) => {
                 let kind = Some(kind).filter(|kind| !kind.is_empty());
-                let most = self.max_request;
-                same::write(&mut fingerprinter, kind, asked.content_encoding, asked.payload, most);
+                let (coding, most) = (asked.content_encoding, self.max_request);
+                same::write(&mut fingerprinter, kind, coding, asked.payload, most, left_out);
             }
             None => {
                 fingerprinter.field(b"chosen").field(asked.payload);
@@ -120,11 +125,11 @@ impl Rules {
         let scope = self.scope(principal, asked.method, asked.path);
         let is_other = scope != named.scope || key != named.key;
         let name = is_other.then(|| RecordKey::new(scope, key).expect("the scope is short"));
-        let fingerprints = self.former_fingerprints(asked);
+        let fingerprints = self.former_fingerprints(asked).into_iter().chain(named.fuller);
         Arc::new(Former {
             earlier: self.earlier(key, asked, named),
             names: name.into_iter().collect(),
-            fingerprints: fingerprints.iter().map(|it| Arc::from(&it.as_bytes()[..])).collect(),
+            fingerprints: fingerprints.map(|it| Arc::from(&it.as_bytes()[..])).collect(),
         })
     }
 
@@ -191,7 +196,7 @@ mod tests {
     fn what_counts_as_what() {
         let rules = Rules::default();
         let known = |request: &Request<_>| {
-            let NamedRequest { scope, key, fingerprint } =
+            let NamedRequest { scope, key, fingerprint, .. } =
                 with(&rules, request, |it| rules.name("k", it));
             ((scope, key), fingerprint)
         };

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use http::header::{
-    CONNECTION, CONTENT_LENGTH, DATE, PROXY_AUTHENTICATE, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
-};
 use http::{HeaderMap, HeaderName, Method, StatusCode, Uri};
 
+use super::defaults::Defaults;
+use super::reply::Recipient;
 use super::{redirect, status, verdict};
 use crate::fingerprint::Fingerprint;
 
@@ -58,6 +57,11 @@ impl Requirement {
             _ => Self::Off,
         }
     }
+
+    /// The usual requirement for this client. Calls of gRPC need no key: health checks have none.
+    pub(crate) fn of(self, client: &Recipient) -> Self {
+        if self == Self::Required && client.grpc.is_some() { Self::Optional } else { self }
+    }
 }
 
 impl Keep {
@@ -94,13 +98,15 @@ type ByStatus = dyn Fn(StatusCode) -> Keep + Send + Sync;
 #[allow(clippy::struct_excessive_bools, reason = "each is a server's choice")]
 pub(crate) struct Rules {
     pub require: Box<Require>,
-    /// Somebody has chosen it, for calls of gRPC too. Else these need no key: health checks have none.
+    /// Somebody has chosen it, for calls of gRPC too.
     pub requires_calls: bool,
     pub principal: Box<Principal>,
     /// What release 0.1 of this server took for it, if that differs.
     pub former_principal: Option<Box<Principal>>,
     /// `None`: the body's bytes.
     pub payload: Option<Box<Payload>>,
+    /// Fields of forms and members of JSON that don't count, beside the usual tokens.
+    pub ignored_fields: Vec<String>,
     pub keep: Box<ByStatus>,
     /// Whatever a response says.
     pub replay_all: bool,
@@ -116,6 +122,7 @@ pub(crate) struct Rules {
     pub disabled: bool,
     pub wait: Duration,
     pub retry_after: Duration,
+    pub finish_within: Duration,
     pub max_request: usize,
     pub secret: [u8; 16],
     /// The status of a POST's or PATCH's success at first, and when it is repeated.
@@ -136,21 +143,21 @@ pub(super) fn authorization(headers: &HeaderMap) -> Vec<u8> {
 
 impl Rules {
     /// Headers that are of the connection or of the moment, and those that were chosen.
-    pub fn strips(&self, name: &HeaderName) -> bool {
-        const OURS: [HeaderName; 8] = [
-            CONNECTION,
-            CONTENT_LENGTH,
-            DATE,
-            PROXY_AUTHENTICATE,
-            TE,
-            TRAILER,
-            TRANSFER_ENCODING,
-            UPGRADE,
+    pub fn strips(&self, name: &[u8]) -> bool {
+        let is = |other: &str| name.eq_ignore_ascii_case(other.as_bytes());
+        let ours = [
+            "connection",
+            "content-length",
+            "date",
+            "keep-alive",
+            "proxy-authenticate",
+            "te",
+            "trailer",
+            "transfer-encoding",
+            "upgrade",
+            verdict::HEADER,
         ];
-        OURS.contains(name)
-            || name == "keep-alive"
-            || name == verdict::HEADER
-            || self.strip.contains(name)
+        ours.into_iter().any(is) || self.strip.iter().any(|it| is(it.as_str()))
     }
 
     /// The status of a method's first response.
@@ -178,6 +185,7 @@ impl Default for Rules {
             principal: Box::new(authorization),
             former_principal: None,
             payload: None,
+            ignored_fields: Vec::new(),
             keep: Box::new(Keep::usual),
             replay_all: false,
             at_most_once: false,
@@ -187,8 +195,9 @@ impl Default for Rules {
             strip: Vec::new(),
             strict: false,
             disabled: false,
-            wait: Duration::from_secs(10),
-            retry_after: Duration::from_secs(1),
+            wait: Defaults::MIDDLEWARE.wait,
+            retry_after: Defaults::MIDDLEWARE.retry_after,
+            finish_within: Defaults::MIDDLEWARE.finish_within,
             max_request: 16 << 20,
             secret: Fingerprint::PUBLIC_KEY,
             successes: None,

@@ -2,11 +2,11 @@
 
 use std::fmt::Write;
 
-use http::{HeaderValue, Response, StatusCode};
+use http::StatusCode;
 
 use super::page::Format;
 use super::policy::Rules;
-use super::{status, verdict};
+use super::status;
 use crate::error::{Error, ErrorKind};
 
 /// Why a request was refused.
@@ -187,7 +187,7 @@ impl Problem {
             Self::ResponseNotKept(status) => {
                 let status = status.as_u16();
                 return format!(
-                    "The request was answered {status}, but the response couldn't be kept: it was too large, broke off, or was a stream of events. \
+                    "The request was answered {status}, but the response couldn't be kept: it was too large, or broke off. \
                      Look up the result, and don't send the request again."
                 );
             }
@@ -229,7 +229,8 @@ impl Problem {
         text.into()
     }
 
-    fn is_passing(&self) -> bool {
+    /// Whether the same request may succeed later.
+    pub(super) fn is_passing(&self) -> bool {
         matches!(
             self,
             Self::InProgress
@@ -240,18 +241,7 @@ impl Problem {
         )
     }
 
-    pub(super) fn render(&self, rules: &Rules, format: Format) -> Response<Vec<u8>> {
-        let mut response = Response::new(self.body(rules, format));
-        *response.status_mut() = self.status();
-        for (name, value) in self.fields(rules, format) {
-            if let Ok(value) = HeaderValue::try_from(value) {
-                response.headers_mut().insert(name, value);
-            }
-        }
-        response
-    }
-
-    pub(crate) fn body(&self, rules: &Rules, format: Format) -> Vec<u8> {
+    pub(super) fn body(&self, rules: &Rules, format: Format) -> Vec<u8> {
         if format == Format::Page {
             return self.page(rules.page.as_deref()).into_bytes();
         }
@@ -264,29 +254,6 @@ impl Problem {
             json(&self.detail())
         );
         body.into_bytes()
-    }
-
-    /// The headers. A `Link` may have bytes that no header can.
-    pub(crate) fn fields(&self, rules: &Rules, format: Format) -> Vec<(&'static str, String)> {
-        let kind = match format {
-            Format::Document => "application/problem+json",
-            Format::Page => "text/html; charset=utf-8",
-        };
-        let mut fields = vec![("Content-Type", kind.into())];
-        if self.is_passing() {
-            // Rounded up: not to be tried earlier.
-            let after = rules.retry_after;
-            let seconds = after.as_secs().saturating_add(u64::from(after.subsec_nanos() > 0));
-            fields.push(("Retry-After", seconds.max(1).to_string()));
-        }
-        // For a proxy of ours in front of this server: a refusal is no outcome to keep. But it would take the Retry-After of
-        // a failed commit for "nothing happened", and the request may have had no key here.
-        let keep = if *self == Self::CommitFailed { "unknown" } else { "no" };
-        fields.push((verdict::HEADER, keep.into()));
-        if let Some(docs) = &rules.docs {
-            fields.push(("Link", format!("<{docs}>; rel=\"help\"")));
-        }
-        fields
     }
 }
 
@@ -312,6 +279,7 @@ mod tests {
     use http::header::{CONTENT_TYPE, LINK, RETRY_AFTER};
 
     use super::*;
+    use crate::http::reply::Recipient;
 
     /// The table of [`Problem`], row by row; names are stable.
     #[test]
@@ -336,10 +304,11 @@ mod tests {
             (Problem::RecordCorrupt, 500, "record-corrupt", false),
             (Problem::NoResponse(status(502)), 502, "no-response", false),
         ] {
-            let told = problem.render(&rules, Format::Document);
+            let told = rules.refusal(&Recipient::default(), &problem).into_response();
             assert_eq!(told.status(), code);
             assert_eq!(told.headers()[CONTENT_TYPE], "application/problem+json");
             assert_eq!(told.headers().contains_key(RETRY_AFTER), passes, "{name}");
+            assert_eq!(told.headers()["onceflight-problem"], name);
             assert_eq!(told.headers()[LINK], "<https://example.org/keys>; rel=\"help\"");
             let body: serde_json::Value = serde_json::from_slice(told.body()).unwrap();
             assert_eq!(body["type"], format!("urn:onceflight:problem:{name}"));
@@ -358,6 +327,7 @@ mod tests {
     #[test]
     fn what_cant_be_a_header_is_left_out() {
         let rules = Rules { docs: Some("a\nb".into()), ..Rules::default() };
-        assert!(!Problem::KeyMissing.render(&rules, Format::Document).headers().contains_key(LINK));
+        let told = rules.refusal(&Recipient::default(), &Problem::KeyMissing);
+        assert!(told.fields().all(|(name, _)| name != b"Link"));
     }
 }

@@ -7,18 +7,20 @@
 //! | 2, n, 4, n | each: the name's length, the name, the value's length, the value |
 //! | the rest | the body |
 //!
-//! Lengths are little-endian. Headers stand in their order, repeated ones too, and values are any bytes.
+//! Lengths are little-endian. Headers stand in their order, repeated ones too, and values are any bytes. Trailers stand
+//! among them, with [`TRAILER`] before their names.
 
-use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
 use super::problem::Problem;
-use crate::response::Response as Kept;
 
 const FORMAT: u8 = 1;
 const WITHOUT_BODY: u8 = 0;
 
 /// What is kept of a response that was too large, or broke off.
 pub(crate) const NOT_KEPT: &[u8] = &[WITHOUT_BODY];
+
+pub(crate) const TRAILER: &str = "onceflight-trailer-";
 
 /// A header's name and value.
 pub(crate) type HeaderField<'f> = (&'f [u8], &'f [u8]);
@@ -43,7 +45,7 @@ pub(crate) fn write<'f>(fields: impl IntoIterator<Item = HeaderField<'f>>, body:
     data
 }
 
-/// What is in a record. The fields may still be none that HTTP allows.
+/// What is in a record.
 pub(crate) struct Stored<'a> {
     pub status: StatusCode,
     pub fields: Vec<HeaderField<'a>>,
@@ -70,41 +72,44 @@ fn parse(mut rest: &[u8]) -> Option<(Vec<HeaderField<'_>>, &[u8])> {
         let value_len = u32::from_le_bytes(take_array(&mut rest)?);
         fields.push((name, take(&mut rest, value_len as usize)?));
     }
-    Some((fields, rest))
+    fields.iter().copied().all(is_field).then_some((fields, rest))
 }
 
-pub(super) fn encode(
-    status: StatusCode,
-    headers: &HeaderMap,
-    body: &[u8],
-    strip: impl Fn(&HeaderName) -> bool,
-) -> Kept {
-    let kept = headers.iter().filter(|(name, _)| !strip(name));
-    let fields = kept.map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes()));
-    Kept::new(status.as_u16().into(), &write(fields, body))
+/// Whether HTTP allows such a header.
+pub(super) fn is_field((name, value): HeaderField<'_>) -> bool {
+    let is_token = |byte: &u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~\"".contains(byte);
+    let is_text = |&byte: &u8| byte == b'\t' || !byte.is_ascii_control();
+    (1..1 << 16).contains(&name.len()) && name.iter().all(is_token) && value.iter().all(is_text)
 }
 
-pub(super) fn without_body(status: StatusCode) -> Kept {
-    Kept::new(status.as_u16().into(), NOT_KEPT)
+/// The headers of a text in which they stand as HTTP/1.1 sends them. An error is a line that is no header.
+pub(crate) fn lines(text: &[u8]) -> Result<Vec<HeaderField<'_>>, &[u8]> {
+    let lines = text.split(|&byte| byte == b'\n').map(|it| it.strip_suffix(b"\r").unwrap_or(it));
+    lines
+        .filter(|line| !line.is_empty())
+        .map(|line| {
+            let parts = memchr::memchr(b':', line)
+                .map(|colon| (&line[..colon], line[colon + 1..].trim_ascii()));
+            parts.filter(|&field| is_field(field)).ok_or(line)
+        })
+        .collect()
 }
 
-pub(super) fn decode(kept: &Kept) -> Result<Response<Vec<u8>>, Problem> {
-    let stored = read(kept.status(), kept.data())?;
-    let mut response = Response::new(stored.body.to_vec());
-    *response.status_mut() = stored.status;
-    let headers = headers(&stored.fields).ok_or(Problem::RecordCorrupt)?;
-    *response.headers_mut() = headers;
-    Ok(response)
+pub(crate) fn fields(headers: &HeaderMap) -> Vec<HeaderField<'_>> {
+    headers.iter().map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes())).collect()
 }
 
-/// `None`: one of them is no header.
-pub(crate) fn headers(fields: &[HeaderField<'_>]) -> Option<HeaderMap> {
+/// Leaves out what the crate `http` has no room for.
+pub(super) fn headers<'f>(fields: impl Iterator<Item = HeaderField<'f>>) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for (name, value) in fields {
-        let name = HeaderName::from_bytes(name).ok()?;
-        headers.try_append(name, HeaderValue::from_bytes(value).ok()?).ok()?;
+        if let (Ok(name), Ok(value)) =
+            (HeaderName::from_bytes(name), HeaderValue::from_bytes(value))
+        {
+            let _ = headers.try_append(name, value);
+        }
     }
-    Some(headers)
+    headers
 }
 
 fn take<'a>(rest: &mut &'a [u8], len: usize) -> Option<&'a [u8]> {
@@ -121,72 +126,65 @@ fn take_array<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
 mod tests {
     use super::*;
 
-    fn response() -> Response<Vec<u8>> {
-        Response::builder()
-            .status(207)
-            .header("set-cookie", "a=1")
-            .header("x-empty", "")
-            .header("set-cookie", "b=2")
-            .header("x-bytes", HeaderValue::from_bytes(b"\xff\xfe\t~").unwrap())
-            .body(vec![0, 255, b'\r', b'\n'])
-            .unwrap()
-    }
+    const FIELDS: [HeaderField<'_>; 4] = [
+        (b"set-cookie", b"a=1"),
+        (b"X-Empty", b""),
+        (b"set-cookie", b"b=2"),
+        (b"x-bytes", b"\xff\xfe\t~"),
+    ];
+    const BODY: &[u8] = b"\0\xff\r\n";
 
-    fn encode(response: &Response<Vec<u8>>, strip: impl Fn(&HeaderName) -> bool) -> Kept {
-        super::encode(response.status(), response.headers(), response.body(), strip)
-    }
-
-    fn same(left: &Response<Vec<u8>>, right: &Response<Vec<u8>>) -> bool {
-        left.status() == right.status()
-            && left.headers().iter().eq(right.headers())
-            && left.body() == right.body()
+    fn is_as_written(status: i32, data: &[u8]) -> Result<bool, Problem> {
+        read(status, data).map(|it| it.status == 207 && it.fields == FIELDS && it.body == BODY)
     }
 
     #[test]
     fn comes_back_as_it_was() {
-        for response in [response(), Response::new(Vec::new())] {
-            let kept = encode(&response, |_| false);
-            assert!(same(&decode(&kept).unwrap(), &response));
-        }
-    }
-
-    #[test]
-    fn without_what_is_stripped() {
-        let kept = encode(&response(), |name| name == "set-cookie");
-        let decoded = decode(&kept).unwrap();
-        assert!(!decoded.headers().contains_key("set-cookie"));
-        assert_eq!((decoded.headers().len(), decoded.body().len()), (2, 4));
+        assert_eq!(is_as_written(207, &write(FIELDS, BODY)), Ok(true));
+        assert!(
+            read(200, &write([], b"")).is_ok_and(|it| it.fields.is_empty() && it.body.is_empty())
+        );
     }
 
     #[test]
     fn too_large_is_told_with_its_status() {
-        let status = StatusCode::ACCEPTED;
-        let problem = decode(&without_body(status)).unwrap_err();
-        assert_eq!(problem, Problem::ResponseNotKept(status));
+        assert_eq!(
+            is_as_written(202, NOT_KEPT),
+            Err(Problem::ResponseNotKept(StatusCode::ACCEPTED))
+        );
     }
 
     /// Cut off within its headers it is corrupt; one changed byte gives another response or none.
     #[test]
     fn corrupt_ones_are_told() {
-        let kept = encode(&response(), |_| false);
-        let (status, data) = (kept.status(), kept.data());
-        for len in 0..data.len() - response().body().len() {
-            let problem = decode(&Kept::new(status, &data[..len])).unwrap_err();
-            assert_eq!(problem, Problem::RecordCorrupt, "{len}");
+        let data = write(FIELDS, BODY);
+        for len in 0..data.len() - BODY.len() {
+            assert_eq!(is_as_written(207, &data[..len]), Err(Problem::RecordCorrupt), "{len}");
         }
-        let mut changed = data.to_vec();
+        let mut changed = data.clone();
         for at in 0..data.len() {
             for byte in 0..=u8::MAX {
                 changed[at] = byte;
-                let decoded = decode(&Kept::new(status, &changed));
-                let as_it_was = decoded.is_ok_and(|decoded| same(&decoded, &response()));
-                // The names of headers have no case.
-                assert!(!as_it_was || byte.eq_ignore_ascii_case(&data[at]), "byte {at} = {byte}");
+                let is_same = is_as_written(207, &changed) == Ok(true);
+                assert_eq!(is_same, byte == data[at], "byte {at} = {byte}");
             }
             changed[at] = data[at];
         }
         for status in [-1, 0, 99, 1000, i32::MAX] {
-            assert_eq!(decode(&Kept::new(status, data)).unwrap_err(), Problem::RecordCorrupt);
+            assert_eq!(is_as_written(status, &data), Err(Problem::RecordCorrupt));
+        }
+    }
+
+    /// Else a replay would lose a header that the first response had.
+    #[test]
+    fn a_header_is_what_the_crate_http_takes_for_one() {
+        for byte in 0..=u8::MAX {
+            assert_eq!(is_field((&[byte], b"")), HeaderName::from_bytes(&[byte]).is_ok(), "{byte}");
+            assert_eq!(
+                is_field((b"a", &[byte])),
+                HeaderValue::from_bytes(&[byte]).is_ok(),
+                "{byte}"
+            );
         }
     }
 }

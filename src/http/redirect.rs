@@ -1,7 +1,6 @@
 //! Redirects that say that nothing was done: the same request is wanted elsewhere, or after a login.
 
-use http::header::LOCATION;
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
 use percent_encoding::percent_decode;
 
 use super::asked::Remembered;
@@ -23,9 +22,8 @@ struct Target<'t> {
 
 impl Rules {
     /// Whether a redirect says that the request wasn't executed.
-    pub fn sends_away(&self, asked: &Remembered, status: StatusCode, headers: &HeaderMap) -> bool {
-        let Some(location) = headers.get(LOCATION) else { return false };
-        let target = Target::of(location.as_bytes());
+    pub fn sends_away(&self, asked: &Remembered, status: StatusCode, location: &[u8]) -> bool {
+        let target = Target::of(location);
         match status.as_u16() {
             301 => self.is_same_elsewhere(asked, &target),
             302 => {
@@ -136,9 +134,8 @@ mod tests {
             ("https://www.shop.example/orders", true),
             ("https://shop.example/orders/", true),
         ] {
-            let headers = HeaderMap::from_iter([(LOCATION, location.parse().unwrap())]);
             assert_eq!(
-                rules.sends_away(&asked, StatusCode::FOUND, &headers),
+                rules.sends_away(&asked, StatusCode::FOUND, location.as_bytes()),
                 is_away,
                 "{location}"
             );

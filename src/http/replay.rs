@@ -1,16 +1,12 @@
-//! What the clients get: the first response, replays and refusals.
+//! What the clients get: the first response, replays and refusals. `reply.rs` decides what they say.
 
-use http::header::SET_COOKIE;
 use http::{HeaderMap, HeaderValue, Method, Response};
 
-use super::page::Format;
-use super::{Idempotency, Keyed, Problem, cookies, record, verdict};
+use super::reply::Recipient;
+use super::{Idempotency, Keyed, Problem, verdict};
 use crate::error::{Error, ErrorKind};
 use crate::fingerprint::Fingerprint;
 use crate::response::Response as Kept;
-
-/// What marks a response that was given before.
-const REPLAYED: &str = "idempotent-replayed";
 
 impl Idempotency {
     /// Does what [`first_to`](Self::first_to) does, for a POST.
@@ -20,8 +16,21 @@ impl Idempotency {
 
     /// The response to send to the first caller, after the lead was settled. It is the handler's, without the header
     /// `Onceflight-Keep`, and with the status of [`created_then_ok`](super::Builder::created_then_ok) if that is set.
-    pub fn first_to<B>(&self, method: &Method, mut response: Response<B>) -> Response<B> {
-        response.headers_mut().remove(verdict::HEADER);
+    pub fn first_to<B>(&self, method: &Method, response: Response<B>) -> Response<B> {
+        self.first_with(None, method, response)
+    }
+
+    /// `told`: what a proxy of ours in front hears of the key.
+    pub(crate) fn first_with<B>(
+        &self,
+        told: Option<HeaderValue>,
+        method: &Method,
+        mut response: Response<B>,
+    ) -> Response<B> {
+        match told {
+            Some(told) => response.headers_mut().insert(verdict::HEADER, told),
+            None => response.headers_mut().remove(verdict::HEADER),
+        };
         *response.status_mut() = self.rules.first(method, response.status());
         response
     }
@@ -33,82 +42,54 @@ impl Idempotency {
 
     /// Does what [`replay_for`](Self::replay_for) does, without knowing the request. So it has no `Set-Cookie`.
     pub fn replay_to(&self, method: &Method, kept: &Kept) -> Response<Vec<u8>> {
-        self.replay_with(None, Format::Document, method, kept)
+        self.replay_with(&Recipient::default(), None, method, kept)
     }
 
     /// The response to send to a retry: the one that was kept, with `Idempotent-Replayed: true`. It has a `Set-Cookie` only if
     /// the retry has the cookies of the first request.
     pub fn replay_for(&self, keyed: &Keyed, method: &Method, kept: &Kept) -> Response<Vec<u8>> {
-        self.replay_with(keyed.asked.client, keyed.asked.format, method, kept)
+        self.replay_with(&keyed.asked.recipient, keyed.asked.client, method, kept)
     }
 
     fn replay_with(
         &self,
+        to: &Recipient,
         client: Option<Fingerprint>,
-        format: Format,
         method: &Method,
         kept: &Kept,
     ) -> Response<Vec<u8>> {
-        match record::decode(kept) {
-            // No other record has that header.
-            Ok(response) if response.headers().contains_key(verdict::HEADER) => {
-                self.refused(format, &Problem::OutcomeUnknown, ErrorKind::Unknown.into())
-            }
-            Ok(mut response) => {
-                *response.status_mut() = self.rules.again(method, response.status());
-                let headers = response.headers_mut();
-                if let Some(mark) = headers.remove(cookies::CLIENT)
-                    && !cookies::is_of(mark.as_bytes(), client)
-                {
-                    headers.remove(SET_COOKIE);
-                }
-                headers.insert(REPLAYED, HeaderValue::from_static("true"));
-                response
-            }
-            Err(problem) => self.refusal_as(format, &problem),
-        }
-    }
-
-    /// The same, for a client or a proxy of ours in front. The proxy doesn't keep it, and asks again: whether it is kept, and
-    /// for how much longer, is decided here.
-    pub(crate) fn replay_through(
-        &self,
-        is_for_proxy: bool,
-        keyed: &Keyed,
-        method: &Method,
-        kept: &Kept,
-    ) -> Response<Vec<u8>> {
-        let mut response = self.replay_for(keyed, method, kept);
-        if is_for_proxy {
-            response.headers_mut().insert(verdict::HEADER, verdict::NO);
+        let reply = self.rules.replay(to, client, method, (kept.status(), kept.data()));
+        let is_unknown = reply.problem == Some(Problem::OutcomeUnknown);
+        let mut response = reply.into_response();
+        if is_unknown {
+            response.extensions_mut().insert(Error::from(ErrorKind::Unknown));
         }
         response
     }
 
     /// Does what [`refusal_to`](Self::refusal_to) does, without knowing the request. So it is a problem document.
     pub fn refusal(&self, problem: &Problem) -> Response<Vec<u8>> {
-        self.refusal_as(Format::Document, problem)
+        self.refuse(&Recipient::default(), problem)
     }
 
-    /// The response to send for a problem: a problem document, or a page if the request's `Accept` prefers HTML, as browsers do. The
-    /// problem is in its extensions, too.
+    /// The response to send for a problem: a problem document, a page if the request's `Accept` prefers HTML, or a status of
+    /// gRPC for such a call. The problem is in its extensions, too.
     pub fn refusal_to(&self, request: &HeaderMap, problem: &Problem) -> Response<Vec<u8>> {
-        self.refusal_as(Format::of(request), problem)
+        self.refuse(&Recipient::of(request), problem)
     }
 
-    pub(crate) fn refusal_as(&self, format: Format, problem: &Problem) -> Response<Vec<u8>> {
-        let mut response = problem.render(&self.rules, format);
-        response.extensions_mut().insert(problem.clone());
-        response
+    pub(crate) fn refuse(&self, to: &Recipient, problem: &Problem) -> Response<Vec<u8>> {
+        self.rules.refusal(to, problem).into_response()
     }
 
+    /// With the error in its extensions, for the server's log.
     pub(crate) fn refused(
         &self,
-        format: Format,
+        to: &Recipient,
         problem: &Problem,
         error: Error,
     ) -> Response<Vec<u8>> {
-        let mut response = self.refusal_as(format, problem);
+        let mut response = self.refuse(to, problem);
         response.extensions_mut().insert(error);
         response
     }

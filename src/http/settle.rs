@@ -1,15 +1,15 @@
-//! Settles a lead by the response of its request, and turns the response into what is kept.
+//! Settles a lead by the response of its request. `settlement.rs` decides how.
 
 use std::time::Duration;
 
-use http::{HeaderMap, HeaderValue, Response, StatusCode};
+use http::{Response, StatusCode};
 
-use super::asked::Remembered;
+use super::answer::{AppAnswer, Content, Doubts};
 use super::policy::Keep;
-use super::verdict::{JudgedAnswer, Verdict};
-use super::{Idempotency, Keyed, Problem, cookies, record, verdict};
+use super::settlement::{Settlement, Settles};
+use super::{Idempotency, Keyed, record};
 use crate::error::{Error, ErrorKind};
-use crate::idempotency::{Lead, Refused};
+use crate::idempotency::Lead;
 use crate::response::Response as Kept;
 
 impl Idempotency {
@@ -24,13 +24,7 @@ impl Idempotency {
         lead: Lead<'_>,
         response: &Response<Vec<u8>>,
     ) -> Result<(), Error> {
-        let kept =
-            self.keep_parts(Some(keyed), response.status(), response.headers(), response.body());
-        let verdict = self.verdict_of(Some(keyed), response);
-        if verdict.keep == Keep::MayHaveHappened {
-            let _ = lead.explain_failure(&keyed.without_outcome());
-        }
-        Self::settle_as(lead, verdict, response, Some(kept))
+        self.conclude(Some(keyed), lead, response, whole(response)).1
     }
 
     /// Does what [`settle_for`](Self::settle_for) does, without knowing the request. So a redirect counts by its status
@@ -39,8 +33,7 @@ impl Idempotency {
     /// # Errors
     /// Those of [`settle_for`](Self::settle_for).
     pub fn settle(&self, lead: Lead<'_>, response: &Response<Vec<u8>>) -> Result<(), Error> {
-        let verdict = self.verdict_of(None, response);
-        Self::settle_as(lead, verdict, response, Some(self.keep(response)))
+        self.conclude(None, lead, response, whole(response)).1
     }
 
     /// Settles the lead for a response that is too large to keep. A retry learns its status.
@@ -62,124 +55,88 @@ impl Idempotency {
         lead: Lead<'_>,
         response: &Response<B>,
     ) -> Result<(), Error> {
-        let verdict = self.verdict(None, response.status(), response.headers(), b"");
-        Self::settle_as(lead, verdict, response, None)
-    }
-
-    fn settle_as<B>(
-        lead: Lead<'_>,
-        verdict: Verdict,
-        response: &Response<B>,
-        kept: Option<Kept>,
-    ) -> Result<(), Error> {
-        Self::settle_by(lead, verdict, response.status(), kept)?;
-        verdict::check(response.headers())
+        self.conclude(None, lead, response, Content::TooLarge).1
     }
 
     /// What a response says about its request, by these rules: see the table of the [module](super).
     pub fn keep_of(&self, keyed: &Keyed, response: &Response<impl AsRef<[u8]>>) -> Keep {
-        let (status, headers, body) = (response.status(), response.headers(), response.body());
-        self.verdict(Some(&keyed.asked), status, headers, body.as_ref()).keep
-    }
-
-    /// What a response says of its key, and whether nobody knows the outcome.
-    #[cfg(feature = "tower")]
-    pub(crate) fn judge(
-        &self,
-        keyed: &Keyed,
-        head: &http::response::Parts,
-        body: &[u8],
-    ) -> (Verdict, bool) {
-        let (asked, headers) = (Some(&keyed.asked), &head.headers);
-        let answer = JudgedAnswer { asked, status: head.status, headers, body };
-        let verdict = self.rules.verdict(&answer);
-        (verdict, answer.is_unanswered(verdict))
-    }
-
-    /// What a response says of its key.
-    fn verdict(
-        &self,
-        asked: Option<&Remembered>,
-        status: StatusCode,
-        headers: &HeaderMap,
-        body: &[u8],
-    ) -> Verdict {
-        self.rules.verdict(&JudgedAnswer { asked, status, headers, body })
-    }
-
-    pub(super) fn verdict_of(
-        &self,
-        keyed: Option<&Keyed>,
-        response: &Response<Vec<u8>>,
-    ) -> Verdict {
-        let asked = keyed.map(|keyed| &keyed.asked);
-        self.verdict(asked, response.status(), response.headers(), response.body())
-    }
-
-    /// Settles as that verdict says. `None` is kept of a response that is too large.
-    pub(crate) fn settle_by(
-        lead: Lead<'_>,
-        Verdict { keep, ttl }: Verdict,
-        status: StatusCode,
-        kept: Option<Kept>,
-    ) -> Result<(), Error> {
-        let without_body = || record::without_body(status);
-        match (keep, kept) {
-            (Keep::NothingHappened, Some(kept)) => lead.refuse_with(kept),
-            (Keep::MayHaveHappened, Some(kept)) => lead.abandon_with(kept),
-            // Those who wait would be told that it was executed.
-            (Keep::NothingHappened, None) => lead.cancel(),
-            (Keep::MayHaveHappened, None) => lead.abandon(),
-            (Keep::Response, kept) => {
-                match complete(lead, kept.unwrap_or_else(without_body), ttl) {
-                    Ok(()) => Ok(()),
-                    Err(Refused { error, lead: Some(lead), .. })
-                        if error.kind() == ErrorKind::TooLarge =>
-                    {
-                        complete(lead, without_body(), ttl).map_err(Error::from)
-                    }
-                    Err(refused) => Err(refused.error),
-                }
-            }
-        }
-    }
-
-    /// What is kept of an execution of which nobody knows whether it happened: those who ask again are told so, also by
-    /// releases that don't know this.
-    #[cfg_attr(not(feature = "tower"), allow(dead_code))]
-    pub(crate) fn unknown(&self) -> Kept {
-        let mut refusal = self.refusal(&Problem::OutcomeUnknown);
-        refusal.headers_mut().insert(verdict::HEADER, HeaderValue::from_static("unknown"));
-        record::encode(refusal.status(), refusal.headers(), refusal.body(), |_| false)
+        self.read(Some(keyed), response, whole(response), |it| self.rules.verdict(it).keep)
     }
 
     /// Turns a response into the form that is kept, if you settle a lead yourself. A replay has no `Set-Cookie`.
     pub fn keep(&self, response: &Response<Vec<u8>>) -> Kept {
-        self.keep_parts(None, response.status(), response.headers(), response.body())
+        let data = self.read(None, response, whole(response), |it| self.rules.record(it));
+        Kept::new(response.status().as_u16().into(), &data.unwrap_or_default())
     }
 
-    /// `keyed`: the request, which the client of a replay is compared with.
-    pub(crate) fn keep_parts(
+    /// Returns how the lead was to be settled, and how that went.
+    pub(super) fn conclude<B>(
         &self,
         keyed: Option<&Keyed>,
-        status: StatusCode,
-        headers: &HeaderMap,
-        body: &[u8],
-    ) -> Kept {
-        let strips = |name: &_| self.rules.strips(name);
-        let client = keyed.and_then(|keyed| keyed.asked.client);
-        if let Some(mark) = self.rules.mark(headers, client) {
-            let mut headers = headers.clone();
-            headers.insert(cookies::CLIENT, mark);
-            return record::encode(status, &headers, body, strips);
-        }
-        record::encode(status, headers, body, strips)
+        lead: Lead<'_>,
+        response: &Response<B>,
+        content: Content<'_>,
+    ) -> (Settlement, Result<(), Error>) {
+        self.read(keyed, response, content, |answer| {
+            let settlement = self.rules.settlement(answer);
+            let settled = settlement.carry_out(&mut Some(lead)).and_then(|()| answer.check());
+            (settlement, settled)
+        })
+    }
+
+    /// Calls `with` with a response as the rules know it.
+    pub(super) fn read<B, T>(
+        &self,
+        keyed: Option<&Keyed>,
+        response: &Response<B>,
+        content: Content<'_>,
+        with: impl FnOnce(&AppAnswer<'_>) -> T,
+    ) -> T {
+        let (asked, headers) = (keyed.map(|it| &it.asked), record::fields(response.headers()));
+        let doubts = Doubts { at_most_once: self.rules.at_most_once, ..Doubts::default() };
+        with(&AppAnswer { doubts, ..AppAnswer::new(asked, response.status(), &headers, content) })
     }
 }
 
-fn complete(lead: Lead<'_>, kept: Kept, ttl: Option<Duration>) -> Result<(), Refused<'_>> {
-    match ttl {
-        Some(ttl) => lead.complete_for(kept, ttl),
-        None => lead.complete(kept),
+pub(super) fn whole(response: &Response<impl AsRef<[u8]>>) -> Content<'_> {
+    Content::Whole { body: response.body().as_ref(), trailers: &[] }
+}
+
+/// `None` once the lead is over.
+impl Settles for Option<Lead<'_>> {
+    fn complete(&mut self, status: i32, data: &[u8], ttl: Option<Duration>) -> Result<(), Error> {
+        let (lead, kept) = (self.take().ok_or(ErrorKind::Stale)?, Kept::new(status, data));
+        let completed = match ttl {
+            Some(ttl) => lead.complete_for(kept, ttl),
+            None => lead.complete(kept),
+        };
+        completed.map_err(|refused| {
+            *self = refused.lead;
+            refused.error
+        })
+    }
+
+    fn free(&mut self, status: i32, shared: Option<&[u8]>) -> Result<(), Error> {
+        let lead = self.take().ok_or(ErrorKind::Stale)?;
+        match shared {
+            Some(data) => lead.refuse_with(Kept::new(status, data)),
+            None => lead.cancel(),
+        }
+    }
+
+    fn abandon(&mut self, status: i32, shared: Option<&[u8]>) -> Result<(), Error> {
+        let lead = self.take().ok_or(ErrorKind::Stale)?;
+        match shared {
+            Some(data) => lead.abandon_with(Kept::new(status, data)),
+            None => lead.abandon(),
+        }
+    }
+
+    fn explain(&mut self, text: &str) {
+        let _ = self.as_ref().map(|lead| lead.explain_failure(text));
+    }
+
+    fn leave(&mut self, checkpoint: &[u8]) -> bool {
+        self.as_ref().is_some_and(|lead| lead.set_checkpoint(checkpoint).is_ok())
     }
 }

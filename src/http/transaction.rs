@@ -1,12 +1,17 @@
 //! One transaction around what a handler writes and the record of its request.
 
+use std::time::Duration;
+
 use http::{Request, Response};
 
-use super::page::Format;
-use super::verdict::{JudgedAnswer, Verdict};
-use super::{Execution, Idempotency, Keep, Keyed, Problem, record, verdict};
+use super::record::NOT_KEPT;
+use super::reply::Recipient;
+use super::settle::whole;
+use super::settlement::Settles;
+use super::{Execution, Idempotency, Keyed, Problem, verdict};
 use crate::error::{Error, ErrorKind};
 use crate::idempotency::{BeginIn, LeadIn, RefusedIn, Uncommitted};
+use crate::response::Response as Kept;
 use crate::store::Transaction;
 
 impl Idempotency {
@@ -15,8 +20,9 @@ impl Idempotency {
     ///
     /// | the handler answers | the transaction | the key |
     /// |-|-|-|
-    /// | with a response that is kept: [`Keep::Response`] | commits | replays it |
+    /// | with a response that is kept: [`Keep::Response`](super::Keep::Response) | commits | replays it |
     /// | with another 3xx, or a 4xx such as 402, 409 or 422 | commits | is free |
+    /// | with 200 and a call of GraphQL or JSON-RPC that failed on the way | commits | is free. With `at_most_once` it refuses for its ttl |
     /// | with 401, 403, 404, 405, 408, 412, 421, 425, 428, 429, or a 5xx; or it panics | is rolled back: nothing happened | is as before; the next caller that waits is executed |
     ///
     /// So a handler that fails says so by its status. If the commit fails, the client gets
@@ -30,126 +36,130 @@ impl Idempotency {
         mut tx: T,
         handler: impl FnOnce(Request<B>, &mut T) -> Response<Vec<u8>>,
     ) -> Response<Vec<u8>> {
-        let is_for_proxy = verdict::is_for_proxy(request.headers());
-        let format = Format::of(request.headers());
+        let to = Recipient::of(request.headers());
         let keyed = match self.identify(&request) {
             Ok(Some(keyed)) => keyed,
             Ok(None) => {
                 let mut response = self.unkeyed(request, |request| handler(request, &mut tx));
-                let commits = self.commits(None, &response);
-                verdict::forget(is_for_proxy, response.headers_mut());
-                if !commits {
-                    return response;
+                let commits =
+                    self.read(None, &response, whole(&response), |it| self.rules.commits(it));
+                verdict::forget(to.is_proxy, response.headers_mut());
+                if commits && let Err(error) = tx.check().and_then(|()| tx.commit()) {
+                    return self.refused(&to, &Problem::CommitFailed, error);
                 }
-                let committed = tx.check().and_then(|()| tx.commit());
-                return self.committed(format, committed, response);
+                return response;
             }
-            Err(problem) => return self.refusal_as(format, &problem),
+            Err(problem) => return self.refuse(&to, &problem),
         };
-        let method = request.method().clone();
         match self.request(&keyed).same_thread().claim_in(&mut tx) {
             Ok(BeginIn::Lead(lead)) => self.lead_in(&keyed, lead, request, tx, handler),
             Ok(BeginIn::Shared(kept) | BeginIn::Replayed(kept)) => {
-                self.replay_through(is_for_proxy, &keyed, &method, &kept)
+                self.replay_for(&keyed, request.method(), &kept)
             }
             // As in `handle`.
-            Ok(BeginIn::Bypass) => self.refusal_as(format, &Problem::InProgress),
-            Err(error) => self.refused(format, &Problem::of(&error), error),
+            Ok(BeginIn::Bypass) => self.refuse(&to, &Problem::InProgress),
+            Err(error) => self.refused(&to, &Problem::of(&error), error),
         }
     }
 
     fn lead_in<B, T: Transaction>(
         &self,
         keyed: &Keyed,
-        mut lead: LeadIn<'_>,
+        lead: LeadIn<'_>,
         mut request: Request<B>,
         mut tx: T,
         handler: impl FnOnce(Request<B>, &mut T) -> Response<Vec<u8>>,
     ) -> Response<Vec<u8>> {
         request.extensions_mut().insert(Execution::inside(&keyed.key, &lead));
-        let method = request.method().clone();
-        let is_for_proxy = verdict::is_for_proxy(request.headers());
-        let format = keyed.asked.format;
+        let (method, to) = (request.method().clone(), &keyed.asked.recipient);
         let response = handler(request, &mut tx);
-        let verdict = self.verdict_of(Some(keyed), &response);
-        let first = |response| {
-            let mut response = self.first_to(&method, response);
-            verdict.tell(is_for_proxy, response.headers_mut());
-            response
-        };
-        if !self.commits(Some(keyed), &response) {
+        let (commits, settlement) = self.read(Some(keyed), &response, whole(&response), |it| {
+            (self.rules.commits(it), self.rules.settlement(it))
+        });
+        if !commits {
             // Before the lead is, which gives the next in line its turn.
             drop(tx);
-            return first(response);
+            return self.first_with(to.is_proxy.then_some(verdict::NO), &method, response);
         }
-        if let Some(ttl) = verdict.ttl {
-            lead.keep_for(ttl);
-        }
-        match self.write(keyed, verdict, lead, &mut tx, &response) {
-            Ok(written) => {
-                let mut response = self.committed(format, written.commit(tx), first(response));
-                if response.extensions().get() == Some(&Problem::CommitFailed) {
+        let unknown = self.rules.at_most_once.then(|| self.rules.unknown());
+        let mut inside = Inside { lead: Some(lead), tx: &mut tx, written: None, unknown };
+        let carried_out = settlement.carry_out(&mut inside);
+        let written = carried_out.and_then(|()| inside.written.ok_or(ErrorKind::Stale.into()));
+        match written.map(|written| written.commit(tx)) {
+            Ok(Ok(())) => self.first_with(settlement.told, &method, response),
+            Ok(Err(error)) => {
+                let mut refusal = self.refused(to, &Problem::CommitFailed, error);
+                if to.is_proxy {
                     // With its key, the next request finds out.
-                    response.headers_mut().insert(verdict::HEADER, verdict::NO);
+                    refusal.headers_mut().insert(verdict::HEADER, verdict::NO);
                 }
-                response
+                refusal
             }
-            Err(error) => self.refused(format, &Problem::of(&error), error),
+            Err(error) => self.refused(to, &Problem::of(&error), error),
         }
     }
+}
 
-    fn commits(&self, keyed: Option<&Keyed>, response: &Response<Vec<u8>>) -> bool {
-        self.rules.commits(&JudgedAnswer {
-            asked: keyed.map(|keyed| &keyed.asked),
-            status: response.status(),
-            headers: response.headers(),
-            body: response.body(),
+/// A lead that ends with its transaction's commit.
+struct Inside<'t, 'x, T> {
+    lead: Option<LeadIn<'t>>,
+    tx: &'x mut T,
+    written: Option<Uncommitted<'t>>,
+    /// The record that refuses all retries, if nothing may be repeated.
+    unknown: Option<Vec<u8>>,
+}
+
+impl<'t, T: Transaction> Inside<'t, '_, T> {
+    fn write(
+        &mut self,
+        write: impl FnOnce(LeadIn<'t>, &mut T) -> Result<Uncommitted<'t>, RefusedIn<'t>>,
+    ) -> Result<(), Error> {
+        let written = write(self.lead.take().ok_or(ErrorKind::Stale)?, self.tx);
+        self.written = Some(written.map_err(|refused| {
+            self.lead = refused.lead;
+            refused.error
+        })?);
+        Ok(())
+    }
+}
+
+impl<T: Transaction> Settles for Inside<'_, '_, T> {
+    fn complete(&mut self, status: i32, data: &[u8], ttl: Option<Duration>) -> Result<(), Error> {
+        self.write(|mut lead, tx| {
+            if let Some(ttl) = ttl {
+                lead.keep_for(ttl);
+            }
+            lead.complete_in(tx, Kept::new(status, data))
         })
     }
 
-    /// Writes the record, or gives the key back.
-    fn write<'t, T: Transaction>(
-        &self,
-        keyed: &Keyed,
-        verdict: Verdict,
-        lead: LeadIn<'t>,
-        tx: &mut T,
-        response: &Response<Vec<u8>>,
-    ) -> Result<Uncommitted<'t>, Error> {
-        let (status, headers) = (response.status(), response.headers());
-        let kept = self.keep_parts(Some(keyed), status, headers, response.body());
-        let (lead, kept) = if verdict.keep == Keep::NothingHappened {
-            match lead.cancel_in(tx, kept) {
-                // A transaction that can't give it back keeps the response.
-                Err(RefusedIn { error, response, lead: Some(lead) })
-                    if error.kind() == ErrorKind::Invalid =>
-                {
-                    (lead, response)
-                }
-                written => return Ok(written?),
+    fn free(&mut self, status: i32, shared: Option<&[u8]>) -> Result<(), Error> {
+        let data = shared.unwrap_or(NOT_KEPT);
+        match self.write(|lead, tx| lead.cancel_in(tx, Kept::new(status, data))) {
+            // A transaction that can't give the key back keeps the response.
+            Err(error) if error.kind() == ErrorKind::Invalid && self.lead.is_some() => {
+                self.complete(status, data, None).or_else(|error| match error.kind() {
+                    ErrorKind::TooLarge => self.complete(status, NOT_KEPT, None),
+                    _ => Err(error),
+                })
             }
-        } else {
-            (lead, kept)
-        };
-        match lead.complete_in(tx, kept) {
-            Err(RefusedIn { error, lead: Some(lead), .. })
-                if error.kind() == ErrorKind::TooLarge =>
-            {
-                Ok(lead.complete_in(tx, record::without_body(status))?)
-            }
-            written => Ok(written?),
+            written => written,
         }
     }
 
-    fn committed(
-        &self,
-        format: Format,
-        commit: Result<(), Error>,
-        response: Response<Vec<u8>>,
-    ) -> Response<Vec<u8>> {
-        match commit {
-            Ok(()) => response,
-            Err(error) => self.refused(format, &Problem::CommitFailed, error),
+    /// A transaction has no statement that abandons.
+    fn abandon(&mut self, status: i32, shared: Option<&[u8]>) -> Result<(), Error> {
+        match self.unknown.take() {
+            Some(unknown) => {
+                self.complete(Problem::OutcomeUnknown.status().as_u16().into(), &unknown, None)
+            }
+            None => self.free(status, shared),
         }
+    }
+
+    fn explain(&mut self, _: &str) {}
+
+    fn leave(&mut self, _: &[u8]) -> bool {
+        false
     }
 }

@@ -1,31 +1,39 @@
-//! What a response says about its request, and so what becomes of the key. All servers, the proxy and the C ABI ask here.
+//! What an answer says about its request. `settlement.rs` makes of it what becomes of the key.
 //!
-//! | the first of these that applies | the key |
+//! | the first of these that applies | the request |
 //! |-|-|
+//! | the server knows it | as it says |
 //! | the application's own header [`HEADER`] | as it says |
-//! | every answer is to be replayed | replays it |
+//! | every answer is to be replayed | was executed |
 //! | `keep` says something else than [`Keep::usual`] | as it says |
-//! | a 4xx or 503 with `Retry-After`: the server wants the request again | is free |
-//! | a redirect that wants the request elsewhere, or a login before (`redirect.rs`) | is free |
+//! | a 4xx or 503 with `Retry-After`: the server wants the request again | wasn't executed |
+//! | a redirect that wants the request elsewhere, or a login before (`redirect.rs`) | wasn't executed |
 //! | the status | see [`Keep::usual`] |
 //!
 //! The status of a gRPC call is its own (`grpc.rs`), and not the 200 that carries it; so is that of a failed call of
-//! GraphQL or JSON-RPC (`call.rs`).
+//! GraphQL or JSON-RPC (`call.rs`). A 503 alone says nothing: gateways answer it too, after the application has received the
+//! request.
 //!
-//! A 503 alone says nothing: gateways answer it too, after the application has received the request.
+//! Then these correct an answer that looks like a success:
+//!
+//! | | the request |
+//! |-|-|
+//! | its page shows a form with errors | wasn't executed |
+//! | the view leaves a message of an error | wasn't executed. If the view has written, its answer stays [`BRIEFLY`] |
+//! | the view has raised an exception | may have been executed |
+//! | it broke off, and only its end would have told; or nothing may be repeated | may have been executed |
+//!
+//! A view that changes only its database and may have been executed is rolled back, and so wasn't executed.
 //!
 //! A key that is free is as it was before the attempt: if an earlier one was lost, or has left a checkpoint, the key stays
 //! with that and with its payload. The table sees to this.
-//!
-//! If a proxy of ours sent the request, its response says in [`HEADER`] what became of the key here. So a chain of them has
-//! one opinion: that of the innermost one.
 
 use std::time::Duration;
 
-use http::header::RETRY_AFTER;
 use http::{HeaderMap, HeaderValue, StatusCode};
 
-use super::asked::Remembered;
+use super::answer::{AppAnswer, Content, is_events};
+use super::call::HttpCall;
 use super::grpc;
 use super::policy::{Keep, Rules};
 use crate::error::{Error, ErrorKind};
@@ -39,85 +47,67 @@ pub(crate) const NO: HeaderValue = HeaderValue::from_static("no");
 /// What a proxy of ours sends with each execution of a key.
 pub(crate) const ATTEMPT: &str = "onceflight-attempt";
 
-/// What becomes of a key.
+/// A view that has written and tells of an error may have noted a declined card, or lost a mail after the payment. With this ttl
+/// a second click doesn't pay, and another card can be tried later.
+const BRIEFLY: Duration = Duration::from_secs(10);
+
+/// What an answer says about its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Verdict {
     pub keep: Keep,
     /// How long the response is kept; `None`: for the table's ttl.
     pub ttl: Option<Duration>,
+    /// It holds only if the view's transaction is rolled back.
+    pub undoes: bool,
 }
 
-/// A response, as far as it counts.
-#[derive(Clone, Copy)]
-pub(crate) struct JudgedAnswer<'a> {
-    /// `None`: the caller doesn't know any more. Then redirects and calls count by their status alone.
-    pub asked: Option<&'a Remembered>,
-    pub status: StatusCode,
-    pub headers: &'a HeaderMap,
-    /// Empty if it isn't known.
-    pub body: &'a [u8],
-}
-
-impl JudgedAnswer<'_> {
-    /// The status that says the same of what happened.
-    fn judged(&self) -> StatusCode {
-        match (grpc::judged(self.status, self.headers), self.asked) {
-            (StatusCode::OK, Some(asked)) => asked.call.judged(self.body),
-            (status, _) => status,
-        }
-    }
-
-    fn wants_it_again(&self, status: StatusCode) -> bool {
-        self.headers.contains_key(RETRY_AFTER)
-            && (status.is_client_error() || status == StatusCode::SERVICE_UNAVAILABLE)
-    }
-
-    /// Whether nobody knows the outcome: the application says so, or a gateway that got no answer. After any other 5xx the
-    /// application has answered, and can be asked again.
-    #[cfg_attr(not(feature = "tower"), allow(dead_code))]
-    pub fn is_unanswered(&self, verdict: Verdict) -> bool {
-        verdict.keep == Keep::MayHaveHappened
-            && (said(self.headers).is_some() || Keep::is_gateways(self.judged()))
+impl From<Keep> for Verdict {
+    fn from(keep: Keep) -> Self {
+        Self { keep, ttl: None, undoes: false }
     }
 }
 
 impl Rules {
-    pub fn verdict(&self, answer: &JudgedAnswer<'_>) -> Verdict {
-        self.verdict_with(answer, None)
+    pub fn verdict(&self, answer: &AppAnswer<'_>) -> Verdict {
+        let mut verdict = answer.said().unwrap_or_else(|| self.by_status(answer).into());
+        verdict.keep = answer.known.unwrap_or(verdict.keep);
+        if verdict.keep == Keep::Response {
+            verdict = answer.corrected(verdict);
+        }
+        if verdict.keep == Keep::MayHaveHappened && answer.signs.only_database {
+            verdict = Verdict { undoes: true, ..Keep::NothingHappened.into() };
+        }
+        verdict
     }
 
-    /// `chosen`: what the server says of this response, in place of the option `keep`.
-    pub fn verdict_with(&self, answer: &JudgedAnswer<'_>, chosen: Option<Keep>) -> Verdict {
-        if let Some(said) = said(answer.headers) {
-            return said;
-        }
+    fn by_status(&self, answer: &AppAnswer<'_>) -> Keep {
         let status = answer.judged();
-        let (usual, keep) = (Keep::usual(status), chosen.unwrap_or_else(|| (self.keep)(status)));
+        let keep = answer.chosen.unwrap_or_else(|| (self.keep)(status));
         let sends_away = || {
-            let asked = answer.asked;
-            asked.is_some_and(|asked| self.sends_away(asked, status, answer.headers))
+            let redirect = answer.asked.zip(answer.header("location"));
+            redirect.is_some_and(|(asked, location)| self.sends_away(asked, status, location))
         };
-        let keep = if self.replay_all {
+        if self.replay_all {
             Keep::Response
-        } else if keep == usual && (answer.wants_it_again(status) || sends_away()) {
+        } else if keep == Keep::usual(status) && (answer.wants_it_again(status) || sends_away()) {
             Keep::NothingHappened
         } else {
             keep
-        };
-        Verdict { keep, ttl: None }
+        }
     }
 
     /// Whether the rows commit that a handler has written in its transaction. An answer such as 402 commits them, and frees
     /// the key: the next attempt may succeed.
-    pub fn commits(&self, answer: &JudgedAnswer<'_>) -> bool {
-        let answer = &JudgedAnswer { asked: None, ..*answer }; // a failed call with status 200 may have noted something
+    pub fn commits(&self, answer: &AppAnswer<'_>) -> bool {
+        // A failed call with status 200 may have noted something.
+        let answer = &AppAnswer { asked: None, ..*answer };
         let verdict = self.verdict(answer);
         let status = answer.judged();
         let has_done_nothing =
             matches!(status.as_u16(), 401 | 403 | 404 | 405 | 408 | 412 | 421 | 425 | 428 | 429);
-        let is_chosen = said(answer.headers).is_some() || !self.replay_all;
+        let is_chosen = answer.said().is_some() || !self.replay_all;
         verdict.keep == Keep::Response && (is_chosen || !status.is_server_error())
-            || said(answer.headers).is_none()
+            || answer.said().is_none()
                 && (self.keep)(status) == Keep::usual(status)
                 && !status.is_server_error()
                 && !has_done_nothing
@@ -125,22 +115,102 @@ impl Rules {
     }
 }
 
-impl Verdict {
-    /// Says in a response to a proxy of ours what it does with it. Unless the response is kept here, the proxy has to ask
-    /// again.
-    pub fn tell(self, is_for_proxy: bool, response: &mut HeaderMap) {
-        if !is_for_proxy {
-            return;
+impl AppAnswer<'_> {
+    /// What the application says, if that can be read.
+    fn said(&self) -> Option<Verdict> {
+        parse(self.header(HEADER)?)
+    }
+
+    /// The status that says the same of what happened.
+    fn judged(&self) -> StatusCode {
+        if self.status != StatusCode::OK {
+            return self.status;
         }
-        let said = match self {
-            Self { keep: Keep::Response, ttl: None } => HeaderValue::from_static("yes"),
-            Self { keep: Keep::Response, ttl: Some(ttl) } => {
-                let text = format!("{}ms", ttl.as_millis());
-                HeaderValue::try_from(text).expect("digits and letters")
-            }
-            _ => NO,
+        match (grpc::status_of(self), self.content) {
+            (Some(status), _) => status,
+            (None, Content::Whole { body, .. }) => self.call().judged(body),
+            (None, _) => self.status,
+        }
+    }
+
+    fn call(&self) -> HttpCall {
+        self.asked.map_or(HttpCall::Plain, |asked| asked.call.answered_as(self.content_type()))
+    }
+
+    fn wants_it_again(&self, status: StatusCode) -> bool {
+        self.header("retry-after").is_some()
+            && (status.is_client_error() || status == StatusCode::SERVICE_UNAVAILABLE)
+    }
+
+    /// The verdict of an answer that looks like a success.
+    fn corrected(&self, success: Verdict) -> Verdict {
+        let signs = self.signs;
+        // With another status, the page with the errors isn't what the customer gets.
+        let shows_errors = signs.shows_errors && self.status == StatusCode::OK;
+        let kind = self.content_type();
+        let is_certain = self.known.is_some() || self.said().is_some();
+        let tells_at_its_end = || {
+            !is_certain
+                && (is_events(kind) || grpc::is_type(kind) || self.call() != HttpCall::Plain)
         };
-        response.insert(HEADER, said);
+        let is_broken = matches!(self.content, Content::Broken);
+        if shows_errors || signs.tells_of_an_error && !signs.has_written {
+            Keep::NothingHappened.into()
+        } else if signs.has_failed || is_broken && (self.doubts.at_most_once || tells_at_its_end())
+        {
+            Keep::MayHaveHappened.into()
+        } else if signs.tells_of_an_error {
+            Verdict { ttl: Some(BRIEFLY), ..success }
+        } else {
+            success
+        }
+    }
+
+    /// Of an answer that leaves its request in doubt: whether the application says so, or has given no answer of its own. After any
+    /// other 5xx it has answered, and can be asked again.
+    pub(super) fn is_unanswered(&self) -> bool {
+        let status = self.judged();
+        let is_broken_success = matches!(self.content, Content::Broken) && status.is_success();
+        self.known.is_some()
+            || self.said().is_some()
+            || Keep::is_gateways(status)
+            || is_broken_success
+    }
+
+    /// What a proxy of ours in front hears of the key. Unless the response is kept here, the proxy has to ask again. But a doubt
+    /// that this server doesn't `hold` is left to the proxy's own options, so the stricter of the two counts.
+    pub(super) fn told(&self, verdict: Verdict, holds: bool) -> Option<HeaderValue> {
+        self.asked.filter(|asked| asked.recipient.is_proxy)?;
+        let is_open = matches!(self.content, Content::Begun) && verdict.keep == Keep::Response;
+        let is_in_doubt = is_open || verdict.keep == Keep::MayHaveHappened;
+        let verdict = match (is_in_doubt, holds) {
+            (false, _) => verdict,
+            (true, true) => Keep::NothingHappened.into(),
+            (true, false) if is_open => self.said()?,
+            // The proxy reads an answered failure as this server does. "unknown" would make it hold the key.
+            (true, false) if !self.is_unanswered() && !self.signs.has_failed => return None,
+            (true, false) => verdict,
+        };
+        Some(match (verdict.keep, verdict.ttl) {
+            (Keep::Response, None) => HeaderValue::from_static("yes"),
+            (Keep::Response, Some(ttl)) => format!("{}ms", ttl.as_millis()).try_into().ok()?,
+            (Keep::NothingHappened, _) => NO,
+            (Keep::MayHaveHappened, _) => HeaderValue::from_static("unknown"),
+        })
+    }
+
+    /// That the application's header can't be read, and so was ignored.
+    pub fn check(&self) -> Result<(), Error> {
+        let Some(value) = self.header(HEADER).filter(|value| parse(value).is_none()) else {
+            return Ok(());
+        };
+        let value = String::from_utf8_lossy(value);
+        Err(Error::new(
+            ErrorKind::Invalid,
+            format!(
+                "the header {HEADER}: {value:?} was ignored; write yes, no, unknown, or a time such as 90s, 15m, 24h or 7d"
+            ),
+        ))
     }
 }
 
@@ -156,24 +226,6 @@ pub(crate) fn forget(is_for_proxy: bool, response: &mut HeaderMap) {
     }
 }
 
-/// What the application says, if that can be read.
-fn said(response: &HeaderMap) -> Option<Verdict> {
-    parse(response.get(HEADER)?.as_bytes())
-}
-
-/// That the application's header can't be read, and so was ignored.
-pub(crate) fn check(headers: &HeaderMap) -> Result<(), Error> {
-    match headers.get(HEADER) {
-        Some(value) if parse(value.as_bytes()).is_none() => Err(Error::new(
-            ErrorKind::Invalid,
-            format!(
-                "the header {HEADER}: {value:?} was ignored; write yes, no, unknown, or a time such as 90s, 15m, 24h or 7d"
-            ),
-        )),
-        _ => Ok(()),
-    }
-}
-
 /// `yes`, `no`, `unknown`, or a time: `90`, `90s`, `500ms`, `15m`, `24h`, `7d`.
 fn parse(value: &[u8]) -> Option<Verdict> {
     let text = str::from_utf8(value).ok()?.trim().to_ascii_lowercase();
@@ -183,7 +235,7 @@ fn parse(value: &[u8]) -> Option<Verdict> {
         "unknown" => (Keep::MayHaveHappened, None),
         time => (Keep::Response, Some(parse_time(time)?)),
     };
-    Some(Verdict { keep, ttl })
+    Some(Verdict { ttl, ..keep.into() })
 }
 
 fn parse_time(text: &str) -> Option<Duration> {
@@ -203,6 +255,8 @@ fn parse_time(text: &str) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::http::answer::Signs;
+    use crate::http::asked::Remembered;
 
     #[test]
     fn what_an_application_can_say() {
@@ -225,113 +279,81 @@ mod tests {
             ("99999999999999999999", None),
             ("9999999999999999999d", None),
         ] {
-            let expected =
-                verdict.map(|(keep, ms)| Verdict { keep, ttl: ms.map(Duration::from_millis) });
+            let expected = verdict
+                .map(|(keep, ms)| Verdict { ttl: ms.map(Duration::from_millis), ..keep.into() });
             assert_eq!(parse(value.as_bytes()), expected, "{value:?}");
+            let (asked, headers) = (asked(), [(HEADER.as_bytes(), value.as_bytes())]);
+            let answer = AppAnswer::new(Some(&asked), StatusCode::OK, &headers, EMPTY);
+            assert_eq!(answer.check().is_ok(), verdict.is_some(), "{value:?}");
             // A proxy in front reads it as it was meant.
-            if let Some(kept) = expected.filter(|it| it.keep == Keep::Response) {
-                let mut headers = HeaderMap::new();
-                kept.tell(true, &mut headers);
-                assert_eq!(said(&headers), expected, "{value:?}");
+            if let Some(said) = expected {
+                assert_eq!(parse(answer.told(said, false).unwrap().as_bytes()), expected);
             }
-            let headers = HeaderMap::from_iter([(
-                http::HeaderName::from_static(HEADER),
-                value.parse().unwrap(),
-            )]);
-            assert_eq!(check(&headers).is_ok(), verdict.is_some(), "{value:?}");
         }
     }
 
+    const EMPTY: Content<'_> = Content::Whole { body: b"", trailers: &[] };
+
+    /// By a proxy of ours.
     fn asked() -> Remembered {
-        let request = http::Request::post("/orders")
-            .header("host", "shop.example")
-            .header("x-forwarded-proto", "http")
-            .body("")
-            .unwrap();
+        let request = http::Request::post("/orders").header(ATTEMPT, 1).body("").unwrap();
         let rules = Rules::default();
         rules.asked(&request, request.uri().path(), Some(b""), |asked| rules.remember(asked))
     }
 
-    /// `docs/http.md` has this table.
+    fn answered(code: u16) -> AppAnswer<'static> {
+        AppAnswer::new(None, StatusCode::from_u16(code).unwrap(), &[], EMPTY)
+    }
+
+    /// `tests/http/conformance/answers.json` has what the answer alone says.
     #[test]
-    fn what_an_answer_says_about_the_request() {
+    fn what_a_framework_has_seen_corrects_a_success() {
         use Keep::{MayHaveHappened as Maybe, NothingHappened as Free, Response as Kept};
-        let rules = Rules::default();
-        let asked = asked();
-        for (status, header, keep) in [
-            (201, "", Kept),
-            (202, "retry-after: 1", Kept),
-            (302, "location: /orders/7", Kept),
-            (303, "location: /orders", Kept),
-            (302, "location: /orders", Kept),
-            (302, "location: http://shop.example/orders?ordered=1", Kept),
-            (301, "location: /shop/orders", Kept),
-            (304, "", Kept),
-            (402, "", Free),
-            (409, "", Free),
-            (408, "", Maybe),
-            (408, "retry-after: 1", Free),
-            (307, "location: /elsewhere", Free),
-            (308, "location: https://shop.example/orders", Free),
-            (301, "location: https://shop.example/orders", Free),
-            (302, "location: https://shop.example/orders", Free),
-            (302, "location: https://shop.example/orders?placed=7", Kept),
-            (302, "location: //www.shop.example/orders", Free),
-            (301, "location: /orders/", Free),
-            (302, "location: /login?next=/orders", Free),
-            (303, "location: /account/sign-in?ReturnUrl=%2Forders%3Ffrom%3Dapp", Free),
+        let nothing = Signs::default();
+        let errors = Signs { shows_errors: true, ..nothing };
+        let message = Signs { tells_of_an_error: true, ..nothing };
+        let failed = Signs { has_failed: true, ..nothing };
+        let undone = Verdict { undoes: true, ..Free.into() };
+        for (code, signs, verdict) in [
+            (200, errors, Free.into()),
+            (303, errors, Kept.into()),
+            (500, errors, Maybe.into()),
+            (302, message, Free.into()),
             (
                 302,
-                "location: http://shop.example/login?next=http%3A%2F%2Fshop.example%2Forders",
-                Free,
+                Signs { has_written: true, ..message },
+                Verdict { ttl: Some(BRIEFLY), ..Kept.into() },
             ),
-            (302, "location: https://10.0.0.7:8000/orders", Kept),
-            (302, "location: /login?next=/cart", Kept),
-            (302, "location: https://bank.example/login?next=/orders", Kept),
-            (302, "location: /thanks?next=/orders", Kept),
-            (500, "", Maybe),
-            (500, "retry-after: 1", Maybe),
-            (503, "", Maybe),
-            (503, "retry-after: 1", Free),
-            (501, "", Free),
-            (200, "grpc-status: 3", Free),
-            (200, "grpc-status: 13", Maybe),
-            (402, "onceflight-keep: yes", Kept),
-            (201, "onceflight-keep: no", Free),
+            (200, failed, Maybe.into()),
+            (404, failed, Free.into()),
+            (200, Signs { only_database: true, ..failed }, undone),
+            (500, Signs { only_database: true, ..nothing }, undone),
+            (402, Signs { only_database: true, ..nothing }, Free.into()),
         ] {
-            let mut headers = HeaderMap::new();
-            if let Some((name, value)) = header.split_once(": ") {
-                headers.insert(http::HeaderName::from_static(name), value.parse().unwrap());
-            }
-            let status = StatusCode::from_u16(status).unwrap();
-            let answer = JudgedAnswer { asked: Some(&asked), status, headers: &headers, body: b"" };
-            assert_eq!(rules.verdict(&answer).keep, keep, "{status} {header}");
-            let all = Rules { replay_all: true, ..Rules::default() };
-            let is_said = header.starts_with(HEADER);
-            assert_eq!(all.verdict(&answer).keep == Kept, keep == Kept || !is_said);
+            let answer = AppAnswer { signs, ..answered(code) };
+            assert_eq!(Rules::default().verdict(&answer), verdict, "{code}");
         }
     }
 
     #[test]
     fn a_choice_of_the_server_counts_where_it_says_something_of_its_own() {
         let kept = Rules { keep: Box::new(|_| Keep::Response), ..Rules::default() };
-        let headers = HeaderMap::from_iter([(RETRY_AFTER, 1.into())]);
-        let answer = |status| JudgedAnswer { asked: None, status, headers: &headers, body: b"" };
-        assert_eq!(kept.verdict(&answer(StatusCode::CONFLICT)).keep, Keep::Response);
-        assert_eq!(kept.verdict(&answer(StatusCode::SERVICE_UNAVAILABLE)).keep, Keep::Response);
+        let all = Rules { replay_all: true, ..Rules::default() };
+        for code in [409, 503] {
+            let again = AppAnswer { headers: &[(b"retry-after", b"1")], ..answered(code) };
+            assert_eq!([&kept, &all].map(|it| it.verdict(&again).keep), [Keep::Response; 2]);
+            let said = AppAnswer { headers: &[(b"Onceflight-Keep", b"no")], ..again };
+            assert_eq!([&kept, &all].map(|it| it.verdict(&said).keep), [Keep::NothingHappened; 2]);
+        }
     }
 
     /// Catches a ledger's entry about a card without money that is rolled back.
     #[test]
     fn what_a_transaction_has_written_commits_as_before() {
-        let rules = Rules::default();
-        let headers = HeaderMap::new();
         for code in 200..600 {
-            let status = StatusCode::from_u16(code).unwrap();
-            let answer = JudgedAnswer { asked: None, status, headers: &headers, body: b"" };
             let rolls_back =
                 matches!(code, 401 | 403..=405 | 408 | 412 | 421 | 425 | 428 | 429 | 500..);
-            assert_eq!(rules.commits(&answer), !rolls_back, "{code}");
+            assert_eq!(Rules::default().commits(&answered(code)), !rolls_back, "{code}");
         }
     }
 }

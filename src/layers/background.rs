@@ -73,22 +73,31 @@ pub(super) struct Running(Mutex<State>);
 struct State {
     count: usize,
     /// Who is told when there is none.
-    waiting: Vec<Arc<ShutdownWaiter>>,
+    waiting: Vec<Arc<Sleeper>>,
 }
 
-struct ShutdownWaiter(Mutex<Option<Giver<()>>>);
+struct Sleeper(Mutex<Option<Giver<()>>>);
 
-impl ShutdownWaiter {
+impl Sleeper {
     fn take(&self) -> Option<Giver<()>> {
         self.0.lock().take()
     }
 }
 
-impl Alarmed for ShutdownWaiter {
+impl Alarmed for Sleeper {
     /// It has only one alarm, which says that it has waited for long enough.
     fn ring(&self, _: Alarm) {
         drop(self.take());
     }
+}
+
+/// Waits for that long, on any runtime.
+pub(super) async fn sleep(time: Duration) {
+    let (giver, taker) = slot();
+    let waiter = Arc::new(Sleeper(Mutex::new(Some(giver))));
+    let (timer, whom) = (Timer::shared(AlarmKind::Transition), Arc::downgrade(&waiter));
+    timer.set(clock::from_now(time), whom, Alarm::Expiry);
+    taker.await;
 }
 
 impl Running {
@@ -107,7 +116,7 @@ impl Running {
     /// Until there is none. `None`: that takes longer than `most`.
     pub async fn finished(&self, most: Option<Duration>) -> Option<()> {
         let (giver, taker) = slot();
-        let waiter = Arc::new(ShutdownWaiter(Mutex::new(Some(giver))));
+        let waiter = Arc::new(Sleeper(Mutex::new(Some(giver))));
         {
             let mut state = self.0.lock();
             if state.count == 0 {
@@ -242,7 +251,9 @@ impl<R: Send + 'static, E: Send + 'static> Drop for Attended<R, E> {
         let Some((execution, background)) = self.0.take() else { return };
         background.alone.0.store(true, Ordering::Relaxed);
         background.spawn(async {
-            if let Ok(BegunResponse { rest: Some(rest), .. }) = execution.await {
+            // The response is dropped here, which tells the rest that its client has left.
+            let rest = execution.await.ok().and_then(|begun| begun.rest);
+            if let Some(rest) = rest {
                 rest.await;
             }
         });

@@ -185,11 +185,11 @@ pub(super) async fn gather<B: HttpBody>(
     room: &mut BodyRoom,
     tell: impl Fn(&Bytes),
 ) -> Gathered {
-    let (mut pieces, mut len) = (Vec::new(), 0);
     let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     if announced > most {
-        return Gathered::TooLong(pieces);
+        return Gathered::TooLong(Vec::new());
     }
+    let (mut read, mut len) = (Joined::default(), 0);
     while !body.is_end_stream() {
         let frame = match poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await {
             None => break,
@@ -200,34 +200,55 @@ pub(super) async fn gather<B: HttpBody>(
             Ok(bytes) => {
                 tell(&bytes);
                 len += bytes.len();
-                pieces.push(bytes);
-                if len > most {
-                    return Gathered::TooLong(pieces);
-                }
                 // By what has come, and not by what was announced, which costs a client nothing.
-                if !room.grow(len.max(announced.min(2 * len))) {
-                    return Gathered::NoRoom(pieces);
+                let expected = len.max(announced.min(2 * len));
+                if len > most {
+                    return Gathered::TooLong(read.and(bytes));
                 }
+                if !room.grow(expected) {
+                    return Gathered::NoRoom(read.and(bytes));
+                }
+                read.push(bytes, (len <= announced).then_some(expected));
             }
-            Err(last) => return Gathered::Whole(joined(pieces), last.into_trailers().ok()),
+            Err(last) => return Gathered::Whole(read.into_bytes(), last.into_trailers().ok()),
         }
     }
-    Gathered::Whole(joined(pieces), None)
+    Gathered::Whole(read.into_bytes(), None)
 }
 
-/// One piece stays as it is. Of several, each is dropped when it was copied, so that a large body isn't there twice.
-fn joined(mut pieces: Vec<Bytes>) -> Bytes {
-    if pieces.len() < 2 {
-        return pieces.pop().unwrap_or_default();
-    }
-    let mut all = Vec::with_capacity(pieces.iter().map(Bytes::len).sum());
-    for piece in pieces {
-        all.extend_from_slice(&piece);
-    }
-    all.into()
+/// Pieces as one. A single piece stays as it is. Others are copied at once, since each may hold a connection's whole buffer.
+#[derive(Default)]
+struct Joined {
+    only: Bytes,
+    all: Vec<u8>,
 }
 
-/// A stream of events has no end, and so can't be waited for. It is made for whoever opened it: its first event may name a session.
+impl Joined {
+    /// `expected`: how long it will be at least, if that is known.
+    fn push(&mut self, piece: Bytes, expected: Option<usize>) {
+        if self.only.is_empty() && self.all.is_empty() {
+            self.only = piece;
+            return;
+        }
+        let is_full = self.all.capacity() - self.all.len() < self.only.len() + piece.len();
+        if let Some(expected) = expected.filter(|_| is_full) {
+            self.all.reserve_exact(expected - self.all.len());
+        }
+        self.all.extend_from_slice(&std::mem::take(&mut self.only));
+        self.all.extend_from_slice(&piece);
+    }
+
+    fn into_bytes(self) -> Bytes {
+        if self.all.is_empty() { self.only } else { self.all.into_boxed_slice().into() }
+    }
+
+    /// All that was read, and this piece behind it.
+    fn and(self, piece: Bytes) -> Vec<Bytes> {
+        [self.into_bytes(), piece].into_iter().filter(|it| !it.is_empty()).collect()
+    }
+}
+
+/// A stream of events may have no end, and so can't be waited for. It is made for whoever opened it: its first event may name a session.
 pub fn is_endless(headers: &HeaderMap) -> bool {
     let kind = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let essence = kind.split(';').next().unwrap_or_default().trim();

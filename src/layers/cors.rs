@@ -1,39 +1,54 @@
 //! Which origins may read a response that wasn't made for this request (CORS).
 //!
-//! The inner service says so, for each origin. A replay has what it said to the first caller, and a refusal has nothing. So
-//! another origin is given nothing of that, or what the inner service answers to a preflight request for it.
+//! The inner service says so, for each origin. A replay has what it said to the same origin, and a refusal has nothing. So the layer
+//! asks it by a preflight request, as a browser does.
 
 use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use ::http::header::{ACCESS_CONTROL_ALLOW_ORIGIN, VARY};
-use ::http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
+use ::http::{HeaderMap, Request, Response};
 use bytes::Bytes;
 use tower_service::Service;
 
 use super::Body;
 use super::preflight::grant;
+use crate::http::record::read;
+use crate::http::reply::is_grant;
 
-/// Whether a response may go to that origin as it is.
-pub(super) fn allows(headers: &HeaderMap, origin: Option<&HeaderValue>) -> bool {
-    let allowed = headers.get(ACCESS_CONTROL_ALLOW_ORIGIN);
-    allowed.is_some_and(|allowed| allowed == "*" || Some(allowed) == origin)
+/// Whether the inner service is asked. One that knows nothing of CORS may take the question for an order.
+#[derive(Clone, Default)]
+pub(super) struct Asking {
+    pub chosen: Option<bool>,
+    has_granted: Arc<AtomicBool>,
 }
 
-fn is_grant(name: &HeaderName) -> bool {
-    name.as_str().starts_with("access-control-")
-}
+impl Asking {
+    pub fn is_on(&self) -> bool {
+        self.chosen.unwrap_or_else(|| self.has_granted.load(Relaxed))
+    }
 
-/// Takes out what the inner service has said to another origin.
-pub(super) fn forget(headers: &mut HeaderMap) {
-    let said: Vec<HeaderName> = headers.keys().filter(|name| is_grant(name)).cloned().collect();
-    for name in said {
-        headers.remove(name);
+    /// From a response of the inner service.
+    pub fn learn(&self, response: &HeaderMap) {
+        if !self.is_on() && response.contains_key(ACCESS_CONTROL_ALLOW_ORIGIN) {
+            self.has_granted.store(true, Relaxed);
+        }
+    }
+
+    /// From a record, which another process may have written.
+    pub fn learn_from(&self, data: &[u8]) {
+        if !self.is_on()
+            && read(200, data).is_ok_and(|it| it.fields.iter().any(|it| is_grant(it.0)))
+        {
+            self.has_granted.store(true, Relaxed);
+        }
     }
 }
 
 /// Gives a response that takes the place of the inner service's what that said to the same origin.
 pub(super) fn inherit(said: &HeaderMap, headers: &mut HeaderMap) {
-    for (name, value) in said.iter().filter(|(name, _)| is_grant(name) || *name == VARY) {
+    for (name, value) in said.iter().filter(|(name, _)| is_grant(name.as_ref()) || *name == VARY) {
         headers.append(name.clone(), value.clone());
     }
 }

@@ -1,28 +1,29 @@
 //! The execution of a request with a key, until the key is settled.
 
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::thread;
 
-use ::http::header::ACCEPT_ENCODING;
+use ::http::header::{ACCEPT_ENCODING, CONTENT_TYPE};
 use ::http::{HeaderValue, Request, Response, StatusCode, response};
 use bytes::Bytes;
 use http_body::Body as _;
 
-use super::background::{Alone, BegunResponse};
-use super::body::{Gathered, gather, is_endless};
+use super::background::{Alone, BegunResponse, sleep};
+use super::body::{Gathered, gather};
 use super::fields::announce;
 use super::idempotency::{Executed, LayerSettings};
 use super::inner::Inner;
 use super::memory::BodyRoom;
 use super::pipe::{PipeEnd, pipe};
-use super::{Body, HttpBody, Task, cors, grpc, replay};
-use crate::asynchronous::StoreLead;
+use super::{Body, HttpBody, Task, cors};
+use crate::asynchronous::{Apart, StoreLead};
 use crate::error::Error;
-use crate::http::verdict::{self, Verdict};
-use crate::http::{Execution, Idempotency, Keep, Keyed, Problem};
-use crate::idempotency::Lead;
+use crate::http::answer::{AppAnswer, Content, Doubts, is_events};
+use crate::http::settlement::Settlement;
+use crate::http::{Execution, Idempotency, Keep, Keyed, Problem, record, verdict};
 use crate::table::Role;
 
 /// An execution that has begun.
@@ -42,7 +43,6 @@ pub(super) async fn execute<S: Inner<B>, B: HttpBody>(
 ) -> Result<BegunResponse<S::Reply>, S::Error> {
     let BegunExecution { lead, keyed, mut request, warning } = begun;
     let method = request.method().clone();
-    let is_for_proxy = verdict::is_for_proxy(request.headers());
     let execution = lead.show(|lead| Execution::of(&keyed.key, lead));
     request.extensions_mut().insert(execution);
     // A retry may come from a client that can't read another coding.
@@ -68,78 +68,88 @@ pub(super) async fn execute<S: Inner<B>, B: HttpBody>(
         response.extensions_mut().insert(warning);
     }
     let (mut head, body) = response.into_parts();
-    let (inlet, outlet) = pipe();
-    // Of a response without a length, the client has each piece at once, if a task collects it.
-    let streams = goes_on && body.size_hint().exact().is_none();
+    settings.preflight.learn(&head.headers);
+    let (inlet, mut outlet, has_left) = pipe();
+    // Of a response without a length, the client has each piece at once, if a task collects it. Events don't wait for their end
+    // in any case.
+    let has_events = head.headers.get(CONTENT_TYPE).is_some_and(|it| is_events(it.as_bytes()));
+    let streams = has_events || goes_on && body.size_hint().exact().is_none();
     let most = unsettled.lead.as_ref().map_or(0, StoreLead::max_response_len);
     let mut room = settings.memory.room_for_outcome();
-    let is_endless = is_endless(&head.headers);
+    let finish_within = settings.idempotency.rules.finish_within;
     let mut reading = Box::pin(async move {
         let pass = |bytes: &Bytes| {
             if streams {
                 inlet.pass(bytes);
             }
         };
-        let end = collect(body, most, is_endless, &mut room, pass).await;
-        (end, inlet, room)
+        let is_overdue = async {
+            has_left.await;
+            sleep(finish_within).await;
+        };
+        let end = unless(is_overdue, collect(body, most, &mut room, pass)).await;
+        let overdue = || format!("it went on for {finish_within:?} after its client had left");
+        (end.unwrap_or_else(|| PipeEnd::Broken(overdue().into())), inlet, room)
     });
-    let first_to = |response, verdict: Verdict| {
-        let mut response = settings.idempotency.first_to(&method, response);
-        verdict.tell(is_for_proxy, response.headers_mut());
-        response
-    };
-    let (verdict, _) = settings.outcome(&keyed, &head, b"", executed);
+    let rules = &settings.idempotency;
     let (end, _, room) = match poll_fn(|cx| Poll::Ready(reading.as_mut().poll(cx))).await {
         Poll::Ready(read) => read,
         Poll::Pending if streams => {
-            let response = Response::from_parts(head.clone(), Body::piped(outlet));
-            let rest = async move {
+            let told = unsettled.decide(&head, executed, Content::Begun).0.told;
+            let first = head.clone();
+            let mut rest = Some(Box::pin(async move {
                 let (end, inlet, room) = reading.await;
-                if let Err(error) = unsettled.settle(&head, executed, &end).await {
+                if let Err(error) = unsettled.settle(&head, executed, &end).1.await {
                     log::warn!(target: "onceflight", "a response was passed on and not kept: {error}");
                 }
                 inlet.end(end, room);
-            };
-            let rest = Some(Box::pin(rest) as Task);
-            return Ok(BegunResponse { response: first_to(response, verdict), rest });
+            }) as Task);
+            outlet.execution = rest.take_if(|_| !goes_on);
+            let response = Response::from_parts(first, Body::piped(outlet));
+            return Ok(BegunResponse { response: rules.first_with(told, &method, response), rest });
         }
         Poll::Pending => reading.await,
     };
-    let (verdict, _) = settings.outcome(&keyed, &head, end.body(), executed);
-    let settled = unsettled.settle(&head, executed, &end).await;
-    let (mut response, verdict) = match end {
+    let (mut told, settling) = unsettled.settle(&head, executed, &end);
+    let settled = settling.await;
+    let mut response = match end {
         PipeEnd::Whole(bytes, trailers) => {
             announce(&mut head.headers, trailers.as_ref());
-            (Response::from_parts(head, Body::whole(bytes, trailers).with(room)), verdict)
+            Response::from_parts(head, Body::whole(bytes, trailers).with(room))
         }
         PipeEnd::Rest(start, rest) => {
-            (Response::from_parts(head, Body::begun(start, rest).with(room)), verdict)
+            Response::from_parts(head, Body::begun(start, rest).with(room))
         }
         PipeEnd::Broken(error) => {
             log::warn!(target: "onceflight", "a response broke off before any of it was sent: {error}");
-            let lost = lost(&settings.idempotency, &keyed, head);
             // This document isn't the response of the key.
-            let verdict = Verdict { keep: Keep::NothingHappened, ttl: None };
-            (lost.map(|text| Body::from(Bytes::from(text))), verdict)
+            told = keyed.asked.recipient.is_proxy.then_some(verdict::NO);
+            lost(rules, &keyed, head).map(|text| Body::from(Bytes::from(text)))
         }
     };
     if let Err(error) = settled {
         response.extensions_mut().insert(error);
     }
-    Ok(BegunResponse { response: first_to(response, verdict), rest: None })
+    Ok(BegunResponse { response: rules.first_with(told, &method, response), rest: None })
+}
+
+/// What `work` comes to. `None`: `end` came first.
+async fn unless<T>(end: impl Future<Output = ()>, work: impl Future<Output = T>) -> Option<T> {
+    let (mut end, mut work) = (pin!(end), pin!(work));
+    poll_fn(|cx| match work.as_mut().poll(cx) {
+        Poll::Ready(done) => Poll::Ready(Some(done)),
+        Poll::Pending => end.as_mut().poll(cx).map(|()| None),
+    })
+    .await
 }
 
 /// Reads a response to its end, if it may be kept. Otherwise the client reads the rest by itself, and the log names the limit.
 async fn collect<R: HttpBody>(
     mut body: R,
     most: usize,
-    is_endless: bool,
     room: &mut BodyRoom,
     pass: impl Fn(&Bytes),
 ) -> PipeEnd<R> {
-    if is_endless {
-        return PipeEnd::Rest(Vec::new(), body);
-    }
     let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     let gathered = if announced <= most && !room.resize(announced) {
         Gathered::NoRoom(Vec::new())
@@ -164,8 +174,8 @@ async fn collect<R: HttpBody>(
 
 /// What the client gets in place of a response that broke off.
 fn lost(rules: &Idempotency, keyed: &Keyed, head: response::Parts) -> Response<Vec<u8>> {
-    let mut lost = rules.refusal_as(keyed.format(), &Problem::NoResponse(StatusCode::BAD_GATEWAY));
-    grpc::refuse(grpc::call(&head.headers), &mut lost);
+    let mut lost =
+        rules.refuse(&keyed.asked.recipient, &Problem::NoResponse(StatusCode::BAD_GATEWAY));
     cors::inherit(&head.headers, lost.headers_mut());
     *lost.extensions_mut() = head.extensions;
     lost
@@ -181,69 +191,80 @@ struct Unsettled {
 }
 
 impl Unsettled {
-    fn take(mut self) -> StoreLead {
-        self.lead.take().expect("it is settled once")
+    /// What becomes of the key after this response, and whether its `Onceflight-Keep` could be read.
+    fn decide(
+        &self,
+        head: &response::Parts,
+        executed: Option<Executed>,
+        content: Content<'_>,
+    ) -> (Settlement, Result<(), Error>) {
+        let headers = record::fields(&head.headers);
+        let answer = AppAnswer {
+            known: executed.map(Keep::from),
+            doubts: self.settings.doubts(),
+            ..AppAnswer::new(Some(&self.keyed.asked), head.status, &headers, content)
+        };
+        (self.settings.idempotency.rules.settlement(&answer), answer.check())
+    }
+
+    /// It begins at once, and goes on without its future.
+    fn carry_out(&mut self, settlement: Settlement) -> Apart<Result<(), Error>> {
+        let lead = self.lead.take().expect("it is settled once");
+        lead.settle(move |lead| settlement.carry_out(&mut Some(lead)))
+    }
+
+    /// Ends the lead without a response: nobody executes the request again.
+    fn hold(&mut self) -> Apart<Result<(), Error>> {
+        let (asked, status) = (Some(&self.keyed.asked), StatusCode::INTERNAL_SERVER_ERROR);
+        let answer = AppAnswer {
+            known: Some(Keep::MayHaveHappened),
+            doubts: Doubts { holds_unanswered: true, ..self.settings.doubts() },
+            ..AppAnswer::new(asked, status, &[], Content::Broken)
+        };
+        let settlement = self.settings.idempotency.rules.settlement(&answer);
+        self.carry_out(settlement)
     }
 
     /// There is an error in place of a response, and this is known of the execution.
     async fn fail(mut self, executed: Option<Executed>) {
         self.alone = None; // and wasn't cut off
-        let (settings, keyed) = (Arc::clone(&self.settings), Arc::clone(&self.keyed));
         // What it failed with is its caller's. If the store fails too, it may have happened.
         let _ = match executed {
-            Some(Executed::No) => self.take().cancel().await,
+            Some(Executed::No) => self.lead.take().expect("it is settled once").cancel().await,
             // There is no response to keep.
-            Some(Executed::Yes) => settings.hold(&keyed, self.take()).await,
+            Some(Executed::Yes) => self.hold().await,
             Some(Executed::Unknown) | None => Ok(()),
         };
     }
 
-    /// Settles as a response says, of which this was read. It begins at once.
+    /// Settles as a response says, of which this was read. Also returns what a proxy in front hears of the key.
     fn settle<R>(
-        self,
+        mut self,
         head: &response::Parts,
         executed: Option<Executed>,
         end: &PipeEnd<R>,
-    ) -> impl Future<Output = Result<(), Error>> + use<R> {
-        let rules = Arc::clone(&self.settings.idempotency);
-        let kept = match end {
-            PipeEnd::Whole(bytes, trailers) => {
-                Some(replay::kept(&rules, &self.keyed, head, bytes, trailers.as_ref()))
+    ) -> (Option<HeaderValue>, impl Future<Output = Result<(), Error>> + use<R>) {
+        let trailers;
+        let content = match end {
+            PipeEnd::Whole(body, last) => {
+                trailers = last.as_ref().map(record::fields).unwrap_or_default();
+                Content::Whole { body, trailers: &trailers }
             }
-            PipeEnd::Rest(..) | PipeEnd::Broken(_) => None,
+            PipeEnd::Rest(..) => Content::TooLarge,
+            PipeEnd::Broken(_) => Content::Broken,
         };
-        let outcome = self.settings.outcome(&self.keyed, head, end.body(), executed);
-        let (status, (verdict, is_unanswered)) = (head.status, outcome);
-        let settings = Arc::clone(&self.settings);
-        let is_broken = matches!(end, PipeEnd::Broken(_)) && verdict.keep == Keep::Response;
-        let holds =
-            if settings.is_at_most_once() { is_broken } else { is_unanswered && settings.hold };
-        // The next attempt is told so, and has to be for the same payload. Then the key can be free.
-        let repeats =
-            settings.repeats_failures && !is_unanswered && verdict.keep == Keep::MayHaveHappened;
-        let unknown = (verdict.keep == Keep::MayHaveHappened).then(|| self.keyed.without_outcome());
-        let settle = move |lead: Lead<'_>| {
-            if let Some(what) = unknown {
-                let _ = lead.set_failure(&what);
-            }
-            let is_noted = repeats && lead.set_checkpoint(status.as_str().as_bytes()).is_ok();
-            let keep = if is_noted { Keep::NothingHappened } else { verdict.keep };
-            Idempotency::settle_by(lead, Verdict { keep, ..verdict }, status, kept)
-        };
-        let checked = verdict::check(&head.headers);
-        let keyed = Arc::clone(&self.keyed);
-        let lead = self.take();
-        let settling = if holds { settings.hold(&keyed, lead) } else { lead.settle(settle) };
-        async {
-            settling.await?;
-            checked
-        }
+        let (mut settlement, checked) = self.decide(head, executed, content);
+        let told = settlement.told.take();
+        let settling = self.carry_out(settlement);
+        (told, async { settling.await.and(checked) })
     }
 }
 
 impl Drop for Unsettled {
     fn drop(&mut self) {
-        let Some(lead) = self.lead.take() else { return };
+        if self.lead.is_none() {
+            return;
+        }
         let why = match &self.alone {
             // It may have missed what is its request's, such as a task-local value. Then each retry could charge and panic again.
             Some(alone) if thread::panicking() => {
@@ -258,9 +279,8 @@ impl Drop for Unsettled {
         if let Some(why) = why {
             log::warn!(target: "onceflight", "{why}. A retry is answered that the outcome is unknown");
         }
-        if why.is_some() || self.settings.hold {
-            // It goes on without its future.
-            drop(self.settings.hold(&self.keyed, lead));
+        if why.is_some() || self.settings.doubts().holds_unanswered {
+            drop(self.hold());
         }
     }
 }

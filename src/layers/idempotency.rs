@@ -5,9 +5,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use ::http::header::ORIGIN;
+use ::http::header::ACCESS_CONTROL_ALLOW_ORIGIN;
 use ::http::request::Parts;
-use ::http::{Request, Response, StatusCode, response};
+use ::http::{Request, Response, StatusCode};
 use bytes::Bytes;
 use tower_layer::Layer;
 use tower_service::Service;
@@ -19,15 +19,15 @@ use super::fields::announce;
 use super::inner::{Inner, take_ready};
 use super::replay::{self, TakenRoom};
 use super::{
-    Answer, Body, HttpBody, Memory, Step, StepObserver, Task, asked, can_be_asked, cors, grpc,
-    gunzip, options, preflight, telemetry,
+    Answer, Body, HttpBody, Memory, Step, StepObserver, Task, asked, can_be_asked, cors, gunzip,
+    options, preflight, telemetry,
 };
-use crate::asynchronous::{Apart, StoreBegin, StoreLead};
+use crate::asynchronous::StoreBegin;
 use crate::error::{Error, ErrorKind};
-use crate::http::page::Format;
+use crate::http::answer::Doubts;
 use crate::http::preflight::{allow_key, take_key};
-use crate::http::verdict::{self, Verdict};
-use crate::http::{Idempotency, Keep, Keyed, Problem};
+use crate::http::reply::Recipient;
+use crate::http::{Idempotency, Keep, Keyed, Problem, verdict};
 use crate::table::Role;
 
 /// Whether a request was executed: an inner service can put it into its response's extensions. Without it, the
@@ -54,6 +54,16 @@ pub enum Executed {
     Unknown,
 }
 
+impl From<Executed> for Keep {
+    fn from(executed: Executed) -> Self {
+        match executed {
+            Executed::Yes => Self::Response,
+            Executed::No => Self::NothingHappened,
+            Executed::Unknown => Self::MayHaveHappened,
+        }
+    }
+}
+
 type Judge = Arc<dyn Fn(&dyn Any) -> Option<Executed> + Send + Sync>;
 
 /// Executes requests with the same `Idempotency-Key` once, by the rules of an [`Idempotency`].
@@ -74,7 +84,7 @@ type Judge = Arc<dyn Fn(&dyn Any) -> Option<Executed> + Send + Sync>;
 /// | [`at_most_once`](Self::at_most_once), [`hold`](Self::hold) | off |
 /// | [`errors`](Self::errors) | each may have happened after the request was executed |
 /// | [`spawn`](Self::spawn) | tokio's |
-/// | [`preflight`](Self::preflight) | off |
+/// | [`preflight`](Self::preflight) | on, once the inner service has answered another origin |
 /// | [`memory`](Self::memory) | 1 GiB |
 ///
 /// ```
@@ -97,16 +107,15 @@ pub struct IdempotencyLayer {
 }
 
 #[derive(Clone)]
-#[allow(clippy::struct_excessive_bools, reason = "each is an option")]
 pub(super) struct LayerSettings {
     pub idempotency: Arc<Idempotency>,
     at_most_once: bool,
-    pub hold: bool,
-    pub repeats_failures: bool,
+    hold: bool,
+    repeats_failures: bool,
     pub judge: Option<Judge>,
     spawn: Option<Hook>,
     running: Arc<Running>,
-    preflight: bool,
+    pub preflight: cors::Asking,
     pub memory: Memory,
     observer: StepObserver,
 }
@@ -122,7 +131,7 @@ impl IdempotencyLayer {
             judge: None,
             spawn: None,
             running: Arc::default(),
-            preflight: false,
+            preflight: cors::Asking::default(),
             memory: Memory::default(),
             observer: StepObserver::default(),
         };
@@ -147,10 +156,6 @@ impl IdempotencyLayer {
         /// What becomes of the keys of a process that died is the table's
         /// [`on_lease_expired`](crate::idempotency::Builder::on_lease_expired).
         hold: bool,
-        /// An inner service may say by itself which origins can read its responses (CORS). So a replay or a refusal that goes to
-        /// another origin than the first response asks it for the headers, by a preflight request (`OPTIONS`). Off: such a
-        /// response has none, and the application's own CORS layer, around this one, adds them.
-        preflight: bool,
         /// What all bodies together may take that the layer holds. A request that finds no room is answered 503 before it
         /// is executed; a response that finds none is passed on and isn't kept.
         memory: Memory,
@@ -158,6 +163,14 @@ impl IdempotencyLayer {
         /// the table holds what was lost. For our proxy.
         #[doc(hidden)]
         repeats_failures: bool,
+    }
+
+    /// An inner service may say by itself which origins can read its responses (CORS). So a replay or a refusal that goes to
+    /// another origin than the first response asks it for the headers, by a preflight request (`OPTIONS`). Off: such a response has
+    /// none, and the application's own CORS layer, around this one, adds them.
+    #[must_use]
+    pub fn preflight(self, preflight: bool) -> Self {
+        self.with(|settings| settings.preflight.chosen = Some(preflight))
     }
 
     /// Says of an inner service's error whether the request was executed. `E` is the service's error.
@@ -201,39 +214,12 @@ impl IdempotencyLayer {
 }
 
 impl LayerSettings {
-    /// What a response means for its key, and whether nobody knows the outcome.
-    pub fn outcome(
-        &self,
-        keyed: &Keyed,
-        head: &response::Parts,
-        body: &[u8],
-        executed: Option<Executed>,
-    ) -> (Verdict, bool) {
-        let (verdict, is_unanswered) = self.idempotency.judge(keyed, head, body);
-        let keep = match executed {
-            None => return (verdict, is_unanswered),
-            Some(Executed::Yes) => Keep::Response,
-            Some(Executed::No) => Keep::NothingHappened,
-            Some(Executed::Unknown) => Keep::MayHaveHappened,
-        };
-        (Verdict { keep, ..verdict }, executed == Some(Executed::Unknown))
-    }
-
-    pub fn is_at_most_once(&self) -> bool {
-        self.at_most_once || self.idempotency.is_at_most_once()
-    }
-
-    /// Ends a lead without a response that could be kept: nobody executes the request again.
-    pub fn hold(&self, keyed: &Keyed, lead: StoreLead) -> Apart<Result<(), Error>> {
-        let unknown = (!self.is_at_most_once()).then(|| self.idempotency.unknown());
-        let what = keyed.without_outcome();
-        lead.settle(move |lead| {
-            let _ = lead.explain_failure(&what);
-            match unknown {
-                None => lead.abandon(),
-                Some(unknown) => lead.complete(unknown).map_err(Error::from),
-            }
-        })
+    pub fn doubts(&self) -> Doubts {
+        Doubts {
+            at_most_once: self.at_most_once || self.idempotency.rules.at_most_once,
+            holds_unanswered: self.hold,
+            repeats_failures: self.repeats_failures,
+        }
     }
 }
 
@@ -308,11 +294,13 @@ impl<S: Inner<B>, B: HttpBody> Service<Request<B>> for IdempotencyService<S> {
                 Arc::clone(rules)
             });
             let is_for_proxy = verdict::is_for_proxy(request.headers());
+            let asking = wanted.is_some().then(|| self.settings.preflight.clone());
             let answer = self.inner.call(request.map(Body::passed));
             return Box::pin(async move {
                 let mut response = answer.await?.map(Body::passed);
                 verdict::forget(is_for_proxy, response.headers_mut());
-                if let Some(key) = wanted {
+                if let Some((key, asking)) = wanted.zip(asking) {
+                    asking.learn(response.headers());
                     allow_key(&key, response.status(), response.headers_mut());
                 }
                 Ok(match first {
@@ -335,25 +323,21 @@ async fn answer<S: Inner<B>, B: HttpBody>(
     request: Request<B>,
     key: Result<String, Problem>,
 ) -> Result<Response<Body<S::Reply>>, S::Error> {
-    let origin = request.headers().get(ORIGIN).cloned();
-    let format = Format::of(request.headers());
+    let to = Recipient::of(request.headers());
     let reads_gzip = gunzip::is_accepted(request.headers());
-    let call = grpc::call(request.headers());
-    let preflight = if settings.preflight { preflight::preflight(&request) } else { None };
+    let preflight = preflight::preflight(&request);
     let begun = match key {
-        Ok(key) => begin(&settings, request, key).await,
-        Err(problem) => Err(Box::new(settings.idempotency.refusal_as(format, &problem))),
+        Ok(key) => begin(&settings, request, key, &to).await,
+        Err(problem) => Err(Box::new(settings.idempotency.refuse(&to, &problem))),
     };
     let begun = match begun {
         Ok(begun) => begun,
         Err(mut told) => {
-            if !cors::allows(told.headers(), origin.as_ref()) {
-                cors::forget(told.headers_mut());
-                if let Some(preflight) = preflight {
-                    cors::ask(&mut inner, preflight, told.headers_mut()).await;
-                }
+            let is_granted = told.headers().contains_key(ACCESS_CONTROL_ALLOW_ORIGIN);
+            if let Some(preflight) = preflight.filter(|_| !is_granted && settings.preflight.is_on())
+            {
+                cors::ask(&mut inner, preflight, told.headers_mut()).await;
             }
-            grpc::refuse(call, &mut told);
             return Ok(replay::told(*told, reads_gzip));
         }
     };
@@ -363,9 +347,7 @@ async fn answer<S: Inner<B>, B: HttpBody>(
     let Some(background) = background else { return Ok(execution.await?.response) };
     background.attend(execution).await.unwrap_or_else(|| {
         let lost = Problem::NoResponse(StatusCode::INTERNAL_SERVER_ERROR);
-        let mut lost = settings.idempotency.refusal_as(format, &lost);
-        grpc::refuse(call, &mut lost);
-        Ok(lost.map(|text| Body::from(Bytes::from(text))))
+        Ok(settings.idempotency.refuse(&to, &lost).map(|text| Body::from(Bytes::from(text))))
     })
 }
 
@@ -374,21 +356,17 @@ async fn begin<B: HttpBody>(
     settings: &LayerSettings,
     request: Request<B>,
     key: String,
+    to: &Recipient,
 ) -> Result<BegunExecution<B>, Box<Response<Vec<u8>>>> {
     let rules = &settings.idempotency;
     if !can_be_asked::<B>() {
         let why = "the layer doesn't know this version of axum, whose nested routers hide which URL was asked for; upgrade onceflight";
         let error = Error::new(ErrorKind::Unsupported, why);
         log::error!(target: "onceflight", "{error}");
-        return Err(Box::new(rules.refused(
-            Format::of(request.headers()),
-            &Problem::Unavailable,
-            error,
-        )));
+        return Err(Box::new(rules.refused(to, &Problem::Unavailable, error)));
     }
     let (head, mut body) = request.into_parts();
-    let format = Format::of(&head.headers);
-    let refuse = |problem| Err(Box::new(rules.refusal_as(format, &problem)));
+    let refuse = |problem| Err(Box::new(rules.refuse(to, &problem)));
     let (mut room, most) = (settings.memory.room(), rules.max_request());
     // Trailers are no part of the payload, as headers aren't: a retry may have a new signature or time in them.
     let (body, trailers) = match gather(&mut body, most, &mut room, |_| {}).await {
@@ -429,12 +407,14 @@ async fn begin<B: HttpBody>(
         // Not by us: another program with the same keys doesn't share.
         Ok(StoreBegin::Bypass) => return refuse(Problem::InProgress),
         Err(error) => {
-            let refused = rules.refused(format, &Problem::of(&error), error);
+            let refused = rules.refused(to, &Problem::of(&error), error);
             return Err(Box::new(name_unknown(rules, &keyed, refused).await));
         }
     };
-    let is_for_proxy = verdict::is_for_proxy(&head.headers);
-    let mut told = rules.replay_through(is_for_proxy, &keyed, &head.method, &kept);
+    if to.origin.is_some() {
+        settings.preflight.learn_from(kept.data());
+    }
+    let mut told = rules.replay_for(&keyed, &head.method, &kept);
     // Each caller has a copy of its own, in place of its request.
     if !room.resize(told.body().len()) {
         return refuse(Problem::Overloaded);

@@ -37,7 +37,6 @@ mod coalesce;
 mod cors;
 mod execution;
 mod fields;
-mod grpc;
 mod gunzip;
 mod idempotency;
 mod inner;
@@ -74,6 +73,7 @@ pub mod internal {
     pub use super::fields::list;
     pub use super::preflight::{grant, preflight};
     pub use crate::http::Caller;
+    pub use crate::http::defaults::Defaults;
     use crate::http::verdict;
 
     /// What a backend says of the key itself counts more than its status.

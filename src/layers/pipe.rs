@@ -1,7 +1,7 @@
 //! The response to an execution, for a client that reads it while all of it is still being collected.
 //!
 //! The task of the execution reads the body to its end, whatever the client does, and then settles. Only after that the client
-//! gets the end: whoever has seen a whole response finds it again.
+//! gets the end: a client that has seen a whole response finds it again.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -13,7 +13,8 @@ use bytes::Bytes;
 use http_body::Frame;
 
 use super::memory::BodyRoom;
-use super::{BoxError, HttpBody, Polled};
+use super::{BoxError, HttpBody, Polled, Task};
+use crate::asynchronous::{Giver, slot};
 use crate::sync::Mutex;
 
 type Shared<B> = Arc<Mutex<State<B>>>;
@@ -34,13 +35,6 @@ pub(super) enum PipeEnd<B> {
     Broken(BoxError),
 }
 
-impl<B> PipeEnd<B> {
-    /// What the response says by its body. If it isn't whole, its head alone counts.
-    pub fn body(&self) -> &[u8] {
-        if let Self::Whole(bytes, _) = self { bytes } else { &[] }
-    }
-}
-
 /// The execution's side. If it is dropped without an end, the response has broken off.
 pub(super) struct Inlet<B>(Shared<B>);
 
@@ -49,12 +43,21 @@ pub(super) struct Outlet<B> {
     shared: Shared<B>,
     rest: Option<B>,
     is_over: bool,
+    /// The rest of the execution, if no runtime has it: then it goes on while the client reads.
+    pub execution: Option<Task>,
+    _reader: Giver<()>,
 }
 
-pub(super) fn pipe<B>() -> (Inlet<B>, Outlet<B>) {
+/// The future ends when the client's side is dropped.
+pub(super) fn pipe<B>() -> (Inlet<B>, Outlet<B>, impl Future<Output = Option<()>> + Send + use<B>) {
     let state = State { pieces: VecDeque::new(), end: None, room: None, waker: None };
     let shared = Arc::new(Mutex::new(state));
-    (Inlet(Arc::clone(&shared)), Outlet { shared, rest: None, is_over: false })
+    let (inlet, (reader, has_left)) = (Inlet(Arc::clone(&shared)), slot());
+    (
+        inlet,
+        Outlet { shared, rest: None, is_over: false, execution: None, _reader: reader },
+        has_left,
+    )
 }
 
 impl<B> Inlet<B> {
@@ -100,6 +103,7 @@ impl<B: HttpBody> Outlet<B> {
         if self.is_over {
             return Poll::Ready(None);
         }
+        self.execution.take_if(|execution| execution.as_mut().poll(cx).is_ready());
         let waker = cx.waker().clone();
         let (end, before) = {
             let mut state = self.shared.lock();

@@ -1,36 +1,15 @@
-//! A response on its way into a record, and out of it to another client.
+//! A response on its way out of a record.
 
 use std::sync::Arc;
 
-use ::http::{HeaderMap, HeaderName, Response, response};
+use ::http::{HeaderMap, HeaderName, Response};
 use bytes::Bytes;
 
 use super::Body;
 use super::fields::announce;
 use super::gunzip::{gunzip, is_zipped};
 use super::memory::BodyRoom;
-use crate::http::{Idempotency, Keyed};
-use crate::response::Response as Kept;
-
-/// What a trailer is called where only headers are kept.
-const TRAILER: &str = "onceflight-trailer-";
-
-/// What the record has of a response.
-pub(super) fn kept(
-    rules: &Idempotency,
-    keyed: &Keyed,
-    head: &response::Parts,
-    body: &[u8],
-    trailers: Option<&HeaderMap>,
-) -> Kept {
-    let mut headers = head.headers.clone();
-    for (name, value) in trailers.into_iter().flatten() {
-        if let Ok(name) = HeaderName::try_from(format!("{TRAILER}{name}")) {
-            headers.append(name, value.clone());
-        }
-    }
-    rules.keep_parts(Some(keyed), head.status, &headers, body)
-}
+use crate::http::record::TRAILER;
 
 /// The room of a response that was kept, on its way to the body.
 #[derive(Clone)]

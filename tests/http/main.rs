@@ -43,13 +43,14 @@ use std::process::Command;
 
 /// Runs the suite, with these flags; what it says is shown if it fails.
 fn conforms(flags: &[&str]) {
-    conforms_with(flags, &mut Command::new("python3"));
+    conforms_with(flags, "streams,trailers,cors", &mut Command::new("python3"));
 }
 
-fn conforms_with(flags: &[&str], command: &mut Command) {
+fn conforms_with(flags: &[&str], lacks: &str, command: &mut Command) {
     let output = command
         .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/http/conformance"))
         .args(flags)
+        .args(["--lacks", lacks])
         .arg("--")
         .arg(example::build("http_target"))
         .output()
@@ -77,7 +78,9 @@ fn memory() {
 #[cfg(feature = "tower")]
 fn layer() {
     let mut command = Command::new("python3");
-    conforms_with(&["--store", "memory:"], command.env("ONCEFLIGHT_TARGET_LAYER", "1"));
+    // Its handler has whole responses. tests/layers has streams and trailers.
+    let lacks = "streams,trailers";
+    conforms_with(&["--store", "memory:"], lacks, command.env("ONCEFLIGHT_TARGET_LAYER", "1"));
 }
 
 #[test]

@@ -65,6 +65,7 @@ struct Options {
     max_request: Option<usize>,
     max_response: Option<usize>,
     strip: Vec<String>,
+    ignore_fields: Vec<String>,
     /// What statuses say: `response`, `nothing`, `maybe`.
     keep: BTreeMap<u16, String>,
     /// Of a JSON body, only this field says what the payload is.
@@ -167,7 +168,7 @@ fn idempotency(options: &Options) -> Idempotency {
 
 fn rules(options: &Options) -> onceflight::http::Builder {
     let mut rules = Idempotency::builder().strict_keys(options.strict).disabled(options.disabled);
-    rules = rules.old_names(options.old_names);
+    rules = rules.old_names(options.old_names).ignore_fields(&options.ignore_fields);
     // The layer has an option of its own.
     if env::var_os("ONCEFLIGHT_TARGET_LAYER").is_none() {
         rules = rules.at_most_once(options.at_most_once);
@@ -260,7 +261,10 @@ fn leave(request: &Request<Bytes>, header: &str) -> Option<Result<(), Error>> {
 
 fn is_hop(name: &HeaderName) -> bool {
     name == HOST
-        || matches!(name.as_str(), "connection" | "content-length" | "transfer-encoding" | "expect")
+        || matches!(
+            name.as_str(),
+            "connection" | "content-length" | "transfer-encoding" | "expect" | "onceflight-attempt"
+        )
 }
 
 fn ask(request: Request<Vec<u8>>) -> Result<Response<Vec<u8>>, ureq::Error> {

@@ -39,7 +39,17 @@ async fn becomes(
     let headers = answer["headers"].as_object().unwrap().iter();
     let headers: Vec<_> = headers.map(|(name, value)| (&**name, text(value))).collect();
     let status = answer["status"].as_u64().unwrap().try_into().unwrap();
-    calls.next().await.say(status, &headers, text(&answer["body"]).to_owned());
+    let body: Vec<u8> = text(&answer["body"]).chars().map(|it| it.try_into().unwrap()).collect();
+    let call = calls.next().await;
+    if let Some(trailers) = answer["trailers"].as_object() {
+        let source = call.stream(&headers);
+        source.send(body);
+        let parsed =
+            |(name, value): (&String, _)| (name.parse().unwrap(), text(value).parse().unwrap());
+        source.end_with(trailers.iter().map(parsed).collect());
+    } else {
+        call.say(status, &headers, body);
+    }
     let first = read(first).await;
     assert_eq!((first.status.as_u16(), first.role), (status, Some(Role::Led)));
 

@@ -215,23 +215,79 @@ fn requests_without_a_key_stream_through() {
 }
 
 #[test]
-fn a_response_that_is_too_large_or_endless_is_passed_on_and_not_kept() {
-    let cases: [(&[(&str, &str)], String); 2] =
-        [(&[], "x".repeat(1001)), (&[("content-type", "text/event-stream")], "one".into())];
-    for (headers, text) in cases {
-        let (service, mut calls) = layered(&memory(), Rules::default(), |layer| layer);
-        run(async {
+fn a_response_that_is_too_large_is_passed_on_and_not_kept() {
+    let (service, mut calls) = layered(&memory(), Rules::default(), |layer| layer);
+    run(async {
+        let answered = send(&service, order(&[], "tea"));
+        let (source, text) = (calls.next().await.stream(&[]), "x".repeat(1001));
+        source.send(text.clone());
+        let mut body = answered.await.unwrap().unwrap().into_body();
+        assert_eq!(piece(&mut body).await.unwrap().unwrap(), text, "before its end");
+        source.send("and so on");
+        assert_eq!(piece(&mut body).await.unwrap().unwrap(), "and so on");
+        let retry = read(send(&service, order(&[], "tea"))).await;
+        assert_eq!(retry.problem, Some(Problem::ResponseNotKept(StatusCode::OK)));
+    });
+}
+
+const EVENTS: Headers<'_> = &[("content-type", "text/event-stream")];
+
+#[test]
+fn events_are_finished_for_a_client_that_has_left() {
+    let (service, mut calls) = layered(&memory(), Rules::default(), |layer| layer);
+    run(async {
+        let answered = send(&service, order(&[], "tea"));
+        let source = calls.next().await.stream(EVENTS);
+        source.send("one ");
+        let mut body = answered.await.unwrap().unwrap().into_body();
+        assert_eq!(piece(&mut body).await.unwrap().unwrap(), "one ", "before its end");
+        drop(body);
+        source.send("two");
+        drop(source);
+        let retry = read(send(&service, order(&[], "tea"))).await;
+        assert_eq!((&*retry.text, retry.problem), ("one two", None));
+    });
+}
+
+/// Else each subscription that was ever opened with a key would be read forever.
+#[test]
+fn events_without_an_end_are_given_up_after_their_client_has_left() {
+    let rules = Rules::default().finish_within(std::time::Duration::from_millis(1));
+    let (service, mut calls) = layered(&memory(), rules, |layer| layer);
+    run(async {
+        for leaves_before_the_head in [false, true] {
             let answered = send(&service, order(&[], "tea"));
-            let source = calls.next().await.stream(headers);
-            source.send(text.clone());
-            let mut body = answered.await.unwrap().unwrap().into_body();
-            assert_eq!(piece(&mut body).await.unwrap().unwrap(), text, "before its end");
-            source.send("and so on");
-            assert_eq!(piece(&mut body).await.unwrap().unwrap(), "and so on");
-            let retry = read(send(&service, order(&[], "tea"))).await;
-            assert_eq!(retry.problem, Some(Problem::ResponseNotKept(StatusCode::OK)));
-        });
-    }
+            let call = calls.next().await;
+            if leaves_before_the_head {
+                answered.abort();
+                assert!(answered.await.is_err());
+                call.stream(EVENTS).dropped().await;
+            } else {
+                let source = call.stream(EVENTS);
+                drop(answered.await);
+                source.dropped().await;
+            }
+        }
+    });
+}
+
+#[test]
+fn without_a_runtime_events_go_on_while_their_client_reads() {
+    let layer = IdempotencyLayer::new(Idempotency::new(IdempotencyTable::over(memory()).unwrap()));
+    let (source, flow) = Flow::new();
+    let flow = Arc::new(std::sync::Mutex::new(Some(flow)));
+    let inner =
+        move |_| crate::support::response(200, EVENTS, flow.lock().unwrap().take().unwrap());
+    let mut service = layer.layer(Function(inner));
+    let mut ask = || tower_service::Service::call(&mut service, order(&[], "tea"));
+    pollster::block_on(async {
+        source.send("one");
+        let mut body = ask().await.unwrap().into_body();
+        assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), "one");
+        drop(source);
+        assert!(body.frame().await.is_none());
+        assert_eq!(ask().await.unwrap().into_body().collect().await.unwrap().to_bytes(), "one");
+    });
 }
 
 #[test]
@@ -288,18 +344,20 @@ fn a_proxy_in_front_is_told_what_becomes_of_the_key() {
     let (service, mut calls) = layered(&memory(), Rules::default(), |layer| layer);
     let attempt = ("onceflight-attempt", "1");
     run(async {
+        // This layer repeats what is in doubt, so it leaves that to the proxy's options.
         let cases: [(u16, Headers<'_>, &str); 6] = [
-            (500, &[], "no"),
             (404, &[], "no"),
-            (504, &[], "no"),
+            (500, &[], ""),
+            (504, &[], "unknown"),
             (200, &[("onceflight-keep", "no")], "no"),
-            (200, &[("onceflight-keep", "unknown")], "no"),
+            (200, &[("onceflight-keep", "unknown")], "unknown"),
             (502, &[("onceflight-keep", "15m")], "900000ms"),
         ];
         for (status, headers, told) in cases {
             let answered = send(&service, order(&[attempt], "tea"));
             calls.next().await.say(status, headers, "");
-            assert_eq!(read(answered).await.headers["onceflight-keep"], told, "{status}");
+            let heard = read(answered).await.headers.remove("onceflight-keep");
+            assert_eq!(heard.as_ref().map_or("", |it| it.to_str().unwrap()), told, "{status}");
         }
         let replayed = read(send(&service, order(&[attempt], "tea"))).await;
         assert_eq!(

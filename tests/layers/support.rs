@@ -294,7 +294,7 @@ pub async fn read<E: std::fmt::Debug>(answered: JoinHandle<Answered<E>>) -> Whol
     let (head, body) = answered.await.expect("no panic").expect("a response").into_parts();
     let body = body.collect().await.expect("all of it");
     let trailers = body.trailers().cloned();
-    let text = String::from_utf8(body.to_bytes().to_vec()).unwrap();
+    let text = String::from_utf8_lossy(&body.to_bytes()).into_owned();
     Whole {
         status: head.status,
         headers: head.headers,

@@ -11,16 +11,18 @@ from django.core.signals import setting_changed
 from django.utils.module_loading import import_string
 
 from .. import _pages
-from .._once import MONTH, Once
+from .._http_rules import VIEW_IN_WORKER
+from .._once import Once
 from ..errors import InvalidArgument
 
 DEFAULTS: Dict[str, Any] = {
     "DATABASE": "default",
-    "WAIT": 1,
-    "KEEP_FOR": MONTH,
+    "WAIT": VIEW_IN_WORKER.wait,
+    "KEEP_FOR": VIEW_IN_WORKER.keep,
     "SECRET": None,
     "ALIASES": (),
     "LOGIN_PAGES": None,
+    "IGNORE_FIELDS": (),
     "DOCUMENT": None,
 }
 
@@ -53,6 +55,7 @@ def rules() -> Once:
             secret=chosen["SECRET"],
             aliases=chosen["ALIASES"],
             login_pages=chosen["LOGIN_PAGES"],
+            ignore_fields=chosen["IGNORE_FIELDS"],
             page=_pages.PARTS,  # which pages.py puts into the template
             document=import_string(chosen["DOCUMENT"]) if isinstance(chosen["DOCUMENT"], str) else chosen["DOCUMENT"],
         )

@@ -6,7 +6,7 @@ import re
 from contextlib import contextmanager
 from typing import Iterator, TypeVar
 
-from django.db import OperationalError, connections, transaction
+from django.db import InterfaceError, OperationalError, connections, transaction
 
 from .._records_in_sql import Reply, Steps, Values, run
 from .conf import database
@@ -38,6 +38,14 @@ def lock_errors() -> Iterator[None]:
         if "locked" not in str(error):
             raise
         raise Locked from error
+
+
+def is_away(error: BaseException) -> bool:
+    """Whether there is no connection to the database's server."""
+    connection = connections[database()]
+    if not isinstance(error, (OperationalError, InterfaceError)) or connection.vendor == "sqlite":
+        return False
+    return connection.connection is None or not connection.is_usable()
 
 
 class Locked(Exception):

@@ -4,14 +4,26 @@ from __future__ import annotations
 
 import logging
 import time
-from typing import Any, Dict, Optional, Tuple, Union
+from typing import Any, Callable, Dict, Optional, Tuple, Union
 
 from django.db import DatabaseError, connections, transaction
-from django.http.response import HttpResponse, HttpResponseBase
+from django.http.response import HttpResponseBase
 
-from .._http_rules import KEEP, NOTHING_HAPPENED, Answer, Verdict
-from .._once import BRIEFLY, BUSY, FREE, HELD, Asked, Lost
-from .._records_in_sql import Lead, run
+from .._http_rules import (
+    HAS_BEGUN,
+    HAS_FAILED,
+    HAS_WRITTEN,
+    KEEP,
+    NOTHING_HAPPENED,
+    SAYS,
+    SHOWS_ERRORS,
+    TELLS_OF_AN_ERROR,
+    Answer,
+    Verdict,
+)
+from .._once import BUSY, Asked, Lost, Streaming
+from .._records_in_sql import Lead, Steps, run
+from . import streams
 from .conf import database, rules
 from .database import Locked, execute, in_short_transaction, lock_errors
 from .late_begin import LateBegin
@@ -44,16 +56,18 @@ def begin(asked: Asked, *, uses_transaction: bool) -> Union[Execution, Answer]:
             with lock_errors():
                 execution.start()
         except (Lost, Locked):
-            return rules().refuse(BUSY)
+            return rules().refuse(BUSY, asked)
     else:
         execution.watch()
     return execution
 
 
 class Execution:
+    """It is the `StreamKeeper` of a streaming response."""
+
     error: Optional[BaseException] = None
     """What the view has raised."""
-    has_failed = False
+    shows_errors = False
     """The view has shown a form with its errors: see ``failures.py``."""
     tells_of_an_error = False
     """The view has left the customer a message of an error. If it has written something, that may be of a lost mail."""
@@ -69,6 +83,9 @@ class Execution:
         self.transaction: Optional[transaction.Atomic] = None
         self._savepoints: Dict[str, bool] = {}  # with what has_written was
         self._wrappers: Tuple[Any, ...] = ()
+        self.most, self.finish_within = rules().max_response, rules().finish_within
+        self._streaming: Optional[Streaming] = None
+        self.reader: Optional[streams.Reader] = None
 
     def start(self) -> None:
         """Begins the view's transaction."""
@@ -84,7 +101,7 @@ class Execution:
             if not run(rules().records.start(self.lead), execute):
                 raise Lost
         except BaseException:
-            self.roll_back(Lost())
+            self.fail(Lost())
             raise
         self.watch()
 
@@ -115,55 +132,62 @@ class Execution:
 
     def finish(self, response: HttpResponseBase) -> None:
         """Commits, and keeps the response if it is one to keep. Raises Lost if another request has taken over."""
-        verdict = self._judge(response)
-        if self.error is not None:
-            self.roll_back(self.error, verdict)
-        elif self.transaction is None:
-            self._unwrap()
-            if not self._settle(verdict):
-                log.error("%s: the answer isn't kept, because the view took too long", self._what())
-        elif rules().undoes(self.asked, verdict):
-            self.roll_back(RuntimeError(f"the view has answered {response.status_code}"), verdict)
-        elif self.undone or transaction.get_rollback(using=database()):
-            self.roll_back(RuntimeError("the view has answered, and its transaction is to be rolled back"), verdict)
-        else:
-            self._commit(verdict)
-
-    def _judge(self, response: HttpResponseBase) -> Verdict:
         headers = [(name, value) for name, value in response.items()]
         headers += [("Set-Cookie", cookie.OutputString()) for cookie in response.cookies.values()]
-        body = response.content if isinstance(response, HttpResponse) else None  # the others are streams
-        verdict = rules().judge(self.asked, response.status_code, headers, body)
+        answer = Answer(response.status_code, headers, b"" if response.streaming else response.content)
+        is_undone = self.transaction is not None and (self.undone or transaction.get_rollback(using=database()))
+        self.has_written = self.has_written and not is_undone
+        signs = HAS_FAILED * is_undone | HAS_BEGUN * response.streaming
+        verdict = self._judge(answer, not response.streaming, signs)
+        if self.error is not None or is_undone or verdict.undoes:
+            self._roll_back(self.error or RuntimeError(f"the view has answered {answer.code}"), verdict)
+        elif response.streaming and verdict.keep == KEEP:
+            self._streaming = Streaming(rules(), self.asked, self.lead)
+            self._commit(self._streaming.go_on)
+            self.asked = self._streaming.asked
+            self.reader = streams.record(response, answer, self)
+        else:
+            self._commit(lambda: rules().settle(self.asked, self.lead, verdict))
+        response.headers.pop(SAYS, None)
+        if verdict.told:
+            response.headers["Onceflight-Keep"] = verdict.told
+
+    def _judge(self, answer: Optional[Answer], is_whole: bool, signs: int) -> Verdict:
+        signs |= SHOWS_ERRORS * self.shows_errors | TELLS_OF_AN_ERROR * self.tells_of_an_error
+        signs |= HAS_WRITTEN * self.has_written
+        verdict = rules().judge(self.asked, answer, is_whole=is_whole, signs=signs, error=self.error)
         if verdict.fault is not None:
             log.warning("%s: %s", self._what(), verdict.fault)
-        if verdict.keep != KEEP:
-            return verdict
-        is_undone = self.undone or self.transaction is not None and transaction.get_rollback(using=database())
-        if self.has_failed or self.tells_of_an_error and (is_undone or not self.has_written):
-            return FREE
-        return verdict._replace(ttl=BRIEFLY) if self.tells_of_an_error else verdict
+        return verdict
 
-    def _commit(self, verdict: Verdict) -> None:
-        work, once = self.transaction, rules()
-        assert work is not None, "it was started"
+    def _commit(self, steps: Callable[[], Steps[bool]]) -> None:
+        work = self.transaction
+        if work is None:
+            self._unwrap()
+            if not self._apart(steps):
+                log.error("%s: the answer isn't kept, because the view took too long", self._what())
+            return
         try:
-            if not run(once.settle(self.asked, self.lead, verdict), execute):
+            if not run(steps(), execute):
                 raise Lost
         except BaseException as error:
-            self.roll_back(error)
+            self.fail(error)
             raise
         self.transaction = None
         try:
             work.__exit__(None, None, None)
         except BaseException as error:
             # Nobody knows whether it was committed. If it was, this changes nothing.
-            self.roll_back(error)
+            self.fail(error)
             raise
         finally:
             self._unwrap()
 
-    def roll_back(self, error: BaseException, verdict: Verdict = HELD) -> None:
+    def fail(self, error: BaseException) -> None:
         """Undoes what the view has written, and frees the key or holds it."""
+        self._roll_back(error, rules().judge(self.asked, error=error))
+
+    def _roll_back(self, error: BaseException, verdict: Verdict) -> None:
         work, self.transaction = self.transaction, None
         if work is not None:
             try:
@@ -171,27 +195,42 @@ class Execution:
             except DatabaseError:
                 log.exception("%s: the database is away, which undoes what the view has written", self._what())
         self._unwrap()
-        if verdict.keep != NOTHING_HAPPENED:
-            verdict = rules().after(self.asked, error)
         self.is_unknown = verdict.keep != NOTHING_HAPPENED
         if self.is_unknown:
             log.error("%s: it isn't known whether this took effect. The admin lists it.", self._what())
         try:
-            self._settle(verdict)
+            self._apart(lambda: rules().settle(self.asked, self.lead, verdict))
         except DatabaseError:
             self.is_unknown = True
             log.exception("%s: the database is away, so the key is held", self._what())
 
-    def _settle(self, verdict: Verdict) -> bool:
-        steps = rules().settle
+    def _apart(self, steps: Callable[[], Steps[bool]]) -> bool:
         for _ in range(3):
             try:
                 with lock_errors():
-                    return in_short_transaction(steps(self.asked, self.lead, verdict))
+                    return in_short_transaction(steps())
             except Locked:
                 continue
         log.error("%s: the database was locked, so the key is held", self._what())
         return True
+
+    # The rest of a stream
+
+    @property
+    def is_due(self) -> bool:
+        return self._streaming is not None and self._streaming.is_due
+
+    def go_on(self) -> None:
+        assert self._streaming is not None, "it is due"
+        try:
+            self._apart(self._streaming.go_on)
+        except DatabaseError as error:
+            log.error("%s: the database is away: %s", self._what(), error)
+
+    def settle(self, answer: Answer, *, is_whole: bool = True, signs: int = 0) -> Answer:
+        verdict, self._streaming = self._judge(answer, is_whole, signs), None
+        self._commit(lambda: rules().settle(self.asked, self.lead, verdict))
+        return answer
 
     def _what(self) -> str:
         return self.asked.name.key.decode("utf-8", "replace").split("\n")[-1]

@@ -52,7 +52,7 @@ def _watched(render: Any) -> Any:
     def watched(self: Any, context: Any = None, request: Optional[HttpRequest] = None) -> Any:
         execution: Optional[Execution] = getattr(request, EXECUTION, None)
         if execution is not None and request is not None:
-            execution.has_failed = execution.has_failed or shows_errors(context)
+            execution.shows_errors = execution.shows_errors or shows_errors(context)
             execution.tells_of_an_error = execution.tells_of_an_error or tells_of_an_error(request)
         return render(self, context, request)
 

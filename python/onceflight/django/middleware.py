@@ -13,12 +13,13 @@ from django.conf import settings
 from django.http import HttpRequest
 from django.http.response import HttpResponseBase
 
-from .._http_rules import NO_RESPONSE, NOT_EXECUTED, OFF, Answer, Refused, requirement_of
+from .._http_rules import ATTEMPT, NO_RESPONSE, NOT_EXECUTED, OFF, SAYS, Answer, Refused, requirement_of, to_request
 from .._once import BUSY, Lost
 from .._terms import TERMS
 from ..errors import NothingHappened
 from . import pages
 from .conf import database, rules
+from .database import is_away
 from .decorators import terms_of
 from .execution import EXECUTION, Execution, begin
 from .failures import tells_of_an_error
@@ -50,7 +51,7 @@ class IdempotencyMiddleware:
 
     async def _call_async(self, request: HttpRequest) -> Any:
         if requirement_of(request.method or "") == OFF:
-            return await self.get_response(request)
+            return _public(request, await self.get_response(request))
 
         async def respond() -> Any:
             return await self.get_response(request), contextvars.copy_context()
@@ -67,15 +68,31 @@ class IdempotencyMiddleware:
             response, context = work.result()
             for variable, value in context.items():  # such as the language
                 variable.set(value)
+            execution: Optional[Execution] = getattr(request, EXECUTION, None)
             response = await sync_to_async(self._finish)(request, response)
         except BaseException as error:
             await sync_to_async(self._abort)(request, error)
             raise
         if cancelled is not None:
+            if execution is not None and execution.reader is not None:
+                await execution.reader.finish()
+            elif execution is not None and response.streaming:
+                await sync_to_async(response.close)()  # which reads the rest
             raise cancelled
         return response
 
     def process_view(
+        self, request: HttpRequest, view: Callable[..., Any], arguments: List[Any], names: Dict[str, Any]
+    ) -> Optional[HttpResponseBase]:
+        try:
+            return self._begin(request, view, arguments, names)
+        except Exception as error:
+            if not is_away(error):
+                raise
+            log.error("%s %s is refused, because the database is away: %s", request.method, request.path, error)
+            return self._refuse(request, BUSY)
+
+    def _begin(
         self, request: HttpRequest, view: Callable[..., Any], arguments: List[Any], names: Dict[str, Any]
     ) -> Optional[HttpResponseBase]:
         terms = terms_of(view, request.method or "")
@@ -95,7 +112,7 @@ class IdempotencyMiddleware:
             getattr(request, "session", request).__dict__.pop("_session_cache", None)
             return pages.answer(request, begun, asked.form)
         if asked.only_waits:  # for an answer that will never come: the view isn't to run
-            begun.roll_back(NothingHappened())
+            begun.fail(NothingHappened())
             return self._refuse(request, NOT_EXECUTED)
         setattr(request, EXECUTION, begun)
         return None
@@ -110,7 +127,7 @@ class IdempotencyMiddleware:
         return response if isinstance(response, HttpResponseBase) else self._refuse(request, NOT_EXECUTED)
 
     def _refuse(self, request: HttpRequest, reason: int) -> HttpResponseBase:
-        return pages.answer(request, rules().rules.refuse(reason, request.headers.get("Accept", "")))
+        return pages.answer(request, rules().rules.refuse(reason, to_request("", request.headers.get)))
 
     def _finish(self, request: HttpRequest, response: HttpResponseBase) -> HttpResponseBase:
         execution: Optional[Execution] = request.__dict__.pop(EXECUTION, None)
@@ -124,9 +141,7 @@ class IdempotencyMiddleware:
                 return self._refuse(request, BUSY)
             if execution.is_unknown and response.status_code == 500 and not settings.DEBUG:
                 response = self._tell_unknown(request, response)
-        if "Onceflight-Attempt" not in request.headers:  # a proxy of ours in front follows it
-            response.headers.pop("Onceflight-Keep", None)
-        return response
+        return _public(request, response)
 
     def _tell_unknown(self, request: HttpRequest, response: HttpResponseBase) -> HttpResponseBase:
         """A person who may have paid gets another page than the site's own for errors, which invites another try."""
@@ -139,4 +154,10 @@ class IdempotencyMiddleware:
     def _abort(self, request: HttpRequest, error: BaseException) -> None:
         execution: Optional[Execution] = request.__dict__.pop(EXECUTION, None)
         if execution is not None:
-            execution.roll_back(error)
+            execution.fail(error)
+
+
+def _public(request: HttpRequest, response: HttpResponseBase) -> HttpResponseBase:
+    if ATTEMPT not in request.headers:
+        response.headers.pop(SAYS, None)
+    return response

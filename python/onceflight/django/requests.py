@@ -9,7 +9,7 @@ from django.http import HttpRequest
 from django.http.request import RawPostDataException
 
 from .._forms import FIELD, FORM, UPLOAD, WAITS, guest_of, is_form, payload
-from .._http_rules import OFF, OPTIONAL, REQUIRED, requirement_of
+from .._http_rules import OFF, OPTIONAL, REQUIRED, key_of, requirement_of
 from .._once import GUEST, LONG, Asked, Caller, caller_of
 from .._records_in_sql import BRIEF
 from .._terms import Terms
@@ -41,7 +41,7 @@ def ask(
     if route is None:
         needed = REQUIRED if terms else OPTIONAL
         length = request.META.get("CONTENT_LENGTH") or "" if not is_form(request.content_type) else ""
-        if not rules().rules.check(needed, method, key, length, lambda: request.headers.get("Accept")):
+        if not rules().rules.check(needed, method, key, length, request.headers.get):
             return None
     body, content_type = (b"", None) if route is not None else _payload(request, reads_itself)
     locks = rules().records.dialect != "sqlite"  # where a transaction begins late
@@ -49,16 +49,14 @@ def ask(
         method,
         request.path,
         caller=_caller(request, view, key),
+        field=request.headers.get,
         key=key,
         route=route,
         body=body,
         content_type=content_type,
-        content_encoding=request.headers.get("Content-Encoding", ""),
         query=request.META.get("QUERY_STRING", ""),
         scheme=request.scheme or "",
         host=request.get_host(),
-        cookie=request.headers.get("Cookie", ""),
-        accept=request.headers.get("Accept", ""),
         waits=request.POST.get(WAITS) if request.content_type == FORM and not reads_itself else None,
         hidden=pages.TOKEN,
         only_database=bool(terms and terms.only_database),
@@ -67,10 +65,10 @@ def ask(
 
 
 def _key(request: HttpRequest, reads_itself: bool) -> Optional[str]:
-    header: Optional[str] = request.headers.get("Idempotency-Key") or request.headers.get("X-Idempotency-Key")
+    header = key_of(request.headers.get)
     if header or reads_itself or not is_form(request.content_type) or request.method != "POST":
         return header
-    field: Optional[str] = request.POST.get(FIELD)
+    field: Optional[str] = request.POST.get(FIELD, header)
     return field
 
 

@@ -1,9 +1,6 @@
 //! Who gets a page: those who like HTML better than JSON, as browsers say when they load a page or send a form. Programs say
 //! `*/*`, or that they want JSON, and get the problem document.
 
-use http::HeaderMap;
-use http::header::ACCEPT;
-
 /// What a refusal is sent as.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Format {
@@ -14,8 +11,11 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    pub fn of(request: &HeaderMap) -> Self {
-        request.get(ACCEPT).map_or(Self::Document, |accept| Self::preferred(accept.as_bytes()))
+    pub fn content_type(self) -> &'static str {
+        match self {
+            Self::Document => "application/problem+json",
+            Self::Page => "text/html; charset=utf-8",
+        }
     }
 
     /// By the header `Accept`.

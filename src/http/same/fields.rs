@@ -1,4 +1,4 @@
-//! The fields of a form: which of them count, and in which order.
+//! The fields of a form, and in which order they count.
 
 use std::borrow::Cow;
 use std::mem;
@@ -9,19 +9,6 @@ use crate::fingerprint::Fingerprinter;
 /// A form with more fields counts by its bytes. Servers refuse fewer.
 pub(super) const MOST: usize = 10_000;
 
-/// What frameworks write into a form anew whenever a page is loaded, against requests that another site has forged.
-const TOKENS: [&[u8]; 9] = [
-    b"csrfmiddlewaretoken",
-    b"csrf_token",
-    b"authenticity_token",
-    b"_token",
-    b"_csrf",
-    b"__RequestVerificationToken",
-    b"_csrf_token",
-    b"_csrfToken",
-    b"_wpnonce",
-];
-
 pub(super) struct FormField<'b> {
     pub name: Cow<'b, [u8]>,
     /// Of a part: its headers, with the name. `None`: it has none.
@@ -31,14 +18,6 @@ pub(super) struct FormField<'b> {
 }
 
 impl FormField<'_> {
-    /// Whether a framework has written it.
-    pub fn is_token(&self) -> bool {
-        // Some write it into a group, as `order[_token]`.
-        let inner =
-            self.name.strip_suffix(b"]").and_then(|name| name.rsplit(|&it| it == b'[').next());
-        !self.is_file && TOKENS.contains(&inner.unwrap_or(&self.name))
-    }
-
     /// The list that the field belongs to: `item` for `item[]`, `item[0]` and `item[][count]`. Others are lists of
     /// one name.
     fn list(&self) -> &[u8] {

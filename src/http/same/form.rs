@@ -3,9 +3,10 @@
 use std::borrow::Cow;
 
 use super::fields::{FormField, MOST};
+use super::left_out::LeftOut;
 
 /// The fields of an encoded form. `None`: it has what no form has, or too many fields.
-pub(super) fn encoded(body: &[u8]) -> Option<Vec<FormField<'_>>> {
+pub(super) fn encoded<'b>(body: &'b [u8], left_out: &LeftOut<'_>) -> Option<Vec<FormField<'b>>> {
     // `curl -d` and some libraries call anything a form. In JSON, XML and text, `+` and `%41` are themselves.
     // Every byte is looked at, since that is quicker than to stop at the first.
     #[allow(clippy::needless_bitwise_bool)]
@@ -25,7 +26,7 @@ pub(super) fn encoded(body: &[u8]) -> Option<Vec<FormField<'_>>> {
             content: lines(decoded(content)),
             is_file: false,
         };
-        if !field.is_token() {
+        if !left_out.field(&field.name) {
             fields.push(field);
         }
         if fields.len() > MOST {
@@ -73,12 +74,13 @@ fn lines(text: Cow<'_, [u8]>) -> Cow<'_, [u8]> {
 }
 
 /// The fields that parts are. `None`: one of them isn't a field, or there are too many.
-pub(super) fn parts<'b>(parts: &[&'b [u8]]) -> Option<Vec<FormField<'b>>> {
+pub(super) fn parts<'b>(parts: &[&'b [u8]], left_out: &LeftOut<'_>) -> Option<Vec<FormField<'b>>> {
     if parts.len() > MOST {
         return None;
     }
     let fields = parts.iter().map(|part| field(part));
-    fields.filter(|field| !field.as_ref().is_some_and(FormField::is_token)).collect()
+    let counts = |field: &FormField<'_>| field.is_file || !left_out.field(&field.name);
+    fields.filter(|field| field.as_ref().is_none_or(counts)).collect()
 }
 
 fn field(part: &[u8]) -> Option<FormField<'_>> {

@@ -5,18 +5,24 @@
 //! | `unpack.rs` | bodies with a `Content-Encoding` |
 //! | `json.rs` | JSON |
 //! | `form.rs` | forms, as URLs are encoded and as `multipart/form-data` |
-//! | `fields.rs` | the fields of both: which of them count, and in which order |
+//! | `fields.rs` | the order of their fields |
+//! | `left_out.rs` | fields and members that don't count |
 //!
-//! Stores keep what is written here, so it never changes. `docs/design/fingerprint.md` defines it.
+//! Stores keep what is written here, so what an earlier release wrote can always be written again. `docs/design/fingerprint.md`
+//! defines it.
 
 mod fields;
 mod form;
 mod json;
+mod left_out;
 #[cfg(test)]
 mod tests;
 mod unpack;
 
 use std::borrow::Cow;
+
+pub(super) use left_out::LeftOut;
+pub(super) use unpack::unpack;
 
 use super::multipart;
 use crate::fingerprint::Fingerprinter;
@@ -32,43 +38,63 @@ pub(crate) fn write(
     content_encoding: Option<&[u8]>,
     body: &[u8],
     most: usize,
+    left_out: &LeftOut<'_>,
 ) {
     let content_encoding = content_encoding.unwrap_or_default().trim_ascii();
-    match unpack::unpack(content_encoding, body, most) {
-        Some(body) => write_unpacked(to, content_type.unwrap_or_default(), &body),
+    match unpack(content_encoding, body, most) {
+        Some(body) => write_unpacked(to, content_type.unwrap_or_default(), &body, left_out),
         None => {
             to.field("packed").field(content_encoding.to_ascii_lowercase()).field(body);
         }
     }
 }
 
-fn write_unpacked(to: &mut Fingerprinter, content_type: &[u8], body: &[u8]) {
+/// The content of a form's first field of that name. `None`: it has none, or is no form.
+pub(super) fn field<'b>(content_type: &[u8], body: &'b [u8], name: &str) -> Option<Cow<'b, [u8]>> {
+    let all = LeftOut::as_at_first();
+    let may_have = || memchr::memmem::find(body, name.as_bytes()).is_some();
+    let fields = match Kind::of(content_type) {
+        Kind::Form if may_have() => form::encoded(body, &all),
+        Kind::FormData if may_have() => {
+            form::parts(inner(&multipart::parts(content_type, body)?), &all)
+        }
+        _ => None,
+    };
+    fields?.into_iter().find(|field| *field.name == *name.as_bytes()).map(|field| field.content)
+}
+
+fn write_unpacked(
+    to: &mut Fingerprinter,
+    content_type: &[u8],
+    body: &[u8],
+    left_out: &LeftOut<'_>,
+) {
     match Kind::of(content_type) {
         Kind::Json => {
             if let Some(text) = text(content_type, body).and_then(|text| json::text(&text)) {
-                to.field("json").field(text);
+                to.field("json").field(left_out.members(text));
                 return;
             }
         }
         Kind::Form => {
-            if let Some(fields) = form::encoded(body) {
+            if let Some(fields) = form::encoded(body, left_out) {
                 return fields::write(to, "form", &fields);
             }
             // `curl -d` and some libraries call any text a form.
             if let Some(text) = untold_json(content_type, body) {
-                to.field("json").field(text);
+                to.field("json").field(left_out.members(text));
                 return;
             }
         }
         Kind::Text => {
             if let Some(text) = untold_json(content_type, body) {
-                to.field("json").field(text);
+                to.field("json").field(left_out.members(text));
                 return;
             }
         }
         Kind::FormData => {
             let parts = multipart::parts(content_type, body);
-            if let Some(fields) = parts.and_then(|parts| form::parts(inner(&parts))) {
+            if let Some(fields) = parts.and_then(|parts| form::parts(inner(&parts), left_out)) {
                 return fields::write(to, "form-data", &fields);
             }
         }

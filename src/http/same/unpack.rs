@@ -7,7 +7,7 @@ use flate2::bufread::MultiGzDecoder;
 use flate2::{Decompress, FlushDecompress, Status};
 
 /// `None`: it has another coding, is broken, or is longer than `most`.
-pub(super) fn unpack<'b>(coding: &[u8], body: &'b [u8], most: usize) -> Option<Cow<'b, [u8]>> {
+pub(crate) fn unpack<'b>(coding: &[u8], body: &'b [u8], most: usize) -> Option<Cow<'b, [u8]>> {
     let is = |names: &[&str]| names.iter().any(|it| coding.eq_ignore_ascii_case(it.as_bytes()));
     if is(&["", "identity"]) {
         Some(Cow::Borrowed(body))

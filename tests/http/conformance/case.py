@@ -64,9 +64,7 @@ class Case(unittest.TestCase):
 
     def setUp(self):
         method = getattr(self, self._testMethodName)
-        for feature in getattr(method, "needs", ()):
-            if feature in self.world.target.lacks or getattr(self.store, feature, True) is False:
-                self.skipTest(f"no {feature}")
+        self.skip_without(*getattr(method, "needs", ()))
         self.key = uuid.uuid4().hex
         self.path = f"/{self._testMethodName}/{self.key[:8]}"
         self.threads = ThreadPoolExecutor(64)
@@ -75,12 +73,22 @@ class Case(unittest.TestCase):
     origin = property(lambda self: self.world.origin)
     store = property(lambda self: self.world.store)
 
+    def has(self, feature):
+        return feature not in self.world.target.lacks and getattr(self.store, feature, True) is not False
+
+    def skip_without(self, *features):
+        for feature in features:
+            if not self.has(feature):
+                self.skipTest(f"no {feature}")
+
     def server(self, **options):
         """One with these options, that other cases use too."""
+        self.skip_without(*options)
         return self.world.shared(options)
 
     def own_server(self, **options):
         """One of this case's own, to be killed."""
+        self.skip_without(*options)
         return self.world.start(options)
 
     def freeze(self, server):
@@ -151,6 +159,7 @@ class Case(unittest.TestCase):
         """That it is this refusal, as RFC 9457 has it."""
         self.assertEqual(reply.status, status, reply)
         self.assertFalse(reply.replayed)
+        self.assertEqual((reply.header("onceflight-keep"), reply.header("onceflight-problem")), ("", kind))
         self.assertEqual(reply.header("content-type"), "application/problem+json")
         told = json.loads(reply.body)
         self.assertEqual(told["status"], status)

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 
 from origin import PATIENCE
 
-# What is of the connection or of the moment, or marks a replay, and isn't of the response.
+# What is of the connection or of the moment, marks a replay, or is added to it again by a framework.
 PASSING = frozenset(
-    b"cache-status connection content-length date idempotent-replayed keep-alive server transfer-encoding via x-onceflight".split()
+    b"cache-status connection content-length date idempotent-replayed keep-alive server trailer transfer-encoding vary via x-onceflight".split()
 )
 
 

@@ -2,10 +2,11 @@
 
 import contextlib
 import threading
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import urlsplit
 
+PAGES = ("https://shop.example", "https://shop.example.org")  # the other origins that it allows
 PATIENCE = 60  # seconds; longer than anything here takes
 
 
@@ -17,6 +18,8 @@ class Answer:
     headers: list = field(default_factory=list)  # pairs of bytes
     body: bytes = None  # None: says the number of the execution
     hangs_up: bool = False  # instead of an answer
+    trailers: list = None  # pairs of bytes; the body is in chunks then
+    rest: object = None  # pieces that follow the body in chunks; None among them hangs up
 
 
 @dataclass
@@ -106,6 +109,11 @@ class Origin:
             connection.close_connection = True
             return  # no server executes half a request
         path = urlsplit(connection.path).path
+        page = connection.headers.get("origin")
+        grants = [(b"access-control-allow-origin", page.encode())] if page in PAGES else []
+        if "access-control-request-method" in connection.headers:
+            connection.close_connection = True
+            return connection.wfile.write(render(Answer(200, grants, b""), b""))
         with self.changed:
             done = self.done.setdefault(path, [])
             done.append(Execution(connection.command, connection.path, connection.headers, body))
@@ -115,13 +123,27 @@ class Origin:
             assert self.changed.wait_for(lambda: path not in self.held, PATIENCE)
         answer = script[min(number, len(script)) - 1]
         connection.close_connection = True
-        if not answer.hangs_up:
-            connection.wfile.write(render(answer, b"execution %d" % number))
+        if answer.hangs_up:
+            return
+        connection.wfile.write(render(replace(answer, headers=answer.headers + grants), b"execution %d" % number))
+        for piece in answer.rest or ():
+            if piece is None:
+                return
+            connection.wfile.write(chunk(piece))
+        if answer.rest is not None or answer.trailers:
+            connection.wfile.write(b"0\r\n" + b"".join(b"%s: %s\r\n" % pair for pair in answer.trailers or ()) + b"\r\n")
+
+
+def chunk(piece):
+    return b"%x\r\n%s\r\n" % (len(piece), piece) if piece else b""
 
 
 def render(answer, usual):
     body = usual if answer.body is None else answer.body
     head = [b"HTTP/1.1 %d Said" % answer.status]
     head += [name + b": " + value for name, value in answer.headers]
+    if answer.rest is not None or answer.trailers:
+        head += [b"trailer: " + name for name, _ in answer.trailers or ()]
+        return b"\r\n".join([*head, b"connection: close", b"transfer-encoding: chunked"]) + b"\r\n\r\n" + chunk(body)
     head += [b"connection: close", b"content-length: %d" % len(body)]
     return b"\r\n".join(head) + b"\r\n\r\n" + body

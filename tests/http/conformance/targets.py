@@ -18,6 +18,7 @@
 | strip | names of headers that aren't kept |
 | keep | by status: response, nothing, maybe (happened) |
 | payload_field | of a JSON body, the field that says what the payload is |
+| ignore_fields | fields and members that don't count in a payload |
 | disabled | keys count for nothing; it says so on stderr |
 
 Beside them, what a server may lack: `fences` (its origin is told onceflight-attempt and onceflight-fence),
@@ -25,7 +26,11 @@ Beside them, what a server may lack: `fences` (its origin is told onceflight-att
 and tells its origin what it found as x-checkpoint),
 `panics` (a handler of its own, that dies when the origin answers with x-then: panic), `endless_lease`,
 `keep_alive` and `chunks` (of HTTP/1.1), `empty_query` (a handler sees whether there is one), `hosts` (another
-host has other keys).
+host has other keys), `streams` and `trailers` (it passes on those of its origin), `cors` (pages of other origins can read
+what it answers itself), `required` (a POST needs a key), `keyless_put` (a PUT or DELETE needs none),
+`repeats` (what may have happened is executed again, unless an
+option says otherwise), `shares_failures` (requests that wait get an answer that isn't kept), `any_header` (a handler can
+answer with every header).
 """
 
 import json
@@ -90,6 +95,7 @@ class Proxy(Target):
         ]:
             if option in options:
                 flags += [flag] if unit is None else [flag, f"{options[option]}{unit}"]
+        flags += [flag for name in options.get("ignore_fields", ()) for flag in ("--ignore-field", name)]
         return self.command + flags, {}
 
 

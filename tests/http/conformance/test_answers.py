@@ -6,7 +6,7 @@
 | free | is executed as the first one was, with any payload |
 | unknown | is executed as another attempt; or gets 409, if things happen at most once. Another payload is refused |
 
-The layers, WSGI, ASGI and the C ABI are put to the same rows. A row without a request has that of the file's beginning.
+A row without a request has that of the file's beginning. Each character of an answer's body is one byte.
 """
 
 import json
@@ -19,6 +19,7 @@ FILE = json.loads(Path(__file__).with_name("answers.json").read_text())
 
 
 class Answers(Case):
+    @needs("repeats")
     def test_what_becomes_of_the_key(self):
         self.each(self.server())
 
@@ -28,6 +29,8 @@ class Answers(Case):
 
     def each(self, server, at_most_once=False):
         for number, row in enumerate(FILE["answers"]):
+            if "trailers" in row["answer"] and not self.has("trailers"):
+                continue
             with self.subTest(row["why"]):
                 self.becomes(row, f"{self.key}-{number}", server, at_most_once)
 
@@ -36,7 +39,8 @@ class Answers(Case):
         url = urlsplit(request["url"])
         headers = [("Host", url.netloc), ("X-Forwarded-Proto", url.scheme), ("Content-Type", request["type"])]
         fields = [(name.encode(), value.encode()) for name, value in answer["headers"].items()]
-        says = Answer(answer["status"], fields, answer["body"].encode())
+        trailers = [(name.encode(), value.encode()) for name, value in answer.get("trailers", {}).items()]
+        says = Answer(answer["status"], fields, answer["body"].encode("latin-1"), trailers=trailers)
         self.origin.begins_anew(url.path, says, Answer(201))
 
         def post(query=""):
@@ -44,7 +48,8 @@ class Answers(Case):
             return self.post(url.path + query, key=key, body=body, headers=list(headers), at=server)
 
         first = post()
-        self.told(first, answer["status"])
+        self.told(first, answer["status"], body=says.body)
+        self.assertEqual(first.header("onceflight-keep"), "")
         if row["key"] == "replayed":
             self.replays(post(), first)
             self.refused(post("?another=payload"), 422, "key-reused")
@@ -64,7 +69,7 @@ class Answers(Case):
                 self.attempts(url.path, 1, 2)
 
     def refused(self, reply, status, kind):
-        """The layers tell clients of gRPC so by a status of its own."""
+        """Clients of gRPC get a status of its own."""
         if reply.header("grpc-status"):
             self.assertEqual((reply.status, reply.header("grpc-status")), (200, "9"), reply)  # FAILED_PRECONDITION
         else:

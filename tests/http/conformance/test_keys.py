@@ -113,6 +113,7 @@ class Keys(Case):
         self.problem(self.post(headers=[("X-Idempotency-Key", '"another"')]), 400, "key-invalid")
         self.executed(1)
 
+    @needs("required")
     def test_02_required_but_missing(self):
         for method in ["POST", "PATCH"]:
             self.problem(self.send(method), 400, "key-missing")
@@ -125,6 +126,7 @@ class Keys(Case):
         self.problem(missing, 400, "key-missing")
         self.assertEqual(missing.header("link"), '<https://example.org/keys>; rel="help"')
 
+    @needs("keyless_put")
     def test_03_optional_and_missing(self):
         for method in ["GET", "PUT", "DELETE"]:
             self.told(self.send(method))

@@ -15,6 +15,7 @@ LATER = [(b"retry-after", b"1")]
 
 
 class Outcomes(Case):
+    @needs("any_header")
     def test_30_status_headers_and_body_byte_by_byte(self):
         headers = [
             (b"content-type", b"application/octet-stream"),
@@ -126,6 +127,7 @@ class Outcomes(Case):
             first = self.post(path)
             self.replays(self.post(path), first)
 
+    @needs("repeats")
     def test_35_an_application_decides_for_one_response(self):
         for status, keep, attempts in [
             (201, b"no", [1, 1]),
@@ -179,6 +181,7 @@ class Outcomes(Case):
                     self.told(self.post(path, at=server), status=status, replayed=again)
                 self.executed(executions, path)
 
+    @needs("repeats")
     def test_36_a_failure_is_executed_again_as_another_attempt(self):
         for status in MAYBE:
             with self.subTest(status=status):
@@ -192,6 +195,7 @@ class Outcomes(Case):
                 self.replays(self.post(path), third)
                 self.attempts(path, 1, 2, 3)
 
+    @needs("repeats")
     def test_36_a_refusal_after_a_lost_attempt_frees_nothing(self):
         """Else a card is charged, its answer is lost, the retry is declined, and another card is charged, too."""
         self.origin.answers(self.path, Answer(hangs_up=True), Answer(402), Answer(201))
@@ -224,6 +228,7 @@ class Outcomes(Case):
             self.told(self.post(path, at=server), status=status)
             self.told(self.post(path, at=server), body=b"execution 2")
 
+    @needs("shares_failures")
     def test_36_a_failure_is_shared_with_those_who_wait(self):
         """Nothing tells when a request has begun to wait, so they get longer and longer until one had."""
         for status in [429, 500]:
@@ -276,6 +281,7 @@ class Outcomes(Case):
         self.problem(self.post(at=server), 409, "outcome-unknown")
         self.executed(1)
 
+    @needs("repeats")
     def test_37_an_origin_that_hangs_up_has_maybe_happened(self):
         self.origin.answers(self.path, Answer(hangs_up=True), Answer(201))
         self.told(self.post(), status=502)

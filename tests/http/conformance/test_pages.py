@@ -1,6 +1,6 @@
 """What people get who are refused something: a page in place of the problem document."""
 
-from case import Case
+from case import Case, needs
 
 BROWSER = ("Accept", "text/html,application/xhtml+xml,application/xml;q=0.9,image/avif,*/*;q=0.8")
 
@@ -14,6 +14,7 @@ class Pages(Case):
         for part in says:
             self.assertIn(part, text)
 
+    @needs("required")
     def test_a_browser_gets_a_page(self):
         self.page(self.send("POST", headers=[BROWSER]), 400, "You haven’t been charged.")
         self.page(self.post(header=b"a b", headers=[BROWSER]), 400, "You haven’t been charged.")
@@ -33,6 +34,7 @@ class Pages(Case):
             self.passes(reply)
         self.told(first.result())
 
+    @needs("required")
     def test_programs_get_the_document(self):
         for accept in ["*/*", "application/json, text/plain, */*", "application/problem+json, text/html;q=0.9"]:
             self.problem(self.send("POST", headers=[("Accept", accept)]), 400, "key-missing")

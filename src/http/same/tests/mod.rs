@@ -5,7 +5,7 @@ use std::io::Write as _;
 use flate2::Compression;
 use flate2::write::{DeflateEncoder, GzEncoder, ZlibEncoder};
 
-use super::write;
+use super::{LeftOut, write};
 use crate::fingerprint::{Fingerprint, Fingerprinter};
 
 const JSON: &str = "application/json";
@@ -21,7 +21,7 @@ fn packed(coding: &str, content_type: &str, body: impl AsRef<[u8]>, most: usize)
     let mut to = Fingerprinter::new();
     let [content_type, coding] =
         [content_type, coding].map(|header| Some(header.as_bytes()).filter(|it| !it.is_empty()));
-    write(&mut to, content_type, coding, body.as_ref(), most);
+    write(&mut to, content_type, coding, body.as_ref(), most, &LeftOut::with(&[]));
     to.finish()
 }
 

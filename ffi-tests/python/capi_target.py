@@ -1,0 +1,128 @@
+"""The server under test of tests/http/conformance: one that does what the C header says, and no more."""
+
+import contextlib
+from ctypes import addressof, byref, c_char_p, c_size_t, c_uint32, c_uint64, c_void_p, sizeof
+
+import wsgi_target
+
+import capi
+from capi import api
+
+told = wsgi_target.options()
+forward = wsgi_target.Forward(told["origin"])
+AT_MOST_ONCE = 32
+
+
+class Options(capi.HttpOptions):
+    _fields_ = (
+        *((name, c_char_p) for name in ("aliases", "login_pages")),
+        *((name, c_uint32) for name in ("replay_all", "old_names")),
+        *((name, c_char_p) for name in ("page", "ignore_fields")),
+    )
+
+
+class Request(capi.HttpRequest):
+    _fields_ = (("origin", c_char_p), ("origin_len", c_size_t), ("is_from_proxy", c_uint64))
+
+
+def open_table():
+    options, table = c_void_p(api.options_new()), c_void_p()
+    api.options_set_completed_ttl_ms(options, told.get("ttl_ms", capi.FOREVER))
+    api.options_set_at_most_once(options, int(told.get("at_most_once", False)))
+    assert api.table_open(told["store"].encode(), options, byref(table)) == capi.OK
+    return table
+
+
+def make_rules():
+    options = Options(sizeof(Options), max_request=capi.DEFAULT, retry_after_ms=capi.DEFAULT)
+    options.ignore_fields = "\n".join(told.get("ignore_fields", ())).encode()
+    rules = c_void_p()
+    assert api.http_new(byref(options), byref(rules)) == capi.OK
+    return rules
+
+
+table, rules = open_table(), make_rules()
+
+
+def describe(environ, body):
+    keys = dict.fromkeys(
+        environ[name] for name in ("HTTP_IDEMPOTENCY_KEY", "HTTP_X_IDEMPOTENCY_KEY") if name in environ
+    )
+    texts = {
+        "key": ",".join(keys) if keys else None,
+        "principal": environ.get("HTTP_AUTHORIZATION"),
+        "path": environ["PATH_INFO"],
+        "query": environ["QUERY_STRING"] or None,
+        "content_type": environ["CONTENT_TYPE"],
+        "payload": body.decode("latin-1"),
+        **{name: environ.get(f"HTTP_{name.upper()}") for name in ("host", "cookie", "accept", "origin")},
+    }
+    asked = Request(sizeof(Request), environ["REQUEST_METHOD"].encode(), body_len=len(body))
+    asked.scheme, asked.path_is_decoded, asked.is_from_proxy = b"http", 1, "HTTP_ONCEFLIGHT_ATTEMPT" in environ
+    for name, text in texts.items():
+        if text is not None:
+            setattr(asked, name, text.encode("latin-1"))
+            setattr(asked, f"{name}_len", len(text))
+    return asked
+
+
+@contextlib.contextmanager
+def response():
+    out = c_void_p()
+    yield out
+    api.response_free(out)
+
+
+def read(out):
+    status, text = capi.read(out.value)
+    head, _, body = text.partition(b"\r\n\r\n")
+    return status, [tuple(line.split(": ", 1)) for line in head.decode("latin-1").split("\r\n")], body
+
+
+def settle(lead, asked, status, headers, body):
+    """Returns what a proxy in front hears."""
+    head = "".join(f"{name}: {value}\r\n" for name, value in headers).encode("latin-1")
+    answer = capi.HttpAnswer(sizeof(capi.HttpAnswer), status, 0, head, len(head), body, len(body))
+    answer.signs = AT_MOST_ONCE if told.get("at_most_once") else 0
+    verdict = capi.HttpWholeVerdict(sizeof(capi.HttpWholeVerdict))
+    api.http_settle_answer(table, lead, rules, byref(asked), byref(answer), byref(verdict))
+    return verdict.told.decode()
+
+
+def answer(environ, body):
+    def execute(lead=None):
+        passed = dict(wsgi_target.headers(environ))
+        status, headers, content = forward.ask(
+            None, environ["REQUEST_METHOD"], wsgi_target.target(environ), passed, body
+        )
+        heard = lead and settle(lead, asked, status, headers, content)
+        headers = [pair for pair in headers if pair[0].lower() != "onceflight-keep"]
+        return status, headers + [("Onceflight-Keep", heard)] * bool(heard), content
+
+    asked, name, lead = describe(environ, body), capi.HttpName(sizeof(capi.HttpName)), c_uint64()
+    with response() as out, response() as kept:
+        checked = api.http_check_for(rules, 0, byref(asked), None, byref(out))
+        if checked == capi.BYPASS:
+            return execute()
+        if checked != capi.OK or api.http_identify(rules, byref(asked), byref(name), byref(out)) != capi.OK:
+            return read(out)
+        begin = capi.Request(sizeof(capi.Request), lease_ms=capi.DEFAULT, ttl_ms=capi.DEFAULT)
+        begin.http_name, begin.timeout_ms = addressof(name), told.get("wait_ms", 30_000)
+        begun = api.begin_request(table, byref(begin), byref(lead), byref(kept))
+        if begun == capi.LEAD:
+            return execute(lead.value)
+        if begun < 0:
+            api.http_refuse_for(rules, byref(asked), begun, byref(out))
+        else:
+            api.http_replay_for(rules, byref(asked), kept, byref(out))
+        return read(out)
+
+
+def app(environ, start_response):
+    status, headers, body = answer(environ, environ["wsgi.input"].read(int(environ.get("CONTENT_LENGTH") or 0)))
+    start_response(f"{status} Said", headers)
+    return [body]
+
+
+if __name__ == "__main__":
+    wsgi_target.by_wsgiref(app)

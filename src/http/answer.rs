@@ -1,0 +1,114 @@
+//! What an application has answered, whatever server it runs in. It is all that `verdict.rs` and `settlement.rs` go by.
+
+use http::StatusCode;
+
+use super::asked::Remembered;
+use super::policy::Keep;
+use super::record::HeaderField;
+
+/// An application's answer to a request with a key.
+#[derive(Clone, Copy)]
+pub(crate) struct AppAnswer<'a> {
+    /// `None`: the server doesn't know any more. Then redirects and calls count by their status alone.
+    pub asked: Option<&'a Remembered>,
+    pub status: StatusCode,
+    pub headers: &'a [HeaderField<'a>],
+    pub content: Content<'a>,
+    /// What the server says of this status, in place of the option `keep`.
+    pub chosen: Option<Keep>,
+    /// What the server knows for certain, whatever the answer says.
+    pub known: Option<Keep>,
+    pub signs: Signs,
+    pub doubts: Doubts,
+}
+
+/// What there is of an answer behind its head.
+#[derive(Clone, Copy)]
+pub(crate) enum Content<'a> {
+    Whole {
+        body: &'a [u8],
+        trailers: &'a [HeaderField<'a>],
+    },
+    /// The body is still to come.
+    #[cfg_attr(not(any(feature = "tower", feature = "capi")), allow(dead_code))]
+    Begun,
+    TooLarge,
+    /// It broke off, or the server has stopped reading it.
+    #[cfg_attr(not(any(feature = "tower", feature = "capi")), allow(dead_code))]
+    Broken,
+}
+
+/// What a web framework has seen of a view, beside its answer.
+#[derive(Clone, Copy, Default)]
+#[allow(clippy::struct_excessive_bools, reason = "each is seen by itself")]
+pub(crate) struct Signs {
+    /// The view has rendered a form with its errors.
+    pub shows_errors: bool,
+    /// The view has left the customer a message of an error, and none of a success.
+    pub tells_of_an_error: bool,
+    /// The view has written to the database, and not undone it.
+    pub has_written: bool,
+    /// The view has raised an exception, or its transaction can't commit.
+    pub has_failed: bool,
+    /// The view changes nothing but the database that has the records.
+    pub only_database: bool,
+}
+
+/// What a server does with a request that may have been executed. By default the next attempt executes it.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Doubts {
+    /// The table refuses the next attempt.
+    pub at_most_once: bool,
+    /// The key refuses for its ttl if the application itself didn't answer.
+    pub holds_unanswered: bool,
+    /// A failure that the application has answered is repeated, although the table holds what was lost.
+    pub repeats_failures: bool,
+}
+
+impl<'a> AppAnswer<'a> {
+    /// One of which the server knows nothing more.
+    pub fn new(
+        asked: Option<&'a Remembered>,
+        status: StatusCode,
+        headers: &'a [HeaderField<'a>],
+        content: Content<'a>,
+    ) -> Self {
+        let (signs, doubts) = (Signs::default(), Doubts::default());
+        Self { asked, status, headers, content, chosen: None, known: None, signs, doubts }
+    }
+
+    pub fn header(&self, name: &str) -> Option<&'a [u8]> {
+        find(self.headers, name)
+    }
+
+    /// Its `Content-Type`, or an empty one.
+    pub fn content_type(&self) -> &'a [u8] {
+        self.header("content-type").unwrap_or_default()
+    }
+}
+
+/// The first field of that name.
+pub(super) fn find<'f>(fields: &[HeaderField<'f>], name: &str) -> Option<&'f [u8]> {
+    let field = fields.iter().find(|(found, _)| found.eq_ignore_ascii_case(name.as_bytes()));
+    field.map(|&(_, value)| value)
+}
+
+/// Whether a `Content-Type` is one of these, whatever its parameters are.
+pub(super) fn is_type(content_type: &[u8], types: &[&str]) -> bool {
+    let essence = content_type.split(|&byte| byte == b';').next().unwrap_or_default().trim_ascii();
+    types.iter().any(|kind| essence.eq_ignore_ascii_case(kind.as_bytes()))
+}
+
+/// Whether a body of this type is a row of events. Its head is sent before the work is done, and says only that the work has
+/// begun.
+pub(crate) fn is_events(content_type: &[u8]) -> bool {
+    const EVENTS: [&str; 6] = [
+        "text/event-stream",
+        "application/x-ndjson",
+        "application/ndjson",
+        "application/jsonl",
+        "application/json-seq",
+        "multipart/x-mixed-replace",
+    ];
+    is_type(content_type, &EVENTS)
+}

@@ -1,0 +1,167 @@
+//! What a client gets whose request isn't executed: a replay or a refusal. It is plain data, which each server sends in its own way.
+
+use std::borrow::Cow;
+
+use http::header::{ACCEPT, CONTENT_TYPE, ORIGIN};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
+
+use super::answer::find;
+use super::page::Format;
+use super::policy::Rules;
+use super::record::{self, HeaderField};
+use super::{Problem, cookies, grpc, verdict};
+use crate::fingerprint::Fingerprint;
+
+/// What marks a response that was given before.
+const REPLAYED: &str = "Idempotent-Replayed";
+
+/// Names a refusal's problem, for scripts that get a page.
+const PROBLEM: &str = "Onceflight-Problem";
+
+/// The parts of a request that say how its client wants to be answered.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Recipient {
+    pub format: Format,
+    /// A proxy of ours sent the request. No other client gets the header `Onceflight-Keep`.
+    pub is_proxy: bool,
+    /// Of the page that sent the request.
+    pub origin: Option<Vec<u8>>,
+    /// The `Content-Type`, if it is a call of gRPC.
+    pub grpc: Option<Vec<u8>>,
+}
+
+impl Recipient {
+    pub fn of(request: &HeaderMap) -> Self {
+        let header = |name: HeaderName| request.get(name).map(HeaderValue::as_bytes);
+        Self::new(verdict::is_for_proxy(request), [ACCEPT, ORIGIN, CONTENT_TYPE].map(header))
+    }
+
+    pub fn new(is_proxy: bool, [accept, origin, content_type]: [Option<&[u8]>; 3]) -> Self {
+        Self {
+            format: accept.map_or(Format::Document, Format::preferred),
+            is_proxy,
+            origin: origin.map(Into::into),
+            grpc: content_type.filter(|kind| grpc::is_type(kind)).map(Into::into),
+        }
+    }
+}
+
+pub(crate) struct Reply<'k> {
+    pub status: StatusCode,
+    headers: Vec<(&'k [u8], Cow<'k, [u8]>)>,
+    pub body: Cow<'k, [u8]>,
+    /// `None`: it is a replay.
+    pub problem: Option<Problem>,
+}
+
+impl Rules {
+    /// The reply to a request whose key has this record. `client`: see `cookies.rs`.
+    pub fn replay<'k>(
+        &self,
+        to: &Recipient,
+        client: Option<Fingerprint>,
+        method: &Method,
+        (status, data): (i32, &'k [u8]),
+    ) -> Reply<'k> {
+        let stored = match record::read(status, data) {
+            // No other record has that header.
+            Ok(stored) if find(&stored.fields, verdict::HEADER).is_some() => {
+                return self.refusal(to, &Problem::OutcomeUnknown);
+            }
+            Ok(stored) => stored,
+            Err(problem) => return self.refusal(to, &problem),
+        };
+        let mark = find(&stored.fields, cookies::CLIENT);
+        let is_first_client = mark.is_none_or(|mark| cookies::is_of(mark, client));
+        let granted = find(&stored.fields, "access-control-allow-origin");
+        let is_granted =
+            to.origin.as_deref().is_none_or(|it| granted == Some(it) || granted == Some(b"*"));
+        let is_left_out = |name: &[u8]| {
+            let is = |other: &str| name.eq_ignore_ascii_case(other.as_bytes());
+            is(REPLAYED)
+                || is(cookies::CLIENT)
+                || is("set-cookie") && !is_first_client
+                || is_grant(name) && !is_granted
+        };
+        let headers = stored.fields.iter().filter(|(name, _)| !is_left_out(name));
+        let mut reply = Reply {
+            status: self.again(method, stored.status),
+            headers: headers.map(|&(name, value)| (name, value.into())).collect(),
+            body: stored.body.into(),
+            problem: None,
+        };
+        reply.add(REPLAYED, "true");
+        // The proxy asks again: this server decides how much longer the answer stays.
+        if to.is_proxy {
+            reply.add(verdict::HEADER, "no");
+        }
+        reply
+    }
+
+    /// A problem document (RFC 9457), a page for people, or a status of gRPC.
+    pub fn refusal(&self, to: &Recipient, problem: &Problem) -> Reply<'static> {
+        let mut reply = Reply {
+            status: problem.status(),
+            headers: Vec::new(),
+            body: Cow::Borrowed(b""),
+            problem: Some(problem.clone()),
+        };
+        if let Some(call) = &to.grpc {
+            let (status, message) = grpc::refusal(problem);
+            reply.status = StatusCode::OK;
+            reply.add("Content-Type", &call[..]);
+            reply.add("grpc-status", status.to_string());
+            reply.add("grpc-message", message);
+        } else {
+            reply.add("Content-Type", to.format.content_type());
+            reply.body = problem.body(self, to.format).into();
+        }
+        if problem.is_passing() {
+            // Rounded up, so that nobody tries earlier.
+            let after = self.retry_after;
+            let seconds = after.as_secs().saturating_add(u64::from(after.subsec_nanos() > 0));
+            reply.add("Retry-After", seconds.max(1).to_string());
+        }
+        reply.add(PROBLEM, problem.name());
+        // A refusal is no outcome to keep. But the proxy would take the Retry-After of a failed commit for "nothing happened",
+        // and the request may have had no key here.
+        if to.is_proxy {
+            let is_unknown = matches!(problem, Problem::CommitFailed | Problem::NoResponse(_));
+            reply.add(verdict::HEADER, if is_unknown { "unknown" } else { "no" });
+        }
+        if let Some(docs) = &self.docs {
+            reply.add("Link", format!("<{docs}>; rel=\"help\""));
+        }
+        reply
+    }
+}
+
+impl Reply<'_> {
+    /// Leaves out what no header can have.
+    fn add(&mut self, name: &'static str, value: impl Into<Vec<u8>>) {
+        let value = value.into();
+        if record::is_field((name.as_bytes(), &value)) {
+            self.headers.push((name.as_bytes(), value.into()));
+        }
+    }
+
+    pub fn fields(&self) -> impl Iterator<Item = HeaderField<'_>> {
+        self.headers.iter().map(|(name, value)| (*name, &**value))
+    }
+
+    /// The problem of a refusal is in its extensions.
+    pub fn into_response(self) -> Response<Vec<u8>> {
+        let headers = record::headers(self.fields());
+        let mut response = Response::new(self.body.into_owned());
+        (*response.status_mut(), *response.headers_mut()) = (self.status, headers);
+        if let Some(problem) = self.problem {
+            response.extensions_mut().insert(problem);
+        }
+        response
+    }
+}
+
+/// Whether a header tells a browser what a page of another origin may do (CORS).
+pub(crate) fn is_grant(name: &[u8]) -> bool {
+    name.get(..15).is_some_and(|start| start.eq_ignore_ascii_case(b"access-control-"))
+}

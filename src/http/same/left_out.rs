@@ -1,0 +1,163 @@
+//! What doesn't count in a payload, because a retry has it anew.
+
+use std::cell::Cell;
+
+/// The tokens that all releases leave out of forms.
+const FIRST: [&str; 9] = [
+    "csrfmiddlewaretoken",
+    "csrf_token",
+    "authenticity_token",
+    "_token",
+    "_csrf",
+    "__RequestVerificationToken",
+    "_csrf_token",
+    "_csrfToken",
+    "_wpnonce",
+];
+
+/// A field with one of these in its name, in any case, guards a form against forgery or robots, or has the page's own state.
+/// `token` and `nonce` aren't among them: a card that a payment service has taken is called so, too.
+const WORDS: [&str; 8] =
+    ["csrf", "xsrf", "forgery", "captcha", "turnstile", "altcha", "viewstate", "wpnonce"];
+
+/// Tokens whose names don't say so.
+const OTHERS: [&str; 10] = [
+    "__EVENTVALIDATION",                  // ASP.NET
+    "form_build_id",                      // Drupal
+    "form_token",                         // Drupal
+    "form_key",                           // Magento
+    "SecurityID",                         // Silverstripe
+    "sesskey",                            // Moodle
+    "wpEditToken",                        // MediaWiki
+    "woocommerce-process-checkout-nonce", // WooCommerce
+    "woocommerce-pay-nonce",              // WooCommerce
+    "smart-token",                        // Yandex
+];
+
+/// Decides for one payload, and notes whether earlier releases would have decided otherwise.
+pub(crate) struct LeftOut<'r> {
+    /// The server's own names. `None`: decide as earlier releases did.
+    chosen: Option<&'r [String]>,
+    has_more: Cell<bool>,
+}
+
+impl<'r> LeftOut<'r> {
+    pub fn with(chosen: &'r [String]) -> Self {
+        Self { chosen: Some(chosen), has_more: Cell::new(false) }
+    }
+
+    pub fn as_at_first() -> Self {
+        Self { chosen: None, has_more: Cell::new(false) }
+    }
+
+    /// Whether it has left out something that is in the fingerprints of earlier releases.
+    pub fn has_more(&self) -> bool {
+        self.has_more.get()
+    }
+
+    /// Whether a form's field of that name is left out.
+    pub(super) fn field(&self, whole: &[u8]) -> bool {
+        // Some frameworks write it into a group, as `order[_token]`.
+        let inner = whole.strip_suffix(b"]").and_then(|name| name.rsplit(|&it| it == b'[').next());
+        let name = inner.unwrap_or(whole);
+        if FIRST.iter().any(|it| it.as_bytes() == name) {
+            return true;
+        }
+        let Some(chosen) = self.chosen else { return false };
+        let has = |word: &&str| {
+            name.windows(word.len()).any(|part| part.eq_ignore_ascii_case(word.as_bytes()))
+        };
+        self.noted(
+            WORDS.iter().any(has)
+                || OTHERS.iter().any(|it| it.as_bytes() == name)
+                || chosen.iter().any(|it| [name, whole].contains(&it.as_bytes())),
+        )
+    }
+
+    /// A canonical JSON text without the members that don't count.
+    pub(super) fn members(&self, text: Vec<u8>) -> Vec<u8> {
+        let Some(chosen) = self.chosen else { return text };
+        let hashed = crate::http::call::depth_of_hashed_query(&text);
+        if chosen.is_empty() && hashed.is_none() {
+            return text;
+        }
+        without(&text, |name, depth| {
+            let is_chosen = chosen.iter().any(|it| it.as_bytes() == name);
+            self.noted(is_chosen || name == b"query" && hashed == Some(depth))
+        })
+    }
+
+    fn noted(&self, is_left_out: bool) -> bool {
+        self.has_more.set(self.has_more() || is_left_out);
+        is_left_out
+    }
+}
+
+/// `text` is valid JSON without white space. `is_left_out` gets a member's name, and how many objects and arrays it stands in.
+fn without(text: &[u8], is_left_out: impl Fn(&[u8], usize) -> bool) -> Vec<u8> {
+    let mut kept = Vec::with_capacity(text.len());
+    let (mut rest, mut depth) = (text, 0);
+    // The depth of the member that is being skipped.
+    let mut skipped = None;
+    while let Some(&first) = rest.first() {
+        let (token, behind) = rest.split_at(if first == b'"' { string_len(rest) } else { 1 });
+        rest = behind;
+        if skipped == Some(depth) && matches!(first, b',' | b'}') {
+            skipped = None;
+        }
+        match first {
+            b'{' | b'[' => depth += 1,
+            b'}' | b']' => depth -= 1,
+            b'"' if skipped.is_none() && behind.starts_with(b":") => {
+                skipped = is_left_out(&token[1..token.len() - 1], depth).then_some(depth);
+                if skipped.is_some() {
+                    kept.pop_if(|last| *last == b',');
+                }
+            }
+            _ => {}
+        }
+        if skipped.is_none() && !(first == b',' && kept.ends_with(b"{")) {
+            kept.extend_from_slice(token);
+        }
+    }
+    kept
+}
+
+/// Of the string that a text begins with, with its quotes.
+fn string_len(text: &[u8]) -> usize {
+    let mut at = 1;
+    while at < text.len() && text[at] != b'"' {
+        at += 1 + usize::from(text[at] == b'\\');
+    }
+    text.len().min(at + 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_are_left_out_at_any_depth() {
+        let chosen = ["at".to_owned()];
+        for (text, rest) in [
+            (r#"{"at":1}"#, "{}"),
+            (r#"{"a":1,"at":2}"#, r#"{"a":1}"#),
+            (r#"{"at":{"b":[1,{"c":"},"}]},"z":3}"#, r#"{"z":3}"#),
+            (r#"[{"a":"at","at":"\"","z":{"at":[]}},"at"]"#, r#"[{"a":"at","z":{}},"at"]"#),
+            (r#"{"a":"\\","b":"{","ats":1}"#, r#"{"a":"\\","b":"{","ats":1}"#),
+        ] {
+            let left_out = LeftOut::with(&chosen);
+            assert_eq!(left_out.members(text.into()), rest.as_bytes(), "{text}");
+            assert_eq!(left_out.has_more(), text != rest);
+            assert_eq!(LeftOut::as_at_first().members(text.into()), text.as_bytes());
+        }
+    }
+
+    /// Another card is another payment.
+    #[test]
+    fn a_token_of_a_card_counts() {
+        for name in ["stripeToken", "payment_method_nonce", "token", "card[token]"] {
+            assert!(!LeftOut::with(&[]).field(name.as_bytes()), "{name}");
+        }
+    }
+}

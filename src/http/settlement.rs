@@ -1,0 +1,110 @@
+//! What becomes of a key once the application has answered: what is stored, how the lead ends, and what a proxy in front hears.
+//!
+//! [`Rules::settlement`] decides it, as plain data and without I/O. `handle`, `handle_in`, the layer and the C ABI only carry it
+//! out, and so do all servers in other languages.
+
+use std::time::Duration;
+
+use http::{HeaderValue, StatusCode};
+
+use super::answer::{AppAnswer, Content, Doubts};
+use super::policy::{Keep, Rules};
+use super::record::{self, NOT_KEPT, TRAILER};
+use super::reply::Recipient;
+use super::verdict::{self, Verdict};
+use super::{Problem, cookies};
+use crate::error::{Error, ErrorKind};
+
+pub(crate) struct Settlement {
+    pub verdict: Verdict,
+    /// How the lead ends. It differs from the verdict where the server's [`Doubts`] say so.
+    ending: Keep,
+    /// The record's.
+    pub status: i32,
+    /// What is stored, or shared with the callers that wait. `None`: the answer isn't whole.
+    pub record: Option<Vec<u8>>,
+    /// What operators read, if nobody knows the outcome.
+    note: Option<String>,
+    /// Binds the key to its payload, although the lead is given back.
+    checkpoint: Option<StatusCode>,
+    /// The header `Onceflight-Keep` of the first response. `None`: it has none.
+    pub told: Option<HeaderValue>,
+}
+
+/// A lead in any table, or in a transaction.
+pub(crate) trait Settles {
+    /// After `TooLarge` it still leads.
+    fn complete(&mut self, status: i32, data: &[u8], ttl: Option<Duration>) -> Result<(), Error>;
+    /// The callers that wait get `shared`, if there is one.
+    fn free(&mut self, status: i32, shared: Option<&[u8]>) -> Result<(), Error>;
+    fn abandon(&mut self, status: i32, shared: Option<&[u8]>) -> Result<(), Error>;
+    fn explain(&mut self, text: &str);
+    /// Returns whether the checkpoint was stored.
+    fn leave(&mut self, checkpoint: &[u8]) -> bool;
+}
+
+impl Rules {
+    pub fn settlement(&self, answer: &AppAnswer<'_>) -> Settlement {
+        let verdict = self.verdict(answer);
+        let Doubts { at_most_once, holds_unanswered, repeats_failures } = answer.doubts;
+        let is_in_doubt = verdict.keep == Keep::MayHaveHappened;
+        let is_unanswered = is_in_doubt && answer.is_unanswered();
+        let is_held = is_unanswered && holds_unanswered;
+        let is_repeated = is_in_doubt && !is_unanswered && repeats_failures;
+        let (ending, status, record) = if is_held && !at_most_once {
+            (Keep::Response, Problem::OutcomeUnknown.status(), Some(self.unknown()))
+        } else {
+            (verdict.keep, answer.status, self.record(answer))
+        };
+        Settlement {
+            verdict,
+            ending,
+            status: status.as_u16().into(),
+            record,
+            note: answer.asked.filter(|_| is_in_doubt).map(|asked| asked.without_outcome()),
+            checkpoint: is_repeated.then_some(answer.status),
+            told: answer.told(verdict, at_most_once || is_held),
+        }
+    }
+
+    /// The data of an answer's record. `None`: the answer isn't whole.
+    pub(super) fn record(&self, answer: &AppAnswer<'_>) -> Option<Vec<u8>> {
+        let Content::Whole { body, trailers } = answer.content else { return None };
+        let client = answer.asked.and_then(|asked| asked.client);
+        let mark = answer.header("set-cookie").and_then(|_| self.mark(client));
+        let mark = mark.as_ref().map(|mark| (cookies::CLIENT.as_bytes(), mark.as_bytes()));
+        let names: Vec<_> = trailers.iter().map(|it| [TRAILER.as_bytes(), it.0].concat()).collect();
+        let trailers = names.iter().zip(trailers).map(|(name, &(_, value))| (&name[..], value));
+        let headers = answer.headers.iter().copied().filter(|(name, _)| !self.strips(name));
+        Some(record::write(headers.chain(trailers).chain(mark), body))
+    }
+
+    /// The record of an execution with an unknown outcome. It is a whole refusal, so that older releases can replay it.
+    pub(super) fn unknown(&self) -> Vec<u8> {
+        let refusal = self.refusal(&Recipient::default(), &Problem::OutcomeUnknown);
+        let mark = (verdict::HEADER.as_bytes(), &b"unknown"[..]);
+        record::write(refusal.fields().chain([mark]), &refusal.body)
+    }
+}
+
+impl Settlement {
+    pub fn carry_out(&self, lead: &mut impl Settles) -> Result<(), Error> {
+        if let Some(note) = &self.note {
+            lead.explain(note);
+        }
+        let is_bound = self.checkpoint.is_some_and(|status| lead.leave(status.as_str().as_bytes()));
+        let (status, record) = (self.status, self.record.as_deref());
+        match if is_bound { Keep::NothingHappened } else { self.ending } {
+            Keep::NothingHappened => lead.free(status, record),
+            Keep::MayHaveHappened => lead.abandon(status, record),
+            Keep::Response => {
+                match lead.complete(status, record.unwrap_or(NOT_KEPT), self.verdict.ttl) {
+                    Err(error) if error.kind() == ErrorKind::TooLarge => {
+                        lead.complete(status, NOT_KEPT, self.verdict.ttl)
+                    }
+                    completed => completed,
+                }
+            }
+        }
+    }
+}
