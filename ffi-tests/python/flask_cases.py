@@ -8,6 +8,7 @@ import sqlite3
 import sys
 import tempfile
 import threading
+import time
 import unittest
 import uuid
 from contextlib import suppress
@@ -728,7 +729,7 @@ class Transactions(Case):
 
     def test_a_view_that_never_began_can_run_later(self):
         with mock.patch("onceflight._late_begin.connect", side_effect=ConnectionError("there is none left")):
-            self.assertEqual(self.post("/atomic/tea").status_code, 500)
+            self.assertEqual(self.post("/atomic/tea").status_code, 503)
         self.assertEqual(self.post("/atomic/tea").text, "ordered")
 
     def test_a_short_transaction_is_one(self):
@@ -826,9 +827,9 @@ class Forms(Case):
         self.assertEqual(self.orders(), ["visa"])  # whose mail couldn't be sent
 
     def test_after_a_declined_card_that_is_noted_another_one_is_taken(self):
-        with mock.patch("onceflight._sqlalchemy_work.BRIEFLY", 0):
-            for card in ("visa", "other"):
-                self.client.post("/flash/7", data={"card": card})
+        self.client.post("/flash/7", data={"card": "visa"})
+        with mock.patch("onceflight._records_in_sql._wall", lambda: int(time.time() + 11) * 1000):
+            self.client.post("/flash/7", data={"card": "other"})
         self.assertEqual(self.orders(), ["visa", "other"])
 
     def test_other_views_have_other_keys(self):
