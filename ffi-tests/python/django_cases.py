@@ -233,6 +233,11 @@ class Requests(Orders, TestCase):
         self.assertEqual([self.post("/pages/", key).getvalue() for _ in range(2)], [b"onetwo"] * 2)
         self.count(1)
 
+    def test_no_cache_shares_a_page_with_a_key(self):
+        pages = [Client().get("/form/cached/") for _ in range(2)]
+        self.assertNotEqual(*(re.search(rb'name="idempotency_key" value="(.+?)"', it.content)[1] for it in pages))
+        self.assertEqual(pages[0].headers["Cache-Control"].split(",")[0], "private")
+
     def test_once_says_when_it_has_no_effect(self):
         client = Client()
         with self.assertRaisesRegex(Exception, "@once has no effect on plain"):

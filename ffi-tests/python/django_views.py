@@ -11,9 +11,11 @@ from django.core.exceptions import PermissionDenied
 from django.db import connection, transaction
 from django.http import HttpResponse, JsonResponse, StreamingHttpResponse
 from django.shortcuts import redirect, render
+from django.template import Context, Template
 from django.urls import path
 from django.utils.decorators import method_decorator
 from django.views import View
+from django.views.decorators.cache import cache_page
 from django.views.decorators.csrf import csrf_exempt
 from django.views.generic import FormView
 from shop import urls
@@ -225,6 +227,8 @@ def misplaced(view):
     return lambda *arguments: view(*arguments)
 
 
+KEY = Template("{% load onceflight %}{% idempotency_key %}")
+
 urlpatterns = [
     *urls.urlpatterns,
     path("plain/", plain),
@@ -253,6 +257,7 @@ urlpatterns = [
     path("account/", account),
     path("misplaced/", misplaced(once(plain))),
     path("undoable/", once(only_database=True)(transaction.non_atomic_requests(plain))),
+    path("form/cached/", cache_page(60)(lambda request: HttpResponse(KEY.render(Context({"request": request}))))),
     path("form/", lambda request: render(request, "choose.html", {"form": OrderForm()})),
 ]
 try:

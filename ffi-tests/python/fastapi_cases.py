@@ -164,12 +164,16 @@ class Endpoints(Case):
 
         @self.app.get("/form")
         def form(request: Request):
-            return HTMLResponse(idempotency_key(request))
+            return HTMLResponse(idempotency_key(request), headers={"Cache-Control": "public", "Surrogate-Control": "x"})
 
         @self.app.post("/plain")
         def plain(session: Database):
             session.add(self.charge())
             session.commit()
+
+    def test_no_cache_shares_a_page_with_a_key(self):
+        headers = self.client.get("/form").headers
+        self.assertEqual((headers["Cache-Control"], "Surrogate-Control" in headers), ("private", False))
 
     def test_an_order_is_executed_once(self):
         for path, status in (("/", 201), ("/async", 200)):

@@ -155,6 +155,10 @@ class Requests(Case):
         def form():
             return render_template_string(FORM)
 
+        @app.get("/form/cached")
+        def cached():
+            return render_template_string(FORM), {"Cache-Control": "public, max-age=60, s-maxage=600"}
+
         @app.post("/plain")
         def plain():
             self.add(request.form.get("what", "tea"))
@@ -307,6 +311,9 @@ class Requests(Case):
     def test_each_form_that_is_shown_has_a_new_key(self):
         keys = [re.findall(r'name="idempotency_key" value="(.+?)"', self.client.get("/form").text) for _ in range(2)]
         self.assertEqual(len({key for two in keys for key in two}), 4)
+
+    def test_no_cache_shares_a_page_with_a_key(self):
+        self.assertEqual(self.client.get("/form/cached").headers.getlist("Cache-Control"), ["private, max-age=60"])
 
     def test_the_key_of_another_caller_is_another_key(self):
         clients = [self.client, self.app.test_client(), self.app.test_client()]

@@ -81,6 +81,12 @@ class Steps(Sqlite, unittest.TestCase):
         other = self.begin(self.ask(route="order 7", user=6))
         self.assertEqual((other.code, "Location" in dict(other.headers)), (409, False))
 
+    def test_the_log_says_once_that_no_user_was_found(self):
+        with self.assertLogs("onceflight") as logged:
+            for user in 5, None, None:
+                self.ask(user=user, key="k")
+        self.assertEqual([record.args for record in logged.records], [("POST", "/pay")])
+
     def test_nobody_is_told_to_send_a_routes_key_anew(self):
         asked = self.ask(route="order 7")
         self.settle(asked, self.begin(asked), self.once.judge(asked, error=ValueError()))

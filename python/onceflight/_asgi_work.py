@@ -11,7 +11,7 @@ import inspect
 import sys
 import warnings
 from functools import lru_cache, partial, wraps
-from typing import TYPE_CHECKING, Any, Callable, Dict, Iterable, Mapping, NamedTuple, Optional, TypeVar, Union
+from typing import TYPE_CHECKING, Any, Callable, Dict, Iterable, List, Mapping, NamedTuple, Optional, TypeVar, Union
 
 from sqlalchemy import Connection, Engine, create_engine
 from sqlalchemy.orm import Session, scoped_session
@@ -22,7 +22,7 @@ from starlette.responses import Response
 
 from . import _cors
 from ._asgi_response import App, Client, Collector, Message, Receive, Scope, Send, changed, header_of, tell
-from ._forms import FIELD, FORM, has_errors, is_form, payload
+from ._forms import FIELD, FORM, HAS_KEY, for_one_visitor, has_errors, is_form, payload
 from ._http_rules import (
     ATTEMPT,
     NO_RESPONSE,
@@ -100,8 +100,13 @@ class IdempotencyMiddleware:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
             return await self.app(scope, receive, send)
-        if header_of(scope, ATTEMPT) is None:
-            send = changed(Answer.telling, send)
+        shown: List[bool] = scope.setdefault(HAS_KEY, [])  # which copies of the scope share
+
+        def public(head: Answer) -> Answer:
+            head = for_one_visitor(head) if shown else head
+            return head.telling() if header_of(scope, ATTEMPT) is None else head
+
+        send = changed(public, send)
         if requirement_of(scope["method"]) == OFF:
             return await self.app(scope, receive, send)
         if not self._is_checked:

@@ -9,10 +9,17 @@ from typing import IO, Iterable, Optional, Tuple
 from urllib.parse import urlencode
 from uuid import uuid4
 
+from ._http_rules import Answer
+
 FIELD = "idempotency_key"
 """The name of a form's hidden field."""
 WAITS = "onceflight_waits"
 """The field of a page that waits for an answer: the payload's fingerprint. Its request asks, and never executes."""
+
+HAS_KEY = "onceflight.has_key"
+"""Marks a request whose page has a key in it."""
+FOR_CACHES = ("cdn-cache-control", "surrogate-control", "x-accel-expires")
+"""Headers that caches obey in place of ``Cache-Control``."""
 
 FORM = "application/x-www-form-urlencoded"
 UPLOAD = "multipart/form-data"
@@ -48,6 +55,21 @@ def hidden_field(guest: str = "") -> Html:
     """A form's own key: a new one each time. ``guest`` is what the session calls a visitor who isn't logged in."""
     key = f"{uuid4()}-guest-{guest}" if guest else str(uuid4())
     return Html(f'<input type="hidden" name="{FIELD}" value="{key}">')
+
+
+def private(cache_control: str) -> str:
+    """The header of a page with a key in it. If a cache shared the page, one order would be executed for all its
+    visitors. The browser may keep it: after "Back", the form has to have the same key."""
+    said = [part.strip() for part in cache_control.split(",")]
+    shared = ("", "public", "private", "s-maxage")
+    return ", ".join(["private", *(part for part in said if part.partition("=")[0].lower() not in shared)])
+
+
+def for_one_visitor(head: Answer) -> Answer:
+    """The head of a page with a key in it."""
+    said = ",".join(value for name, value in head.headers if name.lower() == "cache-control")
+    others = [pair for pair in head.headers if pair[0].lower() not in ("cache-control", *FOR_CACHES)]
+    return head._replace(headers=[*others, ("Cache-Control", private(said))])
 
 
 def guest_of(key: Optional[str], guest: str) -> str:

@@ -37,6 +37,7 @@ A view that needs no transaction runs between ``turns`` and ``settle``, with a `
 from __future__ import annotations
 
 import itertools
+import logging
 import time
 from dataclasses import dataclass, replace
 from functools import partial
@@ -95,6 +96,15 @@ OWNER = "Onceflight-Owner"
 GUEST = "_onceflight_guest"
 """What a session calls a visitor who isn't logged in. Some kinds of sessions change their own name each time."""
 
+CLIENT = "client"
+"""What staff read of a caller who is neither a user nor a guest with a session."""
+NO_USER = (
+    "%s %s has neither a user nor a session, so its key belongs to the header Authorization. After a new login, a retry"
+    " is executed again. Name the user: in FastAPI by @once(user=...), in Flask by Idempotency(app, user=...)"
+)
+
+log = logging.getLogger("onceflight")
+
 BUSY = StoreFailed.code
 LONG = 30.0
 """Seconds that a view may take if no lock says that it is at work. Then others hear that its outcome isn't known."""
@@ -114,7 +124,7 @@ def caller_of(*, user: Union[str, int, None] = None, session: str = "", authoriz
         return Caller(VERIFIED + f"user {user}".encode(), f"user {user}")
     if session:
         return Caller(VERIFIED + f"session {session}".encode(), "guest")
-    return Caller(authorization.replace(VERIFIED, b""), "client")
+    return Caller(authorization.replace(VERIFIED, b""), CLIENT)
 
 
 class Lost(Exception):
@@ -181,6 +191,7 @@ class Once:
         document: Optional[Document] = None,
     ) -> None:
         self.records = Records(dialect)
+        self._has_warned = False
         self.wait = _checks.seconds("wait", wait, 1)
         self.keep_for = _checks.seconds("keep_for", keep_for, 86400)
         self.finish_within = VIEW.finish_within
@@ -251,6 +262,9 @@ class Once:
             form = "" if hidden is None else waiting_form(hidden)
             name = Name(ROUTES, route.encode())
             return Asked(name, request, owner, only_database, lease, None, form, waits is not None)
+        if caller.label == CLIENT and not self._has_warned:
+            self._has_warned = True
+            log.warning(NO_USER, method, path)
         keyed = self.rules.identify(request)
         # Staff read the second line.
         text = keyed.name + f"\n{method} {path}, {caller.label}".encode("utf-8", "replace")

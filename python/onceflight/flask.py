@@ -37,7 +37,20 @@ from werkzeug.exceptions import InternalServerError
 from werkzeug.wrappers import Response as BaseResponse
 
 from . import _cors
-from ._forms import FIELD, FORM, UPLOAD, WAITS, Html, guest_of, has_errors, hidden_field, is_form, payload
+from ._forms import (
+    FIELD,
+    FORM,
+    HAS_KEY,
+    UPLOAD,
+    WAITS,
+    Html,
+    for_one_visitor,
+    guest_of,
+    has_errors,
+    hidden_field,
+    is_form,
+    payload,
+)
 from ._http_rules import (
     NO_RESPONSE,
     NOT_EXECUTED,
@@ -318,8 +331,9 @@ def once(
 
 def idempotency_key() -> Html:
     """For templates: a form's hidden field with a key of its own. A guest gets a session, by which the key knows its
-    owner.
+    owner. No cache shares the page.
     """
+    request.environ[HAS_KEY] = True
     if current_app.extensions[EXTENSION].user() is not None:
         return hidden_field()
     if GUEST not in session:
@@ -385,8 +399,11 @@ class _Outside:
         self._flask, self._app = flask, app
 
     def __call__(self, environ: Environ, start_response: StartResponse) -> Iterable[bytes]:
-        if "HTTP_ONCEFLIGHT_ATTEMPT" not in environ:
-            start_response = changed(Answer.telling, start_response)
+        def public(head: Answer) -> Answer:
+            head = for_one_visitor(head) if HAS_KEY in environ else head
+            return head if "HTTP_ONCEFLIGHT_ATTEMPT" in environ else head.telling()
+
+        start_response = changed(public, start_response)
         if requirement_of(environ["REQUEST_METHOD"]) == OFF:
             return self._app(environ, start_response)
         environ[OUTSIDE] = True

@@ -19,7 +19,7 @@ from uuid import uuid4
 from starlette.requests import Request
 
 from ._asgi_work import IdempotencyMiddleware, decorate
-from ._forms import Html, hidden_field
+from ._forms import HAS_KEY, Html, hidden_field
 from ._once import GUEST
 from ._pages import Problem
 from ._terms import Key, Terms
@@ -82,6 +82,7 @@ def idempotency_key(request: Request) -> Html:
     """For templates: a form's hidden field with a key of its own. With ``SessionMiddleware``, a guest gets a session,
     by which the key knows its owner. ``templates.env.globals["idempotency_key"] = idempotency_key``
     """
+    request.scope.get(HAS_KEY, []).append(True)  # so no cache shares the page
     if "session" in request.scope:
         request.session.setdefault(GUEST, uuid4().hex)
     return hidden_field()

@@ -77,7 +77,7 @@ fn parse(mut rest: &[u8]) -> Option<(Vec<HeaderField<'_>>, &[u8])> {
 
 /// Whether HTTP allows such a header.
 pub(super) fn is_field((name, value): HeaderField<'_>) -> bool {
-    let is_token = |byte: &u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~\"".contains(byte);
+    let is_token = |byte: &u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(byte);
     let is_text = |&byte: &u8| byte == b'\t' || !byte.is_ascii_control();
     (1..1 << 16).contains(&name.len()) && name.iter().all(is_token) && value.iter().all(is_text)
 }

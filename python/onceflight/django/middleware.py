@@ -13,6 +13,7 @@ from django.conf import settings
 from django.http import HttpRequest
 from django.http.response import HttpResponseBase
 
+from .._forms import FOR_CACHES, HAS_KEY, private
 from .._http_rules import ATTEMPT, NO_RESPONSE, NOT_EXECUTED, OFF, SAYS, Answer, Refused, requirement_of, to_request
 from .._once import BUSY, Lost
 from .._terms import TERMS
@@ -158,6 +159,10 @@ class IdempotencyMiddleware:
 
 
 def _public(request: HttpRequest, response: HttpResponseBase) -> HttpResponseBase:
+    if HAS_KEY in request.META:
+        response.headers["Cache-Control"] = private(response.headers.get("Cache-Control", ""))
+        for name in FOR_CACHES:
+            response.headers.pop(name, None)
     if ATTEMPT not in request.headers:
         response.headers.pop(SAYS, None)
     return response

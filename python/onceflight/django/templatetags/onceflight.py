@@ -7,7 +7,7 @@ import uuid
 from django import template
 from django.template.context import Context
 
-from ..._forms import Html, hidden_field
+from ..._forms import HAS_KEY, Html, hidden_field
 from ..._once import GUEST
 
 register = template.Library()
@@ -15,8 +15,12 @@ register = template.Library()
 
 @register.simple_tag(takes_context=True)
 def idempotency_key(context: Context) -> Html:
-    """Each time that a page is made, its forms get new keys. A guest gets a session, which then owns them."""
+    """Each time that a page is made, its forms get new keys. A guest gets a session, which then owns them. No cache
+    shares the page."""
     request = context.get("request") or getattr(context, "request", None)
+    if request is not None and hasattr(request, "META"):
+        request.META[HAS_KEY] = True
+        getattr(request, "_request", request)._cache_update_cache = False  # for cache_page, which is inside of us
     session = getattr(request, "session", None)
     is_guest = not getattr(getattr(request, "user", None), "is_authenticated", False)
     if session is not None and is_guest and GUEST not in session:
