@@ -22,6 +22,7 @@ SLOW = 1  # seconds, from which on a test's time is told
 REPEATED = re.compile(
     r"""test_wheel\.
     | test_django\.Controls
+    | test_framework_conformance\..*test_(over_servers|django_by_asgi)
     | test_browser\w*\.
     | test_wsgi_conformance\..*test_waitress
     | test_asgi_conformance\..*test_(in_memory|hypercorn)

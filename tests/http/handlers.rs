@@ -61,7 +61,7 @@ fn a_proxy_in_front_is_told_what_becomes_of_the_key() {
         said.map(|it| it.to_str().unwrap().to_owned())
     };
     for (status, keep, told) in
-        [(500, "", "no"), (201, "no", "no"), (201, "90s", "90000ms"), (201, "", "yes")]
+        [(402, "", "no"), (201, "no", "no"), (201, "90s", "90000ms"), (201, "", "yes")]
     {
         let key = format!("{status}{keep}");
         assert_eq!(said(of_proxy(&key, ""), status, keep).as_deref(), Some(told), "{key}");

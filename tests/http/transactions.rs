@@ -156,7 +156,10 @@ fn a_commit_that_fails_is_no_success() {
     let refused = bank.pay(request("k", "100"), "eve", 201);
     assert_eq!((refused.status().as_u16(), &*problem(&refused)), (503, "commit-failed"));
     assert!(refused.headers().contains_key("retry-after"));
-    assert_eq!(refused.headers()["onceflight-keep"], "no", "a proxy in front has to ask again");
+    assert!(!refused.headers().contains_key("onceflight-keep"));
+    let mut of_proxy = request("k", "100");
+    of_proxy.headers_mut().insert("onceflight-attempt", 1.into());
+    assert_eq!(bank.pay(of_proxy, "eve", 201).headers()["onceflight-keep"], "no", "it asks again");
     assert_eq!(refused.extensions().get::<Error>().map(Error::kind), Some(ErrorKind::Store));
     assert_eq!(bank.paid(), 0);
     let retry = bank.pay(request("k", "100"), "ada", 201);
