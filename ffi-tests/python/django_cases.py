@@ -233,6 +233,14 @@ class Requests(Orders, TestCase):
         self.assertEqual([self.post("/pages/", key).getvalue() for _ in range(2)], [b"onetwo"] * 2)
         self.count(1)
 
+    @with_async
+    async def test_a_stream_is_kept_although_nobody_begins_to_read_it(self):
+        key = {"idempotency_key": new_key()}
+        unread = await self.async_client.post("/pages/async/", key)
+        while (again := await self.async_client.post("/pages/async/", key)).status_code == 409:
+            pass
+        self.assertEqual((again.content, [piece async for piece in unread]), (b"onetwo", [b"one", b"two"]))
+
     def test_no_cache_shares_a_page_with_a_key(self):
         pages = [Client().get("/form/cached/") for _ in range(2)]
         self.assertNotEqual(*(re.search(rb'name="idempotency_key" value="(.+?)"', it.content)[1] for it in pages))

@@ -210,6 +210,14 @@ def stream(request):
     return HttpResponse(request.FILES["file"].read())
 
 
+async def async_pages(request):
+    async def pieces():
+        yield b"one"
+        yield b"two"
+
+    return StreamingHttpResponse(pieces())
+
+
 def pages(request):
     create(request)
     return StreamingHttpResponse(iter([b"one", b"two"]))
@@ -258,6 +266,7 @@ urlpatterns = [
     path("misplaced/", misplaced(once(plain))),
     path("undoable/", once(only_database=True)(transaction.non_atomic_requests(plain))),
     path("form/cached/", cache_page(60)(lambda request: HttpResponse(KEY.render(Context({"request": request}))))),
+    path("pages/async/", async_pages),
     path("form/", lambda request: render(request, "choose.html", {"form": OrderForm()})),
 ]
 try:

@@ -24,6 +24,7 @@ from pydantic import BaseModel
 from sqlalchemy import create_engine, func, select
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
+from sqlalchemy.pool import NullPool
 from starlette.applications import Starlette
 from starlette.authentication import AuthCredentials, AuthenticationBackend, SimpleUser
 from starlette.middleware.authentication import AuthenticationMiddleware
@@ -604,6 +605,53 @@ class FirstRequests(Case):
         with mock.patch.object(_sqlalchemy_work, "_are_complete", look), ThreadPoolExecutor() as pool:
             list(pool.map(_sqlalchemy_work.make_tables, [self.engine] * threads.parties))
         self.assertEqual(len(self.engine.pool.dispatch.checkout), 1)
+
+
+class Streams(Case):
+    def test_a_stream_reads_the_objects_of_its_endpoint(self):
+        engine = create_async_engine(self.url.replace("sqlite", "sqlite+aiosqlite"), poolclass=NullPool)
+
+        async def sessions():
+            async with AsyncSession(engine, expire_on_commit=False) as session:
+                yield session
+
+        @self.app.post("/")
+        @once
+        async def order(session: Annotated[AsyncSession, Depends(sessions)]):
+            session.add(made := self.charge())
+            await session.commit()
+            await session.refresh(made)
+
+            async def pieces():
+                for _ in range(2):
+                    yield made.what
+
+            return StreamingResponse(pieces())
+
+        self.assertEqual([answer.text for answer in self.twice()], ["teatea"] * 2)
+
+    def test_what_a_stream_writes_commits_before_its_answer(self):
+        def sessions():
+            with Session(self.engine) as session:
+                yield session
+                session.commit()
+
+        @self.app.post("/")
+        @once
+        def order(session: Annotated[Session, Depends(sessions)]):
+            def pieces():
+                yield "one"
+                session.add(self.charge())
+                session.flush()
+                yield "two"
+
+            return StreamingResponse(pieces())
+
+        self.assertEqual(([answer.text for answer in self.twice()], self.orders()), (["onetwo"] * 2, ["tea"]))
+
+    def test_an_endpoint_that_yields_is_refused_at_the_start(self):
+        with self.assertRaisesRegex(TypeError, "StreamingResponse"):
+            once(lambda: (yield))
 
 
 if __name__ == "__main__":

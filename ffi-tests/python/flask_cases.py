@@ -218,7 +218,7 @@ class Requests(Case):
         def breaks():
             def pieces():
                 yield "one"
-                raise ConnectionError
+                raise NothingHappened("the model is away")
 
             self.add()
             return pieces()
@@ -390,7 +390,7 @@ class Requests(Case):
         self.assertEqual((first.text, self.post("/stream").text, len(self.orders())), ("onetwo", "onetwo", 1))
 
     def test_a_stream_keeps_its_key_for_longer_than_a_lease(self):
-        with mock.patch("onceflight._once.LONG", -1), mock.patch("onceflight._once.Streaming.is_due", False):
+        with mock.patch("onceflight._once.SILENT", -1), mock.patch("onceflight._once.Streaming.is_due", False):
             first = self.post("/stream")
             self.assertEqual(self.post("/stream").headers["Onceflight-Problem"], "outcome-unknown")
         with mock.patch("onceflight._once.Streaming.is_due", True):
@@ -402,7 +402,7 @@ class Requests(Case):
 
     def test_no_rollback_undoes_what_has_committed_before_a_stream(self):
         first = self.post("/stream/breaks")
-        self.assertRaises(ConnectionError, first.get_data)
+        self.assertRaises(NothingHappened, first.get_data)
         self.assertEqual(self.post("/stream/breaks").headers["Onceflight-Problem"], "outcome-unknown")
         self.assertEqual(len(self.orders()), 1)
 

@@ -310,6 +310,8 @@ def decorate(
     view: Callable[..., Any], terms: Terms, signature: inspect.Signature, user: Optional[str] = None
 ) -> Callable[..., Any]:
     """What ``@once`` makes of an endpoint. ``signature``: what the framework is to call it with."""
+    if inspect.isgeneratorfunction(view) or inspect.isasyncgenfunction(view):
+        raise TypeError(f"@once can't stand above {view.__qualname__}, which yields: return a StreamingResponse")
     variable = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
     needed = [name for name, it in signature.parameters.items() if name != KEY and it.kind not in variable]
 

@@ -108,6 +108,8 @@ log = logging.getLogger("onceflight")
 BUSY = StoreFailed.code
 LONG = 30.0
 """Seconds that a view may take if no lock says that it is at work. Then others hear that its outcome isn't known."""
+SILENT = VIEW.finish_within
+"""The same for a stream between two pieces. A model may think for minutes, and only a piece renews the lease."""
 
 
 class Caller(NamedTuple):
@@ -149,6 +151,8 @@ class Asked:
     """HTML for a person who is to wait."""
     only_waits: bool = False
     """It comes from that form: it asks for the answer, and the work isn't to be done."""
+    has_committed: bool = False
+    """Its rows are final, and its answer is still coming."""
 
 
 class Turn:
@@ -322,7 +326,7 @@ class Once:
         signs |= AT_MOST_ONCE | (ONLY_DATABASE if asked.only_database else 0) | (0 if error is None else HAS_FAILED)
         answer = answer or Answer(500, [], b"")
         headers = [*answer.headers, (OWNER, asked.owner)] if asked.owner else answer.headers
-        is_undone = isinstance(error, (NothingHappened, Lost))
+        is_undone = isinstance(error, (NothingHappened, Lost)) and not asked.has_committed
         answer = answer._replace(headers=[(SAYS, "no")] if is_undone else headers)
         is_whole = is_whole and len(answer.body) <= self.max_response
         verdict = self.rules.judge(asked.request, answer, is_whole, USUAL, signs)
@@ -357,7 +361,7 @@ class Streaming:
     """The lead of a view whose rows are committed, and whose answer is still coming."""
 
     def __init__(self, once: Once, asked: Asked, lead: Lead) -> None:
-        self.asked = replace(asked, only_database=False)  # no rollback undoes it any more
+        self.asked = replace(asked, only_database=False, has_committed=True)  # no rollback undoes it any more
         self._records, self._lead, self._due = once.records, lead, 0.0
 
     @property
@@ -365,8 +369,8 @@ class Streaming:
         return time.monotonic() >= self._due
 
     def go_on(self) -> Steps[bool]:
-        self._due = time.monotonic() + LONG / 3
-        return self._records.go_on(self._lead, LONG)
+        self._due = time.monotonic() + SILENT / 10
+        return self._records.go_on(self._lead, SILENT)
 
 
 def _by_either(asked: Asked, ask: Callable[[Name], Steps[T]]) -> Steps[T]:

@@ -274,14 +274,19 @@ class Work:
         if not self.awaits_commit:
             assert self._lead is not None, "it leads"
             self._streaming = Streaming(self.once, self.asked, self._lead)
+            if self.session is not None and not self._is_joined:
+                self._commit_quietly(self.session, expires=False)  # a rollback would expire what the stream reads
             if not self._end(verdict, self._streaming.go_on):
                 raise RuntimeError("another request has taken over")
             self.asked = self._streaming.asked
+            if self.session is not None:
+                self._watch(self.session, event.listen)  # the stream may write, too
         return head.telling(verdict.told)
 
     @property
     def is_due(self) -> bool:
-        return self._lead is not None and self._streaming is not None and self._streaming.is_due
+        has_the_file = self._has_changes and self.bind.dialect.name == "sqlite"  # a renewal would wait for it
+        return self._lead is not None and self._streaming is not None and self._streaming.is_due and not has_the_file
 
     def go_on(self) -> None:
         assert self._streaming is not None, "it is due"
@@ -313,6 +318,8 @@ class Work:
         lead = self._lead
         if lead is None:
             return True
+        if self.asked.has_committed and self.session is not None:
+            self._watch(self.session, event.remove)
         if verdict.fault is not None:
             log.warning("%s: %s", self.what, verdict.fault)
         if verdict.keep == MAY_HAVE_HAPPENED:
@@ -382,12 +389,7 @@ class Work:
     # The session on our connection
 
     def _lend(self, session: Session) -> None:
-        expires = session.expire_on_commit
-        session.expire_on_commit = expires and not self.bind.dialect.is_async  # where a view couldn't load it again
-        try:
-            session.commit()
-        finally:
-            session.expire_on_commit = expires
+        self._commit_quietly(session, expires=not self.bind.dialect.is_async)  # where a view couldn't load it again
         bind = self.bind
         begins_late = not has_lock(bind, self.asked.only_database)
         if isinstance(bind, Connection):
@@ -407,6 +409,15 @@ class Work:
         session.__dict__["get_bind"] = get_bind
         session.join_transaction_mode = "create_savepoint"
         self._watch(session, event.listen)
+
+    @staticmethod
+    def _commit_quietly(session: Session, *, expires: bool) -> None:
+        chosen = session.expire_on_commit
+        session.expire_on_commit = chosen and expires
+        try:
+            session.commit()
+        finally:
+            session.expire_on_commit = chosen
 
     def _take_back(self) -> None:
         """What the view hasn't committed is gone, as without us."""
@@ -428,8 +439,7 @@ class Work:
     def _is_committed(self, session: Session) -> None:
         if session.in_nested_transaction():  # the view has only released a savepoint
             return
-        if self.bind.dialect.name in MYSQL and not self._has_savepoint:
-            assert self._connection is not None, "the session works there"
+        if self.bind.dialect.name in MYSQL and not self._has_savepoint and self._connection is not None:
             self._connection.exec_driver_sql(SAVEPOINT)
             self._has_savepoint = True
         self._has_committed, self._has_changes = self._has_committed or self._has_changes, False

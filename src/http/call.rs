@@ -106,10 +106,19 @@ fn graphql(response: &Value) -> u16 {
     match response.get("data") {
         _ if errors.is_empty() => 200,
         Some(Value::Object(fields)) if fields.iter().any(is_result) => 200,
-        None => 400, // it was refused before it was executed
+        // It was refused before it was executed. But other APIs have `errors` beside what they have done.
+        None if is_only_errors(response, errors) => 400,
+        None => 200,
         Some(_) if errors.iter().all(asks_for_the_text) => 400,
         Some(_) => 500, // it failed on the way
     }
+}
+
+/// Whether a response has the specification's form. In a batch, some servers add `id` and `status`.
+fn is_only_errors(response: &Value, errors: &[Value]) -> bool {
+    let is_usual = |name: &String| ["errors", "extensions", "id", "status"].contains(&&**name);
+    response.as_object().is_some_and(|members| members.keys().all(is_usual))
+        && errors.iter().all(Value::is_object)
 }
 
 /// Some servers say so with `"data": null`, although they have executed nothing.

@@ -39,7 +39,7 @@ broken payload-question-mark test_13_an_empty name.rs 's/else \{ b"" \}/else { b
 broken status-nothing test_34 policy.rs 's/400\.\.=499 \| 501 =>/400..=499 =>/'
 broken status-elsewhere test_what_becomes redirect.rs 's/path != asked\.path/false/'
 broken status-login test_what_becomes redirect.rs 's/303 => self\.is_login\(asked, \&target\)/303 => false/'
-broken status-call test_what_becomes call.rs 's/None => 400,/None => 200,/'
+broken status-call test_what_becomes call.rs 's/errors\) => 400,/errors) => 200,/'
 broken status-null test_what_becomes call.rs 's/!value\.is_null\(\)/!value.is_array()/'
 broken status-upload test_what_becomes call.rs 's/"operations"/"other"/'
 broken status-web test_what_becomes grpc.rs 's/flags & TRAILERS != 0/flags == TRAILERS - 1/'

@@ -74,9 +74,11 @@ class IdempotencyMiddleware:
         except BaseException as error:
             await sync_to_async(self._abort)(request, error)
             raise
+        # At once: the client may leave before Django asks for the first piece.
+        reading = execution.reader.start() if execution and execution.reader and hasattr(request, "scope") else None
         if cancelled is not None:
-            if execution is not None and execution.reader is not None:
-                await execution.reader.finish()
+            if reading is not None:
+                await asyncio.wait([reading])
             elif execution is not None and response.streaming:
                 await sync_to_async(response.close)()  # which reads the rest
             raise cancelled

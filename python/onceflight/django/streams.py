@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from typing import AsyncIterator, Optional
 
 from asgiref.sync import sync_to_async
@@ -33,43 +32,51 @@ class Reader:
     def __init__(self, content: AsyncIterator[bytes], stream: Stream, finish_within: float) -> None:
         self._content, self._stream, self._finish_within = content, stream, finish_within
         self._task: Optional[asyncio.Task[None]] = None
-        self._queue: Optional[asyncio.Queue[Optional[bytes]]] = None  # while a client reads
+        self._has_left = False
+
+    def start(self) -> asyncio.Task[None]:
+        """From now on it has ``finish_within`` seconds, unless a client reads."""
+        if self._task is None:
+            self._queue: asyncio.Queue[Optional[bytes]] = asyncio.Queue()
+            self._task = asyncio.ensure_future(self._read())
+            self._time(self._task)
+        return self._task
 
     async def pieces(self) -> AsyncIterator[bytes]:
-        queue = self._queue = asyncio.Queue(1)
-        self._task = asyncio.ensure_future(self._read())
+        task = self.start()
+        self._timer.cancel()
         try:
-            while (piece := await queue.get()) is not None:
+            while (piece := await self._queue.get()) is not None:
+                self._queue.task_done()
                 yield piece
         finally:
-            await self.finish()
+            self._has_left = True
+            self._time(task)
+            while not self._queue.empty():  # the task may wait for that
+                self._queue.get_nowait()
+                self._queue.task_done()
+            await asyncio.wait([task])
+        task.result()
 
-    async def finish(self) -> None:
-        """Reads the rest, for the client's retry."""
-        queue, self._queue = self._queue, None
-        if queue is not None and queue.full():
-            queue.get_nowait()
-        task = self._task = self._task or asyncio.ensure_future(self._read())
-        await asyncio.wait([task], timeout=self._finish_within)
-        if task.cancel():
-            with suppress(asyncio.CancelledError):
-                await task
-            await sync_to_async(self._stream.end)(is_whole=False, signs=BROKE_OFF)
-        else:
-            task.result()
+    def _time(self, task: asyncio.Task[None]) -> None:
+        timer = self._timer = asyncio.get_running_loop().call_later(self._finish_within, task.cancel)
+        task.add_done_callback(lambda _: timer.cancel())
 
     async def _read(self) -> None:
         try:
             async for piece in self._content:
                 await sync_to_async(self._stream.add)(piece)
-                if self._queue is not None:
-                    await self._queue.put(piece)
-                elif not self._stream.is_recorded:
-                    return
+                self._queue.put_nowait(piece)
+                if not self._stream.is_recorded:  # it is too large to hold, so the client sets the pace
+                    if self._has_left:
+                        return
+                    await self._queue.join()
             await sync_to_async(self._stream.end)()
+        except asyncio.CancelledError:
+            await sync_to_async(self._stream.end)(is_whole=False, signs=BROKE_OFF)
+            raise
         except Exception as error:
             await sync_to_async(self._stream.fail)(error)
             raise
         finally:
-            if self._queue is not None:
-                await self._queue.put(None)
+            self._queue.put_nowait(None)

@@ -15,14 +15,21 @@ const FIRST: [&str; 9] = [
     "_wpnonce",
 ];
 
-/// A field with one of these in its name, in any case, guards a form against forgery or robots, or has the page's own state.
+/// A field with one of these in its name, in any case, guards a form against forgery or robots.
 /// `token` and `nonce` aren't among them: a card that a payment service has taken is called so, too.
-const WORDS: [&str; 8] =
-    ["csrf", "xsrf", "forgery", "captcha", "turnstile", "altcha", "viewstate", "wpnonce"];
+const WORDS: [&str; 5] = ["csrf", "xsrf", "captcha", "antiforgery", "wpnonce"];
 
 /// Tokens whose names don't say so.
-const OTHERS: [&str; 10] = [
+const OTHERS: [&str; 17] = [
+    "cf-turnstile-response",              // Cloudflare
+    "altcha",                             // ALTCHA
+    "smart-token",                        // Yandex
+    "__VIEWSTATE",                        // ASP.NET
+    "__VIEWSTATEGENERATOR",               // ASP.NET
     "__EVENTVALIDATION",                  // ASP.NET
+    "jakarta.faces.ViewState",            // JSF
+    "javax.faces.ViewState",              // JSF
+    "__anti-forgery-token",               // Ring
     "form_build_id",                      // Drupal
     "form_token",                         // Drupal
     "form_key",                           // Magento
@@ -31,7 +38,6 @@ const OTHERS: [&str; 10] = [
     "wpEditToken",                        // MediaWiki
     "woocommerce-process-checkout-nonce", // WooCommerce
     "woocommerce-pay-nonce",              // WooCommerce
-    "smart-token",                        // Yandex
 ];
 
 /// Decides for one payload, and notes whether earlier releases would have decided otherwise.
@@ -155,8 +161,8 @@ mod tests {
 
     /// Another card is another payment.
     #[test]
-    fn a_token_of_a_card_counts() {
-        for name in ["stripeToken", "payment_method_nonce", "token", "card[token]"] {
+    fn what_only_looks_like_a_token_counts() {
+        for name in ["stripeToken", "payment_method_nonce", "token", "card[token]", "reviewState"] {
             assert!(!LeftOut::with(&[]).field(name.as_bytes()), "{name}");
         }
     }
