@@ -31,6 +31,7 @@ import onceflight.httpx
 import onceflight.requests
 from onceflight._client_ahead import Ahead
 from onceflight._client_answers import Reply
+from onceflight._client_options import ForVisitors
 from onceflight._client_policy import MOST, Changes
 from onceflight.client import Coalesce, alone, caller, known, wish
 
@@ -63,6 +64,14 @@ class OurRequests(Requests):
     def __init__(self, coalesce=None):
         self.session = onceflight.requests.Session(coalesce)
         self.session.trust_env = False
+
+
+class Wrapper(httpx.BaseTransport):
+    """A transport of the program's own, which runs on the caller's thread."""
+
+    def __init__(self):
+        inner = httpx.HTTPTransport()
+        self.handle_request, self.close = inner.handle_request, inner.close
 
 
 class Rules(Case):
@@ -152,6 +161,15 @@ class Rules(Case):
             self.server.answer(201, b"done")
         self.assertEqual([each.result().content for each in (*clicks, other)], [b"done"] * 3)
         self.assertEqual(len(self.server.asked), 2)
+
+    def test_equal_writes_in_turn_are_one_only_for_a_known_visitor(self):
+        with mock.patch("onceflight.client.DOUBLE_CLICK", ForVisitors(LONG)):
+            client = self.client()
+        tap = partial(client.send, "POST", self.server.url, content=b"+1")
+        for number in range(4):
+            self.server.answer(201, b"%d" % number)
+        had = [self.as_user(user, tap).content for user in (None, None, None, "ada", "ada")]
+        self.assertEqual(had, [b"0", b"1", b"2", b"3", b"3"])
 
     def test_two_people_are_two_operations(self):
         client = self.client(mutation_ttl=LONG)
@@ -409,6 +427,30 @@ class Settings(unittest.TestCase):
         self.assertEqual((copied.ttl, copied.at_most_once), (LONG, True))
 
 
+class Wrappers(unittest.TestCase):
+    """Tools for tests and logs stand in for ``HTTPAdapter.send``, or around it."""
+
+    def test_the_caller_gets_the_wrappers_response_and_a_follower_its_content(self):
+        server, send, seen = Server(), requests.adapters.HTTPAdapter.send, []
+        self.addCleanup(server.server_close)
+        self.addCleanup(server.shutdown)
+
+        def logged(*arguments, **named):
+            response = send(*arguments, **named)
+            seen.append((response, response.text if reads else None, threading.get_ident(), named["stream"]))
+            return response
+
+        for reads, stream in product((True, False), repeat=2):
+            session = onceflight.requests.Session(Coalesce(mutation_ttl=LONG))
+            self.addCleanup(session.close)
+            server.answer(201, gzip.compress(page := os.urandom(100_000).hex().encode()), content_encoding="gzip")
+            with mock.patch.object(requests.adapters.HTTPAdapter, "send", logged):
+                first = session.post(server.url, stream=stream, timeout=PATIENCE)
+                self.assertEqual(first.content, page)
+                self.assertEqual(session.post(server.url, timeout=PATIENCE).content, page)
+            self.assertEqual(seen.pop(), (first, page.decode() if reads else None, threading.get_ident(), stream))
+
+
 class Streams(unittest.TestCase):
     """The caller that has sent a request reads the response as it comes."""
 
@@ -459,20 +501,21 @@ class Streams(unittest.TestCase):
             self.assertEqual(second.result().content, b"Tea is ready")
         self.assertEqual(len(self.server.asked), 3)
 
-    def test_one_that_was_left_halfway_was_still_executed(self):
-        client = onceflight.httpx.Client(timeout=PATIENCE)
-        self.addCleanup(client.close)
-        self.server.answer(201, self.pieces)
-        with client.stream("POST", self.server.url) as response:
-            body = response.iter_raw()
-            self.pieces.put(b"Tea")
-            next(body)
-            second = ThreadPoolExecutor(1).submit(client.post, self.server.url)
-            self.until_one_waits(client)
-        with self.assertRaises(httpx.ReadError) as caught:
-            second.result()
-        self.assertEqual(tuple(known(caught.exception)), (True, 201, False))
-        self.pieces.put(b"")
+    def test_one_that_was_left_halfway_is_whole_for_the_other(self):
+        for transport in (None, Wrapper()):
+            client = onceflight.httpx.Client(timeout=PATIENCE, transport=transport)
+            self.addCleanup(client.close)
+            self.server.answer(201, self.pieces)
+            with client.stream("POST", self.server.url) as response:
+                body = response.iter_raw()
+                self.pieces.put(b"Tea")
+                next(body)
+                second = ThreadPoolExecutor(1).submit(client.post, self.server.url)
+                self.until_one_waits(client)
+            for piece in (b" is ready", b""):
+                self.pieces.put(piece)
+            self.assertEqual(second.result().content, b"Tea is ready")
+        self.assertEqual(len(self.server.asked), 2)
 
     def test_responses_may_be_collected_before_they_are_read(self):
         """Catches callers that wait for ever, since the first one keeps its response unread."""
@@ -529,7 +572,7 @@ class Streams(unittest.TestCase):
 
     def test_threads_and_the_tasks_of_any_loop_share_a_response(self):
         """Catches a response that is read by those who wait for it, though only its own loop can."""
-        url, body, coalesce = self.server.url, b"paid" * 100_000, Coalesce()
+        url, body, coalesce = self.server.url, b"paid" * 100_000, Coalesce(mutation_ttl=LONG)
         client = onceflight.httpx.Client(timeout=PATIENCE, coalesce=coalesce)
         self.addCleanup(client.close)
 
@@ -557,7 +600,7 @@ class Streams(unittest.TestCase):
                 self.assertEqual(lead(ask), [body] * 2)
 
     def test_a_response_may_be_closed_as_it_begins_to_be_read_for_others(self):
-        client, start = onceflight.httpx.Client(timeout=PATIENCE), Ahead.start
+        client, start = onceflight.httpx.Client(timeout=PATIENCE, transport=Wrapper()), Ahead.start
         self.addCleanup(client.close)
         self.server.answer(201, b"paid" * 100_000)
         request = client.build_request("POST", self.server.url)
@@ -567,8 +610,9 @@ class Streams(unittest.TestCase):
             response.close()
             start(ahead)
 
+        self.server.answer(201, b"sent anew")  # nobody waited yet
         with mock.patch.object(Ahead, "start", close_first):
-            self.assertEqual(client.post(self.server.url).content, b"paid" * 100_000)
+            self.assertEqual(client.post(self.server.url).content, b"sent anew")
 
     def test_what_is_too_long_for_others_is_whole_for_its_caller(self):
         """Also if ``on_event`` waits for that caller."""

@@ -5,10 +5,12 @@ import contextvars
 import sys
 import unittest
 from itertools import count
+from unittest import mock
 
 import httpx
 
 import onceflight.httpx
+from onceflight._client_options import ForVisitors
 from onceflight.client import Coalesce, Visitors, caller
 
 
@@ -41,6 +43,17 @@ class Sites(unittest.TestCase):
         app.add_url_rule("/", view_func=self.add_to_cart)
         browser = app.test_client(use_cookies=False)
         self.check(lambda headers: browser.get("/", headers=headers).text)
+
+    def test_a_second_try_within_one_request_is_no_second_click(self):
+        import flask
+
+        with mock.patch("onceflight.client.DOUBLE_CLICK", ForVisitors(3600)):
+            self.shop.coalesce = Coalesce()
+        app = flask.Flask("shop")
+        app.add_url_rule("/", view_func=lambda: self.add_to_cart() + self.add_to_cart())
+        browser = app.test_client(use_cookies=False)
+        visits = [browser.get("/", headers=headers).text for headers in ({}, {"Cookie": "id=1"}, {"Cookie": "id=1"})]
+        self.assertEqual(visits, ["01", "23", "33"])
 
     def test_django(self):
         import django

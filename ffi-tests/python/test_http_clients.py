@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+import tempfile
 import unittest
 
 from wsgi_servers import HERE, python
@@ -19,10 +20,22 @@ class Clients(unittest.TestCase):
     def test_client_visitors(self):
         self.run_file("client_visitors.py")
 
-    def run_file(self, name):
+    def test_client_patience(self):
+        self.run_file("client_patience.py")
+
+    def test_urllib3_before_2(self):
+        with tempfile.TemporaryDirectory() as folder:
+            install = [python() or "false", "-m", "pip", "install", "-q", "--target", folder, "urllib3==1.26.20"]
+            if subprocess.run(install, capture_output=True, timeout=5 * PATIENCE).returncode:
+                self.skipTest("it can't be installed")
+            self.run_file("http_clients.py", "OverRequests", before=[folder])
+            self.run_file("client_patience.py", "Threads", before=[folder])
+
+    def run_file(self, name, *tests, before=()):
         if python() is None:
             self.skipTest("no environment for them")
-        environment = dict(os.environ, ONCEFLIGHT_LIBRARY=LIBRARY, PYTHONPATH=str(ROOT / "python"))
-        command = [python(), str(HERE / name)]
+        path = os.pathsep.join([*before, str(ROOT / "python")])
+        environment = dict(os.environ, ONCEFLIGHT_LIBRARY=LIBRARY, PYTHONPATH=path)
+        command = [python(), str(HERE / name), *tests]
         done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=5 * PATIENCE)
         self.assertEqual(done.returncode, 0, done.stderr)

@@ -1,4 +1,4 @@
-"""Responses that are read for others, while their own callers haven't begun to. So those may wait for one of the others
+"""Responses that are read for others, apart from their own callers. So those may leave, or wait for one of the others
 first, as when they collect several responses before they read any.
 
 Its caller has the pieces when it wants them. What is too long for others is left for it to read.
@@ -11,8 +11,10 @@ import sys
 from collections import deque
 from contextvars import copy_context
 from functools import partial
-from threading import Condition, Thread
-from typing import TYPE_CHECKING, Any, AsyncIterator, Callable, Coroutine, Deque, Iterator, Optional, Set
+from threading import Condition
+from typing import TYPE_CHECKING, Any, AsyncIterator, Callable, Deque, Iterator, Optional
+
+from ._client_apart import is_trio, leave_async, spawn, start_thread
 
 if TYPE_CHECKING:
     from ._client_answers import Flight
@@ -25,10 +27,13 @@ class _Ahead:
         self._error: Optional[BaseException] = None
         self._is_over = False
         self._is_left = False
+        self._timeout: Optional[BaseException] = None  # the caller's own
 
     def _keep(self, chunk: bytes) -> bool:
         """Returns whether to go on."""
         self._flight.add(chunk)
+        if self._flight.has_left:
+            return self._flight.leave()
         self._pieces.append(chunk)
         return not self._flight.is_over
 
@@ -45,10 +50,13 @@ class Ahead(_Ahead):
         self._came = Condition()
 
     def start(self) -> None:
-        try:
-            Thread(target=self._run, name="onceflight-body", daemon=True).start()
-        except RuntimeError:  # there are no more threads
-            self._run()
+        self._flight.on_timeout = self._time_out
+        start_thread("onceflight-body", self._run)
+
+    def _time_out(self, error: BaseException) -> None:
+        with self._came:
+            self._timeout = error
+            self._came.notify()
 
     def _run(self) -> None:
         try:
@@ -71,13 +79,13 @@ class Ahead(_Ahead):
     def __iter__(self) -> Iterator[bytes]:
         while True:
             with self._came:
-                self._came.wait_for(lambda: self._pieces or self._is_over)
+                self._came.wait_for(lambda: self._pieces or self._is_over or self._timeout)
                 if not self._pieces:
                     break
                 piece = self._pieces.popleft()
             yield piece
-        if self._error is not None:
-            raise self._error
+        if error := self._timeout or self._error:
+            raise error
         yield from self._chunks
 
     def close(self) -> None:
@@ -86,6 +94,8 @@ class Ahead(_Ahead):
             is_over = self._is_over
         if is_over:
             self._close()
+        else:
+            self._flight.leave()
 
 
 class AsyncAhead(_Ahead):
@@ -93,20 +103,30 @@ class AsyncAhead(_Ahead):
 
     def __init__(self, *response: Any) -> None:
         super().__init__(*response)
+        from anyio import CancelScope  # which httpx needs, too
+
         self._tell: Callable[[], object] = lambda: None
+        self._scope = CancelScope()
 
     def start(self) -> None:
-        _spawn(self._run)
+        self._flight.on_timeout = self._time_out
+        spawn(self._run)
+
+    def _time_out(self, error: BaseException) -> None:
+        self._timeout = error
+        self._tell()
+        leave_async(self._flight, self._scope)
 
     async def _run(self) -> None:
         try:
-            async for chunk in self._chunks:
-                goes_on = self._keep(chunk)
-                self._tell()
-                if not goes_on:
-                    break
-            else:
-                self._end()
+            with self._scope:
+                async for chunk in self._chunks:
+                    goes_on = self._keep(chunk)
+                    self._tell()
+                    if not goes_on:
+                        break
+                else:
+                    self._end()
         except BaseException as error:
             self._end(error)
             if not isinstance(error, Exception):
@@ -118,17 +138,17 @@ class AsyncAhead(_Ahead):
                 await self._close()
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
-        from anyio import Event  # which httpx needs, too
+        from anyio import Event
 
-        while self._pieces or not self._is_over:
+        while self._pieces or not (self._is_over or self._timeout):
             if self._pieces:
                 yield self._pieces.popleft()
             else:
                 came = Event()
                 self._tell = came.set
                 await came.wait()
-        if self._error is not None:
-            raise self._error
+        if error := self._timeout or self._error:
+            raise error
         async for chunk in self._chunks:
             yield chunk
 
@@ -136,6 +156,8 @@ class AsyncAhead(_Ahead):
         self._is_left = True
         if self._is_over:
             await self._close()
+        else:
+            leave_async(self._flight, self._scope)
 
 
 def call_soon() -> Callable[[Callable[[], None]], object]:
@@ -148,20 +170,3 @@ def call_soon() -> Callable[[Callable[[], None]], object]:
     else:
         call = asyncio.get_running_loop().call_soon_threadsafe
     return partial(call, copy_context().run)
-
-
-def _spawn(run: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    if is_trio():
-        sys.modules["trio"].lowlevel.spawn_system_task(run)
-        return
-    task = asyncio.get_running_loop().create_task(run())
-    _tasks.add(task)
-    task.add_done_callback(_tasks.discard)
-
-
-_tasks: Set[asyncio.Task[None]] = set()  # the loop alone doesn't keep them
-
-
-def is_trio() -> bool:
-    """Whether the loop that runs here is trio's, which httpx supports, too."""
-    return "trio" in sys.modules and asyncio._get_running_loop() is None

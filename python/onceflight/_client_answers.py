@@ -83,7 +83,10 @@ class Live:
         return self.flight is None and not self.read and not self.is_whole and not self._has_begun
 
     def read_on(self) -> None:
-        """Others wait for it. It is read for them, unless its caller reads."""
+        """Others wait for it. It is read for them, unless its caller reads. For any thread."""
+        self.read_ahead()
+
+    def read_ahead(self) -> None:
         with self._turn:
             flight = self.flight
             if self._has_begun or flight is None or flight.is_over:
@@ -120,6 +123,14 @@ class Live:
         if flight is not None:
             flight.end(error, is_whole)
 
+    def leave(self) -> None:
+        """Its caller reads no more of it. Followers that can't send the request again get the rest."""
+        flight = self.flight
+        if flight is not None and flight.followers() and not flight.call.repeatable():
+            self._has_begun = False
+            self.read_ahead()
+        self.end()
+
     def for_caller(self) -> Iterator[bytes]:
         with self._turn:
             self._has_begun = True
@@ -127,6 +138,9 @@ class Live:
             yield from self.read
             for chunk in self.chunks:
                 yield self.take(chunk)
+        except GeneratorExit:
+            self.leave()
+            raise
         except BaseException as error:
             self.end(error)
             raise
@@ -144,7 +158,7 @@ class AsyncLive(Live):
 
     def read_on(self) -> None:
         with suppress(RuntimeError):  # that loop has ended
-            self._call_soon(super().read_on)
+            self._call_soon(self.read_ahead)
 
     async def for_caller_async(self) -> AsyncIterator[bytes]:
         self._has_begun = True
@@ -167,22 +181,55 @@ class Flight:
         """The task or thread whose request it is."""
         self.heard: Optional[float] = None
         """When the last bytes came."""
+        self.call = call
         self.is_awaited = False
+        self.has_left = False
+        """Whether its first caller has."""
+        self.is_multiplexed = False
+        """Whether other requests use its connection at the same time."""
+        self.on_timeout: Optional[Callable[[BaseException], object]] = None
+        """Gives an error to the first caller, if another thread or task reads for it."""
         self._live: Callable[[], Optional[Live]] = lambda: None
-        self._call, self._turn, self._tell = call, turn, tell
-        self._lead: Optional[Lead] = lead
+        self._turn, self._tell = turn, tell
+        self._lead = lead
+        self._unsettled = [True]  # of threads that end it at once, one takes this
         self._head: Optional[Reply] = None
         self._body: List[bytes] = []
         self._length = 0
 
     @property
     def is_over(self) -> bool:
-        return self._lead is None
+        return not self._unsettled
+
+    def followers(self) -> int:
+        return self._lead.followers()
+
+    def leave(self) -> bool:
+        """The first caller waits no longer. Returns whether the request goes on, for its followers."""
+        self.has_left, self.owner = True, None
+        if not self.followers():
+            self.end()
+        return not self.is_over
+
+    def goes_on(self, until: float) -> bool:
+        """Returns whether anybody still waits. The first caller does ``until`` then, and gets its timeout here."""
+        if self.has_left:
+            return self.leave()
+        if time.monotonic() < until:
+            return True
+        on_timeout = self.on_timeout
+        if on_timeout is None or not self.followers():
+            return False
+        self.has_left, self.owner = True, None
+        error = self.call.error_of("ReadTimeout", "timed out; the request goes on for other callers")
+        self.call.explain(error, self._head.status if self._head is not None else None)
+        on_timeout(error)
+        return True
 
     def answered(self, live: Live) -> None:
         self.heard, self._head = time.monotonic(), live.head
-        is_stream = live.head.kind in policy.STREAMS and not self._call.writes()  # two equal POSTs are one even so
-        if is_stream or (live.head.length or 0) > self._call.options.max_response:
+        is_stream = live.head.kind in policy.STREAMS and not self.call.writes()  # two equal POSTs are one even so
+        if is_stream or (live.head.length or 0) > self.call.options.max_response:
             self._decline(is_stream)
         else:
             live.flight = self
@@ -200,19 +247,20 @@ class Flight:
 
     def add(self, chunk: bytes) -> None:
         self.heard = time.monotonic()
-        if self._lead is not None:
+        if not self.is_over:
             self._body.append(chunk)
             self._length += len(chunk)
-            if self._length > self._call.options.max_response:
+            if self._length > self.call.options.max_response:
                 self._decline(False)
 
     def end(self, error: Optional[BaseException] = None, is_whole: bool = False) -> None:
-        lead, head, call = self._lead, self._head, self._call
+        lead, head, call = self._lead, self._head, self.call
         if error is not None and head is not None:
             call.explain(error, head.status)
-        if lead is None:
+        if self.is_over:
             return
-        if is_whole and head is not None:
+        # A reader that knows the length may close the response without asking for its end.
+        if head is not None and (is_whole or (error is None and head.length == self._length)):
             options = call.options
             mutation_ttl = options.mutation_ttl if call.writes() else 0
             kept = policy.kept_for(head.status, head.header(b"cache-control"), options.ttl, mutation_ttl)
@@ -227,20 +275,22 @@ class Flight:
 
     def _decline(self, is_stream: bool) -> None:
         """Others send their own request, unless it mustn't be executed twice."""
-        assert self._lead is not None
-        if is_stream or self._call.repeatable():
+        if is_stream or self.call.repeatable():
             self._over("declined", self._lead.decline)
         else:
             self._fail("declined", "ReadError", "the answer to an identical request is too long to share", None)
 
     def _fail(self, kind: str, name: str, text: str, error: Optional[BaseException]) -> None:
-        lead, what = self._lead, self._call.known(error, self._head.status if self._head is not None else None)
-        assert lead is not None
+        lead, what = self._lead, self.call.known(error, self._head.status if self._head is not None else None)
         data = json.dumps([name, f"{text or 'an identical request failed'} ({what})", what]).encode()
         self._over(kind, lambda: lead.complete_for(0, data, status=FAILED))
 
     def _over(self, kind: str, settle: Callable[[], object]) -> None:
-        self._lead, self._body = None, []  # the response may live on
+        try:
+            self._unsettled.pop()
+        except IndexError:
+            return
+        self._body, self.on_timeout = [], None  # the response may live on
         with suppress(OnceflightError):  # of a parent process, or of a table that was closed: nobody waits any more
             settle()
         self._tell(kind)

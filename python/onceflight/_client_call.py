@@ -58,6 +58,7 @@ class Call(NamedTuple):
     is_unsent: Callable[[BaseException], bool]  # whether an error says that nothing was sent
     error_of: Callable[[str, str], Exception]  # by its name and text
     options: Options
+    is_direct: bool  # whether the library's own code sends it, and no mock, wrapper or application
 
     def named(self) -> bool:
         return any(name.lower() == policy.KEY for name, _ in self.headers)

@@ -11,7 +11,12 @@ from typing import Any, Callable, Iterator, Mapping, NamedTuple, Optional, Seque
 from . import _checks
 from ._keys import Key
 
-DOUBLE_CLICK = 0.5  # seconds
+
+class ForVisitors(float):
+    """A ``mutation_ttl`` that nobody has set. It counts only for requests of a known visitor."""
+
+
+DOUBLE_CLICK = ForVisitors(0.5)  # seconds
 WAIT = 30  # seconds
 
 
@@ -58,7 +63,7 @@ OnEvent = Callable[[Event], None]
 
 caller: ContextVar[Optional[Key]] = ContextVar("onceflight_caller", default=None)
 """For whom a server sends its requests: equal POSTs for two people are two operations. Set it as each request of theirs
-begins, to an id of the user or of the session. None: the program has one user.
+begins, to an id of the user or of the session. Then a second click of that user, within 500 ms, gets the first answer.
 """
 
 _wish: ContextVar[Mapping[str, Any]] = ContextVar("onceflight_wish", default=MappingProxyType({}))

@@ -2,11 +2,14 @@
 
 Two visitors who do the same are two people. One who clicks twice sends the same cookies or the same ``Authorization``.
 Who sends neither is somebody else in each request. Cookies of analytics don't count: they change with each click.
+
+A second click is another request of the visitor. A view that sends the same twice, as for a second try, means two.
 """
 
 from __future__ import annotations
 
 import sys
+from contextvars import ContextVar
 from typing import Any, Awaitable, Callable, Dict, List, Optional
 from uuid import uuid4
 
@@ -23,6 +26,18 @@ ANALYTICS = (
 )  # fmt: skip
 
 
+class Visit:
+    """A request that the web server answers."""
+
+    def __init__(self, who: Key) -> None:
+        self.who = who
+        self.written = b""
+        """The key of the last write that was sent for it."""
+
+
+_visit: ContextVar[Optional[Visit]] = ContextVar("onceflight_visit", default=None)
+
+
 class Visitors:
     """Tells the clients for whom an ASGI application sends requests: ``app.add_middleware(Visitors)`` in FastAPI and
     Starlette, ``application = Visitors(get_asgi_application())`` in Django. Under WSGI, Flask and Django need nothing.
@@ -34,18 +49,18 @@ class Visitors:
     async def __call__(self, scope: Dict[str, Any], receive: Any, send: Any) -> None:
         if scope["type"] != "lifespan":
             headers: List[Any] = list(scope["headers"])
-            caller.set(_who(*(_all(headers, name) for name in (b"authorization", b"cookie"))))
+            _begin(_who(*(_all(headers, name) for name in (b"authorization", b"cookie"))))
         await self._app(scope, receive, send)
 
 
-def of_flask() -> Optional[Key]:
-    """The visitor whose request this thread or task answers, if it is one of Flask's."""
+def this_visit() -> Optional[Visit]:
+    """The request that this thread or task answers."""
     flask = sys.modules.get("flask")
     if flask is None or not flask.has_request_context():
-        return None
+        return _visit.get()
     environ = flask.request.environ
-    who: Key = environ.setdefault(NAME, _of_environ(environ))
-    return who
+    visit: Visit = environ.get(NAME) or environ.setdefault(NAME, Visit(_of_environ(environ)))
+    return visit
 
 
 def watch_django() -> None:
@@ -57,7 +72,12 @@ def watch_django() -> None:
 def _begins(environ: Any = None, **_: Any) -> None:
     """Under ASGI there is no ``environ``, and what is set here is lost: Django calls this in a task of its own."""
     if environ is not None:
-        caller.set(_of_environ(environ))
+        _begin(_of_environ(environ))
+
+
+def _begin(who: Key) -> None:
+    caller.set(who)
+    _visit.set(Visit(who))
 
 
 def _of_environ(environ: Any) -> Key:

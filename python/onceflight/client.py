@@ -8,6 +8,9 @@ each an ``Idempotency-Key`` of its own, or send them within ``with alone():``.
 = Visitors(get_asgi_application())`` in Django. Any other server says for whom it sends requests, by
 ``caller.set(user)``.
 
+**Equal POSTs one after the other are two**, as taps on "+1" are. Only a second click of the same visitor, within 500
+ms, gets the first answer; or any equal write, if you set ``mutation_ttl``.
+
 | a request | sent | its caller gets |
 |-|-|-|
 | nobody has sent one like it | yes | its response, or its error |
@@ -15,6 +18,7 @@ each an ``Idempotency-Key`` of its own, or send them within ``with alone():``.
 | one like it was answered within the ttl, and not by a 5xx or a refusal that may pass | no | the same response |
 | something was written to its host since | yes | its own. A POST or PATCH that writes, and is in progress, is joined |
 | the one in progress timed out, and may be sent again | yes, the first in line | its own, which the others share |
+| the one in progress has lost its caller, and mustn't be sent again | no | the same response, when it comes |
 | its body, or the response's, is too long or streamed | yes | its own |
 
 For a write, only what the same person has written since counts.
@@ -67,12 +71,25 @@ from urllib.parse import urlsplit
 from weakref import WeakValueDictionary
 
 from . import _client_policy as policy
-from ._client_ahead import is_trio
 from ._client_answers import FAILED, Flight, Live, Reply
+from ._client_apart import is_trio, send_apart, send_apart_async, sending, sleep
 from ._client_call import Call, Known, explain, known
-from ._client_options import DOUBLE_CLICK, WAIT, Event, OnEvent, Options, alone, caller, chosen, key_of_wish, wish
-from ._client_visitors import Visitors, of_flask, watch_django
+from ._client_options import (
+    DOUBLE_CLICK,
+    WAIT,
+    Event,
+    ForVisitors,
+    OnEvent,
+    Options,
+    alone,
+    caller,
+    chosen,
+    key_of_wish,
+    wish,
+)
+from ._client_visitors import Visit, Visitors, this_visit, watch_django
 from ._keys import Key, to_key
+from ._trio import begin_in_trio
 from .errors import Timeout
 from .fingerprint import fingerprint
 from .outcome import Begun, Lead, Response
@@ -112,7 +129,14 @@ class Pause(NamedTuple):
     seconds: float
 
 
-Step = Union[Begin, Send, Read, Close, Pause]
+class Apart(NamedTuple):
+    """Steps that go on for the flight's followers, though their caller leaves."""
+
+    steps: Steps
+    flight: Flight
+
+
+Step = Union[Begin, Send, Read, Close, Pause, Apart]
 Steps = Generator[Step, Any, Answer]
 
 logger = logging.getLogger("onceflight")
@@ -136,7 +160,7 @@ class Coalesce:
     |-|-|
     | ``enabled`` | whether requests are coalesced; ``with wish():`` some are though it is off |
     | ``ttl`` | how long a response is given to later requests |
-    | ``mutation_ttl`` | the same after a POST, PUT, PATCH or DELETE: the second click of a double click finds it |
+    | ``mutation_ttl`` | the same after a POST, PUT, PATCH or DELETE: the second click of a double click finds it. Default: 0.5 if the visitor is known, and else 0 |
     | ``within`` | how long a caller waits for a response at most, with all attempts, pauses and waits. Default: no limit |
     | ``retry_for`` | how long a request with an ``Idempotency-Key`` is repeated |
     | ``at_most_once`` | for servers that don't know keys: a write is sent a single time |
@@ -234,7 +258,9 @@ class Coalesce:
 
     def _once(self, call: Call, until: float) -> Steps:
         options, writes = call.options, call.writes()
-        who = _who() if writes else b""
+        visit = this_visit() if writes else None
+        who = _who(visit) if writes else b""
+        is_window_usual = isinstance(options.mutation_ttl, ForVisitors)
         place = _place(call, who)
         streams = call.streams and not writes
         if call.body is None or streams or len(call.body) > options.max_request or not options.enabled:
@@ -245,6 +271,9 @@ class Coalesce:
         turn = self._changes.turn_of(place, same if writes else None)
         is_joined = is_named or (writes and call.method in ("POST", "PATCH"))  # whatever was written since
         key = same if is_joined else same + b" %d" % turn
+        if writes and is_window_usual and not who:
+            call = call._replace(options=replace(options, mutation_ttl=0))
+        is_second_try = is_window_usual and not options.ttl and visit is not None and visit.written == key
         while True:
             flight = self._flights.get(key)
             if flight is not None and flight.owner == _me() and not flight.is_over:  # it would wait for itself
@@ -265,23 +294,31 @@ class Coalesce:
                 explain(failure, Known(*what))
                 raise failure
             reply = Reply.unpack(begun.status, begun.view)
-            if reply.turn >= turn or is_named or not begun.replayed:
+            if not begun.replayed or is_named or (reply.turn >= turn and not is_second_try):
                 self._tell("replayed" if begun.replayed else "shared", key, start)
                 return reply
-            self.table._forget_response(key, begun)  # something else was written since
+            self.table._forget_response(key, begun)  # something else was written since, or it is meant again
         if not isinstance(begun, Lead):
             return (yield from self._alone(call, place, until))
         flight = Flight(call, begun, turn, _me(), lambda kind: self._tell(kind, key, start))
         self._flights[key] = flight
+        if visit is not None:
+            visit.written = key
+        steps = self._lead(flight, place, same, until)
+        live: Live = (yield from steps) if call.repeatable() else (yield Apart(steps, flight))
+        return live
+
+    def _lead(self, flight: Flight, place: policy.Place, same: bytes, until: float) -> Generator[Step, Any, Live]:
+        call = flight.call
         try:
             live = yield from self._sent(call, place, same, until)
             flight.answered(live)
             if live.comes_whole(call):
-                yield Read(live, options.max_response, until)
+                yield Read(live, call.options.max_response, until)
             else:
                 flight.streams(live)
-                if flight.is_awaited or begun.followers():
-                    flight.read_on()
+                if flight.on_timeout is not None or flight.is_awaited or flight.followers():
+                    live.read_ahead()
         except BaseException as error:
             flight.end(error)
             raise
@@ -330,10 +367,13 @@ class Coalesce:
 
     def _tell(self, kind: str, key: bytes, start: float) -> None:
         if self._on_event is not None:
+            token = sending.set(None)  # it may send requests of its own
             try:
                 self._on_event(Event(kind, fingerprint(key), time.monotonic() - start))
             except Exception:  # the request is over, and its caller gets what it came to
                 logger.exception("on_event failed")
+            finally:
+                sending.reset(token)
 
 
 def _copy(usual: Options, profiles: Mapping[str, Options]) -> Coalesce:
@@ -354,11 +394,11 @@ def _me() -> object:
         return get_ident()
 
 
-def _who() -> bytes:
-    """For whom this request is sent; nobody in particular, if the program has one user."""
+def _who(visit: Optional[Visit]) -> bytes:
+    """For whom this request is sent; nobody in particular, if no visitor is known."""
     who = caller.get()
-    if who is None:
-        who = of_flask()
+    if who is None and visit is not None:
+        who = visit.who
     return b"" if who is None else to_key(who)
 
 
@@ -384,7 +424,15 @@ def _name(call: Call, body: bytes, wished: Optional[Key], who: bytes) -> bytes:
 
 def run(coalesce: Coalesce, call: Call, send: Callable[[float], Live]) -> Answer:
     """Carries the steps out on this thread."""
-    steps = coalesce.exchange(call)
+    answer: Answer = _follow(coalesce.exchange(call), coalesce, call, send)
+    return answer
+
+
+def _follow(steps: Steps, coalesce: Coalesce, call: Call, send: Callable[[float], Live]) -> Any:
+    def apart(step: Apart) -> Any:
+        sending.set(step.flight)
+        return _follow(step.steps, coalesce, call, send)
+
     step = _advance(steps)
     while not isinstance(step, (Reply, Live)):
         result: Any = None
@@ -399,6 +447,10 @@ def run(coalesce: Coalesce, call: Call, send: Callable[[float], Live]) -> Answer
             elif isinstance(step, Close):
                 step.live.end()
                 step.live.close()
+            elif isinstance(step, Apart) and call.is_direct:
+                result = send_apart(partial(apart, step), step.flight)
+            elif isinstance(step, Apart):  # a mock may need this thread, as for its connection to a database
+                result = _follow(step.steps, coalesce, call, send)
             else:
                 time.sleep(step.seconds)
         except BaseException as caught:
@@ -415,7 +467,7 @@ def _read(call: Call, step: Read) -> None:
             left -= len(chunk)
             if left < 0:
                 return
-            _check_time(call, step.until)
+            _check_time(call, step)
     except BaseException as error:
         call.explain(error, live.head.status)
         live.close()
@@ -427,7 +479,15 @@ def _read(call: Call, step: Read) -> None:
 
 async def run_async(coalesce: Coalesce, call: Call, send: Callable[[float], Awaitable[Live]]) -> Answer:
     """Carries the steps out in this task."""
-    steps = coalesce.exchange(call)
+    answer: Answer = await _follow_async(coalesce.exchange(call), coalesce, call, send)
+    return answer
+
+
+async def _follow_async(steps: Steps, coalesce: Coalesce, call: Call, send: Callable[[float], Awaitable[Live]]) -> Any:
+    async def apart(step: Apart) -> Any:
+        sending.set(step.flight if call.is_direct else None)  # an application may send requests of its own
+        return await _follow_async(step.steps, coalesce, call, send)
+
     step = _advance(steps)
     while not isinstance(step, (Reply, Live)):
         result: Any = None
@@ -442,8 +502,10 @@ async def run_async(coalesce: Coalesce, call: Call, send: Callable[[float], Awai
             elif isinstance(step, Close):
                 step.live.end()
                 await step.live.close()
+            elif isinstance(step, Apart):
+                result = await send_apart_async(partial(apart, step), step.flight)
             else:
-                await _sleep(step.seconds)
+                await sleep(step.seconds)
         except BaseException as caught:
             error = caught
         step = _advance(steps, result, error)
@@ -458,7 +520,7 @@ async def _read_async(call: Call, step: Read) -> None:
             left -= len(chunk)
             if left < 0:
                 return
-            _check_time(call, step.until)
+            _check_time(call, step)
     except BaseException as error:
         call.explain(error, live.head.status)
         await live.close()
@@ -468,26 +530,16 @@ async def _read_async(call: Call, step: Read) -> None:
     live.end(is_whole=True)
 
 
-def _check_time(call: Call, until: float) -> None:
-    if time.monotonic() > until:
+def _check_time(call: Call, step: Read) -> None:
+    flight = step.live.flight
+    if not (flight.goes_on(step.until) if flight is not None else time.monotonic() <= step.until):
         raise call.error_of("ReadTimeout", "the time for this request is up")
 
 
 async def _begin(table: Table, step: Begin) -> Begun:
-    if not is_trio():
-        return await table.aio.begin(step.key, timeout=step.timeout)
-    try:
-        return table.begin(step.key, timeout=0)
-    except Timeout:  # somebody leads. The table wakes threads and asyncio's tasks only
-        trio = sys.modules["trio"]
-        begin = partial(table.begin, step.key, timeout=step.timeout)
-        # trio's own limit is also for what the leader needs, such as the address of its server.
-        begun: Begun = await trio.to_thread.run_sync(begin, abandon_on_cancel=True, limiter=trio.CapacityLimiter(1))
-        return begun
-
-
-async def _sleep(seconds: float) -> None:
-    await (sys.modules["trio"] if is_trio() else asyncio).sleep(seconds)
+    if is_trio():
+        return await begin_in_trio(table, step.key, step.timeout)
+    return await table.aio.begin(step.key, timeout=step.timeout)
 
 
 def _advance(steps: Steps, result: Any = None, error: Optional[BaseException] = None) -> Union[Step, Answer]:

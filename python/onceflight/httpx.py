@@ -11,15 +11,18 @@ from __future__ import annotations
 
 import math
 import time
+from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
 from types import TracebackType
 from typing import Any, AsyncIterator, Callable, Dict, Iterator, Optional, Type
 
+import httpcore
 import httpx
 
 from ._client_answers import AsyncLive, Live, Reply
 from ._client_call import Call
+from ._client_sockets import is_own, trace, trace_async
 from .client import NUMBERS, Answer, Coalesce, Options, run, run_async
 
 __all__ = ["AsyncClient", "AsyncTransport", "Client", "Transport"]
@@ -94,16 +97,17 @@ class Transport(httpx.BaseTransport):
     def handle_request(self, request: httpx.Request) -> httpx.Response:
         options = self.coalesce.options()
         body = request.read() if _is_short(request, options) else None
-        limited = _limits(request)
+        inner = self._inner.choose(request) if isinstance(self._inner, _Usual) else self._inner
+        is_direct = isinstance(inner, httpx.HTTPTransport) and is_own(inner.handle_request, "httpx")
 
         def send(until: float) -> Live:
-            limited(until)
-            response = self._inner.handle_request(request)
+            with _extended(request, until, trace if is_direct else None):
+                response = inner.handle_request(request)
             stream = response.stream
             assert isinstance(stream, httpx.SyncByteStream)
             return Live(_head(response), response, iter(stream), stream.close)
 
-        answer = run(self.coalesce, _call(request, body, self._number, options), send)
+        answer = run(self.coalesce, _call(request, body, self._number, options, is_direct), send)
         return _response(answer, _Stream)
 
     def close(self) -> None:
@@ -143,16 +147,17 @@ class AsyncTransport(httpx.AsyncBaseTransport):
     async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
         options = self.coalesce.options()
         body = await request.aread() if _is_short(request, options) else None
-        limited = _limits(request)
+        inner = self._inner.choose(request) if isinstance(self._inner, _AsyncUsual) else self._inner
+        is_direct = isinstance(inner, httpx.AsyncHTTPTransport) and is_own(inner.handle_async_request, "httpx")
 
         async def send(until: float) -> Live:
-            limited(until)
-            response = await self._inner.handle_async_request(request)
+            with _extended(request, until, trace_async if is_direct else None):
+                response = await inner.handle_async_request(request)
             stream = response.stream
             assert isinstance(stream, httpx.AsyncByteStream)
             return AsyncLive(_head(response), response, stream.__aiter__(), stream.aclose)
 
-        answer = await run_async(self.coalesce, _call(request, body, self._number, options), send)
+        answer = await run_async(self.coalesce, _call(request, body, self._number, options, is_direct), send)
         return _response(answer, _AsyncStream)
 
     async def aclose(self) -> None:
@@ -172,13 +177,13 @@ class AsyncTransport(httpx.AsyncBaseTransport):
 
 
 class _Usual(httpx.BaseTransport):
-    """Sends each request as this client does, such as by a proxy."""
+    """Chooses the transport of each request as this client does, such as that of a proxy."""
 
     def __init__(self, client: httpx.Client) -> None:
         self._client = client
 
-    def handle_request(self, request: httpx.Request) -> httpx.Response:
-        return self._client._transport_for_url(request.url).handle_request(request)
+    def choose(self, request: httpx.Request) -> httpx.BaseTransport:
+        return self._client._transport_for_url(request.url)
 
     def close(self) -> None:
         self._client.close()
@@ -188,8 +193,8 @@ class _AsyncUsual(httpx.AsyncBaseTransport):
     def __init__(self, client: httpx.AsyncClient) -> None:
         self._client = client
 
-    async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
-        return await self._client._transport_for_url(request.url).handle_async_request(request)
+    def choose(self, request: httpx.Request) -> httpx.AsyncBaseTransport:
+        return self._client._transport_for_url(request.url)
 
     async def aclose(self) -> None:
         await self._client.aclose()
@@ -205,7 +210,7 @@ class _Stream(httpx.SyncByteStream):
         return self._live.for_caller()
 
     def close(self) -> None:
-        self._live.end()
+        self._live.leave()
         self._live.close()
 
 
@@ -233,14 +238,20 @@ class _Left(Dict[str, Optional[float]]):
         return left if own is None else min(own, left)
 
 
-def _limits(request: httpx.Request) -> Callable[[float], None]:
-    extensions = request.extensions
-
-    def limit(until: float) -> None:
-        if until != math.inf:
-            request.extensions = {**extensions, "timeout": _Left(extensions.get("timeout", {}), until)}
-
-    return limit
+@contextmanager
+def _extended(request: httpx.Request, until: float, tracer: Optional[Callable[..., Any]]) -> Iterator[None]:
+    """The transport keeps the extensions that it finds, also for the body."""
+    own = request.extensions
+    added: Dict[str, Any] = {}
+    if until != math.inf:
+        added["timeout"] = _Left(own.get("timeout", {}), until)
+    if tracer is not None:
+        added["trace"] = partial(tracer, httpcore.ReadTimeout, own.get("trace"))
+    request.extensions = {**own, **added} if added else own
+    try:
+        yield
+    finally:
+        request.extensions = own
 
 
 def _check(transport: object, settings: Dict[str, Any]) -> None:
@@ -271,7 +282,7 @@ def _is_seekable(file: Any) -> bool:
     return hasattr(file, "seek") and (not hasattr(file, "seekable") or bool(file.seekable()))
 
 
-def _call(request: httpx.Request, body: Optional[bytes], number: int, options: Options) -> Call:
+def _call(request: httpx.Request, body: Optional[bytes], number: int, options: Options, is_direct: bool) -> Call:
     return Call(
         method=request.method,
         url=str(request.url),
@@ -285,6 +296,7 @@ def _call(request: httpx.Request, body: Optional[bytes], number: int, options: O
         is_unsent=_is_unsent,
         error_of=lambda name, text: _error(name, text, request),
         options=options,
+        is_direct=is_direct,
     )
 
 

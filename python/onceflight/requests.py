@@ -22,10 +22,12 @@ import requests
 import urllib3
 from requests.adapters import HTTPAdapter
 from requests.utils import rewind_body
-from urllib3 import HTTPHeaderDict, HTTPResponse
+from urllib3 import HTTPResponse
+from urllib3._collections import HTTPHeaderDict  # where urllib3 1.26 has it, too
 
 from ._client_answers import Live, Reply
 from ._client_call import Call
+from ._client_sockets import is_own, prepare
 from .client import NUMBERS, Coalesce, run
 
 __all__ = ["Adapter", "Session"]
@@ -62,6 +64,13 @@ class Adapter(HTTPAdapter):
         self._number = next(NUMBERS)
         super().__setstate__(state)
 
+    def init_poolmanager(self, *arguments: Any, **named: Any) -> None:
+        super().init_poolmanager(*arguments, **named)
+        prepare(self.poolmanager)
+
+    def proxy_manager_for(self, proxy: str, **named: Any) -> Any:
+        return prepare(super().proxy_manager_for(proxy, **named))
+
     def send(
         self,
         request: requests.PreparedRequest,
@@ -71,11 +80,18 @@ class Adapter(HTTPAdapter):
         cert: Any = None,
         proxies: Any = None,
     ) -> requests.Response:
-        options = self.coalesce.options()
+        options, inner = self.coalesce.options(), super().send
+        repeated = self.max_retries.allowed_methods  # urllib3 would send these again after their caller has left
 
         def send(until: float) -> Live:
-            response = super(Adapter, self).send(request, True, _limited(timeout, until), verify, cert, proxies)
-            return Live(_head(response.raw), response, _chunks(response), response.close)
+            response = inner(
+                request, stream=stream, timeout=_limited(timeout, until), verify=verify, cert=cert, proxies=proxies
+            )
+            if call.named() and _is_as_sent(response):  # urllib3 1.26 would take a body that is cut off for whole
+                response.raw.enforce_content_length = True
+            source = requests.Response()  # keeps the connection, since the caller's response gets another ``raw``
+            vars(source).update(vars(response))
+            return Live(_head(source), response, _chunks(source), source.close)
 
         call = Call(
             method=request.method or "GET",
@@ -90,6 +106,7 @@ class Adapter(HTTPAdapter):
             is_unsent=_is_unsent,
             error_of=lambda name, text: _error(name, text, request),
             options=options,
+            is_direct=is_own(inner, "requests") and bool(repeated) and request.method not in (repeated or ()),
         )
         answer = run(self.coalesce, call, send)
         if isinstance(answer, Reply):
@@ -97,8 +114,14 @@ class Adapter(HTTPAdapter):
         response: requests.Response = answer.response
         if answer.is_untouched:
             return response
-        body = BytesIO(answer.body) if answer.is_whole else _Chunks(answer)
-        return self.build_response(request, _raw(answer.head, call.method, body))
+        if response._content_consumed:  # a wrapper has read it, as for a log
+            for _ in () if answer.is_whole else answer.for_caller():
+                pass
+        else:
+            body = BytesIO(answer.body) if answer.is_whole else _Chunks(answer)
+            retries, response.raw = getattr(response.raw, "retries", None), _raw(answer.head, call.method, body)
+            response.raw.retries = retries
+        return response
 
 
 class _Chunks(RawIOBase):
@@ -109,7 +132,7 @@ class _Chunks(RawIOBase):
 
     def close(self) -> None:
         if not self.closed:
-            self._live.end()
+            self._live.leave()
             self._live.close()
         super().close()
 
@@ -133,7 +156,7 @@ class _Response(HTTPResponse):
 
     def stream(self, amt: Optional[int] = CHUNK, decode_content: Optional[bool] = None) -> Generator[bytes, None, None]:
         if not hasattr(self, "read1"):  # before 2.2
-            yield from super().stream(amt, decode_content)
+            yield from super().stream(amt or CHUNK, decode_content)
             return
         while data := self.read1(amt, decode_content):
             yield data
@@ -142,12 +165,22 @@ class _Response(HTTPResponse):
 def _chunks(response: requests.Response) -> Iterator[bytes]:
     """The body as it comes. Its errors are those of requests' own ``iter_content``."""
     request = response.request
+    if not _is_as_sent(response):
+        yield from filter(None, response.iter_content(CHUNK))
+        return
     try:
         yield from response.raw.stream(CHUNK, decode_content=False)
     except urllib3.exceptions.ProtocolError as error:
         raise requests.exceptions.ChunkedEncodingError(error, request=request) from error
     except urllib3.exceptions.ReadTimeoutError as error:
         raise requests.ConnectionError(error, request=request) from error
+    except urllib3.exceptions.SSLError as error:
+        raise requests.exceptions.SSLError(error, request=request) from error
+
+
+def _is_as_sent(response: requests.Response) -> bool:
+    """Otherwise a wrapper has read the body, or a recorder plays it back. Then only the decoded content can be had."""
+    return isinstance(response.raw, HTTPResponse) and not response._content_consumed
 
 
 def _limited(timeout: Any, until: float) -> Any:
@@ -215,9 +248,12 @@ def _error(name: str, text: str, request: requests.PreparedRequest) -> requests.
     return kind(text, request=request)
 
 
-def _head(raw: HTTPResponse) -> Reply:
-    headers = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in raw.headers.iteritems()]
-    return Reply(raw.status, raw.reason or "", raw.version, headers)
+def _head(response: requests.Response) -> Reply:
+    given: Any = getattr(response.raw, "headers", None) or response.headers  # the former keeps cookies apart
+    headers = [(_bytes(name), _bytes(value)) for name, value in getattr(given, "iteritems", given.items)()]
+    if not _is_as_sent(response) and "content-encoding" in response.headers:
+        headers = [pair for pair in headers if pair[0].lower() not in (b"content-encoding", b"content-length")]
+    return Reply(response.status_code, response.reason or "", getattr(response.raw, "version", 0) or 11, headers)
 
 
 def _raw(answer: Reply, method: str, body: IOBase) -> HTTPResponse:
@@ -237,4 +273,5 @@ def _raw(answer: Reply, method: str, body: IOBase) -> HTTPResponse:
         decode_content=False,  # as in requests: who reads ``raw`` gets it as it was sent
         original_response=original,  # type: ignore[arg-type]
         request_method=method,
+        enforce_content_length=False,  # the connection's own response does
     )

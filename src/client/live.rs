@@ -152,6 +152,7 @@ impl Read for Reading {
 impl Drop for Reading {
     /// The caller has left. Who only reads can ask again. What was executed is over, and the others have what came of it.
     fn drop(&mut self) {
+        self.0.read_on(); // A follower may have joined, and not have called this yet.
         let mut state = self.0.state.lock();
         let is_read_on = state.is_read_on;
         let left = state.flight.take_if(|(flight, _)| flight.call.repeatable || !is_read_on);

@@ -3,12 +3,13 @@
 //!
 //! With the middleware, **two equal POSTs at the same moment are one operation**, like the two clicks of a double click. If
 //! you want two orders of the same thing, give each [`Operation`] its own name, or send each on its own with [`Wish::off`].
+//! **One after the other they are two**, unless they are for the same [caller](Wish::caller) and come within 500 ms.
 //!
 //! | the request | is it sent? | its caller gets |
 //! |-|-|-|
 //! | is the first one of its kind: it leads | yes | the response, or the error |
 //! | is identical to one in progress | no | the same response once that is whole, or the same error |
-//! | is identical to one that was answered within the ttl (500 ms for POST, PUT, PATCH and DELETE, 0 for others). A 5xx, and a refusal that may pass (401, 403, 408, 409, 425, 429), isn't kept | no | the same response |
+//! | is identical to one that was answered within the ttl (500 ms for a caller's POST, PUT, PATCH and DELETE, 0 for others). A 5xx, and a refusal that may pass (401, 403, 408, 409, 425, 429), isn't kept | no | the same response |
 //! | comes after something else was written to its host; if it writes, too: by the same [caller](Wish::caller). Only a POST or PATCH that is in progress is joined | yes | its own response |
 //! | has waited for longer than `wait` | yes | its own response |
 //! | is a POST or PATCH without an `Idempotency-Key`, and has waited for longer than a `wait` that you have set | no | [`Timeout`](crate::ErrorKind::Timeout), as [`ureq::Error::Other`] |
@@ -106,6 +107,8 @@ struct ClientParts {
     live: LiveBodies,
     usual: Options,
     mutation_ttl: Duration,
+    /// Whether the program has set `mutation_ttl`. Otherwise it counts only for requests with a caller.
+    has_mutation_ttl: bool,
     profiles: HashMap<String, Options>,
     on_event: Option<OnEvent>,
 }
@@ -436,7 +439,8 @@ impl ClientParts {
 
     /// How long the response to a request that changes something is kept at least.
     fn window(&self, wish: &Wish, reads: bool) -> Duration {
-        let least = if reads { Duration::ZERO } else { self.mutation_ttl };
+        let may_be_click = !reads && (self.has_mutation_ttl || wish.caller.is_some());
+        let least = if may_be_click { self.mutation_ttl } else { Duration::ZERO };
         wish.ttl.map_or(least, |ttl| ttl.min(least))
     }
 }

@@ -127,7 +127,8 @@ impl Wish {
         Self { key: Some(key.as_ref().to_vec()), ..self }
     }
 
-    /// For whom a server sends the request, such as a user's number: equal POSTs for two people are two operations.
+    /// For whom a server sends the request, such as a user's number: equal POSTs for two people are two operations. A
+    /// second click of one person, within 500 ms, gets the first response.
     #[must_use]
     pub fn caller(self, caller: impl AsRef<[u8]>) -> Self {
         Self { caller: Some(caller.as_ref().to_vec()), ..self }
@@ -188,9 +189,11 @@ impl Builder {
         self
     }
 
-    /// How long the response to a POST, PUT, PATCH or DELETE is kept at least: 500 ms, so that the second click of a double
-    /// click gets it. A shorter [`ttl`](Self::ttl) shortens this time, and so can [a request](Wish::ttl). It also applies to a
-    /// response with `Cache-Control: no-store`, which is never kept for longer.
+    /// How long the response to a POST, PUT, PATCH or DELETE is kept at least, so that the second click of a double click gets
+    /// it. It also applies to a response with `Cache-Control: no-store`, which is never kept for longer.
+    ///
+    /// The default is 500 ms for a request with a [caller](Wish::caller), or a shorter [`ttl`](Self::ttl). Without a caller it
+    /// is 0: equal writes may be for two people, or meant twice. [A request](Wish::ttl) can ask for less.
     pub fn mutation_ttl(mut self, ttl: Duration) -> Self {
         self.mutation_ttl = Some(ttl);
         self
@@ -231,6 +234,7 @@ impl Builder {
         const DOUBLE_CLICK: Duration = Duration::from_millis(500);
         let Self { mut usual, ttl, mutation_ttl, profiles, on_event } = self;
         usual.ttl = ttl.unwrap_or(usual.ttl);
+        let has_mutation_ttl = mutation_ttl.is_some();
         let mutation_ttl =
             mutation_ttl.unwrap_or_else(|| ttl.map_or(DOUBLE_CLICK, |ttl| ttl.min(DOUBLE_CLICK)));
         let table = DedupTable::builder()
@@ -246,6 +250,7 @@ impl Builder {
             live,
             usual,
             mutation_ttl,
+            has_mutation_ttl,
             profiles,
             on_event,
         }))

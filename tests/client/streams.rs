@@ -118,6 +118,26 @@ fn what_is_too_long_for_others_is_whole_for_its_caller() {
 }
 
 #[test]
+fn a_writer_that_leaves_halfway_leaves_the_rest_to_the_other() {
+    let server = Stream::new();
+    let (agent, _, coalesce) = agent(|it| it);
+    let ask = || agent.post(&server.url).send("tea?").unwrap();
+    thread::scope(|scope| {
+        let connection = scope.spawn(|| server.accept());
+        let first = ask();
+        let connection = connection.join().unwrap();
+        let second = scope.spawn(|| text(Ok(ask())).1);
+        while coalesce.stats().waiting < 1 {
+            thread::yield_now();
+        }
+        drop(first);
+        say(&connection, "green");
+        say(&connection, "");
+        assert_eq!(second.join().unwrap(), "green");
+    });
+}
+
+#[test]
 fn a_reader_that_leaves_lets_another_ask() {
     let server = Stream::new();
     let (agent, _, coalesce) = agent(|it| it);

@@ -79,15 +79,16 @@ fn s3_what_was_tracked_is_removed() {
     }
 }
 
-/// The use cases: the second click of a double click comes when the first was answered. By default it finds the
-/// response for up to 500 ms; on a machine that took longer it clicks again.
+/// The use cases: the second click of a double click comes when the first was answered. If it is of the same
+/// visitor, it finds the response for up to 500 ms; on a machine that took longer it clicks again.
 #[test]
 fn s4_the_second_click_of_a_double_click_finds_the_response() {
     let backend = Backend::held();
     backend.release();
     let (agent, _) = agent(|it| it);
     for payment in 0.. {
-        let click = || charge(&agent, &backend.url, &payment.to_string(), Wish::new());
+        let click =
+            || charge(&agent, &backend.url, &payment.to_string(), Wish::new().caller("ada"));
         let start = Instant::now();
         let (first, second) = (click(), click());
         if start.elapsed() < Duration::from_millis(500) {
@@ -95,6 +96,18 @@ fn s4_the_second_click_of_a_double_click_finds_the_response() {
             break;
         }
     }
+}
+
+/// Where the document has no visitors, equal isn't the same: three taps on "+1", or carts for three people.
+#[test]
+fn s4_without_a_visitor_only_requests_in_flight_are_joined() {
+    let backend = Backend::held();
+    backend.release();
+    let (agent, _) = agent(|it| it);
+    for _ in 0..3 {
+        charge(&agent, &backend.url, "+1", Wish::new());
+    }
+    assert_eq!(backend.seen(), 3);
 }
 
 /// Globally on or off, by request, and with a key of one's own.

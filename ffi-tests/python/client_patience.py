@@ -1,0 +1,215 @@
+"""A POST belongs to all callers that wait for it: it outlasts the one who gives up, and ends with the last one."""
+
+import socket
+import sys
+import time
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from itertools import product
+from unittest import mock
+
+import anyio
+import httpx
+import requests
+from http_clients import PATIENCE
+
+import onceflight.httpx
+import onceflight.requests
+from onceflight._client_answers import Flight
+from onceflight.client import Coalesce, known
+
+HEAD = b"HTTP/1.1 201 Created\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n"
+WHOLE = HEAD + b"3\r\ngre\r\n2\r\nen\r\n0\r\n\r\n"
+BEGINNINGS = (0, 20, len(HEAD) + 8)  # of it, before the server is silent: nothing, a part of the head, a word
+HASTY = 0.05
+
+
+class Case(unittest.TestCase):
+    def setUp(self):
+        self.listener = socket.create_server(("127.0.0.1", 0))
+        self.addCleanup(self.listener.close)
+        self.listener.settimeout(PATIENCE / 2)
+        self.url = f"http://127.0.0.1:{self.listener.getsockname()[1]}"
+        self.pool = ThreadPoolExecutor(3)
+        self.addCleanup(self.pool.shutdown)
+
+    def accept(self, beginning):
+        connection = self.listener.accept()[0]
+        self.addCleanup(connection.close)
+        connection.settimeout(PATIENCE / 2)
+        while not connection.recv(1000).endswith(b"\r\n\r\n"):
+            pass
+        connection.sendall(WHOLE[:beginning])
+        return connection
+
+    def assert_closed(self, connection):
+        try:
+            self.assertEqual(connection.recv(1), b"")
+        except ConnectionResetError:
+            pass
+
+    def time_passes_with_a_follower(self):
+        """So the first caller's time isn't up before the second one waits, however slow the machine is."""
+        goes_on = Flight.goes_on
+        return mock.patch.object(
+            Flight,
+            "goes_on",
+            lambda flight, until: not (flight.has_left or flight.followers()) or goes_on(flight, until),
+        )
+
+
+class Threads(Case):
+    def clients(self):
+        """Each with its Coalesce, and what makes a timeout for reading."""
+        client, coalesce = onceflight.httpx.Client(trust_env=False), Coalesce()
+        session = onceflight.requests.Session(coalesce)
+        session.trust_env = False
+        with client, session:
+            yield client, client.coalesce, lambda seconds: httpx.Timeout(PATIENCE, read=seconds)
+            yield session, coalesce, lambda seconds: (PATIENCE, seconds)
+
+    def give_up(self, caller):
+        with self.assertRaises((httpx.ReadTimeout, requests.RequestException)) as caught:
+            caller.result(PATIENCE / 2)
+        return caught.exception
+
+    def test_a_timeout_is_its_callers_alone(self):
+        for beginning in BEGINNINGS:
+            for client, _, timeout in self.clients():
+                with self.subTest(client=client, beginning=beginning), self.time_passes_with_a_follower():
+                    hasty = self.pool.submit(client.post, self.url, timeout=timeout(HASTY))
+                    connection = self.accept(beginning)
+                    patient = self.pool.submit(client.post, self.url, timeout=timeout(PATIENCE))
+                    error = self.give_up(hasty)
+                    self.assertTrue(beginning > len(HEAD) or known(error).sent)
+                    connection.sendall(WHOLE[beginning:])
+                    self.assertEqual(patient.result().content, b"green")
+
+    def test_the_request_ends_with_its_last_caller(self):
+        for beginning, count in product(BEGINNINGS, (1, 2)):
+            for client, _, timeout in self.clients():
+                ask = partial(self.pool.submit, client.post, self.url)
+                with self.subTest(client=client, beginning=beginning, count=count):
+                    with self.time_passes_with_a_follower() if count > 1 else mock.patch.dict({}):
+                        callers = [ask(timeout=timeout(HASTY))]
+                        connection = self.accept(beginning)
+                        while count > 1 and not callers[0].done():  # until one has waited as that time ends
+                            callers.append(ask(timeout=timeout(4 * HASTY)))
+                            self.give_up(callers[-1])
+                        self.give_up(callers[0])
+                    self.assert_closed(connection)
+
+    def test_a_stream_that_is_closed_ends_at_once_though_it_has_no_timeout(self):
+        for client, _, _ in self.clients():
+            if isinstance(client, requests.Session):
+                opened = self.pool.submit(client.post, self.url, stream=True)
+            else:
+                opened = self.pool.submit(
+                    client.send, client.build_request("POST", self.url, timeout=None), stream=True
+                )
+            connection = self.accept(len(HEAD))
+            opened.result().close()
+            self.assert_closed(connection)
+
+    def test_a_programs_own_trace_sees_its_request(self):
+        events = []
+        with onceflight.httpx.Client(trust_env=False, timeout=PATIENCE) as client:
+            extensions = {"trace": lambda event, _: events.append(event)}
+            asked = self.pool.submit(client.post, self.url, extensions=extensions)
+            self.accept(len(WHOLE))
+            self.assertIs(asked.result().request.extensions["trace"], extensions["trace"])
+        self.assertIn("connection.connect_tcp.complete", events)
+
+
+class Tasks(Case):
+    def run_each(self, main):
+        for backend, beginning in product(("asyncio", "trio"), BEGINNINGS):
+
+            async def with_a_client():
+                async with onceflight.httpx.AsyncClient(trust_env=False, timeout=PATIENCE) as client:
+                    with anyio.fail_after(PATIENCE):
+                        async with anyio.create_task_group() as tasks:
+                            await main(client, tasks, beginning)
+
+            with self.subTest(backend=backend, beginning=beginning):
+                anyio.run(with_a_client, backend=backend)
+
+    def start(self, client, tasks, **arguments):
+        """Returns the scope that cancels a caller, and a list that gets its outcome."""
+        scope, had = anyio.CancelScope(), []
+
+        async def ask():
+            with scope:
+                try:
+                    return had.append((await client.post(self.url, **arguments)).content)
+                except httpx.ReadTimeout:
+                    return had.append("timeout")
+            had.append("cancelled")
+
+        tasks.start_soon(ask)
+        return scope, had
+
+    async def until(self, condition):
+        while not condition():
+            await anyio.sleep(0.001)
+
+    def test_a_task_that_is_cancelled_leaves_the_request_to_the_other(self):
+        async def main(client, tasks, beginning):
+            scope, first = self.start(client, tasks)
+            connection = await anyio.to_thread.run_sync(self.accept, beginning)
+            _, second = self.start(client, tasks)
+            await self.until(lambda: client.coalesce.table.stats().waiting)
+            scope.cancel()
+            await self.until(lambda: first)
+            connection.sendall(WHOLE[beginning:])
+            await self.until(lambda: second)
+            self.assertEqual(first + second, ["cancelled", b"green"])
+
+        self.run_each(main)
+
+    def test_a_timeout_is_its_tasks_alone(self):
+        goes_on = Flight.goes_on
+
+        async def main(client, tasks, beginning):
+            def once_it_is_followed(flight, until):
+                while not flight.followers() and not flight.is_over:
+                    time.sleep(0.001)
+                return goes_on(flight, until)
+
+            async def follow():
+                async with onceflight.httpx.AsyncClient(coalesce=client.coalesce, timeout=PATIENCE) as other:
+                    other._number = client._number
+                    return (await other.post(self.url)).content
+
+            def serve_and_follow():  # on threads, since the loop stands still until somebody follows
+                return self.accept(beginning), self.pool.submit(anyio.run, follow)
+
+            with mock.patch.object(Flight, "goes_on", once_it_is_followed):
+                served = self.pool.submit(serve_and_follow)
+                _, first = self.start(client, tasks, timeout=httpx.Timeout(PATIENCE, read=HASTY))
+                await self.until(lambda: first and served.done())
+                connection, second = served.result()
+                connection.sendall(WHOLE[beginning:])
+                await self.until(second.done)
+            self.assertEqual([*first, second.result()], ["timeout", b"green"])
+
+        self.run_each(main)
+
+    def test_the_request_ends_with_its_last_task(self):
+        async def main(client, tasks, beginning):
+            for count in (1, 2):
+                callers = [self.start(client, tasks)]
+                connection = await anyio.to_thread.run_sync(self.accept, beginning)
+                callers += [self.start(client, tasks) for _ in range(count - 1)]
+                await self.until(lambda: client.coalesce.table.stats().waiting == count - 1)
+                for scope, had in callers:
+                    scope.cancel()
+                    await self.until(lambda: had)
+                await anyio.to_thread.run_sync(self.assert_closed, connection)
+
+        self.run_each(main)
+
+
+if __name__ == "__main__":
+    unittest.main(argv=[sys.argv[0], *sys.argv[1:]])
