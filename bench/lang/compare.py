@@ -25,7 +25,7 @@ PATIENCE = 300  # seconds a run
 RATIO = HERE / "ratio.txt"
 SLACK = 1.15
 TRIES = 3
-OWN = ("onceflight", "onceflight begin", "pure")  # no packages
+OWN = ("onceflight", "onceflight begin", "onceflight @dedupe", "pure")  # no packages
 
 
 class Work(NamedTuple):

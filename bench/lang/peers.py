@@ -87,6 +87,27 @@ class Onceflight:
         self.cycles = each(self.run)
 
 
+class OnceflightDedupe:
+    def __init__(self):
+        package = importlib.import_module("onceflight")
+        self._work = respond
+
+        @package.dedupe(package.Table(), key=lambda key: key, scope="bench")
+        def call(key):
+            return self._work()
+
+        self._call = call
+
+    def cycles(self, keys):
+        call = self._call
+        for key in keys:
+            call(key)
+
+    def run(self, key, work):
+        self._work = work
+        return self._call(key)
+
+
 class PurePython(Pure):
     def __init__(self):
         super().__init__()
@@ -148,6 +169,7 @@ class Cachetools:
 CONTESTANTS = {
     "onceflight": Onceflight,
     "onceflight begin": OnceflightBegin,
+    "onceflight @dedupe": OnceflightDedupe,
     "pure": PurePython,
     "cachetools": Cachetools,
     "coalescer": Coalescer,

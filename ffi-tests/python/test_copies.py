@@ -1,11 +1,9 @@
 """Whose object is it? What a caller may change is copied for the others."""
 
-import gc
 import threading
 import unittest
 
 from onceflight import NotKept, Table, _copies, dedupe
-from onceflight._sizes import size_of
 
 from support import Thread, until_waiting
 
@@ -83,27 +81,6 @@ class Copies(unittest.TestCase):
     def test_what_nobody_changes_is_shared(self):
         for value in (b"", "", 1, None, [], {}, (1, 2), object()):
             self.assertIsNone(_copies.copier_of(value, False))
-
-
-class Sizes(unittest.TestCase):
-    def test_objects_count_by_what_they_take(self):
-        class Page:
-            def __init__(self):
-                self.parts = [b"x" * 1000 for _ in range(1000)]
-
-        for value in (b"x" * 1_000_000, [b"x" * 1000] * 1000, {n: "x" * 1000 for n in range(1000)}, Page()):
-            with self.subTest(type(value)):
-                self.assertTrue(0.9e6 < size_of(value) < 1.5e6, size_of(value))
-
-    def test_the_limit_holds_for_objects(self):
-        with Table(completed_ttl=60, max_completed_bytes=10_000_000) as table:
-            for key in range(30):
-                table.run(key, lambda: [b"x" * 1000 for _ in range(1000)])
-            self.assertTrue(8e6 < table.stats().completed_bytes < 11e6, table.stats())
-            table.run(29, self.fail)
-            table.close()
-            gc.collect()
-            self.assertEqual(table._objects.bytes, 0)
 
 
 if __name__ == "__main__":

@@ -1,15 +1,17 @@
 """@dedupe: one function never gets another's results, and one call never another's."""
 
+import asyncio
 import functools
 import math
 import sys
 import threading
 import unittest
+import warnings
 
 from onceflight import Mismatch, Table, _owners, dedupe
 
 from stores import Sqlite
-from support import PATIENCE, Thread
+from support import PATIENCE, Thread, until_waiting
 
 once = functools.partial(dedupe, key=str)
 
@@ -286,7 +288,84 @@ class Terms(unittest.TestCase):
             self.assertEqual(table.run("math@2\x004", self.fail), 2)
 
 
+class Corrections(Sqlite, unittest.TestCase):
+    def tables(self):
+        return Table(completed_ttl=60), self.table()
+
+    def test_a_day_is_forgotten_or_renewed(self):
+        for table in self.tables():
+            rows = {"May": 1, "June": 1}
+            load = dedupe(table, key=lambda day, verbose=False: day, scope="load")(lambda day, verbose=False: rows[day])
+            other = once(table, scope="other")(rows.get)
+            self.assertEqual([load("May"), load("June"), other("May")], [1, 1, 1])
+            rows.update(May=2, June=2)
+            load.forget(day="May")
+            self.assertEqual([load("May"), load("June"), other("May")], [2, 1, 1])
+            self.assertEqual([load.renew("June", verbose=True), load("June")], [2, 2])
+
+    def test_tasks(self):
+        async def main(table):
+            @once(table, scope="load")
+            async def load(day):
+                return next(rows)
+
+            rows = iter(range(9))
+            return [await step("May") for step in (load, load, load.forget, load, load.renew, load)]
+
+        for table in self.tables():
+            self.assertEqual(asyncio.run(main(table)), [0, 0, None, 1, 2, 2])
+
+    def test_a_renewal_gets_no_result_of_work_that_began_before(self):
+        table, began, results = self.table(), threading.Event(), iter(["old", "corrected"])
+
+        @once(table, scope="load")
+        def load(day):
+            if not began.is_set():
+                began.set()
+                until_waiting(table, 1)
+            return next(results)
+
+        first = Thread(load, "May")
+        began.wait(PATIENCE)
+        self.assertEqual([load.renew("May"), first.result(), load("May")], ["corrected", "old", "corrected"])
+
+    def test_a_method_is_forgotten_for_one_object(self):
+        ada, bob = Mail("ada"), Mail("bob")
+        before = ada.read("inbox"), bob.read("inbox")
+        Mail.read.forget(ada, "inbox")
+        self.assertEqual([ada.read("inbox") is before[0], bob.read("inbox") is before[1]], [False, True])
+
+    def test_the_tables_forget_says_what_to_write(self):
+        for table in self.tables():
+            decorated = once(table)(plain)
+            decorated(7)
+            with self.assertWarnsRegex(RuntimeWarning, r"call plain\.forget\(") as caught:
+                table.forget("7")
+            self.assertEqual(caught.filename, __file__)
+            table.run("7", list)
+            with warnings.catch_warnings():
+                warnings.simplefilter("error")
+                table.forget("7")  # the table's own
+                table.forget("8")
+
+
 class OverAStore(Sqlite, unittest.TestCase):
+    def test_a_module_with_a_name_that_was_made_up_is_a_warning(self):
+        table = self.table()
+        for module, file, count in (
+            ("prefix_3f2a_sales", "dags/sales.py", 1),
+            ("dags.sales", "dags/sales.py", 0),
+            ("dags", "dags/__init__.py", 0),
+            ("__main__", "dags/sales.py", 0),
+        ):
+            names = {"__name__": module, "__file__": file}
+            exec("def load(day): pass", names)
+            with warnings.catch_warnings(record=True) as caught:
+                warnings.simplefilter("always")
+                once(table)(names["load"])
+                once(table, scope="load")(names["load"])
+            self.assertEqual([f"scope='{module}.load'" in str(each.message) for each in caught], [True] * count)
+
     def test_objects_that_share_results_are_a_warning(self):
         class Shop:
             @dedupe(self.table(), key=lambda self, order: order, scope=None)

@@ -2,13 +2,20 @@
 
 import enum
 import uuid
+from dataclasses import dataclass
+from datetime import date, datetime
+from decimal import Decimal
 from numbers import Integral
+from pathlib import Path
+from types import SimpleNamespace
 from unittest import TestCase, main
 
 from onceflight import Table, dedupe, fingerprint, request_key
 from onceflight._keys import to_key
+from onceflight._names import shortened, to_name
 from onceflight.wsgi import Idempotency
 
+from stores import Sqlite, on_every_store
 from support import onceflight
 
 ID = uuid.UUID("12345678-1234-5678-1234-567812345678")
@@ -59,6 +66,24 @@ KEYS = [
     (("a", ("b", b"c")), b"\xfftuple:1:a13:\xfftuple:1:b1:c"),
 ]
 
+
+@dataclass
+class Question:
+    text: str
+
+
+VALUES = [
+    (True, b"\xffTrue"),
+    (1.5, b"\xfffloat:3:1.5"),
+    ("\udcff", b"\xed\xb3\xbf"),
+    (date(2026, 5, 7), b"\xffdate:10:2026-05-07"),
+    (["a", None], b"\xfflist:1:a5:\xffNone"),
+    ({"b", "a"}, b"\xffset:1:a1:b"),
+    ({"b": None, "a": "x"}, b"\xffdict:13:\xfftuple:1:a1:x17:\xfftuple:1:b5:\xffNone"),
+    (Plain.ONE, b"\xffenum:5:Plain3:ONE"),
+    (Question("a"), b"\xffdataclass:8:Question25:\xffdict:16:\xfftuple:4:text1:a"),
+]
+
 NO_KEYS = [True, 1.5, None, Plain.ONE, {1: 2}, [1], {1}, object(), int, ("a", None), ("a", (True,))]
 
 
@@ -72,16 +97,22 @@ class Keys(TestCase):
         keys = ["7", 7, ("7",), (7,), ("7", ""), ("", "7"), (("7",),), "12", ("1", "2"), ID, str(ID), ID.hex, ID.int]
         self.assertEqual(len({to_key(key) for key in keys}), len(keys))
 
-    def test_the_rest_is_refused_wherever_it_may_come(self):
+    def test_a_principal_or_a_field_is_nothing_else(self):
+        for key in NO_KEYS:
+            for call in (lambda: fingerprint(key), lambda: request_key("GET", "/", [("Accept", key)])):
+                with self.subTest(key=key), self.assertRaisesRegex(TypeError, "[Pp]ass .*text"):
+                    call()
+
+    def test_what_is_no_value_is_refused_wherever_it_may_come(self):
+        itself = []
+        itself.append(itself)
         with Table() as table:
-            for key in NO_KEYS:
+            for key in (None, ("a", None), object(), int, [object()], itself, self.fail, SimpleNamespace(a=lambda: 1)):
                 calls = [
                     lambda: table.run(key, self.fail),
                     lambda: table.begin(key),
                     lambda: table.forget(key),
                     lambda: dedupe(table, key=lambda it: (1, it))(self.fail)(key),
-                    lambda: fingerprint(key),
-                    lambda: request_key("GET", "/", [("Accept", key)]),
                 ]
                 if key is not None:
                     calls.append(lambda: table.begin("k", fingerprint=key))
@@ -89,6 +120,30 @@ class Keys(TestCase):
                     with self.subTest(key=key), self.assertRaisesRegex(TypeError, "[Pp]ass .*text"):
                         call()
             self.assertEqual(table.stats().leads, 0)
+
+    def test_the_bytes_of_values(self):
+        for key, expected in KEYS + VALUES:
+            with self.subTest(key=key):
+                self.assertEqual(to_name(key), expected)
+        self.assertEqual(
+            shortened(b"a" * 1_000_000),
+            b"a" * 100 + b"\xffsha256:cdc76e5c9914fb9281a1c7e284d73e67f1809a48a497200e046d39ccc7112cd0",
+        )
+
+    def test_any_value_is_a_key_of_its_own(self):
+        def values():
+            chat = [{"role": "user", "content": "Tea?", "name": None}]
+            return [
+                *(key for key, _ in VALUES), 1, "1", "1.5", [1.5], (1.5,), {1.5}, [], chat, chat * 2,
+                datetime(2026, 5, 7),
+                Decimal("1.5"), Path("a"), "a", Question("b"), SimpleNamespace(a=1), SimpleNamespace(a=2), range(3),
+            ]  # fmt: skip
+
+        with Table(completed_ttl=60) as table:
+            for number, key in enumerate(values()):
+                self.assertEqual(table.run(key, lambda: number, fingerprint=key), number, key)
+            for number, key in enumerate(values()):
+                self.assertEqual(table.run(key, self.fail, fingerprint=key), number, key)
 
     def test_no_call_gets_the_result_of_another(self):
         with Table(completed_ttl=60) as table:
@@ -113,8 +168,6 @@ class Keys(TestCase):
             for option in options:
                 self.assertEqual(search(option=option), {"option": option})
             self.assertEqual(table.stats().leads, 5 + len(options))
-            with self.assertRaisesRegex(TypeError, "json.dumps"):
-                search(colour=[1])
 
     def test_integers_tell_payloads_apart(self):
         with Table(completed_ttl=60) as table:
@@ -127,6 +180,28 @@ class Keys(TestCase):
         http = Idempotency(lambda environ, start: [], "memory:", principal=lambda environ: 7)
         names = {http.name_of("k", "/", principal=principal) for principal in (7, "7", b"\0" * 7, 10**18, ID)}
         self.assertEqual(len(names), 5)
+
+
+@on_every_store
+class Lengths(Sqlite, TestCase):
+    def test_a_key_and_a_payload_have_any_length(self):
+        for table in (Table(completed_ttl=60), self.table()):
+            length = dedupe(table, key=str, fingerprint=str, scope=self.key())(lambda text: made.append(1) or len(text))
+            for text in (self.key() * times for times in (2000, 2048, 2049, 100_000)):
+                made = []
+                self.assertEqual([length(each) - len(text) for each in (text, text + ".", text)], [0, 1, 0])
+                length.forget(text)
+                length(text)
+                self.assertEqual(len(made), 3)
+                table.begin(text).complete(b"read")
+                self.assertEqual(table.begin(text).data, b"read")
+
+    def test_a_limit_that_was_set_stays_one(self):
+        table, key = self.table(max_key_len=100_000), self.key() * 3000
+        table.run(key, lambda: 1)
+        self.assertEqual(table.look_up(key).key, key.encode())
+        with self.assertRaises(onceflight.TooLarge):
+            table.run(key * 2, self.fail)
 
 
 class Contents(TestCase):

@@ -1,17 +1,24 @@
 """Results that others can't have: their caller gets them, all others are told why, and the work is done once."""
 
 import asyncio
+import dataclasses
+import enum
 import functools
 import io
+import json
+import pickle
+import subprocess
+import sys
 import tempfile
 import unittest
 import warnings
+from collections import namedtuple
 from unittest import mock
 
-from onceflight import CalleeFailed, NotKept, Table, _callee, dedupe
+from onceflight import CalleeFailed, NotKept, Table, _callee, _records, dedupe, typed_json
 
 from stores import Sqlite, Thread, on_every_store
-from support import until_waiting
+from support import PATIENCE, until_waiting
 
 
 async def fetch():
@@ -205,6 +212,95 @@ class OverAStore(Sqlite, unittest.TestCase):
             table.run(key, object)
         with mock.patch("onceflight._records.NOT_KEPT", "unknown"), self.assertRaises(CalleeFailed):
             self.table().run(key, self.fail)
+
+
+class Words:
+    """A serializer that writes only text."""
+
+    dumps, loads = staticmethod(str.encode), staticmethod(bytes.decode)
+
+
+def define(kind):
+    """As the code of this version has it."""
+    kind.__module__ = __name__
+    return mock.patch.dict(globals(), {kind.__name__: kind})
+
+
+def report(*fields):
+    return dataclasses.make_dataclass("Report", fields)
+
+
+@on_every_store
+class ForOthers(Sqlite, unittest.TestCase):
+    def test_a_finished_process(self):
+        key, command = self.key(), [sys.executable, "-c", "print(7); exit(3)"]
+        for work in (lambda: subprocess.run(command, capture_output=True), self.fail):
+            done = self.table().run(key, work)
+            self.assertEqual((done.args, done.returncode, done.stdout, done.stderr), (command, 3, b"7\n", b""))
+
+    def test_what_needs_no_serializer(self):
+        for value in (None, 7, True):
+            key = self.key()
+            with self.assertWarnsRegex(RuntimeWarning, "others get the result as typed_json"):
+                self.assertIs(self.table(serializer=Words).run(key, lambda: value), value)
+            self.assertIs(self.table(serializer=Words).run(key, self.fail), value)
+            # An earlier release reads only these, and doesn't run the work either.
+            self.assertEqual(json.loads(self.table().begin(key).data)["kind"], _records.NOT_KEPT)
+
+    def test_data_stays_with_the_programs_serializer(self):
+        table, key = self.table(serializer=Words), self.key()
+        with self.assertWarns(RuntimeWarning):
+            table.run(key, lambda: ["a secret"])
+        self.assertNotIn(b"secret", table.begin(key).data)
+
+
+@on_every_store
+class OfEarlierCode(Sqlite, unittest.TestCase):
+    def stored(self, **options):
+        table, key, old = self.table(**options), self.key(), report("rows")
+        with define(old):
+            table.run(key, lambda: old(1))
+        return table, key
+
+    def test_what_cannot_be_read_is_made_anew_once(self):
+        changes = [
+            (typed_json, report("rows"), [1], report("rows", "day"), [2, 3]),
+            (typed_json, namedtuple("Row", "a"), [1], namedtuple("Row", "a b"), [2, 3]),
+            (typed_json, enum.Enum("State", "DONE"), [1], enum.Enum("State", "LOADED"), [1]),
+            (typed_json, report("rows"), [1], namedtuple("Renamed", "rows"), [2]),
+            (pickle, report("rows"), [1], namedtuple("Renamed", "rows"), [2]),
+        ]
+        for serializer, old, before, new, after in changes:
+            for run in (Table.run, lambda table, *work: asyncio.run(table.aio.run(*work))):
+                table, key = self.table(serializer=serializer), self.key()
+                with define(old):
+                    table.run(key, lambda: old(*before))
+                with self.subTest(new), define(new), self.assertLogs("onceflight"):
+                    self.assertEqual(run(table, key, lambda: new(*after)), new(*after))
+                    self.assertEqual(run(table, key, self.fail), new(*after))
+
+    def test_a_caller_that_is_late_does_not_drop_the_new_result(self):
+        (table, key), new, do = self.stored(), report("rows", "day"), Table._do
+        late = self.table()
+
+        def after_the_other(step):
+            if type(step).__name__ == "Drop":
+                table.run(key, lambda: new(2, 3), timeout=PATIENCE)
+            return do(late, step)
+
+        with define(new), mock.patch.object(late, "_do", after_the_other), self.assertLogs("onceflight"):
+            self.assertEqual(late.run(key, self.fail), new(2, 3))
+
+    def test_at_most_once_repeats_nothing(self):
+        table, key = self.stored(at_most_once=True)
+        with define(report("rows", "day")), self.assertRaisesRegex(ValueError, "has no day.*forget"):
+            table.run(key, self.fail)
+
+    def test_a_module_that_is_not_imported_yet_repeats_nothing(self):
+        table, key = self.stored()
+        with mock.patch.dict(sys.modules), self.assertRaisesRegex(ValueError, "import its module"):
+            del sys.modules[__name__]
+            table.run(key, self.fail)
 
 
 class UsedUp(unittest.TestCase):

@@ -219,7 +219,16 @@ class Lifetimes(unittest.TestCase):
             raise KeyboardInterrupt
 
         with unittest.mock.patch.object(_run, "Response", interrupted), self.assertRaises(KeyboardInterrupt):
+            table.run("k", self.fail, timeout=PATIENCE)
+        free = _run.raw_free
+
+        def freed(pointer):
+            free(pointer)
+            raise KeyboardInterrupt
+
+        with unittest.mock.patch.object(_run, "raw_free", freed), self.assertRaises(KeyboardInterrupt):
             table.run("k", self.fail)
+        self.assertEqual([grant.event.response for grant in table._spares if grant.event.response], [])
         one, other = table.begin("a"), table.begin("b")
         other.complete(b"b")
         one.complete(b"a")
@@ -417,9 +426,9 @@ class Lifetimes(unittest.TestCase):
 
             def __del__(self):
                 try:
-                    table.run("k", lambda: "from a finalizer", ttl=600)
+                    table.run("k", lambda: "from a finalizer", ttl=600, timeout=0.01)
                     table.forget("k")
-                except onceflight.WouldDeadlock:
+                except (onceflight.WouldDeadlock, onceflight.Timeout):
                     pass  # the collection came inside the flight
 
         def work():

@@ -1,9 +1,6 @@
 """Waits that can't end are refused, those that can are not, and those that take long are logged."""
 
 import asyncio
-import code
-import contextlib
-import io
 import os
 import threading
 import unittest
@@ -16,13 +13,7 @@ from onceflight import Table, WouldDeadlock, _waits
 from support import PATIENCE, Thread, until, until_waiting
 
 SOON = mock.patch.multiple(_waits, FIRST=0.05)  # a second look comes soon
-
-
-def refused(call):
-    try:
-        return call()
-    except WouldDeadlock as error:
-        return str(error)
+LOGGED = mock.patch.multiple(_waits, LONG=0.1)
 
 
 class Threads(unittest.TestCase):
@@ -47,20 +38,16 @@ class Threads(unittest.TestCase):
             second.cancel()
             self.assertEqual((table._core.leading, _waits._waits), ({}, {}))
 
-    def test_through_a_pool(self):
-        def by_result(pool):
-            return pool.submit(table.run, "page", self.fail).result()
+    def test_a_leader_that_joins_a_thread_is_named_in_the_log(self):
+        with SOON, LOGGED, Table() as table, self.assertLogs("onceflight") as logged:
 
-        def by_exit(pool):
-            with ThreadPoolExecutor(1) as inner:
-                inner.submit(lambda: told.append(refused(lambda: table.run("page", self.fail))))
-            return told[0]
+            def work():
+                inner = Thread(table.run, "page", self.fail)
+                until(lambda: logged.records, "a line")
+                return inner
 
-        for through in (by_result, by_exit):
-            told = []
-            with self.subTest(through.__name__), SOON, Table() as table, ThreadPoolExecutor(1) as pool:
-                got = refused(lambda: Thread(table.run, "page", lambda: through(pool)).result())
-                self.assertRegex(got, "would never end.*'page' is led by the thread 'Thread-")
+            Thread(table.run, "page", work).result().result()
+        self.assertRegex(logged.output[0], r"'page', which is led by the thread 'Thread-.*test_waits\.py:\d+$")
 
     def test_another_thread_may_wait_for_what_goes_on(self):
         with SOON, Table() as table, ThreadPoolExecutor(1) as pool:
@@ -75,25 +62,8 @@ class Threads(unittest.TestCase):
             self.assertEqual(table.run("page", work), "made")
             self.assertEqual(others[0].result(), "made")
 
-    def test_a_finalizer_that_interrupts_a_begin_cannot_wait_for_it(self):
-        """The library has given the lead, and nobody knows yet whose it is."""
-        for call in (lambda: table.run("page", lambda: "made", ttl=60), lambda: table.begin("page", ttl=60)):
-            told = []
-
-            def begins(request, grant):
-                code = probe(request, grant)
-                if code == _waits._native.LEAD:
-                    told.append(refused(lambda: table.run("page", self.fail)))
-                return code
-
-            with SOON, Table() as table:
-                probe = table._probe
-                with mock.patch.object(table, "_probe", begins):
-                    call()
-            self.assertRegex(str(told), "interrupted while it began the key 'page'")
-
     def test_a_long_wait_is_logged_once_with_its_leader(self):
-        with SOON, mock.patch.object(_waits, "LONG", 0.1), Table() as table:
+        with SOON, LOGGED, Table() as table:
             gate = threading.Event()
             with self.assertLogs("onceflight") as logged:
                 leader = Thread(table.run, "page", lambda: gate.wait(PATIENCE))
@@ -105,7 +75,7 @@ class Threads(unittest.TestCase):
             self.assertEqual([thread.result() for thread in (leader, *followers)], [True] * 4)
             self.assertEqual(len(logged.output), 1)
             self.assertRegex(
-                logged.output[0], r"'page', which is led by the thread .*, since \d\d:\d\d:\d\d, from .*capi\.py:"
+                logged.output[0], r"'page', which is led by the thread .*, since \d\d:\d\d:\d\d, from .*test_waits\.py:"
             )
 
             with self.assertLogs("onceflight") as logged:
@@ -117,109 +87,61 @@ class Threads(unittest.TestCase):
             self.assertRegex(logged.output[0], r"'order', which is led since \S+, from .*test_waits\.py:\d+")
 
 
-class Notebook(unittest.TestCase):
-    CELL = 'work = table.begin("report")\npages = 42 / parts\nwork.complete(b"")\n'
-
-    def run_cells(self, table, *cells):
-        """Says how the last one ended."""
-        notebook = code.InteractiveInterpreter({"table": table, "parts": 0, "threading": threading})
-        with SOON, contextlib.redirect_stderr(io.StringIO()) as said:
-            for cell in cells:
-                notebook.runsource(cell, symbol="exec")
-        return said.getvalue().splitlines()[-1], notebook.locals
-
-    def test_a_cell_that_is_run_again_hears_which_variable_has_the_lead(self):
-        with Table() as table:
-            error, _ = self.run_cells(table, self.CELL, "parts = 1", self.CELL)
-            self.assertRegex(
-                error,
-                r"WouldDeadlock: only the variable 'work' has the lead of the key 'report'.*<input>:1.*work\.abandon",
-            )
-
-    def test_a_cell_waits_for_a_thread_of_another(self):
-        for settles in ("lambda: work.complete(b'done')", "work.complete, [b'done']"):
-            with self.subTest(settles), Table() as table:
-                start = f"threading.Timer(0.3, {settles}).start()"
-                _, names = self.run_cells(table, self.CELL, start, 'got = table.begin("report").data')
-                self.assertEqual(names["got"], b"done")
-
-
 class Tasks(unittest.TestCase):
-    def page_that_needs_itself(self, ask):
+    def test_a_ring_of_tasks_is_refused(self):
+        async def main(table):
+            async def work(number):
+                while table.stats().in_flight < 3:
+                    await asyncio.sleep(0)
+                return await table.aio.run((number + 1) % 3, self.fail)
+
+            ring = [table.aio.run(number, partial(work, number)) for number in range(3)]
+            return await asyncio.wait_for(asyncio.gather(*ring, return_exceptions=True), PATIENCE)
+
+        with Table() as table:
+            self.assertEqual([type(each) for each in asyncio.run(main(table))], [WouldDeadlock] * 3)
+
+    def test_the_log_says_that_the_work_has_started_the_caller(self):
+        async def main(ask):
+            async def work():
+                inner = asyncio.ensure_future(ask())
+                while not logged.records:
+                    await asyncio.sleep(0.01)
+                return [inner]
+
+            await (await asyncio.wait_for(table.aio.run("page", work), PATIENCE))[0]
+
+        for ask in (lambda: table.aio.run("page", self.fail), lambda: asyncio.to_thread(table.run, "page", self.fail)):
+            with SOON, LOGGED, Table() as table, self.assertLogs("onceflight") as logged:
+                asyncio.run(main(ask))
+            self.assertRegex(logged.output[0], "'page', which is led by the task .*That work has started this caller")
+
+    def test_a_time_limit_within_the_work_may_end_a_task_of_it(self):
         async def work():
-            return await ask(lambda: table.aio.run("page", work))
+            inner = asyncio.ensure_future(table.aio.run("page", self.fail))
+            with self.assertRaises(asyncio.TimeoutError):
+                await asyncio.wait_for(inner, 0.1)
+            return "made"
 
         with SOON, Table() as table:
-            return refused(lambda: asyncio.run(asyncio.wait_for(table.aio.run("page", work), PATIENCE)))
+            self.assertEqual(asyncio.run(table.aio.run("page", work)), "made")
 
-    def test_through_other_tasks(self):
-        async def gathered(run):
-            return await asyncio.gather(run())
+    def test_each_of_many_waits_checks_its_leader_once(self):
+        """Catches checks that stop the loop, since each does more the more tasks there are."""
 
-        async def later(run):
-            task = asyncio.ensure_future(run())
-            await asyncio.sleep(0.01)
-            return await task
+        async def main(table):
+            lead = table.begin("page")
+            tasks = [asyncio.ensure_future(table.aio.begin("page")) for _ in range(1000)]
+            while looks.call_count < 3 * len(tasks):
+                await asyncio.sleep(0.01)
+            lead.complete(b"")
+            await asyncio.gather(*tasks)
 
-        async def waited(run):
-            done, _ = await asyncio.wait({asyncio.ensure_future(run())})
-            return done.pop().result()
-
-        async def shielded(run):
-            return await asyncio.shield(run())
-
-        async def timed(run):
-            return await asyncio.wait_for(run(), 600)
-
-        async def grouped(run):
-            try:
-                async with asyncio.TaskGroup() as group:
-                    group.create_task(run())
-            except BaseException as errors:
-                raise errors.exceptions[0] from None
-
-        async def in_a_thread(run):
-            return await asyncio.get_running_loop().run_in_executor(None, lambda: asyncio.run(run()))
-
-        ways = [gathered, later, waited, shielded, timed, in_a_thread]
-        for ask in ways + ([grouped] if hasattr(asyncio, "TaskGroup") else []):
-            with self.subTest(ask.__name__):
-                self.assertRegex(self.page_that_needs_itself(ask), "would never end.*'page' is led by the task")
-
-    def test_a_time_limit_may_end_it(self):
-        """One within the work. One around it would end the work, too."""
-
-        async def waited(run):
-            return await asyncio.wait_for(run(), 0.1)
-
-        async def task(run):
-            return await asyncio.ensure_future(waited(run))
-
-        async def shielded(run):
-            return await asyncio.wait_for(asyncio.shield(run()), 0.1)
-
-        async def within(run):
-            async with asyncio.timeout(0.1):
-                return await run()
-
-        async def later(ask, run):
-            try:
-                return await ask(run)
-            except asyncio.TimeoutError:
-                return "the time is over"
-
-        for ask in [waited, task, shielded] + ([within] if hasattr(asyncio, "timeout") else []):
-            with self.subTest(ask.__name__):
-                self.assertEqual(self.page_that_needs_itself(partial(later, ask)), "the time is over")
-
-        async def limited_around():
-            async def work():
-                return await asyncio.ensure_future(table.aio.run("page", work))
-
-            return await asyncio.wait_for(table.aio.run("page", work), 20)
-
-        with Table() as table, self.assertRaisesRegex(WouldDeadlock, "would never end"):
-            asyncio.run(limited_around())
+        watched = partial(mock.patch.object, _waits.Wait, autospec=True)
+        with SOON, Table() as table, watched("look", side_effect=_waits.Wait.look) as looks:
+            with watched("_is_stuck", side_effect=_waits.Wait._is_stuck) as checks:
+                asyncio.run(main(table))
+        self.assertEqual(checks.call_count, 1000)
 
     def test_a_task_that_nobody_awaits_may_wait(self):
         async def main():

@@ -11,13 +11,17 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Dict, Optional, Tuple, Type, cast
 
 from . import _events, _fork, _native
-from ._native import E_FORKED, E_TIMEOUT, Core, Key, check, lib, quick, to_key
+from ._names import KEY_LEN, shortened, to_name
+from ._native import E_FORKED, E_TIMEOUT, Core, check, lib, quick
 from ._objects import Objects
+from ._request import make_request
+from ._warn import warn
 from .errors import Closed, OnceflightError, error_for
 from .outcome import ASKED, Grant, Response
 
 if TYPE_CHECKING:
     from ._records import Serializer
+    from .dedupe import Names
 
 
 class _OnFirstUse:
@@ -50,6 +54,7 @@ class Base:
         self._durable = not _native.in_memory(url)
         self._serializer = serializer
         self._scopes: Dict[str, Any] = {}
+        self._functions: weakref.WeakValueDictionary[bytes, Names] = weakref.WeakValueDictionary()
         self._closed = False
         self._inherited: Any = None
         self._start()
@@ -64,7 +69,9 @@ class Base:
 
     def _start(self) -> None:
         """What belongs to one process."""
-        self._objects = Objects(self._max_completed, self._max_completed_bytes)
+        self._objects = Objects(
+            self._max_completed, self._max_completed_bytes, self._settings["max_completed_bytes"] is None
+        )
         self._probes = 0
         self._probes_lock = threading.RLock()
         self._pumps: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, Any] = weakref.WeakKeyDictionary()
@@ -79,11 +86,50 @@ class Base:
         self._inherited = self._inherited, core, self._objects, self._pumps, self._spares
         self._start()
 
-    def forget(self, key: Key) -> None:
+    def forget(self, key: object) -> None:
         """Drops a result that is kept. If the key is in flight in memory, callers that wait still get its result, and
         the next caller leads anew. Over a store, a key in flight stays as it is, and its result is kept.
+
+        A function with ``@dedupe`` has keys of its own, and its own ``forget``.
         """
-        name = to_key(key)
+        name = self._name(key)
+        if self._functions and not self._has(name):
+            self._point_to_function(to_name(key))
+        self._forget(name)
+
+    def _point_to_function(self, key: bytes) -> None:
+        """Only warns: two functions may have the same key, and one of them may be a payment."""
+        for names in filter(None, [each() for each in self._functions.valuerefs()]):
+            is_per_object = names.owners is not None and not self._durable
+            if is_per_object or self._has(self._name(names.prefix + key)):
+                title = names.title
+                warn(f"table.forget drops no result of {title}, which has keys of its own: call {title}.forget(...)")
+                return
+
+    def _has(self, name: bytes) -> bool:
+        if not self._durable:
+            return name in self._objects.kept or name in self._core.leading
+        while is_child(code := self._core.calls.stored(self._core.pointer, name, len(name))):
+            pass
+        return check(code) == 1
+
+    def _name(self, key: object) -> bytes:
+        """A ``max_key_len`` that the program has set stays a limit."""
+        name = key.encode() if type(key) is str and key.isascii() else key if type(key) is bytes else to_name(key)
+        return shortened(name) if len(name) > KEY_LEN and self._settings["max_key_len"] is None else name
+
+    def _ask_for(
+        self,
+        name: bytes,
+        timeout: Optional[float],
+        ttl: Optional[float],
+        lease: Optional[float],
+        fingerprint: object,
+        flags: int = 0,
+    ) -> _native.Request:
+        return make_request(name, timeout, ttl, lease, None if fingerprint is None else self._name(fingerprint), flags)
+
+    def _forget(self, name: bytes) -> None:
         while True:
             self._objects.forget(name)
             code = self._core.calls.forget(self._core.pointer, name, len(name))

@@ -24,6 +24,7 @@ drops no other response and no flight, since another caller may have begun again
 from __future__ import annotations
 
 import heapq
+import logging
 import threading
 import time
 import weakref
@@ -32,7 +33,7 @@ from typing import Any, Dict, List, Optional, Tuple
 from . import _fork
 from ._callee import check_shareable
 from ._copies import Copier, copier_of
-from ._sizes import size_of
+from ._sizes import Blocks, size_of
 from .errors import NotKept
 
 INFINITE = float("inf")
@@ -43,9 +44,10 @@ REAP_PAUSE = 0.05  # seconds between two reaps at the least, so that short windo
 class Outcome:
     """What one run came to."""
 
-    __slots__ = ("lead", "value", "error", "trace", "copier", "deadline", "size")
+    __slots__ = ("lead", "value", "error", "trace", "copier", "deadline", "size", "blocks")
     deadline: float  # once it is kept
     size: int
+    blocks: Blocks
 
     def __init__(self, lead: int, value: Any, error: Optional[BaseException]) -> None:
         self.lead = lead
@@ -93,11 +95,14 @@ class Link:
 class Objects:
     """The objects of one table."""
 
-    def __init__(self, capacity: int, max_bytes: int) -> None:
+    def __init__(self, capacity: int, max_bytes: int, is_default_limit: bool) -> None:
         self._capacity = capacity
         self._max_bytes = max_bytes
+        self._is_default_limit = is_default_limit
+        self._has_warned = False
         self.bytes = 0
         """What the objects that are kept take, roughly."""
+        self._blocks: Dict[int, Tuple[int, int]] = {}  # by address: how many results have it, and its size
         self.settling: Dict[int, Any] = {}  # outcomes, and values that nobody may have asked for
         self.links: Dict[bytes, weakref.ref[Link]] = {}
         self._attached: Dict[bytes, int] = {}  # the leads that may be retained
@@ -137,17 +142,21 @@ class Objects:
 
     def attach(self, key: bytes, lead: int) -> None:
         """A lead whose outcome the library will retain, unless the key is forgotten before."""
-        with self._lock:
-            if self._attached.get(key, 0) < lead:
-                self._attached[key] = lead
+        if self._attached.setdefault(key, lead) < lead:
+            with self._lock:
+                if self._attached.get(key, 0) < lead:
+                    self._attached[key] = lead
 
     def detach(self, key: bytes, lead: int) -> bool:
         """False: it was forgotten, or another leads."""
         with self._lock:
-            attached = self._attached.pop(key, 0)
-            if attached > lead and self._attached.get(key, 0) < attached:
-                self._attached[key] = attached
-            return attached == lead
+            return self._detach(key, lead)
+
+    def _detach(self, key: bytes, lead: int) -> bool:
+        attached = self._attached.pop(key, 0)
+        if attached > lead and self._attached.get(key, 0) < attached:
+            self._attached[key] = attached
+        return attached == lead
 
     def settled(self, key: bytes, lead: int, outcome: Any, ttl_ms: int) -> None:
         """The library has answered; ttl 0: it retains nothing."""
@@ -156,8 +165,6 @@ class Objects:
                 outcome = Outcome(lead, outcome, None)
             if key in self.links:
                 self._hand_over(key, outcome)
-            if ttl_ms and not self.detach(key, lead):
-                ttl_ms = 0
             if ttl_ms or key in self.kept:
                 self._keep(key, outcome, ttl_ms / 1000)
         finally:
@@ -177,8 +184,14 @@ class Objects:
 
     def _keep(self, key: bytes, outcome: Outcome, ttl: float) -> None:
         gone = []  # user objects die outside the lock
-        lead, size = outcome.lead, size_of(outcome.value) if ttl else 0
+        lead = outcome.lead
+        size, blocks = size_of(outcome.value, self._max_bytes) if ttl else (0, {})
+        fits = (size + sum(blocks.values()) if blocks else size) <= self._max_bytes
+        if not fits:
+            size, blocks, fits = self._too_large(outcome.value)
         with self._lock:
+            if ttl and not (self._detach(key, lead) and fits):
+                ttl = 0
             kept = self.kept.get(key)
             if kept is not None:
                 if kept.lead > lead:
@@ -188,16 +201,42 @@ class Objects:
             if not ttl:
                 return
             outcome.deadline = time.monotonic() + ttl
-            outcome.size = size
+            outcome.size, outcome.blocks = size, blocks
             self.kept[key] = outcome
             self.bytes += size
+            for address in blocks:
+                self._count(address, blocks[address], 1)
             heapq.heappush(self._due, (outcome.deadline, lead, key))
             if len(self._due) > 2 * len(self.kept) + 64:
                 self._due = [(o.deadline, o.lead, k) for k, o in self.kept.items()]
                 heapq.heapify(self._due)
             while (len(self.kept) > self._capacity or self.bytes > self._max_bytes) and self._due:
                 gone += self._pop()
-            self._arm()
+            if outcome.deadline < self._timer_due:
+                self._arm()
+
+    def _too_large(self, value: Any) -> Tuple[int, Blocks, bool]:
+        """Under a limit that nobody has set, a model stays loaded, and so does a row of a large matrix."""
+        if self._is_default_limit:
+            size, blocks = size_of(value, self._max_bytes, is_deep=False)
+            if size + sum(blocks.values()) <= self._max_bytes:
+                return size, blocks, True
+        if self._max_bytes and not self._has_warned:
+            self._has_warned = True
+            logging.getLogger("onceflight").warning(
+                "a result of type %s isn't kept: it takes more than the table's max_completed_bytes, %d. Raise that, "
+                "or return less; of an array, return a copy and not a view",
+                type(value).__name__,
+                self._max_bytes,
+            )
+        return 0, {}, False
+
+    def _count(self, address: int, size: int, change: int) -> None:
+        """A block counts from its first result until its last."""
+        before, size = self._blocks.pop(address, (0, size))
+        if before + change > 0:
+            self._blocks[address] = before + change, size
+        self.bytes += size * ((before + change > 0) - (before > 0))
 
     def find(self, key: bytes, link: Optional[Link], lead: int) -> Optional[Outcome]:
         if lead in self.settling:
@@ -225,6 +264,7 @@ class Objects:
             gone = self.kept
             self.kept = {}
             self._due = []
+            self._blocks = {}
             self.bytes = 0
         del gone
 
@@ -244,6 +284,8 @@ class Objects:
         kept = self.kept.pop(key, None)
         if kept is not None:
             self.bytes -= kept.size
+            for address in kept.blocks:
+                self._count(address, 0, -1)
         return kept
 
     def _arm(self) -> None:

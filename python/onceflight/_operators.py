@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import json
 from datetime import datetime, timedelta, timezone
-from typing import Any, List, NamedTuple, Optional, Union
+from typing import Any, List, NamedTuple, Optional
 
 from . import _checks
 from ._base import Base, is_child
-from ._native import Key, ResponseHandle, check, lib, to_key
+from ._native import ResponseHandle, check, lib
 
 
 class Record(NamedTuple):
@@ -39,9 +39,9 @@ class _Records(ResponseHandle):
 class Operators(Base):
     """For tables over a store. In memory they raise ``Unsupported``."""
 
-    def look_up(self, key: Key) -> Optional[Record]:
+    def look_up(self, key: object) -> Optional[Record]:
         """Returns the record of a key, in any state."""
-        name = to_key(key)
+        name = self._name(key)
         found = self._records("inspect", name, len(name), 1)
         return found[0] if found else None
 
@@ -55,11 +55,11 @@ class Operators(Base):
         """
         return self._records("undecided", _checks.whole("max", max, 100))
 
-    def evict(self, key: Union[Key, Record]) -> bool:
+    def evict(self, key: object) -> bool:
         """Drops a record, even one in progress: its leader gets ``Stale``, and the next caller leads. Returns whether
         there was one.
         """
-        scope, name = (key.scope, key.key) if isinstance(key, Record) else (b"", to_key(key))
+        scope, name = (key.scope, key.key) if isinstance(key, Record) else (b"", self._name(key))
         while True:
             code: int = lib.evict(self._core.pointer, scope, len(scope), name, len(name))
             if not is_child(code):

@@ -10,11 +10,11 @@ import functools
 import inspect
 import itertools
 import threading
-import warnings
 import weakref
 from typing import Any, Callable, Dict, List, Optional, Tuple
 
 from . import _fork
+from ._warn import warn
 
 VIEWS = (  # objects that web frameworks make for one request each
     ("aiohttp.web_urldispatcher", "View"),
@@ -66,7 +66,7 @@ class Owners:
                 f"objects of type {type(owner).__name__} share the results of {self._name}, since key looks at none of "
                 "them. If they differ, have key return what tells them apart. If not, pass dedupe a scope="
             )
-            warnings.warn(text, RuntimeWarning, stacklevel=5)
+            warn(text)
             self._name = ""
 
 

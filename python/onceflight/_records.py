@@ -7,21 +7,22 @@ leader's process it is the object itself, found beside the table (see ``_objects
 CalleeFailed that describes it.
 
 A result that can't be written, or is too large, is its leader's alone. Its record is that of a NotKept,
-and is retained like a value: fn has run, and mustn't run again.
+and is retained like a value: fn has run, and mustn't run again. If only the program's serializer can't write the
+result, as ``None`` for one of dataframes, that record also has it as ``typed_json`` writes it. Earlier releases ignore
+that part.
 """
 
 from __future__ import annotations
 
 import json
 import os
-import sys
-import warnings
 from typing import TYPE_CHECKING, Any, Optional, Union
 
 from . import typed_json
 from ._callee import used_up
 from ._changes import change_of
 from ._objects import Link, Objects, Outcome
+from ._warn import warn
 from .errors import CalleeFailed, NotKept
 from .outcome import Response, describe
 
@@ -45,10 +46,17 @@ LONGEST_MESSAGE = 4096  # characters of an exception's text
 _MARK = os.urandom(8).hex()  # tells this process's leads from those of others with the same numbers
 
 
+class Unreadable(ValueError):
+    """The serializer can't read a stored result."""
+
+    is_outdated = False
+    """Whether the code has changed since it was written."""
+
+
 class Result:
     """What fn returned, on its way to the store."""
 
-    __slots__ = ("value", "data", "lost", "change")
+    __slots__ = ("value", "data", "lost", "change", "spare")
 
     def __init__(self, value: Any, data: Optional[bytes], lost: str = "", change: str = "") -> None:
         self.value = value
@@ -58,22 +66,19 @@ class Result:
         """Why nobody else gets it."""
         self.change = change
         """What the serializer has made of it."""
+        self.spare: Optional[str] = None
+        """What others get though it is lost, by typed_json."""
 
     def warn(self) -> None:
-        """Names the line that called this package. Python shows a warning once for each line."""
-        if self.lost:
-            text = f"only this caller gets the result, and all others NotKept: {self.lost}"
+        if self.spare is not None:
+            warn(f"others get the result as typed_json writes it: {self.lost}")
+        elif self.lost:
+            warn(f"only this caller gets the result, and all others NotKept: {self.lost}")
         elif self.change:
-            text = (
+            warn(
                 f"a result in a store isn't quite what the function returned: {self.change}. Return it like that, or give "
                 "run, dedupe or the Table serializer=onceflight.typed_json.exact, which keeps types"
             )
-        else:
-            return
-        level, frame = 1, sys._getframe()
-        while frame.f_back is not None and frame.f_globals.get("__name__", "").startswith("onceflight."):
-            level, frame = level + 1, frame.f_back
-        warnings.warn(text, RuntimeWarning, stacklevel=level)
 
 
 def write(value: Any, serializer: Serializer) -> Result:
@@ -87,12 +92,21 @@ def write(value: Any, serializer: Serializer) -> Result:
             "can write, or give run, dedupe or the Table another serializer: anything with dumps and loads, "
             "such as pickle if nobody else can write to the store"
         )
-        return Result(value, None, advice)
+        result = Result(value, None, advice)
+        if serializer is not typed_json.exact and _needs_no_serializer(value):
+            result.spare = typed_json.dumps(value)
+        return result
     # Who has chosen another serializer knows its types.
     return Result(read, data, change=change_of(value, read) if serializer is typed_json else "")
 
 
-def described(lead: int, error: BaseException) -> bytes:
+def _needs_no_serializer(value: Any) -> bool:
+    """Whether it only says how the work has ended. Data stays with the program's serializer, which may encrypt it."""
+    value = typed_json.plain_number(value)
+    return value is None or type(value) in (bool, int, float)
+
+
+def described(lead: int, error: BaseException, spare: Optional[str] = None) -> bytes:
     """An exception's record. Those who wait in this process find the exception itself meanwhile, by the lead."""
     kind = type(error)
     text = str(error) if kind is NotKept else describe(error)
@@ -101,6 +115,8 @@ def described(lead: int, error: BaseException) -> bytes:
         "kind": f"{kind.__module__}.{kind.__qualname__}",
         "text": text[:LONGEST_MESSAGE],
     }
+    if spare is not None:
+        told["value"] = spare
     return json.dumps(told).encode()
 
 
@@ -110,15 +126,20 @@ def read(objects: Objects, name: bytes, response: Response, link: Optional[Link]
         try:
             return serializer.loads(response.data)
         except Exception as error:
-            raise ValueError(
-                f"{_name(serializer)} can't read the response of {name!r}: {error}. Was it completed with "
-                "another serializer, or by begin and complete?"
-            ) from error
+            unreadable = Unreadable(
+                f"{_name(serializer)} can't read the response of {name[:200]!r}: {error}. Was it completed with "
+                "another serializer, by other code, or by begin and complete? After forget, the work is done again"
+            )
+            is_gone = _name(serializer) == "pickle" and isinstance(error, AttributeError)  # a class, or a slot
+            unreadable.is_outdated = is_gone or isinstance(error, typed_json.Outdated)
+            raise unreadable from error
     if response.status != FAILED:
         return response
     if not response.data.startswith(b'{"note"'):  # a program in C++ wrote the text alone
         raise CalleeFailed(response.data.decode(errors="replace"), "")
     told = json.loads(response.data)
+    if "value" in told:
+        return typed_json.loads(told["value"])
     if told["note"].startswith(_MARK):
         lead = int.from_bytes(bytes.fromhex(told["note"][len(_MARK) :]), "little")
         outcome: Optional[Outcome] = objects.find(name, link, lead)

@@ -5,24 +5,32 @@
 | ``Begin`` | begins, and waits for whoever leads | the grant, whose event has the outcome |
 | ``CALL`` | calls or awaits the function | what it returned, or ``Raised`` |
 | ``Settle`` | settles the lead over a store | the error, or None |
+| ``Drop`` | forgets a result that this code can't read, once for all callers | |
 
 ``Table.run`` is the driver on a thread, and ``AsyncTable.run`` the one in a task. After an exception that isn't for
 others, a driver closes the generator, which abandons the lead. Replies go through a list of one item, which has the
 result in the end: a ``for`` loop takes half the time of ``send``. What never waits, the generator does itself: all but
 ``CALL``, as long as nobody else leads a key in memory.
+
+``call`` is the quick path of a thread in memory, without the generator. It leads or replays, or leaves its grant to
+``steps``.
 """
 
 from __future__ import annotations
 
 import asyncio
 import ctypes
+import hashlib
+import logging
 import sys
+from functools import partial
 from threading import get_ident
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Generator, List, NamedTuple, Optional, Union, cast
+from typing import TYPE_CHECKING, Any, Callable, Dict, Generator, List, NamedTuple, Optional, Tuple, Union, cast
 
 from . import _native, _open_transaction
 from ._base import Base, is_child
+from ._callee import is_time_limit
 from ._native import (
     BYPASS,
     DEFAULT,
@@ -35,22 +43,29 @@ from ._native import (
     failure,
     lib,
     quick,
+    raw,
     raw_begin,
     raw_complete_event,
 )
-from ._objects import Link, Outcome
-from ._records import FAILED, LOST, VALUE, described, read, write
+from ._objects import Link, Objects, Outcome
+from ._records import FAILED, LOST, VALUE, Unreadable, described, read, write
 from ._request import make_request
 from .errors import NothingHappened, NotKept, OnceflightError, Stale, TooLarge, Unrecorded
 from .outcome import ASKED, NOTHING, STARTED, Grant, Response, describe
 
 if TYPE_CHECKING:
     from ._records import Serializer
+    from .table import Table
 
 RUN = -(2**31)  # the status of a run's response in memory, whose bytes are the lead's number
 NUMBER = 8  # bytes
 
 PLAIN = frozenset((bool, bytes, dict, float, int, list, str, type(None)))  # which no framework changes
+
+DROPPED = 60  # seconds for which a store knows that an outdated result was dropped
+
+raw_status = raw("response_status", ctypes.PyDLL(_native._path))
+raw_free = raw("response_free", ctypes.PyDLL(_native._path))
 
 
 class Raised(NamedTuple):
@@ -73,46 +88,110 @@ class Settle(NamedTuple):
     abandons: bool = False  # the data goes to those who wait here, and isn't kept
 
 
+class Drop(NamedTuple):
+    """A store can't drop a result only if it is still the same one. So dropping it is work under a key of its own, and
+    a caller that is late doesn't drop the new result."""
+
+    key: bytes
+    name: bytes
+
+
 class _Call:
     pass
 
 
 CALL = _Call()
-Step = Union[_Call, Begin, Settle]
+Step = Union[_Call, Begin, Settle, Drop]
 Steps = Generator[Step, None, None]
 Reply = List[Any]
 """At last the result, or an Outcome of somebody else to take it from."""
 
 
+def call(table: Table, name: bytes, fn: Callable[..., Any], args: Tuple[Any, ...], kwargs: Dict[str, Any]) -> Any:
+    """``Table.run`` in memory with the table's own terms, for a name that a raw function takes."""
+    objects = table._objects
+    grant: Optional[Grant]
+    try:  # as table._take does, without a call
+        grant = table._spares.pop()
+    except IndexError:
+        grant = Grant(table._core)
+    core = grant.core
+    attached = 0
+    try:
+        grant.state = ASKED
+        code = raw_begin(core.at, name, len(name), grant.event_out)
+        if code == LEAD:
+            grant.state = STARTED
+            grant.name = name
+            grant.leader = core.leading[name] = (get_ident(), None, monotonic(), fn, -1)
+            ttl_ms = table._ttl_ms
+            if ttl_ms:
+                attached = grant.lead.value
+                objects.attach(name, attached)
+            try:
+                made = fn(*args, **kwargs)
+            except Exception as error:
+                if not is_time_limit(error):
+                    _share_error(table, grant, name, None, error)
+                raise
+            _share(objects, grant, made, ttl_ms, False)
+            attached = 0
+            return made
+        # While no lead is settling, what is kept is the outcome of this response, or of a later one.
+        if code == REPLAYED and not objects.settling:
+            kept = objects.kept.get(name)
+            if kept is not None and raw_status(grant.response) == RUN:
+                try:
+                    raw_free(grant.response)
+                finally:  # a Ctrl-C may come as the call returns
+                    grant.response.value, grant.state = None, NOTHING
+                is_plain = kept.copier is None and kept.error is None and type(kept.value) in PLAIN
+                return kept.value if is_plain else kept.take()
+        grant.event.outcome = code
+        reply: Reply = [grant]
+        grant = None
+    finally:
+        if attached:
+            objects.detach(name, attached)
+        if grant is not None:
+            if grant.state != NOTHING:
+                grant.let_go()
+            core.spares.append(grant)
+    work = partial(fn, *args, **kwargs)
+    return table._follow(steps(table, name, work, None, None, False, reply), work, reply)
+
+
 def steps(
     table: Base,
     name: bytes,
+    fn: Callable[[], Any],
     request: Optional[_native.Request],
     serializer: Optional[Serializer],
     copies: bool,
     reply: Reply,
     task: Optional[asyncio.Task[Any]] = None,
 ) -> Steps:
-    """``request`` None: with the table's own terms, for as long as it takes."""
+    """``request`` None: with the table's own terms, for as long as it takes. ``reply`` may bring a grant whose event
+    has the outcome of a first begin. ``fn`` is only for the log."""
     objects = table._objects
     link: Optional[Link] = None
-    grant: Optional[Grant] = None
-    attached = published = 0  # the lead's number, where its outcome may be kept, and found
-    outcome: Any = None
+    grant: Optional[Grant]
+    attached = 0  # the lead's number, where its outcome may be kept
+    may_drop = not table._holds  # else no work is repeated
+    grant, reply[0] = reply[0], None
     try:
         while True:
-            try:  # as table._take does, without a call
-                grant = table._spares.pop()
-            except IndexError:
-                grant = Grant(table._core)
-            grant.state = ASKED
-            core = grant.core
-            if core.durable:  # each question is a turn of the store's
-                code = E_TIMEOUT
-            elif request is None:
-                code = raw_begin(core.at, name, len(name), grant.event_out)
+            if grant is not None:
+                code = grant.event.outcome
             else:
-                code = table._probe(request, grant)
+                grant = table._take()
+                if table._durable:  # each question is a turn of the store's
+                    code = E_TIMEOUT
+                elif request is None:
+                    code = raw_begin(grant.core.at, name, len(name), grant.event_out)
+                else:
+                    code = table._probe(request, grant)
+            core = grant.core
             if code == LEAD:
                 break
             if code == E_TIMEOUT and (request is None or request.timeout_ms or core.durable):
@@ -130,15 +209,24 @@ def steps(
                 yield CALL
                 return
             if is_child(code):
-                objects = table._objects
+                objects, grant = table._objects, None
                 continue
             replayed = check(code) == REPLAYED
             owned, grant = grant, None  # before a response owns it: a Ctrl-C after that mustn't make it a spare twice
             response = Response(owned, replayed)
             del owned
             if core.durable:
-                reply[0] = read(objects, name, response, link, serializer or table._serializer)
-                return
+                try:
+                    reply[0] = read(objects, name, response, link, serializer or table._serializer)
+                    return
+                except Unreadable as error:
+                    if not (may_drop and error.is_outdated):
+                        raise
+                    logging.getLogger("onceflight").warning("a result is made anew: %s", error.__cause__)
+                may_drop = False
+                both = hashlib.sha256(b"%d:%s%s" % (len(name), name, response.data))
+                yield Drop(b"\xffoutdated:" + both.hexdigest()[:32].encode(), name)
+                continue
             lead = _lead_of(response)
             reply[0] = objects.find(name, link, lead) if lead else response
             found = reply[0]
@@ -149,25 +237,35 @@ def steps(
             table._forget_response(name, response)
         grant.state = STARTED
         grant.name = name
-        grant.leader = core.leading[name] = (get_ident(), task, monotonic(), None, 0)
+        grant.leader = core.leading[name] = (get_ident(), task, monotonic(), fn, -1)
         if core.durable:
             yield from _record(table, grant, name, request, serializer or table._serializer, reply)
             return
 
-        # In memory all callers get the object itself. The response is only the lead's number.
-        number = grant.event.lead
         ttl_ms = table._ttl_ms if request is None or request.ttl_ms == DEFAULT else request.ttl_ms
         if ttl_ms:
-            attached = number
-            objects.attach(name, number)
+            attached = grant.event.lead
+            objects.attach(name, attached)
         yield CALL
-        made = reply[0]
-        kind = type(made)
-        if kind is Raised:
-            _share_error(table, grant, name, request, made.error)
-            return
-        outcome = made if kind in PLAIN and not copies else Outcome.of(number, made, copies)
-        published = number
+        if type(reply[0]) is Raised:
+            _share_error(table, grant, name, request, reply[0].error)
+        else:
+            _share(objects, grant, reply[0], ttl_ms, copies)
+    finally:
+        if attached:
+            objects.detach(name, attached)
+        if grant is not None:
+            if grant.state != NOTHING:
+                grant.let_go()
+            grant.core.spares.append(grant)
+        link = None  # an exception's trace holds this frame
+
+
+def _share(objects: Objects, grant: Grant, made: Any, ttl_ms: int, copies: bool) -> None:
+    """In memory all callers get the object itself. The response is only the lead's number."""
+    core, name, number = grant.core, grant.name, grant.lead.value
+    outcome = made if type(made) in PLAIN and not copies else Outcome.of(number, made, copies)
+    try:
         objects.settling[number] = outcome
         code = raw_complete_event(core.at, grant.event_out)
         if not code or code == E_STALE:
@@ -179,19 +277,11 @@ def steps(
             objects.settled(name, number, outcome, 0 if code else ttl_ms)
         else:  # nobody waits for anything, and nothing is kept
             del objects.settling[number]
-        published = 0
-        if code:
-            raise _with_value(failure(code), made)
-    finally:
-        if published:  # a Ctrl-C came meanwhile
-            objects.settled(name, published, outcome, 0)
-        if attached:
-            objects.detach(name, attached)
-        if grant is not None:
-            if grant.state != NOTHING:
-                grant.let_go()
-            grant.core.spares.append(grant)
-        link = None  # an exception's trace holds this frame
+    except BaseException:  # a Ctrl-C came meanwhile
+        objects.settled(name, number, outcome, 0)
+        raise
+    if code:
+        raise _with_value(failure(code), made)
 
 
 def _share_error(table: Base, grant: Grant, name: bytes, request: Optional[_native.Request], error: Exception) -> None:
@@ -238,7 +328,12 @@ def _record(
         if isinstance(refused, TooLarge):
             result.lost = "it is larger than the table's max_response_len. Raise that, or return less"
     if result.lost:
-        yield from _tell(table, grant, name, NotKept(f"{LOST}: {result.lost}"), DEFAULT, False)
+        lost = NotKept(f"{LOST}: {result.lost}")
+        if result.spare is not None:
+            yield Settle(grant, FAILED, described(0, lost, result.spare))
+        if result.spare is None or isinstance(reply[0], TooLarge):
+            result.spare = None
+            yield from _tell(table, grant, name, lost, DEFAULT, False)
         if isinstance(reply[0], TooLarge):
             yield Settle(grant, VALUE, None)
         refused = reply[0]

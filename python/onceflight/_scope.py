@@ -4,6 +4,7 @@ All lambdas of a module share a name, and so do the functions that an outer func
 such a function also gets a number. Over a store it needs a given name, which other processes can find.
 
 The module that a program is started with is called ``__main__`` there, and by its own name wherever it is imported.
+A program that loads files by their paths, as Airflow does, makes up their names, and may do so anew for each version.
 """
 
 from __future__ import annotations
@@ -12,8 +13,11 @@ import hashlib
 import inspect
 import itertools
 import weakref
+from pathlib import PurePath
 from types import CodeType
 from typing import Any, Callable, Dict, Iterator, Optional, Union
+
+from ._warn import warn
 
 _numbers = itertools.count(1)
 
@@ -26,6 +30,12 @@ def scope_of(fn: Callable[..., Any], durable: bool, known: Dict[str, Any]) -> st
     name = f"{module}.{getattr(fn, '__qualname__', type(fn).__name__)}"
     reason = _ambiguity(fn, name, known)
     if reason is None:
+        if durable and _is_made_up(fn):
+            warn(
+                f"{name} has the name of a module that wasn't imported by the name of its file. If that name changes, "
+                f"as with a deployment, its work is done again. Pass dedupe a scope=; scope={name!r} finds the "
+                "results that it has had until now"
+            )
         return name
     if not durable:
         return f"{name}#{next(_numbers)}"
@@ -34,6 +44,16 @@ def scope_of(fn: Callable[..., Any], durable: bool, known: Dict[str, Any]) -> st
         f"processes. scope={name!r} finds the results that it has had until now, if no other function has "
         "used that name"
     )
+
+
+def _is_made_up(fn: Callable[..., Any]) -> bool:
+    space = getattr(inspect.unwrap(fn), "__globals__", {})
+    module, file = space.get("__name__"), space.get("__file__")
+    if module in (None, "__main__", "__mp_main__") or not isinstance(file, str):
+        return False
+    path = PurePath(file)
+    stem = path.name.partition(".")[0]
+    return bool(module.rpartition(".")[2] != (path.parent.name if stem == "__init__" else stem))
 
 
 def version_of(fn: Callable[..., Any], version: Union[str, int]) -> str:

@@ -8,21 +8,23 @@ from sys import _getframe
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Awaitable, Callable, List, Optional, TypeVar, cast
 
-from . import _fork, _native
+from . import _fork, _native, typed_json
 from ._aside import aside
 from ._base import Base
 from ._callee import check_async_function, finished, is_time_limit
-from ._native import LEAD, Key, check, to_key
+from ._native import LEAD, check
 from ._objects import Outcome
 from ._pump import Pump
-from ._request import make_request
-from ._run import CALL, Begin, Raised, Settle, steps
+from ._run import CALL, DROPPED, Begin, Drop, Raised, Settle, steps
+from ._waits import started_by
 from .outcome import Begun
 
 if TYPE_CHECKING:
     from ._records import Serializer
 
 T = TypeVar("T")
+
+DEEP = 16  # runs within runs that a task remembers: each refresh may start the next
 
 
 class AsyncTable:
@@ -33,13 +35,13 @@ class AsyncTable:
 
     async def run(
         self,
-        key: Key,
+        key: object,
         fn: Callable[[], Awaitable[T]],
         *,
         timeout: Optional[float] = None,
         ttl: Optional[float] = None,
         lease: Optional[float] = None,
-        fingerprint: Optional[Key] = None,
+        fingerprint: object = None,
         serializer: Optional[Serializer] = None,
         copy: bool = False,
     ) -> T:
@@ -51,22 +53,26 @@ class AsyncTable:
         """
         check_async_function(fn)
         table, pump = self._table, await self._pump()
-        name = to_key(key)
-        request = make_request(name, timeout, ttl, lease, fingerprint, 0)
+        name = table._name(key)
+        request = table._ask_for(name, timeout, ttl, lease, fingerprint)
         reply: List[Any] = [None]
-        todo = steps(table, name, request, serializer, copy, reply, asyncio.current_task())
+        todo = steps(table, name, fn, request, serializer, copy, reply, asyncio.current_task())
         raised: Optional[BaseException] = None
         try:
             for step in todo:
                 if step is CALL:
                     turned: List[bool] = []
                     asyncio.get_running_loop().call_soon(turned.append, True)
+                    outer, leader = started_by.get(), table._core.leading.get(name)
+                    started_by.set((*outer[-DEEP:], (name, leader[2])) if leader else outer)
                     try:
                         reply[0] = await finished(fn)
                     except Exception as error:
                         if is_time_limit(error):  # of this caller
                             raise
                         reply[0], raised = Raised(error), error
+                    finally:
+                        started_by.set(outer)
                     # Tasks that were created together share the work even if fn never suspends: they come in the
                     # loop's next turn. The work is done, even if this task is cancelled in that turn.
                     if not turned:
@@ -76,6 +82,9 @@ class AsyncTable:
                             raised = error
                 elif type(step) is Begin:
                     reply[0] = await pump.begin(step.request, step.grant, step.name)
+                elif type(step) is Drop:
+                    drop = partial(aside, table._forget, step.name)
+                    await self.run(step.key, drop, ttl=DROPPED, serializer=typed_json)
                 else:
                     reply[0] = await pump.settle(cast(Settle, step))
             if raised is not None:
@@ -88,20 +97,20 @@ class AsyncTable:
 
     async def begin(
         self,
-        key: Key,
+        key: object,
         *,
         timeout: Optional[float] = None,
         ttl: Optional[float] = None,
         lease: Optional[float] = None,
-        fingerprint: Optional[Key] = None,
+        fingerprint: object = None,
         recover: bool = False,
         _request: Optional[_native.Request] = None,
     ) -> Begun:
         """``Table.begin``, awaited. Over a store the lead's own methods wait for the store: where the loop mustn't,
         ``await table.aio.settle(lead.complete, data)``."""
         flags = _native.RECOVER if recover else 0
-        name = to_key(key)
-        request = _request or make_request(name, timeout, ttl, lease, fingerprint, flags)
+        name = self._table._name(key)
+        request = _request or self._table._ask_for(name, timeout, ttl, lease, fingerprint, flags)
         pump = await self._pump()
         grant = await pump.begin(request, self._table._take(), name)
         if grant.event.outcome == LEAD:
@@ -116,7 +125,7 @@ class AsyncTable:
         """
         await aside(partial(method, *arguments, **options))
 
-    async def forget(self, key: Key) -> None:
+    async def forget(self, key: object) -> None:
         """``Table.forget``, while the loop goes on."""
         if self._table._durable:
             await aside(self._table.forget, key)

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import functools
+from functools import partial
 from typing import TYPE_CHECKING, Any, Callable, Dict, Optional, TypeVar, Union, cast
 
+from ._aside import aside
 from ._callee import check_async_function, is_coroutine_function
-from ._keys import CallKey, Key, is_empty, to_call_key
+from ._names import KEY_LEN, is_empty, to_name
 from ._owners import Owners, is_for_owners
+from ._run import call
 from ._scope import scope_of, version_of
 from .table import Table
 
@@ -20,12 +23,12 @@ F = TypeVar("F", bound=Callable[..., Any])
 def dedupe(
     table: Table,
     *,
-    key: Callable[..., CallKey],
+    key: Callable[..., object],
     scope: Optional[str] = None,
     timeout: Optional[float] = None,
     ttl: Optional[float] = None,
     lease: Optional[float] = None,
-    fingerprint: Optional[Callable[..., Key]] = None,
+    fingerprint: Optional[Callable[..., object]] = None,
     version: Union[str, int, None] = None,
     serializer: Optional[Serializer] = None,
     copy: bool = False,
@@ -37,6 +40,10 @@ def dedupe(
     share. ``scope`` keeps functions that share a table apart; it is the function's module and
     qualified name unless given, and ``scope=""`` makes the table's key the key alone, as
     ``table.forget`` takes it. The other options are those of ``Table.run``.
+
+    The decorated function has two more, which take its arguments, a method's object included:
+    ``load.forget(day)`` drops the result of that call, and ``load.renew(day)`` makes and returns a
+    new one. Those of a coroutine function are awaited.
 
     A lambda, a bound method, or an inner function that has default values or uses variables of the
     function around it can't be known by its name. Over a store it needs a ``scope``: ``TypeError``.
@@ -56,39 +63,120 @@ def dedupe(
         own = scope_of(fn, table._durable, table._scopes) if scope is None else scope
         if version is not None and version is not False:
             own = f"{own}@{version_of(fn, version)}"
-        prefix = f"{own}\0".encode() if own else b""
+        names = Names(fn, key, own)
+        if own:
+            table._functions[names.prefix] = names
         options: Dict[str, Any] = {"timeout": timeout, "ttl": ttl, "lease": lease, "serializer": serializer, "copy": copy}
-        owners: Optional[Owners] = None
 
         def terms(args: Any, kwargs: Any) -> Dict[str, Any]:
             return options if fingerprint is None else {**options, "fingerprint": fingerprint(*args, **kwargs)}
 
-        def name(args: Any, kwargs: Any) -> bytes:
-            value = key(*args, **kwargs)
-            if (args or kwargs) and is_empty(value):
-                raise (TypeError if value is None else ValueError)(
-                    f"a call of {own or fn} has the key {value!r}, and all calls without an id would share "
-                    "one result. Have key return what identifies the call. To run the function without a "
-                    "table, call its __wrapped__"
-                )
-            return prefix + (owners.prefix(args) if owners is not None else b"") + to_call_key(value)
-
+        has_terms = copy or any(each is not None for each in (timeout, ttl, lease, fingerprint))
+        is_quick = not has_terms and not table._durable and type(table).run is Table.run
         if is_coroutine_function(fn):
-
-            @functools.wraps(fn)
-            async def once_async(*args: Any, **kwargs: Any) -> Any:
-                return await table.aio.run(name(args, kwargs), lambda: fn(*args, **kwargs), **terms(args, kwargs))
-
-            decorated: Any = once_async
+            decorated = _for_tasks(table, fn, names, terms)
         else:
-
-            @functools.wraps(fn)
-            def once(*args: Any, **kwargs: Any) -> Any:
-                return table.run(name(args, kwargs), lambda: fn(*args, **kwargs), **terms(args, kwargs))
-
-            decorated = once
+            decorated = _for_threads(table, fn, names, terms, is_quick)
         if scope is None and is_for_owners(fn, key):
-            owners = Owners(fn, decorated, table._durable)
+            names.owners = Owners(fn, decorated, table._durable)
         return cast(F, decorated)
 
     return decorate
+
+
+class Names:
+    """What the table calls the calls of one function."""
+
+    def __init__(self, fn: Callable[..., Any], key: Callable[..., object], scope: str) -> None:
+        self.title: str = getattr(fn, "__qualname__", scope or repr(fn))
+        self.prefix = f"{scope}\0".encode() if scope else b""
+        self.owners: Optional[Owners] = None
+        self._key, self._scope = key, scope
+
+    def of(self, args: Any, kwargs: Any) -> bytes:
+        value: Any = self._key(*args, **kwargs)
+        kind = type(value)
+        name: bytes
+        if kind is str and value and value.isascii():
+            name = value.encode()
+        elif kind is bytes and value:
+            name = value
+        elif kind is int:
+            name = b"\xffint:%d" % value  # as to_name, in less time
+        elif (args or kwargs) and is_empty(value):
+            raise (TypeError if value is None else ValueError)(
+                f"a call of {self._scope or self.title} has the key {value!r}, and all calls without an id would share "
+                "one result. Have key return what identifies the call. To run the function without a "
+                "table, call its __wrapped__"
+            )
+        else:
+            name = to_name(value)
+        return self.prefix + name if self.owners is None else self.prefix + self.owners.prefix(args) + name
+
+
+Terms = Callable[[Any, Any], Dict[str, Any]]
+
+# A store doesn't forget a key in flight, and that work may have read the old data. So a renewal that has only waited
+# tries once more: whatever runs then has begun after it.
+RENEWALS = 2
+
+
+def _for_threads(table: Table, fn: Callable[..., Any], names: Names, terms: Terms, is_quick: bool) -> Any:
+    def once(*args: Any, **kwargs: Any) -> Any:
+        name = names.of(args, kwargs)
+        if is_quick and len(name) <= KEY_LEN:
+            return call(table, name, fn, args, kwargs)
+        return table.run(name, partial(fn, *args, **kwargs), **terms(args, kwargs))
+
+    def forget(*args: Any, **kwargs: Any) -> None:
+        table._forget(table._name(names.of(args, kwargs)))
+
+    def renew(*args: Any, **kwargs: Any) -> Any:
+        work = _Work(fn, args, kwargs)
+        for _ in range(RENEWALS if table._durable else 1):
+            forget(*args, **kwargs)
+            result = table.run(names.of(args, kwargs), work.run, **terms(args, kwargs))
+            if work.has_run:
+                break
+        return result
+
+    return _wrap(fn, once, forget, renew)
+
+
+def _for_tasks(table: Table, fn: Callable[..., Any], names: Names, terms: Terms) -> Any:
+    async def once(*args: Any, **kwargs: Any) -> Any:
+        return await table.aio.run(names.of(args, kwargs), partial(fn, *args, **kwargs), **terms(args, kwargs))
+
+    async def forget(*args: Any, **kwargs: Any) -> None:
+        name = table._name(names.of(args, kwargs))
+        if table._durable:
+            await aside(table._forget, name)
+        else:
+            table._forget(name)
+
+    async def renew(*args: Any, **kwargs: Any) -> Any:
+        work = _Work(fn, args, kwargs)
+        for _ in range(RENEWALS if table._durable else 1):
+            await forget(*args, **kwargs)
+            result = await table.aio.run(names.of(args, kwargs), work.run, **terms(args, kwargs))
+            if work.has_run:
+                break
+        return result
+
+    return _wrap(fn, once, forget, renew)
+
+
+class _Work:
+    def __init__(self, fn: Callable[..., Any], args: Any, kwargs: Any) -> None:
+        self._call = partial(fn, *args, **kwargs)
+        self.has_run = False
+
+    def run(self) -> Any:
+        self.has_run = True
+        return self._call()
+
+
+def _wrap(fn: Callable[..., Any], once: Any, forget: Callable[..., Any], renew: Callable[..., Any]) -> Any:
+    functools.update_wrapper(once, fn)
+    once.forget, once.renew = forget, renew
+    return once

@@ -8,7 +8,7 @@ import sys
 import traceback
 from ctypes import byref, c_ubyte, c_uint64
 from sys import getrefcount
-from types import CodeType, TracebackType
+from types import TracebackType
 from typing import Any, NamedTuple, Optional, Tuple, Type, Union
 
 from . import _native
@@ -30,9 +30,9 @@ from ._native import (
 )
 from .errors import Forked, NothingHappened, OnceflightError, TooLarge
 
-Leader = Tuple[int, Optional["asyncio.Task[Any]"], float, Optional[CodeType], int]
+Leader = Tuple[int, Optional["asyncio.Task[Any]"], float, Any, int]
 """Who leads a key in this process, for those who wait: the only thread that can settle it, or 0; likewise a task; since
-when, by ``time.monotonic``; the code that began it, and where in that, if the thread doesn't show it."""
+when, by ``time.monotonic``; the function that it runs and -1, or the code that began it and where in that."""
 
 # What a grant may own: nothing; what a begin writes; a lead whose work somebody may have begun, or has done, though its
 # response is too large to keep.
@@ -69,6 +69,7 @@ class Grant:
 
     __slots__ = (
         "core", "event", "lead", "lead_out", "response_out", "count_out", "state", "name", "leader", "event_out",
+        "response",
     )  # fmt: skip
 
     def __init__(self, core: Core) -> None:
@@ -76,6 +77,7 @@ class Grant:
         self.core = core
         self.event = _native.Event(ctypes.sizeof(_native.Event))
         self.lead = c_uint64.from_buffer(self.event, _LEAD)  # the event's, as raw functions take it
+        self.response = ctypes.c_void_p.from_buffer(self.event, _RESPONSE)  # likewise
         self.event_out = byref(self.event)
         self.lead_out = byref(self.event, _LEAD)
         self.response_out = byref(self.event, _RESPONSE)

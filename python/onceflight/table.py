@@ -11,18 +11,17 @@ from sys import _getframe
 from threading import get_ident
 from time import monotonic
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Callable, List, NamedTuple, Optional, Type, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Callable, NamedTuple, Optional, Type, TypeVar, cast
 
 from . import _checks, _native, typed_json
 from ._base import is_child
 from ._callee import ONCE, check_function, is_time_limit
+from ._names import KEY_LEN
 from ._native import (
     E_TIMEOUT,
     FOREVER,
     LEAD,
-    LONGEST,
     PENDING,
-    Key,
     Queue,
     are_threads_green,
     check,
@@ -30,13 +29,12 @@ from ._native import (
     lib,
     quick,
     raw_begin,
-    to_key,
     to_ms,
 )
 from ._objects import Outcome
 from ._operators import Operators
 from ._request import make_request
-from ._run import CALL, Begin, Raised, steps
+from ._run import CALL, DROPPED, Begin, Drop, Raised, Reply, Steps, call, steps
 from ._waits import Wait
 from .aio import AsyncTable
 from .outcome import ASKED, STARTED, Begun, Grant, Lead
@@ -52,6 +50,7 @@ SLICE = 0.05  # seconds: the longest a Ctrl-C waits for the main thread to come 
 FIRST_MS = 1000  # that a thread waits for a store by itself
 MAX_COMPLETED = 1 << 20  # the library's own defaults
 MAX_COMPLETED_BYTES = 1 << 28
+STORE_MS = 5000
 
 
 class Stats(NamedTuple):
@@ -150,13 +149,13 @@ class Table(Operators):
 
     def run(
         self,
-        key: Key,
+        key: object,
         fn: Callable[[], T],
         *,
         timeout: Optional[float] = None,
         ttl: Optional[float] = None,
         lease: Optional[float] = None,
-        fingerprint: Optional[Key] = None,
+        fingerprint: object = None,
         serializer: Optional[Serializer] = None,
         copy: bool = False,
     ) -> T:
@@ -175,16 +174,23 @@ class Table(Operators):
         A result that can't be written, is too large, or can be used only once (a generator, an open file, a
         coroutine) is returned only to the caller that ran fn. The others get NotKept, and fn doesn't run again. A
         coroutine function or a generator function is a TypeError.
+
+        If a class has changed so much that a stored result can't be read, fn runs again, except with ``at_most_once``.
         """
         code = getattr(fn, "__code__", None)
         if code is None or code.co_flags & ONCE:
             check_function(fn)
-        name = key if type(key) is bytes else to_key(key)
+        name = key if type(key) is bytes and len(key) <= KEY_LEN else self._name(key)
         request: Optional[_native.Request] = None
-        if timeout is not None or ttl is not None or lease is not None or fingerprint is not None or len(name) > LONGEST:
-            request = make_request(name, timeout, ttl, lease, fingerprint, 0)
-        reply: List[Any] = [None]
-        todo = steps(self, name, request, serializer, copy, reply)
+        if timeout is not None or ttl is not None or lease is not None or fingerprint is not None or len(name) > KEY_LEN:
+            request = self._ask_for(name, timeout, ttl, lease, fingerprint)
+        elif not self._durable and not copy:
+            made: T = call(self, name, fn, (), {})
+            return made
+        reply: Reply = [None]
+        return self._follow(steps(self, name, fn, request, serializer, copy, reply), fn, reply)
+
+    def _follow(self, todo: Steps, fn: Callable[[], T], reply: Reply) -> T:
         try:
             for step in todo:
                 if step is not CALL:
@@ -207,13 +213,16 @@ class Table(Operators):
             try:
                 return cast(T, result.take())
             finally:
-                del result, reply
+                reply.clear()  # an exception's trace holds this frame, and the caller's
+                del result
         return cast(T, result)
 
     def _do(self, step: Any) -> Any:
         if type(step) is Begin:
             step.grant.event.outcome = self._wait(step.request, step.grant, step.name)
             return step.grant
+        if type(step) is Drop:
+            return self.run(step.key, lambda: self._forget(step.name), ttl=DROPPED, serializer=typed_json)
         core, number = step.grant.core, step.grant.event.lead
         if step.data is None:
             code = core.calls.complete_unkept(core.pointer, number, step.status)
@@ -227,12 +236,12 @@ class Table(Operators):
 
     def begin(
         self,
-        key: Key,
+        key: object,
         *,
         timeout: Optional[float] = None,
         ttl: Optional[float] = None,
         lease: Optional[float] = None,
-        fingerprint: Optional[Key] = None,
+        fingerprint: object = None,
         recover: bool = False,
         same_thread: bool = False,
         _request: Optional[_native.Request] = None,
@@ -244,16 +253,16 @@ class Table(Operators):
         Then a wait that would never end is found: WouldDeadlock.
         """
         request = _request  # of HTTP
-        name = key if type(key) is bytes else to_key(key)
+        name = key if type(key) is bytes and len(key) <= KEY_LEN else self._name(key)
         if (
             timeout is not None
             or ttl is not None
             or lease is not None
             or fingerprint is not None
             or recover
-            or len(name) > LONGEST
+            or len(name) > KEY_LEN
         ):
-            request = make_request(name, timeout, ttl, lease, fingerprint, _native.RECOVER if recover else 0)
+            request = self._ask_for(name, timeout, ttl, lease, fingerprint, _native.RECOVER if recover else 0)
         while True:
             try:  # as _take does
                 grant = self._spares.pop()
@@ -336,8 +345,8 @@ class Table(Operators):
         core, green = grant.core, are_threads_green()
         most = SLICE if threading.current_thread() is threading.main_thread() else FOREVER
         with Wait(core, name, request.timeout_ms) as wait:
-            if self._durable and not green and most == FOREVER:
-                code = self._ask_store(request, grant)
+            if self._durable and not green and (most == FOREVER or self._may_ask_on_main(request, name)):
+                code = self._ask_store(request, grant, FIRST_MS if most == FOREVER else 0)
                 if code != E_TIMEOUT or not request.timeout_ms:
                     return code
             with Queue(watched=green) as queue:
@@ -353,12 +362,17 @@ class Table(Operators):
         outcome: int = grant.event.outcome  # the detail of an error is this thread's last
         return outcome
 
-    def _ask_store(self, request: _native.Request, grant: Grant) -> int:
+    def _may_ask_on_main(self, request: _native.Request, name: bytes) -> bool:
+        """One question, without a wait for a leader. A silent store delays a Ctrl-C by ``store_timeout`` then."""
+        store_ms = self._settings["store_timeout_ms"] or STORE_MS
+        return request.timeout_ms == FOREVER and store_ms <= STORE_MS and name not in self._core.leading
+
+    def _ask_store(self, request: _native.Request, grant: Grant, most_ms: int) -> int:
         """Asks on this thread, which takes less time than the library's threads do. Leaves the rest of the timeout."""
         core, timeout_ms = grant.core, request.timeout_ms
-        request.timeout_ms = min(timeout_ms, FIRST_MS)
+        request.timeout_ms = min(timeout_ms, most_ms)
         code: int = lib.begin_request(core.pointer, byref(request), grant.lead_out, grant.response_out)
-        request.timeout_ms = timeout_ms if timeout_ms == FOREVER else max(timeout_ms - FIRST_MS, 0)
+        request.timeout_ms = timeout_ms if timeout_ms == FOREVER else max(timeout_ms - most_ms, 0)
         if code == E_TIMEOUT and request.timeout_ms:
             self._probed()
         return code

@@ -8,10 +8,11 @@ With the serializer ``exact``, all of these keep their types, or are refused. Ea
 
 Everything else is written after a ``!``, as JSON in which ``{"!set": [1, 2]}`` is a set, and so on for each type below.
 There, enums and the keys of a dict keep their types. Subclasses of these types come back as the types, if they are
-equal then. Otherwise they are refused.
+equal then. Otherwise they are refused. numpy's numbers come back as Python's.
 
 Dataclasses, named tuples and enums are looked up by module and name among the imported modules. Reading imports
-nothing and calls no constructor, so a store can't make a process run its code.
+nothing and calls no constructor, so a store can't make a process run its code. A value whose class has changed too much
+is ``Outdated``.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from decimal import Decimal
 from enum import Enum
 from fractions import Fraction
 from pathlib import Path, PurePath
+from subprocess import CompletedProcess
 from typing import Any, Callable, Dict, List, Tuple, Type, Union
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -33,6 +35,13 @@ from ._changes import change_of
 
 MARK = "!"
 MAIN = "__main__/"
+
+
+class Outdated(TypeError):
+    """Other code has written a value, and this code can't make it: a class has a new field without a default, or a
+    name is gone. ``run`` then does the work again, unless its table has ``at_most_once``. Your own serializer may raise
+    this, too.
+    """
 
 
 def dumps(value: Any) -> str:
@@ -63,6 +72,13 @@ class Exact:
 
 
 exact = Exact()
+
+
+def plain_number(value: Any) -> Any:
+    """Returns Python's number for one of numpy's, and any other value as it is."""
+    numpy = sys.modules.get("numpy")
+    is_number = numpy is not None and isinstance(value, numpy.generic) and value.dtype.kind in "biufc"
+    return value.item() if is_number else value
 
 
 def _is_plain(value: Any, nearly: bool = False) -> bool:
@@ -102,6 +118,7 @@ def _pack_plain(value: Any) -> Any:
 
 
 def _pack(value: Any) -> Any:
+    value = plain_number(value)
     is_plain = value is None or isinstance(value, (str, int, float))
     if _is_html(value):
         return {"!html": [_name(type(value)), str.__str__(value)]}
@@ -139,7 +156,12 @@ def _pack_tuple(value: Tuple[Any, ...], pack: Callable[[Any], Any] = _pack) -> L
 
 def _unpack_tuple(items: List[Any]) -> Tuple[Any, ...]:
     name, *rest = items
-    made: Tuple[Any, ...] = tuple.__new__(_find(name, tuple) if name else tuple, rest)
+    kind: Any = _find(name, tuple) if name else tuple
+    for field in getattr(kind, "_fields", ())[len(rest) :]:
+        if field not in getattr(kind, "_field_defaults", ()):
+            raise Outdated(f"a {name} of another version has no {field}")
+        rest.append(kind._field_defaults[field])
+    made: Tuple[Any, ...] = tuple.__new__(kind, rest)
     return made
 
 
@@ -172,7 +194,7 @@ def _unpack_dataclass(packed: List[Any]) -> Any:
     kind: Any = _find(packed[0], object)
     state = packed[1]
     if not (isinstance(kind, type) and dataclasses.is_dataclass(kind)):
-        raise TypeError(f"{packed[0]} is no dataclass")
+        raise Outdated(f"{packed[0]} is no dataclass")
     made = object.__new__(kind)
     for field in dataclasses.fields(kind):
         if field.name not in state:
@@ -181,9 +203,12 @@ def _unpack_dataclass(packed: List[Any]) -> Any:
             elif field.default is not dataclasses.MISSING:
                 state[field.name] = field.default
             else:
-                raise TypeError(f"a {packed[0]} of another version has no {field.name}")
+                raise Outdated(f"a {packed[0]} of another version has no {field.name}")
     for name, item in state.items():
-        object.__setattr__(made, name, item)
+        try:
+            object.__setattr__(made, name, item)
+        except AttributeError as error:
+            raise Outdated(f"a {packed[0]} has no field {name} any more") from error
     return made
 
 
@@ -195,7 +220,10 @@ def _pack_enum(value: Enum) -> List[Any]:
 
 def _unpack_enum(packed: List[Any]) -> Any:
     kind = _find(packed[0], Enum)
-    return kind[packed[1]] if isinstance(packed[1], str) else kind(packed[1])
+    try:
+        return kind[packed[1]] if isinstance(packed[1], str) else kind(packed[1])
+    except (KeyError, ValueError) as error:
+        raise Outdated(f"{packed[0]} has no {packed[1]} any more") from error
 
 
 def _name(kind: Type[Any]) -> str:
@@ -222,6 +250,9 @@ def _name_of_main() -> str:
 def _find(name: str, base: Type[Any]) -> Any:
     found = _look_up(name)
     if not isinstance(found, type) or not issubclass(found, base):
+        module = name.partition(":")[0]
+        if module == MAIN + _name_of_main() or module.replace(MAIN, "", 1) in sys.modules:
+            raise Outdated(f"there is no class {name} any more")
         raise TypeError(f"there is no class {name}; import its module before you read the value")
     return found
 
@@ -264,6 +295,11 @@ _TYPES: Dict[str, Tuple[Type[Any], Callable[[Any], Any], Callable[[Any], Any]]] 
     ),
     "uuid": (UUID, str, UUID),
     "path": (PurePath, str, Path),
+    "process": (
+        CompletedProcess,
+        lambda value: _pack([value.args, value.returncode, value.stdout, value.stderr]),
+        lambda parts: CompletedProcess(*parts),
+    ),
 }
 
 # Their subclasses may have more to them.

@@ -1,0 +1,73 @@
+"""Arrays and dataframes as keys and as results. test_sizes.py runs this where numpy, pandas and pyarrow are."""
+
+import unittest
+import warnings
+
+import numpy
+import pandas
+import pyarrow
+from test_sizes import LENGTH, Item, Limits
+
+from onceflight import Table
+
+from stores import Sqlite
+
+
+def frame(text):
+    words = pandas.Series([f"a word about tea {number}" for number in range(1000)], dtype=text)
+    return pandas.DataFrame({"price": numpy.ones(1000), "count": numpy.arange(1000), "word": words})
+
+
+class Sizes(Limits):
+    def test_the_limit_holds(self):
+        rows = (row for _ in iter(int, 1) for row in numpy.ones((4, LENGTH // 32)))
+        works = {
+            "an array": lambda: numpy.ones(LENGTH // 8),
+            "a small view": lambda: numpy.ones((100, LENGTH // 800))[0],
+            "each row of a batch": lambda: next(rows),
+            "an array over bytes": lambda: numpy.frombuffer(bytes(LENGTH), "uint8"),
+            "an array of objects": lambda: numpy.array([f"{number:100}" for number in range(600)], object),
+            "arrays in objects": lambda: Item([Item(numpy.ones(LENGTH // 80)) for _ in range(10)]),
+            "a frame of numbers": lambda: pandas.DataFrame(numpy.ones((LENGTH // 80, 10))),
+            "a frame with objects": lambda: frame(object),
+            "a frame with Arrow's text": lambda: frame("string[pyarrow]"),
+            "a part of a frame": lambda: frame(object).iloc[:10],
+            "a part of Arrow's text": lambda: frame("string[pyarrow]").iloc[:10],
+            "a column": lambda: pandas.DataFrame(numpy.ones((LENGTH // 80, 10)))[0],
+        }
+        for name, work in works.items():
+            with self.subTest(name):
+                self.assert_limit_holds(work, pyarrow.total_allocated_bytes)
+
+
+class Keys(unittest.TestCase):
+    def test_each_is_a_key_of_its_own(self):
+        def keys():
+            row = numpy.arange(4)
+            return [
+                row, row + 1, row.reshape(2, 2), row.astype("uint64"), row.astype(object), numpy.float32(1.5),
+                numpy.datetime64("2026-05-07"), numpy.timedelta64(1, "D"), numpy.timedelta64(1, "h"), numpy.True_,
+                pandas.Timestamp("2026-05-07"), pandas.Series(row), pandas.Series(row, index=row + 1),
+                pandas.DataFrame({"a": row}), pandas.DataFrame({"b": row}), pandas.Series([1, None], dtype="Int64"),
+            ]  # fmt: skip
+
+        with Table(completed_ttl=60) as table:
+            for number, key in enumerate(keys()):
+                self.assertEqual(table.run(key, lambda: number), number, key)
+            for number, key in enumerate(keys()):
+                self.assertEqual(table.run(key, self.fail), number, key)
+
+
+class Results(Sqlite, unittest.TestCase):
+    def test_others_get_numpys_numbers(self):
+        counts = numpy.array([3, 4])
+        result = {"rows": counts.sum(), "complete": counts.any(), "mean": numpy.float32(3.5), "by": {counts[0]: 1}}
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")
+            for work in (lambda: result, self.fail):
+                got = self.table().run("load", work)
+                self.assertEqual(repr(got), "{'rows': 7, 'complete': True, 'mean': 3.5, 'by': {3: 1}}")
+
+
+if __name__ == "__main__":
+    unittest.main()

@@ -1,0 +1,134 @@
+"""``max_completed_bytes`` holds for what results keep alive."""
+
+import gc
+import logging
+import os
+import subprocess
+import tracemalloc
+import unittest
+from array import array
+from dataclasses import dataclass
+
+from wsgi_servers import HERE, python
+
+from onceflight import Table
+
+from capi import LIBRARY
+from support import PATIENCE, ROOT
+
+LIMIT = 4 << 20
+LENGTH = 100_000
+
+
+@dataclass
+class Item:
+    content: object
+
+
+class Node:
+    def __init__(self, content, parent=None):
+        self.content, self.parent, self.children = content, parent, []
+        if parent is not None:
+            parent.children.append(self)
+
+
+class Slots:
+    __slots__ = ("content",)
+
+    def __init__(self, content):
+        self.content = content
+
+
+def tree():
+    root = Node(None)
+    for _ in range(4):
+        Node(bytes(LENGTH // 4), Node(None, root))
+    return root
+
+
+class Limits(unittest.TestCase):
+    def assert_limit_holds(self, work, outside=lambda: 0):
+        """By what Python has allocated, and by what a library has ``outside`` of that."""
+        work()  # what it imports doesn't count
+        gc.collect()
+        tracemalloc.start()
+        self.addCleanup(tracemalloc.stop)
+        before = outside()
+        with Table(completed_ttl=3600, max_completed_bytes=LIMIT) as table:
+            for key in range(10_000):
+                table.run(key, work)
+                if len(table._objects) < key * 0.8:
+                    break
+            gc.collect()
+            kept = tracemalloc.get_traced_memory()[0] + outside() - before
+            tracemalloc.stop()
+            self.assertAlmostEqual(kept / LIMIT, 1, delta=0.2)
+        self.assertEqual((table._objects.bytes, table._objects._blocks), (0, {}))
+
+
+class Objects(Limits):
+    def test_the_limit_holds(self):
+        model = Node(bytes(2 * LIMIT))
+        works = {
+            "bytes": lambda: bytes(LENGTH),
+            "numbers": lambda: [number + 0.5 for number in range(3000)],
+            "one long among many short": lambda: [b"x"] * 999 + [bytes(LENGTH)],
+            "rows": lambda: [{"id": 1000 + number, "name": f"tea {number}"} for number in range(400)],
+            "an index": lambda: {f"document {number}": None for number in range(1000)},
+            "dataclasses": lambda: Item([Item(Item(bytes(LENGTH)))]),
+            "many small objects": lambda: [Item(number + 0.5) for number in range(1000)],
+            "objects": lambda: Node([Node(Slots(Node(bytes(LENGTH))))]),
+            "a tree": tree,
+            "a view": lambda: memoryview(array("B", bytes(LENGTH)))[:10],
+            "a result that knows its model": lambda: Node([model, logging.getLogger(), bytes(LENGTH), self.fail]),
+        }
+        for name, work in works.items():
+            with self.subTest(name):
+                self.assert_limit_holds(work)
+
+    def test_what_results_share_counts_once_and_until_the_last(self):
+        batch = bytes(LIMIT // 2)
+        with Table(completed_ttl=3600, max_completed_bytes=LIMIT) as table:
+            for key in range(10):
+                table.run(key, lambda: memoryview(batch)[key:])
+            for key in range(10):
+                self.assertAlmostEqual(table.stats().completed_bytes / len(batch), 1, delta=0.01)
+                table.run(key, self.fail)
+                table.forget(key)
+            self.assertEqual(table._objects.bytes, 0)
+
+    def test_a_result_above_the_limit_is_logged_and_drops_no_other(self):
+        with Table(completed_ttl=3600, max_completed_bytes=LIMIT) as table:
+            table.run("small", list)
+            with self.assertLogs("onceflight") as logged:
+                for _ in range(2):
+                    table.run("large", lambda: Item(bytes(2 * LIMIT)))
+            self.assertEqual((table.stats().leads, len(logged.output)), (3, 1))
+            table.run("small", self.fail)
+
+    def test_a_model_stays_loaded_under_a_limit_that_nobody_has_set(self):
+        with Table(completed_ttl=3600) as table:
+            model = table.run("model", lambda: Node([Node(bytes(300 << 20))]))
+            self.assertIs(table.run("model", self.fail), model)
+
+    def test_a_size_that_fails_costs_no_result(self):
+        class Broken:
+            def __sizeof__(self):
+                raise OSError
+
+        with Table(completed_ttl=3600) as table:
+            self.assertIs(table.run("k", Broken), table.run("k", self.fail))
+
+
+class Libraries(unittest.TestCase):
+    def test_numpy_and_pandas(self):
+        if python() is None or subprocess.run([python(), "-c", "import pandas, pyarrow"]).returncode:
+            self.skipTest("no environment for them")
+        environment = dict(os.environ, ONCEFLIGHT_LIBRARY=LIBRARY, PYTHONPATH=str(ROOT / "python"))
+        command = [python(), str(HERE / "data_cases.py")]
+        done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=5 * PATIENCE)
+        self.assertEqual(done.returncode, 0, done.stderr)
+
+
+if __name__ == "__main__":
+    unittest.main()
