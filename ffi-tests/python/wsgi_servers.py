@@ -29,7 +29,7 @@ def python():
     given = os.environ.get("ONCEFLIGHT_TEST_WSGI_PYTHON")
     if given:
         return given
-    if TOOLS.exists() and subprocess.run([TOOLS, "-c", "import alembic, celery, hypercorn, ipykernel, psycopg, trio"]).returncode == 0:
+    if TOOLS.exists() and subprocess.run([TOOLS, "-c", "import alembic, celery, hypercorn, ipykernel, pandas, psycopg, pyarrow, trio"]).returncode == 0:
         return str(TOOLS)
     made = tempfile.mkdtemp()
     atexit.register(shutil.rmtree, made, ignore_errors=True)
