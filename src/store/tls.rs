@@ -3,6 +3,10 @@
 //! The parameters of a store's URL are libpq's: `sslrootcert`, `sslcert`, `sslkey`. The provider of cryptography is
 //! this module's own: a process may have another one, or none.
 
+mod keys;
+mod provider;
+mod records;
+
 use std::error::Error as StdError;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,7 +16,7 @@ use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{
-    CryptoProvider, WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature,
+    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
 };
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -84,9 +88,8 @@ pub(crate) fn config(options: &TlsOptions) -> Result<Arc<ClientConfig>, Error> {
     Ok(Arc::new(config))
 }
 
-#[allow(deprecated)] // for want of key exchanges that withstand quantum computers; the provider with them takes minutes to build
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
+    Arc::new(provider::provider())
 }
 
 /// What went wrong with TLS, and the way out. `None`: something else did.
@@ -316,7 +319,6 @@ mod authority;
 mod tests {
     use std::process::Command;
 
-    use rustls::crypto::ring::sign::any_supported_type;
     use rustls::server::WebPkiClientVerifier;
     use rustls::sign::{CertifiedKey, SingleCertAndKey};
     use rustls::version::{TLS12, TLS13};
@@ -443,7 +445,8 @@ mod tests {
         for version in [&TLS12, &TLS13] {
             let server = || {
                 let chain = certificates("", &certificate).unwrap();
-                let key = any_supported_type(&PrivateKeyDer::from_pem_file(&key).unwrap()).unwrap();
+                let key = PrivateKeyDer::from_pem_file(&key).unwrap();
+                let key = provider().key_provider.load_private_key(key).unwrap();
                 let shown = SingleCertAndKey::from(CertifiedKey::new(chain, key));
                 let config = ServerConfig::builder_with_provider(provider())
                     .with_protocol_versions(&[version])

@@ -1,0 +1,200 @@
+//! Where a record of TLS has its nonce and its tag.
+//!
+//! | | an encrypted record |
+//! |-|-|
+//! | TLS 1.3 (RFC 8446, 5.2) | the content and its type, sealed; the tag |
+//! | TLS 1.2 with AES-GCM (RFC 5288) | the last 8 bytes of the nonce; the content, sealed; the tag |
+//! | TLS 1.2 with ChaCha20 (RFC 7905) | the content, sealed; the tag |
+
+use ring::aead::{self, Aad, LessSafeKey, UnboundKey};
+use rustls::crypto::cipher::{
+    AeadKey, InboundOpaqueMessage, InboundPlainMessage, Iv, KeyBlockShape, MessageDecrypter,
+    MessageEncrypter, NONCE_LEN, Nonce, OutboundOpaqueMessage, OutboundPlainMessage,
+    PrefixedPayload, Tls12AeadAlgorithm, Tls13AeadAlgorithm, UnsupportedOperationError,
+    make_tls12_aad, make_tls13_aad,
+};
+use rustls::{ConnectionTrafficSecrets, ContentType, Error, ProtocolVersion};
+
+/// The most content that a record may have.
+const MAX_CONTENT: usize = 1 << 14;
+
+const TAG_LEN: usize = aead::MAX_TAG_LEN;
+
+pub(super) struct Cipher {
+    pub algorithm: &'static aead::Algorithm,
+    /// How many records one key may seal.
+    pub records: u64,
+}
+
+impl Cipher {
+    /// `ring` calls a key less safe whose user counts the nonces. rustls counts them.
+    fn key(&self, key: &AeadKey) -> LessSafeKey {
+        LessSafeKey::new(UnboundKey::new(self.algorithm, key.as_ref()).expect("it has `key_len`"))
+    }
+
+    /// How many bytes of its nonce a record of TLS 1.2 begins with.
+    fn sent_len(&self) -> usize {
+        if self.algorithm == &aead::CHACHA20_POLY1305 { 0 } else { 8 }
+    }
+
+    fn tls12(&self, key: &AeadKey, fixed: &[u8], sent: &[u8]) -> Box<Tls12> {
+        let iv = Iv::copy(&[fixed, sent].concat());
+        Box::new(Tls12 { key: self.key(key), iv, sent_len: self.sent_len() })
+    }
+}
+
+impl Tls13AeadAlgorithm for Cipher {
+    fn encrypter(&self, key: AeadKey, iv: Iv) -> Box<dyn MessageEncrypter> {
+        Box::new(Tls13 { key: self.key(&key), iv })
+    }
+
+    fn decrypter(&self, key: AeadKey, iv: Iv) -> Box<dyn MessageDecrypter> {
+        Box::new(Tls13 { key: self.key(&key), iv })
+    }
+
+    fn key_len(&self) -> usize {
+        self.algorithm.key_len()
+    }
+
+    /// Only for TLS in the kernel, which no store uses.
+    fn extract_keys(
+        &self,
+        _: AeadKey,
+        _: Iv,
+    ) -> Result<ConnectionTrafficSecrets, UnsupportedOperationError> {
+        Err(UnsupportedOperationError)
+    }
+}
+
+impl Tls12AeadAlgorithm for Cipher {
+    fn encrypter(&self, key: AeadKey, fixed: &[u8], sent: &[u8]) -> Box<dyn MessageEncrypter> {
+        self.tls12(&key, fixed, sent)
+    }
+
+    fn decrypter(&self, key: AeadKey, fixed: &[u8]) -> Box<dyn MessageDecrypter> {
+        self.tls12(&key, fixed, &[0; NONCE_LEN][..self.sent_len()])
+    }
+
+    fn key_block_shape(&self) -> KeyBlockShape {
+        KeyBlockShape {
+            enc_key_len: self.algorithm.key_len(),
+            fixed_iv_len: NONCE_LEN - self.sent_len(),
+            explicit_nonce_len: self.sent_len(),
+        }
+    }
+
+    fn extract_keys(
+        &self,
+        _: AeadKey,
+        _: &[u8],
+        _: &[u8],
+    ) -> Result<ConnectionTrafficSecrets, UnsupportedOperationError> {
+        Err(UnsupportedOperationError)
+    }
+}
+
+/// One direction of a connection.
+struct Tls13 {
+    key: LessSafeKey,
+    iv: Iv,
+}
+
+impl MessageEncrypter for Tls13 {
+    fn encrypt(
+        &mut self,
+        plain: OutboundPlainMessage<'_>,
+        number: u64,
+    ) -> Result<OutboundOpaqueMessage, Error> {
+        let len = self.encrypted_payload_len(plain.payload.len());
+        let mut record = PrefixedPayload::with_capacity(len);
+        record.extend_from_chunks(&plain.payload);
+        record.extend_from_slice(&[plain.typ.into()]);
+        seal(&self.key, &Nonce::new(&self.iv, number), &make_tls13_aad(len), &mut record, 0)?;
+        // From outside, each record of TLS 1.3 looks like data of TLS 1.2.
+        let (typ, version) = (ContentType::ApplicationData, ProtocolVersion::TLSv1_2);
+        Ok(OutboundOpaqueMessage::new(typ, version, record))
+    }
+
+    fn encrypted_payload_len(&self, content: usize) -> usize {
+        content + 1 + TAG_LEN
+    }
+}
+
+impl MessageDecrypter for Tls13 {
+    fn decrypt<'a>(
+        &mut self,
+        mut record: InboundOpaqueMessage<'a>,
+        number: u64,
+    ) -> Result<InboundPlainMessage<'a>, Error> {
+        let head = make_tls13_aad(record.payload.len());
+        let len = open(&self.key, &Nonce::new(&self.iv, number), &head, &mut record.payload)?;
+        record.payload.truncate(len);
+        record.into_tls13_unpadded_message()
+    }
+}
+
+struct Tls12 {
+    key: LessSafeKey,
+    iv: Iv,
+    sent_len: usize,
+}
+
+impl MessageEncrypter for Tls12 {
+    fn encrypt(
+        &mut self,
+        plain: OutboundPlainMessage<'_>,
+        number: u64,
+    ) -> Result<OutboundOpaqueMessage, Error> {
+        let (nonce, len) = (Nonce::new(&self.iv, number), plain.payload.len());
+        let mut record = PrefixedPayload::with_capacity(self.encrypted_payload_len(len));
+        record.extend_from_slice(&nonce.0[NONCE_LEN - self.sent_len..]);
+        record.extend_from_chunks(&plain.payload);
+        let head = make_tls12_aad(number, plain.typ, plain.version, len);
+        seal(&self.key, &nonce, &head, &mut record, self.sent_len)?;
+        Ok(OutboundOpaqueMessage::new(plain.typ, plain.version, record))
+    }
+
+    fn encrypted_payload_len(&self, content: usize) -> usize {
+        self.sent_len + content + TAG_LEN
+    }
+}
+
+impl MessageDecrypter for Tls12 {
+    fn decrypt<'a>(
+        &mut self,
+        mut record: InboundOpaqueMessage<'a>,
+        number: u64,
+    ) -> Result<InboundPlainMessage<'a>, Error> {
+        let len = record.payload.len().checked_sub(self.sent_len + TAG_LEN);
+        let len = len.ok_or(Error::DecryptError)?;
+        let head = make_tls12_aad(number, record.typ, record.version, len);
+        let (sent, sealed) = record.payload.split_at_mut(self.sent_len);
+        let mut nonce = Nonce::new(&self.iv, number);
+        nonce.0[NONCE_LEN - self.sent_len..].copy_from_slice(sent);
+        if open(&self.key, &nonce, &head, sealed)? > MAX_CONTENT {
+            return Err(Error::PeerSentOversizedRecord);
+        }
+        Ok(record.into_plain_message_range(self.sent_len..self.sent_len + len))
+    }
+}
+
+/// Seals a record from `start` on, and adds the tag.
+fn seal(
+    key: &LessSafeKey,
+    nonce: &Nonce,
+    head: &[u8],
+    record: &mut PrefixedPayload,
+    start: usize,
+) -> Result<(), Error> {
+    let nonce = aead::Nonce::assume_unique_for_key(nonce.0);
+    let tag = key.seal_in_place_separate_tag(nonce, Aad::from(head), &mut record.as_mut()[start..]);
+    record.extend_from_slice(tag.map_err(|_| Error::EncryptError)?.as_ref());
+    Ok(())
+}
+
+/// Checks the tag, and decrypts in place. Returns the length without the tag.
+fn open(key: &LessSafeKey, nonce: &Nonce, head: &[u8], sealed: &mut [u8]) -> Result<usize, Error> {
+    let nonce = aead::Nonce::assume_unique_for_key(nonce.0);
+    let opened = key.open_in_place(nonce, Aad::from(head), sealed);
+    opened.map(|content| content.len()).map_err(|_| Error::DecryptError)
+}
