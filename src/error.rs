@@ -4,7 +4,9 @@
 //! decides by the kind. The C ABI maps each kind to one code, in one exhaustive match.
 
 use std::borrow::Cow;
+use std::convert::Infallible;
 use std::fmt;
+use std::sync::Arc;
 
 /// What went wrong, or why there is no response.
 ///
@@ -192,6 +194,16 @@ impl Error {
         }
     }
 
+    /// Adds the cause that only programs in Rust can have.
+    #[cold]
+    pub(crate) fn for_rust(self) -> Self {
+        if self != ErrorKind::WouldDeadlock.into() {
+            return self;
+        }
+        let advice = "if the work is parallel by rayon, put `onceflight::isolate` (feature `rayon`) around it";
+        Self::new(self.kind, format!("{self}; {advice}"))
+    }
+
     pub(crate) fn into_detail(self) -> Cow<'static, str> {
         self.detail.unwrap_or(Cow::Borrowed(self.kind.text()))
     }
@@ -210,6 +222,70 @@ impl fmt::Display for Error {
 }
 
 impl std::error::Error for Error {}
+
+/// Why [`try_run_async`](crate::DedupTable::try_run_async) has no value. Its text is that of the error in it.
+///
+/// ```
+/// use onceflight::RunError;
+/// use std::io;
+///
+/// fn status(error: &RunError<io::Error>) -> u16 {
+///     match error {
+///         RunError::Work(error) if error.kind() == io::ErrorKind::NotFound => 404,
+///         RunError::Work(_) => 500,
+///         RunError::Table(_) => 503,
+///     }
+/// }
+/// ```
+#[derive(Debug, PartialEq, Eq)]
+pub enum RunError<E> {
+    /// The work has failed. All callers that waited for it share this error.
+    Work(Arc<E>),
+    /// The table has refused this caller, or its time was up.
+    Table(Error),
+}
+
+impl<E> RunError<E> {
+    pub(crate) fn of_work(error: E) -> Self {
+        Self::Work(Arc::new(error))
+    }
+}
+
+impl RunError<Infallible> {
+    pub(crate) fn into_table_error(self) -> Error {
+        match self {
+            Self::Work(never) => match *never {},
+            Self::Table(error) => error,
+        }
+    }
+}
+
+impl<E> Clone for RunError<E> {
+    fn clone(&self) -> Self {
+        match self {
+            Self::Work(error) => Self::Work(Arc::clone(error)),
+            Self::Table(error) => Self::Table(error.clone()),
+        }
+    }
+}
+
+impl<E> From<Error> for RunError<E> {
+    fn from(error: Error) -> Self {
+        Self::Table(error)
+    }
+}
+
+impl<E: fmt::Display> fmt::Display for RunError<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Work(error) => error.fmt(f),
+            Self::Table(error) => error.fmt(f),
+        }
+    }
+}
+
+/// Also for an `E` that is no `std::error::Error`, as that of `anyhow` isn't. So there is no `source`.
+impl<E: fmt::Debug + fmt::Display> std::error::Error for RunError<E> {}
 
 /// What a refused call gives back is its error, too.
 macro_rules! refusal {

@@ -19,7 +19,7 @@
 //! | an HTTP client | `client` | `ureq` |
 //! | a replicated state machine | [`SessionTable`] | |
 //!
-//! The module [`asynchronous`] says how to use the tables from axum, from `spawn_blocking`, and on any runtime.
+//! For asynchronous work there is [`run_async`](DedupTable::run_async), on any runtime: see the module [`asynchronous`].
 
 #![cfg_attr(not(feature = "capi"), deny(unsafe_code))]
 // What only some features need is in every build that could have it. With all features, dead code is found.
@@ -51,6 +51,7 @@ mod module;
 // Responses are blocks of memory that C holds by a pointer.
 #[allow(unsafe_code)]
 mod response;
+mod runtime;
 pub mod session;
 mod signals;
 #[cfg(feature = "store")]
@@ -63,12 +64,14 @@ mod timer;
 #[cfg(feature = "capi")]
 pub mod ffi;
 
-pub use error::{Error, ErrorKind};
+pub use error::{Error, ErrorKind, RunError};
 pub use fingerprint::{Fingerprint, Fingerprinter, RequestKey};
 pub use hash::{KeyHasher, RandomState};
 #[cfg(feature = "store")]
 pub use idempotency::IdempotencyTable;
 pub use response::Response;
+#[cfg(feature = "rayon")]
+pub use runtime::isolate;
 pub use session::SessionTable;
 pub use table::{
     Begin, Builder, DedupTable, Follower, Key, Lead, OnCancel, OnLeaseExpired, Outcome, Refused,

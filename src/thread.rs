@@ -6,26 +6,39 @@
 //! predecessor did.
 //!
 //! The child of a fork counts anew: its one thread keeps no number of the parent.
+//!
+//! A lead may outlive its thread, so it names that by a [`serial`] number, which is never given again.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::num::NonZero;
+use std::sync::atomic::{AtomicI32, Ordering};
 
 use crate::fork;
 
 struct Numbers {
     free: BTreeSet<u32>,
     last: u32,
+    /// By its number, less one: the serial number of a thread, and what the system calls it. Zeros once it has ended.
+    names: Vec<(u32, u32)>,
 }
 
 impl Numbers {
-    const NONE_YET: Self = Self { free: BTreeSet::new(), last: 0 };
+    const NONE_YET: Self = Self { free: BTreeSet::new(), last: 0, names: Vec::new() };
 
-    fn give(&mut self) -> u32 {
-        self.free.pop_first().unwrap_or_else(|| {
+    fn give(&mut self, name: (u32, u32)) -> u32 {
+        let number = self.free.pop_first().unwrap_or_else(|| {
+            self.names.push((0, 0));
             self.last += 1;
             self.last
-        })
+        });
+        self.names[number as usize - 1] = name;
+        number
+    }
+
+    fn take_back(&mut self, number: u32) {
+        self.names[number as usize - 1] = (0, 0);
+        self.free.insert(number);
     }
 }
 
@@ -51,9 +64,17 @@ const NONE: u64 = u64::MAX;
 /// It had one: its destructors run, and no number may be taken that nobody would give back.
 const ENDED: u64 = u64::MAX - 1;
 
+/// In one variable, since a shared library has to look for each.
+struct Own {
+    /// Generation of forks and number.
+    number: Cell<u64>,
+    serial: Cell<u32>,
+    mark: Cell<u32>,
+}
+
 crate::sync::thread_local! {
-    /// Generation of forks and number; without a destructor, so that it can always be read.
-    static NUMBER: Cell<u64> = const { Cell::new(NONE) };
+    /// Without a destructor, so that it can always be read.
+    static OWN: Own = const { Own { number: Cell::new(NONE), serial: Cell::new(0), mark: Cell::new(0) } };
 }
 
 crate::sync::thread_local! {
@@ -65,17 +86,17 @@ struct Return(Cell<u64>);
 
 impl Drop for Return {
     fn drop(&mut self) {
-        let _ = NUMBER.try_with(|own| own.set(ENDED));
+        let _ = OWN.try_with(|own| own.number.set(ENDED));
         let (generation, number) = split(self.0.get());
         if generation == fork::generation() {
-            numbers(|numbers| numbers.free.insert(number));
+            numbers(|numbers| numbers.take_back(number));
         }
     }
 }
 
 /// This thread's number; `None` while it ends.
 pub(crate) fn number() -> Option<NonZero<u32>> {
-    let own = NUMBER.try_with(Cell::get).unwrap_or(ENDED);
+    let own = OWN.try_with(|own| own.number.get()).unwrap_or(ENDED);
     let (generation, number) = split(own);
     if generation == fork::generation() { NonZero::new(number) } else { take(own) }
 }
@@ -84,7 +105,7 @@ pub(crate) fn number() -> Option<NonZero<u32>> {
 /// number yet, or one of another generation.
 #[inline(always)]
 pub(crate) fn above(first: u64) -> usize {
-    let own = NUMBER.try_with(Cell::get).unwrap_or(ENDED);
+    let own = OWN.try_with(|own| own.number.get()).unwrap_or(ENDED);
     usize::try_from(own.wrapping_sub(first)).unwrap_or(usize::MAX)
 }
 
@@ -104,16 +125,97 @@ fn take(own: u64) -> Option<NonZero<u32>> {
     if own == ENDED || RETURN.try_with(|_| ()).is_err() {
         return None;
     }
-    let number = numbers(Numbers::give);
+    let name = (serial(), system::id());
+    let number = numbers(|numbers| numbers.give(name));
     let own = fork::generation() << 32 | u64::from(number);
     RETURN.with(|last| last.0.set(own));
-    NUMBER.with(|mine| mine.set(own));
+    OWN.with(|mine| mine.number.set(own));
     NonZero::new(number)
+}
+
+/// This thread's serial number, which has 31 bits. 0: they are used up.
+pub(crate) fn serial() -> u32 {
+    static SERIALS: AtomicI32 = AtomicI32::new(1);
+    OWN.with(|own| {
+        if own.serial.get() == 0 {
+            own.serial.set(draw(&SERIALS));
+            own.mark.set(own.serial.get() | UNPROMISED);
+        }
+        own.serial.get()
+    })
+}
+
+fn draw(serials: &AtomicI32) -> u32 {
+    let next = |number: i32| number.checked_add(1);
+    serials.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).unwrap_or(0).cast_unsigned()
+}
+
+/// In a mark: this thread began the lead, and any thread may settle it.
+const UNPROMISED: u32 = 1 << 31;
+
+/// What a lead keeps of its thread. `promised`: the serial number of the thread that will settle it; or a mark; or 0, and then
+/// this thread begins it, and has taken its number.
+#[inline(always)]
+pub(crate) fn mark(promised: u32) -> u32 {
+    if promised == 0 { OWN.try_with(|own| own.mark.get()).unwrap_or(0) } else { promised }
+}
+
+/// The mark of a lead that another thread begins for this one.
+pub(crate) fn mark_for_others() -> u32 {
+    number(); // by which `describe` finds it
+    serial() | UNPROMISED
+}
+
+/// Whether the thread of that mark has promised to settle the lead.
+#[inline(always)]
+pub(crate) fn has_promised(mark: u32) -> bool {
+    mark.cast_signed() > 0
+}
+
+/// The serial number in a mark.
+pub(crate) fn serial_of(mark: u32) -> u32 {
+    mark & !UNPROMISED
+}
+
+/// The thread of that mark, in the words of a debugger.
+pub(crate) fn describe(mark: u32) -> String {
+    let serial = serial_of(mark);
+    match numbers(|numbers| numbers.names.iter().copied().find(|name| name.0 == serial)) {
+        Some((_, id)) => system::describe(id),
+        None => "a thread that has ended".into(),
+    }
+}
+
+#[cfg(target_os = "linux")]
+mod system {
+    #[allow(unsafe_code)] // the standard library has only ids of its own
+    pub(super) fn id() -> u32 {
+        // SAFETY: the call has no arguments, and can't fail.
+        u32::try_from(unsafe { libc::syscall(libc::SYS_gettid) }).unwrap_or(0)
+    }
+
+    pub(super) fn describe(id: u32) -> String {
+        match std::fs::read_to_string(format!("/proc/self/task/{id}/comm")) {
+            Ok(name) => format!("the thread {:?}, id {id}", name.trim_end()),
+            Err(_) => format!("the thread with the id {id}"),
+        }
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+mod system {
+    pub(super) fn id() -> u32 {
+        super::serial()
+    }
+
+    pub(super) fn describe(id: u32) -> String {
+        format!("thread number {id} of those that have called onceflight")
+    }
 }
 
 #[cfg(all(test, not(onceflight_shuttle)))]
 mod tests {
-    use super::number;
+    use super::{AtomicI32, draw, number};
     use std::sync::Barrier;
     use std::thread::scope;
 
@@ -137,6 +239,13 @@ mod tests {
         numbers.sort_unstable();
         numbers.dedup();
         assert_eq!(numbers.len(), THREADS);
+    }
+
+    /// Catches two threads with one serial number, each of which would seem to wait for itself.
+    #[test]
+    fn no_two_threads_have_one_number_when_they_are_used_up() {
+        let serials = AtomicI32::new(i32::MAX - 1);
+        assert_eq!([(); 3].map(|()| draw(&serials)), [(1 << 31) - 2, 0, 0]);
     }
 
     #[test]

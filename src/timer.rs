@@ -1,15 +1,15 @@
 //! Alarms: what must happen at a time though nobody calls.
 //!
 //! A lease that passes while followers wait, the deadline of a follower that doesn't block, an
-//! offered lead that nobody picks up, responses past their window. Blocked threads need no alarm:
-//! each wakes itself at its own deadline.
+//! offered lead that nobody picks up, responses past their window, waits that take long. Blocked threads need no alarm
+//! for their deadlines: each wakes itself.
 //!
 //! The threads here serve all tables of the process. They start with the first alarm, and end with the last table.
 //!
 //! | kind | its threads run | so there are |
 //! |-|-|-|
 //! | `Transition` | code of this library, and wakers of asynchronous runtimes | one |
-//! | `Reaping` | destructors of expired values, which are code of users | one more than run destructors, up to 8 |
+//! | `Reaping` | destructors of expired values, and the logger, which are code of users | one more than run destructors, up to 8 |
 //!
 //! The threads for destructors may have something to do although the last table is gone: a program that ends in good order waits for
 //! them, or a file that a destructor writes would be cut off.
@@ -36,6 +36,8 @@ pub(crate) enum Alarm {
     Deadline { hash: u32, id: Arc<std::sync::atomic::AtomicU64> },
     /// Something that was kept has expired.
     Expiry,
+    /// A wait may have taken long enough to be logged.
+    LongWaits,
 }
 
 /// What an alarm is for. Called with no lock held.
@@ -264,7 +266,6 @@ mod service {
 
     extern "C" fn at_exit() {
         if wait_while_ringing(None, clock::after(PATIENCE)).is_err() {
-            #[cfg(feature = "store")]
             log::warn!(target: "onceflight", "the process ends in the midst of a destructor, which has taken more than 8 seconds");
         }
     }

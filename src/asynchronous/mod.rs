@@ -2,12 +2,14 @@
 //!
 //! | in memory: [`DedupTable`](crate::DedupTable) | |
 //! |-|-|
+//! | [`run_async`](crate::DedupTable::run_async), [`try_run_async`](crate::DedupTable::try_run_async) | await the work once, for all callers. Start here |
 //! | [`begin_async`](crate::DedupTable::begin_async) | leads, or waits without blocking the thread |
 //! | [`Follower`](crate::Follower) | is a future: `try_begin` gives one, and so does a [`request`](crate::DedupTable::request) with terms of its own |
 //! | [`begin_owned`](crate::DedupTable::begin_owned) | the same for a task of its own: the future and the [`OwnedLead`] hold the table by an `Arc` |
 //!
 //! | over a store: `IdempotencyTable` | |
 //! |-|-|
+//! | `run_async`, `try_run_async` | await the work once, for all processes |
 //! | `request(key).begin_async()` | leads, or waits. The future and its `StoreLead` hold the table open, and can go to other tasks |
 //! | the methods of `StoreLead` | settle, renew and leave checkpoints |
 //!
@@ -43,34 +45,23 @@
 //! # With axum
 //!
 //! The feature `tower` has layers for `Idempotency-Key` and for coalescing GETs; `docs/axum.md` shows a whole service. In a handler of
-//! your own, the table is part of the state:
+//! your own, the table is part of the state, as in `examples/tokio_service.rs`.
+//!
+//! # Calls that block
+//!
+//! A call such as `run` or `begin` that has to wait on a worker of tokio first hands the worker's other tasks to another thread, as
+//! `block_in_place` does. That is the feature `tokio`, which is on by default. It has limits:
+//!
+//! - Each caller that waits takes one of the runtime's blocking threads (tokio has 512), and a runtime with one thread has none. If a
+//!   task leads and no thread is left for it, callers get [`WouldDeadlock`](crate::ErrorKind::WouldDeadlock) after a second.
+//! - Other futures of the same task, as in `join!`, and the tasks of a `LocalSet` stand still meanwhile.
+//!
+//! Work that blocks belongs on a thread that may:
 //!
 //! ```ignore
-//! async fn report(State(table): State<Arc<DedupTable<String, Arc<Report>>>>, Path(name): Path<String>) -> Result<String, AppError> {
-//!     let report = match table.begin_async(&name).await? {
-//!         Begin::Lead(lead) => {
-//!             let report = Arc::new(build(&name).await?); // an error drops the lead: the next in line leads
-//!             lead.complete(Arc::clone(&report)).map_err(onceflight::Error::from)?;
-//!             report
-//!         }
-//!         Begin::Shared(report) | Begin::Replayed(report) => report,
-//!         Begin::Bypass => Arc::new(build(&name).await?),
-//!     };
-//!     Ok(report.to_string())
-//! }
+//! let work = async move { tokio::task::spawn_blocking(move || build(&page)).await };
+//! let outcome = table.try_run_async(&name, work).await?;
 //! ```
-//!
-//! # From `spawn_blocking`
-//!
-//! Work that blocks belongs on a thread that may. There the synchronous calls are the simplest, and they find waits that would
-//! never end:
-//!
-//! ```ignore
-//! let outcome = tokio::task::spawn_blocking(move || table.run(&name, || build(&name))).await??;
-//! ```
-//!
-//! Each caller that waits takes one of the runtime's blocking threads (tokio has 512). With many callers, await
-//! [`begin_owned`](crate::DedupTable::begin_owned), and have only the leader's work done by `spawn_blocking`.
 
 /// Methods that settle a lead as those of the same name do, on the synchronous one that `settle` has.
 macro_rules! settles {
@@ -83,6 +74,8 @@ macro_rules! settles {
 }
 
 mod memory;
+#[cfg(feature = "store")]
+mod run;
 #[cfg(feature = "store")]
 mod slot;
 #[cfg(feature = "store")]

@@ -13,11 +13,14 @@ use std::time::Duration;
 
 use super::slot::{Taker, slot};
 use crate::error::{Error, ErrorKind};
-use crate::idempotency::internal::{Asking, Begun, ClaimAttempt, Led, PendingBegin, StoreTable};
+use crate::idempotency::internal::{
+    Asking, Begun, ClaimAttempt, Led, PendingBegin, StoreTable, publish,
+};
 use crate::idempotency::{Lead, Refused, Request};
 use crate::signals;
 use crate::store::Response;
 use crate::sync::Mutex;
+use crate::table::Role;
 use crate::table::internal::Waker;
 
 /// Holds a table open: the last hold that goes closes it.
@@ -296,12 +299,29 @@ impl StoreLead {
         apart(&shared, led.number, move || verb(Lead::new(&self.hold.0, led)))
     }
 
-    fn finish(self, response: Response, ttl: Option<Duration>) -> Apart<Result<(), StoreRefused>> {
+    /// Stores and shares what `run_async` has made.
+    pub(super) fn publish(self, response: Response) -> Apart<Role> {
+        self.note_result(&response, None);
+        self.settle(move |lead| publish(lead, response))
+    }
+
+    /// Passes the lead on, as if it had never been taken.
+    pub(super) fn pass(self) {
         let shared = Arc::clone(&self.hold.0);
-        if !shared.is_in_memory() && shared.check_response_len(&response).is_ok() {
-            // The work was executed, even if the table is gone before its thread completes. An error will come from there, too.
+        drop(self.settle(move |lead| shared.pass(lead.into_led().number)));
+    }
+
+    /// The work was executed, even if the table is gone before its thread completes. An error will come from there, too.
+    fn note_result(&self, response: &Response, ttl: Option<Duration>) {
+        let shared = &self.hold.0;
+        if !shared.is_in_memory() && shared.check_response_len(response).is_ok() {
             shared.finish_later(self.led().number, response.clone(), ttl);
         }
+    }
+
+    fn finish(self, response: Response, ttl: Option<Duration>) -> Apart<Result<(), StoreRefused>> {
+        let shared = Arc::clone(&self.hold.0);
+        self.note_result(&response, ttl);
         self.settle(move |lead| {
             let completed = match ttl {
                 Some(ttl) => lead.complete_for(response, ttl),

@@ -58,8 +58,8 @@ fn queue() -> Arc<Queue> {
     Arc::clone(QUEUE.lock().get_or_insert_default())
 }
 
-/// Takes the next event that no call reports, as a line of text: a store went away or came back, or a caller
-/// took over a lead. Waits for timeout_ms at most (ONCEFLIGHT_FOREVER), and then returns
+/// Takes the next event that no call reports, as a line of text: a store went away or came back, a caller
+/// took over a lead, or one has waited for 30 s. Waits for timeout_ms at most (ONCEFLIGHT_FOREVER), and then returns
 /// ONCEFLIGHT_E_TIMEOUT. *size is the capacity of buffer, and then the size of the text with its NUL.
 /// ONCEFLIGHT_E_BUFFER: the event stays where it is. The library keeps events from the first call on, the
 /// last 256. The texts contain no keys, payloads or passwords. ONCEFLIGHT_E_UNSUPPORTED: this is a Rust

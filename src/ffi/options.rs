@@ -74,6 +74,7 @@ fn apply(config: &mut TableConfig, name: &str, value: u64) -> Result<(), CallFai
         "heartbeat" => config.heartbeat = choose("1 or 0")?,
         "max_lead_ms" => config.max_lead = some_time(value)?,
         "offer_ms" => config.offer = some_time(value)?,
+        "log_wait_after_ms" => config.log_wait_after = some_time(value)?,
         "store_timeout_ms" => config.store_timeout = some_time(value)?,
         "open_timeout_ms" => config.open_timeout = Some(duration(value)),
         "max_in_flight" if value == 0 => {
@@ -183,6 +184,17 @@ pub unsafe extern "C" fn onceflight_options_set_lease_ms(
 ) -> i32 {
     // SAFETY: the caller's pointer, as `set` wants it.
     unsafe { set(options, "lease_ms", value) }
+}
+
+/// After how long a wait is logged, with its leader: see onceflight_log_next. Default: 30000. ONCEFLIGHT_FOREVER:
+/// never, and the table starts no thread for that.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn onceflight_options_set_log_wait_after_ms(
+    options: *mut onceflight_options,
+    value: u64,
+) -> i32 {
+    // SAFETY: the caller's pointer, as `set` wants it.
+    unsafe { set(options, "log_wait_after_ms", value) }
 }
 
 /// 1: leases are renewed while the process lives, or for max_lead_ms. Default: 0; over a store 1.

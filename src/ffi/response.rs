@@ -48,8 +48,8 @@ pub unsafe extern "C" fn onceflight_response_len(response: *const onceflight_res
     unsafe { borrow(response) }.map_or(0, |response| response.data().len())
 }
 
-/// Returns the object that the leader completed with. It is valid until this hold is freed. NULL: the leader completed
-/// with bytes.
+/// Returns the object that the leader settled with. It is valid until this hold is freed. NULL: the leader settled
+/// with bytes alone.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_response_object(
     response: *const onceflight_response,

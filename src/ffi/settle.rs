@@ -207,6 +207,39 @@ pub unsafe extern "C" fn onceflight_abandon_with(
     unsafe { settle_with(table, lead, Settle::AbandonWith, status, data, len) }
 }
 
+/// onceflight_abandon_with, whose response also has an object of this process, such as the exception that the work
+/// threw. The object, destroy and *followers are as in onceflight_complete_object; a plugin stays loaded only if
+/// there were followers. After an error the object is still yours. ONCEFLIGHT_E_INVALID: the table is over a store.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn onceflight_abandon_with_object(
+    table: *const onceflight_table,
+    lead: onceflight_lead,
+    status: i32,
+    data: *const u8,
+    len: usize,
+    object: *mut c_void,
+    destroy: Option<unsafe extern "C" fn(object: *mut c_void)>,
+    followers: *mut u64,
+) -> i32 {
+    entry(|| {
+        // SAFETY: the same contract.
+        let (out, table) = unsafe { (Out::reset(followers, 0, "followers")?, table_ref(table)?) };
+        if object.is_null() {
+            return Err(CallFailure::null("object"));
+        }
+        // SAFETY: the caller's bytes, for this call.
+        let data = unsafe { limited_bytes(table, data, len, "data") }?;
+        let object = Object { at: object, destroy };
+        let reached = table.verbs().abandon_with_object(lead, status, data, object)?;
+        // Only now: the loader may be waiting for a follower. The plugin is still there, since its call hasn't returned.
+        if let Some(destroy) = destroy.filter(|_| reached > 0) {
+            module::keep(destroy as *const c_void);
+        }
+        out.put(reached as u64);
+        Ok(ONCEFLIGHT_OK)
+    })
+}
+
 /// Settles a lead whose response isn't for others. All followers get ONCEFLIGHT_BYPASS.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_decline(

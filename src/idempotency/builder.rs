@@ -20,6 +20,7 @@ use crate::table::{OnCancel, OnLeaseExpired};
 /// | [`heartbeat`](Self::heartbeat), [`max_lead`](Self::max_lead) | on, no limit |
 /// | [`store_timeout`](Self::store_timeout) | 5 s |
 /// | [`open_timeout`](Self::open_timeout) | 5 s |
+/// | [`log_wait_after`](Self::log_wait_after) | 30 s |
 /// | [`max_in_flight`](Self::max_in_flight) | 1,048,576 keys |
 /// | [`max_waiters`](Self::max_waiters) | 16,384 for each key |
 /// | [`max_key_len`](Self::max_key_len), [`max_response_len`](Self::max_response_len) | 64 KiB, 16 MiB |
@@ -77,6 +78,9 @@ impl Builder {
 
         /// How long the store may take for an answer, also while it is opened. A settle is sent again for this time.
         store_timeout(timeout: Duration) = store_timeout;
+
+        /// After how long a wait is logged, with its leader. With `Duration::MAX` none is.
+        log_wait_after(time: Duration) = log_wait_after;
 
         /// How many keys callers of this process can begin at the same time. More get [`Overloaded`](ErrorKind::Overloaded).
         max_in_flight(max: usize) = max_in_flight;

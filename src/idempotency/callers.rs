@@ -33,7 +33,7 @@ pub(crate) struct Asking {
     pub former: Option<Arc<Former>>,
     /// Whether `key` is known to be the record's name.
     pub is_found: bool,
-    /// The thread that will settle, or 0.
+    /// The thread that will settle; or the mark of the caller's thread, if another one asks for it; or 0.
     pub thread: u32,
 }
 
@@ -41,6 +41,21 @@ impl Asking {
     /// Whether this caller may lead after a leader that was lost.
     pub fn takes_over(&self) -> bool {
         self.recover || !self.at_most_once
+    }
+
+    /// What its flight is known by. Scope, key and fingerprint as one string of bytes: lengths first, so that no two are alike.
+    pub fn flight(&self) -> Box<[u8]> {
+        let key = &self.key;
+        let mark = self.fingerprint.as_deref();
+        let len = 17 + key.scope().len() + key.key().len() + mark.map_or(0, <[u8]>::len);
+        let mut framed = Vec::with_capacity(len);
+        for part in [key.scope(), key.key()] {
+            framed.extend_from_slice(&(part.len() as u64).to_le_bytes());
+            framed.extend_from_slice(part);
+        }
+        framed.push(u8::from(mark.is_some()));
+        framed.extend_from_slice(mark.unwrap_or_default());
+        framed.into()
     }
 }
 
@@ -154,11 +169,12 @@ pub(crate) struct LocalCallers {
 }
 
 impl LocalCallers {
-    pub fn new(max_waiters: usize) -> Self {
+    pub fn new(config: &internal::TableConfig) -> Self {
         let config = internal::TableConfig {
             // Leads are what is limited, and counted as such: a replay takes no place.
             max_in_flight: usize::MAX,
-            max_waiters,
+            max_waiters: config.max_waiters,
+            log_wait_after: config.log_wait_after,
             ..internal::TableConfig::default()
         };
         Self { flights: MemoryTable::new(config), questions: [const { AtomicU64::new(0) }; 64] }

@@ -5,6 +5,7 @@
 //! |-|-|-|
 //! | `claim/` | one caller's way to its outcome | the table |
 //! | `name.rs` | what a refusal says that its record is called | the table |
+//! | `work.rs` | where callers of `run_async` find the work for their key | the table |
 //! | `table.rs` | puts together what follows | |
 //! | `held/` | the leads of this process. Here a lost lease is noticed | `callers`, by two calls: pass on, answer |
 //! | `callers.rs` | what a caller asks for and gets, and what the callers of this process share | the table in memory |
@@ -26,6 +27,7 @@ mod request;
 mod table;
 mod transaction;
 mod watch;
+mod work;
 
 use std::fmt;
 use std::sync::Arc;
@@ -47,7 +49,9 @@ pub(crate) mod internal {
     //! What the C ABI and asynchronous callers build on.
     pub(crate) use super::callers::{Asking, Begun, Former, Led};
     pub(crate) use super::claim::{ClaimAttempt, PendingBegin};
+    pub(crate) use super::request::publish;
     pub(crate) use super::table::StoreTable;
+    pub(crate) use super::work::WorkOfKey;
 }
 
 /// A [`DedupTable`](crate::DedupTable) for all processes that share a store. For each key one caller does the work. The others

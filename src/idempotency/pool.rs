@@ -26,7 +26,7 @@ use crate::clock::{self, Moment, NEVER};
 use crate::error::{Error, ErrorKind};
 use crate::signals::{self, survive};
 use crate::sync::{Condvar, Mutex};
-use crate::table::internal::this_thread;
+use crate::thread::serial;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lane {
@@ -207,8 +207,7 @@ impl WorkPool {
     /// ends. It doesn't block a thread that does such work.
     pub fn finish(&self, until: Moment) {
         let mut page = self.0.page.lock();
-        while page.unsettled > 0 && !page.workers.contains(&this_thread()) && !clock::passed(until)
-        {
+        while page.unsettled > 0 && !page.workers.contains(&serial()) && !clock::passed(until) {
             page = self.0.done.wait(page, until);
         }
     }
@@ -331,7 +330,7 @@ impl PoolBook {
     fn work(self: &Arc<Self>) {
         let mut page = self.page.lock();
         page.starting -= 1;
-        page.workers.push(this_thread());
+        page.workers.push(serial());
         loop {
             if let Some((lane, PoolWork(lead, act))) = page.next() {
                 drop(page);
@@ -349,7 +348,7 @@ impl PoolBook {
             page.free -= 1;
             let is_needed = page.ready() > 0 || !page.closed && page.free == 0;
             if !is_needed && (page.closed || clock::passed(until)) {
-                page.workers.retain(|thread| *thread != this_thread());
+                page.workers.retain(|thread| *thread != serial());
                 return;
             }
         }

@@ -11,8 +11,8 @@ use super::table::StoreTable;
 use crate::clock::{FOREVER, ending};
 use crate::error::{Error, ErrorKind};
 use crate::store::{RecordKey, Response};
-use crate::table::internal::this_thread;
 use crate::table::{OnLeaseExpired, Outcome, Role};
+use crate::thread;
 
 /// What [`begin`](Request::begin) returns.
 ///
@@ -162,7 +162,7 @@ impl<'t, 'r> Request<'t, 'r> {
     /// [`Forked`](ErrorKind::Forked).
     pub fn begin(self) -> Result<Begin<'t>, Error> {
         let asking = self.asking()?;
-        Ok(match ClaimAttempt::new(self.shared, asking, None).run()? {
+        Ok(match ClaimAttempt::new(self.shared, asking, None).run().map_err(Error::for_rust)? {
             Begun::Lead(led) => Begin::Lead(Lead::new(self.shared, led)),
             Begun::Shared(response) => Begin::Shared(response),
             Begun::Replayed(response) => Begin::Replayed(response),
@@ -212,14 +212,14 @@ impl<'t, 'r> Request<'t, 'r> {
             at_most_once: self.at_most_once,
             former: self.former.clone(),
             is_found: false,
-            thread: if self.same_thread { this_thread() } else { 0 },
+            thread: if self.same_thread { thread::serial() } else { 0 },
         })
     }
 }
 
 /// Stores and shares what `run` has made. Of what is too large, the store is told that there was something, so that
 /// nobody executes the work again.
-fn publish(lead: Lead<'_>, response: Response) -> Role {
+pub(crate) fn publish(lead: Lead<'_>, response: Response) -> Role {
     match lead.complete(response) {
         Ok(()) => Role::Led,
         Err(Refused { error, response, lead: Some(lead) })

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use super::callers::Asking;
 use super::held::HeldLeads;
 use super::watch::RecordWatch;
+use super::work::WorkByKey;
 use crate::clock;
 use crate::error::{Error, ErrorKind};
 use crate::hash::RandomState;
@@ -46,6 +47,8 @@ pub(crate) struct StoreTable {
     pub(super) watch: RecordWatch,
     /// The callers that wait without blocking, by the numbers of their alarms. `None`: the table is closed.
     pub(super) pending: Mutex<Option<HashMap<u64, Weak<dyn PendingCaller>>>>,
+    /// Of the callers of `run_async`.
+    pub(super) work: Mutex<WorkByKey>,
     /// How many callers ask for keys that another connection's transaction holds.
     pub(super) locked_looks: AtomicUsize,
     /// Until when there may be records that earlier releases have named otherwise. 0: nobody has asked yet.
@@ -88,6 +91,7 @@ impl StoreTable {
             held,
             hasher: RandomState::new(),
             pending: Mutex::new(Some(HashMap::new())),
+            work: Mutex::default(),
             locked_looks: AtomicUsize::new(0),
             looks_back: AtomicU64::new(0),
             file: Mutex::new(file),

@@ -151,6 +151,7 @@ impl<'t> Request<'t, '_> {
         match claimed {
             Claimed::Lead(grant) => {
                 shared.count_lead(grant.attempt, grant.taken_over);
+                turn.leads_here();
                 let held = Held { token: turn.token, epoch: grant.epoch };
                 let (key, ttl) = (asking.key, asking.ttl);
                 let taken_over = grant.taken_over;

@@ -14,6 +14,7 @@ use super::threads::ThreadPart;
 use super::waiters::{FollowerState, Waiters, Waker};
 use crate::clock::{self, Moment, NEVER};
 use crate::error::{Error, ErrorKind};
+use crate::thread::{has_promised, mark, serial_of};
 
 /// A caller's key.
 pub(crate) trait Query<K>: Copy {
@@ -56,7 +57,7 @@ fn entry_of<K: StoredKey, R, Q: Query<K>>(
     extras: Option<Box<Extras<K, R>>>,
 ) -> Box<Entry<K, R>> {
     let mut entry = mine.take_spare().unwrap_or_else(Entry::new);
-    (entry.hash, entry.thread) = (folded(query.hash()), thread);
+    (entry.hash, entry.thread) = (folded(query.hash()), mark(thread));
     // What was there owns nothing. Forgotten and not dropped, it costs nothing either.
     match key {
         Some(key) => forget(replace(&mut entry.key, key)),
@@ -287,8 +288,9 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let waiters = Arc::clone(waiters);
         let state =
             Arc::new(FollowerState::new(id, ask.follow == Follow::Blocking, waker.cloned()));
-        let follower =
-            QueuedFollower { state: Arc::clone(&state), terms: ask.terms, deadline: ask.deadline };
+        let (MemoryAsk { terms, deadline, .. }, long_from) =
+            (*ask, clock::after(self.long_waits.after));
+        let follower = QueuedFollower { state: Arc::clone(&state), terms, deadline, long_from };
         extras.followers.0.insert(id, follower);
         self.set_alarm(entry, false);
         mine.counters.joined.increment();
@@ -306,7 +308,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         reason: Reason,
     ) -> Granted {
         let entry = bucket.entry(slot);
-        entry.thread = terms.thread;
+        entry.thread = mark(terms.thread);
         let extras = entry.extras_or_new(&self.defaults);
         (extras.terms, extras.fence) = (terms, 0);
         self.set_alarm(entry, false);
@@ -335,6 +337,17 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         drop((bucket, mine));
         self.finish(after);
         Some(granted)
+    }
+
+    /// The thread that began the lead that a follower waits for. `None`: that thread settles it itself, or the wait may end without it.
+    pub(super) fn beginner(&self, hash: u32, state: &FollowerState) -> Option<u32> {
+        let mut bucket = self.index.lock(hash);
+        let slot = bucket.find_any(|entry| entry.has_follower(state.id()))?;
+        let entry = bucket.entry(slot);
+        let (flight, extras) = (entry.flight()?, entry.extras()?);
+        let is_endless = flight.until() == NEVER && extras.elsewhere == NEVER;
+        let is_led = matches!(flight.stage(), FlightStage::Led(_));
+        (is_led && is_endless && !has_promised(entry.thread)).then(|| serial_of(entry.thread))
     }
 
     /// A follower leaves the queue. An offer to it passes on. `false`: it had left before, and has an outcome.

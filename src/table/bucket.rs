@@ -135,6 +135,11 @@ impl<K, R> Slots<K, R> {
         self.entries.iter().flatten().chain(overflow).map(|entry| &**entry)
     }
 
+    pub fn entries_mut(&mut self) -> impl Iterator<Item = &mut Entry<K, R>> {
+        let overflow = self.overflow.iter_mut().flat_map(|overflow| overflow.iter_mut());
+        self.entries.iter_mut().flatten().chain(overflow).map(|entry| &mut **entry)
+    }
+
     /// A free slot, if all entries fit.
     #[inline(always)]
     pub fn vacancy(&self) -> Option<Slot> {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::hash::{BuildHasher, Hash};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::config::{TableConfig, config_options};
@@ -18,6 +19,7 @@ use crate::hash::RandomState;
 /// | [`lease`](Self::lease) | none |
 /// | [`heartbeat`](Self::heartbeat), [`max_lead`](Self::max_lead) | off, no limit |
 /// | [`offer`](Self::offer) | 5 s |
+/// | [`log_wait_after`](Self::log_wait_after) | 30 s |
 /// | [`max_in_flight`](Self::max_in_flight) | 1,048,576 keys |
 /// | [`max_waiters`](Self::max_waiters) | 16,384 for each key |
 /// | [`max_completed`](Self::max_completed) | 1,048,576 values |
@@ -65,6 +67,9 @@ impl<K, V, S> Builder<K, V, S> {
         /// How long a heartbeat renews a lease.
         max_lead(max: Duration) = max_lead;
 
+        /// After how long a wait is logged, with its leader. With `Duration::MAX` none is.
+        log_wait_after(time: Duration) = log_wait_after;
+
         /// How many keys can be in flight. More get [`Overloaded`](crate::ErrorKind::Overloaded).
         ///
         /// The limit is never exceeded. It is exact below 65,536. Above that, the last sixteenth may be refused early.
@@ -100,14 +105,14 @@ impl<K, V, S> Builder<K, V, S> {
     /// Returns the weight of a value, for [`max_bytes`](Self::max_bytes) and [`max_weight`](Self::max_weight). It is called on
     /// the leader's thread, without a lock.
     pub fn weigher(mut self, weigh: impl Fn(&K, &V) -> usize + Send + Sync + 'static) -> Self {
-        self.hooks.weigher = Some(Box::new(weigh));
+        self.hooks.weigher = Some(Arc::new(weigh));
         self
     }
 
     /// Decides whether a value is kept. One that isn't is still shared with callers that wait. It is called on the leader's
     /// thread, without a lock.
     pub fn retain(mut self, keep: impl Fn(&V) -> bool + Send + Sync + 'static) -> Self {
-        self.hooks.retain = Some(Box::new(keep));
+        self.hooks.retain = Some(Arc::new(keep));
         self
     }
 

@@ -17,39 +17,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::sync::{StaticMutex, static_mutex};
+use crate::thread::{has_promised, serial};
 
 static EDGES: StaticMutex<Edges> = static_mutex!(BTreeMap::new());
 
 /// Thread → the leader of the flight that it waits for (a cell: leaders change).
 type Edges = BTreeMap<u32, Arc<AtomicU32>>;
 
-static THREADS: AtomicU32 = AtomicU32::new(1);
-
 crate::sync::thread_local! {
-    static NUMBER: Cell<u32> = const { Cell::new(0) };
     static LEADING: Cell<usize> = const { Cell::new(0) };
-}
-
-/// This thread's number. It isn't given again when the thread ends, since a lead may outlive its thread. 0: the numbers are used
-/// up, and waits of this thread aren't watched.
-pub(crate) fn this_thread() -> u32 {
-    NUMBER.with(|number| {
-        if number.get() == 0 {
-            number.set(draw(&THREADS));
-        }
-        number.get()
-    })
-}
-
-fn draw(numbers: &AtomicU32) -> u32 {
-    let next = |number: u32| number.checked_add(1);
-    numbers.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).unwrap_or(0)
 }
 
 /// This thread holds one more lead that it will settle itself.
 #[inline]
 pub(super) fn lead_taken(thread: u32) {
-    if thread != 0 && thread == this_thread() {
+    if has_promised(thread) && thread == serial() {
         LEADING.with(|leading| leading.set(leading.get() + 1));
     }
 }
@@ -58,7 +40,7 @@ pub(super) fn lead_taken(thread: u32) {
 /// costs a look at the edges and finds nothing.
 #[inline]
 pub(super) fn lead_settled(thread: u32) {
-    if thread != 0 && thread == this_thread() {
+    if has_promised(thread) && thread == serial() {
         LEADING.with(|leading| leading.set(leading.get().saturating_sub(1)));
     }
 }
@@ -76,10 +58,10 @@ impl Drop for Edge {
 
 /// About to wait for the flight that `leader` leads. `None`: that would never end.
 pub(super) fn enter(leader: &Arc<AtomicU32>, endless: bool) -> Option<Edge> {
-    if leader.load(Ordering::Relaxed) == 0 && LEADING.with(Cell::get) == 0 {
+    if !has_promised(leader.load(Ordering::Relaxed)) && LEADING.with(Cell::get) == 0 {
         return Some(Edge(None));
     }
-    let me = this_thread();
+    let me = serial();
     if leader.load(Ordering::Relaxed) == me {
         return None;
     }
@@ -101,16 +83,4 @@ pub(super) fn enter(leader: &Arc<AtomicU32>, endless: bool) -> Option<Edge> {
         }
     }
     Some(Edge(Some(me)))
-}
-
-#[cfg(all(test, not(onceflight_shuttle)))]
-mod tests {
-    use super::{AtomicU32, draw};
-
-    /// Catches two threads with one number, each of which would seem to wait for itself.
-    #[test]
-    fn no_two_threads_have_one_number_when_they_are_used_up() {
-        let numbers = AtomicU32::new(u32::MAX - 1);
-        assert_eq!([(); 3].map(|()| draw(&numbers)), [u32::MAX - 1, 0, 0]);
-    }
 }

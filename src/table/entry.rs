@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::flight::{Flight, FlightStage, FollowerQueue, LeadId};
 use super::policy::Policy;
 use super::waiters::{FollowerState, Waiters};
-use crate::clock::{self, Moment, Span};
+use crate::clock::{self, Moment, NEVER, Span};
 use crate::timer::AlarmKey;
 
 /// A key as the table stores it. Its default value stands for none.
@@ -36,7 +36,7 @@ pub(super) struct Entry<K, R> {
     pub key: K,
     pub content: Content<K, R>,
     pub hash: u32,
-    /// The thread that settles the flight, or 0: see `deadlock.rs`.
+    /// The mark of the thread that began the lead: see `crate::thread`, and `deadlock.rs`.
     pub thread: u32,
 }
 
@@ -89,6 +89,10 @@ pub(super) struct Extras<K, R> {
     pub fence: u64,
     /// When `Event::Time` is due, and whom it concerns.
     pub alarm: Option<(Moment, LeadId, AlarmKey)>,
+    /// The leader waits for another process, and from then on that wait is long; or `NEVER`.
+    pub elsewhere: Moment,
+    /// The last attempt that `long_waits.rs` has logged.
+    pub logged: u32,
 }
 
 impl<K, R> Extras<K, R> {
@@ -103,6 +107,8 @@ impl<K, R> Extras<K, R> {
             note: None,
             fence: 0,
             alarm: None,
+            elsewhere: NEVER,
+            logged: 0,
         }
     }
 }
@@ -116,6 +122,8 @@ pub(super) struct QueuedFollower {
     pub terms: Terms,
     /// When it leaves by itself. `NEVER` if a thread blocks for it, which watches the time itself.
     pub deadline: Moment,
+    /// From when on its wait is long.
+    pub long_from: Moment,
 }
 
 impl Followers {

@@ -15,10 +15,12 @@ use super::shared::SharedValue;
 use super::table::MemoryTable;
 use super::values::TypedKey;
 use super::waiters::{FollowerOutcome, FollowerState, Waiters, Waker};
+use super::work::SharedWork;
 use super::{Begin, DedupTable, Key, Value};
 use crate::clock::{self, Moment, NEVER, Span};
 use crate::error::{Error, ErrorKind};
 use crate::hash::RandomState;
+use crate::runtime;
 use crate::sync::yield_now;
 use crate::timer::{Alarm, AlarmKey};
 
@@ -28,6 +30,9 @@ const YIELDS: usize = if cfg!(onceflight_shuttle) { 1 } else { 8 };
 
 /// With less than a second left, a thread sleeps at once: on a busy core one yield can take milliseconds.
 const HURRY: Span = 1_000_000_000;
+
+const LAST_THREAD: &str = "this wait would never end: it blocks the last thread of a tokio runtime, and a task of that runtime leads; \
+    await `run_async` or `begin_async` instead";
 
 /// A follower that waits. It keeps the table alive, so the handle of the table may be freed meanwhile.
 pub(crate) struct Waiter<K: StoredKey, R: StoredResponse> {
@@ -89,8 +94,9 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
         self.state.has_timed_out()
     }
 
-    /// Has the follower leave the queue at its deadline, though no thread blocks for it.
+    /// Has a long wait logged. Has the follower leave the queue at its deadline, though no thread blocks for it.
     fn set_alarm(&mut self) {
+        self.table.watch_waits();
         if self.deadline != NEVER {
             let alarm = Alarm::Deadline { hash: self.folded(), id: self.state.shared_id() };
             self.alarm = Some(self.table.alarms.set(self.deadline, self.table.alarmed(), alarm));
@@ -134,22 +140,33 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
             if late && !leave {
                 return Err(ErrorKind::Timeout.into());
             }
-            if !late && let Some(_edge) = deadlock::enter(&self.waiters.leader, deadline == NEVER) {
-                if !self.yields(deadline) {
-                    let until = self.table.alarms.before_wait(deadline);
-                    self.waiters.sleep(&self.state, until);
+            let error = if late {
+                ErrorKind::Timeout.into()
+            } else if let Some(_edge) = deadlock::enter(&self.waiters.leader, deadline == NEVER) {
+                if self.yields(deadline) || self.sleep(deadline) {
+                    continue;
                 }
-                continue;
-            }
+                Error::new(ErrorKind::WouldDeadlock, LAST_THREAD)
+            } else {
+                ErrorKind::WouldDeadlock.into()
+            };
             // The lead may have been offered meanwhile. Then this thread counts as the leader that it would wait for.
             if let Some(granted) = self.table.accept(self.folded(), &self.state) {
                 return Ok(self.leads(granted));
             }
             if self.table.leave(self.folded(), &self.state, late) {
-                let kind = if late { ErrorKind::Timeout } else { ErrorKind::WouldDeadlock };
-                return Err(self.failed(kind));
+                self.finish();
+                return Err(error);
             }
         }
+    }
+
+    /// Sleeps for a while. `false`: the leader needs this thread.
+    fn sleep(&self, deadline: Moment) -> bool {
+        let until = self.table.alarms.before_wait(deadline);
+        let leader =
+            || (deadline == NEVER).then(|| self.table.beginner(self.folded(), &self.state))?;
+        runtime::block(until, leader, |until| self.waiters.sleep(&self.state, until))
     }
 
     /// Lets other threads go first a few times. If cores are short, one of them is the leader, and its response is there by the
@@ -387,6 +404,11 @@ where
             waiter.poll()
         })?;
         Some(arrived.map(|arrived| self.arrive(arrived)))
+    }
+
+    /// The asynchronous work of the flight that it follows now.
+    pub(super) fn work(&self) -> &Arc<SharedWork> {
+        self.waiter.waiters.work()
     }
 
     fn check_unused(&self) -> Result<(), Error> {

@@ -11,6 +11,7 @@ use super::index::folded;
 use super::settle::{LeadRef, Settle};
 use super::shared::SharedValue;
 use super::values::{Hooks, ValueTable};
+use super::work::SharedWork;
 use super::{DedupTable, Key, Value};
 use crate::clock::{self, Span};
 use crate::error::{Error, ErrorKind};
@@ -48,6 +49,13 @@ pub(crate) struct LeadParts {
     hash: u32,
     attempt: u32,
     thread: u32,
+}
+
+impl LeadParts {
+    #[inline(always)]
+    fn at(&self) -> LeadRef {
+        LeadRef { id: self.id, hash: Some(self.hash) }
+    }
 }
 
 impl<'t, K: Key, V: Value> Lead<'t, K, V> {
@@ -199,7 +207,7 @@ impl<'t, K: Key, V: Value> Lead<'t, K, V> {
 
     #[inline(always)]
     fn at(&self) -> LeadRef {
-        LeadRef { id: self.parts.id, hash: Some(self.parts.hash) }
+        self.parts.at()
     }
 
     /// The flight is another leader's, so there is nothing to abandon. This thread doesn't count as its leader any more.
@@ -228,6 +236,50 @@ fn abandon<K: Key, V: Value>(table: &ValueTable<K, V>, lead: LeadRef, thread: u3
 impl<K: Key, V: Value> fmt::Debug for Lead<'_, K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Lead").field("attempt", &self.parts.attempt).finish_non_exhaustive()
+    }
+}
+
+/// The lead of asynchronous work, which outlives the borrow of its caller. It is dropped if that work fails, panics or is dropped.
+pub(super) struct DetachedLead<K: Key, V: Value> {
+    table: Arc<ValueTable<K, V>>,
+    hooks: Hooks<K, V>,
+    parts: LeadParts,
+    is_taken: bool,
+}
+
+impl<K: Key, V: Value> DetachedLead<K, V> {
+    pub fn new<S>(table: &DedupTable<K, V, S>, lead: Lead<'_, K, V>) -> Self {
+        let (table, hooks) = (Arc::clone(&table.table), table.hooks.clone());
+        Self { table, hooks, parts: lead.into_parts(), is_taken: false }
+    }
+
+    /// What the followers poll. If another leader has taken over, nobody does.
+    pub fn work(&self) -> Arc<SharedWork> {
+        self.table.work(self.parts.at()).unwrap_or_default()
+    }
+
+    pub fn is_live(&self) -> bool {
+        self.table.details(self.parts.at()).is_ok()
+    }
+
+    /// The lead, to be settled.
+    pub fn take(&mut self) -> Lead<'_, K, V> {
+        self.is_taken = true;
+        Lead { table: &self.table, hooks: &self.hooks, parts: self.parts }
+    }
+}
+
+impl<K: Key, V: Value> Drop for DetachedLead<K, V> {
+    fn drop(&mut self) {
+        if self.is_taken {
+            return;
+        }
+        // An abandoned flight stays until its key is used again, and errors and clients that leave are common. Where the next caller
+        // leads either way, a cancel does the same and leaves nothing behind.
+        let policy = self.table.policy;
+        let is_alike = policy.promotes() && policy.takes_over(false);
+        let how = if is_alike { Settle::Cancel } else { Settle::Abandon };
+        let _ = self.table.settle(self.parts.at(), how);
     }
 }
 

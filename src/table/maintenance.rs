@@ -21,6 +21,7 @@ impl<K: StoredKey, R: StoredResponse> Alarmed for MemoryTable<K, R> {
         match alarm {
             Alarm::Flight { hash, id } => self.time_has_come(hash, LeadId::new(id)),
             Alarm::Deadline { hash, id } => self.time_out(hash, &id),
+            Alarm::LongWaits => self.log_long_waits(),
             Alarm::Expiry => {
                 *self.walk.lock() = None;
                 // A destructor that panics mustn't keep others from being dropped.
@@ -199,6 +200,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         if let Some(alarm) = self.walk.lock().take() {
             self.reaper.cancel(alarm);
         }
+        self.stop_watching_waits();
         // Last: a destructor that panics must leave nobody waiting.
         drop(removed);
     }

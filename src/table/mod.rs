@@ -4,16 +4,17 @@
 //! |-|-|-|
 //! | `policy.rs`, `config.rs` | who may lead after a leader that didn't complete; all that can be chosen | nothing |
 //! | `flight.rs` | the state machine: which state follows an event, and what has to be done | `policy.rs` |
-//! | `waiters.rs`, `deadlock.rs` | how followers sleep and wake; waits that would never end | `flight.rs` |
+//! | `work.rs` | asynchronous work that all its callers poll | nothing |
+//! | `waiters.rs`, `deadlock.rs` | how followers sleep and wake; waits that would never end | `flight.rs`, `work.rs` |
 //! | `entry.rs` | what the table has for a key | the files above |
 //! | `bucket.rs`, `marks.rs`, `index.rs` | where the entry of a key is, and its lock; which buckets have responses | `entry.rs` |
 //! | `stats.rs`, `threads.rs` | counters; what each thread has of its own | `entry.rs` |
 //! | `window.rs` | how many responses are kept, and when they expire | `index.rs` |
 //! | `table.rs` | an event changes a flight: lock, ask the state machine, carry out the effects | the files above |
-//! | `maintenance.rs` | alarms, expired responses, room for others, the end of the table | `table.rs` |
+//! | `maintenance.rs`, `long_waits.rs` | alarms, expired responses, room for others, the end of the table; the log of long waits | `table.rs` |
 //! | `begin.rs`, `settle.rs` | what callers and leaders do | `table.rs`, `maintenance.rs` |
 //! | `shared.rs`, `values.rs`, `bytes.rs` | values that callers share; keys and values of Rust types; keys of bytes | `settle.rs` |
-//! | `lead.rs`, `follower.rs`, `request.rs`, `builder.rs`, this file | the public interface | the files above |
+//! | `lead.rs`, `follower.rs`, `request.rs`, `run_async.rs`, `builder.rs`, this file | the public interface | the files above |
 
 #[allow(clippy::unnecessary_box_returns)] // buckets own boxes
 mod begin;
@@ -29,11 +30,13 @@ mod follower;
 #[allow(clippy::unnecessary_box_returns)]
 mod index;
 mod lead;
+mod long_waits;
 #[allow(clippy::unnecessary_box_returns)]
 mod maintenance;
 mod marks;
 mod policy;
 mod request;
+mod run_async;
 mod settle;
 // Values are stored in place where they fit.
 #[allow(unsafe_code)]
@@ -47,6 +50,7 @@ mod threads;
 mod values;
 mod waiters;
 mod window;
+mod work;
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -74,13 +78,13 @@ pub(crate) mod internal {
     pub(crate) use super::begin::{Arrived, Follow, Granted, MemoryAsk, MemoryBegun};
     pub(crate) use super::bytes::{BytesKey, BytesQuery};
     pub(crate) use super::config::{TableConfig, config_options};
-    pub(crate) use super::deadlock::this_thread;
     pub(crate) use super::entry::{StoredResponse, Terms};
     pub(crate) use super::follower::Waiter;
     pub(crate) use super::settle::{Completion, LeadRef, Settle};
     pub(crate) use super::shared::SharedValue;
     pub(crate) use super::table::MemoryTable;
     pub(crate) use super::waiters::Waker;
+    pub(crate) use super::work::{Share, SharedWork};
 }
 
 /// Makes identical requests run once. For each key one caller, the *leader*, does the work. The other callers with that key get
@@ -243,6 +247,8 @@ where
     /// with an error that can be cloned. A table with a ttl keeps it like any other value, unless
     /// [`retain(Result::is_ok)`](Builder::retain) is set.
     ///
+    /// For asynchronous work, call [`run_async`](Self::run_async). Around work that is parallel by rayon, put `onceflight::isolate`.
+    ///
     /// # Errors
     /// [`WouldDeadlock`](crate::ErrorKind::WouldDeadlock): `work` needs the result of its own key, directly or through other
     /// threads. [`Closed`](crate::ErrorKind::Closed), [`Overloaded`](crate::ErrorKind::Overloaded),
@@ -257,7 +263,8 @@ where
         self.request(key).run(work)
     }
 
-    /// Leads, or waits for the leader as long as it takes.
+    /// Leads, or waits for the leader as long as it takes. In a task, prefer [`begin_async`](Self::begin_async): see
+    /// [what blocking there costs](crate::asynchronous#calls-that-block).
     #[inline]
     pub fn begin<Q>(&self, key: &Q) -> Result<Begin<'_, K, V>, Error>
     where

@@ -5,7 +5,6 @@ use std::hash::{BuildHasher, Hash};
 use std::time::Duration;
 
 use super::begin::{Arrived, Follow, MemoryAsk, MemoryBegun};
-use super::deadlock;
 use super::entry::Terms;
 use super::follower::{Follower, Waiter};
 use super::lead::{Lead, Refused};
@@ -13,6 +12,7 @@ use super::values::Borrowed;
 use super::{Begin, DedupTable, Key, Outcome, Role, TryBegin, Value};
 use crate::clock::{self, FOREVER, NEVER};
 use crate::error::Error;
+use crate::thread;
 
 /// A request with its own timeout, lease, ttl, fingerprint and flags. What you don't set is as the table has it.
 ///
@@ -27,9 +27,9 @@ use crate::error::Error;
 /// ```
 #[must_use = "a request does nothing until it begins"]
 pub struct Request<'t, 'r, K: Key, V: Value, S, Q: ?Sized> {
-    table: &'t DedupTable<K, V, S>,
+    pub(super) table: &'t DedupTable<K, V, S>,
     key: &'r Q,
-    timeout: Duration,
+    pub(super) timeout: Duration,
     lease: Option<Duration>,
     ttl: Option<Duration>,
     fingerprint: Option<&'r [u8]>,
@@ -106,7 +106,7 @@ where
     /// Leads, or waits for the value.
     pub fn begin(self) -> Result<Begin<'t, K, V>, Error> {
         if self.is_usual() {
-            let thread = if self.same_thread { deadlock::this_thread() } else { 0 };
+            let thread = if self.same_thread { thread::serial() } else { 0 };
             return Self::begin_usual(self.table, self.table.query(self.key), thread);
         }
         let ask = self.ask(if self.timeout.is_zero() { Follow::No } else { Follow::Blocking });
@@ -162,7 +162,9 @@ where
             MemoryBegun::Lead(granted) => Arrived::Lead(granted),
             MemoryBegun::Follow(joined) => {
                 let deadline = clock::after(clock::span(timeout));
-                Waiter::new(joined, query.hash, ask, None).wait(deadline, true)?
+                Waiter::new(joined, query.hash, ask, None)
+                    .wait(deadline, true)
+                    .map_err(Error::for_rust)?
             }
         };
         Ok(arrived.with_value())
@@ -170,16 +172,27 @@ where
 
     /// Leads, or joins the queue without blocking. The follower sets its own timeout when it waits.
     pub fn try_begin(self) -> Result<TryBegin<'t, K, V, S>, Error> {
-        let ask = self.ask(Follow::Later);
+        self.try_begin_as(&self.ask(Follow::Later))
+    }
+
+    /// The same for a future, whose follower leaves at the request's timeout, and which may go to another thread.
+    pub(super) fn begin_for_task(mut self) -> Result<TryBegin<'t, K, V, S>, Error> {
+        self.same_thread = false;
+        let ask = self.ask(if self.timeout.is_zero() { Follow::No } else { Follow::Later });
+        self.try_begin_as(&MemoryAsk { deadline: clock::from_now(self.timeout), ..ask })
+    }
+
+    #[inline(always)]
+    fn try_begin_as(&self, ask: &MemoryAsk<'_>) -> Result<TryBegin<'t, K, V, S>, Error> {
         let table = self.table;
         let query = table.query(self.key);
-        Ok(match table.table.begin(query, &ask, None)? {
+        Ok(match table.table.begin(query, ask, None)? {
             MemoryBegun::Replayed(value) => TryBegin::Replayed(value.into_value()),
             MemoryBegun::Lead(granted) => {
                 TryBegin::Lead(Lead::new(table, query.hash, granted, ask.terms.thread))
             }
             MemoryBegun::Follow(joined) => {
-                let waiter = Waiter::new(joined, query.hash, &ask, None);
+                let waiter = Waiter::new(joined, query.hash, ask, None);
                 TryBegin::Follower(Follower::new(table, waiter))
             }
         })
@@ -207,7 +220,7 @@ where
         let terms = Terms {
             lease: self.lease.map_or(lease, |lease| table.config.lease_of(lease)),
             ttl: self.ttl.map_or(ttl, clock::span),
-            thread: if self.same_thread { deadlock::this_thread() } else { 0 },
+            thread: if self.same_thread { thread::serial() } else { 0 },
             recovers: self.recover,
         };
         MemoryAsk { terms, fingerprint: self.fingerprint, follow, deadline: NEVER }
@@ -229,7 +242,7 @@ impl<K: Key, V: Value, S> DedupTable<K, V, S> {
 
 /// Shares what `run` has made. A response that is too large to be shared is declined, so that
 /// followers do their own work instead of waiting for it again.
-fn publish<K, V>(lead: Lead<'_, K, V>, value: V) -> Role
+pub(super) fn publish<K, V>(lead: Lead<'_, K, V>, value: V) -> Role
 where
     K: Key,
     V: Value,

@@ -14,7 +14,8 @@ use super::table::{After, MemoryTable, recycle};
 use super::threads::{Counters, Mine, ThreadPart};
 use super::waiters::FollowerOutcome;
 use super::window::expiry;
-use crate::clock::{self, Span};
+use super::work::SharedWork;
+use crate::clock::{self, Moment, Span};
 use crate::error::{Error, ErrorKind};
 
 /// A lead, and the hash of its key. Without that, the number of the lead tells the last bits of the hash.
@@ -130,19 +131,35 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     }
 
     pub fn settle(&self, lead: LeadRef, how: Settle<R>) -> Result<(), Error> {
+        self.settle_after(lead, how, |_| ())
+    }
+
+    /// Returns how many followers the flight had.
+    pub fn settle_counted(&self, lead: LeadRef, how: Settle<R>) -> Result<usize, Error> {
+        self.settle_after(lead, how, Entry::followers)
+    }
+
+    #[inline(always)]
+    fn settle_after<T>(
+        &self,
+        lead: LeadRef,
+        how: Settle<R>,
+        look: impl FnOnce(&Entry<K, R>) -> T,
+    ) -> Result<T, Error> {
         self.check_fork()?;
         let mut after = After::default();
-        let thread = {
+        let (thread, seen) = {
             let mine = self.parts.mine();
             let (mut bucket, slot) = self.find_live(&mine, lead)?;
             let (event, response) = how.event(&mine.counters);
-            let thread = bucket.entry(slot).thread;
+            let entry = bucket.entry(slot);
+            let before = (entry.thread, look(entry));
             self.pass(&mine, &mut bucket, slot, event, response, &mut after);
-            thread
+            before
         };
         deadlock::lead_settled(thread);
         self.finish(after);
-        Ok(())
+        Ok(seen)
     }
 
     /// Completes a flight that nobody follows, with a response that isn't kept. Nobody will see that response, so it needn't be
@@ -308,6 +325,24 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     /// Leaves numbers for a successor.
     pub fn set_note(&self, lead: LeadRef, note: [u64; 2]) -> Result<(), Error> {
         self.with_extras(lead, |extras, _| extras.note = Some(note))
+    }
+
+    /// The asynchronous work of this flight.
+    pub(super) fn work(&self, lead: LeadRef) -> Result<Arc<SharedWork>, Error> {
+        let waiters =
+            self.with_extras(lead, |extras, _| Arc::clone(extras.waiters.get_or_insert_default()))?;
+        Ok(Arc::clone(waiters.work()))
+    }
+
+    /// Says that the leader itself waits for another process, and from when on that wait is long. `NEVER`: not any more.
+    pub fn set_elsewhere(&self, lead: LeadRef, long_from: Moment) {
+        let _ = self.with_extras(lead, |extras, _| {
+            if long_from == clock::NEVER {
+                extras.logged = 0; // from here on the followers wait for another leader
+            }
+            extras.elsewhere = long_from;
+        });
+        self.look_at_waits_at(long_from);
     }
 
     /// Says what this attempt failed with.

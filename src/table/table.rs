@@ -16,6 +16,7 @@ use super::config::TableConfig;
 use super::entry::{Content, Entry, Followers, StoredKey, StoredResponse, Terms};
 use super::flight::{Around, FlightEvent, FlightStage, FollowerQueue, ToCaller, ToFollowers};
 use super::index::{Guard, Index};
+use super::long_waits::LongWaits;
 use super::policy::Policy;
 use super::stats::Stats;
 use super::threads::{Mine, Parts, ThreadPart};
@@ -35,6 +36,7 @@ pub(crate) struct MemoryTable<K: StoredKey, R: StoredResponse> {
     pub(super) index: Index<K, R>,
     pub(super) parts: Parts<K, R>,
     pub(super) window: Window,
+    pub(super) long_waits: LongWaits,
     /// The alarm for the next walk over expired responses.
     pub(super) walk: Mutex<Option<AlarmKey>>,
     /// Before that moment no flight has lost its leader, so a search for one would find nothing.
@@ -92,6 +94,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             index: Index::new(first_id),
             parts: Parts::new(config.max_in_flight),
             window: Window::new(config.max_completed, config.max_bytes),
+            long_waits: LongWaits::new(config.log_wait_after),
             walk: Mutex::default(),
             lost_from: AtomicU64::new(NEVER),
             reclaiming: Mutex::default(),

@@ -154,8 +154,8 @@ where
     }
 }
 
-type UserWeigher<K, V> = Box<dyn Fn(&K, &V) -> usize + Send + Sync>;
-type UserRetain<V> = Box<dyn Fn(&V) -> bool + Send + Sync>;
+type UserWeigher<K, V> = Arc<dyn Fn(&K, &V) -> usize + Send + Sync>;
+type UserRetain<V> = Arc<dyn Fn(&V) -> bool + Send + Sync>;
 
 /// What a user wants to decide about the responses of a table.
 pub(crate) struct Hooks<K, V> {
@@ -167,6 +167,12 @@ pub(crate) struct Hooks<K, V> {
 impl<K, V> Default for Hooks<K, V> {
     fn default() -> Self {
         Self { weigher: None, retain: None }
+    }
+}
+
+impl<K, V> Clone for Hooks<K, V> {
+    fn clone(&self) -> Self {
+        Self { weigher: self.weigher.clone(), retain: self.retain.clone() }
     }
 }
 

@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use once_cell::sync::OnceCell;
 
 use super::flight::LeadId;
+use super::work::SharedWork;
 use crate::clock::{self, Moment};
 use crate::error::ErrorKind;
 use crate::sync::{Condvar, Mutex};
@@ -36,11 +37,13 @@ pub(crate) enum FollowerOutcome<K, R> {
 pub(crate) struct Waiters<K, R> {
     /// Set under the lock of the bucket, as the flight ends for its followers.
     pub(super) outcome: OnceCell<FollowerOutcome<K, R>>,
-    /// The thread that will settle the flight, or 0: see `deadlock.rs`. It changes under the lock of the bucket, and is read
+    /// The mark of the leader's thread, or 0: see `deadlock.rs`. It changes under the lock of the bucket, and is read
     /// without it. (A `std` atomic in models, too: it is read under the lock of the edges, where the model can't switch threads.)
     pub(super) leader: Arc<AtomicU32>,
     sleepers: Mutex<Sleepers>,
     wakeup: Condvar,
+    /// Made for the first caller of `run_async`.
+    work: OnceCell<Arc<SharedWork>>,
 }
 
 #[derive(Default)]
@@ -62,11 +65,16 @@ impl<K, R> Default for Waiters<K, R> {
             leader: Arc::default(),
             sleepers: Mutex::default(),
             wakeup: Condvar::default(),
+            work: OnceCell::new(),
         }
     }
 }
 
 impl<K, R> Waiters<K, R> {
+    pub(super) fn work(&self) -> &Arc<SharedWork> {
+        self.work.get_or_init(Arc::default)
+    }
+
     /// Wakes all who sleep: the outcome is there.
     pub(super) fn wake_all(&self) {
         let sleeping = {

@@ -46,6 +46,14 @@ broken edge-not-published deadlock::a_ring_of_three src/table/deadlock.rs \
 broken leader-published-too-early deadlock::cancelled_and_called_again src/table/table.rs \
     's/!matches!\(effects\.reply, ToCaller::Lead\(_\)\)/true/'
 
+# Asynchronous work.
+broken woken-while-polled-not-repeated work::left_by_the_caller_that_polls src/table/work.rs \
+    's/has_ended \|\| self\.bell\.has_rung\.load\(Ordering::Acquire\)/has_ended/'
+broken work-ends-with-any-caller work::left_by_the_caller_that_polls src/table/work.rs \
+    's/if state\.callers\.is_empty\(\)/if true/'
+broken failure-looked-for-once work::failed_while_others_look src/table/work.rs \
+    's/\|ended\| match self\.take_failure\(\)/|ended| match None/'
+
 # Forgotten, and closed.
 broken forgotten-flight-visible forget::then_complete src/table/entry.rs \
     's/self\.flight\(\)\.is_none_or\(\|flight\| !flight\.is_forgotten\(\)\)/true/'

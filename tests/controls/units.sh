@@ -45,7 +45,7 @@ broken fence-of-the-leads-number table::settle::tests::fences_grow_where_a_bucke
     's/LAST\.fetch_add\(1, Ordering::Relaxed\) \+ 1/lead.id.get()/'
 broken fence-with-the-keys-hash table::settle::tests::keys_have_consecutive_fences src/table/settle.rs \
     's/LAST\.fetch_add\(1, Ordering::Relaxed\) \+ 1/lead.id.get()/'
-broken thread-numbers-begin-anew table::deadlock::tests::no_two_threads_have_one_number_when_they_are_used_up src/table/deadlock.rs \
+broken thread-numbers-begin-anew thread::tests::no_two_threads_have_one_number_when_they_are_used_up src/thread.rs \
     's/number\.checked_add\(1\)/Some(number.wrapping_add(1))/'
 
 # What a write changes.

@@ -5,6 +5,7 @@ use std::sync::Once;
 use log::{LevelFilter, Log, Metadata, Record};
 use parking_lot::Mutex; // ThreadSanitizer can't see into std's
 
+use crate::polled::Task;
 use crate::support::*;
 
 struct Logger;
@@ -34,8 +35,8 @@ fn start_logger() {
 }
 
 #[track_caller]
-fn wait_for_line(start: &str) {
-    wait_until(start, || LINES.lock().iter().any(|line| line.starts_with(start)));
+fn wait_for_line(text: &str) {
+    wait_until(text, || LINES.lock().iter().any(|line| line.contains(text)));
 }
 
 #[test]
@@ -55,4 +56,38 @@ fn a_leader_that_was_replaced_is_logged() {
     assert!(two.evict("k").unwrap());
     let _successor = two.look("k").lead();
     wait_for_line("another process took over from a leader in this process");
+}
+
+#[test]
+fn a_long_wait_for_another_process_is_logged() {
+    start_logger();
+    let [one, two] = processes(|table| table.log_wait_after(SHORT));
+    let lead = one.begin("k").lead();
+    std::thread::scope(|scope| {
+        let waiting = watch(scope, &two, "k");
+        wait_for_line("which another process leads; callers that wait: 1");
+        lead.complete(response(201)).unwrap();
+        assert_eq!(waiting.join().unwrap().shared(), 201);
+    });
+}
+
+/// A thread of the table has claimed the key for that caller, after a wait for another process.
+#[cfg(target_os = "linux")]
+#[test]
+fn a_long_wait_in_the_leaders_process_is_logged_with_the_thread_of_its_caller() {
+    start_logger();
+    let [one, two] = processes(|table| table.log_wait_after(SHORT));
+    let lost = one.begin("k").lead();
+    let caller = || {
+        let begin = || Task::waiting(two.request("k").begin_async());
+        let mut first = begin();
+        two.wire.wait_ended(Verb::Claim, 1);
+        let _second = begin();
+        lost.abandon().unwrap();
+        let _lead = eventually("its lead", || first.step());
+        wait_for_line("which is led from the thread \"slow-claim\"");
+    };
+    std::thread::scope(|scope| {
+        std::thread::Builder::new().name("slow-claim".into()).spawn_scoped(scope, caller).unwrap();
+    });
 }

@@ -27,12 +27,16 @@ mod news;
 #[cfg(all(feature = "postgres", feature = "redis"))]
 mod opening;
 mod operators;
+#[path = "../support/polled.rs"]
+#[allow(dead_code, reason = "shared")]
+mod polled;
 #[path = "../support/random.rs"]
 #[allow(dead_code, reason = "shared")]
 mod random;
 mod regressions;
 mod round_trips;
 mod run;
+mod run_async;
 mod scopes;
 mod states;
 mod stats;

@@ -1,5 +1,8 @@
 //! Futures and owned leads, on pollster and tokio.
 
+#[cfg(feature = "tokio")]
+mod blocking;
+
 use std::sync::Arc;
 use std::sync::mpsc;
 use std::task::{Context, Wake, Waker};

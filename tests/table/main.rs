@@ -12,11 +12,18 @@ mod fingerprints;
 mod followers;
 mod forget;
 mod hold;
+#[cfg(feature = "rayon")]
+mod isolate;
 mod leases;
 mod limits;
 mod line;
+mod long_waits;
+#[path = "../support/polled.rs"]
+#[allow(dead_code, reason = "shared")]
+mod polled;
 mod regressions;
 mod run;
+mod run_async;
 mod states;
 mod stats;
 mod support;

@@ -14,3 +14,4 @@ mod offer;
 mod settle;
 mod walk;
 mod window;
+mod work;

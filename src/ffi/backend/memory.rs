@@ -13,8 +13,9 @@ use crate::hash::RandomState;
 use crate::response::{Object, Response};
 use crate::table::internal::{
     Arrived, BytesKey, BytesQuery, Completion, Follow, LeadRef, MemoryAsk, MemoryBegun,
-    MemoryTable, TableConfig, Terms, Waiter, Waker, this_thread,
+    MemoryTable, Settle, TableConfig, Terms, Waiter, Waker,
 };
+use crate::thread;
 
 pub struct MemoryBackend {
     pub table: Arc<MemoryTable<BytesKey, Response>>,
@@ -55,12 +56,18 @@ impl MemoryBackend {
 
     /// `complete` with an object. After an error it is still the caller's.
     pub fn complete_object(&self, lead: u64, object: Object) -> Result<usize, Error> {
-        let response = Some(Response::with_object(object));
+        let response = Some(Response::with_object(0, &[], object));
         let completion = Completion { response, weight: 0, keep: true, ttl: None };
         self.table.complete(LeadRef::numbered(lead), completion).map_err(|(error, response)| {
             response.into_iter().for_each(Response::disown);
             error
         })
+    }
+
+    /// Abandons with a response that has an object. After an error that is still the caller's.
+    pub fn abandon_with_object(&self, lead: u64, response: Response) -> Result<usize, Error> {
+        let how = Settle::AbandonWith(response.clone());
+        self.table.settle_counted(LeadRef::numbered(lead), how).inspect_err(|_| response.disown())
     }
 
     /// Leads, replays, or joins the queue. With a waker no thread blocks for the follower.
@@ -80,7 +87,7 @@ impl MemoryBackend {
         let terms = Terms {
             lease: parsed.lease.map_or(defaults.lease, |lease| config.lease_of(lease)),
             ttl: parsed.ttl.map_or(defaults.ttl, clock::span),
-            thread: if parsed.same_thread { this_thread() } else { 0 },
+            thread: if parsed.same_thread { thread::serial() } else { 0 },
             recovers: parsed.recover,
         };
         let deadline = match follow {

@@ -9,7 +9,8 @@ use crate::ffi::request::Parsed;
 use crate::idempotency::internal::{Asking, StoreTable};
 use crate::store::RecordKey;
 use crate::table::OnLeaseExpired;
-use crate::table::internal::{TableConfig, this_thread};
+use crate::table::internal::TableConfig;
+use crate::thread;
 
 pub struct Durable {
     pub shared: Arc<StoreTable>,
@@ -44,7 +45,7 @@ impl Durable {
             at_most_once: config.on_lease_expired == OnLeaseExpired::Hold,
             former,
             is_found: false,
-            thread: if parsed.same_thread { this_thread() } else { 0 },
+            thread: if parsed.same_thread { thread::serial() } else { 0 },
         })
     }
 }

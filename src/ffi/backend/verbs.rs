@@ -42,8 +42,23 @@ impl Verbs<'_> {
 
     /// `complete` with an object. After an error it is still the caller's.
     pub fn complete_object(&self, lead: u64, object: Object) -> Result<usize, Error> {
+        self.for_objects()?.complete_object(lead, object)
+    }
+
+    /// Abandons with bytes and an object. After an error that is still the caller's.
+    pub fn abandon_with_object(
+        &self,
+        lead: u64,
+        status: i32,
+        data: &[u8],
+        object: Object,
+    ) -> Result<usize, Error> {
+        self.for_objects()?.abandon_with_object(lead, Response::with_object(status, data, object))
+    }
+
+    fn for_objects(&self) -> Result<&MemoryBackend, Error> {
         match self {
-            Self::Memory(memory) => memory.complete_object(lead, object),
+            Self::Memory(memory) => Ok(memory),
             Self::Store(_) => Err(Error::new(
                 ErrorKind::Invalid,
                 "a store can't keep an object: complete with bytes",

@@ -26,6 +26,7 @@ use crate::idempotency::callers::{
     Asking, Begun, DatedAnswer, FlightAnswer, NOT_FROM_STORE, Question, kept,
 };
 use crate::idempotency::table::StoreTable;
+use crate::runtime;
 use crate::store::{Claimed, RecordKey, RecordState, Token};
 use crate::table::internal::{
     Arrived, BytesKey, BytesQuery, Follow, Granted, MemoryAsk, MemoryBegun, SharedValue, Terms,
@@ -42,6 +43,8 @@ pub(crate) struct ClaimAttempt {
     flight: Box<[u8]>,
     hash: u64,
     deadline: Moment,
+    /// From when on its wait is logged.
+    long_from: Moment,
     /// The last question about its key that was sent before this caller came. Answers to that one and to earlier ones aren't for it: the
     /// key may have been forgotten since.
     before: Question,
@@ -76,10 +79,11 @@ enum ClaimState {
 
 impl ClaimAttempt {
     pub fn new(shared: &Arc<StoreTable>, asking: Asking, waker: Option<Arc<dyn Waker>>) -> Self {
-        let flight = frame(&asking);
+        let flight = asking.flight();
         Self {
             hash: shared.hasher.hash(&flight),
             deadline: clock::after(clock::span(asking.timeout)),
+            long_from: from_now(shared.config.log_wait_after),
             before: shared.callers.last_question(&asking.key),
             awaited: None,
             has_rejoined: false,
@@ -335,6 +339,7 @@ impl ClaimAttempt {
                     shared.tidy.give_back_now(asking, turn.token, sent, time_limit(&turn));
                     return done(Err(ErrorKind::Closed.into()));
                 };
+                turn.leads_here();
                 turn.use_up();
                 done(Ok(Begun::Lead(led)))
             }
@@ -431,11 +436,12 @@ impl ClaimAttempt {
         (ClaimState::Watching(turn, until.min(self.deadline)), ClaimStep::Go)
     }
 
-    fn watch(&mut self, turn: ClaimTurn, until: Moment) -> (ClaimState, ClaimStep) {
+    fn watch(&mut self, mut turn: ClaimTurn, until: Moment) -> (ClaimState, ClaimStep) {
+        turn.waits_for_others(self.long_from);
         let Some(watcher) = &turn.watcher else {
             // For another connection's transaction.
             if self.blocks() {
-                std::thread::sleep(PAUSE); // nothing tells when it has ended
+                runtime::block(NEVER, || None, |_| std::thread::sleep(PAUSE)); // nothing tells when it has ended
             }
             if self.blocks() || clock::passed(until) {
                 return (ClaimState::Claiming(turn), ClaimStep::Go);
@@ -443,7 +449,7 @@ impl ClaimAttempt {
             return (ClaimState::Watching(turn, until), ClaimStep::Wait);
         };
         if self.blocks() {
-            watcher.wait(until);
+            runtime::block(until, || None, |until| watcher.wait(until));
         } else if !watcher.take_heard() && !clock::passed(until) {
             return (ClaimState::Watching(turn, until), ClaimStep::Wait);
         }
@@ -492,21 +498,6 @@ fn too_many(most: usize) -> Error {
         "this process leads {most} keys, as many as max_in_flight allows; raise it, or try again later"
     );
     Error::new(ErrorKind::Overloaded, detail)
-}
-
-/// Scope, key and fingerprint as one string of bytes: lengths first, so that no two are alike.
-fn frame(asking: &Asking) -> Box<[u8]> {
-    let key = &asking.key;
-    let mark = asking.fingerprint.as_deref();
-    let len = 17 + key.scope().len() + key.key().len() + mark.map_or(0, <[u8]>::len);
-    let mut framed = Vec::with_capacity(len);
-    for part in [key.scope(), key.key()] {
-        framed.extend_from_slice(&(part.len() as u64).to_le_bytes());
-        framed.extend_from_slice(part);
-    }
-    framed.push(u8::from(mark.is_some()));
-    framed.extend_from_slice(mark.unwrap_or_default());
-    framed.into()
 }
 
 #[cfg(test)]

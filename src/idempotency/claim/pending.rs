@@ -81,10 +81,13 @@ impl PendingBegin {
     /// Begins, with no I/O on this thread.
     pub fn begin(
         shared: &Arc<StoreTable>,
-        asking: Asking,
+        mut asking: Asking,
         queue_waker: Arc<dyn Waker>,
     ) -> Result<Self, Error> {
         shared.check_fork()?;
+        if asking.thread == 0 {
+            asking.thread = crate::thread::mark_for_others();
+        }
         let until = if asking.timeout.is_zero() {
             NEVER // It doesn't wait, and so isn't cut short: one look.
         } else {

@@ -70,7 +70,7 @@ impl HeldLeads {
     pub fn new(store: Arc<dyn Store>, config: TableConfig) -> Arc<Self> {
         let (health, pool) = (Arc::default(), WorkPool::default());
         Arc::new_cyclic(|me: &Weak<Self>| Self {
-            callers: LocalCallers::new(config.max_waiters),
+            callers: LocalCallers::new(&config),
             book: LeadBook::new(PoolAlarm::new(&pool, Weak::clone(me) as Weak<dyn OnAlarm>)),
             tidy: Tidy::new(&pool, &store, config.store_timeout, &health),
             store,

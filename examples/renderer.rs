@@ -1,0 +1,42 @@
+//! A renderer with rayon. It draws tiles in parallel, and makes each of their textures once, in parallel too:
+//! `cargo run --example renderer --features rayon`.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::time::Duration;
+
+use onceflight::{DedupTable, Error, isolate};
+use rayon::prelude::*;
+
+const FRAMES: u32 = 20;
+const TILES: u32 = 16;
+const TEXTURES: u32 = 4;
+
+static MADE: AtomicU32 = AtomicU32::new(0);
+
+/// The brightness of each row.
+fn make_texture(seed: u32) -> Arc<[u32]> {
+    MADE.fetch_add(1, Relaxed);
+    let row = |y: u32| (0..256).map(|x| (x ^ y ^ seed) & 0xff).sum();
+    (0..256).into_par_iter().map(row).collect::<Vec<_>>().into()
+}
+
+#[cfg_attr(test, test)]
+fn main() -> Result<(), Error> {
+    let textures: DedupTable<u32, Arc<[u32]>> =
+        DedupTable::builder().completed_ttl(Duration::from_secs(3600)).build();
+    for frame in 0..FRAMES {
+        let draw_tile = |tile: u32| {
+            let seed = frame * TEXTURES + tile % TEXTURES;
+            // Without `isolate`, a thread that waits for a row could take a tile that needs this very texture.
+            let texture = textures.run(&seed, || isolate(|| make_texture(seed)))?;
+            Ok(texture.value[tile as usize])
+        };
+        let tiles: Vec<u32> =
+            (0..TILES).into_par_iter().map(draw_tile).collect::<Result<_, Error>>()?;
+        assert_eq!(tiles.len(), TILES as usize);
+    }
+    assert_eq!(MADE.load(Relaxed), FRAMES * TEXTURES);
+    println!("{} tiles, {} textures", FRAMES * TILES, FRAMES * TEXTURES);
+    Ok(())
+}

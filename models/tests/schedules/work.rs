@@ -1,0 +1,80 @@
+//! Callers of `run_async` poll one future, while it is woken, fails, or loses its own caller.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::task::{Context, Poll, Waker};
+
+use onceflight::{DedupTable, Role, RunError};
+use shuttle::future::block_on;
+
+use crate::harness::{A, Spread, check, threads};
+
+type Table = DedupTable<u64, u64, std::hash::BuildHasherDefault<Spread>>;
+
+fn table() -> Table {
+    DedupTable::builder().hasher(std::hash::BuildHasherDefault::default()).build()
+}
+
+/// Ends at its fourth poll, and wakes its callers during each one before.
+async fn restless<T>(output: T) -> T {
+    let mut polls = 0;
+    let pause = |cx: &mut Context<'_>| {
+        polls += 1;
+        if polls == 4 {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    };
+    poll_fn(pause).await;
+    output
+}
+
+fn poll_once(future: &mut (impl Future + Unpin)) -> bool {
+    std::pin::Pin::new(future).poll(&mut Context::from_waker(Waker::noop())).is_ready()
+}
+
+/// The leader is dropped right after a poll during which the work was woken. A follower that found the work taken comes back.
+#[test]
+fn left_by_the_caller_that_polls() {
+    check(|| {
+        let table = table();
+        let mut leader = Box::pin(table.run_async(&A, restless(1)));
+        let mut other = Box::pin(table.run_async(&A, async { 2 }));
+        assert!(!poll_once(&mut leader) && !poll_once(&mut other));
+        threads(|s| {
+            s.spawn(|| {
+                let outcome = block_on(other).unwrap();
+                assert_eq!((outcome.value, outcome.role), (1, Role::Shared));
+            });
+            poll_once(&mut leader);
+            drop(leader);
+        });
+        assert_eq!((table.stats().in_flight, table.stats().waiting), (0, 0));
+    });
+}
+
+/// One caller polls the work to its error while the others look at their flight. None of them does the work again.
+#[test]
+fn failed_while_others_look() {
+    check(|| {
+        let (table, again) = (table(), Arc::new(AtomicU64::new(0)));
+        let own = || {
+            let again = Arc::clone(&again);
+            async move { Ok::<_, &str>(again.fetch_add(1, Relaxed)) }
+        };
+        let mut leader = Box::pin(table.try_run_async(&A, restless(Err::<u64, _>("no disk"))));
+        let mut others = [(); 2].map(|()| Box::pin(table.try_run_async(&A, own())));
+        assert!(!poll_once(&mut leader) && !others.iter_mut().any(poll_once));
+        let failed = Err(RunError::Work(Arc::new("no disk")));
+        threads(|s| {
+            for other in others {
+                s.spawn(|| assert_eq!(block_on(other), failed));
+            }
+            assert_eq!(block_on(leader), failed);
+        });
+        assert_eq!(again.load(Relaxed), 0);
+        assert_eq!((table.stats().in_flight, table.stats().waiting), (0, 0));
+    });
+}

@@ -1,0 +1,146 @@
+//! `run` for asynchronous work, over a store: `begin_async`, and work that all callers in this process poll (`table/work.rs`).
+
+use std::convert::Infallible;
+use std::fmt::Display;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+
+use super::{StoreBegin, StoreLead};
+use crate::error::{Error, RunError};
+use crate::idempotency::internal::WorkOfKey;
+use crate::idempotency::{IdempotencyTable, Request};
+use crate::store::Response;
+use crate::table::internal::{Share, SharedWork};
+use crate::table::{Outcome, Role};
+
+impl IdempotencyTable {
+    /// Awaits `work`, or the work of the caller that came first, in any process. It blocks no thread, and needs no particular
+    /// runtime. The future holds the table open, and can go to another task.
+    ///
+    /// The work belongs to all callers of `run_async` in this process that wait for it, as [in memory](crate::DedupTable::run_async).
+    /// When the last of them is dropped, so is the work, and its key is abandoned. If it must not stop halfway, as a payment
+    /// mustn't, spawn this future as a task.
+    ///
+    /// ```
+    /// # pollster::block_on(async {
+    /// use onceflight::store::MemoryStore;
+    /// use onceflight::{IdempotencyTable, Response};
+    /// use std::sync::Arc;
+    ///
+    /// let table = IdempotencyTable::over(Arc::new(MemoryStore::new()))?;
+    /// let receipt = table.run_async("order 7", async { Response::new(201, b"paid") }).await?;
+    /// assert_eq!(receipt.value.data(), b"paid");
+    /// # Ok::<(), onceflight::Error>(())
+    /// # }).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    /// Those of [`Request::begin`].
+    pub fn run_async<Q, W>(
+        &self,
+        key: Q,
+        work: W,
+    ) -> impl Future<Output = Result<Outcome<Response>, Error>> + Send + use<Q, W>
+    where
+        Q: AsRef<[u8]>,
+        W: Future<Output = Response> + Send + 'static,
+    {
+        self.request(key.as_ref()).run_async(work)
+    }
+
+    /// [`run_async`](Self::run_async) for work that may fail. The callers that wait in this process share its error, which needn't
+    /// be `Clone`.
+    ///
+    /// The key is abandoned, and the error's text becomes its [`last_failure`](Self::last_failure). So any other caller does the
+    /// work again, or with [`at_most_once`](crate::idempotency::Builder::at_most_once) gets
+    /// [`Unknown`](crate::ErrorKind::Unknown). To keep a refusal, return it as a response.
+    pub fn try_run_async<Q, W, E>(
+        &self,
+        key: Q,
+        work: W,
+    ) -> impl Future<Output = Result<Outcome<Response>, RunError<E>>> + Send + use<Q, W, E>
+    where
+        Q: AsRef<[u8]>,
+        W: Future<Output = Result<Response, E>> + Send + 'static,
+        E: Display + Send + Sync + 'static,
+    {
+        self.request(key.as_ref()).try_run_async(work)
+    }
+}
+
+impl Request<'_, '_> {
+    /// See [`IdempotencyTable::run_async`]. The [`timeout`](Self::timeout) limits the wait for another caller's work, and not this
+    /// one's.
+    pub fn run_async<W>(
+        self,
+        work: W,
+    ) -> impl Future<Output = Result<Outcome<Response>, Error>> + Send + use<W>
+    where
+        W: Future<Output = Response> + Send + 'static,
+    {
+        let run = self.try_run_async(async move { Ok::<_, Infallible>(work.await) });
+        async move { run.await.map_err(RunError::into_table_error) }
+    }
+
+    /// See [`IdempotencyTable::try_run_async`].
+    pub fn try_run_async<W, E>(
+        self,
+        work: W,
+    ) -> impl Future<Output = Result<Outcome<Response>, RunError<E>>> + Send + use<W, E>
+    where
+        W: Future<Output = Result<Response, E>> + Send + 'static,
+        E: Display + Send + Sync + 'static,
+    {
+        let (shared, asking) = (Arc::clone(self.shared()), self.asking());
+        let begin = self.begin_async();
+        async move {
+            let asking = asking?;
+            let of_key = WorkOfKey::new(shared, &asking)?;
+            let share = Share::new(of_key.work(), asking.timeout)?;
+            let mut begin = pin!(begin);
+            let begun = match poll_fn(|cx| share.follow(begin.as_mut(), cx)).await {
+                Ok(begun) => begun?,
+                Err((error, begun)) => {
+                    if let Some(Ok(StoreBegin::Lead(unused))) = begun {
+                        unused.pass();
+                    }
+                    return Err(RunError::Work(error));
+                }
+            };
+            let (value, role) = match begun {
+                StoreBegin::Lead(lead) => {
+                    share.lead(attempt(lead, Arc::clone(share.work()), work)).await?
+                }
+                StoreBegin::Shared(response) => (response, Role::Shared),
+                StoreBegin::Replayed(response) => (response, Role::Replayed),
+                StoreBegin::Bypass => {
+                    drop(share); // it waits for nobody's work
+                    (work.await.map_err(RunError::of_work)?, Role::Bypassed)
+                }
+            };
+            Ok(Outcome { value, role })
+        }
+    }
+}
+
+/// Does the work, and settles its lead.
+async fn attempt<E: Display + Send + Sync + 'static>(
+    lead: StoreLead,
+    callers: Arc<SharedWork>,
+    work: impl Future<Output = Result<Response, E>>,
+) -> Result<(Response, Role), RunError<E>> {
+    match work.await {
+        Ok(response) => Ok((response.clone(), lead.publish(response).await)),
+        Err(error) => {
+            let (text, error) = (format!("{error:#}"), Arc::new(error));
+            // It is refused if the lead is another caller's by now. Then the others wait for that one.
+            if lead.show(|lead| lead.set_failure(&text)).is_ok() {
+                callers.fail(&error);
+            }
+            // If the store is away, this process tells it later.
+            let _ = lead.abandon().await;
+            Err(RunError::Work(error))
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Where the callers of `run_async` find the work for their key.
+//!
+//! In memory, the flight has it. Here a caller joins its flight later, on a thread of the table, and would miss work that fails at once.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use super::callers::Asking;
+use super::table::StoreTable;
+use crate::error::Error;
+use crate::table::internal::SharedWork;
+
+/// By the name of a flight: its work, and how many callers it has.
+pub(super) type WorkByKey = HashMap<Box<[u8]>, (Arc<SharedWork>, usize)>;
+
+/// Keeps the work for a key where other callers find it.
+pub(crate) struct WorkOfKey {
+    shared: Arc<StoreTable>,
+    flight: Box<[u8]>,
+    work: Arc<SharedWork>,
+}
+
+impl WorkOfKey {
+    pub fn new(shared: Arc<StoreTable>, asking: &Asking) -> Result<Self, Error> {
+        shared.check_fork()?;
+        let flight = asking.flight();
+        let mut all = shared.work.lock();
+        let (work, callers) = all.entry(flight.clone()).or_default();
+        *callers += 1;
+        let work = Arc::clone(work);
+        drop(all);
+        Ok(Self { shared, flight, work })
+    }
+
+    pub fn work(&self) -> Arc<SharedWork> {
+        Arc::clone(&self.work)
+    }
+}
+
+impl Drop for WorkOfKey {
+    fn drop(&mut self) {
+        if self.shared.forked() {
+            return;
+        }
+        let mut all = self.shared.work.lock();
+        match all.get_mut(&self.flight) {
+            Some((_, callers)) if *callers > 1 => *callers -= 1,
+            _ => drop(all.remove(&self.flight)),
+        }
+    }
+}

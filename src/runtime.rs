@@ -1,0 +1,134 @@
+//! A wait on a thread that others need: a worker of tokio, or one of rayon.
+//!
+//! | the thread is | what is done | why |
+//! |-|-|-|
+//! | a worker of tokio | it hands its other tasks on before it blocks | the leader may be one of them |
+//! | the last one that its runtime has | the wait is refused, if the leader is a task there | nothing can run that task any more |
+//! | a worker of rayon | parallel work gets threads of its own, by `isolate` | rayon can't hand on what lies lower on a thread's stack |
+
+use crate::clock::Moment;
+
+/// Blocks by `sleep`, until `until` at the latest. It may return earlier, and is then called again.
+///
+/// `leader` returns the thread that began the lead, if nothing but that lead can end the wait. `false`: the wait can't end, and
+/// this thread hasn't slept.
+#[cfg_attr(not(feature = "tokio"), allow(unused_variables))]
+pub(crate) fn block(
+    until: Moment,
+    leader: impl Fn() -> Option<u32>,
+    sleep: impl Fn(Moment),
+) -> bool {
+    #[cfg(feature = "tokio")]
+    if tokio::runtime::worker_index().is_some()
+        && let Ok(runtime) = tokio::runtime::Handle::try_current()
+    {
+        return worker::block(&runtime, until, leader(), sleep);
+    }
+    sleep(until);
+    true
+}
+
+/// Calls `work` in a pool of rayon that runs nothing else, and blocks until it returns. Put it around work that is parallel itself,
+/// if the callers of its key are jobs of rayon, too.
+///
+/// A thread of rayon that waits for a part of the work takes another job meanwhile. If that job needs the same key, it waits for
+/// the work that its own thread has interrupted. In a pool of its own the work meets no such job.
+///
+/// Each call starts as many threads as the caller's pool has, and ends them: about 50 µs for each. The work must not ask for its own key.
+///
+/// ```
+/// use onceflight::{DedupTable, isolate};
+/// use rayon::prelude::*;
+///
+/// let textures: DedupTable<u32, u64> = DedupTable::new();
+/// let make = || isolate(|| (0..1000).into_par_iter().sum());
+/// (0..16).into_par_iter().try_for_each(|tile| textures.run(&(tile % 4), make).map(drop))?;
+/// # Ok::<(), onceflight::Error>(())
+/// ```
+///
+/// # Panics
+/// If `work` does, or the system has no more threads to give.
+#[cfg(feature = "rayon")]
+pub fn isolate<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    // Outside of a pool, the question would start the global one. 0 is rayon's default.
+    let size = rayon_core::current_thread_index().map_or(0, |_| rayon_core::current_num_threads());
+    let pool = rayon_core::ThreadPoolBuilder::new().num_threads(size).build();
+    let pool = pool.expect("the system has no threads for the pool of `isolate`");
+    // By a plain thread: a worker that calls `install` takes jobs of its own pool while it waits.
+    let ended = std::thread::scope(|scope| scope.spawn(|| pool.install(work)).join());
+    ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+#[cfg(feature = "tokio")]
+mod worker {
+    //! A lead may have been sent to another thread, and nothing tells. So a wait is refused only if the thread that began the lead waits,
+    //! too, and the runtime has stood still for a second.
+
+    use std::cell::RefCell;
+    use std::collections::BTreeSet;
+
+    use tokio::runtime::{Handle, RuntimeFlavor};
+    use tokio::task::{JoinHandle, block_in_place};
+
+    use crate::clock::{self, Moment, Span};
+    use crate::signals::survive;
+    use crate::sync::{StaticMutex, static_mutex};
+    use crate::thread;
+
+    const PATIENCE: Span = 1_000_000_000;
+
+    /// The workers that wait.
+    static BLOCKED: StaticMutex<BTreeSet<u32>> = static_mutex!(BTreeSet::new());
+
+    thread_local! {
+        /// It outlasts a wait: once a runtime stands still, the tasks behind the first one needn't wait a second each.
+        static PROBE: RefCell<Option<Probe>> = const { RefCell::new(None) };
+    }
+
+    /// What a runtime that goes on would have run by `due`.
+    struct Probe {
+        due: Moment,
+        task: JoinHandle<()>,
+        /// In a runtime that can start threads. One that is only busy still runs this.
+        on_new_thread: Option<JoinHandle<()>>,
+    }
+
+    pub(super) fn block(
+        runtime: &Handle,
+        until: Moment,
+        leader: Option<u32>,
+        sleep: impl Fn(Moment),
+    ) -> bool {
+        let (me, has_threads) =
+            (thread::serial(), runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
+        let leader_waits = |leader| leader == me || has_threads && BLOCKED.lock().contains(&leader);
+        if leader.is_some_and(leader_waits) && stands_still(runtime, has_threads) {
+            return false;
+        }
+        let until = if leader.is_some() { until.min(clock::after(PATIENCE)) } else { until };
+        BLOCKED.lock().insert(me);
+        // It panics if the system has no thread to give.
+        if !has_threads || survive(|| block_in_place(|| sleep(until))).is_none() {
+            sleep(until);
+        }
+        BLOCKED.lock().remove(&me);
+        true
+    }
+
+    fn stands_still(runtime: &Handle, has_threads: bool) -> bool {
+        PROBE.with_borrow_mut(|probe| {
+            if let Some(Probe { due, task, on_new_thread }) = probe
+                && !task.is_finished()
+                && !on_new_thread.as_ref().is_some_and(JoinHandle::is_finished)
+            {
+                return clock::passed(*due);
+            }
+            *probe = survive(|| Probe {
+                due: clock::after(PATIENCE),
+                task: runtime.spawn(async {}),
+                on_new_thread: has_threads.then(|| runtime.spawn_blocking(|| ())),
+            });
+            false
+        })
+    }
+}

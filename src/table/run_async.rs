@@ -1,0 +1,178 @@
+//! `run` for asynchronous work, in memory: a begin that doesn't block, and work that all callers poll (`work.rs`).
+
+use std::borrow::Borrow;
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::hash::{BuildHasher, Hash};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use super::lead::DetachedLead;
+use super::request::publish;
+use super::work::{Share, SharedWork};
+use super::{Begin, DedupTable, Follower, Key, Outcome, Request, Role, TryBegin, Value};
+use crate::clock::FOREVER;
+use crate::error::{Error, RunError};
+
+impl<K, V, S> DedupTable<K, V, S>
+where
+    K: Hash + Key,
+    V: Clone + Value,
+    S: BuildHasher,
+{
+    /// Awaits `work`, or the work of the caller that came first. It blocks no thread, and needs no particular runtime.
+    ///
+    /// The work belongs to all callers of `run_async` that wait for it, and any of them polls it. So it goes on if its own caller is
+    /// dropped, and it is dropped with the last of them. That is why it owns what it uses: write `async move`. If it must not stop
+    /// halfway, spawn this call as a task.
+    ///
+    /// If the work panics, the first follower leads, and the panic continues in the caller that brought the work.
+    ///
+    /// ```
+    /// # pollster::block_on(async {
+    /// use onceflight::DedupTable;
+    ///
+    /// let table: DedupTable<String, u64> = DedupTable::new();
+    /// assert_eq!(table.run_async("answer", async { 42 }).await?.value, 42);
+    /// # Ok::<(), onceflight::Error>(())
+    /// # }).unwrap();
+    /// ```
+    ///
+    /// # Errors
+    /// Those of [`run`](Self::run).
+    pub async fn run_async<Q>(
+        &self,
+        key: &Q,
+        work: impl Future<Output = V> + Send + 'static,
+    ) -> Result<Outcome<V>, Error>
+    where
+        K: Borrow<Q>,
+        Q: Hash + Eq + ToOwned + ?Sized,
+        Q::Owned: Into<K>,
+    {
+        self.request(key).run_async(work).await
+    }
+
+    /// [`run_async`](Self::run_async) for work that may fail. The callers that wait share its error, which needn't be `Clone`.
+    ///
+    /// An error isn't kept: the next caller does the work again. So does the first follower that can't take the error, since it has called
+    /// another method or expects another type. With [`at_most_once`](crate::Builder::at_most_once) they get
+    /// [`Unknown`](crate::ErrorKind::Unknown), as after work that was dropped.
+    ///
+    /// ```
+    /// # pollster::block_on(async {
+    /// use onceflight::{DedupTable, RunError};
+    /// use std::{fs, io};
+    ///
+    /// let table: DedupTable<String, Vec<u8>> = DedupTable::new();
+    /// match table.try_run_async("logo", async { fs::read("no logo.png") }).await {
+    ///     Err(RunError::Work(error)) => assert_eq!(error.kind(), io::ErrorKind::NotFound),
+    ///     other => panic!("{other:?}"),
+    /// }
+    /// # });
+    /// ```
+    pub async fn try_run_async<Q, E: Send + Sync + 'static>(
+        &self,
+        key: &Q,
+        work: impl Future<Output = Result<V, E>> + Send + 'static,
+    ) -> Result<Outcome<V>, RunError<E>>
+    where
+        K: Borrow<Q>,
+        Q: Hash + Eq + ToOwned + ?Sized,
+        Q::Owned: Into<K>,
+    {
+        self.request(key).try_run_async(work).await
+    }
+}
+
+impl<K, V, S, Q> Request<'_, '_, K, V, S, Q>
+where
+    K: Borrow<Q> + Hash + Key,
+    V: Clone + Value,
+    S: BuildHasher,
+    Q: Hash + Eq + ToOwned + ?Sized,
+    Q::Owned: Into<K>,
+{
+    /// See [`DedupTable::run_async`]. The [`timeout`](Self::timeout) limits the wait for another caller's work, and not this one's.
+    pub async fn run_async(
+        self,
+        work: impl Future<Output = V> + Send + 'static,
+    ) -> Result<Outcome<V>, Error> {
+        let work = async move { Ok::<_, Infallible>(work.await) };
+        self.try_run_async(work).await.map_err(RunError::into_table_error)
+    }
+
+    /// See [`DedupTable::try_run_async`].
+    pub async fn try_run_async<E: Send + Sync + 'static>(
+        self,
+        work: impl Future<Output = Result<V, E>> + Send + 'static,
+    ) -> Result<Outcome<V>, RunError<E>> {
+        let (table, timeout) = (self.table, self.timeout);
+        let begun = match self.begin_for_task()? {
+            TryBegin::Lead(lead) => Begin::Lead(lead),
+            TryBegin::Replayed(value) => Begin::Replayed(value),
+            TryBegin::Follower(follower) => follow(follower, timeout).await?,
+        };
+        let (value, role) = match begun {
+            Begin::Lead(lead) => {
+                let lead = DetachedLead::new(table, lead);
+                let share = Share::new(lead.work(), FOREVER)?;
+                share.lead(attempt(lead, Arc::clone(share.work()), work)).await?
+            }
+            Begin::Shared(value) => (value, Role::Shared),
+            Begin::Replayed(value) => (value, Role::Replayed),
+            Begin::Bypass => (work.await.map_err(RunError::of_work)?, Role::Bypassed),
+        };
+        Ok(Outcome { value, role })
+    }
+}
+
+/// Does the work, and settles its lead.
+async fn attempt<K: Key, V: Clone + Value, E: Send + Sync + 'static>(
+    mut lead: DetachedLead<K, V>,
+    callers: Arc<SharedWork>,
+    work: impl Future<Output = Result<V, E>>,
+) -> Result<(V, Role), RunError<E>> {
+    match work.await {
+        Ok(value) => {
+            let shared = value.clone();
+            Ok((value, publish(lead.take(), shared)))
+        }
+        Err(error) => {
+            let error = Arc::new(error);
+            if lead.is_live() {
+                callers.fail(&error);
+            }
+            Err(RunError::Work(error))
+        }
+    }
+}
+
+/// Waits for the leader, and polls its work meanwhile.
+async fn follow<K: Key, V: Clone + Value, S, E: Send + Sync + 'static>(
+    mut follower: Follower<'_, K, V, S>,
+    timeout: Duration,
+) -> Result<Begin<'_, K, V>, RunError<E>> {
+    let mut share = Share::new(Arc::clone(follower.work()), timeout)?;
+    poll_fn(|cx| {
+        loop {
+            match share.follow(Pin::new(&mut follower), cx) {
+                Poll::Ready(Ok(begun)) => return Poll::Ready(Ok(begun?)),
+                Poll::Ready(Err((error, begun))) => {
+                    if let Some(Ok(Begin::Lead(unused))) = begun {
+                        let _ = unused.cancel();
+                    }
+                    return Poll::Ready(Err(RunError::Work(error)));
+                }
+                Poll::Pending if Arc::ptr_eq(share.work(), follower.work()) => {
+                    return Poll::Pending;
+                }
+                // Its flight was forgotten, and it follows another one now.
+                Poll::Pending => share = Share::new(Arc::clone(follower.work()), timeout)?,
+            }
+        }
+    })
+    .await
+}

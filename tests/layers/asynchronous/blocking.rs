@@ -1,0 +1,154 @@
+//! Calls that block, in tasks of tokio.
+
+use std::sync::{Arc, mpsc};
+use std::thread;
+use std::time::Duration;
+
+use onceflight::asynchronous::OwnedBegin;
+use onceflight::idempotency::Begin as Begun;
+use onceflight::store::{MemoryStore, Response};
+use onceflight::{Begin, DedupTable, Error, ErrorKind, IdempotencyTable};
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::oneshot;
+use tokio::task::{LocalSet, spawn_blocking, yield_now};
+
+type Table = DedupTable<String, u32>;
+
+/// Longer than a runtime may stand still.
+const A_WHILE: Duration = Duration::from_millis(2500);
+
+fn one_worker() -> Runtime {
+    Builder::new_multi_thread().worker_threads(1).build().unwrap()
+}
+
+/// Fails if the test hangs. A timer of the runtime would hang, too.
+fn run<T: Send + 'static>(runtime: Runtime, test: impl Future<Output = T> + Send + 'static) -> T {
+    let (done, end) = mpsc::channel();
+    thread::spawn(move || done.send(runtime.block_on(runtime.spawn(test)).unwrap()));
+    end.recv_timeout(Duration::from_secs(120)).expect("it hangs, or has failed")
+}
+
+/// A task leads, and needs its runtime until `followers` other tasks wait or have ended. Returns what those got.
+async fn crowd(table: Table, followers: usize) -> Vec<Result<u32, Error>> {
+    let table = Arc::new(table);
+    let Ok(Begin::Lead(lead)) = table.begin("k") else { panic!("a vacant key") };
+    let follow = |table: Arc<Table>| async move { Ok(table.run("k", || 0)?.value) };
+    let tasks: Vec<_> = (0..followers).map(|_| tokio::spawn(follow(Arc::clone(&table)))).collect();
+    while tasks.iter().filter(|task| task.is_finished()).count() + lead.followers() < followers {
+        yield_now().await;
+    }
+    drop(lead.complete(7));
+    let mut all = Vec::new();
+    for task in tasks {
+        all.push(task.await.unwrap());
+    }
+    all
+}
+
+#[test]
+fn callers_that_wait_leave_the_worker_to_the_leader() {
+    assert_eq!(run(one_worker(), crowd(Table::new(), 8)), vec![Ok(7); 8]);
+}
+
+#[test]
+fn callers_that_wait_over_a_store_leave_the_worker_to_the_leader() {
+    let store = Arc::new(MemoryStore::new());
+    let [here, elsewhere] =
+        [(); 2].map(|()| Arc::new(IdempotencyTable::over(store.clone()).unwrap()));
+    run(one_worker(), async move {
+        let Ok(Begun::Lead(lead)) = here.begin("k") else { panic!("a vacant key") };
+        let tasks = [&here, &elsewhere, &elsewhere].map(Arc::clone).map(|table| {
+            tokio::spawn(async move { table.run("k", || unreachable!()).unwrap().value.status() })
+        });
+        while here.stats().waiting + elsewhere.stats().waiting < 2 {
+            yield_now().await;
+        }
+        lead.complete(Response::new(201, b"paid")).unwrap();
+        for task in tasks {
+            assert_eq!(task.await.unwrap(), 201);
+        }
+    });
+}
+
+#[test]
+fn a_wait_on_the_only_thread_of_the_leaders_runtime_is_refused() {
+    let runtime = Builder::new_current_thread().build().unwrap();
+    for got in run(runtime, crowd(Table::new(), 8)) {
+        let error = got.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::WouldDeadlock);
+        assert!(error.to_string().contains("run_async"), "{error}");
+    }
+}
+
+#[test]
+fn a_runtime_that_has_no_more_threads_goes_on() {
+    let runtime = Builder::new_multi_thread().worker_threads(1).max_blocking_threads(2).build();
+    let all = run(runtime.unwrap(), crowd(Table::new(), 4));
+    let kinds: Vec<_> = all.into_iter().map(|got| got.map_err(|error| error.kind())).collect();
+    assert!(kinds.contains(&Err(ErrorKind::WouldDeadlock)), "{kinds:?}");
+    assert!(kinds.iter().all(|got| matches!(got, Ok(7) | Err(ErrorKind::WouldDeadlock))));
+}
+
+#[test]
+fn a_wait_that_a_lease_ends_is_not_refused() {
+    let runtime = Builder::new_current_thread().build().unwrap();
+    assert_eq!(run(runtime, crowd(Table::builder().lease(A_WHILE).build(), 1)), [Ok(0)]);
+}
+
+#[test]
+fn a_wait_for_a_leader_outside_of_the_runtime_is_not_refused() {
+    let table = Arc::new(Table::new());
+    let Ok(Begin::Lead(lead)) = table.begin("k") else { panic!("a vacant key") };
+    let (runtime, theirs) = (Builder::new_current_thread().build().unwrap(), Arc::clone(&table));
+    let waits = thread::spawn(|| run(runtime, async move { theirs.run("k", || 0) }));
+    while lead.followers() == 0 {
+        thread::yield_now();
+    }
+    thread::sleep(A_WHILE);
+    lead.complete(7).unwrap();
+    assert_eq!(waits.join().unwrap().unwrap().value, 7);
+}
+
+/// The thread that began the lead waits for it, and the runtime has other threads.
+#[test]
+fn a_wait_in_a_runtime_that_goes_on_is_not_refused() {
+    let got = run(one_worker(), async {
+        let table = Arc::new(Table::new());
+        let Ok(OwnedBegin::Lead(lead)) = table.begin_owned("k").await else {
+            panic!("a vacant key")
+        };
+        spawn_blocking(|| {
+            while lead.followers() == 0 {
+                thread::yield_now();
+            }
+            thread::sleep(A_WHILE);
+            drop(lead.complete(7));
+        });
+        table.run("k", || 0)
+    });
+    assert_eq!(got.unwrap().value, 7);
+}
+
+/// `block_in_place` would panic there.
+#[test]
+fn a_task_of_a_local_set_may_wait() {
+    let table = Table::new();
+    let (leads, led) = oneshot::channel();
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            table.run("k", || {
+                leads.send(()).unwrap();
+                while table.stats().waiting == 0 {
+                    thread::yield_now();
+                }
+                thread::sleep(Duration::from_millis(20)); // longer than a follower yields
+                7
+            })
+        });
+        let got = LocalSet::new().block_on(&one_worker(), async {
+            led.await.unwrap();
+            table.run("k", || 0)
+        });
+        assert_eq!(got.unwrap().value, 7);
+    });
+}

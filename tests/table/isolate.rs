@@ -1,0 +1,59 @@
+//! Parallel work whose callers are jobs of rayon, too.
+
+use std::panic::catch_unwind;
+use std::sync::Barrier;
+
+use onceflight::{ErrorKind, Role, isolate};
+use rayon::ThreadPoolBuilder;
+
+use crate::support::*;
+
+/// A pool's only thread runs the work, which lets rayon run another job. A job waits there that needs the same key.
+fn second_job(work: fn() -> u64) -> Result<Role, onceflight::Error> {
+    within(PATIENCE, move || {
+        let table = Table::builder().completed_ttl(LONG).build();
+        let mut second = None;
+        ThreadPoolBuilder::new().num_threads(1).build().unwrap().scope(|scope| {
+            scope.spawn(|_| second = Some(table.run("texture", || 0)));
+            table.run("texture", work).unwrap();
+        });
+        Ok(second.unwrap()?.role)
+    })
+}
+
+fn waits_for_its_parts() -> u64 {
+    rayon::yield_now();
+    7
+}
+
+#[test]
+fn isolated_work_takes_no_job_of_its_callers_pool() {
+    assert_eq!(second_job(|| isolate(waits_for_its_parts)), Ok(Role::Replayed));
+}
+
+#[test]
+fn without_isolation_the_error_names_it() {
+    let error = second_job(waits_for_its_parts).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::WouldDeadlock);
+    assert!(error.to_string().contains("onceflight::isolate"), "{error}");
+}
+
+#[test]
+fn isolated_work_is_parallel_while_all_threads_of_its_callers_wait() {
+    within(PATIENCE, || {
+        let (table, both) = (Table::new(), Barrier::new(2));
+        let work = || {
+            in_line(&table, 1);
+            isolate(|| rayon::join(|| both.wait(), || both.wait()));
+            7
+        };
+        let pool = ThreadPoolBuilder::new().num_threads(2).build().unwrap();
+        assert_eq!(pool.broadcast(|_| table.run("texture", work).unwrap().value), [7, 7]);
+    });
+}
+
+#[test]
+fn a_panic_of_isolated_work_is_its_callers() {
+    let panic = catch_unwind(|| isolate(|| panic!("a fault in the work"))).unwrap_err();
+    assert_eq!(panic.downcast_ref(), Some(&"a fault in the work"));
+}

@@ -1,0 +1,135 @@
+//! A wait that takes long is logged, with its leader. The tests tell their lines apart by the names of their threads.
+#![cfg(target_os = "linux")]
+
+use std::sync::{Barrier, Once};
+use std::thread;
+
+use log::{LevelFilter, Log, Metadata, Record};
+use parking_lot::Mutex; // ThreadSanitizer can't see into std's
+
+use crate::support::*;
+
+struct Logger;
+
+static LINES: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+impl Log for Logger {
+    fn enabled(&self, _: &Metadata<'_>) -> bool {
+        true
+    }
+
+    fn log(&self, record: &Record<'_>) {
+        LINES.lock().push(format!("{}: {}", record.target(), record.args()));
+    }
+
+    fn flush(&self) {}
+}
+
+fn table() -> Table {
+    static STARTED: Once = Once::new();
+    STARTED.call_once(|| {
+        log::set_logger(&Logger).unwrap();
+        log::set_max_level(LevelFilter::Warn);
+    });
+    Table::builder().log_wait_after(SHORT).build()
+}
+
+fn lines_with(text: &str) -> Vec<String> {
+    LINES.lock().iter().filter(|line| line.contains(text)).cloned().collect()
+}
+
+fn wait_for_lines(count: usize, text: &str) {
+    wait_until(text, || lines_with(text).len() >= count);
+}
+
+fn on_thread(name: &str, work: impl FnOnce() + Send) {
+    thread::scope(|scope| {
+        thread::Builder::new().name(name.into()).spawn_scoped(scope, work).unwrap().join().unwrap();
+    });
+}
+
+#[test]
+fn a_thread_that_waits_is_logged_with_the_thread_that_runs_the_work() {
+    let (table, leads) = (table(), Barrier::new(2));
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            leads.wait();
+            assert_eq!(table.begin("a secret").shared(), 7);
+        });
+        on_thread("slow-run", || {
+            let work = || {
+                leads.wait();
+                wait_for_lines(1, "slow-run");
+                7
+            };
+            table.run("a secret", work).unwrap();
+        });
+    });
+    let line = &lines_with("slow-run")[0];
+    assert!(
+        line.starts_with("onceflight: a caller has waited ") && !line.contains("secret"),
+        "{line}"
+    );
+    assert!(line.ends_with("(attempt 1); callers that wait: 1"), "{line}");
+}
+
+#[test]
+fn each_lead_is_logged_once_though_no_thread_blocks() {
+    let table = table();
+    on_thread("slow-begin", || {
+        let lead = table.begin("k").lead();
+        let [first, _second] = [(); 2].map(|()| follower(table.try_begin("k")));
+        wait_for_lines(1, "slow-begin");
+        // The table looks at all waits again to find this one.
+        on_thread("slow-other", || {
+            let _waits = (table.begin("other").lead(), follower(table.try_begin("other")));
+            wait_for_lines(1, "slow-other");
+        });
+        assert_eq!(lines_with("slow-begin").len(), 1);
+        lead.cancel().unwrap();
+        on_thread("slow-next", || {
+            let _successor = first.wait().lead();
+            wait_for_lines(1, "slow-next");
+        });
+        assert!(lines_with("slow-next")[0].contains("(attempt 2)"));
+    });
+}
+
+#[test]
+fn a_table_whose_waits_were_all_over_logs_the_next_one() {
+    let table = table();
+    on_thread("slow-again", || {
+        for count in 1..=3 {
+            let lead = table.begin("k").lead();
+            let waiting = follower(table.try_begin("k"));
+            wait_for_lines(count, "slow-again");
+            lead.complete(7).unwrap();
+            drop(waiting);
+            pass(SHORT * 3);
+        }
+    });
+}
+
+#[test]
+fn a_lead_whose_thread_has_ended_is_not_blamed_on_the_next_thread() {
+    let (table, mut lead) = (table(), None);
+    on_thread("gone", || lead = Some(table.begin("k").lead()));
+    on_thread("innocent", || {
+        let _waiting = follower(table.try_begin("k"));
+        wait_for_lines(1, "is led from a thread that has ended");
+    });
+}
+
+#[test]
+fn a_wait_that_is_not_long_is_not_logged() {
+    let (quick, patient) = (table(), Table::builder().log_wait_after(LONG).build());
+    on_thread("in-time", || {
+        let _waits = (patient.begin("k").lead(), follower(patient.try_begin("k")));
+        let _nobody_follows = quick.begin("alone").lead();
+        on_thread("slow-beside", || {
+            let _waits = (quick.begin("k").lead(), follower(quick.try_begin("k")));
+            wait_for_lines(1, "slow-beside");
+        });
+        assert_eq!(lines_with("in-time"), [""; 0]);
+    });
+}
