@@ -106,6 +106,7 @@ c_and_cpp_programs() {
     done
     for as in $cpp_builds; do
         for test in $cpp_tests; do build "$as" "$here/cpp/$test.cpp" && run "$as"; done
+        flags="$flags -fno-exceptions -fno-rtti" build "$as" "$here/cpp/no_exceptions.cpp" && run "$as"
     done
 }
 
@@ -128,6 +129,7 @@ examples() {
         build "$as" "$root/examples/c/server_threads.c" && check "$as" $limit "$client" "$program" 1
         build "$as" "$root/examples/c/server_epoll.c" && check "$as" $limit "$client" "$program" 0
         build "c++17:${as#*:}" "$root/examples/cpp/server.cpp" && check "$as" $limit "$client" "$program" 1
+        build "c++17:${as#*:}" "$root/examples/cpp/game_server.cpp" && check "$as" $limit "$program"
         build "$as" "$root/examples/c/replicated_bank.c" && check "$as" $limit "$program"
         [[ $how != thread ]] || continue # which would have to see into libmicrohttpd
         build "$as" "$root/examples/c/server_microhttpd.c" -lmicrohttpd &&

@@ -7,12 +7,18 @@
 // Objects free what they own: a Lead that is destroyed before it is settled abandons its flight, and a Table closes. You may
 // destroy them in any order. Many threads may use a Table, a Queue, Sessions or a Response at once, but only one a Lead.
 // Failing calls throw onceflight::Error. In the child of a fork, inherited objects throw ONCEFLIGHT_E_FORKED.
+//
+// With -fno-exceptions, each call that can fail returns an Expected, which has the value or the Error. A constructor can't, and
+// ends the process: use `create` where it may fail.
 #ifndef ONCEFLIGHT_HPP
 #define ONCEFLIGHT_HPP
 
 #include <chrono>
 #include <cstddef>
 #include <cstdint>
+#include <cstdio>
+#include <cstdlib>
+#include <exception>
 #include <functional>
 #include <memory>
 #include <new>
@@ -28,14 +34,38 @@
 
 #include "onceflight.h"
 
+// FAIL leaves a function with an error. TRY does so if a call has failed, and LET otherwise names its value.
+#if defined(__cpp_exceptions) || defined(__EXCEPTIONS) || defined(_CPPUNWIND)
+#define ONCEFLIGHT_EXCEPTIONS 1
+#define ONCEFLIGHT_FAIL(...) throw __VA_ARGS__
+#define ONCEFLIGHT_TRY(...) __VA_ARGS__
+#define ONCEFLIGHT_LET(name, ...) auto name = __VA_ARGS__
+#else
+#define ONCEFLIGHT_EXCEPTIONS 0
+#define ONCEFLIGHT_FAIL(...) return __VA_ARGS__
+#define ONCEFLIGHT_TRY(...) \
+    if (const auto tried = __VA_ARGS__; !tried) \
+    return tried.error()
+#define ONCEFLIGHT_LET(name, ...) \
+    auto name##_or_error = __VA_ARGS__; \
+    if (!name##_or_error) \
+        return name##_or_error.error(); \
+    auto name = *std::move(name##_or_error)
+#endif
+
 namespace onceflight {
+
+// Its functions have other types, and one program may have files of both kinds.
+#if !ONCEFLIGHT_EXCEPTIONS
+inline namespace without_exceptions {
+#endif
 
 using std::chrono::milliseconds;
 
 /// No limit in time.
 inline constexpr milliseconds forever = milliseconds::max();
 
-/// What failing calls throw. Its code is one of ONCEFLIGHT_E_*, and its text has the detail.
+/// Why a call has failed. Its code is one of ONCEFLIGHT_E_*, and its text has the detail.
 class Error : public std::runtime_error {
 public:
     Error(std::int32_t code, const std::string &detail) : std::runtime_error(detail), code_(code) {}
@@ -49,6 +79,120 @@ private:
 
 namespace detail {
 
+/// For code that can't return an error.
+[[noreturn]] inline void raise(const Error &error)
+{
+#if ONCEFLIGHT_EXCEPTIONS
+    throw error;
+#else
+    std::fprintf(stderr, "onceflight: %s\n", error.what());
+    std::abort();
+#endif
+}
+
+} // namespace detail
+
+/// A value, or the error in its place, as in C++23's std::expected. To ask an error for its value throws it, or ends a process
+/// that has no exceptions.
+template <typename T>
+class [[nodiscard]] Expected {
+public:
+    using value_type = T;
+
+    template <typename Value = T, typename = std::enable_if_t<std::is_convertible_v<Value, T> &&
+                                                              !std::is_base_of_v<Error, std::decay_t<Value>> &&
+                                                              !std::is_same_v<Expected, std::decay_t<Value>>>>
+    Expected(Value &&value) : state_(std::in_place_index<0>, std::forward<Value>(value))
+    {
+    }
+    Expected(Error error) : state_(std::in_place_index<1>, std::move(error)) {}
+
+    [[nodiscard]] bool has_value() const noexcept { return state_.index() == 0; }
+    [[nodiscard]] explicit operator bool() const noexcept { return has_value(); }
+    /// Only without a value.
+    [[nodiscard]] const Error &error() const { return std::get<1>(state_); }
+
+    [[nodiscard]] T &value() & { return of(state_); }
+    [[nodiscard]] const T &value() const & { return of(state_); }
+    [[nodiscard]] T value() && { return std::move(of(state_)); }
+    [[nodiscard]] T &operator*() & { return of(state_); }
+    [[nodiscard]] const T &operator*() const & { return of(state_); }
+    [[nodiscard]] T operator*() && { return std::move(of(state_)); }
+    [[nodiscard]] T *operator->() { return std::addressof(of(state_)); }
+    [[nodiscard]] const T *operator->() const { return std::addressof(of(state_)); }
+
+private:
+    template <typename State>
+    static auto &of(State &state)
+    {
+        if (state.index() != 0)
+            detail::raise(std::get<1>(state));
+        return std::get<0>(state);
+    }
+
+    std::variant<T, Error> state_;
+};
+
+template <>
+class [[nodiscard]] Expected<void> {
+public:
+    using value_type = void;
+
+    Expected() noexcept = default;
+    Expected(Error error) : error_(std::move(error)) {}
+
+    [[nodiscard]] bool has_value() const noexcept { return !error_; }
+    [[nodiscard]] explicit operator bool() const noexcept { return has_value(); }
+    /// Only without a value.
+    [[nodiscard]] const Error &error() const { return error_.value(); }
+
+    void value() const
+    {
+        if (error_)
+            detail::raise(*error_);
+    }
+    void operator*() const { value(); }
+
+private:
+    std::optional<Error> error_;
+};
+
+/// What a call returns that can fail: its value; without exceptions an Expected.
+template <typename T>
+using Fallible = std::conditional_t<ONCEFLIGHT_EXCEPTIONS, T, Expected<T>>;
+
+namespace detail {
+
+/// The value of a call, for a constructor.
+template <typename T>
+T must(Fallible<T> &&result)
+{
+#if ONCEFLIGHT_EXCEPTIONS
+    return std::move(result);
+#else
+    return *std::move(result);
+#endif
+}
+
+/// Setters return their object. So without exceptions the first error waits until the object is used.
+class Setters {
+public:
+#if ONCEFLIGHT_EXCEPTIONS
+    [[noreturn]] void refuse(const Error &error) { throw error; }
+    void check() const noexcept {}
+#else
+    void refuse(const Error &error)
+    {
+        if (first_)
+            first_ = error;
+    }
+    Expected<void> check() const { return first_; }
+
+private:
+    Expected<void> first_;
+#endif
+};
+
 inline std::string last_error(std::int32_t code)
 {
     std::size_t size = 0;
@@ -60,12 +204,12 @@ inline std::string last_error(std::int32_t code)
     return text;
 }
 
-/// Returns an outcome, and throws an error.
-inline std::int32_t check(std::int32_t code)
+/// Fails if the code is an error.
+inline Fallible<void> check(std::int32_t code)
 {
     if (code < 0)
-        throw Error(code, last_error(code));
-    return code;
+        ONCEFLIGHT_FAIL(Error(code, last_error(code)));
+    return Fallible<void>();
 }
 
 /// Returns the same time in milliseconds, which the standard's conversion does only if they are few enough.
@@ -76,7 +220,11 @@ constexpr milliseconds exact(const Time &time)
     if (time == (Time::max)())
         return forever;
     if (Milliseconds(time) >= Milliseconds(forever) || Milliseconds(time) < Milliseconds((milliseconds::min)()))
+#if ONCEFLIGHT_EXCEPTIONS
         throw Error(ONCEFLIGHT_E_INVALID, "this duration has too many milliseconds: for no limit, use onceflight::forever");
+#else
+        return time < Time::zero() ? (milliseconds::min)() : forever;
+#endif
     return time;
 }
 
@@ -120,11 +268,16 @@ inline std::uint64_t count(milliseconds left) noexcept
     return left.count() < 0 ? 0 : static_cast<std::uint64_t>(left.count());
 }
 
-/// The same of a time that can't be up.
-inline std::uint64_t positive(milliseconds time)
+inline Error negative()
+{
+    return Error(ONCEFLIGHT_E_INVALID, "this duration is negative");
+}
+
+/// `count` of a time that can't be up.
+inline Fallible<std::uint64_t> positive(milliseconds time)
 {
     if (time.count() < 0)
-        throw Error(ONCEFLIGHT_E_INVALID, "this duration is negative");
+        ONCEFLIGHT_FAIL(negative());
     return count(time);
 }
 
@@ -152,16 +305,34 @@ struct Type {
     const std::type_info *info;
 };
 
-/// What run completes with if the work made an object.
+/// What run settles with if the work made an object, or has failed.
 struct Shared {
     static const Shared *in(const onceflight_response *response) noexcept
     {
         return static_cast<const Shared *>(onceflight_response_object(response));
     }
 
+    template <typename T>
+    static std::unique_ptr<Shared> of(std::shared_ptr<const T> object)
+    {
+        return std::make_unique<Shared>(Shared{Type::of<T>(), std::move(object)});
+    }
+    static void destroy(void *owned) { delete static_cast<Shared *>(owned); }
+
+    /// Empty if the response has no object of that type.
+    template <typename T>
+    static std::shared_ptr<const T> get(const onceflight_response *response) noexcept
+    {
+        const auto *shared = in(response);
+        return shared && shared->type == Type::of<T>() ? std::static_pointer_cast<const T>(shared->object) : nullptr;
+    }
+
     Type type;
     std::shared_ptr<const void> object;
 };
+
+/// What the followers get of work that has failed.
+using Failure = std::conditional_t<ONCEFLIGHT_EXCEPTIONS, std::exception_ptr, Error>;
 
 template <auto Free>
 struct Deleter {
@@ -175,7 +346,7 @@ struct Deleter {
 } // namespace detail
 
 /// A time in milliseconds, made of any duration that has whole ones. The longest of its type, such as
-/// std::chrono::hours::max(), is `forever`. One that doesn't fit throws ONCEFLIGHT_E_INVALID.
+/// std::chrono::hours::max(), is `forever`. One that doesn't fit throws ONCEFLIGHT_E_INVALID; without exceptions it is `forever`, too.
 class Duration : public milliseconds {
 public:
     constexpr Duration() noexcept : milliseconds(0) {}
@@ -193,14 +364,10 @@ enum class OnCancel : std::uint64_t { promote = ONCEFLIGHT_PROMOTE, fail_all = O
 enum class OnLeaseExpired : std::uint64_t { take_over = ONCEFLIGHT_TAKE_OVER, hold = ONCEFLIGHT_HOLD };
 
 /// The options of a table. onceflight.h has the defaults.
-class Options {
+class Options : detail::Setters {
 public:
-    Options() : handle_(onceflight_options_new())
-    {
-        if (!handle_)
-            throw std::bad_alloc();
-    }
-    Options(const Options &other) : Options()
+    Options() : handle_(onceflight_options_new()) {}
+    Options(const Options &other) : Setters(other), handle_(onceflight_options_new())
     {
         for (const auto &[setter, value] : other.chosen_)
             set(setter, value);
@@ -210,17 +377,19 @@ public:
     {
         std::swap(handle_, other.handle_);
         std::swap(chosen_, other.chosen_);
+        Setters::operator=(other);
         return *this;
     }
     ~Options() = default;
 
-    Options &completed_ttl(Duration ttl) { return set(onceflight_options_set_completed_ttl_ms, detail::positive(ttl)); }
-    Options &lease(Duration lease) { return set(onceflight_options_set_lease_ms, detail::positive(lease)); }
+    Options &completed_ttl(Duration ttl) { return set(onceflight_options_set_completed_ttl_ms, ttl); }
+    Options &lease(Duration lease) { return set(onceflight_options_set_lease_ms, lease); }
     Options &heartbeat(bool on) { return set(onceflight_options_set_heartbeat, on ? 1 : 0); }
-    Options &max_lead(Duration time) { return set(onceflight_options_set_max_lead_ms, detail::positive(time)); }
-    Options &store_timeout(Duration time) { return set(onceflight_options_set_store_timeout_ms, detail::positive(time)); }
-    Options &open_timeout(Duration time) { return set(onceflight_options_set_open_timeout_ms, detail::positive(time)); }
-    Options &offer(Duration time) { return set(onceflight_options_set_offer_ms, detail::positive(time)); }
+    Options &max_lead(Duration time) { return set(onceflight_options_set_max_lead_ms, time); }
+    Options &store_timeout(Duration time) { return set(onceflight_options_set_store_timeout_ms, time); }
+    Options &open_timeout(Duration time) { return set(onceflight_options_set_open_timeout_ms, time); }
+    Options &offer(Duration time) { return set(onceflight_options_set_offer_ms, time); }
+    Options &log_wait_after(Duration time) { return set(onceflight_options_set_log_wait_after_ms, time); }
     Options &max_in_flight(std::uint64_t keys) { return set(onceflight_options_set_max_in_flight, keys); }
     Options &max_waiters(std::uint64_t waiters) { return set(onceflight_options_set_max_waiters, waiters); }
     Options &max_completed(std::uint64_t entries) { return set(onceflight_options_set_max_completed, entries); }
@@ -242,13 +411,21 @@ public:
     [[nodiscard]] const onceflight_options *get() const noexcept { return handle_.get(); }
 
 private:
+    friend class Table;
     using Setter = std::int32_t (*)(onceflight_options *, std::uint64_t);
 
     Options &set(Setter setter, std::uint64_t value)
     {
-        detail::check(setter(handle_.get(), value));
+        if (const auto code = setter(handle_.get(), value); code < 0)
+            refuse(Error(code, detail::last_error(code)));
         chosen_.emplace_back(setter, value);
         return *this;
+    }
+    Options &set(Setter setter, Duration time)
+    {
+        if (time.count() < 0)
+            refuse(detail::negative());
+        return set(setter, detail::count(time));
     }
 
     std::unique_ptr<onceflight_options, detail::Deleter<onceflight_options_free>> handle_;
@@ -344,57 +521,63 @@ public:
 
     /// Gives the response to all followers, and keeps it for the table's ttl. If the response is too large, the lead isn't
     /// settled.
-    void complete(std::int32_t status, std::string_view body) { complete_counted(status, body); }
+    Fallible<void> complete(std::int32_t status, std::string_view body)
+    {
+        return settled(onceflight_complete(table_.get(), id_, status, detail::bytes(body), body.size()));
+    }
     /// The same. Returns how many callers of this process waited for the response.
-    std::uint64_t complete_counted(std::int32_t status, std::string_view body)
+    Fallible<std::uint64_t> complete_counted(std::int32_t status, std::string_view body)
     {
         std::uint64_t followers = 0;
-        settled(onceflight_complete_counted(table_.get(), id_, status, detail::bytes(body), body.size(), &followers));
+        ONCEFLIGHT_TRY(settled(onceflight_complete_counted(table_.get(), id_, status, detail::bytes(body), body.size(), &followers)));
         return followers;
     }
     /// The same with a ttl of its own. 0: only the followers get the response.
-    void complete_for(std::int32_t status, std::string_view body, Duration ttl)
+    Fallible<void> complete_for(std::int32_t status, std::string_view body, Duration ttl)
     {
-        settled(onceflight_complete_for(table_.get(), id_, status, detail::bytes(body), body.size(), detail::count(ttl)));
+        return settled(onceflight_complete_for(table_.get(), id_, status, detail::bytes(body), body.size(), detail::count(ttl)));
     }
     /// The work was done, but its response can't be kept: all other callers get ONCEFLIGHT_E_NOT_KEPT.
-    void complete_unkept(std::int32_t status) { settled(onceflight_complete_unkept(table_.get(), id_, status)); }
-    /// The work had no effect: the first follower in line leads.
-    void cancel() { settled(onceflight_cancel(table_.get(), id_)); }
-    /// The work had no effect. The callers that wait in this process get this response, which isn't kept.
-    void cancel_with(std::int32_t status, std::string_view body)
+    Fallible<void> complete_unkept(std::int32_t status)
     {
-        settled(onceflight_cancel_with(table_.get(), id_, status, detail::bytes(body), body.size()));
+        return settled(onceflight_complete_unkept(table_.get(), id_, status));
+    }
+    /// The work had no effect: the first follower in line leads.
+    Fallible<void> cancel() { return settled(onceflight_cancel(table_.get(), id_)); }
+    /// The work had no effect. The callers that wait in this process get this response, which isn't kept.
+    Fallible<void> cancel_with(std::int32_t status, std::string_view body)
+    {
+        return settled(onceflight_cancel_with(table_.get(), id_, status, detail::bytes(body), body.size()));
     }
     /// The work may have had an effect: the first follower in line leads, or nobody does, by the table's policy.
-    void abandon() { settled(onceflight_abandon(table_.get(), id_)); }
+    Fallible<void> abandon() { return settled(onceflight_abandon(table_.get(), id_)); }
     /// The work may have had an effect. The callers that wait in this process get this response, which isn't kept.
-    void abandon_with(std::int32_t status, std::string_view body)
+    Fallible<void> abandon_with(std::int32_t status, std::string_view body)
     {
-        settled(onceflight_abandon_with(table_.get(), id_, status, detail::bytes(body), body.size()));
+        return settled(onceflight_abandon_with(table_.get(), id_, status, detail::bytes(body), body.size()));
     }
     /// The response isn't for others: all followers do their own work.
-    void decline() { settled(onceflight_decline(table_.get(), id_)); }
+    Fallible<void> decline() { return settled(onceflight_decline(table_.get(), id_)); }
 
     /// How many callers of this process wait for the outcome.
     [[nodiscard]] std::uint64_t followers() const noexcept { return onceflight_followers(table_.get(), id_); }
 
-    void renew(Duration lease) { detail::check(onceflight_renew(table_.get(), id_, detail::count(lease))); }
-    void checkpoint(std::string_view bytes)
+    Fallible<void> renew(Duration lease) { return detail::check(onceflight_renew(table_.get(), id_, detail::count(lease))); }
+    Fallible<void> checkpoint(std::string_view bytes)
     {
-        detail::check(onceflight_checkpoint(table_.get(), id_, detail::bytes(bytes), bytes.size()));
+        return detail::check(onceflight_checkpoint(table_.get(), id_, detail::bytes(bytes), bytes.size()));
     }
 
     /// Says what went wrong. The next attempt gets it by last_failure, and operators by onceflight inspect.
-    void set_failure(std::string_view text)
+    Fallible<void> set_failure(std::string_view text)
     {
-        detail::check(onceflight_set_failure(table_.get(), id_, detail::bytes(text), text.size()));
+        return detail::check(onceflight_set_failure(table_.get(), id_, detail::bytes(text), text.size()));
     }
     /// Returns what the last attempt said by set_failure. Empty: nothing.
-    [[nodiscard]] Response last_failure() const
+    [[nodiscard]] Fallible<Response> last_failure() const
     {
         onceflight_response *text = nullptr;
-        detail::check(onceflight_last_failure(table_.get(), id_, &text));
+        ONCEFLIGHT_TRY(detail::check(onceflight_last_failure(table_.get(), id_, &text)));
         return Response(text);
     }
 
@@ -403,11 +586,11 @@ public:
         std::uint32_t attempt; ///< 1 for the first leader of a flight
         Response checkpoint;   ///< empty if there is none
     };
-    [[nodiscard]] Details details() const
+    [[nodiscard]] Fallible<Details> details() const
     {
         onceflight_lead_info info = ONCEFLIGHT_LEAD_INFO_INIT;
-        detail::check(onceflight_lead_details(table_.get(), id_, &info));
-        return {info.fence, info.attempt, Response(info.checkpoint)};
+        ONCEFLIGHT_TRY(detail::check(onceflight_lead_details(table_.get(), id_, &info)));
+        return Details{info.fence, info.attempt, Response(info.checkpoint)};
     }
 
 private:
@@ -417,26 +600,14 @@ private:
 
     Lead(Handle table, onceflight_lead id) : table_(id == 0 ? nullptr : std::move(table)), id_(id) {}
 
-    template <typename T>
-    std::uint64_t complete_object(const std::shared_ptr<const T> &object)
-    {
-        auto shared = std::make_unique<detail::Shared>(detail::Shared{detail::Type::of<T>(), object});
-        std::uint64_t followers = 0;
-        const auto destroy = [](void *owned) { delete static_cast<detail::Shared *>(owned); };
-        const auto code = onceflight_complete_object(table_.get(), id_, shared.get(), destroy, &followers);
-        if (code == ONCEFLIGHT_OK)
-            static_cast<void>(shared.release());
-        settled(code);
-        return followers;
-    }
-
     /// A lead that is over must not be abandoned.
-    void settled(std::int32_t code)
+    std::int32_t noted(std::int32_t code) noexcept
     {
         if (code == ONCEFLIGHT_OK || code == ONCEFLIGHT_E_STALE)
             id_ = 0;
-        detail::check(code);
+        return code;
     }
+    Fallible<void> settled(std::int32_t code) { return detail::check(noted(code)); }
 
     Handle table_;
     onceflight_lead id_ = 0;
@@ -450,7 +621,7 @@ public:
     [[nodiscard]] bool replayed() const noexcept { return code_ == ONCEFLIGHT_REPLAYED; }
     [[nodiscard]] bool pending() const noexcept { return code_ == ONCEFLIGHT_PENDING; }
     [[nodiscard]] bool bypassed() const noexcept { return code_ == ONCEFLIGHT_BYPASS; }
-    /// Only of an event: a begin throws its errors.
+    /// Only of an event: a begin itself fails.
     [[nodiscard]] bool failed() const noexcept { return code_ < 0; }
     /// ONCEFLIGHT_LEAD and so on, or ONCEFLIGHT_E_*.
     [[nodiscard]] std::int32_t code() const noexcept { return code_; }
@@ -492,7 +663,7 @@ enum class Role {
     unrecorded, ///< it did the work, and the store didn't take it yet: another process may do it again
 };
 
-/// The work threw an exception, whose text this has. It ran on another thread or in another process. There, run threw
+/// Over a store: the work of another caller threw an exception, whose text this has. There, run threw
 /// the exception itself. The code is ONCEFLIGHT_E_UNKNOWN, since the work may have had an effect.
 class WorkFailed : public Error {
 public:
@@ -582,16 +753,40 @@ template <typename Work, bool takes_lead = std::is_invocable_v<Work, Lead &>>
 struct Returned : std::invoke_result<Work, Lead &> {};
 template <typename Work>
 struct Returned<Work, false> : std::invoke_result<Work> {};
+
+/// The same if it hasn't failed.
+template <typename T>
+struct Unwrapped {
+    using type = T;
+};
+template <typename T>
+struct Unwrapped<Expected<T>> {
+    using type = T;
+};
 template <typename Work>
-using Made = typename Returned<Work>::type;
+using Made = typename Unwrapped<typename Returned<Work>::type>::type;
 
 template <typename Work>
-Made<Work> call(Work &&work, Lead &lead)
+typename Returned<Work>::type call(Work &&work, Lead &lead)
 {
     if constexpr (std::is_invocable_v<Work, Lead &>)
         return std::invoke(std::forward<Work>(work), lead);
     else
         return std::invoke(std::forward<Work>(work));
+}
+
+/// Calls the work, and makes a T of its value by `convert`. That gets a function, since the value may be one that can't be moved.
+template <typename T, typename Work, typename Convert>
+Fallible<T> make(Work &&work, Lead &lead, const Convert &convert)
+{
+    if constexpr (std::is_same_v<Made<Work>, typename Returned<Work>::type>) {
+        return convert([&]() -> Made<Work> { return detail::call(std::forward<Work>(work), lead); });
+    } else {
+        auto result = detail::call(std::forward<Work>(work), lead);
+        if (!result)
+            ONCEFLIGHT_FAIL(result.error());
+        return convert([&]() -> Made<Work> { return *std::move(result); });
+    }
 }
 
 /// What converts to text and to numbers, as a JSON value does, is an object.
@@ -624,14 +819,24 @@ Body body_of(Bytes &&made)
 class Table {
 public:
     /// Makes a table in memory.
-    Table() : Table(created(nullptr)) {}
-    explicit Table(const Options &options) : Table(created(options.get())) {}
+    Table() : Table(Options()) {}
+    explicit Table(const Options &options) : Table(detail::must<Table>(create(options))) {}
+    [[nodiscard]] static Fallible<Table> create(const Options &options = {})
+    {
+        onceflight_table *table = nullptr;
+        ONCEFLIGHT_TRY(options.check());
+        ONCEFLIGHT_TRY(detail::check(onceflight_table_new(options.get(), &table)));
+        return Table(table, false);
+    }
 
     /// Opens a table over a store: "sqlite:PATH" and so on. docs/stores.md lists the URLs.
-    [[nodiscard]] static Table open(const std::string &url) { return Table(opened(url, nullptr), url != "memory:"); }
-    [[nodiscard]] static Table open(const std::string &url, const Options &options)
+    [[nodiscard]] static Fallible<Table> open(const std::string &url) { return open(url, Options()); }
+    [[nodiscard]] static Fallible<Table> open(const std::string &url, const Options &options)
     {
-        return Table(opened(url, options.get()), url != "memory:");
+        onceflight_table *table = nullptr;
+        ONCEFLIGHT_TRY(options.check());
+        ONCEFLIGHT_TRY(detail::check(onceflight_table_open(url.c_str(), options.get(), &table)));
+        return Table(table, url != "memory:");
     }
 
     Table(Table &&) noexcept = default;
@@ -650,13 +855,14 @@ public:
     }
 
     /// Leads, or waits for the response of the caller that leads, or returns one that was kept.
-    [[nodiscard]] Outcome begin(const Request &request) const
+    [[nodiscard]] Fallible<Outcome> begin(const Request &request) const
     {
         onceflight_lead lead = 0;
         onceflight_response *response = nullptr;
         const onceflight_request raw = request.raw();
-        const auto code = detail::check(onceflight_begin_request(handle_.get(), &raw, &lead, &response));
-        return {code, Lead(handle_, lead), response};
+        const auto code = onceflight_begin_request(handle_.get(), &raw, &lead, &response);
+        ONCEFLIGHT_TRY(detail::check(code));
+        return Outcome(code, Lead(handle_, lead), response);
     }
 
     /// Calls the work, or waits for the caller that does; all get the one result. `work` is anything that can be called.
@@ -668,75 +874,88 @@ public:
     /// | a Body, or text or bytes alone | an Answer |
     /// | nothing | an Answer with an empty body |
     /// | any other object, in memory only | a Result, through which all callers share that object. Of a reference, a copy |
+    /// | an Expected of one of these | the same. Its error counts as if the work had thrown it |
     ///
-    /// If the work throws, the callers that wait in this process get WorkFailed. The next call of run does the work again, as
+    /// If the work throws, the callers that wait get the same exception object, as from a std::shared_future: catch it as const.
+    /// Over a store, those in this process get WorkFailed. The next call of run does the work again, as
     /// the next attempt, unless the table holds. If another leader has taken over, the result is too large to share, or the
     /// store doesn't take it, the caller that did the work still gets it.
+    ///
+    /// Leave `caller` out: it is in the plugin, if any, that calls this. A plugin that shares an object or an exception stays
+    /// loaded until the process ends, also after its dlclose.
     template <typename Work, detail::IfBytes<Work> = 0>
-    [[nodiscard]] Answer run(Request request, Work &&work) const
+    [[nodiscard]] Fallible<Answer> run(Request request, Work &&work, const char *caller = __builtin_FILE()) const
     {
-        return answer(std::move(request),
-                      [&](Lead &lead) { return detail::body_of(detail::call(std::forward<Work>(work), lead)); });
-    }
-
-    template <typename Work, detail::IfNothing<Work> = 0>
-    Answer run(Request request, Work &&work) const
-    {
-        return answer(std::move(request), [&](Lead &lead) {
-            detail::call(std::forward<Work>(work), lead);
-            return Body();
+        return answer(std::move(request), caller, [&](Lead &lead) {
+            return detail::make<Body>(std::forward<Work>(work), lead, [](auto value) { return detail::body_of(value()); });
         });
     }
 
-    /// Leave `caller` out: it is in the plugin, if any, that calls this. The plugin stays loaded until the process ends, also
-    /// after its dlclose.
+    template <typename Work, detail::IfNothing<Work> = 0>
+    Fallible<Answer> run(Request request, Work &&work, const char *caller = __builtin_FILE()) const
+    {
+        return answer(std::move(request), caller, [&](Lead &lead) {
+            return detail::make<Body>(std::forward<Work>(work), lead, [](auto value) { return value(), Body(); });
+        });
+    }
+
     template <typename Work, detail::IfObject<Work> = 0>
-    [[nodiscard]] Result<detail::ObjectOf<Work>> run(Request request, Work &&work,
-                                                     const char *caller = __builtin_FILE()) const
+    [[nodiscard]] Fallible<Result<detail::ObjectOf<Work>>> run(Request request, Work &&work,
+                                                               const char *caller = __builtin_FILE()) const
     {
         using Object = detail::ObjectOf<Work>;
+        using Pointer = std::shared_ptr<const Object>;
         static_assert(std::is_constructible_v<Object, detail::Made<Work>> || !std::is_reference_v<detail::Made<Work>>,
                       "the work returns a reference to what can't be copied: return a pointer or a std::shared_ptr");
         if (stored_)
-            throw Error(ONCEFLIGHT_E_INVALID, "other processes can't share a C++ object: over a store, the work returns "
-                                              "nothing, a Body, or bytes as a std::string or std::string_view");
+            ONCEFLIGHT_FAIL(Error(ONCEFLIGHT_E_INVALID, "other processes can't share a C++ object: over a store, the work "
+                                                        "returns nothing, a Body, or bytes as a std::string or std::string_view"));
         const auto make = [&](Lead &lead) {
-            return std::shared_ptr<const Object>(new Object(detail::call(std::forward<Work>(work), lead)));
+            return detail::make<Pointer>(std::forward<Work>(work), lead, [](auto value) { return Pointer(new Object(value())); });
         };
         request.same_thread = true;
         // Before anybody waits: it may wait for a plugin that is being loaded, whose constructors may wait for this object.
-        detail::check(onceflight_keep_loaded(caller));
-        Outcome outcome = begin(request);
-        refuse_failure(outcome.response());
-        if (outcome.bypassed())
-            return {Role::bypassed, make(outcome.lead())};
-        if (outcome.leads()) {
-            auto object = attempt(outcome.lead(), make);
-            return {share(outcome.lead(), 0, [&](Lead &lead) { return lead.complete_object(object); }), object};
+        ONCEFLIGHT_TRY(detail::check(onceflight_keep_loaded(caller)));
+        ONCEFLIGHT_LET(outcome, begin(request));
+        ONCEFLIGHT_TRY(refuse_failure(outcome.response()));
+        if (outcome.shared() || outcome.replayed()) {
+            auto theirs = detail::Shared::get<Object>(outcome.response().get());
+            if (!theirs)
+                ONCEFLIGHT_FAIL(Error(ONCEFLIGHT_E_INVALID, "this key has a result of another type: use another key for each type"));
+            return Result<Object>(outcome.shared() ? Role::shared : Role::replayed, std::move(theirs));
         }
-        const auto *shared = detail::Shared::in(outcome.response().get());
-        if (shared == nullptr || !(shared->type == detail::Type::of<Object>()))
-            throw Error(ONCEFLIGHT_E_INVALID, "this key has a result of another type: use another key for each type");
-        const Role role = outcome.shared() ? Role::shared : Role::replayed;
-        return {role, std::static_pointer_cast<const Object>(shared->object)};
+        ONCEFLIGHT_LET(object, attempt(outcome.lead(), caller, make));
+        if (outcome.bypassed())
+            return Result<Object>(Role::bypassed, std::move(object));
+        auto shared = detail::Shared::of(object);
+        std::uint64_t followers = 0;
+        const auto code = onceflight_complete_object(outcome.lead().table_.get(), outcome.lead().id(), shared.get(),
+                                                     detail::Shared::destroy, &followers);
+        if (code == ONCEFLIGHT_OK)
+            static_cast<void>(shared.release());
+        ONCEFLIGHT_LET(ran, completed(outcome.lead(), code, 0, followers));
+        return Result<Object>(ran, std::move(object));
     }
 
     /// Drops a result that is kept. If the key is in flight, callers that wait still get its result, and the next
     /// caller leads anew.
-    void forget(std::string_view key) const
+    Fallible<void> forget(std::string_view key) const
     {
-        detail::check(onceflight_forget(handle_.get(), detail::bytes(key), key.size()));
+        return detail::check(onceflight_forget(handle_.get(), detail::bytes(key), key.size()));
     }
 
-    void close() const { detail::check(onceflight_table_close(handle_.get())); }
+    Fallible<void> close() const { return detail::check(onceflight_table_close(handle_.get())); }
     /// The same. Then it waits until the library's threads have destroyed the objects that the table has dropped: call it
     /// before something ends that their destructors use. ONCEFLIGHT_E_TIMEOUT: that takes longer.
-    void close_wait(Duration wait = forever) const { detail::check(onceflight_table_close_wait(handle_.get(), detail::count(wait))); }
+    Fallible<void> close_wait(Duration wait = forever) const
+    {
+        return detail::check(onceflight_table_close_wait(handle_.get(), detail::count(wait)));
+    }
 
-    [[nodiscard]] onceflight_stats stats() const
+    [[nodiscard]] Fallible<onceflight_stats> stats() const
     {
         onceflight_stats stats = ONCEFLIGHT_STATS_INIT;
-        detail::check(onceflight_table_stats(handle_.get(), &stats));
+        ONCEFLIGHT_TRY(detail::check(onceflight_table_stats(handle_.get(), &stats)));
         return stats;
     }
 
@@ -748,104 +967,123 @@ private:
     // Shared with leads and queues, so that each may outlive the table.
     using Handle = Lead::Handle;
 
-    explicit Table(onceflight_table *owned, bool stored = false) : handle_(owned, onceflight_table_free), stored_(stored) {}
-
-    static onceflight_table *created(const onceflight_options *options)
-    {
-        onceflight_table *table = nullptr;
-        detail::check(onceflight_table_new(options, &table));
-        return table;
-    }
-
-    static onceflight_table *opened(const std::string &url, const onceflight_options *options)
-    {
-        onceflight_table *table = nullptr;
-        detail::check(onceflight_table_open(url.c_str(), options, &table));
-        return table;
-    }
+    Table(onceflight_table *owned, bool stored) : handle_(owned, onceflight_table_free), stored_(stored) {}
 
     /// The status of a response that is an exception's text. Every language's run has the same.
     static constexpr std::int32_t FAILED = 0x6661696c; // "fail"
 
-    static void refuse_failure(const Response &response)
+    static Fallible<void> refuse_failure(const Response &response)
     {
         if (!response || response.status() != FAILED)
-            return;
+            return Fallible<void>();
+        if (const auto failure = detail::Shared::get<detail::Failure>(response.get()))
+#if ONCEFLIGHT_EXCEPTIONS
+            std::rethrow_exception(*failure);
+#else
+            return *failure;
+#endif
         // Python writes JSON, and also says so that the work was done, but its result not kept.
         if (response.body().find(R"("kind": "onceflight.errors.NotKept")") != std::string_view::npos)
-            throw Error(ONCEFLIGHT_E_NOT_KEPT, onceflight_strerror(ONCEFLIGHT_E_NOT_KEPT));
-        throw WorkFailed(response.body());
+            ONCEFLIGHT_FAIL(Error(ONCEFLIGHT_E_NOT_KEPT, onceflight_strerror(ONCEFLIGHT_E_NOT_KEPT)));
+        ONCEFLIGHT_FAIL(WorkFailed(response.body()));
     }
 
     template <typename Make>
-    Answer answer(Request request, const Make &make) const
+    Fallible<Answer> answer(Request request, const char *caller, const Make &make) const
     {
         request.same_thread = true;
-        Outcome outcome = begin(request);
-        refuse_failure(outcome.response());
+        ONCEFLIGHT_LET(outcome, begin(request));
+        ONCEFLIGHT_TRY(refuse_failure(outcome.response()));
         if (detail::Shared::in(outcome.response().get()) != nullptr)
-            throw Error(ONCEFLIGHT_E_INVALID, "this key has an object as its result: use another key for each type");
-        if (outcome.shared())
-            return {Role::shared, outcome.response()};
-        if (outcome.replayed())
-            return {Role::replayed, outcome.response()};
+            ONCEFLIGHT_FAIL(Error(ONCEFLIGHT_E_INVALID, "this key has an object as its result: use another key for each type"));
+        if (outcome.shared() || outcome.replayed())
+            return Answer(outcome.shared() ? Role::shared : Role::replayed, outcome.response());
+        ONCEFLIGHT_LET(body, attempt(outcome.lead(), caller, make));
         if (outcome.bypassed())
-            return {Role::bypassed, make(outcome.lead())};
-        Body body = attempt(outcome.lead(), make);
-        const auto complete = [&](Lead &lead) { return lead.complete_counted(body.status, body.data); };
-        const Ran ran = share(outcome.lead(), body.status, complete);
-        return {ran, std::move(body)};
+            return Answer(Role::bypassed, std::move(body));
+        std::uint64_t followers = 0;
+        const auto code = onceflight_complete_counted(outcome.lead().table_.get(), outcome.lead().id(), body.status,
+                                                      detail::bytes(body.data), body.data.size(), &followers);
+        ONCEFLIGHT_LET(ran, completed(outcome.lead(), code, body.status, followers));
+        return Answer(ran, std::move(body));
     }
 
-    /// Returns what the work makes. If it throws, the callers that wait and the next attempt get the exception's text.
+    /// Returns what the work makes. If it fails, the callers that wait get its failure, and the next attempt its text.
     template <typename Make>
-    static auto attempt(Lead &lead, const Make &make) -> decltype(make(lead))
+    auto attempt(Lead &lead, const char *caller, const Make &make) const -> decltype(make(lead))
     {
+        const bool stored = stored_; // the work may destroy this table
+#if ONCEFLIGHT_EXCEPTIONS
         try {
             return make(lead);
         } catch (const std::exception &error) {
-            fail(lead, error.what());
+            fail(lead, error.what(), stored ? nullptr : share(std::current_exception()), caller);
             throw;
         } catch (...) {
-            fail(lead, "the work threw something that is no std::exception");
+            const char *text = "the work threw something that is no std::exception";
+            fail(lead, text, stored ? nullptr : share(std::current_exception()), caller);
             throw;
         }
+#else
+        auto made = make(lead);
+        if (!made)
+            fail(lead, made.error().what(), stored ? nullptr : share(made.error()), caller);
+        return made;
+#endif
+    }
+
+    /// Empty if there is no memory, or if the exception isn't one of C++, as that of a thread that is cancelled.
+    static std::unique_ptr<detail::Shared> share(const detail::Failure &failure) noexcept
+    {
+#if ONCEFLIGHT_EXCEPTIONS
+        try {
+            return failure ? detail::Shared::of(std::make_shared<const detail::Failure>(failure)) : nullptr;
+        } catch (const std::bad_alloc &) {
+            return nullptr;
+        }
+#else
+        return detail::Shared::of(std::make_shared<const detail::Failure>(failure));
+#endif
     }
 
     /// The work may have had an effect, so the lead is abandoned: the next attempt learns of it, and a table that holds
     /// lets nobody repeat the work. If this can't abandon it, the lead's destructor does.
-    static void fail(Lead &lead, std::string_view text) noexcept
+    static void fail(Lead &lead, std::string_view text, std::unique_ptr<detail::Shared> failure, const char *caller) noexcept
     {
+        if (!lead)
+            return;
         const auto *table = lead.table_.get();
         onceflight_set_failure(table, lead.id_, detail::bytes(text), text.size());
-        auto code = onceflight_abandon_with(table, lead.id_, FAILED, detail::bytes(text), text.size());
+        std::uint64_t followers = 0;
+        const auto abandon = [&](std::size_t len) {
+            return failure ? onceflight_abandon_with_object(table, lead.id_, FAILED, detail::bytes(text), len, failure.get(),
+                                                            detail::Shared::destroy, &followers)
+                           : onceflight_abandon_with(table, lead.id_, FAILED, detail::bytes(text), len);
+        };
+        auto code = abandon(text.size());
         if (code == ONCEFLIGHT_E_TOO_LARGE)
-            code = onceflight_abandon_with(table, lead.id_, FAILED, nullptr, 0);
-        if (code == ONCEFLIGHT_OK)
-            lead.id_ = 0;
+            code = abandon(0);
+        if (lead.noted(code) == ONCEFLIGHT_OK)
+            static_cast<void>(failure.release());
+        if (followers > 0)
+            onceflight_keep_loaded(caller);
     }
 
-    template <typename Complete>
-    Ran share(Lead &lead, std::int32_t status, const Complete &complete) const
+    /// How a completion went that has returned `code`.
+    Fallible<Ran> completed(Lead &lead, std::int32_t code, std::int32_t status, std::uint64_t followers) const
     {
         Ran ran(Role::led);
-        try {
-            try {
-                ran.followers_ = complete(lead);
-            } catch (const Error &error) {
-                if (error.code() != ONCEFLIGHT_E_TOO_LARGE)
-                    throw;
-                ran.kept_ = false;
-                if (stored_)
-                    lead.complete_unkept(status);
-                else
-                    lead.decline();
-            }
-        } catch (const Error &error) {
-            if (error.code() != ONCEFLIGHT_E_STALE && error.code() != ONCEFLIGHT_E_STORE)
-                throw;
-            ran.role_ = error.code() == ONCEFLIGHT_E_STALE ? Role::overtaken : Role::unrecorded;
+        ran.followers_ = followers;
+        if (code == ONCEFLIGHT_E_TOO_LARGE) {
+            ran.kept_ = false;
+            const auto *table = lead.table_.get();
+            code = stored_ ? onceflight_complete_unkept(table, lead.id_, status) : onceflight_decline(table, lead.id_);
         }
+        if (lead.noted(code) == ONCEFLIGHT_E_STALE || code == ONCEFLIGHT_E_STORE) {
+            ran.role_ = code == ONCEFLIGHT_E_STALE ? Role::overtaken : Role::unrecorded;
+            return ran;
+        }
+        ONCEFLIGHT_TRY(detail::check(code));
         return ran;
     }
 
@@ -862,53 +1100,61 @@ struct Event {
 /// Receives the outcomes of begins that don't block. fd() is readable while one waits to be taken.
 class Queue {
 public:
-    explicit Queue(const Table &table) : table_(table.handle_)
+    explicit Queue(const Table &table) : Queue(detail::must<Queue>(create(table))) {}
+    [[nodiscard]] static Fallible<Queue> create(const Table &table)
     {
         onceflight_queue *queue = nullptr;
-        detail::check(onceflight_queue_new(&queue));
-        handle_.reset(queue);
+        ONCEFLIGHT_TRY(detail::check(onceflight_queue_new(&queue)));
+        return Queue(table, queue);
     }
 
     /// Table::begin that never blocks. If the caller has to wait, the outcome is pending(), and an event follows. Over
     /// a store it always is.
-    [[nodiscard]] Outcome begin(const Request &request, std::uint64_t tag) const
+    [[nodiscard]] Fallible<Outcome> begin(const Request &request, std::uint64_t tag) const
     {
         onceflight_lead lead = 0;
         onceflight_response *response = nullptr;
         const onceflight_request raw = request.raw();
-        const auto code =
-            detail::check(onceflight_begin_async(table_.get(), &raw, handle_.get(), tag, &lead, &response));
-        return {code, Lead(table_, lead), response};
+        const auto code = onceflight_begin_async(table_.get(), &raw, handle_.get(), tag, &lead, &response);
+        ONCEFLIGHT_TRY(detail::check(code));
+        return Outcome(code, Lead(table_, lead), response);
     }
 
     /// Returns the next event, or nothing if none comes in time.
-    [[nodiscard]] std::optional<Event> next(Duration timeout = {}) const
+    [[nodiscard]] Fallible<std::optional<Event>> next(Duration timeout = {}) const
     {
         onceflight_event event = ONCEFLIGHT_EVENT_INIT;
         const auto code = onceflight_queue_next(handle_.get(), detail::count(timeout), &event);
         if (code == ONCEFLIGHT_E_TIMEOUT)
             return std::nullopt;
-        detail::check(code);
+        ONCEFLIGHT_TRY(detail::check(code));
         return Event{event.tag, Outcome(event.outcome, Lead(table_, event.lead), event.response)};
     }
 
     /// Ends the waits with that tag: no event with it will come.
-    void leave(std::uint64_t tag) const { detail::check(onceflight_queue_leave(handle_.get(), tag)); }
+    Fallible<void> leave(std::uint64_t tag) const { return detail::check(onceflight_queue_leave(handle_.get(), tag)); }
 
     [[nodiscard]] int fd() const noexcept { return onceflight_queue_fd(handle_.get()); }
     [[nodiscard]] const onceflight_queue *get() const noexcept { return handle_.get(); }
 
 private:
+    Queue(const Table &table, onceflight_queue *owned) : table_(table.handle_), handle_(owned) {}
+
     std::shared_ptr<onceflight_table> table_;
     std::unique_ptr<onceflight_queue, detail::Deleter<onceflight_queue_free>> handle_;
 };
 
 /// The limits of a table of sessions. onceflight.h has the defaults. All replicas need the same.
-class SessionLimits {
+class SessionLimits : detail::Setters {
 public:
     SessionLimits &max_sessions(std::uint32_t sessions) { return set(&onceflight_session_limits::max_sessions, sessions); }
     SessionLimits &window(std::uint32_t requests) { return set(&onceflight_session_limits::window, requests); }
-    SessionLimits &timeout(Duration time) { return set(&onceflight_session_limits::timeout_ms, detail::positive(time)); }
+    SessionLimits &timeout(Duration time)
+    {
+        if (time.count() < 0)
+            refuse(detail::negative());
+        return set(&onceflight_session_limits::timeout_ms, detail::count(time));
+    }
     SessionLimits &max_response_len(std::uint64_t bytes) { return set(&onceflight_session_limits::max_response_len, bytes); }
     SessionLimits &max_session_bytes(std::uint64_t bytes) { return set(&onceflight_session_limits::max_session_bytes, bytes); }
     SessionLimits &max_bytes(std::uint64_t bytes) { return set(&onceflight_session_limits::max_bytes, bytes); }
@@ -919,6 +1165,8 @@ public:
     [[nodiscard]] const onceflight_session_limits *get() const noexcept { return &raw_; }
 
 private:
+    friend class Sessions;
+
     SessionLimits &set(std::uint64_t onceflight_session_limits::*limit, std::uint64_t value) noexcept
     {
         raw_.*limit = value;
@@ -942,22 +1190,30 @@ struct SessionRequest {
 /// changes them, and `now` is its time. Replicas that have applied the same log have the same sessions.
 class Sessions {
 public:
-    explicit Sessions(const SessionLimits &limits = {}) : Sessions(made(limits)) {}
-    /// Makes a table from a snapshot.
-    [[nodiscard]] static Sessions restore(std::string_view bytes)
+    explicit Sessions(const SessionLimits &limits = {}) : Sessions(detail::must<Sessions>(create(limits))) {}
+    [[nodiscard]] static Fallible<Sessions> create(const SessionLimits &limits = {})
     {
         onceflight_sessions *sessions = nullptr;
-        detail::check(onceflight_sessions_restore(detail::bytes(bytes), bytes.size(), &sessions));
+        ONCEFLIGHT_TRY(limits.check());
+        ONCEFLIGHT_TRY(detail::check(onceflight_sessions_with_limits(limits.get(), &sessions)));
+        return Sessions(sessions);
+    }
+    /// Makes a table from a snapshot.
+    [[nodiscard]] static Fallible<Sessions> restore(std::string_view bytes)
+    {
+        onceflight_sessions *sessions = nullptr;
+        ONCEFLIGHT_TRY(detail::check(onceflight_sessions_restore(detail::bytes(bytes), bytes.size(), &sessions)));
         return Sessions(sessions);
     }
 
     /// Gives this client a session, and returns its incarnation. Draw the nonce at random: another one is another life
     /// of the client.
-    std::uint64_t register_client(std::string_view client, std::string_view nonce, Duration now)
+    Fallible<std::uint64_t> register_client(std::string_view client, std::string_view nonce, Duration now)
     {
         std::uint64_t incarnation = 0;
-        detail::check(onceflight_sessions_register(get(), detail::bytes(client), client.size(), detail::bytes(nonce),
-                                                   nonce.size(), detail::positive(now), &incarnation));
+        ONCEFLIGHT_LET(time, detail::positive(now));
+        ONCEFLIGHT_TRY(detail::check(onceflight_sessions_register(get(), detail::bytes(client), client.size(), detail::bytes(nonce),
+                                                                  nonce.size(), time, &incarnation)));
         return incarnation;
     }
 
@@ -965,116 +1221,121 @@ public:
     /// request counts as executed, since the state may be half changed. Record its result before any other change,
     /// save or snapshot, or a retry gets TOO_LARGE.
     template <typename Work>
-    Answer apply(const SessionRequest &request, Duration now, Work &&work)
+    Fallible<Answer> apply(const SessionRequest &request, Duration now, Work &&work)
     {
-        if (auto replayed = begin(request, now))
-            return {Role::replayed, std::move(*replayed)};
-        Body body;
-        try {
-            body = detail::body_of(std::forward<Work>(work)());
-        } catch (...) {
-            onceflight_sessions_fail(get(), detail::bytes(request.client), request.client.size(), request.incarnation,
+        ONCEFLIGHT_LET(replayed, begin(request, now));
+        if (replayed)
+            return Answer(Role::replayed, std::move(*replayed));
+        const auto fail = [&](onceflight_sessions *sessions) {
+            onceflight_sessions_fail(sessions, detail::bytes(request.client), request.client.size(), request.incarnation,
                                      request.seq);
-            throw;
-        }
-        record(request, body.status, body.data);
-        return {Role::led, std::move(body)};
+        };
+        std::unique_ptr<onceflight_sessions, decltype(fail)> if_it_throws(get(), fail);
+        Body body = detail::body_of(std::forward<Work>(work)());
+        static_cast<void>(if_it_throws.release());
+        ONCEFLIGHT_TRY(record(request, body.status, body.data));
+        return Answer(Role::led, std::move(body));
     }
 
     /// Returns the response of a request that was executed. Nothing: execute it now, and record its response.
-    [[nodiscard]] std::optional<Response> begin(const SessionRequest &request, Duration now)
+    [[nodiscard]] Fallible<std::optional<Response>> begin(const SessionRequest &request, Duration now)
     {
         onceflight_response *response = nullptr;
-        const auto code = detail::check(onceflight_sessions_begin(
-            get(), detail::bytes(request.client), request.client.size(), request.incarnation, request.seq, request.ack,
-            digest_of(request), detail::positive(now), &response));
+        ONCEFLIGHT_LET(digest, digest_of(request));
+        ONCEFLIGHT_LET(time, detail::positive(now));
+        const auto code = onceflight_sessions_begin(get(), detail::bytes(request.client), request.client.size(),
+                                                    request.incarnation, request.seq, request.ack, digest, time, &response);
         return replayed(code, response);
     }
 
     /// Records the response of the request that was begun. If it is too large, the table only remembers that the
     /// request was executed.
-    void record(const SessionRequest &request, std::int32_t status, std::string_view body)
+    Fallible<void> record(const SessionRequest &request, std::int32_t status, std::string_view body)
     {
-        detail::check(onceflight_sessions_record(get(), detail::bytes(request.client), request.client.size(),
-                                                 request.incarnation, request.seq, status, detail::bytes(body),
-                                                 body.size()));
+        return detail::check(onceflight_sessions_record(get(), detail::bytes(request.client), request.client.size(),
+                                                        request.incarnation, request.seq, status, detail::bytes(body),
+                                                        body.size()));
     }
 
     /// Closes the request that was begun without a response. It is never executed again; a retry gets TOO_LARGE.
-    void abandon(const SessionRequest &request)
+    Fallible<void> abandon(const SessionRequest &request)
     {
-        detail::check(onceflight_sessions_abandon(get(), detail::bytes(request.client), request.client.size(),
-                                                  request.incarnation, request.seq));
+        return detail::check(onceflight_sessions_abandon(get(), detail::bytes(request.client), request.client.size(),
+                                                         request.incarnation, request.seq));
     }
 
     /// Returns the response of a request, if it was executed here. Changes nothing.
-    [[nodiscard]] std::optional<Response> peek(std::string_view client, std::uint64_t incarnation, std::uint64_t seq) const
+    [[nodiscard]] Fallible<std::optional<Response>> peek(std::string_view client, std::uint64_t incarnation, std::uint64_t seq) const
     {
         onceflight_response *response = nullptr;
-        const auto code = detail::check(onceflight_sessions_peek(get(), detail::bytes(client), client.size(), incarnation,
-                                                                 seq, &response));
+        const auto code = onceflight_sessions_peek(get(), detail::bytes(client), client.size(), incarnation, seq, &response);
         return replayed(code, response);
     }
 
     /// The same, and compares the digest as `begin` does.
-    [[nodiscard]] std::optional<Response> peek(const SessionRequest &request) const
+    [[nodiscard]] Fallible<std::optional<Response>> peek(const SessionRequest &request) const
     {
         onceflight_response *response = nullptr;
-        const auto code = detail::check(onceflight_sessions_peek_request(
-            get(), detail::bytes(request.client), request.client.size(), request.incarnation, request.seq,
-            digest_of(request), &response));
+        ONCEFLIGHT_LET(digest, digest_of(request));
+        const auto code = onceflight_sessions_peek_request(get(), detail::bytes(request.client), request.client.size(),
+                                                           request.incarnation, request.seq, digest, &response);
         return replayed(code, response);
     }
 
-    void keep_alive(std::string_view client, std::uint64_t incarnation, Duration now)
+    Fallible<void> keep_alive(std::string_view client, std::uint64_t incarnation, Duration now)
     {
-        detail::check(onceflight_sessions_keep_alive(get(), detail::bytes(client), client.size(), incarnation,
-                                                     detail::positive(now)));
+        ONCEFLIGHT_LET(time, detail::positive(now));
+        return detail::check(onceflight_sessions_keep_alive(get(), detail::bytes(client), client.size(), incarnation, time));
     }
 
     /// Ends the session of this incarnation. A late copy of the entry changes nothing.
-    void unregister(std::string_view client, std::uint64_t incarnation)
+    Fallible<void> unregister(std::string_view client, std::uint64_t incarnation)
     {
-        detail::check(onceflight_sessions_unregister_incarnation(get(), detail::bytes(client), client.size(), incarnation));
+        return detail::check(onceflight_sessions_unregister_incarnation(get(), detail::bytes(client), client.size(), incarnation));
     }
 
     /// Changes the limits that are set. Make this an entry of the log.
-    void set_limits(const SessionLimits &limits) { detail::check(onceflight_sessions_set_limits(get(), limits.get())); }
+    Fallible<void> set_limits(const SessionLimits &limits)
+    {
+        ONCEFLIGHT_TRY(limits.check());
+        return detail::check(onceflight_sessions_set_limits(get(), limits.get()));
+    }
 
     /// From here on, incarnations are unique also after a restore from a backup. A table whose log an earlier release may have
     /// begun counts until then. Make this an entry of the log when all replicas have this release.
-    void upgrade() { detail::check(onceflight_sessions_upgrade(get())); }
+    Fallible<void> upgrade() { return detail::check(onceflight_sessions_upgrade(get())); }
 
     /// Ends a client's session, whichever incarnation it is. A late copy of the entry ends the client's next session too.
-    void unregister(std::string_view client)
+    Fallible<void> unregister(std::string_view client)
     {
-        detail::check(onceflight_sessions_unregister(get(), detail::bytes(client), client.size()));
+        return detail::check(onceflight_sessions_unregister(get(), detail::bytes(client), client.size()));
     }
 
     /// Drops the sessions whose timeout has passed, and returns how many.
-    std::uint64_t expire(Duration now)
+    Fallible<std::uint64_t> expire(Duration now)
     {
         std::uint64_t expired = 0;
-        detail::check(onceflight_sessions_expire(get(), detail::positive(now), &expired));
+        ONCEFLIGHT_LET(time, detail::positive(now));
+        ONCEFLIGHT_TRY(detail::check(onceflight_sessions_expire(get(), time, &expired)));
         return expired;
     }
 
     /// Returns a snapshot of the table, as the body of a response. Store it together with a snapshot of your state.
-    [[nodiscard]] Response snapshot() const
+    [[nodiscard]] Fallible<Response> snapshot() const
     {
         onceflight_response *bytes = nullptr;
-        detail::check(onceflight_sessions_snapshot(get(), &bytes));
+        ONCEFLIGHT_TRY(detail::check(onceflight_sessions_snapshot(get(), &bytes)));
         return Response(bytes);
     }
 
     /// Call this when the node leads and has applied what was committed before: `clock` goes on from the last time in the
     /// log.
-    void start_clock() { detail::check(onceflight_sessions_start_clock(get())); }
+    Fallible<void> start_clock() { return detail::check(onceflight_sessions_start_clock(get())); }
     /// Returns the time for the next entry that this leader proposes. It reads no wall clock.
-    [[nodiscard]] milliseconds clock() const
+    [[nodiscard]] Fallible<milliseconds> clock() const
     {
         std::uint64_t now = 0;
-        detail::check(onceflight_sessions_clock(get(), &now));
+        ONCEFLIGHT_TRY(detail::check(onceflight_sessions_clock(get(), &now)));
         return milliseconds(static_cast<milliseconds::rep>(now));
     }
 
@@ -1085,40 +1346,40 @@ public:
     /// The first save of a table that wasn't loaded calls `delete_all()` before that, because the rows in the database
     /// belong to an earlier table.
     template <typename Put, typename DeleteAll>
-    void save(Put &&put, DeleteAll &&delete_all)
+    Fallible<void> save(Put &&put, DeleteAll &&delete_all)
     {
         onceflight_rows *saved = nullptr;
-        detail::check(onceflight_sessions_save(get(), &saved));
+        ONCEFLIGHT_TRY(detail::check(onceflight_sessions_save(get(), &saved)));
         const std::unique_ptr<onceflight_rows, detail::Deleter<onceflight_rows_free>> rows(saved);
         if (onceflight_rows_replace_all(saved) != 0)
             delete_all();
         for (std::size_t index = 0; index < onceflight_rows_count(saved); ++index) {
             onceflight_slice client, row;
-            detail::check(onceflight_rows_at(saved, index, &client, &row));
+            ONCEFLIGHT_TRY(detail::check(onceflight_rows_at(saved, index, &client, &row)));
             put(detail::view(client), detail::view(row));
         }
+        return Fallible<void>();
     }
 
     template <typename Put>
-    void save(Put &&put)
+    Fallible<void> save(Put &&put)
     {
-        save(std::forward<Put>(put), [] {});
+        return save(std::forward<Put>(put), [] {});
     }
 
     /// Makes a table from the rows that were saved: its own, and those of all clients in any order.
-    [[nodiscard]] static Sessions load(std::string_view table, const std::vector<std::string_view> &rows)
+    [[nodiscard]] static Fallible<Sessions> load(std::string_view table, const std::vector<std::string_view> &rows)
     {
         onceflight_sessions *sessions = nullptr;
         const auto raw = detail::slices(rows);
-        detail::check(
-            onceflight_sessions_load(detail::bytes(table), table.size(), raw.data(), raw.size(), &sessions));
+        ONCEFLIGHT_TRY(detail::check(onceflight_sessions_load(detail::bytes(table), table.size(), raw.data(), raw.size(), &sessions)));
         return Sessions(sessions);
     }
 
-    [[nodiscard]] onceflight_session_stats stats() const
+    [[nodiscard]] Fallible<onceflight_session_stats> stats() const
     {
         onceflight_session_stats stats = ONCEFLIGHT_SESSION_STATS_INIT;
-        detail::check(onceflight_sessions_stats(get(), &stats));
+        ONCEFLIGHT_TRY(detail::check(onceflight_sessions_stats(get(), &stats)));
         return stats;
     }
 
@@ -1127,23 +1388,17 @@ public:
 private:
     explicit Sessions(onceflight_sessions *owned) noexcept : handle_(owned) {}
 
-    static onceflight_sessions *made(const SessionLimits &limits)
-    {
-        onceflight_sessions *sessions = nullptr;
-        detail::check(onceflight_sessions_with_limits(limits.get(), &sessions));
-        return sessions;
-    }
-
     /// NULL: there is none.
-    static const std::uint8_t *digest_of(const SessionRequest &request)
+    static Fallible<const std::uint8_t *> digest_of(const SessionRequest &request)
     {
         if (!request.digest.empty() && request.digest.size() != 16)
-            throw Error(ONCEFLIGHT_E_INVALID, "a digest has 16 bytes");
+            ONCEFLIGHT_FAIL(Error(ONCEFLIGHT_E_INVALID, "a digest has 16 bytes"));
         return request.digest.empty() ? nullptr : detail::bytes(request.digest);
     }
 
-    static std::optional<Response> replayed(std::int32_t code, onceflight_response *response)
+    static Fallible<std::optional<Response>> replayed(std::int32_t code, onceflight_response *response)
     {
+        ONCEFLIGHT_TRY(detail::check(code));
         if (code != ONCEFLIGHT_REPLAYED)
             return std::nullopt;
         return Response(response);
@@ -1164,40 +1419,66 @@ inline std::uint8_t *sixteen(std::string &out)
 
 /// Makes a key of 16 bytes from an HTTP request. Each header is one "Name: value". secret has 16 bytes. Without one, a
 /// random one of this process is used.
-[[nodiscard]] inline std::string request_key(const std::string &method, const std::string &url,
-                                             const std::vector<std::string_view> &headers = {},
-                                             std::string_view body = {}, const std::uint8_t *secret = nullptr)
+[[nodiscard]] inline Fallible<std::string> request_key(const std::string &method, const std::string &url,
+                                                       const std::vector<std::string_view> &headers = {},
+                                                       std::string_view body = {}, const std::uint8_t *secret = nullptr)
 {
     std::string key;
     const auto raw = detail::slices(headers);
-    detail::check(onceflight_request_key(method.c_str(), url.c_str(), raw.data(), raw.size(), detail::bytes(body),
-                                         body.size(), secret, detail::sixteen(key)));
+    ONCEFLIGHT_TRY(detail::check(onceflight_request_key(method.c_str(), url.c_str(), raw.data(), raw.size(), detail::bytes(body),
+                                                        body.size(), secret, detail::sixteen(key))));
     return key;
 }
 
 /// Makes a fingerprint of 16 bytes from the fields of a payload. secret has 16 bytes. Without one, a fixed one is used.
-[[nodiscard]] inline std::string fingerprint(const std::vector<std::string_view> &fields,
-                                             const std::uint8_t *secret = nullptr)
+[[nodiscard]] inline Fallible<std::string> fingerprint(const std::vector<std::string_view> &fields,
+                                                       const std::uint8_t *secret = nullptr)
 {
     std::string digest;
     const auto raw = detail::slices(fields);
-    detail::check(onceflight_fingerprint(raw.data(), raw.size(), secret, detail::sixteen(digest)));
+    ONCEFLIGHT_TRY(detail::check(onceflight_fingerprint(raw.data(), raw.size(), secret, detail::sixteen(digest))));
     return digest;
 }
 
 /// Returns the text of a SQL statement, for a transaction of your own: see onceflight_sql.
-[[nodiscard]] inline std::string sql(const std::string &url, const std::string &statement)
+[[nodiscard]] inline Fallible<std::string> sql(const std::string &url, const std::string &statement)
 {
     std::size_t size = 0;
     auto code = onceflight_sql(url.c_str(), statement.c_str(), nullptr, &size);
     std::string text(size, '\0');
     if (code == ONCEFLIGHT_E_BUFFER)
         code = onceflight_sql(url.c_str(), statement.c_str(), text.data(), &size);
-    detail::check(code);
+    ONCEFLIGHT_TRY(detail::check(code));
     text.resize(size - 1);
     return text;
 }
 
+/// Returns the next line of the library's log, or nothing if none comes in time: see onceflight_log_next. Lines are kept from the
+/// first call on.
+[[nodiscard]] inline Fallible<std::optional<std::string>> next_log_line(Duration timeout = {})
+{
+    std::string line;
+    std::size_t size = 0;
+    std::int32_t code = ONCEFLIGHT_E_BUFFER;
+    while (code == ONCEFLIGHT_E_BUFFER) {
+        line.resize(size);
+        code = onceflight_log_next(detail::count(timeout), line.data(), &size);
+    }
+    if (code == ONCEFLIGHT_E_TIMEOUT)
+        return std::nullopt;
+    ONCEFLIGHT_TRY(detail::check(code));
+    line.resize(size - 1);
+    return line;
+}
+
+#if !ONCEFLIGHT_EXCEPTIONS
+} // namespace without_exceptions
+#endif
+
 } // namespace onceflight
+
+#undef ONCEFLIGHT_FAIL
+#undef ONCEFLIGHT_TRY
+#undef ONCEFLIGHT_LET
 
 #endif

@@ -119,6 +119,26 @@ static void after_an_error_it_is_the_callers(void)
     onceflight_table_free(table);
 }
 
+static void a_lead_that_is_abandoned_may_have_bytes_and_an_object(void)
+{
+    onceflight_table *table = new_table(NULL);
+    onceflight_lead lead = lead_of(table, "key");
+    object thrown;
+    caller follower;
+    uint64_t followers = 7;
+    make(&thrown, NULL);
+    caller_join_line(&follower, table, "key", 0);
+    EXPECT(ONCEFLIGHT_E_NULL, onceflight_abandon_with_object(table, lead, 5, BYTES("odd"), NULL, destroy, &followers));
+    EXPECT(ONCEFLIGHT_E_STALE, onceflight_abandon_with_object(table, lead + 1, 5, BYTES("odd"), &thrown, destroy, &followers));
+    CHECK(thrown.alive == 1 && followers == 0);
+    EXPECT(ONCEFLIGHT_OK, onceflight_abandon_with_object(table, lead, 5, BYTES("odd"), &thrown, destroy, &followers));
+    EXPECT(ONCEFLIGHT_SHARED, caller_outcome(&follower));
+    CHECK(followers == 1 && response_is(follower.response, 5, "odd") && onceflight_response_object(follower.response) == &thrown);
+    onceflight_response_free(follower.response);
+    CHECK(thrown.alive == 0);
+    onceflight_table_free(table);
+}
+
 static void bytes_are_no_object(void)
 {
     onceflight_table *table = table_with(onceflight_options_set_completed_ttl_ms, HOUR_MS, NULL, 0);
@@ -137,6 +157,7 @@ int main(void)
     RUN(it_is_destroyed_without_another_call_when_it_expires);
     RUN(it_is_destroyed_at_once_if_nobody_waits_and_it_is_not_kept);
     RUN(after_an_error_it_is_the_callers);
+    RUN(a_lead_that_is_abandoned_may_have_bytes_and_an_object);
     RUN(bytes_are_no_object);
     return check_done("objects");
 }

@@ -237,32 +237,91 @@ void run_replays_within_the_window()
     CHECK(second.role() == Role::replayed && second.body() == "body");
 }
 
-void an_exception_is_everybodys_and_not_kept()
+// The one exception that both the leader and a follower catch; or none. `work` throws, and `other` is the follower's.
+template <typename Work, typename Other>
+std::exception_ptr caught_by_both(const Table &table, const Work &work, const Other &other)
 {
-    Table table(Options().completed_ttl(1h));
-    std::string caught, told;
+    std::exception_ptr own, theirs;
     std::thread follower;
-    int ran = 0;
     try {
-        (void)table.run("key", [&]() -> std::string {
-            ++ran;
+        (void)table.run("key", [&] {
             follower = std::thread([&] {
                 try {
-                    (void)table.run("key", [&] { return std::to_string(++ran); });
-                } catch (const WorkFailed &error) {
-                    told = error.what();
+                    (void)table.run("key", other);
+                } catch (...) {
+                    theirs = std::current_exception();
                 }
             });
             await_waiting(table, 1);
-            throw std::runtime_error("the work failed");
+            return work();
         });
-    } catch (const std::runtime_error &error) {
-        caught = error.what();
+    } catch (...) {
+        own = std::current_exception();
     }
     follower.join();
-    CHECK(caught == "the work failed" && told == caught && ran == 1);
-    CHECK(table.run("key", [] { return "again"; }).body() == "again");
+    return own == theirs ? own : nullptr;
+}
+
+template <typename Exception>
+bool is_a(const std::exception_ptr &exception)
+{
+    try {
+        if (exception)
+            std::rethrow_exception(exception);
+    } catch (const Exception &) {
+        return true;
+    } catch (...) {
+    }
+    return false;
+}
+
+struct NoSuchLevel : std::runtime_error {
+    using runtime_error::runtime_error;
+};
+
+const char *again()
+{
+    return "again";
+}
+
+void an_exception_is_everybodys_and_not_kept()
+{
+    Table table(Options().completed_ttl(1h));
+    CHECK(is_a<NoSuchLevel>(caught_by_both(table, []() -> std::string { throw NoSuchLevel("level 99"); }, again)));
+    CHECK(table.run("key", again).body() == "again");
     CHECK(table.stats().in_flight == 0);
+}
+
+void an_error_that_the_work_returns_is_thrown()
+{
+    Table table;
+    CHECK(is_a<Error>(caught_by_both(table, []() -> Expected<std::string> { return Error(404, "no level"); }, again)));
+    CHECK(table.run("key", []() -> Expected<std::string> { return "found"; }).body() == "found");
+}
+
+void a_caller_of_begin_gets_the_text_of_an_exception()
+{
+    Table table;
+    const Queue queue(table);
+    try {
+        table.run("key", [&] {
+            CHECK(queue.begin("key", 1).pending());
+            throw NoSuchLevel("level 99");
+        });
+    } catch (const NoSuchLevel &) {
+    }
+    CHECK(queue.next(forever)->outcome.response().body() == "level 99");
+}
+
+void a_long_wait_is_logged()
+{
+    CHECK(!next_log_line());
+    Table table(Options().log_wait_after(1ms));
+    const Queue queue(table);
+    const auto leader = table.begin("key");
+    CHECK(queue.begin("key", 1).pending());
+    const auto line = next_log_line(forever).value();
+    CHECK(line.find("a caller has waited ") == 0 && line.find("is led from the thread") != std::string::npos);
 }
 
 void a_table_that_holds_repeats_no_work_that_threw()
@@ -278,28 +337,8 @@ void a_table_that_holds_repeats_no_work_that_threw()
 void anything_can_be_thrown()
 {
     Table table(Options().max_response_len(10));
-    const auto throws = [&](auto what) {
-        std::string told = "nobody waited";
-        std::thread follower;
-        try {
-            (void)table.run("key", [&]() -> std::string {
-                follower = std::thread([&] {
-                    try {
-                        told = table.run("key", [] { return "again"; }).body();
-                    } catch (const WorkFailed &error) {
-                        told = error.what();
-                    }
-                });
-                await_waiting(table, 1);
-                throw what;
-            });
-        } catch (...) {
-        }
-        follower.join();
-        return told;
-    };
-    CHECK(throws(42) == "" && throws(std::runtime_error("longer than any response")) == "");
-    CHECK(throws(std::runtime_error("short")) == "short");
+    const auto throws = [&](auto what) { return caught_by_both(table, [&]() -> std::string { throw what; }, again); };
+    CHECK(is_a<int>(throws(42)) && is_a<NoSuchLevel>(throws(NoSuchLevel("longer than any response"))));
 }
 
 // Neither copied nor moved.
@@ -483,24 +522,8 @@ void a_table_that_closes_can_wait_for_destructors()
 void an_exception_instead_of_an_object_is_everybodys()
 {
     Table table;
-    std::string told;
-    std::thread follower;
-    try {
-        (void)table.run("key", [&]() -> Page {
-            follower = std::thread([&] {
-                try {
-                    (void)table.run("key", [] { return Page(1); });
-                } catch (const WorkFailed &error) {
-                    told = error.what();
-                }
-            });
-            await_waiting(table, 1);
-            throw std::runtime_error("no page");
-        });
-    } catch (const std::runtime_error &) {
-    }
-    follower.join();
-    CHECK(told == "no page" && table.run("key", [] { return Page(2); })->pages == 2);
+    CHECK(is_a<NoSuchLevel>(caught_by_both(table, []() -> Page { throw NoSuchLevel("no page"); }, [] { return Page(1); })));
+    CHECK(table.run("key", [] { return Page(2); })->pages == 2);
 }
 
 void the_work_can_ask_which_attempt_it_is()
@@ -671,6 +694,9 @@ int main()
     RUN(run_does_the_work_once);
     RUN(run_replays_within_the_window);
     RUN(an_exception_is_everybodys_and_not_kept);
+    RUN(an_error_that_the_work_returns_is_thrown);
+    RUN(a_caller_of_begin_gets_the_text_of_an_exception);
+    RUN(a_long_wait_is_logged);
     RUN(a_table_that_holds_repeats_no_work_that_threw);
     RUN(anything_can_be_thrown);
     RUN(run_shares_any_object);
