@@ -346,7 +346,8 @@ struct Deleter {
 } // namespace detail
 
 /// A time in milliseconds, made of any duration that has whole ones. The longest of its type, such as
-/// std::chrono::hours::max(), is `forever`. One that doesn't fit throws ONCEFLIGHT_E_INVALID; without exceptions it is `forever`, too.
+/// std::chrono::hours::max(), is `forever`. One that doesn't fit throws ONCEFLIGHT_E_INVALID; without exceptions
+/// it is `forever`, too.
 class Duration : public milliseconds {
 public:
     constexpr Duration() noexcept : milliseconds(0) {}
@@ -529,7 +530,8 @@ public:
     Fallible<std::uint64_t> complete_counted(std::int32_t status, std::string_view body)
     {
         std::uint64_t followers = 0;
-        ONCEFLIGHT_TRY(settled(onceflight_complete_counted(table_.get(), id_, status, detail::bytes(body), body.size(), &followers)));
+        const auto code = onceflight_complete_counted(table_.get(), id_, status, detail::bytes(body), body.size(), &followers);
+        ONCEFLIGHT_TRY(settled(code));
         return followers;
     }
     /// The same with a ttl of its own. 0: only the followers get the response.
@@ -1012,22 +1014,21 @@ private:
     template <typename Make>
     auto attempt(Lead &lead, const char *caller, const Make &make) const -> decltype(make(lead))
     {
-        const bool stored = stored_; // the work may destroy this table
 #if ONCEFLIGHT_EXCEPTIONS
         try {
             return make(lead);
         } catch (const std::exception &error) {
-            fail(lead, error.what(), stored ? nullptr : share(std::current_exception()), caller);
+            fail(lead, error.what(), stored_ ? nullptr : share(std::current_exception()), caller);
             throw;
         } catch (...) {
             const char *text = "the work threw something that is no std::exception";
-            fail(lead, text, stored ? nullptr : share(std::current_exception()), caller);
+            fail(lead, text, stored_ ? nullptr : share(std::current_exception()), caller);
             throw;
         }
 #else
         auto made = make(lead);
         if (!made)
-            fail(lead, made.error().what(), stored ? nullptr : share(made.error()), caller);
+            fail(lead, made.error().what(), stored_ ? nullptr : share(made.error()), caller);
         return made;
 #endif
     }
@@ -1265,7 +1266,8 @@ public:
     }
 
     /// Returns the response of a request, if it was executed here. Changes nothing.
-    [[nodiscard]] Fallible<std::optional<Response>> peek(std::string_view client, std::uint64_t incarnation, std::uint64_t seq) const
+    [[nodiscard]] Fallible<std::optional<Response>> peek(std::string_view client, std::uint64_t incarnation,
+                                                         std::uint64_t seq) const
     {
         onceflight_response *response = nullptr;
         const auto code = onceflight_sessions_peek(get(), detail::bytes(client), client.size(), incarnation, seq, &response);
@@ -1372,7 +1374,8 @@ public:
     {
         onceflight_sessions *sessions = nullptr;
         const auto raw = detail::slices(rows);
-        ONCEFLIGHT_TRY(detail::check(onceflight_sessions_load(detail::bytes(table), table.size(), raw.data(), raw.size(), &sessions)));
+        const auto code = onceflight_sessions_load(detail::bytes(table), table.size(), raw.data(), raw.size(), &sessions);
+        ONCEFLIGHT_TRY(detail::check(code));
         return Sessions(sessions);
     }
 

@@ -112,6 +112,9 @@ mod worker {
             sleep(until);
         }
         BLOCKED.lock().remove(&me);
+        if !clock::passed(until) {
+            PROBE.take(); // somebody has woken this thread, so things go on
+        }
         true
     }
 

@@ -126,7 +126,8 @@ impl<'t> Request<'t, '_> {
     pub fn claim_in<T: Transaction>(self, tx: &mut T) -> Result<BeginIn<'t>, Error> {
         let (shared, mut asking) = (self.shared(), self.asking()?);
         let store = the_store::<T>(shared)?;
-        let turn = match ClaimAttempt::new(shared, asking.clone(), None).until_turn()? {
+        let long_from = clock::from_now(shared.config.log_wait_after);
+        let mut turn = match ClaimAttempt::new(shared, asking.clone(), None).until_turn()? {
             Turned::Turn(turn) => turn,
             Turned::Begun(begun) => return Ok(BeginIn::without_lead(begun)),
         };
@@ -141,6 +142,7 @@ impl<'t> Request<'t, '_> {
             }
             return begun.map(BeginIn::without_lead);
         }
+        turn.waits_for_others(long_from); // for as long as another transaction holds the key
         // No mark that somebody waits: it would be inside the transaction, where nobody sees it.
         let mut claimed = tx.claim(store, &asking.key, &turn.claim(&asking, false))?;
         if matches!(claimed, Claimed::Mismatch)

@@ -4,6 +4,8 @@
 //! test sleeps to put events in order: a follower is in line when `stats().waiting` says so, a watcher
 //! watches when its claim has been answered. Sleeps stand only where time itself is the subject.
 
+#[cfg(feature = "tls")]
+mod beside;
 #[cfg(all(feature = "capi", feature = "sqlite"))]
 mod c_abi;
 mod cancel;
