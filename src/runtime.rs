@@ -8,10 +8,9 @@
 
 use crate::clock::Moment;
 
-/// Blocks by `sleep`, until `until` at the latest. It may return earlier, and is then called again.
+/// Blocks until `until` at the latest. `sleep` blocks until the moment that it gets, or until the thread is woken.
 ///
-/// `leader` returns the thread that began the lead, if nothing but that lead can end the wait. `false`: the wait can't end, and
-/// this thread hasn't slept.
+/// `leader` returns the thread that began the lead, if nothing but that lead can end the wait. `false`: the wait can't end.
 #[cfg_attr(not(feature = "tokio"), allow(unused_variables))]
 pub(crate) fn block(
     until: Moment,
@@ -22,7 +21,7 @@ pub(crate) fn block(
     if tokio::runtime::worker_index().is_some()
         && let Ok(runtime) = tokio::runtime::Handle::try_current()
     {
-        return worker::block(&runtime, until, leader(), sleep);
+        return worker::block(&runtime, until, leader, sleep);
     }
     sleep(until);
     true
@@ -34,7 +33,8 @@ pub(crate) fn block(
 /// A thread of rayon that waits for a part of the work takes another job meanwhile. If that job needs the same key, it waits for
 /// the work that its own thread has interrupted. In a pool of its own the work meets no such job.
 ///
-/// Each call starts as many threads as the caller's pool has, and ends them: about 50 µs for each. The work must not ask for its own key.
+/// Each call starts as many threads as the caller's pool has, and ends them, which is too much for tiny work. The work must not
+/// ask for its own key: that wait isn't noticed.
 ///
 /// ```
 /// use onceflight::{DedupTable, isolate};
@@ -65,9 +65,9 @@ mod worker {
     //! too, and the runtime has stood still for a second.
 
     use std::cell::RefCell;
-    use std::collections::BTreeSet;
+    use std::collections::BTreeMap;
 
-    use tokio::runtime::{Handle, RuntimeFlavor};
+    use tokio::runtime::{Handle, Id, RuntimeFlavor};
     use tokio::task::{JoinHandle, block_in_place};
 
     use crate::clock::{self, Moment, Span};
@@ -77,8 +77,15 @@ mod worker {
 
     const PATIENCE: Span = 1_000_000_000;
 
-    /// The workers that wait.
-    static BLOCKED: StaticMutex<BTreeSet<u32>> = static_mutex!(BTreeSet::new());
+    /// The workers that wait, by their serial numbers.
+    static BLOCKED: StaticMutex<BTreeMap<u32, Blocked>> = static_mutex!(BTreeMap::new());
+
+    struct Blocked {
+        runtime: Id,
+        /// The thread that began the lead, at the last look.
+        leader: Option<u32>,
+        is_refused: bool,
+    }
 
     thread_local! {
         /// It outlasts a wait: once a runtime stands still, the tasks behind the first one needn't wait a second each.
@@ -96,26 +103,59 @@ mod worker {
     pub(super) fn block(
         runtime: &Handle,
         until: Moment,
-        leader: Option<u32>,
+        leader: impl Fn() -> Option<u32>,
         sleep: impl Fn(Moment),
     ) -> bool {
-        let (me, has_threads) =
-            (thread::serial(), runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
-        let leader_waits = |leader| leader == me || has_threads && BLOCKED.lock().contains(&leader);
-        if leader.is_some_and(leader_waits) && stands_still(runtime, has_threads) {
-            return false;
-        }
-        let until = if leader.is_some() { until.min(clock::after(PATIENCE)) } else { until };
-        BLOCKED.lock().insert(me);
+        let me = thread::serial();
+        let has_threads = runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
+        let wait = || loop {
+            if leader_waits(me, leader()) && stands_still(runtime, has_threads) {
+                refuse_all(runtime.id());
+            }
+            if BLOCKED.lock().get(&me).is_some_and(|own| own.is_refused) {
+                return false;
+            }
+            let next_look = until.min(clock::after(PATIENCE));
+            sleep(next_look);
+            if !clock::passed(next_look) {
+                PROBE.take(); // another thread has woken this one, so things go on
+                return true;
+            }
+            if next_look == until {
+                return true;
+            }
+        };
+        let blocked = Blocked { runtime: runtime.id(), leader: None, is_refused: false };
+        BLOCKED.lock().insert(me, blocked);
         // It panics if the system has no thread to give.
-        if !has_threads || survive(|| block_in_place(|| sleep(until))).is_none() {
-            sleep(until);
-        }
+        let handed_on = has_threads.then(|| survive(|| block_in_place(wait))).flatten();
+        let may_end = handed_on.unwrap_or_else(wait);
         BLOCKED.lock().remove(&me);
-        if !clock::passed(until) {
-            PROBE.take(); // somebody has woken this thread, so things go on
+        may_end
+    }
+
+    /// Notes which thread a worker waits for. Returns whether that thread is a worker of the same runtime, and waits.
+    fn leader_waits(worker: u32, leader: Option<u32>) -> bool {
+        let mut blocked = BLOCKED.lock();
+        blocked.entry(worker).and_modify(|own| own.leader = leader);
+        is_stuck(&blocked, worker)
+    }
+
+    fn is_stuck(blocked: &BTreeMap<u32, Blocked>, worker: u32) -> bool {
+        let Some(Blocked { runtime, leader: Some(leader), .. }) = blocked.get(&worker) else {
+            return false;
+        };
+        blocked.get(leader).is_some_and(|leader| leader.runtime == *runtime)
+    }
+
+    /// All at once: the next task would take a single thread that came free, and the runtime would run one task a second.
+    fn refuse_all(runtime: Id) {
+        let mut blocked = BLOCKED.lock();
+        let of_runtime = blocked.iter().filter(|(_, it)| it.runtime == runtime).map(|(at, _)| *at);
+        let stuck: Vec<_> = of_runtime.filter(|worker| is_stuck(&blocked, *worker)).collect();
+        for worker in stuck {
+            blocked.entry(worker).and_modify(|it| it.is_refused = true);
         }
-        true
     }
 
     fn stands_still(runtime: &Handle, has_threads: bool) -> bool {

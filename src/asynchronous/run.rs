@@ -39,14 +39,14 @@ impl IdempotencyTable {
     /// Those of [`Request::begin`].
     pub fn run_async<Q, W>(
         &self,
-        key: Q,
+        key: &Q,
         work: W,
     ) -> impl Future<Output = Result<Outcome<Response>, Error>> + Send + use<Q, W>
     where
-        Q: AsRef<[u8]>,
+        Q: AsRef<[u8]> + ?Sized,
         W: Future<Output = Response> + Send + 'static,
     {
-        self.request(key.as_ref()).run_async(work)
+        self.request(key).run_async(work)
     }
 
     /// [`run_async`](Self::run_async) for work that may fail. The callers that wait in this process share its error, which needn't
@@ -57,15 +57,15 @@ impl IdempotencyTable {
     /// [`Unknown`](crate::ErrorKind::Unknown). To keep a refusal, return it as a response.
     pub fn try_run_async<Q, W, E>(
         &self,
-        key: Q,
+        key: &Q,
         work: W,
     ) -> impl Future<Output = Result<Outcome<Response>, RunError<E>>> + Send + use<Q, W, E>
     where
-        Q: AsRef<[u8]>,
+        Q: AsRef<[u8]> + ?Sized,
         W: Future<Output = Result<Response, E>> + Send + 'static,
         E: Display + Send + Sync + 'static,
     {
-        self.request(key.as_ref()).try_run_async(work)
+        self.request(key).try_run_async(work)
     }
 }
 
@@ -93,13 +93,13 @@ impl Request<'_, '_> {
         E: Display + Send + Sync + 'static,
     {
         let (shared, asking) = (Arc::clone(self.shared()), self.asking());
-        let begin = self.begin_async();
+        let wait = self.begin_async();
         async move {
             let asking = asking?;
             let of_key = WorkOfKey::new(shared, &asking)?;
             let share = Share::new(of_key.work(), asking.timeout)?;
-            let mut begin = pin!(begin);
-            let begun = match poll_fn(|cx| share.follow(begin.as_mut(), cx)).await {
+            let mut wait = pin!(wait);
+            let begun = match poll_fn(|cx| share.follow(wait.as_mut(), cx)).await {
                 Ok(begun) => begun?,
                 Err((error, begun)) => {
                     if let Some(Ok(StoreBegin::Lead(unused))) = begun {

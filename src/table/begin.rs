@@ -345,7 +345,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let slot = bucket.find_any(|entry| entry.has_follower(state.id()))?;
         let entry = bucket.entry(slot);
         let (flight, extras) = (entry.flight()?, entry.extras()?);
-        let is_endless = flight.until() == NEVER && extras.elsewhere == NEVER;
+        let is_endless = flight.until() == NEVER && extras.elsewhere.is_none();
         let is_led = matches!(flight.stage(), FlightStage::Led(_));
         (is_led && is_endless && !has_promised(entry.thread)).then(|| serial_of(entry.thread))
     }

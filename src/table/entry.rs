@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::flight::{Flight, FlightStage, FollowerQueue, LeadId};
 use super::policy::Policy;
 use super::waiters::{FollowerState, Waiters};
-use crate::clock::{self, Moment, NEVER, Span};
+use crate::clock::{self, Moment, Span};
 use crate::timer::AlarmKey;
 
 /// A key as the table stores it. Its default value stands for none.
@@ -89,8 +89,8 @@ pub(super) struct Extras<K, R> {
     pub fence: u64,
     /// When `Event::Time` is due, and whom it concerns.
     pub alarm: Option<(Moment, LeadId, AlarmKey)>,
-    /// The leader waits for another process, and from then on that wait is long; or `NEVER`.
-    pub elsewhere: Moment,
+    /// The leader waits for another process, and from then on that wait is long.
+    pub elsewhere: Option<Moment>,
     /// The last attempt that `long_waits.rs` has logged.
     pub logged: u32,
 }
@@ -107,7 +107,7 @@ impl<K, R> Extras<K, R> {
             note: None,
             fence: 0,
             alarm: None,
-            elsewhere: NEVER,
+            elsewhere: None,
             logged: 0,
         }
     }

@@ -60,6 +60,7 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
         let (alarm, done) = (None, false);
         let mut waiter =
             Self { table, hash, terms, follow, deadline, waker, waiters, state, alarm, done };
+        waiter.table.watch_waits();
         waiter.set_alarm();
         waiter
     }
@@ -94,9 +95,8 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
         self.state.has_timed_out()
     }
 
-    /// Has a long wait logged. Has the follower leave the queue at its deadline, though no thread blocks for it.
+    /// Has the follower leave the queue at its deadline, though no thread blocks for it.
     fn set_alarm(&mut self) {
-        self.table.watch_waits();
         if self.deadline != NEVER {
             let alarm = Alarm::Deadline { hash: self.folded(), id: self.state.shared_id() };
             self.alarm = Some(self.table.alarms.set(self.deadline, self.table.alarmed(), alarm));
@@ -223,6 +223,7 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
             MemoryBegun::Follow(Joined { waiters, state, .. }) => {
                 (self.waiters, self.state) = (waiters, state);
                 self.cancel_alarm();
+                self.table.watch_waits();
                 self.set_alarm();
                 Ok(None)
             }

@@ -106,14 +106,14 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     fn look_at(&self, entry: &mut Entry<K, R>, now: Moment, found: &mut Vec<LongWait>) -> Moment {
         let Content::Flight(flight, Some(extras)) = &mut entry.content else { return NEVER };
         let followers = extras.followers.0.values().map(|follower| follower.long_from);
-        let from = followers.fold(extras.elsewhere, Moment::min);
+        let from = followers.chain(extras.elsewhere).min().unwrap_or(NEVER);
         if now < from {
             return from;
         }
         let attempt = flight.attempt();
         if matches!(flight.stage(), FlightStage::Led(_)) && extras.logged != attempt {
             extras.logged = attempt;
-            let leader = (extras.elsewhere == NEVER).then_some(entry.thread);
+            let leader = extras.elsewhere.is_none().then_some(entry.thread);
             let callers = extras.followers.0.len() + usize::from(leader.is_none());
             found.push(LongWait { from, callers, leader, attempt });
         }

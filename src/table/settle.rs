@@ -334,15 +334,15 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         Ok(Arc::clone(waiters.work()))
     }
 
-    /// Says that the leader itself waits for another process, and from when on that wait is long. `NEVER`: not any more.
-    pub fn set_elsewhere(&self, lead: LeadRef, long_from: Moment) {
+    /// Says that the leader itself waits for another process, and from when on that wait is long. `None`: not any more.
+    pub fn set_elsewhere(&self, lead: LeadRef, long_from: Option<Moment>) {
         let _ = self.with_extras(lead, |extras, _| {
-            if long_from == clock::NEVER {
+            if long_from.is_none() {
                 extras.logged = 0; // from here on the followers wait for another leader
             }
             extras.elsewhere = long_from;
         });
-        self.look_at_waits_at(long_from);
+        self.look_at_waits_at(long_from.unwrap_or(clock::NEVER));
     }
 
     /// Says what this attempt failed with.

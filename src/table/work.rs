@@ -73,6 +73,9 @@ pub(crate) struct Share {
     within: Option<usize>,
 }
 
+/// What a caller's wait has ended with. The error: the work has failed. The wait may have ended meanwhile, even with a lead.
+type Followed<T, E> = Result<T, (Arc<E>, Option<T>)>;
+
 impl Share {
     /// `timeout`: how long the caller would follow.
     ///
@@ -125,13 +128,12 @@ impl Share {
         }
     }
 
-    /// Polls the work, and then the caller's own wait for the leader. The error: the work has failed. With it comes what the wait has
-    /// ended with meanwhile, which may be a lead.
+    /// Polls the work, and then the caller's own wait for the leader.
     pub fn follow<E: Send + Sync + 'static, F: Future>(
         &self,
         wait: Pin<&mut F>,
         cx: &mut Context<'_>,
-    ) -> Poll<Result<F::Output, (Arc<E>, Option<F::Output>)>> {
+    ) -> Poll<Followed<F::Output, E>> {
         if let Some(task) = self.watch(cx) {
             task.poll(&self.work, true);
         }

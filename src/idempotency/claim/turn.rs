@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::clock::{Moment, NEVER};
+use crate::clock::Moment;
 use crate::error::Error;
 use crate::idempotency::callers::{
     Asking, DatedAnswer, FlightAnswer, Flights, NOT_FROM_STORE, Question, remembered,
@@ -32,8 +32,8 @@ pub(crate) struct ClaimTurn {
     pub is_locked: bool,
     /// When the first question was sent that the store hasn't answered, if it has answered none since.
     pub away_since: Option<Moment>,
-    /// Whether its caller has waited for another process.
-    has_waited: bool,
+    /// If its caller has waited for another process: from when on that wait is long.
+    long_from: Option<Moment>,
 }
 
 impl ClaimTurn {
@@ -51,7 +51,7 @@ impl ClaimTurn {
             watcher: None,
             is_locked: false,
             away_since: None,
-            has_waited: false,
+            long_from: None,
         };
         if granted.attempt > 1
             && let Ok(details) = turn.flights.details(LeadRef::numbered(turn.flight))
@@ -102,15 +102,15 @@ impl ClaimTurn {
 
     /// For the log: its caller waits for another process, and that wait is long from then on.
     pub fn waits_for_others(&mut self, long_from: Moment) {
-        if !std::mem::replace(&mut self.has_waited, true) {
-            self.flights.set_elsewhere(LeadRef::numbered(self.flight), long_from);
+        if self.long_from.replace(long_from).is_none() {
+            self.flights.set_elsewhere(LeadRef::numbered(self.flight), Some(long_from));
         }
     }
 
     /// For the log: the store has granted the lead. This caller, or one that had the turn before, may have waited for another process.
     pub fn leads_here(&self) {
-        if self.has_waited || !self.is_first {
-            self.flights.set_elsewhere(LeadRef::numbered(self.flight), NEVER);
+        if self.long_from.is_some() || !self.is_first {
+            self.flights.set_elsewhere(LeadRef::numbered(self.flight), None);
         }
     }
 
