@@ -279,7 +279,7 @@ PLATFORMS = (
     platform("c-arm64", ARM64, C_ARM64),
 )
 
-FEATURES = ("capi", "store", "sqlite", "postgres", "mysql", "redis", "memcached", "tls", "http", "ureq")
+FEATURES = ("capi", "store", "sqlite", "postgres", "mysql", "redis", "memcached", "tls", "http", "ureq", "rayon")
 
 # Within 150 minutes on two cores: two lanes each, of which one builds while the other one waits for its tests.
 NIGHTLY: Sequence[Stage] = [

@@ -123,7 +123,7 @@ class HttpName(ctypes.Structure):
 SETTERS = (
     "completed_ttl_ms lease_ms heartbeat max_lead_ms max_in_flight max_waiters max_completed "
     "max_completed_bytes max_key_len max_response_len on_cancel on_lease_expired offer_ms store_timeout_ms "
-    "open_timeout_ms at_most_once"
+    "open_timeout_ms at_most_once log_wait_after_ms"
 ).split()
 
 LEAD_OUT = [POINTER(c_uint64), POINTER(c_void_p)]
@@ -155,6 +155,7 @@ SIGNATURES = {
     "complete": (c_int32, [*TABLE_LEAD, c_int32, *DATA]),
     "complete_for": (c_int32, [*TABLE_LEAD, c_int32, *DATA, c_uint64]),
     "complete_counted": (c_int32, [*TABLE_LEAD, c_int32, *DATA, POINTER(c_uint64)]),
+    "abandon_with_object": (c_int32, [*TABLE_LEAD, c_int32, *DATA, c_void_p, c_void_p, POINTER(c_uint64)]),
     "complete_object": (c_int32, [*TABLE_LEAD, c_void_p, c_void_p, POINTER(c_uint64)]),
     "followers": (c_uint64, TABLE_LEAD),
     "keep_loaded": (c_int32, [c_void_p]),

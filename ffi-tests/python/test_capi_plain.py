@@ -86,6 +86,7 @@ class Plain(unittest.TestCase):
             self.assertEqual(api.table_open(f"sqlite:{directory}/a.db".encode(), None, table), OK)
             lead = begin(table, b"k").lead
             self.assertEqual(api.complete_object(table, lead, 7, None, count), CODES["E_INVALID"])
+            self.assertEqual(api.abandon_with_object(table, lead, 0, b"", 0, 7, None, count), CODES["E_INVALID"])
             self.assertEqual(api.complete(table, lead, 0, b"", 0), OK)
             api.table_free(table)
         self.assertIsNone(api.response_object(None))

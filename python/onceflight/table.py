@@ -132,6 +132,7 @@ class Table(Operators):
             "offer_ms": _ms("offer", offer, 5),
             "store_timeout_ms": _ms("store_timeout", store_timeout, 5),
             "open_timeout_ms": _ms("open_timeout", open_timeout, 60, positive=False),
+            "log_wait_after_ms": FOREVER,  # _waits.py logs them, with the key and the leader's line
         }
         most, most_bytes = settings["max_completed"], settings["max_completed_bytes"]
         super().__init__(
