@@ -15,7 +15,7 @@ use crate::table::internal::StoredResponse;
 /// completed key and don't execute the work again. The NUL keeps it from being JSON or another text.
 const UNKEPT: &[u8] = b"\0onceflight: the work was executed; its response was not kept";
 
-/// What a block begins with. The data follow, and then a label; or an `Object`.
+/// What a block begins with. The data follow, and then a label or an `Object`.
 #[repr(C, align(8))]
 pub(crate) struct BlockHead {
     holders: AtomicU32,
@@ -25,7 +25,7 @@ pub(crate) struct BlockHead {
     has_object: bool,
 }
 
-/// What a leader in C may complete with in memory, instead of data. The last holder of the response destroys it.
+/// What a leader in C may settle with in memory, beside data. The last holder of the response destroys it.
 #[derive(Clone, Copy)]
 pub(crate) struct Object {
     pub at: *mut c_void,
@@ -94,22 +94,24 @@ impl Response {
         self.data() != UNKEPT
     }
 
-    /// A response that has an object, and no data.
-    pub(crate) fn with_object(object: Object) -> Self {
-        let start = allocate(layout(size_of::<Object>()));
-        let holders = AtomicU32::new(1);
-        let head = BlockHead { holders, status: 0, data_len: 0, label_len: 0, has_object: true };
-        // SAFETY: the block was just allocated, with room for both, and a head is as aligned as an object.
+    /// A response that has an object, in the place of its label.
+    pub(crate) fn with_object(status: i32, data: &[u8], object: Object) -> Self {
+        let mut response = Self::labelled(status, data, &[0; size_of::<Object>()]);
+        // SAFETY: this is the only holder, and the label has the size of an object.
         unsafe {
-            start.cast().write(head);
-            start.add(HEAD).cast().write(object);
+            response.0.as_mut().has_object = true;
+            response.place_of_object().write_unaligned(object);
         }
-        Self(start.cast())
+        response
+    }
+
+    fn place_of_object(&self) -> *mut Object {
+        self.0.as_ptr().wrapping_byte_add(HEAD + self.data().len()).cast()
     }
 
     pub(crate) fn object(&self) -> Option<Object> {
         // SAFETY: `with_object` has written it there, and it never changes.
-        self.head().has_object.then(|| unsafe { self.0.cast::<u8>().add(HEAD).cast().read() })
+        self.head().has_object.then(|| unsafe { self.place_of_object().read_unaligned() })
     }
 
     /// Leaves the object to its leader, who alone has had this response.
@@ -117,9 +119,7 @@ impl Response {
         if let Some(object) = self.object() {
             debug_assert_eq!(self.head().holders.load(Ordering::Relaxed), 1);
             // SAFETY: as in `object`; this is the only holder, so nobody else reads the block.
-            unsafe {
-                self.0.cast::<u8>().add(HEAD).cast().write(Object { destroy: None, ..object });
-            };
+            unsafe { self.place_of_object().write_unaligned(Object { destroy: None, ..object }) };
         }
     }
 
@@ -199,8 +199,7 @@ impl Response {
     #[cold]
     fn free(&mut self) {
         let object = self.object();
-        let parts = self.data().len() + self.label().len();
-        let layout = layout(if object.is_some() { size_of::<Object>() } else { parts });
+        let layout = layout(self.data().len() + self.label().len());
         // SAFETY: the last holder goes, so nobody reads the block any more. It was allocated with this layout.
         unsafe { dealloc(self.0.as_ptr().cast(), layout) };
         if let Some(Object { at, destroy: Some(destroy) }) = object {
