@@ -34,6 +34,7 @@ void onceflight_options_free(struct onceflight_options *options);
 int32_t onceflight_options_set(struct onceflight_options *options, const char *name, uint64_t value);
 int32_t onceflight_options_set_completed_ttl_ms(struct onceflight_options *options, uint64_t value);
 int32_t onceflight_options_set_lease_ms(struct onceflight_options *options, uint64_t value);
+int32_t onceflight_options_set_log_wait_after_ms(struct onceflight_options *options, uint64_t value);
 int32_t onceflight_options_set_heartbeat(struct onceflight_options *options, uint64_t value);
 int32_t onceflight_options_set_max_lead_ms(struct onceflight_options *options, uint64_t value);
 int32_t onceflight_options_set_offer_ms(struct onceflight_options *options, uint64_t value);
@@ -73,6 +74,7 @@ int32_t onceflight_cancel(const struct onceflight_table *table, onceflight_lead 
 int32_t onceflight_abandon(const struct onceflight_table *table, onceflight_lead lead);
 int32_t onceflight_cancel_with(const struct onceflight_table *table, onceflight_lead lead, int32_t status, const char *data, size_t len);
 int32_t onceflight_abandon_with(const struct onceflight_table *table, onceflight_lead lead, int32_t status, const char *data, size_t len);
+int32_t onceflight_abandon_with_object(const struct onceflight_table *table, onceflight_lead lead, int32_t status, const char *data, size_t len, void *object, void (*destroy)(void *object), uint64_t *followers);
 int32_t onceflight_decline(const struct onceflight_table *table, onceflight_lead lead);
 int32_t onceflight_lead_details(const struct onceflight_table *table, onceflight_lead lead, struct onceflight_lead_info *info);
 uint64_t onceflight_followers(const struct onceflight_table *table, onceflight_lead lead);

@@ -657,6 +657,11 @@ int32_t onceflight_options_set_completed_ttl_ms(struct onceflight_options *optio
 // 30000.
 int32_t onceflight_options_set_lease_ms(struct onceflight_options *options, uint64_t value);
 
+// After how long a wait is logged, with its leader: see onceflight_log_next. Default: 30000. ONCEFLIGHT_FOREVER:
+// never, and the table starts no thread for that.
+int32_t onceflight_options_set_log_wait_after_ms(struct onceflight_options *options,
+                                                 uint64_t value);
+
 // 1: leases are renewed while the process lives, or for max_lead_ms. Default: 0; over a store 1.
 int32_t onceflight_options_set_heartbeat(struct onceflight_options *options, uint64_t value);
 
@@ -715,8 +720,8 @@ const uint8_t *onceflight_response_data(const struct onceflight_response *respon
 // Returns the number of bytes. 0 for NULL.
 size_t onceflight_response_len(const struct onceflight_response *response);
 
-// Returns the object that the leader completed with. It is valid until this hold is freed. NULL: the leader completed
-// with bytes.
+// Returns the object that the leader settled with. It is valid until this hold is freed. NULL: the leader settled
+// with bytes alone.
 void *onceflight_response_object(const struct onceflight_response *response);
 
 // Returns another hold on the same response, to be freed too. NULL for NULL.
@@ -863,6 +868,18 @@ int32_t onceflight_abandon_with(const struct onceflight_table *table,
                                 int32_t status,
                                 const uint8_t *data,
                                 size_t len);
+
+// onceflight_abandon_with, whose response also has an object of this process, such as the exception that the work
+// threw. The object, destroy and *followers are as in onceflight_complete_object; a plugin stays loaded only if
+// there were followers. After an error the object is still yours. ONCEFLIGHT_E_INVALID: the table is over a store.
+int32_t onceflight_abandon_with_object(const struct onceflight_table *table,
+                                       onceflight_lead lead,
+                                       int32_t status,
+                                       const uint8_t *data,
+                                       size_t len,
+                                       void *object,
+                                       void (*destroy)(void *object),
+                                       uint64_t *followers);
 
 // Settles a lead whose response isn't for others. All followers get ONCEFLIGHT_BYPASS.
 int32_t onceflight_decline(const struct onceflight_table *table, onceflight_lead lead);
@@ -1469,13 +1486,15 @@ int32_t onceflight_undecided(const struct onceflight_table *table,
                              size_t max,
                              struct onceflight_response **records);
 
-// Takes the next event that no call reports, as a line of text: a store went away or came back, or a caller
-// took over a lead. Waits for timeout_ms at most (ONCEFLIGHT_FOREVER), and then returns
+// Takes the next event that no call reports, as a line of text: a store went away or came back, a caller
+// took over a lead, or one has waited for 30 s. Waits for timeout_ms at most (ONCEFLIGHT_FOREVER), and then returns
 // ONCEFLIGHT_E_TIMEOUT. *size is the capacity of buffer, and then the size of the text with its NUL.
 // ONCEFLIGHT_E_BUFFER: the event stays where it is. The library keeps events from the first call on, the
 // last 256. The texts contain no keys, payloads or passwords. ONCEFLIGHT_E_UNSUPPORTED: this is a Rust
 // program with a logger of its own, which gets the events.
-int32_t onceflight_log_next(uint64_t timeout_ms, char *buffer, size_t *size);
+int32_t onceflight_log_next(uint64_t timeout_ms,
+                            char *buffer,
+                            size_t *size);
 
 #ifdef __cplusplus
 }  // extern "C"

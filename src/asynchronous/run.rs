@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use super::{StoreBegin, StoreLead};
+use crate::clock::FOREVER;
 use crate::error::{Error, RunError};
 use crate::idempotency::internal::WorkOfKey;
 use crate::idempotency::{IdempotencyTable, Request};
@@ -110,6 +111,14 @@ impl Request<'_, '_> {
             };
             let (value, role) = match begun {
                 StoreBegin::Lead(lead) => {
+                    // No timeout limits a leader, so from now on this wait may be a part of a ring.
+                    let as_leader;
+                    let share = if asking.timeout == FOREVER {
+                        &share
+                    } else {
+                        as_leader = Share::new(of_key.work(), FOREVER)?;
+                        &as_leader
+                    };
                     share.lead(attempt(lead, Arc::clone(share.work()), work)).await?
                 }
                 StoreBegin::Shared(response) => (response, Role::Shared),

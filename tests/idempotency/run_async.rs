@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use onceflight::{ErrorKind, Outcome, Response, Role, RunError};
 use pollster::block_on;
@@ -99,4 +100,17 @@ fn work_that_needs_its_own_key_gets_an_error() {
         Err(RunError::Work(error)) => assert_eq!(error.kind(), ErrorKind::WouldDeadlock),
         other => panic!("the error of the work was due: {other:?}"),
     }
+}
+
+/// A timeout doesn't limit a leader, so it doesn't end this ring.
+#[test]
+fn a_ring_through_a_leader_with_a_timeout_gets_an_error() {
+    let [one] = processes(usual);
+    let back = one.run_async("a", unused());
+    let b = async { Ok::<_, onceflight::Error>(back.await?.value) };
+    let inner = one.request("b").timeout(Duration::from_secs(3600)).try_run_async(b);
+    let a = async { Ok::<_, RunError<onceflight::Error>>(inner.await?.value) };
+    let mut outer = Task::new(one.try_run_async("a", a));
+    let error = eventually("its error", || outer.step()).unwrap_err();
+    assert!(format!("{error:?}").contains("WouldDeadlock"), "{error:?}");
 }
