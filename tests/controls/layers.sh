@@ -27,14 +27,23 @@ control grpc-without-a-key layers grpc::a_call_without_a_key_is_passed_on src/ht
 control cors-key layers keys::a_page_may_send_a_key_where_it_may_send_the_rest src/http/preflight.rs 's/!status\.is_success\(\)/true/'
 control cors-repeated layers keys::no_origin_is_granted_more_than_the_inner_service_does src/http/reply.rs 's/granted == Some\(it\)/!it.is_empty()/'
 broken shared-private coalesce::what_isnt_for_sharing_goes_to_one_and_parts_the_others coalesce/sharing.rs \
-    's/\["private", "no-store", "no-cache"\]/["no-store"]/'
+    's/"private" => return/"none" => return/'
 broken shared-cookie coalesce::what_isnt_for_sharing_goes_to_one_and_parts_the_others coalesce/sharing.rs \
-    's/!headers\.contains_key\(SET_COOKIE\)/true/'
+    's/if headers\.contains_key\(SET_COOKIE\)/if false/'
 broken shared-left coalesce::what_isnt_for_sharing_goes_to_nobody_if_its_client_has_left coalesce/flight.rs \
     's/if may \|\| is_first_there/if true || is_first_there/'
-broken shared-old coalesce::a_request_after_a_write_joins_no_older_one coalesce/places.rs 's/fetch_add\(1, Relaxed\)/fetch_add(0, Relaxed)/'
+broken shared-old coalesce::a_request_after_a_write_joins_no_older_one coalesce/writes.rs 's/fetch_add\(1, SeqCst\)/fetch_add(0, SeqCst)/'
+broken shared-kept window::a_write_ends_what_was_kept coalesce/places.rs 's/fetch_add\(1, Relaxed\)/fetch_add(0, Relaxed)/'
+broken shared-varied visitors::what_browsers_and_gateways_add_counts_if_the_response_says_so coalesce/sharing.rs \
+    's/\(_, Counts::As\(aspect\)\) => Some\(aspect\)/(_, Counts::As(_)) => Some(Aspects::NONE)/'
+broken shared-ignored visitors::what_is_ignored_counts_unless_the_server_says_that_its_page_is_for_all coalesce/sharing.rs \
+    's/!is_for_all\(headers\)/false/'
+broken shared-key visitors::a_public_page_is_shared_against_no_store_and_against_nothing_else coalesce/public.rs \
+    's/if names_key\(text\)/if false && names_key(text)/'
+broken stream-stampede coalesce::when_a_wait_ends_one_goes_on coalesce/answer.rs 's/\.await else \{ continue \}/.await else { break }/'
 broken shared-stale window::a_response_is_replayed_as_long_as_it_is_fresh coalesce/sharing.rs 's/lifetime\.saturating_sub\(age\)/lifetime/'
-broken stream-last coalesce::the_last_one_that_waits_stays_when_its_time_is_up coalesce/mod.rs 's/if !reader\.is_last\(\)/if true/'
+broken stream-last coalesce::the_last_one_that_waits_stays_when_its_time_is_up coalesce/answer.rs \
+    's/if !self\.readers\.last\(\)\.is_some_and\(FlightReader::is_last\)/if true/'
 broken stream-locked coalesce::a_reader_that_leaves_destroys_nothing_of_others_while_the_flight_is_locked coalesce/readers.rs \
     's/self\.dropped\.waker = left\.waker\.take\(\);/drop(left.waker.take());/'
 broken stream-ended coalesce::no_reader_depends_on_another coalesce/flight.rs \

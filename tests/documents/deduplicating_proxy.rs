@@ -66,7 +66,7 @@ fn the_key_is_method_url_and_body() {
         1 => post(&c, "2"),
         _ => post(&d, "1"),
     });
-    // GETs don't join over a POST to their resource, and one in 4,096 counts as the same. So the POSTs come first.
+    // GETs don't join over a POST that has succeeded. None does before the backend is released.
     assert_eq!(proxy.steps(6), (3, 3, 0, 0));
     clients.extend(crowd(4, move |number| get(if number < 2 { &a } else { &b })));
     assert_eq!(proxy.steps(4), (2, 2, 0, 0));

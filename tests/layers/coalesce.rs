@@ -176,7 +176,7 @@ const NOT_SHARED: [(&str, &str); 6] = [
     ("cache-control", "max-age=60, no-store"),
     ("cache-control", "no-cache"),
     ("set-cookie", "session=1"),
-    ("vary", "user-agent"),
+    ("vary", "*"),
     ("content-type", "text/event-stream"),
 ];
 
@@ -195,10 +195,11 @@ fn what_isnt_for_sharing_goes_to_one_and_parts_the_others() {
                 let response = read(answered).await;
                 assert_eq!((&*response.text, response.role), (text, Some(Role::Bypassed)));
             }
-            // Also those of others, from now on.
-            let ada = request("GET", "/a", &[("cookie", "ada")], "");
-            drop(setup.send(ada, Step::Alone).await);
-            drop(setup.send(get("/b"), Step::Leads).await);
+            // Nobody waits for it from now on, until its response can be shared.
+            let next = setup.send(get("/a"), Step::Alone).await;
+            setup.calls.next().await.say(200, &[], "for all");
+            read(next).await;
+            drop(setup.send(get("/a"), Step::Leads).await);
         });
     }
 }
@@ -238,19 +239,73 @@ fn requests_wait_for_each_other_again_after_a_while() {
 }
 
 #[test]
-fn a_request_after_a_write_joins_no_older_one() {
+fn a_members_private_page_doesnt_part_the_guests() {
     let mut setup = Setup::new(|layer| layer);
     run(async {
-        let before = setup.send(get("/a"), Step::Leads).await;
-        let _asks = setup.calls.next().await;
-        let write = send(&setup.service, request("POST", "/a", &[], ""));
-        let writes = setup.calls.next().await;
-        let during = setup.send(get("/a"), Step::Leads).await;
-        let joins = setup.send(get("/a"), Step::Waits).await;
-        writes.say(200, &[], "");
-        read(write).await;
-        let after = setup.send(get("/a"), Step::Leads).await;
-        drop((before, during, joins, after));
+        let member = || request("GET", "/a", &[("cookie", "id=ada")], "");
+        let ada = setup.send(member(), Step::Leads).await;
+        setup.calls.next().await.say(200, &[("cache-control", "private")], "");
+        read(ada).await;
+        drop(setup.send(member(), Step::Alone).await);
+        drop(crowd(&mut setup, 2).await);
+    });
+}
+
+/// A server under load says `no-cache` of its error page, and needs protection just then.
+#[test]
+fn a_failure_parts_nobody() {
+    let mut setup = Setup::new(|layer| layer);
+    run(async {
+        let mut all = crowd(&mut setup, 3).await;
+        setup.calls.next().await.say(503, &[("cache-control", "no-cache")], "busy");
+        assert_eq!([setup.step().await, setup.step().await], [Step::Leads, Step::Waits]);
+        all.push(setup.send(get("/a"), Step::Waits).await);
+        setup.calls.next().await.say(200, &[], "hello");
+        for (answered, text) in all.into_iter().zip(["busy", "hello", "hello", "hello"]) {
+            assert_eq!(read(answered).await.text, text);
+        }
+    });
+}
+
+/// Nothing tells that the writer and the reader are one person, or that the paths belong together.
+#[test]
+fn a_request_after_a_write_joins_no_older_one() {
+    let mut identity = Identity::default();
+    identity.ignore_writes("/statistics/*");
+    for (path, status, step) in [
+        ("/vote", 200, Step::Leads),
+        ("/vote", 303, Step::Leads),
+        ("/vote", 500, Step::Leads),
+        ("/vote", 403, Step::Waits),
+        ("/statistics/click", 200, Step::Waits),
+    ] {
+        let mut setup = Setup::new(|layer| layer.identity(identity.clone()));
+        run(async {
+            let before = setup.send(get("/a"), Step::Leads).await;
+            let _asks = setup.calls.next().await;
+            let write = send(&setup.service, request("POST", path, &[("x-token", "ada")], ""));
+            let writes = setup.calls.next().await;
+            let during = setup.send(get("/a"), Step::Waits).await;
+            writes.say(status, &[], "");
+            read(write).await;
+            let after = setup.send(get("/a"), step).await;
+            let joins = setup.send(get("/a"), Step::Waits).await;
+            drop((before, during, after, joins));
+        });
+    }
+}
+
+#[test]
+fn a_write_whose_response_is_a_stream_lasts_until_its_end() {
+    let mut setup = Setup::new(|layer| layer);
+    run(async {
+        let write = send(&setup.service, request("POST", "/chat", &[], ""));
+        let source = setup.calls.next().await.stream(&[]);
+        let mut body = write.await.unwrap().unwrap().into_body();
+        let _during = setup.send(get("/a"), Step::Leads).await;
+        drop(source);
+        assert!(piece(&mut body).await.is_none());
+        drop(setup.send(get("/a"), Step::Leads).await);
     });
 }
 
@@ -440,13 +495,16 @@ fn the_request_belongs_to_all_who_wait() {
 }
 
 #[test]
-fn an_error_is_its_own_requests_and_the_others_ask() {
+fn an_error_is_its_own_requests_and_one_of_the_others_goes_on() {
     let mut setup = Setup::new(|layer| layer);
     run(async {
-        let mut all = crowd(&mut setup, 2).await;
+        let mut all = crowd(&mut setup, 3).await;
         setup.calls.next().await.fail(Broken::Lost);
-        setup.asks_for_itself(all.pop().unwrap()).await;
-        assert_eq!(all.pop().unwrap().await.unwrap().unwrap_err(), Broken::Lost);
+        assert_eq!(all.remove(0).await.unwrap().unwrap_err(), Broken::Lost);
+        assert_eq!([setup.step().await, setup.step().await], [Step::Leads, Step::Waits]);
+        // Nobody stands in line for a third failure.
+        setup.calls.next().await.fail(Broken::Lost);
+        assert_eq!(setup.step().await, Step::Alone);
     });
 }
 
@@ -469,17 +527,34 @@ fn a_body_that_breaks_off_does_so_for_all() {
     });
 }
 
+/// Whether the slow response comes or the new one, all who still wait take it.
 #[test]
-fn who_has_waited_long_enough_asks_for_itself() {
-    let mut setup =
-        Setup::new(|layer| layer.patience(|| tokio::time::sleep(Duration::from_millis(1))));
-    run(async {
-        let mut all = crowd(&mut setup, 2).await;
-        let slow = setup.calls.next().await;
-        setup.asks_for_itself(all.pop().unwrap()).await;
-        slow.say(200, &[], "slow");
-        assert_eq!(read(all.pop().unwrap()).await.text, "slow");
-    });
+fn when_a_wait_ends_one_goes_on() {
+    for slow_one_comes in [true, false] {
+        let over = Arc::new(tokio::sync::Notify::new());
+        let patience = {
+            let over = Arc::clone(&over);
+            move || Arc::clone(&over).notified_owned()
+        };
+        let mut setup = Setup::new(|layer| layer.patience(patience));
+        run(async {
+            let mut all = crowd(&mut setup, 4).await;
+            let slow = setup.calls.next().await;
+            over.notify_waiters();
+            for step in [Step::Leads, Step::Waits, Step::Waits] {
+                assert_eq!(setup.step().await, step);
+            }
+            let new = setup.calls.next().await;
+            let (comes, mut stays) = if slow_one_comes { (slow, new) } else { (new, slow) };
+            comes.say(200, &[], "report");
+            for answered in all.split_off(1) {
+                assert_eq!(read(answered).await.text, "report");
+            }
+            all[0].abort();
+            stays.given_up().await;
+            assert!(setup.calls.is_empty());
+        });
+    }
 }
 
 /// Else the request ends with it, and is sent again from the beginning.

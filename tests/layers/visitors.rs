@@ -1,8 +1,10 @@
-//! Visitors of a page, each with analytics: these don't count, unless the response depends on them.
+//! Visitors of a page, each with a browser and analytics of their own: these don't count, unless the response depends on them.
 
+use std::io::Write;
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
+use flate2::write::GzEncoder;
 use http::Request;
 use onceflight::layers::{CoalesceLayer, Identity, Step};
 
@@ -159,13 +161,203 @@ fn a_redirect_that_is_kept_isnt_for_a_visitor_without_its_parameters() {
         let headers = [("location", "/b?utm_source=ada"), ("cache-control", "max-age=600")];
         setup.calls.next().await.say(302, &headers, "ada's");
         read(ada).await;
-        for step in [Step::Replays, Step::Leads] {
-            let eve = setup.send(visit("/a", ""), step).await;
-            if step == Step::Replays {
-                assert_eq!(setup.step().await, Step::Leads);
+        let eve = setup.send(visit("/a", ""), Step::Leads).await;
+        setup.calls.next().await.say(302, &[], "eve's");
+        assert_eq!(read(eve).await.text, "eve's");
+    });
+}
+
+type Headers<'h> = &'h [(&'h str, &'h str)];
+
+/// Whether Bob gets the response to Ada's request, for which he has waited. If he doesn't, he leads next.
+fn shares(
+    identity: &Identity,
+    [ada, bob]: [Headers; 2],
+    status: u16,
+    says: Headers,
+    page: &[u8],
+) -> bool {
+    let mut setup = Setup::new(|layer| layer.identity(identity.clone()));
+    run(async {
+        let _ada = setup.send(request("GET", "/blog/tea", ada, ""), Step::Leads).await;
+        let mut bob = setup.send(request("GET", "/blog/tea", bob, ""), Step::Waits).await;
+        setup.calls.next().await.say(status, says, page.to_vec());
+        tokio::select! {
+            answered = &mut bob => answered.unwrap().is_ok(),
+            _ = setup.step() => false,
+        }
+    })
+}
+
+#[test]
+fn what_browsers_and_gateways_add_counts_if_the_response_says_so() {
+    let agents = ("user-agent", "Firefox", "Chrome");
+    let referrers = ("referer", "https://a.example/", "https://b.example/");
+    let rays = ("cf-ray", "1", "2");
+    let types = ("accept", "text/html,*/*;q=0.8", "text/html,image/avif");
+    let codings = ("accept-encoding", "gzip, br, zstd", "gzip, br");
+    let weights = ("accept-language", "en-US,en;q=0.9", "en-US,en;q=0.5");
+    let fallbacks = ("accept-language", "fr-CH,de;q=0.9", "fr-CH,en;q=0.9");
+    let by_language = ("vary", "Accept-Language");
+    let cases: [(_, u16, Headers, bool); 20] = [
+        (agents, 200, &[], true),
+        (agents, 404, &[], true),
+        (agents, 200, &[("vary", "Referer")], true),
+        (agents, 200, &[("vary", "Accept-Encoding, User-Agent")], false),
+        (agents, 403, &[], false),
+        (referrers, 200, &[], true),
+        (referrers, 302, &[("location", "https://a.example/")], false),
+        (rays, 200, &[], true),
+        (rays, 301, &[("location", "/b")], true),
+        (rays, 429, &[], false),
+        (types, 200, &[("content-type", "text/html; charset=utf-8")], true),
+        (types, 200, &[("content-type", "text/html"), ("vary", "Accept")], false),
+        (types, 200, &[("content-type", "application/json")], false),
+        (codings, 200, &[("content-encoding", "br"), ("vary", "Accept-Encoding")], true),
+        (codings, 200, &[("content-encoding", "zstd")], false),
+        (weights, 200, &[by_language], true),
+        (fallbacks, 200, &[], true),
+        (fallbacks, 200, &[by_language], false),
+        (fallbacks, 200, &[by_language, ("content-language", "fr")], true),
+        (fallbacks, 200, &[("content-language", "de")], false),
+    ];
+    for ((name, ada, bob), status, says, expected) in cases {
+        let visitors: [Headers; 2] = [&[(name, ada)], &[(name, bob)]];
+        let is_shared = shares(&Identity::default(), visitors, status, says, b"");
+        assert_eq!(is_shared, expected, "{name} {status} {says:?}");
+    }
+}
+
+/// They stand beside headers that don't count.
+#[test]
+fn a_gateways_word_on_who_asks_counts() {
+    let mut setup = Setup::new(|layer| layer);
+    run(async {
+        for name in
+            ["cf-access-jwt-assertion", "x-amzn-oidc-data", "sec-username", "x-forwarded-user"]
+        {
+            for user in ["ada", "bob"] {
+                drop(setup.send(request("GET", "/a", &[(name, user)], ""), Step::Leads).await);
             }
-            setup.calls.next().await.say(302, &[], "eve's");
-            assert_eq!(read(eve).await.text, "eve's");
+        }
+    });
+}
+
+#[test]
+fn if_vary_parts_those_who_wait_one_of_each_group_goes_on() {
+    const AGENTS: [&str; 6] = ["a", "a", "b", "b", "c", "c"];
+    let mut setup = Setup::new(|layer| layer);
+    run(async {
+        let mut all = Vec::new();
+        for (number, agent) in AGENTS.into_iter().enumerate() {
+            let headers = [("user-agent", agent), ("referer", &*number.to_string())];
+            let step = if number == 0 { Step::Leads } else { Step::Waits };
+            all.push(setup.send(request("GET", "/a", &headers, ""), step).await);
+        }
+        for _ in 0..3 {
+            let call = setup.calls.next().await;
+            let agent = call.head.headers["user-agent"].as_bytes().to_vec();
+            let is_first = agent == b"a";
+            call.say(200, &[("vary", "User-Agent")], agent);
+            for _ in 0..if is_first { 4 } else { 0 } {
+                setup.step().await;
+            }
+        }
+        for (answered, agent) in all.into_iter().zip(AGENTS) {
+            assert_eq!(read(answered).await.text, agent);
+        }
+        assert!(setup.calls.is_empty());
+    });
+}
+
+#[test]
+fn what_is_ignored_counts_unless_the_server_says_that_its_page_is_for_all() {
+    let mut identity = Identity::default();
+    identity.ignore_cookie("sid");
+    identity.ignore("x-auth-token".parse().unwrap()).unwrap();
+    let cases: [(Headers, bool); 6] = [
+        (&[], false),
+        (&[("cache-control", "max-age=60")], false),
+        (&[("cache-control", "public, max-age=0")], false),
+        (&[("cache-control", "public, max-age=60"), ("vary", "Cookie, X-Auth-Token")], false),
+        (&[("cache-control", "public")], true),
+        (&[("cache-control", "max-age=0, s-maxage=60")], true),
+    ];
+    for (says, expected) in cases {
+        for name in ["cookie", "x-auth-token"] {
+            let (ada, bob): (Headers, Headers) = (&[(name, "sid=ada")], &[(name, "sid=bob")]);
+            for visitors in [[ada, bob], [ada, &[]], [&[], bob]] {
+                assert_eq!(
+                    shares(&identity, visitors, 200, says, b""),
+                    expected,
+                    "{visitors:?} {says:?}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn a_public_page_is_shared_against_no_store_and_against_nothing_else() {
+    const FORM: &[u8] = br#"<input type="hidden" name="idempotency_key" value="4f2c81">"#;
+    let zipped = |page| {
+        let mut zipping = GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        zipping.write_all(page).unwrap();
+        zipping.finish().unwrap()
+    };
+    let mut identity = Identity::default();
+    identity.public("/blog/*");
+    let no_store = ("cache-control", "no-store, no-cache, must-revalidate");
+    let gzip = ("content-encoding", "gzip");
+    let cases: [(u16, Headers, &[u8], bool); 11] = [
+        (200, &[], b"tea", true),
+        (200, &[no_store], b"tea", true),
+        (200, &[no_store, gzip], &zipped(b"tea"), true),
+        (200, &[no_store], FORM, false),
+        (200, &[], FORM, false),
+        (200, &[no_store, gzip], &zipped(FORM), false),
+        (200, &[no_store, ("content-encoding", "br")], b"tea", false),
+        (200, &[no_store, ("set-cookie", "PHPSESSID=new")], b"tea", false),
+        (200, &[no_store, ("vary", "Cookie")], b"tea", false),
+        (200, &[("cache-control", "no-store, private")], b"tea", false),
+        (302, &[no_store, ("location", "/login")], b"", false),
+    ];
+    let visitors = ["PHPSESSID=1; OptanonConsent=a", "PHPSESSID=2; OptanonConsent=b"]
+        .map(|cookies| [("cookie", cookies), ("accept-encoding", "gzip, br")]);
+    for (status, says, page, expected) in cases {
+        let is_shared = shares(&identity, [&visitors[0], &visitors[1]], status, says, page);
+        assert_eq!(is_shared, expected, "{status} {says:?} {}", page.escape_ascii());
+    }
+}
+
+#[test]
+fn a_login_counts_on_public_pages_and_a_session_on_all_others() {
+    let mut identity = Identity::default();
+    identity.public("/blog/*");
+    let mut setup = Setup::new(|layer| layer.identity(identity));
+    run(async {
+        for (url, name) in
+            [("/blog/tea", "logged_in"), ("/basket", "PHPSESSID"), ("/blog/../basket", "PHPSESSID")]
+        {
+            for user in ["ada", "bob"] {
+                drop(setup.send(visit(url, &format!("{name}={user}")), Step::Leads).await);
+            }
+        }
+    });
+}
+
+/// The response can't part them any more: both orders would be one.
+#[test]
+fn orders_of_two_sessions_arent_merged_though_pages_ignore_their_cookie() {
+    let mut identity = Identity::default();
+    identity.ignore_cookie("sid");
+    identity.coalesce([http::Method::POST]);
+    let mut setup = Setup::new(|layer| layer.identity(identity));
+    run(async {
+        for cookie in ["sid=ada", "sid=bob"] {
+            drop(
+                setup.send(request("POST", "/a", &[("cookie", cookie)], "tea"), Step::Leads).await,
+            );
         }
     });
 }

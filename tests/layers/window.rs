@@ -67,17 +67,40 @@ fn a_window_is_over_in_time() {
     });
 }
 
+/// A write elsewhere doesn't end what the server has called fresh.
 #[test]
 fn a_write_ends_what_was_kept() {
+    let fresh = [("cache-control", "max-age=600")];
+    for (headers, written, step) in
+        [(&[][..], "/b", Step::Leads), (&fresh, "/a", Step::Leads), (&fresh, "/b", Step::Replays)]
+    {
+        let mut setup = Setup::new(|layer| layer.window(LONG));
+        run(async {
+            let first = setup.send(get("/a"), Step::Leads).await;
+            setup.calls.next().await.say(200, headers, "old");
+            read(first).await;
+            let write = send(&setup.service, request("DELETE", written, &[], ""));
+            setup.calls.next().await.say(204, &[], "");
+            read(write).await;
+            drop(setup.send(get("/a"), step).await);
+        });
+    }
+}
+
+#[test]
+fn each_variant_is_kept_for_its_own_clients() {
     let mut setup = Setup::new(|layer| layer.window(LONG));
     run(async {
-        let first = setup.send(get("/a"), Step::Leads).await;
-        setup.calls.next().await.say(200, &[], "old");
-        read(first).await;
-        let write = send(&setup.service, request("DELETE", "/a", &[], ""));
-        setup.calls.next().await.say(204, &[], "");
-        read(write).await;
-        drop(setup.send(get("/a"), Step::Leads).await);
+        for step in [Step::Leads, Step::Replays] {
+            for agent in ["phone", "desktop"] {
+                let sent =
+                    setup.send(request("GET", "/a", &[("user-agent", agent)], ""), step).await;
+                if step == Step::Leads {
+                    setup.calls.next().await.say(200, &[("vary", "User-Agent")], agent);
+                }
+                assert_eq!(read(sent).await.text, agent);
+            }
+        }
     });
 }
 

@@ -500,6 +500,34 @@ fn customers_have_their_own_keys_though_pages_ignore_their_cookie() {
     assert_eq!(order(&proxy, "1", ["session=ada; _ga=2", ""]), "replayed");
 }
 
+/// That of `WordPress` ends in a hash of the site's address.
+#[test]
+fn the_cookie_may_be_named_by_its_beginning() {
+    let proxy = Proxy::before(&shop(), &["--caller-cookie", "logged_in_*"]);
+    for (cookies, role) in [
+        ("logged_in_5c01=ada; theme=dark", "led"),
+        ("logged_in_5c01=bob; theme=dark", "led"),
+        ("logged_in_5c01=ada; theme=light", "replayed"),
+    ] {
+        assert_eq!(order(&proxy, "1", [cookies, ""]), role, "{cookies}");
+    }
+}
+
+#[test]
+fn a_badge_has_same_site_and_over_https_is_secure() {
+    let proxy = Proxy::before(&shop(), &[]);
+    order(&proxy, "1", ["", ""]);
+    for (name, value, end) in [
+        ("x-forwarded-proto", "http", "; SameSite=Lax"),
+        ("x-forwarded-proto", "https", "; SameSite=Lax; Secure"),
+        ("forwarded", "for=192.0.2.1;proto=https", "; SameSite=Lax; Secure"),
+    ] {
+        let reply = send(Request::get(proxy.url("/")).header(name, value), ["", "sid=a"]);
+        let badge = reply.headers.get_all("set-cookie").iter().next_back().unwrap();
+        assert!(badge.to_str().unwrap().ends_with(end), "{badge:?}");
+    }
+}
+
 #[test]
 fn a_late_answer_brings_no_earlier_badge_back() {
     let backend = shop();

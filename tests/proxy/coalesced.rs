@@ -166,18 +166,16 @@ fn clients_are_told_apart_by_their_address_if_that_counts() {
 }
 
 #[test]
-fn past_its_wait_a_request_asks_alone() {
+fn past_its_wait_a_request_asks_again() {
     let backend = Backend::held();
     let proxy = Proxy::before(&backend, &["--wait-ms", "100"]);
     let url = proxy.url("/");
     let clients = crowd(2, move |_| get(&url));
     // One leads, the other joins; then, the backend still held, it is there too.
     backend.wait_for(2);
-    assert_eq!(proxy.steps(3), (1, 1, 0, 1));
-    backend.release();
-    let replies = all(clients);
-    assert_eq!((roles(&replies, "led"), roles(&replies, "alone")), (1, 1));
-    assert!(replies.iter().all(|reply| reply.status == 200));
+    assert_eq!(proxy.steps(3), (2, 1, 0, 0));
+    backend.let_pass(1);
+    assert!(all(clients).iter().all(|reply| reply.header("x-number") == "1"));
 }
 
 #[test]
@@ -346,22 +344,23 @@ fn a_response_whose_cookie_cant_be_read_is_not_shared() {
 }
 
 #[test]
-fn a_response_that_varies_on_an_ignored_header_is_not_shared() {
-    let backend = Backend::start(|nth, _| {
-        let mut response = text(StatusCode::OK, nth.to_string());
-        response.headers_mut().insert("vary", "Accept, X-Colour".parse().unwrap());
-        response
-    });
-    for (flags, reached) in [(&[][..], 1), (&["--ignore-header", "x-colour"][..], 2)] {
-        let before = backend.seen();
+fn an_ignored_header_counts_if_the_response_varies_on_it() {
+    for (vary, reached) in [("Accept", 1), ("Accept, X-Colour", 2)] {
+        let backend = Backend::start(move |nth, _| {
+            let mut response = text(StatusCode::OK, nth.to_string());
+            response.headers_mut().insert("vary", vary.parse().unwrap());
+            response.headers_mut().insert("cache-control", "public".parse().unwrap());
+            response
+        });
         backend.hold();
-        let proxy = Proxy::before(&backend, flags);
+        let proxy = Proxy::before(&backend, &["--ignore-header", "x-colour"]);
         let url = proxy.url("/");
-        let clients = crowd(2, move |_| get(&url));
+        let clients =
+            crowd(2, move |it| ask(Request::get(&url).header("x-colour", it).body(()).unwrap()));
         assert_eq!(proxy.steps(2), (1, 1, 0, 0));
         backend.release();
         all(clients);
-        assert_eq!(backend.seen() - before, reached, "flags: {flags:?}");
+        assert_eq!(backend.seen(), reached, "{vary}");
     }
 }
 

@@ -176,17 +176,25 @@ impl Proxy {
     }
 
     /// Without flags that say otherwise no time limit of its own comes before [`LIMIT`].
-    fn spawn(variable: Option<(&str, &str)>, flags: &[&str]) -> Self {
+    pub fn spawn(variable: Option<(&str, &str)>, flags: &[&str]) -> Self {
         Self::run(command(&[]).envs(variable), flags)
     }
 
+    /// One that logs only what its flags ask for.
+    pub fn quiet(flags: &[&str]) -> Self {
+        Self::spawn(Some(("RUST_LOG", "info")), flags)
+    }
+
     fn run(program: &mut Command, flags: &[&str]) -> Self {
-        let long = ["--wait-ms", "600000", "--backend-timeout-ms", "600000"];
+        if !program.get_envs().any(|(name, value)| name == "RUST_LOG" && value.is_some()) {
+            program.env("RUST_LOG", "onceflight=trace");
+        }
+        let long =
+            ["--wait-ms", "600000", "--backend-timeout-ms", "600000", "--restart-wait-ms", "0"];
         let mut child = program
             .args(["proxy", "--listen", "127.0.0.1:0", "--verbose"])
             .args(long)
             .args(flags)
-            .env("RUST_LOG", "onceflight=trace")
             .spawn()
             .expect("the proxy runs");
         let stderr = BufReader::new(child.stderr.take().unwrap());
@@ -202,6 +210,10 @@ impl Proxy {
         let mut told = |what: &str| {
             let mut line = String::new();
             stdout.read_line(&mut line).unwrap();
+            if flags.contains(&"json") {
+                let object: serde_json::Value = serde_json::from_str(&line).expect("JSON");
+                line = object["message"].as_str().unwrap().into();
+            }
             line.strip_prefix(what).expect(what).trim_end().to_owned()
         };
         let address = told("listening on ");

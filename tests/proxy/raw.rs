@@ -178,7 +178,6 @@ fn what_is_no_request_is_400() {
         "GET /\r\n\r\n",
         "GET / HTTP/1.1\r\n\r\n",
         "GET / HTTP/2.0\r\nhost: x\r\n\r\n",
-        "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
         "GET  / HTTP/1.1\r\nhost: x\r\n\r\n",
         "GET x HTTP/1.1\r\nhost: x\r\n\r\n",
         "GET http://user@x/ HTTP/1.1\r\nhost: x\r\n\r\n",

@@ -1,18 +1,45 @@
 //! What is logged: on stderr, a line each, with its time, as text or as JSON.
 
 use std::io::{self, Write};
+use std::net::SocketAddr;
+use std::panic;
 use std::time::SystemTime;
 
 use env_logger::fmt::Formatter;
-use log::Record;
 use log::kv::{Error, Key, Value, VisitSource};
+use log::{Level, Record};
 use serde_json::Map;
 
-/// From here on the log is written. `RUST_LOG` chooses more finely than `verbose`.
-pub fn start(verbose: bool, json: bool) {
+/// From here on the log is written. `RUST_LOG` chooses more finely than `verbose`. `explains`: why requests weren't joined.
+pub fn start(verbose: bool, explains: bool, json: bool) {
     let usual = if verbose { "debug" } else { "info" };
     let choice = env_logger::Env::default().default_filter_or(usual);
-    env_logger::Builder::from_env(choice).format(if json { write_json } else { write_text }).init();
+    let mut log = env_logger::Builder::from_env(choice);
+    if explains {
+        log.filter_module("onceflight::apart", log::LevelFilter::Debug);
+    }
+    log.format(if json { write_json } else { write_text }).init();
+    if json {
+        panic::set_hook(Box::new(|panic| log::error!("{panic}")));
+    }
+}
+
+/// Says on stdout where something listens, whatever is logged: programs read that.
+pub fn announce(what: &str, address: SocketAddr, json: bool) -> io::Result<()> {
+    let mut stdout = io::stdout();
+    if json {
+        let mut object = entry(Level::Info, format!("{what} {address}"));
+        object.insert("address".into(), address.to_string().into());
+        writeln!(stdout, "{}", serde_json::Value::Object(object))?;
+    } else {
+        writeln!(stdout, "{what} {address}")?;
+    }
+    stdout.flush()
+}
+
+/// Says as JSON why the program ends, whether the log has started or not.
+pub fn fail(why: String) {
+    let _ = writeln!(io::stderr(), "{}", serde_json::Value::Object(entry(Level::Error, why)));
 }
 
 fn write_text(line: &mut Formatter, record: &Record<'_>) -> io::Result<()> {
@@ -28,13 +55,15 @@ fn write_text(line: &mut Formatter, record: &Record<'_>) -> io::Result<()> {
 }
 
 fn write_json(line: &mut Formatter, record: &Record<'_>) -> io::Result<()> {
-    let mut object = Map::new();
-    let time = humantime::format_rfc3339_millis(SystemTime::now());
-    object.insert("time".into(), time.to_string().into());
-    object.insert("level".into(), record.level().as_str().to_lowercase().into());
-    object.insert("message".into(), record.args().to_string().into());
+    let mut object = entry(record.level(), record.args().to_string());
     object.append(&mut fields(record));
     writeln!(line, "{}", serde_json::Value::Object(object))
+}
+
+fn entry(level: Level, message: String) -> Map<String, serde_json::Value> {
+    let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
+    let all = [("time", time), ("level", level.as_str().to_lowercase()), ("message", message)];
+    all.into_iter().map(|(name, text)| (name.into(), text.into())).collect()
 }
 
 fn fields(record: &Record<'_>) -> Map<String, serde_json::Value> {

@@ -1,4 +1,4 @@
-//! What a write may have changed, by name: a request that begins after it gets no response from before it.
+//! Which of the responses that are kept a write ends, though their server calls them fresh. (`writes.rs` has the rule for all others.)
 //!
 //! | a write to `/cart/items`, by a caller with a cookie or credentials | |
 //! |-|-|

@@ -15,19 +15,18 @@
 use std::any::Any;
 use std::ops::{Deref, DerefMut};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Wake, Waker};
 
 use ::http::{HeaderMap, Response, response};
 use bytes::Bytes;
 use http_body::Frame;
 
+use super::compared::{Compared, FlightKey};
 use super::part::Part;
-use super::places::Resource;
 use super::readers::{FIRST, Kept, Readers};
 use super::sharing::SharedRequest;
-use super::{CoalesceShared, Identity};
-use crate::fingerprint::Fingerprint;
+use super::{CoalesceShared, Identity, Sharing};
 use crate::layers::body::Boxed;
 use crate::layers::{BoxError, Polled};
 use crate::sync::{Mutex, MutexGuard};
@@ -41,12 +40,21 @@ pub(super) type InnerAnswer =
     Pin<Box<dyn Future<Output = Result<Response<Boxed>, InnerFailure>> + Send>>;
 
 pub(super) struct CoalescedFlight {
-    pub key: Fingerprint,
-    pub resource: Resource,
-    pub asked: SharedRequest,
-    /// By which its requests were compared.
-    pub rules: Arc<Identity>,
+    pub sent: SentRequest,
+    /// What may be done with its response, before any reader hears of that.
+    pub sharing: OnceLock<Sharing>,
     state: Mutex<State>,
+}
+
+/// The request that the inner service has got.
+pub(super) struct SentRequest {
+    pub key: FlightKey,
+    pub compared: Arc<Compared>,
+    pub asked: SharedRequest,
+    /// By which it was compared.
+    pub rules: Arc<Identity>,
+    /// How many writes had succeeded before.
+    pub writes: u64,
 }
 
 struct State {
@@ -101,7 +109,7 @@ pub(super) enum ReaderNews {
     Shared(Arc<response::Parts>),
     /// The response is this reader's alone.
     Alone(Response<Boxed>, Role),
-    /// It isn't for sharing: each asks for itself.
+    /// It isn't for this reader, or there is none.
     Apart,
     Failed(InnerFailure),
 }
@@ -130,10 +138,7 @@ impl CoalescedFlight {
     /// With its first reader.
     pub fn new(
         shared: &Arc<CoalesceShared>,
-        key: Fingerprint,
-        resource: Resource,
-        asked: SharedRequest,
-        rules: Arc<Identity>,
+        sent: SentRequest,
         asking: InnerAnswer,
     ) -> (Arc<Self>, FlightReader) {
         let state = State {
@@ -143,7 +148,7 @@ impl CoalescedFlight {
             was_woken: false,
             parcel: None,
         };
-        let flight = Arc::new(Self { key, resource, asked, rules, state: Mutex::new(state) });
+        let flight = Arc::new(Self { sent, sharing: OnceLock::new(), state: Mutex::new(state) });
         let reader = FlightReader {
             shared: Arc::clone(shared),
             flight: Arc::clone(&flight),
@@ -176,6 +181,11 @@ impl CoalescedFlight {
             seat,
             left: None,
         })
+    }
+
+    /// Whether its response has still to come.
+    pub fn is_asking(&self) -> bool {
+        matches!(self.lock().stage, Stage::Asking(_))
     }
 
     /// Of a response that is replayed.
@@ -255,6 +265,10 @@ impl Drop for Polling<'_> {
 }
 
 impl FlightReader {
+    pub(super) fn flight(&self) -> &Arc<CoalescedFlight> {
+        &self.flight
+    }
+
     /// The first thing that a reader waits for.
     pub(super) fn poll_head(&mut self, cx: &mut Context<'_>) -> Poll<ReaderNews> {
         let waker = cx.waker().clone();
@@ -305,12 +319,13 @@ impl FlightReader {
         let len = http_body::Body::size_hint(&body);
         // Nobody reads an empty one to its end.
         let is_over = http_body::Body::is_end_stream(&body);
-        let sharing = self.shared.judge(&self.flight, &head, len.lower());
+        let sharing = self.shared.judge(&self.flight.sent, &head, len.lower());
+        let may = self.flight.sharing.get_or_init(|| sharing).depends.is_ok();
         let (mut body, mut empty, mut mine) = (Some(body), None, None);
         {
             let mut state = self.flight.lock();
             let is_wanted = state.readers.present > 1 || sharing.kept.is_some();
-            if sharing.may && is_wanted && state.readers.takes(len.exact()) {
+            if may && is_wanted && state.readers.takes(len.exact()) {
                 state.head = Some(Arc::clone(&head));
                 state.readers.keeps = sharing.kept;
                 state.stage = if is_over {
@@ -331,12 +346,9 @@ impl FlightReader {
             }
             return ReaderNews::Shared(head);
         };
-        if !sharing.may {
-            self.shared.part(&self.flight);
-        }
-        let role = if sharing.may { Role::Led } else { Role::Bypassed };
+        let role = if may { Role::Led } else { Role::Bypassed };
         let head = Arc::into_inner(head).expect("nobody else has it");
-        self.hand_over(ReaderNews::Alone(Response::from_parts(head, body), role), sharing.may)
+        self.hand_over(ReaderNews::Alone(Response::from_parts(head, body), role), may)
     }
 
     /// What doesn't go to all goes to the first reader. If that has left, it is this one's, provided that it `may` have it.

@@ -3,37 +3,31 @@
 use std::fmt;
 use std::sync::Arc;
 
-use ::http::header::{COOKIE, FORWARDED, HeaderMap, TE, USER_AGENT, VIA};
+use ::http::header::{ACCEPT, ACCEPT_ENCODING, ACCEPT_LANGUAGE, COOKIE, HeaderMap};
 use ::http::request::Parts;
-use ::http::{HeaderName, Method};
+use ::http::{HeaderName, Method, Uri};
 
-use super::super::asked;
-use super::tracking::Names;
+use super::aspects::Aspects;
+use super::compared::Compared;
+use super::names::{self, Counts, NameRules};
+use super::paths::Paths;
 use crate::error::{Error, ErrorKind};
-use crate::fingerprint::{Fingerprint, RequestKey};
+use crate::fingerprint::Fingerprint;
+use crate::http::cookies::is_analytics;
+use crate::layers::asked;
 
-/// Headers that say how a request came here, and not what is asked for.
-const IGNORED: [HeaderName; 10] = [
-    USER_AGENT,
-    VIA,
-    HeaderName::from_static("priority"),
-    HeaderName::from_static("traceparent"),
-    HeaderName::from_static("tracestate"),
-    HeaderName::from_static("x-amzn-trace-id"),
-    HeaderName::from_static("x-correlation-id"),
-    HeaderName::from_static("x-forwarded-for"),
-    HeaderName::from_static("x-real-ip"),
-    HeaderName::from_static("x-request-id"),
-];
-
-/// Decides which requests are identical: those whose method, URL, body and headers are equal.
+/// Decides which requests are identical: those whose method, URL, body and headers are equal, as far as they count.
 ///
-/// Ten headers don't count, because they say how a request came and not what it asks for: `Priority`,
-/// `Traceparent`, `Tracestate`, `User-Agent`, `Via`, `X-Amzn-Trace-Id`, `X-Correlation-Id`, `X-Forwarded-For`,
-/// `X-Real-Ip` and `X-Request-Id`.
+/// | | counts |
+/// |-|-|
+/// | what may say who asks: `Authorization`, cookies, any header that isn't known | always |
+/// | what browsers and gateways add: `User-Agent`, `Referer`, `Sec-Fetch-Site`, `X-Forwarded-For`, ids of traces | if `Vary` names it, and for redirects and refusals |
+/// | `Accept`, `Accept-Language`, `Accept-Encoding` | by the first choice, and wholly if the response may not suit another client |
+/// | what you [ignore](Self::ignore) | unless the response says `Cache-Control: public`, or its page is [`public`](Self::public) |
+/// | parameters of analytics, such as `utm_source` | for redirects and refusals |
+/// | cookies of analytics and load balancers, such as `_ga` | never |
 ///
-/// Neither do cookies and parameters of analytics, such as `_ga`, `_fbp`, `utm_source` and `gclid`. They do if the response has
-/// `Vary: Cookie` or is a redirect, and parameters do in requests that write.
+/// In requests that write, all of this counts, except `User-Agent`, the headers of gateways, and those last cookies.
 ///
 /// ```
 /// use http::HeaderName;
@@ -46,21 +40,15 @@ const IGNORED: [HeaderName; 10] = [
 /// ```
 #[derive(Clone, Debug)]
 pub struct Identity {
-    ignored: Vec<HeaderName>,
-    cookies: Names,
-    parameters: Names,
+    headers: NameRules,
+    cookies: NameRules,
+    parameters: NameRules,
+    public: Paths,
+    ignored_writes: Paths,
     methods: Vec<Method>,
     others: Vec<Other>,
     /// How often a layer's rules were replaced.
     pub(super) generation: u64,
-}
-
-/// What counts of a request's URL and cookies.
-pub(super) struct Counted {
-    /// By which rules. Requests that were compared by others have other keys, also if all of this is equal.
-    rules: (u64, bool),
-    pub url: String,
-    pub cookies: Vec<u8>,
 }
 
 type Bytes = dyn Fn(&Parts) -> Vec<u8> + Send + Sync;
@@ -77,9 +65,11 @@ impl fmt::Debug for Other {
 impl Default for Identity {
     fn default() -> Self {
         Self {
-            ignored: IGNORED.into(),
-            cookies: Names::cookies(),
-            parameters: Names::parameters(),
+            headers: NameRules::default(),
+            cookies: NameRules::default(),
+            parameters: NameRules::default(),
+            public: Paths::default(),
+            ignored_writes: Paths::default(),
             methods: vec![Method::GET, Method::HEAD],
             others: Vec::new(),
             generation: 0,
@@ -88,7 +78,8 @@ impl Default for Identity {
 }
 
 impl Identity {
-    /// This header may differ, too.
+    /// This header may differ, too, if the response is for all. One with `trace`, `span`, `request-id` or `correlation` in its
+    /// name says nothing about who asks, and may differ for any response.
     ///
     /// # Errors
     /// [`Invalid`](ErrorKind::Invalid): it says who asks, or for which variant.
@@ -97,18 +88,18 @@ impl Identity {
             let why = format!("{name} says who asks, or for what, and can't be ignored");
             return Err(Error::new(ErrorKind::Invalid, why));
         }
-        self.ignored.push(name);
+        self.headers.set(name.as_str(), false);
         Ok(())
     }
 
-    /// This header counts, also if it is one of the ten: say `X-Forwarded-For` if the inner service answers some addresses
+    /// This header always counts: say `X-Forwarded-For` if the inner service answers some addresses
     /// otherwise than others. It has to be on the request when that comes to the layer: what the inner service adds isn't
     /// compared. [`add`](Self::add) has that count, too.
     pub fn count(&mut self, name: &HeaderName) {
-        self.ignored.retain(|ignored| ignored != name);
+        self.headers.set(name.as_str(), true);
     }
 
-    /// Cookies of this name don't count. `_ab*` stands for all names that begin with `_ab`.
+    /// Cookies of this name don't count if the response is for all. `_ab*` stands for all names that begin with `_ab`.
     ///
     /// ```
     /// use onceflight::layers::Identity;
@@ -127,7 +118,7 @@ impl Identity {
         self.cookies.set(name, true);
     }
 
-    /// Parameters of this name in the URL's query don't count. `ab_*` stands for all names that begin with `ab_`.
+    /// Parameters of this name in the URL's query don't count if the response is for all. `ab_*` stands for all names that begin with `ab_`.
     pub fn ignore_parameter(&mut self, name: &str) {
         self.parameters.set(name, false);
     }
@@ -137,19 +128,44 @@ impl Identity {
         self.parameters.set(name, true);
     }
 
-    /// The cookies of a request that count, as one line.
-    pub fn counted_cookies(&self, headers: &HeaderMap) -> Vec<u8> {
-        self.cookies.of_cookies(headers)
+    /// The pages at these paths are equal for all, though they say `no-store` or `no-cache`. `*` stands for anything. The
+    /// query counts if `paths` has a `?`.
+    ///
+    /// `PHPSESSID` and the cookies of consent tools don't count there. Other cookies do, unless you ignore them. A response that
+    /// says `private`, sets a cookie, or has an idempotency key in it is never shared. The layer reads all of a page to find that
+    /// out, and asks for it with no other encoding than gzip.
+    ///
+    /// ```
+    /// use onceflight::layers::Identity;
+    ///
+    /// let mut identity = Identity::default();
+    /// identity.public("/blog/*");
+    /// ```
+    pub fn public(&mut self, paths: &str) {
+        self.public.add(paths);
     }
 
-    /// Those on which a response with `Vary: Cookie` may depend, as one line.
-    pub(super) fn varied_cookies(&self, headers: &HeaderMap) -> Vec<u8> {
-        self.cookies.of_varied_cookies(headers)
+    /// Writes to these paths change no page, so requests may still join those from before. `*` stands for anything.
+    ///
+    /// ```
+    /// use onceflight::layers::Identity;
+    ///
+    /// let mut identity = Identity::default();
+    /// identity.ignore_writes("/analytics/*");
+    /// ```
+    pub fn ignore_writes(&mut self, paths: &str) {
+        self.ignored_writes.add(paths);
+    }
+
+    /// The cookies of a request that count, as one line.
+    pub fn counted_cookies(&self, headers: &HeaderMap) -> Vec<u8> {
+        let counted = names::cookies(headers).filter(|it| self.counts_cookie(names::name(it)));
+        counted.collect::<Vec<_>>().join(&b"; "[..])
     }
 
     /// Whether cookies of this name count.
     pub fn counts_cookie(&self, name: &[u8]) -> bool {
-        self.cookies.counts(name)
+        self.cookies.of_cookie(name, false) == Counts::Always
     }
 
     /// Adds what the headers don't say, and an outer layer has found out: such as the user whose client certificate it has
@@ -182,68 +198,104 @@ impl Identity {
         self.methods.contains(method)
     }
 
-    /// All that counts of a request, hashed. It differs from process to process.
+    /// All that counts of a request before its response is known, hashed. It differs from process to process.
     pub fn key(&self, request: &Parts, body: &[u8]) -> Fingerprint {
-        self.hash(request, &self.counted(request, false), body, 0)
+        Compared::new(self, request, body).fingerprint()
+    }
+}
+
+/// For the program `onceflight`, and for nobody else: these may change with every release.
+#[doc(hidden)]
+impl Identity {
+    /// Whether a cookie may tell the callers of keys apart. Pages that are equal for all customers don't make them one.
+    pub fn may_tell_callers(&self, cookie: &[u8]) -> bool {
+        let name = str::from_utf8(cookie).ok();
+        name.is_none_or(|name| self.cookies.of(name) == Some(true) || !is_analytics(name))
     }
 
-    /// What counts of a request's URL and cookies; all, if it is compared `wholly`.
-    pub(super) fn counted(&self, request: &Parts, wholly: bool) -> Counted {
-        let url = asked(&request.uri, &request.extensions).to_string();
-        Counted {
-            rules: (self.generation, wholly),
-            url: if wholly || !request.method.is_safe() {
-                url
-            } else {
-                self.parameters.of_url(url)
-            },
-            cookies: if wholly {
-                self.varied_cookies(&request.headers)
-            } else {
-                self.cookies.of_cookies(&request.headers)
-            },
+    /// Whether a request with this method and URL may change pages.
+    pub fn is_write(&self, method: &Method, uri: &Uri) -> bool {
+        !method.is_safe() && !self.ignored_writes.contains(uri)
+    }
+
+    /// The cookies, parameters and headers of a GET that always count: which of the three each is, its name, and its value.
+    pub fn counted<'r>(&self, request: &'r Parts) -> Vec<(&'static str, &'r [u8], &'r [u8])> {
+        let uri = asked(&request.uri, &request.extensions);
+        let is_public = self.is_public(uri);
+        let cookies = names::cookies(&request.headers)
+            .filter(|cookie| self.of_cookie(cookie, is_public) == Counts::Always)
+            .map(|cookie| ("cookie", names::name(cookie), cookie));
+        let parameters = uri.query().into_iter().flat_map(|query| query.split('&'));
+        let parameters = parameters
+            .filter(|parameter| self.of_parameter(parameter) == Counts::Always)
+            .map(|it| ("parameter", parameter_name(it).as_bytes(), it.as_bytes()));
+        let headers = request.headers.iter();
+        let headers = headers
+            .filter(|(name, _)| *name != COOKIE && self.of_header(name) == Counts::Always)
+            .map(|(name, value)| ("header", name.as_str().as_bytes(), value.as_bytes()));
+        cookies.chain(parameters).chain(headers).collect()
+    }
+}
+
+impl Identity {
+    pub(super) fn is_public(&self, uri: &Uri) -> bool {
+        self.public.contains(uri)
+    }
+
+    /// Whether requests may differ in something that the operator ignores.
+    pub(super) fn ignores_any(&self) -> bool {
+        [&self.headers, &self.cookies, &self.parameters].into_iter().any(NameRules::ignores_any)
+    }
+
+    /// Of `name=value`.
+    pub(super) fn of_cookie(&self, cookie: &[u8], is_public: bool) -> Counts {
+        self.cookies.of_cookie(names::name(cookie), is_public)
+    }
+
+    /// Of `name=value`.
+    pub(super) fn of_parameter(&self, parameter: &str) -> Counts {
+        self.parameters.of_parameter(parameter_name(parameter))
+    }
+
+    pub(super) fn of_header(&self, name: &HeaderName) -> Counts {
+        let counts = self.headers.of(name.as_str());
+        let aspect = match *name {
+            _ if counts == Some(true) => None,
+            ACCEPT => Some(Aspects::TYPES),
+            ACCEPT_LANGUAGE => Some(Aspects::LANGUAGES),
+            ACCEPT_ENCODING => Some(Aspects::CODINGS),
+            _ if always_counts(name) => None,
+            _ => Aspects::of_header(name.as_str()).or_else(|| {
+                let is_id = || IDS.iter().any(|word| name.as_str().contains(word));
+                counts.map(|_| if is_id() { Aspects::ROUTE } else { Aspects::IGNORED_HEADERS })
+            }),
+        };
+        aspect.map_or(Counts::Always, Counts::As)
+    }
+
+    /// What counts beside the request itself. Requests that were compared by other rules are different.
+    pub(super) fn others(&self, request: &Parts) -> Vec<u8> {
+        let mut others = Vec::new();
+        // Blanks around a header's value don't count, and so none of these begins or ends in one.
+        if self.generation > 0 {
+            others.extend_from_slice(self.generation.to_string().as_bytes());
         }
-    }
-
-    /// The key of a request that came after so many changes.
-    pub(super) fn hash(
-        &self,
-        request: &Parts,
-        counted: &Counted,
-        body: &[u8],
-        changes: u64,
-    ) -> Fingerprint {
-        // Blanks around a header's value don't count, and so none of these ends in one.
-        let mut others = format!("{changes} {:?}.", counted.rules).into_bytes();
         for Other(of) in &self.others {
             let other = of(request);
-            others.extend_from_slice(&(other.len() as u64).to_le_bytes());
+            others.extend_from_slice(format!(":{}:", other.len()).as_bytes());
             others.extend_from_slice(&other);
             others.push(b'.');
         }
-        let mut key = RequestKey::new(request.method.as_str(), &counted.url);
-        for (name, value) in &request.headers {
-            if self.counts(name) && name != COOKIE {
-                key.lower_case_header(name.as_str(), value.as_bytes());
-            }
-        }
-        key.lower_case_header(COOKIE.as_str(), &counted.cookies);
-        key.header("", &others).body(body);
-        key.finish()
-    }
-
-    /// Whether requests can differ in a header that a response names in its `Vary`.
-    pub(super) fn counts_by_name(&self, name: &str) -> bool {
-        // A proxy says these itself, after requests were compared.
-        let is_added = |name: &HeaderName| [FORWARDED, TE].contains(name);
-        // `*` is no name, and no request's headers can match it.
-        name.parse().is_ok_and(|name| name != "*" && self.counts(&name) && !is_added(&name))
-    }
-
-    fn counts(&self, name: &HeaderName) -> bool {
-        !self.ignored.contains(name)
+        others
     }
 }
+
+fn parameter_name(parameter: &str) -> &str {
+    parameter.split('=').next().unwrap_or_default()
+}
+
+/// In the names of headers that are new with each request.
+const IDS: [&str; 4] = ["trace", "span", "request-id", "correlation"];
 
 /// `Origin` too: a response says who may read it.
 const ALWAYS: [&str; 7] =

@@ -1,22 +1,40 @@
 //! Coalescing of requests without a key.
+//!
+//! | file | its one idea |
+//! |-|-|
+//! | `identity.rs`, `names.rs`, `aspects.rs`, `paths.rs` | what counts of a request: always, or if the response says so |
+//! | `compared.rs`, `choices.rs` | a request as it is compared |
+//! | `answer.rs` | a request leads, waits, or goes alone |
+//! | `flight.rs`, `readers.rs`, `part.rs` | one response, and all who read it |
+//! | `sharing.rs`, `public.rs` | who may have a response |
+//! | `writes.rs`, `changes.rs` | nobody gets a response from before a write |
+//! | `places.rs` | what is remembered, so that nobody waits in vain |
+//! | `explain.rs` | why requests weren't joined |
 
+mod answer;
+mod aspects;
 pub(super) mod changes;
+mod choices;
+mod compared;
+mod explain;
 mod flight;
 mod identity;
+mod names;
 mod part;
+mod paths;
 mod places;
+mod public;
 mod readers;
 mod sharing;
-mod tracking;
+mod writes;
 
 use std::fmt;
-use std::future::poll_fn;
 use std::mem;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Wake};
 use std::time::{Duration, SystemTime};
 
-use ::http::header::{AGE, UPGRADE};
+use ::http::header::UPGRADE;
 use ::http::request::Parts;
 use ::http::{Request, Response, response};
 use tower_layer::Layer;
@@ -25,32 +43,37 @@ use tower_service::Service;
 pub(super) use flight::FlightReader;
 pub use identity::Identity;
 
-use super::body::{Boxed, Gathered, gather};
 use super::inner::{Inner, take_ready};
 use super::{
-    Answer, Body, HttpBody, Memory, Step, StepObserver, Task, asked, can_be_asked, options,
-    telemetry,
+    Answer, Body, HttpBody, Memory, Step, StepObserver, Task, can_be_asked, options, telemetry,
 };
 use crate::clock;
-use crate::fingerprint::Fingerprint;
 use crate::sync::Mutex;
-use crate::table::{Begin, DedupTable, Role, TryBegin};
-use changes::{asked_for, changed_by};
-use flight::{CoalescedFlight, InnerAnswer, InnerFailure, ReaderNews};
+use crate::table::{DedupTable, TryBegin};
+use answer::answer;
+use aspects::Aspects;
+use compared::FlightKey;
+use explain::LatestFlights;
+use flight::{CoalescedFlight, SentRequest};
 use places::Places;
 use readers::Kept;
-use sharing::{Freshness, SharedRequest, freshness, is_for, is_one_execution, is_shared};
+use sharing::{Freshness, depends, freshness, has_lifetime, is_one_execution};
+use writes::{Write, Writes};
 
 /// Has identical GETs and HEADs that arrive at the same time answered by one: the inner service is asked once, and its
 /// response is streamed to all who wait.
+///
+/// If the response isn't for some of them, as by its `Vary`, one of each group goes on, and the others wait for that one. After a
+/// write has succeeded, no request joins one from before it. The target `onceflight::apart` of the crate `log` says at the level
+/// `debug` why requests weren't joined.
 ///
 /// Clones, and all services made with them, share their requests, also from one runtime to another.
 ///
 /// | option | default |
 /// |-|-|
-/// | [`identity`](Self::identity) | method, URL, body and headers, but for what doesn't change the response |
+/// | [`identity`](Self::identity) | method, URL, body and headers, as far as the response depends on them |
 /// | [`window`](Self::window) | 0: a response is shared with those who wait, and not kept |
-/// | [`apart`](Self::apart) | 2 s |
+/// | [`apart`](Self::apart) | 10 minutes |
 /// | [`patience`](Self::patience) | none: a request waits for as long as it takes |
 /// | [`max_in_flight`](Self::max_in_flight) | 65,536 |
 /// | [`max_body`](Self::max_body), [`memory`](Self::memory) | 16 MiB, 1 GiB |
@@ -89,7 +112,7 @@ impl CoalesceLayer {
         let settings = Settings {
             identity: Identity::default(),
             window: Duration::ZERO,
-            apart: Duration::from_secs(2),
+            apart: Duration::from_secs(600),
             patience: None,
             max_in_flight: 1 << 16,
             max_body: 16 << 20,
@@ -111,8 +134,8 @@ impl CoalesceLayer {
         /// How long a response is replayed after it is complete. Never longer than it is fresh by its own headers
         /// (RFC 9111).
         window: Duration,
-        /// For how long the requests for a resource don't wait for each other after one of its responses couldn't be
-        /// shared.
+        /// After a response that couldn't be shared, requests with its URL and credentials don't wait for each other: until
+        /// one of their responses can be shared, and for so long at most.
         apart: Duration,
         /// Different requests at once that others can join. More go to the inner service by themselves.
         max_in_flight: usize,
@@ -123,8 +146,8 @@ impl CoalesceLayer {
         memory: Memory,
     }
 
-    /// How long a request waits for another's response before it goes to the inner service itself: until this future
-    /// ends, as `|| tokio::time::sleep(Duration::from_secs(30))`.
+    /// How long requests wait for another's response: until this future ends, as `|| tokio::time::sleep(Duration::from_secs(30))`.
+    /// Then one of them goes to the inner service, and all take the response that comes first.
     #[must_use]
     pub fn patience<F: Future<Output = ()> + Send + 'static>(
         self,
@@ -222,20 +245,25 @@ pub(super) struct CoalesceShared {
     settings: Settings,
     identity: Mutex<Arc<Identity>>,
     /// Those that can be joined, and those that are replayed.
-    table: DedupTable<Fingerprint, Arc<CoalescedFlight>>,
+    table: DedupTable<FlightKey, Arc<CoalescedFlight>>,
     places: Places,
+    writes: Writes,
+    latest: LatestFlights,
 }
 
 /// What may be done with a response.
 #[derive(Clone, Copy)]
 struct Sharing {
-    may: bool,
+    /// The aspects in which others have to be equal to get it, or why nobody does.
+    depends: Result<Aspects, &'static str>,
+    /// The server has failed, which says nothing about its next response.
+    is_failure: bool,
     kept: Option<Kept>,
 }
 
 impl CoalesceShared {
     fn new(settings: &Settings) -> Arc<Self> {
-        let table = DedupTable::<Fingerprint, Arc<CoalescedFlight>>::builder()
+        let table = DedupTable::<FlightKey, Arc<CoalescedFlight>>::builder()
             .max_completed(settings.max_in_flight)
             .max_bytes(settings.memory.limit() / 4);
         let table = if settings.window.is_zero() {
@@ -245,7 +273,8 @@ impl CoalesceShared {
         };
         let identity = Mutex::new(Arc::new(settings.identity.clone()));
         let (settings, places) = (settings.clone(), Places::new());
-        Arc::new(Self { settings, identity, table: table.build(), places })
+        let (writes, latest) = Default::default();
+        Arc::new(Self { settings, identity, table: table.build(), places, writes, latest })
     }
 
     fn identity(&self) -> Arc<Identity> {
@@ -253,16 +282,46 @@ impl CoalesceShared {
     }
 
     /// `len` is the least that its body will have.
-    fn judge(&self, flight: &CoalescedFlight, response: &response::Parts, len: u64) -> Sharing {
+    fn judge(&self, sent: &SentRequest, response: &response::Parts, len: u64) -> Sharing {
         let settings = &self.settings;
         let fits = len <= settings.max_body as u64;
-        let for_anybody = fits && is_shared(&flight.rules, response);
-        let may = for_anybody || fits && is_one_execution(&flight.asked, response);
-        let kept = (for_anybody && !settings.window.is_zero()).then(|| {
-            let Freshness { age, left } = freshness(&flight.asked, response, SystemTime::now());
-            Kept { until: clock::after(clock::span(left)), received: clock::now(), age }
+        let depends =
+            if fits { depends(&sent.rules, &sent.compared, response) } else { Err("is too long") };
+        let is_failure = response.status.is_server_error();
+        if !is_failure {
+            self.remember(sent, depends);
+        }
+        let kept = (depends.is_ok() && !settings.window.is_zero()).then(|| {
+            let Freshness { age, left } = freshness(&sent.asked, response, SystemTime::now());
+            let (until, has_lifetime) = (clock::from_now(left), has_lifetime(&response.headers));
+            Kept { until, received: clock::now(), age, has_lifetime }
         });
-        Sharing { may, kept: kept.filter(|kept| kept.until > kept.received) }
+        // Of requests that write, one was executed for all.
+        let is_for_all =
+            sent.asked.writes && depends.is_ok() || fits && is_one_execution(&sent.asked, response);
+        Sharing {
+            depends: if is_for_all { Ok(Aspects::NONE) } else { depends },
+            is_failure,
+            kept: kept.filter(|kept| kept.until > kept.received),
+        }
+    }
+
+    /// So the next requests needn't wait to find out the same.
+    fn remember(&self, sent: &SentRequest, depends: Result<Aspects, &str>) {
+        let (resource, visitor) = (sent.compared.resource(), sent.compared.visitor());
+        if sent.asked.writes {
+            return;
+        }
+        if let Ok(aspects) = depends {
+            self.places.unite(visitor);
+            self.places.learn(resource, aspects);
+        } else {
+            self.places.part(visitor, self.settings.apart);
+            if visitor != resource {
+                // Each session may have a page of its own.
+                self.places.learn(resource, self.places.learned(resource) | Aspects::IGNORED);
+            }
+        }
     }
 
     /// Nobody joins it any more. Called soon after its stage is past asking.
@@ -273,44 +332,20 @@ impl CoalesceShared {
 
     /// Another flight with its key may have taken its place, and stays.
     fn forget(&self, flight: &Arc<CoalescedFlight>) {
-        let _ = self.table.forget_if(&flight.key, |kept| Arc::ptr_eq(kept, flight));
-    }
-
-    /// The requests for its resource don't wait for each other for a while.
-    fn part(&self, flight: &CoalescedFlight) {
-        self.places.part(flight.resource, self.settings.apart);
+        let _ = self.table.forget_if(&flight.sent.key, |kept| Arc::ptr_eq(kept, flight));
     }
 
     /// All of a response is there, and is replayed from now on.
     fn keep(&self, flight: &Arc<CoalescedFlight>, kept: Kept) {
         let fresh = Duration::from_nanos(kept.until.saturating_sub(clock::now()));
         let window = self.settings.window.min(fresh);
-        // Another flight with its key may have begun, and will be kept after it.
-        if let Ok(TryBegin::Lead(lead)) = self.table.try_begin(&flight.key) {
+        let Some(Sharing { depends: Ok(aspects), .. }) = flight.sharing.get() else { return };
+        // Where those look for it who know what it depends on.
+        let key = flight.sent.compared.key(*aspects, flight.sent.key.changes);
+        // Another flight with that key may have begun, and will be kept after it.
+        if let Ok(TryBegin::Lead(lead)) = self.table.try_begin(&key) {
             let _ = lead.complete_for(Arc::clone(flight), window);
         }
-    }
-}
-
-/// While something is written. What began before the write, or during it, isn't joined by requests that come after it.
-struct Write {
-    shared: Arc<CoalesceShared>,
-    changed: Vec<Vec<u8>>,
-}
-
-impl Write {
-    fn new<B>(shared: &Arc<CoalesceShared>, identity: &Identity, request: &Request<B>) -> Self {
-        let uri = asked(request.uri(), request.extensions());
-        let cookies = identity.counted_cookies(request.headers());
-        let changed = changed_by(uri, request.headers(), &cookies);
-        shared.places.changed(&changed);
-        Self { shared: Arc::clone(shared), changed }
-    }
-}
-
-impl Drop for Write {
-    fn drop(&mut self) {
-        self.shared.places.changed(&self.changed);
     }
 }
 
@@ -326,182 +361,18 @@ impl<S: Inner<B>, B: HttpBody> Service<Request<B>> for CoalesceService<S> {
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let method = request.method();
         let identity = self.shared.identity();
-        let write = (!method.is_safe()).then(|| Write::new(&self.shared, &identity, &request));
+        let write = Write::of(&self.shared, &identity, &request);
         let joins = identity.coalesces(method)
             && !request.headers().contains_key(UPGRADE)
             && can_be_asked::<B>();
         if !joins {
             let answer = self.inner.call(request.map(Body::passed));
-            return Box::pin(async move {
-                let _write = write;
-                Ok(answer.await?.map(Body::passed))
-            });
+            return Box::pin(async move { Ok(Write::end(write, answer.await?.map(Body::passed))) });
         }
         let (inner, shared) = (take_ready(&mut self.inner), Arc::clone(&self.shared));
         let span = telemetry::of("coalesce", &request);
-        let answer = async move {
-            let _write = write;
-            answer(&shared, identity, inner, request).await
-        };
+        let answer =
+            async move { Ok(Write::end(write, answer(&shared, identity, inner, request).await?)) };
         Box::pin(telemetry::answering("coalesce", span, answer))
     }
-}
-
-/// Answers a request that may join another.
-async fn answer<S: Inner<B>, B: HttpBody>(
-    shared: &Arc<CoalesceShared>,
-    identity: Arc<Identity>,
-    inner: S,
-    request: Request<B>,
-) -> Result<Response<Body<S::Reply>>, S::Error> {
-    let (head, mut body) = request.into_parts();
-    let mut room = shared.settings.memory.room();
-    let body = match gather(&mut body, shared.settings.max_body, &mut room, |_| {}).await {
-        Gathered::Whole(bytes, None) => bytes,
-        Gathered::Whole(bytes, trailers) => {
-            return alone(shared, inner, head, Body::whole(bytes, trailers)).await;
-        }
-        Gathered::TooLong(start) | Gathered::NoRoom(start) => {
-            return alone(shared, inner, head, Body::begun(start, body).with(room)).await;
-        }
-        Gathered::Broken(error) => return alone(shared, inner, head, Body::broken(error)).await,
-    };
-    let mut counted = identity.counted(&head, false);
-    let resource = shared.places.resource(&counted.url, &head.headers);
-    // Requests that write are written themselves, and may still join each other. Apart, they would be executed twice.
-    let is_safe = head.method.is_safe();
-    if is_safe && shared.places.is_apart(resource, shared.settings.apart) {
-        return alone(shared, inner, head, Body::from(body).with(room)).await;
-    }
-    let changes = if is_safe {
-        let uri = asked(&head.uri, &head.extensions);
-        shared.places.changes(&asked_for(uri, &head.headers, &counted.cookies))
-    } else {
-        0
-    };
-    let mut wholly = is_safe && shared.places.is_apart(resource.wholly(), shared.settings.apart);
-    if wholly {
-        counted = identity.counted(&head, true);
-    }
-    let mut patience = None;
-    loop {
-        let key = identity.hash(&head, &counted, &body, changes);
-        let joined = match shared.table.begin_async(&key).await {
-            Ok(Begin::Lead(lead)) => {
-                shared.settings.observer.tell(Step::Leads, &head);
-                let asked = SharedRequest::of(&head, &identity);
-                let request = Request::from_parts(head, Body::from(body).with(room));
-                let asking = ask(inner, request);
-                let (flight, reader) =
-                    CoalescedFlight::new(shared, key, resource, asked, identity, asking);
-                // What the callers share is the flight: its response comes while they read. So the lead is over before the request is sent.
-                let _ = lead.complete_for(flight, Duration::MAX);
-                return lead_on(reader).await;
-            }
-            Ok(Begin::Shared(flight) | Begin::Replayed(flight)) => flight,
-            Ok(Begin::Bypass) | Err(_) => {
-                return alone(shared, inner, head, Body::from(body).with(room)).await;
-            }
-        };
-        let Some(mut reader) = joined.join(shared) else {
-            shared.forget(&joined);
-            continue;
-        };
-        let kept = joined.kept();
-        let step = if kept.is_some() { Step::Replays } else { Step::Waits };
-        shared.settings.observer.tell(step, &head);
-        let patience =
-            patience.get_or_insert_with(|| shared.settings.patience.as_ref().map(|it| it()));
-        let told = poll_fn(|cx| {
-            let told = reader.poll_head(cx);
-            let is_over = |sleep: &mut Task| sleep.as_mut().poll(cx).is_ready();
-            if told.is_pending() && patience.as_mut().is_some_and(is_over) {
-                *patience = None;
-                // The last one would take the request along that it waits for, and send it again.
-                if !reader.is_last() {
-                    return Poll::Ready(ReaderNews::Apart);
-                }
-            }
-            told
-        });
-        let told = told.await;
-        if !wholly && told.headers().is_some_and(|it| !is_for(&joined.asked, &head, &identity, it))
-        {
-            // What comes next needn't wait to find that out.
-            shared.places.part(resource.wholly(), shared.settings.apart);
-            (wholly, counted) = (true, identity.counted(&head, true));
-            continue;
-        }
-        return match told {
-            ReaderNews::Shared(head) => {
-                let head = response::Parts::clone(&head);
-                let mut response = Response::from_parts(head, Body::shared(reader));
-                if let Some(kept) = kept {
-                    let resident = Duration::from_nanos(clock::now().saturating_sub(kept.received));
-                    response.headers_mut().insert(AGE, (kept.age + resident).as_secs().into());
-                }
-                let role = if kept.is_some() { Role::Replayed } else { Role::Shared };
-                response.extensions_mut().insert(role);
-                Ok(response)
-            }
-            // The one whose request was sent has gone.
-            ReaderNews::Alone(response, role) => Ok(own(response, role)),
-            ReaderNews::Failed(failure) => match failure.downcast() {
-                Ok(error) => Err(*error),
-                Err(_) => alone(shared, inner, head, Body::from(body).with(room)).await,
-            },
-            ReaderNews::Apart => {
-                drop(reader);
-                alone(shared, inner, head, Body::from(body).with(room)).await
-            }
-        };
-    }
-}
-
-/// Has the inner service asked, with its types forgotten: a flight is shared by all services of the layer.
-fn ask<S: Inner<B>, B: HttpBody>(mut inner: S, request: Request<Body<B>>) -> InnerAnswer {
-    let answer = inner.call(request);
-    Box::pin(async move {
-        match answer.await {
-            Ok(response) => Ok(response.map(|body| Box::pin(Body::passed(body)) as Boxed)),
-            Err(error) => Err(Box::new(error) as InnerFailure),
-        }
-    })
-}
-
-/// Waits for the response to the request that was sent.
-async fn lead_on<R, E: 'static>(mut reader: FlightReader) -> Result<Response<Body<R>>, E> {
-    match poll_fn(|cx| reader.poll_head(cx)).await {
-        ReaderNews::Shared(head) => {
-            let head = response::Parts::clone(&head);
-            let mut response = Response::from_parts(head, Body::shared(reader));
-            response.extensions_mut().insert(Role::Led);
-            Ok(response)
-        }
-        ReaderNews::Alone(response, role) => Ok(own(response, role)),
-        ReaderNews::Failed(failure) => {
-            Err(*failure.downcast().expect("it is this service's own error"))
-        }
-        ReaderNews::Apart => unreachable!("the first reader has the response, or an error"),
-    }
-}
-
-/// A response that nobody else has.
-fn own<R>(response: Response<Boxed>, role: Role) -> Response<Body<R>> {
-    let mut response = response.map(Body::boxed);
-    response.extensions_mut().insert(role);
-    response
-}
-
-/// Goes to the inner service for itself only.
-async fn alone<S: Inner<B>, B: HttpBody>(
-    shared: &CoalesceShared,
-    mut inner: S,
-    head: Parts,
-    body: Body<B>,
-) -> Result<Response<Body<S::Reply>>, S::Error> {
-    shared.settings.observer.tell(Step::Alone, &head);
-    let mut response = inner.call(Request::from_parts(head, body)).await?.map(Body::passed);
-    response.extensions_mut().insert(Role::Bypassed);
-    Ok(response)
 }

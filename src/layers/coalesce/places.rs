@@ -1,19 +1,18 @@
-//! What is remembered of resources: how often each was changed, and whether its requests don't wait for each other now.
+//! What is remembered of resources: how often each was changed, what its response depends on, and whether that can be shared.
 //!
 //! A resource has the place of its hash, and may share it with others. Two that share one cost each other a shared response now and
-//! then. Nothing has to be cleaned up, and no lock is taken.
+//! then, or a wait in vain. No response goes to anybody because of what stands here. Nothing has to be cleaned up, and no lock is taken.
 
 use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use ::http::HeaderMap;
-use ::http::header::{HOST, HeaderValue};
-
+use super::aspects::Aspects;
 use crate::clock;
+use crate::fingerprint::Fingerprint;
 use crate::hash::RandomState;
 
-const PLACES: usize = 4096;
+const PLACES: usize = 8192;
 
 pub(super) struct Places {
     all: Box<[Place]>,
@@ -26,16 +25,18 @@ struct Place {
     writes: AtomicU64,
     /// 32 bits of a resource's hash above the milliseconds until which its requests don't wait for each other.
     apart: AtomicU64,
+    /// The same 32 bits above the aspects that its latest response depended on.
+    aspects: AtomicU64,
 }
 
-/// A resource: its URL, hashed.
-#[derive(Clone, Copy, Debug)]
+/// A URL as somebody asks for it, hashed. A member's page is another resource than the guests'.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Resource(u64);
 
 impl Resource {
-    /// The same, where its requests are compared wholly.
-    pub fn wholly(self) -> Self {
-        Self(self.0.rotate_left(32))
+    pub fn of(core: Fingerprint, more: Option<Fingerprint>) -> Self {
+        let half = |hash: Fingerprint| u64::from_le_bytes(hash.as_bytes().as_chunks().0[0]);
+        Self(half(core) ^ more.map_or(0, half))
     }
 }
 
@@ -43,12 +44,6 @@ impl Places {
     pub fn new() -> Self {
         let all = (0..PLACES).map(|_| Place::default()).collect();
         Self { all, hasher: RandomState::new(), start: clock::now() }
-    }
-
-    /// The URL may be without its host.
-    pub fn resource(&self, url: &str, headers: &HeaderMap) -> Resource {
-        let host = headers.get(HOST).map(HeaderValue::as_bytes).unwrap_or_default();
-        Resource(self.hasher.hash_one((host.to_ascii_lowercase(), url)))
     }
 
     fn place(&self, Resource(hash): Resource) -> &Place {
@@ -77,12 +72,35 @@ impl Places {
         self.place(resource).apart.store(tag(resource) | u64::from(until), Relaxed);
     }
 
-    /// Whether that time has still to pass.
+    /// From now on its requests wait for each other again.
+    pub fn unite(&self, resource: Resource) {
+        clear(&self.place(resource).apart, resource);
+    }
+
+    /// From now on its requests are also compared in these aspects.
+    pub fn learn(&self, resource: Resource, aspects: Aspects) {
+        let known = &self.place(resource).aspects;
+        match aspects.without(Aspects::FAVOURITES) {
+            Aspects::NONE => clear(known, resource),
+            Aspects(bits) => known.store(tag(resource) | u64::from(bits), Relaxed),
+        }
+    }
+
+    pub fn learned(&self, resource: Resource) -> Aspects {
+        let known = self.place(resource).aspects.load(Relaxed);
+        // It fits only if the upper bits were this resource's.
+        Aspects(u32::try_from(known ^ tag(resource)).unwrap_or(0))
+    }
+
+    /// Whether it was parted, and that time has still to pass.
     pub fn is_apart(&self, resource: Resource, time: Duration) -> bool {
         let apart = self.place(resource).apart.load(Relaxed);
         let [until, ours] = [apart & LOW, apart & !LOW];
+        if ours != tag(resource) {
+            return false;
+        }
         let left = u32::try_from(until).unwrap_or(0).wrapping_sub(self.now());
-        ours == tag(resource) && left > 0 && Duration::from_millis(left.into()) <= time
+        left > 0 && Duration::from_millis(left.into()) <= time
     }
 
     /// In milliseconds. It begins anew after 49 days; what is left of a mark is never more than its time.
@@ -96,4 +114,11 @@ const LOW: u64 = 0xffff_ffff;
 
 fn tag(Resource(hash): Resource) -> u64 {
     hash & !LOW
+}
+
+/// What is remembered of another resource stays.
+fn clear(known: &AtomicU64, resource: Resource) {
+    if known.load(Relaxed) & !LOW == tag(resource) {
+        known.store(0, Relaxed);
+    }
 }

@@ -65,6 +65,8 @@ pub(super) struct Kept {
     pub received: Moment,
     /// How old it was then.
     pub age: Duration,
+    /// Its server has said for how long it is fresh.
+    pub has_lifetime: bool,
 }
 
 impl Readers {

@@ -5,15 +5,19 @@
 use std::time::{Duration, SystemTime};
 
 use ::http::header::{
-    AGE, AUTHORIZATION, CACHE_CONTROL, COOKIE, DATE, EXPIRES, LOCATION, PRAGMA, SET_COOKIE, VARY,
+    AGE, AUTHORIZATION, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_TYPE, COOKIE,
+    DATE, EXPIRES, LOCATION, PRAGMA, SET_COOKIE, VARY,
 };
 use ::http::request::Parts;
-use ::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, response};
+use ::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, response};
 
 use super::Identity;
-use super::tracking::name;
+use super::aspects::Aspects;
+use super::choices;
+use super::compared::Compared;
+use super::names::{Counts, cookies, name};
+use super::public::PublicPage;
 use crate::http::grpc::judged;
-use crate::layers::asked;
 use crate::layers::body::is_endless;
 use crate::layers::fields::list;
 
@@ -23,69 +27,164 @@ pub(super) struct SharedRequest {
     /// It has credentials.
     authorized: bool,
     /// It may change something, and is coalesced because somebody said so.
-    writes: bool,
+    pub writes: bool,
     /// Of one that writes: the names of its cookies.
     cookies: Vec<Vec<u8>>,
     /// It wants no response that was kept.
     anew: bool,
-    /// All of its URL, and the cookies on which a response may depend.
-    whole: (Uri, Vec<u8>),
 }
 
 impl SharedRequest {
-    pub fn of(request: &Parts, identity: &Identity) -> Self {
+    pub fn of(request: &Parts) -> Self {
         let headers = &request.headers;
         let anew = ["no-cache", "no-store", "max-age", "min-fresh"];
         let writes = !request.method.is_safe();
-        let lines = headers.get_all(COOKIE).into_iter().filter(|_| writes);
-        let cookies = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+        let names = || cookies(headers).map(|cookie| name(cookie).to_vec()).collect();
         Self {
             authorized: headers.contains_key(AUTHORIZATION),
             writes,
-            cookies: cookies.map(|cookie| name(cookie).to_vec()).collect(),
-            whole: (
-                asked(&request.uri, &request.extensions).clone(),
-                identity.varied_cookies(headers),
-            ),
+            cookies: if writes { names() } else { Vec::new() },
             anew: list(headers, &PRAGMA).iter().any(|it| it.eq_ignore_ascii_case("no-cache"))
                 || directives(headers, &CACHE_CONTROL).any(|it| anew.contains(&&*it.name)),
         }
     }
 }
 
-/// May this response go to a request that differs from the one it answers in what doesn't count? A redirect may take the query
-/// along, and `Vary: Cookie` means all cookies but those of analytics. (Of requests that write, one was executed for both.)
-pub(super) fn is_for(
-    this: &SharedRequest,
-    request: &Parts,
+/// The aspects in which another request has to be equal to get this response.
+///
+/// # Errors
+/// Why nobody else gets it, for the log.
+pub(super) fn depends(
     identity: &Identity,
-    response: &HeaderMap,
-) -> bool {
-    let (url, cookies) = &this.whole;
-    this.writes
-        || (!redirects(response) || url == asked(&request.uri, &request.extensions))
-            && (!varies(response) || *cookies == identity.varied_cookies(&request.headers))
-}
-
-fn redirects(response: &HeaderMap) -> bool {
-    response.contains_key(LOCATION)
-}
-
-fn varies(response: &HeaderMap) -> bool {
-    list(response, &VARY).iter().any(|it| it.eq_ignore_ascii_case("cookie"))
-}
-
-/// May those have a response who sent the same request?
-pub(super) fn is_shared(identity: &Identity, response: &response::Parts) -> bool {
+    request: &Compared,
+    response: &response::Parts,
+) -> Result<Aspects, &'static str> {
     let headers = &response.headers;
-    let forbidden = ["private", "no-store", "no-cache"];
-    !response.status.is_informational()
-        && !headers.contains_key(SET_COOKIE)
-        && !is_endless(headers)
-        && !directives(headers, &CACHE_CONTROL)
-            .chain(directives(headers, &CDN_CACHE_CONTROL))
-            .any(|it| forbidden.contains(&&*it.name))
-        && list(headers, &VARY).iter().all(|name| identity.counts_by_name(name))
+    let page = response.extensions.get::<PublicPage>().filter(|_| request.is_public);
+    let turns_away = turns_away(response);
+    let is_vouched_for = page == Some(&PublicPage::WithoutKey) && !turns_away;
+    if response.status.is_informational() || is_endless(headers) {
+        return Err("is a stream");
+    }
+    if headers.contains_key(SET_COOKIE) {
+        return Err("sets a cookie");
+    }
+    if page == Some(&PublicPage::WithKey) {
+        return Err("has an idempotency key in it");
+    }
+    for directive in cache_control(headers) {
+        match &*directive.name {
+            "private" => return Err("says private"),
+            "no-store" if !is_vouched_for => return Err("says no-store"),
+            "no-cache" if !is_vouched_for => return Err("says no-cache"),
+            _ => {}
+        }
+    }
+    let mut aspects = Aspects::FAVOURITES;
+    for name in list(headers, &VARY) {
+        aspects |= varied(identity, &name).ok_or("varies on what can't be compared")?;
+    }
+    if (request.is_public || identity.ignores_any()) && !is_vouched_for && !is_for_all(headers) {
+        aspects |= Aspects::IGNORED | Aspects::CONSENT;
+    }
+    if turns_away {
+        // A redirect may take the query along, or lead back. A refusal may be meant for one robot, or one address.
+        aspects |= Aspects::QUERY | Aspects::IGNORED_PARAMETERS | Aspects::BROWSER;
+        if response.status.is_client_error() {
+            aspects |= Aspects::ROUTE;
+        }
+    }
+    Ok(negotiated(request, response, aspects))
+}
+
+/// Whether it is a redirect or a refusal.
+fn turns_away(response: &response::Parts) -> bool {
+    let is_missing = [StatusCode::NOT_FOUND, StatusCode::GONE].contains(&response.status);
+    response.headers.contains_key(LOCATION) || response.status.is_client_error() && !is_missing
+}
+
+/// What a name in `Vary` stands for. `None`: requests can't be compared in it.
+fn varied(identity: &Identity, name: &str) -> Option<Aspects> {
+    // `*` is no name, and no request's headers can match it.
+    let name = name.parse::<HeaderName>().ok().filter(|name| name != "*")?;
+    match (name.as_str(), identity.of_header(&name)) {
+        // A proxy says these itself, after requests were compared.
+        ("forwarded" | "te", _) | ("x-forwarded-for" | "via", Counts::As(_)) => None,
+        // Frameworks say it of each page that looks into the session, and no page looks at analytics.
+        _ if name == COOKIE => Some(Aspects::IGNORED_COOKIES),
+        (_, Counts::As(aspect)) => Some(aspect),
+        (_, Counts::Always | Counts::Never) => Some(Aspects::NONE),
+    }
+}
+
+/// All who wait have the same favourites. If the server has chosen these, the rest of their lists didn't matter, and otherwise it
+/// did, also if `Vary` doesn't say so.
+fn negotiated(request: &Compared, response: &response::Parts, varied: Aspects) -> Aspects {
+    let said = |name| response.headers.get(name).map(HeaderValue::as_bytes);
+    let favourite = |aspect| choices::favourite(request.list(aspect));
+    let mut aspects = varied.without(Aspects::CODINGS);
+    if said(CONTENT_ENCODING).is_some_and(|coding| !coding.eq_ignore_ascii_case(b"gzip")) {
+        aspects |= Aspects::CODINGS;
+    }
+    let language = favourite(Aspects::LANGUAGES);
+    // `de` answers `de-CH`, and `zh-CN` doesn't answer `zh-TW`.
+    let is_favourite = |said: &[u8]| {
+        said.eq_ignore_ascii_case(language)
+            || !said.contains(&b'-') && choices::speaks(language, said)
+    };
+    if said(CONTENT_LANGUAGE).is_some_and(is_favourite) {
+        aspects = aspects.without(Aspects::LANGUAGES);
+    }
+    let wanted = choices::essence(favourite(Aspects::TYPES));
+    let is_another =
+        |kind| !wanted.is_empty() && !choices::essence(kind).eq_ignore_ascii_case(wanted);
+    if response.status.is_success() && said(CONTENT_TYPE).is_some_and(is_another) {
+        aspects |= Aspects::TYPES;
+    }
+    aspects
+}
+
+/// The aspects for which `ours` can't have the response to `theirs`. That response `depends` on these.
+pub(super) fn obstacles(
+    ours: &Compared,
+    theirs: &Compared,
+    response: &HeaderMap,
+    mut depends: Aspects,
+) -> Aspects {
+    let said = |name| response.get(name).map(HeaderValue::as_bytes);
+    let mut codings = response.get_all(CONTENT_ENCODING).iter();
+    if codings.all(|coding| choices::names(ours.list(Aspects::CODINGS), coding.as_bytes())) {
+        depends = depends.without(Aspects::CODINGS);
+    } else {
+        depends |= Aspects::CODINGS;
+    }
+    if let Some(language) = said(CONTENT_LANGUAGE) {
+        let speaks = |it: &Compared| choices::speaks(it.list(Aspects::LANGUAGES), language);
+        if speaks(theirs) && !speaks(ours) {
+            depends |= Aspects::LANGUAGES;
+        }
+    }
+    ours.differences(theirs) & depends
+}
+
+/// Whether the server says that anybody may have it. Express says `public, max-age=0` of each file, also of somebody's invoice.
+pub(super) fn is_for_all(response: &HeaderMap) -> bool {
+    let time = |name| {
+        let said = cache_control(response).find(|it| it.name == name)?;
+        Some(said.value.and_then(|it| seconds(&it)).unwrap_or(0))
+    };
+    let is_public = cache_control(response).any(|it| it.name == "public");
+    time("s-maxage").is_some_and(|time| time > 0) || is_public && time("max-age") != Some(0)
+}
+
+/// Whether the server has said for how long it may be used.
+pub(super) fn has_lifetime(response: &HeaderMap) -> bool {
+    response.contains_key(EXPIRES)
+        || cache_control(response).any(|it| ["max-age", "s-maxage"].contains(&&*it.name))
+}
+
+fn cache_control(response: &HeaderMap) -> impl Iterator<Item = Directive> + use<> {
+    directives(response, &CACHE_CONTROL).chain(directives(response, &CDN_CACHE_CONTROL))
 }
 
 impl Identity {
@@ -93,15 +192,15 @@ impl Identity {
     /// it, and nobody later. `None`: nobody else gets it.
     ///
     /// If the response depends on what doesn't count of the request, such as analytics in its URL, others are taken to have sent
-    /// something else.
+    /// something else. A [`public`](Self::public) page is taken to have no key in it.
     pub fn shares_for(&self, request: &Parts, response: &response::Parts) -> Option<Duration> {
-        let fresh =
-            || freshness(&SharedRequest::of(request, self), response, SystemTime::now()).left;
-        let [counted, all] = [false, true].map(|wholly| self.counted(request, wholly));
-        let headers = &response.headers;
-        let depends = redirects(headers) && counted.url != all.url
-            || varies(headers) && counted.cookies != all.cookies;
-        (is_shared(self, response) && !depends).then(fresh)
+        let compared = Compared::new(self, request, b"");
+        let mut response = response.clone();
+        response.extensions.insert(PublicPage::WithoutKey);
+        let lists = Aspects::FAVOURITES | Aspects::TYPES | Aspects::LANGUAGES | Aspects::CODINGS;
+        let depends = depends(self, &compared, &response).ok()?.without(lists);
+        let fresh = || freshness(&SharedRequest::of(request), &response, SystemTime::now()).left;
+        (!depends.meets(compared.aspects())).then(fresh)
     }
 }
 
@@ -205,7 +304,7 @@ mod tests {
     fn asked(headers: &[(&str, &str)]) -> SharedRequest {
         let request =
             headers.iter().fold(Request::get("/"), |all, (name, value)| all.header(*name, *value));
-        SharedRequest::of(&request.body(()).unwrap().into_parts().0, &Identity::default())
+        SharedRequest::of(&request.body(()).unwrap().into_parts().0)
     }
 
     fn response(status: u16, headers: &[(&str, &str)]) -> response::Parts {
@@ -236,9 +335,12 @@ mod tests {
             (true, vec![("content-type", "application/x-ndjson")]),
             (false, vec![("vary", "*")]),
             (false, vec![("vary", "Forwarded")]),
-            (false, vec![("vary", "accept, X-Trace")]),
+            (false, vec![("vary", "X-Forwarded-For")]),
+            (true, vec![("vary", "accept, X-Trace")]),
         ] {
-            assert_eq!(shared, is_shared(&identity, &response(200, &headers)), "{headers:?}");
+            let request = Compared::new(&identity, &Request::new(()).into_parts().0, b"");
+            let depends = depends(&identity, &request, &response(200, &headers));
+            assert_eq!(shared, depends.is_ok(), "{headers:?}");
         }
     }
 

@@ -7,8 +7,8 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
 
-/// Without the directory's leave, only its owner may write to a file, whatever the umask.
-const USUAL: u32 = 0o644;
+/// Without the directory's leave, only its owner may read a file, whatever the umask: it has customers' responses.
+const USUAL: u32 = 0o600;
 const OF_GROUP: u32 = 0o060;
 const OF_ALL: u32 = 0o006;
 const WRITE: u32 = 0o222;

@@ -1,7 +1,8 @@
-//! What operators ask, on an address of its own: a page, `/metrics`, and `/healthz`, which is 503 once it stops.
+//! What operators ask, on an address of its own: a page, `/metrics`, `/livez`, and `/healthz`, which is 503 from the signal to stop on.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE};
@@ -9,7 +10,9 @@ use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::Full;
 use onceflight::store::Undecided;
 use serde_json::{Value, json};
+use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 
 use super::metrics::{BOUNDS, Now, ResponseOrigin};
 use super::route::Plan;
@@ -23,6 +26,20 @@ const BUSIEST: usize = 20;
 /// Keys on the page.
 const UNKNOWN: usize = 100;
 
+/// Keys that are counted for the metrics.
+const COUNTED: usize = 1000;
+
+/// How long the metrics wait for the store.
+const COUNTING: Duration = Duration::from_secs(2);
+
+/// The latest count of the keys that wait for a decision. The store has to look for them, and spends a twentieth of its time on
+/// that at most.
+#[derive(Default)]
+struct Count {
+    keys: Option<usize>,
+    next: Option<Instant>,
+}
+
 /// Serves until the process ends.
 pub fn serve(address: &str, plan: Arc<Plan>, server: &Server) -> Result<Server, Failed> {
     let watched = Arc::clone(server.connections());
@@ -30,11 +47,19 @@ pub fn serve(address: &str, plan: Arc<Plan>, server: &Server) -> Result<Server, 
     let connections = Arc::new(Connections::new(ConnectionRoom::For(64), 1));
     Ok(Server::start(listen(address, 1)?, connections, settings, move || {
         let (plan, watched) = (Arc::clone(&plan), Arc::clone(&watched));
+        let count = Arc::<Mutex<Count>>::default();
         move |_, request: Request<Upload>| {
-            let (plan, watched) = (Arc::clone(&plan), Arc::clone(&watched));
+            let (plan, watched, count) =
+                (Arc::clone(&plan), Arc::clone(&watched), Arc::clone(&count));
             async move {
                 match request.uri().path() {
                     "/unknown.json" => content("application/json", unknown(plan).await.to_string()),
+                    "/metrics" => {
+                        let counting = timeout(COUNTING, undecided(Arc::clone(&plan), count));
+                        let undecided = counting.await.ok().flatten();
+                        let text = plan.metrics.text(&Now { undecided, ..now(&plan, &watched) });
+                        content("text/plain; version=0.0.4; charset=utf-8", text)
+                    }
                     path => answer(path, &plan, &watched),
                 }
             }
@@ -55,13 +80,11 @@ fn answer(path: &str, plan: &Plan, clients: &Connections) -> Response<Full<Bytes
             let status = status(plan, &now(plan, clients)).to_string();
             content("application/json", status)
         }
-        "/metrics" => content(
-            "text/plain; version=0.0.4; charset=utf-8",
-            plan.metrics.text(&now(plan, clients)),
-        ),
-        "/healthz" if clients.is_stopping() => text(StatusCode::SERVICE_UNAVAILABLE, "stopping"),
-        "/healthz" => text(StatusCode::OK, "ok"),
-        _ => text(StatusCode::NOT_FOUND, "there are /, /metrics and /healthz"),
+        "/healthz" if plan.is_leaving.load(Relaxed) => {
+            text(StatusCode::SERVICE_UNAVAILABLE, "stopping")
+        }
+        "/healthz" | "/livez" => text(StatusCode::OK, "ok"),
+        _ => text(StatusCode::NOT_FOUND, "there are /, /metrics, /healthz and /livez"),
     }
 }
 
@@ -83,7 +106,23 @@ fn now(plan: &Plan, clients: &Connections) -> Now {
         window_bytes: plan.gets.window_bytes(),
         connections: clients.count(),
         body_bytes: plan.memory.used(),
+        undecided: None,
     }
+}
+
+/// How many keys wait for a decision. A count that takes long goes on, and the next caller gets it.
+async fn undecided(plan: Arc<Plan>, count: Arc<Mutex<Count>>) -> Option<usize> {
+    let mut count = count.lock_owned().await;
+    let counting = spawn_blocking(move || {
+        let began = Instant::now();
+        if count.next.is_none_or(|next| next <= began) {
+            let listed = plan.keys.idempotency().table().undecided(COUNTED);
+            let next = Some(began + began.elapsed() * 20);
+            *count = Count { keys: listed.ok().map(|keys| keys.len()), next };
+        }
+        count.keys
+    });
+    counting.await.ok()?
 }
 
 /// The keys that wait for a decision. Whoever asks for anything else meanwhile doesn't wait for the store.
@@ -121,7 +160,7 @@ fn status(plan: &Plan, now: &Now) -> Value {
     let observed = plan.metrics.observed.lock().clone();
     let observed = observed
         .into_iter()
-        .map(|(route, [join, replay])| json!({ "route": route, "join": join, "replay": replay }));
+        .map(|(route, [join, replay, part])| json!({ "route": route, "join": join, "replay": replay, "part": part }));
     json!({
         "requests": ResponseOrigin::ALL.map(|role| json!([role.name(), roles[role as usize]])),
         "backend": plan.metrics.asked(),

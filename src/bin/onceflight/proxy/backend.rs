@@ -27,12 +27,14 @@ use onceflight::layers::internal::{self, grant, is_endless, preflight};
 use onceflight::layers::{Executed, HttpBody};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tower_service::Service;
 
 use super::download::{BackendFailure, Download, Sending};
-use super::headers::{HopHeaders, end_to_end, signs_in};
+use super::error_page::NoBackend;
+use super::headers::{HopHeaders, end_to_end, is_grpc, signs_in};
 use super::metrics::CoreCounts;
+use super::outage::Outage;
 use super::pool::{BackendPool, Habit};
 use super::problem;
 use crate::origin::{Origin, Sender};
@@ -42,8 +44,12 @@ use crate::server::{Client, Patience};
 pub const KEPT: usize = 512;
 
 /// How many times as long as usual the backend may be silent over a request with a key. Its client was answered long ago, but
-/// a late response is still for whoever asks again.
+/// a late response is still for whoever asks again. It is no more than an hour longer.
 const LATEST: u32 = 120;
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// How long a connection may take to come about.
+const CONNECTING: Duration = Duration::from_secs(30);
 
 /// How long the backend may think about which origins may read a response that isn't its own. That response waits for it.
 const PREFLIGHT: Duration = Duration::from_secs(1);
@@ -73,6 +79,9 @@ pub struct Site {
     /// How many connections each core keeps for later.
     pub kept: usize,
     pub habit: Arc<Habit>,
+    /// It speaks only HTTP/2.
+    pub is_http2: bool,
+    pub outage: Outage,
 }
 
 /// Who asks: in the extensions of a request.
@@ -92,10 +101,11 @@ pub struct Asker {
 pub struct Backend<B> {
     site: Arc<Site>,
     counts: Arc<CoreCounts>,
-    pool: Arc<BackendPool<B>>,
+    /// For HTTP/1.1, and for HTTP/2.
+    pools: [Arc<BackendPool<B>>; 2],
 }
 
-/// One connection.
+/// One connection. It carries one request at a time, also with HTTP/2: so no request waits for a stream that others hold.
 pub struct BackendLine<B> {
     pub sender: Sender<Sending<B>>,
     signs: Arc<Signs>,
@@ -119,7 +129,7 @@ impl<B> Clone for Backend<B> {
         Self {
             site: Arc::clone(&self.site),
             counts: Arc::clone(&self.counts),
-            pool: Arc::clone(&self.pool),
+            pools: self.pools.clone(),
         }
     }
 }
@@ -141,8 +151,8 @@ impl<B: HttpBody> Service<Request<B>> for Backend<B> {
 
 impl<B: HttpBody> Backend<B> {
     pub fn new(site: &Arc<Site>, counts: &Arc<CoreCounts>) -> Self {
-        let pool = Arc::new(BackendPool::new(site.kept, &site.habit));
-        Self { site: Arc::clone(site), counts: Arc::clone(counts), pool }
+        let pools = [(); 2].map(|()| Arc::new(BackendPool::new(site.kept, &site.habit)));
+        Self { site: Arc::clone(site), counts: Arc::clone(counts), pools }
     }
 
     pub async fn answer(&self, request: Request<B>) -> Response<Download<B>> {
@@ -152,6 +162,8 @@ impl<B: HttpBody> Backend<B> {
         let asker = head.extensions.remove::<Asker>();
         let execution = head.extensions.remove::<Execution>();
         let upgrade = head.headers.get(UPGRADE).cloned();
+        let is_call = head.version == Version::HTTP_2 && is_grpc(&head.headers);
+        let is_http2 = is_call || self.site.is_http2 && upgrade.is_none();
         self.address(&mut head, asker.as_ref(), execution.as_ref(), body.is_end_stream());
         // Only the layers ask by themselves, on behalf of a replay.
         let patience = match &asker {
@@ -160,7 +172,8 @@ impl<B: HttpBody> Backend<B> {
         };
         let rewrites = self.site.host.is_some() || !self.site.prefix.is_empty();
         let host = if rewrites { head.headers.get(HOST).cloned() } else { None };
-        let question = Asked { asker, is_keyed: execution.is_some(), upgrade, patience, host };
+        let question =
+            Asked { asker, is_keyed: execution.is_some(), is_http2, upgrade, patience, host };
         let _asking = execution.is_none().then(|| self.counts.asking());
         let body = (!body.is_end_stream()).then_some(body);
         if let Some(body) = &body
@@ -191,7 +204,9 @@ impl<B: HttpBody> Backend<B> {
         let (mut head, ()) = preflight.into_parts();
         self.address(&mut head, None, None, true);
         let patience = self.site.patience.min(PREFLIGHT);
-        let question = Asked { asker: None, is_keyed: false, upgrade: None, patience, host: None };
+        let is_http2 = self.site.is_http2;
+        let question =
+            Asked { asker: None, is_keyed: false, is_http2, upgrade: None, patience, host: None };
         if let Ok(Ok(said)) = timeout(PREFLIGHT, self.exchange(head, None, &question)).await {
             grant(&said, headers);
         }
@@ -246,11 +261,14 @@ impl<B: HttpBody> Backend<B> {
             && asked.upgrade.is_none()
             && [Method::GET, Method::HEAD, Method::OPTIONS].contains(&head.method);
         let habit = &self.site.habit;
-        if let Some(mut line) = self.pool.take(is_safe) {
+        // HTTP/2 says when it closes a connection, so any request may take an old one.
+        if let Some(mut line) = self.pool(asked).take(is_safe || asked.is_http2) {
             let copy = is_safe.then(|| head.clone());
             match self.send(&mut line, head, body, asked).await? {
                 Ok(response) => {
-                    habit.keeps();
+                    if !asked.is_http2 {
+                        habit.keeps();
+                    }
                     return self.receive(response, line, asked);
                 }
                 Err(mut lost) => match (lost.take_message(), copy) {
@@ -266,21 +284,50 @@ impl<B: HttpBody> Backend<B> {
                 },
             }
         }
-        let mut line = self.connect(asked.patience).await?;
-        match self.send(&mut line, head, body, asked).await? {
-            Ok(response) => self.receive(response, line, asked),
-            Err(mut lost) => Err(match lost.take_message() {
-                // As a port does whose server is just starting behind a load balancer.
-                Some(_) => BackendFailure::Unreachable(io::ErrorKind::ConnectionAborted.into()),
-                None => BackendFailure::of(&lost.into_error()),
-            }),
+        let waits = is_safe && asked.asker.is_some() && self.site.outage.is_bridged();
+        // Once more if it is lost, since a restart may have cut it off. Not more often: it may be what ends the backend.
+        let mut copy = waits.then(|| head.clone());
+        loop {
+            let mut line = Box::pin(self.connect(asked, waits)).await?;
+            let failure = match self.send(&mut line, head, body, asked).await? {
+                Ok(response) => return self.receive(response, line, asked),
+                Err(mut lost) => match lost.take_message() {
+                    // As a port does whose server is just starting behind a load balancer.
+                    Some(_) => BackendFailure::Unreachable(io::ErrorKind::ConnectionAborted.into()),
+                    None => BackendFailure::of(&lost.into_error()),
+                },
+            };
+            match (&failure, copy.take()) {
+                (BackendFailure::Closed(_) | BackendFailure::Unreachable(_), Some(copy)) => {
+                    (head, body) = (copy, None);
+                }
+                _ => return Err(failure),
+            }
         }
     }
 
-    async fn connect(&self, patience: Duration) -> Result<BackendLine<B>, BackendFailure> {
-        let connecting = timeout(patience, self.site.origin.connect()).await;
-        let connected = connecting.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        let sender = connected.map_err(BackendFailure::unreachable)?;
+    fn pool(&self, asked: &Asked) -> &Arc<BackendPool<B>> {
+        &self.pools[usize::from(asked.is_http2)]
+    }
+
+    /// `waits`: for a backend that restarts.
+    async fn connect(&self, asked: &Asked, waits: bool) -> Result<BackendLine<B>, BackendFailure> {
+        let Site { origin, outage, .. } = &*self.site;
+        let sender = loop {
+            let connecting = async {
+                if asked.is_http2 { origin.connect_http2().await } else { origin.connect().await }
+            };
+            let connected = timeout(asked.patience.min(CONNECTING), connecting).await;
+            let error = match connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+                Ok(sender) => break sender,
+                Err(error) => error,
+            };
+            match outage.pause(&error).filter(|_| waits) {
+                Some(pause) => sleep(pause).await,
+                None => return Err(BackendFailure::unreachable(error)),
+            }
+        };
+        outage.end();
         Ok(BackendLine {
             sender,
             signs: Arc::default(),
@@ -330,8 +377,9 @@ impl<B: HttpBody> Backend<B> {
             }
             loop {
                 let is_late = asked.is_keyed && late.is_none();
-                let times = if is_late { LATEST } else { 1 };
-                ready!(line.patience.poll(cx, asked.patience.saturating_mul(times)));
+                let usual = asked.patience;
+                let latest = || usual.saturating_mul(LATEST).min(usual.saturating_add(HOUR));
+                ready!(line.patience.poll(cx, if is_late { latest() } else { usual }));
                 match late.take() {
                     Some(late) if asked.is_keyed => late.notify_one(),
                     _ => return Poll::Ready(Err(BackendFailure::Slow)),
@@ -381,8 +429,9 @@ impl<B: HttpBody> Backend<B> {
             head.headers.insert(UPGRADE, protocol);
         }
         // Events come when there are some.
-        let limit = if is_endless(&head.headers) { Duration::MAX } else { self.site.patience };
-        let body = Download::new(body, line, &self.pool, limit);
+        let may_rest = is_endless(&head.headers) || is_grpc(&head.headers);
+        let limit = if may_rest { Duration::MAX } else { self.site.patience };
+        let body = Download::new(body, line, self.pool(asked), limit);
         Ok(Response::from_parts(head, body))
     }
 }
@@ -391,6 +440,7 @@ impl<B: HttpBody> Backend<B> {
 struct Asked {
     asker: Option<Asker>,
     is_keyed: bool,
+    is_http2: bool,
     upgrade: Option<HeaderValue>,
     /// How long the backend may be silent.
     patience: Duration,
@@ -484,7 +534,7 @@ impl BackendFailure {
         let (status, executed) = match self {
             Self::NoFiles(_) => (StatusCode::SERVICE_UNAVAILABLE, Executed::No),
             Self::Unreachable(_) => (StatusCode::BAD_GATEWAY, Executed::No),
-            Self::Broken(_) => (StatusCode::BAD_GATEWAY, Executed::Unknown),
+            Self::Closed(_) | Self::Broken(_) => (StatusCode::BAD_GATEWAY, Executed::Unknown),
             Self::Slow => (StatusCode::GATEWAY_TIMEOUT, Executed::Unknown),
             // Where the next request begins can't be told.
             Self::Cut { is_slow: true } => (StatusCode::REQUEST_TIMEOUT, Executed::Unknown),
@@ -518,6 +568,9 @@ impl BackendFailure {
             crate::server::text(status, self.to_string())
         };
         response.extensions_mut().insert(executed);
+        if !is_keyed && status.is_server_error() {
+            response.extensions_mut().insert(NoBackend);
+        }
         match self {
             Self::NoFiles(_) => {
                 response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));

@@ -28,6 +28,9 @@ use onceflight::layers::internal::{Caller, list};
 use onceflight::layers::{CoalesceLayer, Identity};
 use onceflight::{DedupTable, Fingerprint, Role};
 
+use super::headers::is_https;
+use crate::server::Client;
+
 /// The cookie with the badge. Behind it stands the name of `--caller-cookie`, since others at the same host may have another one.
 const BADGE: &str = "onceflight";
 
@@ -62,13 +65,11 @@ struct Owner {
 }
 
 pub struct Callers {
-    /// `None`: all that count.
+    /// A `*` at its end stands for anything. `None`: all that count.
     cookie: Option<String>,
     /// Says who calls, too.
     header: HeaderName,
     secret: [u8; 16],
-    /// Names the cookies of analytics. Only these never tell customers apart, whatever `--ignore-cookie` adds.
-    usual: Identity,
     forms: Vec<String>,
     doors: Vec<String>,
     /// How long keys are kept.
@@ -86,6 +87,7 @@ pub struct SeenRequest {
     target: Uri,
     writes: bool,
     is_keyed: bool,
+    is_https: bool,
     badges: Option<HeaderValue>,
 }
 
@@ -177,7 +179,6 @@ impl Callers {
             cookie,
             header,
             secret,
-            usual: Identity::default(),
             forms: FORMS.split(' ').chain(own).map(door).collect(),
             doors: DOORS.split(' ').map(door).collect(),
             lately: DedupTable::builder().completed_ttl(LATELY).max_completed(1 << 18).build(),
@@ -191,6 +192,7 @@ impl Callers {
     pub fn see<B>(
         &self,
         request: &mut Request<B>,
+        client: &Client,
         badges: Option<HeaderValue>,
         is_keyed: bool,
         rules: &CoalesceLayer,
@@ -199,7 +201,7 @@ impl Callers {
         if !self.tells(headers) {
             return None;
         }
-        let cookies = headers.get(COOKIE).cloned();
+        let (cookies, is_https) = (headers.get(COOKIE).cloned(), is_https(headers, client));
         if is_keyed {
             self.has_keys.store(true, Relaxed);
             let value = self.value(&pairs(cookies.as_ref()), &rules.identity_now());
@@ -210,7 +212,7 @@ impl Callers {
             }
         }
         let (target, writes) = (request.uri().clone(), !request.method().is_safe());
-        Some(SeenRequest { cookies, target, writes, is_keyed, badges })
+        Some(SeenRequest { cookies, target, writes, is_keyed, is_https, badges })
     }
 
     fn owner(&self, value: Id, badge: Option<&Badge>) -> Owner {
@@ -290,12 +292,14 @@ impl Callers {
         // Without `--caller-cookie` the client keeps it, and a late answer mustn't bring it back after a login.
         let follows = badge.is_some() && self.cookie.is_some();
         let cookie = match (given, taken) {
-            (Some(site), _) if is_door => self.cookie(Badge::draw(None), after, site),
-            (Some(site), _) if follows => self.cookie(badge.clone(), after, site),
+            (Some(site), _) if is_door => self.cookie(Badge::draw(None), after, site, seen),
+            (Some(site), _) if follows => self.cookie(badge.clone(), after, site, seen),
             (Some(site), _) if badge.is_none() && after != before => {
-                self.cookie(self.first(before, seen), after, site)
+                self.cookie(self.first(before, seen), after, site, seen)
             }
-            (None, Some(site)) if after == NOBODY || is_door => self.cookie(None, after, site),
+            (None, Some(site)) if after == NOBODY || is_door => {
+                self.cookie(None, after, site, seen)
+            }
             _ => None,
         };
         if badge.is_none() && taken.is_none() && after != before {
@@ -310,12 +314,21 @@ impl Callers {
 
     /// Gives a client its badge, beside a cookie of the site. With `--caller-cookie` it goes wherever that goes, and lasts as long. `None`: it
     /// is cleared.
-    fn cookie(&self, badge: Option<Badge>, value: Id, site: &HeaderValue) -> Option<HeaderValue> {
+    fn cookie(
+        &self,
+        badge: Option<Badge>,
+        value: Id,
+        site: &HeaderValue,
+        seen: &SeenRequest,
+    ) -> Option<HeaderValue> {
         let lasts = if badge.is_none() { 0 } else { LONGEST };
         let text = badge.map(|badge| Badge { beside: begin(value), ..badge }.write());
         let text = text.unwrap_or_default();
         let (cookie, others) = match &self.cookie {
-            Some(name) => (format!("{BADGE}-{name}={text}; HttpOnly"), &["httponly"][..]),
+            Some(name) => (
+                format!("{BADGE}-{}={text}; HttpOnly", name.trim_end_matches('*')),
+                &["httponly"][..],
+            ),
             None => (
                 format!("{BADGE}={text}; Path=/; HttpOnly; Max-Age={lasts}"),
                 &["httponly", "path", "domain", "expires", "max-age"][..],
@@ -332,6 +345,16 @@ impl Callers {
                 cookie.extend_from_slice(part);
             }
         }
+        let has = |wanted: &[u8]| {
+            let mut parts = site.as_bytes().split(|&byte| byte == b';').skip(1);
+            parts.any(|part| pair(part).0.eq_ignore_ascii_case(wanted))
+        };
+        if !has(b"samesite") {
+            cookie.extend_from_slice(b"; SameSite=Lax");
+        }
+        if seen.is_https && !has(b"secure") {
+            cookie.extend_from_slice(b"; Secure");
+        }
         HeaderValue::from_bytes(&cookie).ok()
     }
 
@@ -339,7 +362,7 @@ impl Callers {
     /// same badge. A short value, such as `guest`, may be that of many.
     fn first(&self, value: Id, seen: &SeenRequest) -> Option<Badge> {
         let is_session = |(name, value): &(&[u8], &[u8])| {
-            self.cookie.as_ref().is_some_and(|it| it.as_bytes() == *name) && value.len() >= 16
+            self.cookie.as_ref().is_some_and(|it| is_named(name, it)) && value.len() >= 16
         };
         let is_session = pairs(seen.cookies.as_ref()).iter().any(is_session);
         let lasts = if seen.is_keyed || is_session { self.ttl } else { LATELY };
@@ -373,14 +396,9 @@ impl Callers {
 
     fn counts(&self, name: &[u8], rules: &Identity) -> bool {
         match &self.cookie {
-            Some(cookie) => cookie.as_bytes() == name,
-            None => self.may_tell(name, rules) && !is_badge(name),
+            Some(cookie) => is_named(name, cookie),
+            None => rules.may_tell_callers(name) && !is_badge(name),
         }
-    }
-
-    /// Pages that are the same for all customers (`--ignore-cookie`) don't make them one.
-    fn may_tell(&self, name: &[u8], rules: &Identity) -> bool {
-        rules.counts_cookie(name) || self.usual.counts_cookie(name)
     }
 
     fn value(&self, cookies: &[(&[u8], &[u8])], rules: &Identity) -> Id {
@@ -430,7 +448,7 @@ impl Callers {
             return;
         }
         let (pairs, rules) = (pairs(cookies), rules.identity_now());
-        let counted = pairs.iter().filter(|(name, _)| self.may_tell(name, &rules));
+        let counted = pairs.iter().filter(|(name, _)| rules.may_tell_callers(name));
         let names: Vec<_> = counted.map(|(name, _)| String::from_utf8_lossy(name)).collect();
         if names.is_empty() || self.was_told.swap(true, Relaxed) {
             return;
@@ -446,6 +464,13 @@ impl Callers {
                  is logged in, customers with the same key get each other's answers"
             ),
         }
+    }
+}
+
+fn is_named(name: &[u8], cookie: &str) -> bool {
+    match cookie.strip_suffix('*') {
+        Some(beginning) => name.starts_with(beginning.as_bytes()),
+        None => name == cookie.as_bytes(),
     }
 }
 

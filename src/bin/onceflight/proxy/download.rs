@@ -28,7 +28,9 @@ pub enum BackendFailure {
     Unreachable(io::Error),
     /// It was silent for too long.
     Slow,
-    /// It closed too early, or what it said isn't HTTP.
+    /// It closed before its response.
+    Closed(String),
+    /// What it said isn't HTTP.
     Broken(String),
     /// The client didn't send all of its request.
     Cut { is_slow: bool },
@@ -49,7 +51,8 @@ impl BackendFailure {
             return Self::Cut { is_slow: is_late(error) };
         }
         let why = error.source().map_or(String::new(), |source| format!(": {source}"));
-        Self::Broken(format!("{error}{why}"))
+        let why = format!("{error}{why}");
+        if error.is_parse() { Self::Broken(why) } else { Self::Closed(why) }
     }
 }
 
@@ -76,7 +79,9 @@ impl fmt::Display for BackendFailure {
             ),
             Self::Unreachable(error) => write!(f, "the backend can't be reached: {error}"),
             Self::Slow => f.write_str("the backend is too slow"),
-            Self::Broken(why) => write!(f, "the backend gave no response: {why}"),
+            Self::Closed(why) | Self::Broken(why) => {
+                write!(f, "the backend gave no response: {why}")
+            }
             Self::Cut { is_slow: true } => f.write_str("the request came too slowly"),
             Self::Cut { is_slow: false } => f.write_str("the request ended too early"),
         }

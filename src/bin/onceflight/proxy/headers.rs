@@ -1,8 +1,8 @@
 //! Headers that a proxy takes out, and those that it puts in.
 
 use http::header::{
-    CONNECTION, CONTENT_LENGTH, COOKIE, HOST, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE,
-    TRANSFER_ENCODING, UPGRADE, VIA,
+    CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, HOST, PROXY_AUTHENTICATE,
+    PROXY_AUTHORIZATION, TE, TRANSFER_ENCODING, UPGRADE, VIA,
 };
 use http::{HeaderMap, HeaderName, HeaderValue};
 use onceflight::layers::internal::list;
@@ -56,6 +56,21 @@ pub fn signs_in(headers: &HeaderMap, name: &HeaderName) -> bool {
         let scheme = member.split(' ').next().unwrap_or_default();
         ["ntlm", "negotiate"].iter().any(|known| scheme.eq_ignore_ascii_case(known))
     })
+}
+
+/// Whether a message is of gRPC itself, which needs HTTP/2. `application/grpc-web` doesn't.
+pub fn is_grpc(headers: &HeaderMap) -> bool {
+    let kind = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
+    matches!(kind.strip_prefix(b"application/grpc"), Some([] | [b'+' | b';', ..]))
+}
+
+/// Whether the client speaks HTTPS, to this proxy or to one in front of it.
+pub fn is_https(headers: &HeaderMap, client: &Client) -> bool {
+    let first = |name| headers.get(name)?.to_str().ok()?.split(',').next();
+    let is_pair = |pair: &str| pair.trim().eq_ignore_ascii_case("proto=https");
+    client.is_secure
+        || first(FORWARDED_PROTO).is_some_and(|scheme| scheme.trim().eq_ignore_ascii_case("https"))
+        || first(FORWARDED).is_some_and(|hop| hop.split(';').any(is_pair))
 }
 
 /// Which headers the backend is told of how a request came.

@@ -6,11 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use http::StatusCode;
 use onceflight::http::Problem;
 use parking_lot::Mutex;
 
 use super::busiest::Busiest;
 use super::download::BackendFailure;
+use super::observe::WOULD;
 
 /// How a response came about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,12 +62,15 @@ pub struct Now {
     pub window_bytes: u64,
     pub connections: usize,
     pub body_bytes: usize,
+    /// Keys that wait for a decision, if the store has said.
+    pub undecided: Option<usize>,
 }
 
 /// The counters of one core. All are written without an order among them.
 #[derive(Default)]
 pub struct CoreCounts {
     roles: [AtomicU64; ResponseOrigin::ALL.len()],
+    statuses: Statuses,
     /// How many took no longer than each bound and longer than the one before; the last has no bound.
     took: [AtomicU64; BOUNDS.len() + 1],
     took_micros: AtomicU64,
@@ -78,6 +83,15 @@ pub struct CoreCounts {
     /// Requests without a key that have no response yet, and those of them that are at the backend.
     unanswered: AtomicU64,
     asking: AtomicU64,
+}
+
+/// Responses by their status, which has three digits.
+struct Statuses([AtomicU64; 1000]);
+
+impl Default for Statuses {
+    fn default() -> Self {
+        Self([const { AtomicU64::new(0) }; 1000])
+    }
 }
 
 /// Something that is counted while it lasts.
@@ -105,7 +119,8 @@ impl CoreCounts {
         During::new(&self.asking)
     }
 
-    pub fn answered(&self, role: ResponseOrigin, after: Duration) {
+    pub fn answered(&self, role: ResponseOrigin, status: StatusCode, after: Duration) {
+        add(&self.statuses.0[usize::from(status.as_u16())]);
         add(&self.roles[role as usize]);
         let micros = u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
         let bucket = BOUNDS.partition_point(|bound| bound * 1000 < micros);
@@ -123,7 +138,7 @@ impl CoreCounts {
             BackendFailure::Cut { .. } => return,
             BackendFailure::NoFiles(_) | BackendFailure::Unreachable(_) => &self.unreachable,
             BackendFailure::Slow => &self.slow,
-            BackendFailure::Broken(_) => &self.broken,
+            BackendFailure::Closed(_) | BackendFailure::Broken(_) => &self.broken,
         };
         log::warn!("{failure}");
         add(count);
@@ -141,8 +156,8 @@ pub struct Metrics {
     problems: Mutex<BTreeMap<&'static str, u64>>,
     /// What was shared or replayed most.
     pub busiest: Busiest,
-    /// By route: requests that `--observe` would have had wait for another, and that it would have replayed.
-    pub observed: Mutex<BTreeMap<String, [u64; 2]>>,
+    /// By route: what `--observe` has found that requests would have done.
+    pub observed: Mutex<BTreeMap<String, [u64; WOULD.len()]>>,
 }
 
 impl Metrics {
@@ -192,6 +207,17 @@ impl Metrics {
         let roles = self.roles();
         let roles = ResponseOrigin::ALL.map(|role| (role.name(), roles[role as usize]));
         family(page, "requests_total", "counter", "Requests answered, by how.", "role", &roles)?;
+        describe(page, "responses_total", "counter", "Requests answered, by status.")?;
+        for status in 100..1000 {
+            let count = self.sum(|counts| &counts.statuses.0[status]);
+            if count > 0 {
+                writeln!(page, "onceflight_responses_total{{status=\"{status}\"}} {count}")?;
+            }
+        }
+        if let Some(keys) = now.undecided {
+            let help = "Keys that wait for a decision: nobody knows whether they were executed.";
+            single(page, "undecided_keys", "gauge", help, keys as u64)?;
+        }
         let problems: Vec<_> =
             self.problems.lock().iter().map(|(&name, &count)| (name, count)).collect();
         family(page, "problems_total", "counter", "Requests refused, by why.", "type", &problems)?;
@@ -231,11 +257,11 @@ impl Metrics {
         if observed.is_empty() {
             return Ok(());
         }
-        let help = "Requests that would have been joined to another, or replayed.";
+        let help = "Requests that would have been joined to another, replayed, or parted by a write to this route.";
         describe(page, "observed_total", "counter", help)?;
         for (route, counts) in &*observed {
             let route = route.replace('\\', r"\\").replace('"', "\\\"");
-            for (would, count) in ["join", "replay"].iter().zip(counts) {
+            for (would, count) in WOULD.iter().zip(counts) {
                 let labels = format!("would=\"{would}\",route=\"{route}\"");
                 writeln!(page, "onceflight_observed_total{{{labels}}} {count}")?;
             }

@@ -3,10 +3,12 @@
 //! | file | its one idea |
 //! |-|-|
 //! | `options.rs`, `help.txt` | the command line |
+//! | `life.rs` | a reload, and the end |
 //! | `route.rs` | what becomes of a request |
 //! | `callers.rs` | who has sent a key, by the cookies |
 //! | `upgrade.rs`, `observe.rs` | those that go past the layers |
 //! | `backend.rs`, `pool.rs`, `download.rs` | asking the backend; its connections; the bodies on the way |
+//! | `outage.rs`, `error_page.rs` | a backend that is away |
 //! | `headers.rs` | what is of one connection; who asks |
 //! | `problem.rs` | the problem documents that the proxy itself writes |
 //! | `metrics.rs`, `busiest.rs`, `admin.rs`, `page.html` | what operators see |
@@ -18,21 +20,26 @@ mod busiest;
 mod callers;
 mod demo;
 mod download;
+mod error_page;
 mod headers;
+mod life;
 mod metrics;
 mod observe;
 mod options;
+mod outage;
 mod pool;
 mod problem;
 mod route;
 mod upgrade;
 
 use std::ffi::OsString;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
+use std::path::Path;
 use std::process::{self, ExitCode};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use http::header::HOST;
 use http::request::Parts;
@@ -48,41 +55,84 @@ use crate::command::{Failed, secret};
 use crate::origin::Origin;
 use crate::server::tls::{self, Certificate};
 use crate::server::{
-    ConnectionRoom, Connections, Server, ServerSettings, Upload, inherited, listen,
+    ConnectionRoom, Connections, Server, ServerSettings, Upload, check_address, inherited, listen,
 };
 use crate::{journal, scope};
 use backend::{KEPT, Site};
 use callers::Callers;
+use error_page::ErrorPage;
 use headers::HopHeaders;
 use metrics::Metrics;
 use observe::Observed;
 use options::ProxyOptions;
+use outage::Outage;
 use route::{Plan, Route};
 
 /// How long a request waits for another's response by default.
 const WAIT: Duration = Duration::from_secs(30);
+
+/// The same for a request without a key. It is longer than a long poll, or the backend would get each one twice.
+const PAGE_WAIT: Duration = Duration::from_secs(60);
 
 /// Told of every step of every request.
 pub type Observer = Arc<dyn Fn(Step, &Parts) + Send + Sync>;
 
 pub fn run(mut arguments: lexopt::Parser) -> Result<ExitCode, Failed> {
     let arguments: Vec<_> = arguments.raw_args()?.collect();
-    let options = ProxyOptions::parse(&arguments)?;
-    journal::start(options.verbose, options.log_json);
+    let ended = ProxyOptions::parse(&arguments).and_then(|options| {
+        journal::start(options.verbose, options.explain, options.log_json);
+        options.warn();
+        if options.check { check(&options) } else { live(&arguments, &options) }
+    });
+    let (why, code) = match &ended {
+        Err(Failed::Usage(why)) => (why.clone(), 2),
+        Err(Failed::Run(why)) => (why.to_string(), 1),
+        Ok(_) | Err(Failed::Help(_)) => return ended,
+    };
+    if !ProxyOptions::wants_json(&arguments) {
+        return ended;
+    }
+    journal::fail(why);
+    Ok(ExitCode::from(code))
+}
+
+/// `--check`: does what a start does, up to listening.
+fn check(options: &ProxyOptions) -> Result<ExitCode, Failed> {
+    let Some(backend) = &options.backend else {
+        return Err(Failed::Usage("--check: there is no --backend".into()));
+    };
+    let [_, for_backend] = certificates(options)?;
+    site(options, backend, for_backend, 1)?;
+    ErrorPage::read(options.error_page.as_ref())?;
+    options.listen.iter().chain(&options.admin).try_for_each(|address| check_address(address))?;
+    secret()?;
+    // A store's file is left for the proxy to make, which may run as another user.
+    let file = options.store.as_ref().and_then(|url| url.strip_prefix("sqlite:")).map(Path::new);
+    let is_new = |file: &Path| {
+        let is_plain = !["?", ":", "//", "\r"].iter().any(|it| file.to_string_lossy().contains(it));
+        is_plain && !file.exists() && Path::new(".").join(file).parent().is_some_and(Path::is_dir)
+    };
+    if !file.is_some_and(is_new) {
+        keys(options)?;
+    }
+    log::info!("the settings are right");
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Serves until a signal ends that.
+fn live(arguments: &[OsString], options: &ProxyOptions) -> Result<ExitCode, Failed> {
     let in_terminal = io::stdin().is_terminal();
     // Before anything is served, so that no signal finds us unprepared.
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
     let demo = if options.backend.is_none() { Some(demo::Demo::start()?) } else { None };
     let exit = options.demo_exit && demo.is_some();
-    let (admin, drain) = (options.admin.clone(), options.drain);
-    let (server, plan) = serve(&options, demo.as_ref())?;
-    let admin =
-        admin.map(|address| admin::serve(&address, Arc::clone(&plan), &server)).transpose()?;
-    writeln!(io::stdout(), "listening on {}", server.address())?;
+    let (server, plan) = serve(options, demo.as_ref())?;
+    let admin = |address: &String| admin::serve(address, Arc::clone(&plan), &server);
+    let admin = options.admin.as_ref().map(admin).transpose()?;
+    journal::announce("listening on", server.address(), options.log_json)?;
     if let Some(admin) = &admin {
-        writeln!(io::stdout(), "admin on {}", admin.address())?;
+        journal::announce("admin on", admin.address(), options.log_json)?;
     }
-    io::stdout().flush()?;
 
     let mut code = ExitCode::SUCCESS;
     if let Some(demo) = &demo {
@@ -101,10 +151,7 @@ pub fn run(mut arguments: lexopt::Parser) -> Result<ExitCode, Failed> {
             if is_end(signal) {
                 break;
             }
-            match reload(&arguments, &plan) {
-                Ok(()) => log::info!("reloaded: the certificate, and which requests are the same"),
-                Err(why) => log::error!("nothing is reloaded: {why}"),
-            }
+            life::reload(arguments, options, &plan);
         }
     }
     thread::spawn(move || {
@@ -112,34 +159,8 @@ pub fn run(mut arguments: lexopt::Parser) -> Result<ExitCode, Failed> {
         log::warn!("stopped by a second signal");
         process::exit(1);
     });
-    let end = Instant::now() + drain;
-    if plan.is_inherited {
-        // The next proxy starts when this one has ended. Until then, somebody has to serve those who come.
-        log::info!("going, when those who are here now have left");
-        // The rest of the time is for the newcomers.
-        server.connections().see_off(drain / 2);
-    }
-    server.connections().stop();
-    log::info!("stopping: what is in flight is finished first");
-    match server.connections().drain(end.saturating_duration_since(Instant::now())) {
-        0 => log::info!("stopped"),
-        left => log::warn!("stopped, with {left} requests still busy"),
-    }
+    life::stop(options, &plan, server.connections());
     Ok(code)
-}
-
-/// Reads all files again. Of the flags, those count anew that say which requests are the same.
-fn reload(arguments: &[OsString], plan: &Plan) -> Result<(), String> {
-    let options = ProxyOptions::parse(arguments).map_err(|failed| match failed {
-        Failed::Help(_) => "it asks for help".into(),
-        Failed::Usage(why) => why,
-        Failed::Run(error) => error.to_string(),
-    })?;
-    if let Some(certificate) = &plan.certificate {
-        certificate.read_again()?;
-    }
-    plan.gets.replace_identity(options.identity);
-    Ok(())
 }
 
 fn serve(options: &ProxyOptions, demo: Option<&demo::Demo>) -> Result<(Server, Arc<Plan>), Failed> {
@@ -147,14 +168,11 @@ fn serve(options: &ProxyOptions, demo: Option<&demo::Demo>) -> Result<(Server, A
     let usual = if demo.is_some() { "127.0.0.1:0" } else { "127.0.0.1:8080" };
     let cores = thread::available_parallelism().map_or(1, usize::from);
     let files = Files::of_process();
-    let site = Arc::new(site(options, &backend, files.others / cores / 2)?);
-    let certificate = match (&options.tls_cert, &options.tls_key) {
-        (Some(certificate), Some(key)) => {
-            Some(Certificate::read(certificate, key).map_err(Failed::Usage)?)
-        }
-        _ => None,
-    };
-    let tls = certificate.clone().map(tls::acceptor).transpose().map_err(Failed::Usage)?;
+    let certificates = certificates(options)?;
+    let [for_clients, for_backend] = certificates.clone();
+    let site = Arc::new(site(options, &backend, for_backend, files.others / cores / 2)?);
+    let tls = for_clients.map(tls::acceptor).transpose().map_err(Failed::Usage)?;
+    let error_page = ErrorPage::read(options.error_page.as_ref())?;
     let idempotency = Arc::new(keys(options)?);
     let inherited = inherited(cores)?;
     let is_inherited = inherited.is_some();
@@ -174,7 +192,7 @@ fn serve(options: &ProxyOptions, demo: Option<&demo::Demo>) -> Result<(Server, A
 
     let metrics = Arc::<Metrics>::default();
     let memory = Memory::new(options.max_body_memory);
-    let wait = options.wait.unwrap_or(WAIT);
+    let wait = options.wait.unwrap_or(PAGE_WAIT);
     let mut gets = CoalesceLayer::new()
         .identity(options.identity.clone())
         .window(options.window)
@@ -218,8 +236,10 @@ fn serve(options: &ProxyOptions, demo: Option<&demo::Demo>) -> Result<(Server, A
         metrics,
         observer,
         observed: spared,
-        certificate,
+        certificates: certificates.into_iter().flatten().collect(),
+        error_page,
         is_inherited,
+        is_leaving: AtomicBool::new(false),
     });
     let settings = ServerSettings { patience: options.client_timeout, tls };
     let server = Server::start(listeners, connections, settings, {
@@ -232,10 +252,28 @@ fn serve(options: &ProxyOptions, demo: Option<&demo::Demo>) -> Result<(Server, A
     Ok((server, plan))
 }
 
+/// For clients, and for the backend.
+fn certificates(options: &ProxyOptions) -> Result<[Option<Arc<Certificate>>; 2], Failed> {
+    let read = |flags, certificate: &Option<String>, key: &Option<String>| {
+        let files = certificate.as_ref().zip(key.as_ref());
+        let read = files.map(|(certificate, key)| Certificate::read(flags, certificate, key));
+        read.transpose().map_err(Failed::Usage)
+    };
+    Ok([
+        read("--tls", &options.tls_cert, &options.tls_key)?,
+        read("--backend", &options.backend_cert, &options.backend_key)?,
+    ])
+}
+
 /// Each core may keep so many connections for later.
-fn site(options: &ProxyOptions, backend: &str, kept: usize) -> Result<Site, Failed> {
+fn site(
+    options: &ProxyOptions,
+    backend: &str,
+    certificate: Option<Arc<Certificate>>,
+    kept: usize,
+) -> Result<Site, Failed> {
     let wrong = |why: String| Failed::Usage(format!("--backend: {why}"));
-    let origin = Origin::new(backend).map_err(wrong)?;
+    let origin = Origin::with_certificate(backend, certificate).map_err(wrong)?;
     if origin.target.query().is_some() {
         return Err(wrong("it can't have a query".into()));
     }
@@ -247,6 +285,8 @@ fn site(options: &ProxyOptions, backend: &str, kept: usize) -> Result<Site, Fail
         told: HopHeaders { forwarded: options.forwarded, via: options.via },
         host: options.backend_host.clone(),
         habit: Arc::default(),
+        is_http2: options.backend_http2,
+        outage: Outage::new(options.restart_wait),
     })
 }
 

@@ -5,34 +5,46 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use http::request::Parts;
-use http::{Request, Response, response};
+use http::{Request, Response, StatusCode, response};
 use onceflight::http::{Idempotency, Keep, Keyed};
 use onceflight::layers::CoalesceLayer;
-use onceflight::layers::internal::{asked_for, changed_by};
 use onceflight::{DedupTable, Fingerprint, Lead, TryBegin};
+use parking_lot::Mutex;
 
 use super::metrics::Metrics;
 
 /// Routes that are told apart; what comes later is counted as one.
 const ROUTES: usize = 200;
 
-/// Counters of changes. Two names that share one cost each other a count now and then.
-const WRITES: usize = 4096;
+/// What a request would have done, or a write. [`WOULD`] has their names.
+const JOIN: usize = 0;
+const REPLAY: usize = 1;
+const PART: usize = 2;
 
-/// Two tables in which nothing is kept but that there was something.
+/// `part`: writes to this route kept so many GETs from joining an earlier one.
+pub const WOULD: [&str; 3] = ["join", "replay", "part"];
+
+/// Tables in which nothing is kept but that there was something.
 pub struct Observed {
     idempotency: Arc<Idempotency>,
     layer: CoalesceLayer,
     window: Duration,
     gets: DedupTable<Fingerprint, ()>,
+    /// The same, if writes didn't matter.
+    without_writes: DedupTable<Fingerprint, ()>,
     keys: DedupTable<Fingerprint, ()>,
-    /// As those of the layer.
-    changes: Box<[AtomicU64]>,
+    /// How many have succeeded, and the route of the latest one.
+    writes: AtomicU64,
+    written: Mutex<String>,
     metrics: Arc<Metrics>,
 }
 
-/// While something is written. A GET joins none that came before the write, or during it.
-pub struct OngoingWrite<'o>(&'o Observed, Vec<Vec<u8>>);
+/// A write, which counts when it is dropped.
+pub struct OngoingWrite<'o> {
+    observed: &'o Observed,
+    /// `None`: it was refused.
+    route: Option<String>,
+}
 
 /// A request that was passed on. Only its response shows whether others may have it.
 pub struct PassedRequest<'o> {
@@ -40,12 +52,13 @@ pub struct PassedRequest<'o> {
     request: Parts,
     keyed: Option<Keyed>,
     place: Place<'o>,
+    without_writes: Option<Place<'o>>,
 }
 
 /// Among those that are the same.
 enum Place<'o> {
     First(Lead<'o, Fingerprint, ()>),
-    /// It would have waited (0), or got a response that was kept (1).
+    /// It would have waited, or got a response that was kept.
     Later(usize),
 }
 
@@ -62,8 +75,10 @@ impl Observed {
             layer,
             window,
             gets: DedupTable::default(),
+            without_writes: DedupTable::default(),
             keys: DedupTable::builder().completed_ttl(ttl).build(),
-            changes: (0..WRITES).map(|_| AtomicU64::new(0)).collect(),
+            writes: AtomicU64::new(0),
+            written: Mutex::default(),
             metrics,
         }
     }
@@ -76,47 +91,28 @@ impl Observed {
         let record =
             keyed.as_ref().map(|it| self.idempotency.records_of(&it.key, &request).remove(0));
         let (request, _) = request.into_parts();
-        let (table, name) = if let Some(record) = record {
-            (&self.keys, Fingerprint::of([record.scope(), record.key()]))
-        } else if self.layer.identity_now().coalesces(&request.method) && !has_body {
-            let names = if request.method.is_safe() {
-                let cookies = self.layer.identity_now().counted_cookies(&request.headers);
-                asked_for(&request.uri, &request.headers, &cookies)
-            } else {
-                Vec::new()
-            };
-            let changes: u64 = names.iter().map(|name| self.changes(name).load(Relaxed)).sum();
-            let identity = self.layer.identity_now().key(&request, b"");
-            (&self.gets, Fingerprint::of([&identity.as_bytes()[..], &changes.to_le_bytes()]))
+        let rules = self.layer.identity_now();
+        let (place, without_writes) = if let Some(record) = record {
+            (Place::of(&self.keys, Fingerprint::of([record.scope(), record.key()]))?, None)
+        } else if rules.coalesces(&request.method) && !has_body {
+            let writes = if request.method.is_safe() { self.writes.load(Relaxed) } else { 0 };
+            let key = rules.key(&request, b"");
+            let name = Fingerprint::of([&key.as_bytes()[..], &writes.to_le_bytes()]);
+            (Place::of(&self.gets, name)?, Place::of(&self.without_writes, key))
         } else {
             return None;
         };
-        let place = match table.try_begin(&name).ok()? {
-            TryBegin::Lead(lead) => Place::First(lead),
-            TryBegin::Follower(_) => Place::Later(0),
-            TryBegin::Replayed(()) => Place::Later(1),
-        };
-        Some(PassedRequest { observed: self, request, keyed, place })
+        Some(PassedRequest { observed: self, request, keyed, place, without_writes })
     }
 
     /// Hold it until the request is answered.
     pub fn write(&self, request: &Parts) -> Option<OngoingWrite<'_>> {
-        (!request.method.is_safe()).then(|| {
-            let cookies = self.layer.identity_now().counted_cookies(&request.headers);
-            let write = OngoingWrite(self, changed_by(&request.uri, &request.headers, &cookies));
-            write.count();
-            write
-        })
+        let is_write = self.layer.identity_now().is_write(&request.method, &request.uri);
+        is_write.then(|| OngoingWrite { observed: self, route: Some(route(request)) })
     }
 
-    fn changes(&self, name: &[u8]) -> &AtomicU64 {
-        let [low, high, ..] = *Fingerprint::of([name]).as_bytes();
-        &self.changes[usize::from(u16::from_le_bytes([low, high])) % WRITES]
-    }
-
-    fn count(&self, request: &Parts, would: usize) {
+    fn count(&self, route: String, would: usize) {
         let mut observed = self.metrics.observed.lock();
-        let route = route(request);
         let route = if observed.len() >= ROUTES && !observed.contains_key(&route) {
             "others".into()
         } else {
@@ -126,30 +122,49 @@ impl Observed {
     }
 }
 
+impl<'o> Place<'o> {
+    fn of(table: &'o DedupTable<Fingerprint, ()>, name: Fingerprint) -> Option<Self> {
+        Some(match table.try_begin(&name).ok()? {
+            TryBegin::Lead(lead) => Self::First(lead),
+            TryBegin::Follower(_) => Self::Later(JOIN),
+            TryBegin::Replayed(()) => Self::Later(REPLAY),
+        })
+    }
+}
+
 impl OngoingWrite<'_> {
-    fn count(&self) {
-        for name in &self.1 {
-            self.0.changes(name).fetch_add(1, Relaxed);
-        }
+    pub fn end(mut self, status: StatusCode) {
+        self.route.take_if(|_| status.is_client_error());
     }
 }
 
 impl Drop for OngoingWrite<'_> {
     fn drop(&mut self) {
-        self.count();
+        if let Some(route) = self.route.take() {
+            *self.observed.written.lock() = route;
+            self.observed.writes.fetch_add(1, Relaxed);
+        }
     }
 }
 
 impl PassedRequest<'_> {
     /// Its response is there. What may be replayed counts from here on.
     pub fn settle(self, response: &response::Parts) {
-        let Self { observed, request, keyed, place } = self;
+        let Self { observed, request, keyed, place, without_writes } = self;
         let is_keyed = keyed.is_some();
         let fresh = observed.layer.identity_now().shares_for(&request, response);
         let is_kept = keyed.is_some_and(|keyed| {
             let response = Response::from_parts(response.clone(), []);
             observed.idempotency.keep_of(&keyed, &response) == Keep::Response
         });
+        match (without_writes, &place) {
+            (Some(Place::First(lead)), _) => drop(lead.cancel()),
+            (Some(Place::Later(_)), Place::First(_)) if fresh.is_some() => {
+                let route = observed.written.lock().clone();
+                observed.count(route, PART);
+            }
+            _ => {}
+        }
         // Nobody overtakes a lead that has no lease.
         let _ = match place {
             Place::First(lead) if is_keyed && is_kept => lead.complete(()).is_ok(),
@@ -159,7 +174,7 @@ impl PassedRequest<'_> {
             },
             Place::Later(would) => {
                 if is_keyed || fresh.is_some() {
-                    observed.count(&request, would);
+                    observed.count(route(&request), would);
                 }
                 true
             }

@@ -1,5 +1,6 @@
 //! What the command line says.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::time::Duration;
 
@@ -15,10 +16,17 @@ use crate::amount::{milliseconds, size, time};
 use crate::command::{self, Failed};
 use crate::text;
 
+/// A reload takes these over, as it does those that begin with `ignore-` or `count-`.
+const RELOADED: [&str; 4] = ["coalesce", "config", "error-page", "public"];
+
 #[allow(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub struct ProxyOptions {
     pub backend: Option<String>,
     pub backend_host: Option<HeaderValue>,
+    pub backend_http2: bool,
+    pub backend_cert: Option<String>,
+    pub backend_key: Option<String>,
+    pub error_page: Option<String>,
     pub listen: Option<String>,
     pub store: Option<String>,
     pub store_file: Option<String>,
@@ -47,10 +55,12 @@ pub struct ProxyOptions {
     pub identity: Identity,
     pub window: Duration,
     pub apart: Duration,
-    /// Without one, requests wait 30 s; with `created_then_ok`, those with a key don't wait.
+    /// Without one, requests wait 60 s, and those with a key 30 s; with `created_then_ok`, those with a key don't wait.
     pub wait: Option<Duration>,
     pub backend_timeout: Duration,
     pub client_timeout: Duration,
+    pub restart_wait: Duration,
+    pub shutdown_delay: Duration,
     pub drain: Duration,
     pub max_body: usize,
     pub max_body_memory: usize,
@@ -59,8 +69,12 @@ pub struct ProxyOptions {
     pub max_connections: Option<usize>,
     pub max_in_flight: usize,
     pub verbose: bool,
+    pub explain: bool,
     pub log_json: bool,
+    pub check: bool,
     pub demo_exit: bool,
+    /// Each flag with its values, as they were written.
+    given: BTreeMap<String, Vec<OsString>>,
 }
 
 impl Default for ProxyOptions {
@@ -68,6 +82,10 @@ impl Default for ProxyOptions {
         Self {
             backend: None,
             backend_host: None,
+            backend_http2: false,
+            backend_cert: None,
+            backend_key: None,
+            error_page: None,
             listen: None,
             store: None,
             store_file: None,
@@ -92,10 +110,12 @@ impl Default for ProxyOptions {
             take_over: false,
             identity: Identity::default(),
             window: Duration::ZERO,
-            apart: Duration::from_secs(2),
+            apart: Duration::from_secs(600),
             wait: None,
-            backend_timeout: Duration::from_secs(30),
+            backend_timeout: Duration::from_secs(600),
             client_timeout: Duration::from_secs(60),
+            restart_wait: Duration::from_secs(10),
+            shutdown_delay: Duration::ZERO,
             drain: Duration::from_secs(30),
             max_body: 16 << 20,
             max_body_memory: 1 << 30,
@@ -103,8 +123,11 @@ impl Default for ProxyOptions {
             max_connections: None,
             max_in_flight: 65536,
             verbose: false,
+            explain: false,
             log_json: false,
+            check: false,
             demo_exit: false,
+            given: BTreeMap::new(),
         }
     }
 }
@@ -123,6 +146,9 @@ impl ProxyOptions {
         }
         if options.tls_cert.is_some() != options.tls_key.is_some() {
             return Err(Failed::Usage("--tls-cert and --tls-key need each other".into()));
+        }
+        if options.backend_cert.is_some() != options.backend_key.is_some() {
+            return Err(Failed::Usage("--backend-cert and --backend-key need each other".into()));
         }
         if options.at_most_once && options.take_over {
             return Err(Failed::Usage("--at-most-once and --take-over are opposites".into()));
@@ -144,6 +170,45 @@ impl ProxyOptions {
         Ok(options)
     }
 
+    /// Whether flags that can't be parsed ask for a log in JSON.
+    pub fn wants_json(arguments: &[OsString]) -> bool {
+        let mut options = Self::default();
+        let _ = options.read(lexopt::Parser::from_args(arguments));
+        options.log_json
+            || arguments.iter().any(|it| it == "--log=json")
+            || arguments.windows(2).any(|pair| pair == ["--log", "json"])
+    }
+
+    /// The flags that differ in `new`, and that a reload doesn't take over.
+    pub fn needs_restart_for(&self, new: &Self) -> Vec<String> {
+        let is_reloaded = |flag: &str| {
+            let is_rule = flag.starts_with("ignore-") || flag.starts_with("count-");
+            is_rule || RELOADED.contains(&flag)
+        };
+        let differs = |flag: &&String| self.given.get(*flag) != new.given.get(*flag);
+        let flags = self.given.keys().chain(new.given.keys()).filter(differs);
+        let flags = flags.filter(|flag| !is_reloaded(flag)).map(String::as_str);
+        // Its URL may come from a file.
+        let flags = flags.chain((self.store != new.store).then_some("store"));
+        let mut flags: Vec<_> = flags.map(|flag| format!("--{flag}")).collect();
+        flags.sort_unstable();
+        flags.dedup();
+        flags
+    }
+
+    /// Says what flags do that could show somebody another's page.
+    pub fn warn(&self) {
+        for flag in ["ignore-cookie", "ignore-header", "ignore-parameter"] {
+            let Some(names) = self.given.get(flag) else { continue };
+            let names: Vec<_> = names.iter().map(|name| name.to_string_lossy()).collect();
+            log::warn!(
+                "--{flag} {}: that may say who asks. Visitors who differ in it share a page only if the backend says \
+                 Cache-Control: public, or --public names the page",
+                names.join(", ")
+            );
+        }
+    }
+
     fn read(&mut self, mut arguments: lexopt::Parser) -> Result<(), Failed> {
         while let Some(argument) = arguments.next()? {
             // Borrowed from the parser, and so said once before its value is taken.
@@ -153,6 +218,11 @@ impl ProxyOptions {
                 Short('v') => "verbose".into(),
                 other => return Err(other.unexpected().into()),
             };
+            let mut ahead = arguments.clone();
+            self.given
+                .entry(flag.clone())
+                .or_default()
+                .extend(ahead.values().into_iter().flatten());
             self.set(&flag, &mut arguments).map_err(|error| match error {
                 Failed::Usage(why) => Failed::Usage(format!("--{flag}: {why}")),
                 other => other,
@@ -195,6 +265,10 @@ impl ProxyOptions {
                 };
                 self.backend_host = Some(host.ok_or_else(wrong)?);
             }
+            "backend-http2" => self.backend_http2 = true,
+            "backend-cert" => self.backend_cert = Some(arguments.value()?.string()?),
+            "backend-key" => self.backend_key = Some(arguments.value()?.string()?),
+            "error-page" => self.error_page = Some(arguments.value()?.string()?),
             "listen" => self.listen = Some(arguments.value()?.string()?),
             "store" => self.store = Some(arguments.value()?.string()?),
             "store-file" => self.store_file = Some(arguments.value()?.string()?),
@@ -209,14 +283,7 @@ impl ProxyOptions {
             "lenient-keys" => self.strict_keys = false,
             "created-then-ok" => self.created_then_ok = true,
             "scope-header" => self.scope_header = arguments.value()?.parse()?,
-            "caller-cookie" => {
-                let name = arguments.value()?.string()?;
-                if name.is_empty() || name.contains(['=', ';', ' ', ',']) {
-                    let wrong = format!("{name:?} isn't a cookie's name, such as sessionid");
-                    return Err(Failed::Usage(wrong));
-                }
-                self.caller_cookie = Some(name);
-            }
+            "caller-cookie" => self.caller_cookie = Some(cookie(arguments.value()?.string()?)?),
             "replay-all" => self.replay_all = true,
             "login-pages" => {
                 // Several, if there are spaces after the commas.
@@ -241,6 +308,8 @@ impl ProxyOptions {
             "count-cookie" => self.identity.count_cookie(&arguments.value()?.string()?),
             "ignore-parameter" => self.identity.ignore_parameter(&arguments.value()?.string()?),
             "count-parameter" => self.identity.count_parameter(&arguments.value()?.string()?),
+            "public" => self.identity.public(&paths(&arguments.value()?.string()?)?),
+            "ignore-writes" => self.identity.ignore_writes(&paths(&arguments.value()?.string()?)?),
             "coalesce" => {
                 // Several, if there are spaces after the commas.
                 let words: Result<Vec<_>, _> = arguments.values()?.map(ValueExt::string).collect();
@@ -255,6 +324,10 @@ impl ProxyOptions {
             "client-timeout-ms" => {
                 self.client_timeout = arguments.value()?.parse_with(milliseconds)?;
             }
+            "restart-wait-ms" => self.restart_wait = arguments.value()?.parse_with(milliseconds)?,
+            "shutdown-delay-ms" => {
+                self.shutdown_delay = arguments.value()?.parse_with(milliseconds)?;
+            }
             "drain-ms" => self.drain = arguments.value()?.parse_with(milliseconds)?,
             "max-body" => self.max_body = arguments.value()?.parse_with(size)?,
             "max-body-memory" => self.max_body_memory = arguments.value()?.parse_with(size)?,
@@ -262,6 +335,8 @@ impl ProxyOptions {
             "max-connections" => self.max_connections = Some(arguments.value()?.parse()?),
             "max-in-flight" => self.max_in_flight = arguments.value()?.parse()?,
             "verbose" => self.verbose = true,
+            "explain" => self.explain = true,
+            "check" => self.check = true,
             "log" => match arguments.value()?.string()?.as_str() {
                 "json" => self.log_json = true,
                 "text" => self.log_json = false,
@@ -284,6 +359,27 @@ impl ProxyOptions {
             });
         }
     }
+}
+
+fn cookie(name: String) -> Result<String, Failed> {
+    let beginning = name.strip_suffix('*').unwrap_or(&name);
+    if beginning.is_empty() || beginning.contains(['=', ';', ' ', ',', '*']) {
+        let wrong =
+            format!("{name:?} isn't a cookie's name, such as sessionid, or its beginning and a *");
+        return Err(Failed::Usage(wrong));
+    }
+    Ok(name)
+}
+
+/// In a file, quotes may stand around it, as on the command line.
+fn paths(pattern: &str) -> Result<String, Failed> {
+    let bare = pattern.trim_matches(['\'', '"']);
+    if !bare.starts_with(['/', '*']) || !bare.bytes().all(|byte| byte.is_ascii_graphic()) {
+        let wrong =
+            format!("{pattern:?} isn't a path as in a URL, such as '/blog/*' or /gr%C3%BCn");
+        return Err(Failed::Usage(wrong));
+    }
+    Ok(bare.into())
 }
 
 /// A list with commas or spaces, in any case.

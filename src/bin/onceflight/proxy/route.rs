@@ -10,6 +10,7 @@ use std::any::Any;
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Instant;
 
 use futures_util::future::{Either, select};
@@ -35,6 +36,7 @@ use tower_service::Service;
 use super::backend::{Asker, Backend, REASON, Site};
 use super::callers::{Badge, Callers};
 use super::download::Download;
+use super::error_page::ErrorPage;
 use super::headers::{end_to_end, join_cookies};
 use super::metrics::{CoreCounts, Metrics, ResponseOrigin};
 use super::observe::Observed;
@@ -74,9 +76,13 @@ pub struct Plan {
     pub metrics: Arc<Metrics>,
     pub observer: Option<Observer>,
     pub observed: Option<Observed>,
-    pub certificate: Option<Arc<Certificate>>,
+    /// For clients, and for the backend.
+    pub certificates: Vec<Arc<Certificate>>,
+    pub error_page: ErrorPage,
     /// Whether systemd listens for this proxy, and for the next one.
     pub is_inherited: bool,
+    /// It has got the signal to stop.
+    pub is_leaving: AtomicBool,
 }
 
 /// The way through the proxy on one core.
@@ -115,7 +121,7 @@ impl Route {
             settle_target(&mut request, &client, &self.plan.site.origin.authority)
                 .map_err(|why| (StatusCode::BAD_REQUEST, why))
         };
-        let (role, response) = match settled {
+        let (role, mut response) = match settled {
             Ok(()) => {
                 let uri = request.uri().clone();
                 let (role, response) = self.answer(&client, request, is_keyed).await;
@@ -135,6 +141,7 @@ impl Route {
                 (ResponseOrigin::Refused, refusal.map(http_body_util::Either::Left))
             }
         };
+        self.plan.error_page.show(accept.as_ref(), &mut response);
         let mut response = problem::for_people(self.plan.keys.idempotency(), accept, response);
         let headers = response.headers_mut();
         headers.insert(ROLE, HeaderValue::from_static(role.name()));
@@ -146,7 +153,11 @@ impl Route {
         if role == ResponseOrigin::Refused && unread.contains(&response.status()) {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        self.counts.answered(role, began.elapsed());
+        if self.plan.is_leaving.load(Relaxed) && !self.plan.is_inherited {
+            // A load balancer that keeps its connection would go on using this proxy.
+            client.dismiss();
+        }
+        self.counts.answered(role, response.status(), began.elapsed());
         response
     }
 
@@ -176,10 +187,13 @@ impl Route {
         }
         if let Some(observed) = &self.plan.observed {
             let (head, body) = request.into_parts();
-            let _write = observed.write(&head);
+            let write = observed.write(&head);
             let seen = observed.see(&head, !http_body::Body::is_end_stream(&body));
             let response = self.direct.answer(Request::from_parts(head, body)).await;
             let (head, body) = response.into_parts();
+            if let Some(write) = write {
+                write.end(head.status);
+            }
             if let Some(seen) = seen {
                 seen.settle(&head);
             }
@@ -197,7 +211,7 @@ impl Route {
             request = Request::from_parts(head, body);
         }
         let (callers, rules) = (&self.plan.callers, &self.plan.gets);
-        let seen = callers.see(&mut request, badge, is_keyed, rules);
+        let seen = callers.see(&mut request, client, badge, is_keyed, rules);
         let preflight = if is_keyed { preflight(&request) } else { None };
         let answer = self.layered.clone().call(request);
         let Some(late) = late else {

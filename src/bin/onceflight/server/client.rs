@@ -6,7 +6,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue, StatusCode, Version};
 use parking_lot::Mutex;
 
 /// Interim heads that a client doesn't take are dropped past so many bytes.
@@ -54,6 +54,8 @@ pub struct Client {
 struct Interim {
     /// The number of the request that they are for, until its response begins.
     open: Option<u32>,
+    /// That request's. Only HTTP/1.1 has interim responses that the socket can write.
+    version: Version,
     unsent: Vec<u8>,
 }
 
@@ -81,12 +83,19 @@ impl Client {
         }
     }
 
-    /// A request begins. Only HTTP/1.1 has interim responses that the socket can write.
-    pub fn begin(&self, has_interim: bool) {
+    /// A request begins.
+    pub fn begin(&self, version: Version) {
         let number = self.begun.fetch_add(1, Relaxed).wrapping_add(1);
         self.is_clear.store(false, Relaxed);
         self.quiet.store(0, Relaxed);
-        self.interim.lock().open = has_interim.then_some(number);
+        let mut interim = self.interim.lock();
+        (interim.open, interim.version) = (Some(number), version);
+    }
+
+    /// The version of its request, if nothing of the response was written yet, and all of earlier ones.
+    pub fn awaits_head(&self) -> Option<Version> {
+        let interim = self.interim.lock();
+        (interim.open.is_some() && self.is_clear.load(Relaxed)).then_some(interim.version)
     }
 
     /// The number of the request that began last.
@@ -203,7 +212,7 @@ impl Client {
     pub fn hint(&self, number: u32, status: StatusCode, headers: &HeaderMap) {
         let mut interim = self.interim.lock();
         let is_open = interim.open == Some(number) && self.is_clear.load(Relaxed);
-        if !is_open || interim.unsent.len() > UNSENT {
+        if !is_open || interim.version != Version::HTTP_11 || interim.unsent.len() > UNSENT {
             return;
         }
         let reason = status.canonical_reason().unwrap_or_default();
@@ -252,12 +261,11 @@ mod tests {
         assert!(client.can_leave());
     }
 
-    /// Nor is it asked by one whether it is still there.
     #[test]
     fn http_1_0_has_no_interim_responses() {
         let client = Client::new([127, 0, 0, 1].into(), false);
-        for has_interim in [false, true] {
-            client.begin(has_interim);
+        for (version, has_interim) in [(Version::HTTP_10, false), (Version::HTTP_11, true)] {
+            client.begin(version);
             client.clear();
             client.hint(client.latest(), StatusCode::CONTINUE, &HeaderMap::new());
             assert_eq!(client.take_interim().is_some(), has_interim);

@@ -159,19 +159,19 @@ async fn converse<H, F, B>(
     B: Body<Data = Bytes, Error: Into<BoxError> + Send + Unpin> + Send + Unpin + 'static,
 {
     let client = &place.client;
-    let mut socket = ClientSocket::new(stream, place, patience);
+    let socket = ClientSocket::new(stream, place, patience);
     let service = {
         let (client, place) = (Arc::clone(client), Arc::clone(place));
         service_fn(move |request: Request<Incoming>| {
             let is_http1 = request.version() < Version::HTTP_2;
-            client.begin(request.version() == Version::HTTP_11);
+            client.begin(request.version());
             client.set_in_body(!request.body().is_end_stream());
             let moves = Arc::<AtomicBool>::default();
             let body = |body| Upload {
                 body: Some(body),
                 client: Arc::clone(&client),
                 has_ended: false,
-                limit: is_http2.then_some(patience),
+                limit: (!is_http1).then_some(patience),
                 silence: Patience::default(),
                 answer_moves: Arc::clone(&moves),
             };
@@ -190,9 +190,15 @@ async fn converse<H, F, B>(
             }
         })
     };
-    if is_http2 {
+    let http2 = if is_http2 {
+        Some(Box::new((socket, Bytes::new(), service)))
+    } else {
+        speak_http1(socket, client, service).await
+    };
+    if let Some(http2) = http2 {
         let conversing = async move {
-            socket.is_shared = true;
+            let (mut socket, read, service) = *http2;
+            socket.share(&read);
             let mut http2 = http2::Builder::new(TokioExecutor::new());
             http2
                 .timer(TokioTimer::new())
@@ -218,12 +224,15 @@ async fn converse<H, F, B>(
             select(pin!(conversing), pin!(unanswered)).await;
         };
         Box::pin(conversing).await;
-    } else {
-        speak_http1(socket, client, service).await;
     }
 }
 
-async fn speak_http1<S, B>(socket: ClientSocket, client: &Arc<Client>, service: S)
+/// If the client begins with HTTP/2, as those of gRPC do without TLS, returns what is needed to go on, with what was read.
+async fn speak_http1<S, B>(
+    socket: ClientSocket,
+    client: &Arc<Client>,
+    service: S,
+) -> Option<Box<(ClientSocket, Bytes, S)>>
 where
     S: HttpService<Incoming, ResBody = B, Error = Infallible>,
     B: Body<Error: Into<BoxError>> + 'static,
@@ -245,8 +254,13 @@ where
     })
     .await;
     // One that has become something else isn't ours any more.
-    let Some(parts) = connection.into_parts() else { return };
+    let parts = connection.into_parts()?;
+    let is_http2 = ended.as_ref().is_err_and(hyper::Error::is_parse_version_h2);
+    if is_http2 && !client.has_asked() && !client.is_secure {
+        return Some(Box::new((parts.io.into_inner(), parts.read_buf, parts.service)));
+    }
     Box::pin(part(parts.io.into_inner(), ended, client)).await;
+    None
 }
 
 /// Tells a client why its connection ends, if it doesn't know, and lets it hear that.
@@ -259,7 +273,7 @@ async fn part(mut socket: ClientSocket, ended: hyper::Result<()>, client: &Clien
             socket.refuse("400 Bad Request", "the request ended too early").await;
         }
         Err(error) if error.is_parse_version_h2() => {
-            socket.refuse("400 Bad Request", "HTTP/2 is spoken over TLS alone").await;
+            socket.refuse("400 Bad Request", "this connection speaks HTTP/1.1").await;
         }
         Err(error) if error.is_parse() => {
             if socket.began_with_tls() {

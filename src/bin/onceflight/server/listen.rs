@@ -35,12 +35,22 @@ pub fn listen(address: &str, count: usize) -> Result<Vec<TcpListener>, Failed> {
     } else {
         bind(address, count)
     };
-    bound.map_err(|error| match error.kind() {
+    bound.map_err(|error| unusable(address, &error))
+}
+
+/// Whether it is an address at all. A running proxy may have it.
+pub fn check_address(address: &str) -> Result<(), Failed> {
+    let host = if address.starts_with(':') { "0.0.0.0" } else { "" };
+    format!("{host}{address}").to_socket_addrs().map(drop).map_err(|it| unusable(address, &it))
+}
+
+fn unusable(address: &str, error: &io::Error) -> Failed {
+    match error.kind() {
         io::ErrorKind::InvalidInput => {
             Failed::Usage(format!("{address:?} isn't an address such as 127.0.0.1:8080 or :8080"))
         }
         _ => Failed::Run(format!("{address}: {error}").into()),
-    })
+    }
 }
 
 fn bind(address: &str, count: usize) -> io::Result<Vec<TcpListener>> {

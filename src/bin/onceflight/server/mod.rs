@@ -37,7 +37,7 @@ use tokio_rustls::TlsAcceptor;
 pub use client::Client;
 pub use connections::{ConnectionRoom, Connections};
 pub use converse::{MAX_HEAD, Upload};
-pub use listen::{inherited, listen};
+pub use listen::{check_address, inherited, listen};
 pub use patience::Patience;
 pub use stream::ClientStream;
 

@@ -34,6 +34,12 @@ impl Quotes {
         self.give(into);
     }
 
+    /// Has bytes read once more, and as they are.
+    pub fn put_back(&mut self, read: &[u8]) {
+        self.in_line = false;
+        self.rest = [read, &self.rest].concat();
+    }
+
     /// Gives what was left. Whether there was anything.
     pub fn give(&mut self, into: &mut ReadBuf<'_>) -> bool {
         let len = self.rest.len().min(into.remaining());

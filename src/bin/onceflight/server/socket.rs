@@ -1,12 +1,13 @@
 //! A client's socket, as hyper sees it: reads and writes end in time, and interim responses are written in between.
 
 use std::io::{self, IoSlice};
+use std::mem;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use http::{HeaderMap, StatusCode};
+use http::{HeaderMap, StatusCode, Version};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::{sleep, timeout};
 
@@ -24,10 +25,11 @@ pub const LINGER_BRIEFLY: Duration = Duration::from_secs(2);
 /// After this time most clients that have left have refused what was sent to them.
 const ROUND_TRIP: Duration = Duration::from_millis(50);
 
-/// How long a connection stays open on which nothing is asked. Google's load balancers keep theirs for 600 s, all others for less, and
-/// a request that a balancer sends on a connection that is just being closed fails.
-const IDLE: Duration = Duration::from_secs(620);
+/// How long a connection stays open on which nothing is asked. Cloudflare keeps its own for 900 s, load balancers for less, and
+/// a request that one of them sends on a connection that is just being closed fails.
+const IDLE: Duration = Duration::from_secs(920);
 
+#[allow(clippy::struct_excessive_bools, reason = "they are independent of each other")]
 pub struct ClientSocket {
     stream: ClientStream,
     client: Arc<Client>,
@@ -45,13 +47,15 @@ pub struct ClientSocket {
     in_head: bool,
     /// HTTP/2 has many requests at once, and may be silent while any is served. While none is, nothing else that a client
     /// sends counts: it answers pings for ever.
-    pub is_shared: bool,
+    is_shared: bool,
     has_expired: bool,
     first: Option<u8>,
     quotes: Quotes,
     /// The status of a refusal that was kept back.
     refusal: Option<String>,
     interim: Vec<u8>,
+    /// The first byte of the next response was sent ahead of it.
+    is_ahead: bool,
 }
 
 impl ClientSocket {
@@ -72,7 +76,14 @@ impl ClientSocket {
             quotes: Quotes::default(),
             refusal: None,
             interim: Vec::new(),
+            is_ahead: false,
         }
+    }
+
+    /// It carries HTTP/2 from here on, of which this was read already.
+    pub fn share(&mut self, read: &[u8]) {
+        (self.is_shared, self.in_head) = (true, false);
+        self.quotes.put_back(read);
     }
 
     /// Whether a request has begun to come, and there is no end of its head.
@@ -147,6 +158,7 @@ impl ClientSocket {
 
     /// Finds out whether a client has left that waits for a response. One that has only ended its request looks the same,
     /// until something is sent to it: a 100 (Continue) is nothing to that one, and resets the connection of the other.
+    /// HTTP/1.0 has no such response. There, the `H` that every response begins with goes ahead.
     fn poll_presence(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if self.client.take_question()
             && let Poll::Ready(has_ended) = self.stream.poll_end(cx)
@@ -154,8 +166,12 @@ impl ClientSocket {
             && self.turn_asked != Some(self.client.turn())
         {
             self.turn_asked = Some(self.client.turn());
-            let number = self.client.latest();
-            self.client.hint(number, StatusCode::CONTINUE, &HeaderMap::new());
+            if self.client.awaits_head() == Some(Version::HTTP_10) {
+                self.interim.push(b'H');
+                self.is_ahead = true;
+            } else {
+                self.client.hint(self.client.latest(), StatusCode::CONTINUE, &HeaderMap::new());
+            }
             let client = Arc::clone(&self.client);
             tokio::spawn(async move {
                 sleep(ROUND_TRIP).await;
@@ -247,6 +263,9 @@ impl AsyncWrite for ClientSocket {
         if self.keeps_back(bytes) {
             return Poll::Ready(Ok(bytes.len()));
         }
+        if mem::take(&mut self.is_ahead) {
+            return Poll::Ready(Ok(1));
+        }
         let written = match self.poll_interim(cx) {
             Poll::Ready(Ok(())) => Pin::new(&mut self.stream).poll_write(cx, bytes),
             Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
@@ -264,6 +283,9 @@ impl AsyncWrite for ClientSocket {
             && self.keeps_back(all)
         {
             return Poll::Ready(Ok(all.len()));
+        }
+        if mem::take(&mut self.is_ahead) {
+            return Poll::Ready(Ok(1));
         }
         let written = match self.poll_interim(cx) {
             Poll::Ready(Ok(())) => Pin::new(&mut self.stream).poll_write_vectored(cx, slices),

@@ -1,16 +1,17 @@
-//! A connection with TLS or without, in either direction.
+//! A connection with TLS or without, in either direction, or to a backend's Unix socket.
 
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsStream;
 
 pub enum ClientStream {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
+    Unix(UnixStream),
 }
 
 impl ClientStream {
@@ -20,6 +21,8 @@ impl ClientStream {
         let stream = match self {
             Self::Plain(stream) => stream,
             Self::Tls(stream) => stream.get_ref().0,
+            // No client comes that way.
+            Self::Unix(_) => return Poll::Ready(Ok(false)),
         };
         if let Some(error) = stream.take_error()? {
             return Poll::Ready(Err(error));
@@ -29,12 +32,13 @@ impl ClientStream {
     }
 }
 
-/// What both kinds do in the same way.
+/// What all kinds do in the same way.
 macro_rules! either {
     ($stream:expr, $name:ident($($argument:expr),*)) => {
         match $stream {
             ClientStream::Plain(stream) => Pin::new(stream).$name($($argument),*),
             ClientStream::Tls(stream) => Pin::new(&mut **stream).$name($($argument),*),
+            ClientStream::Unix(stream) => Pin::new(stream).$name($($argument),*),
         }
     };
 }
@@ -70,6 +74,7 @@ impl AsyncWrite for ClientStream {
         match self {
             Self::Plain(stream) => stream.is_write_vectored(),
             Self::Tls(stream) => stream.is_write_vectored(),
+            Self::Unix(stream) => stream.is_write_vectored(),
         }
     }
 

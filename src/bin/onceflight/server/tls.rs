@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use parking_lot::RwLock;
+use rustls::client::ResolvesClientCert;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, RootCertStore, ServerConfig, SignatureScheme};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::text;
@@ -18,9 +19,11 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// What the server shows its clients: a certificate and its key, in two PEM files that can be read again.
+/// What the proxy shows its clients, or its backend: a certificate and its key, in two PEM files that can be read again.
 #[derive(Debug)]
 pub struct Certificate {
+    /// What the names of their flags begin with.
+    flags: &'static str,
     files: [String; 2],
     current: RwLock<Arc<CertifiedKey>>,
 }
@@ -28,20 +31,23 @@ pub struct Certificate {
 impl Certificate {
     /// # Errors
     /// Which file can't be used, and why.
-    pub fn read(certificate: &str, key: &str) -> Result<Arc<Self>, String> {
-        let current = RwLock::new(Arc::new(certified(certificate, key)?));
-        Ok(Arc::new(Self { files: [certificate.into(), key.into()], current }))
+    pub fn read(flags: &'static str, certificate: &str, key: &str) -> Result<Arc<Self>, String> {
+        let current = RwLock::new(Arc::new(certified(flags, certificate, key)?));
+        Ok(Arc::new(Self { flags, files: [certificate.into(), key.into()], current }))
     }
 
-    /// New connections get what the files have now.
+    /// What the files have now.
     ///
     /// # Errors
-    /// Which file can't be used, and why. Then nothing changes.
-    pub fn read_again(&self) -> Result<(), String> {
+    /// Which file can't be used, and why.
+    pub fn read_again(&self) -> Result<CertifiedKey, String> {
         let [certificate, key] = &self.files;
-        let new = certified(certificate, key)?;
+        certified(self.flags, certificate, key)
+    }
+
+    /// New connections get this one.
+    pub fn replace(&self, new: CertifiedKey) {
         *self.current.write() = Arc::new(new);
-        Ok(())
     }
 }
 
@@ -51,25 +57,36 @@ impl ResolvesServerCert for Certificate {
     }
 }
 
-fn certified(certificate: &str, key: &str) -> Result<CertifiedKey, String> {
-    let unusable = |flag: &str, path: &str, error: &pem::Error| format!("{flag}: {path}: {error}");
+impl ResolvesClientCert for Certificate {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        Some(Arc::clone(&self.current.read()))
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}
+
+fn certified(flags: &str, certificate: &str, key: &str) -> Result<CertifiedKey, String> {
+    let unusable =
+        |flag: &str, path: &str, error: &pem::Error| format!("{flags}-{flag}: {path}: {error}");
     let read = |path| text::read(path).map_err(pem::Error::Io);
     let chain = read(certificate)
         .and_then(|text| CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>())
-        .map_err(|error| unusable("--tls-cert", certificate, &error))?;
+        .map_err(|error| unusable("cert", certificate, &error))?;
     if chain.is_empty() {
-        return Err(format!("--tls-cert: {certificate} has no certificate"));
+        return Err(format!("{flags}-cert: {certificate} has no certificate"));
     }
-    let text = read(key).map_err(|error| unusable("--tls-key", key, &error))?;
+    let text = read(key).map_err(|error| unusable("key", key, &error))?;
     if text.windows(9).any(|word| word == b"ENCRYPTED") {
         return Err(format!(
-            "--tls-key: {key} has a passphrase; write the key without one by openssl pkey -in {key}"
+            "{flags}-key: {key} has a passphrase; write the key without one by openssl pkey -in {key}"
         ));
     }
     let secret =
-        PrivateKeyDer::from_pem_slice(&text).map_err(|error| unusable("--tls-key", key, &error))?;
+        PrivateKeyDer::from_pem_slice(&text).map_err(|error| unusable("key", key, &error))?;
     CertifiedKey::from_der(chain, secret, &provider())
-        .map_err(|error| format!("--tls-cert and --tls-key: {error}"))
+        .map_err(|error| format!("{flags}-cert and {flags}-key: {error}"))
 }
 
 /// To clients, with HTTP/2 for those that speak it.
@@ -86,11 +103,11 @@ pub fn acceptor(certificate: Arc<Certificate>) -> Result<TlsAcceptor, String> {
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
-/// To a backend whose certificate an authority of this system has signed.
+/// To a backend whose certificate an authority of this system has signed: for HTTP/1.1, and for HTTP/2.
 ///
 /// # Errors
 /// The system has none.
-pub fn connector() -> Result<TlsConnector, String> {
+pub fn connectors(ours: Option<Arc<Certificate>>) -> Result<[TlsConnector; 2], String> {
     let mut roots = RootCertStore::empty();
     let found = rustls_native_certs::load_native_certs();
     if roots.add_parsable_certificates(found.certs).0 == 0 {
@@ -102,9 +119,14 @@ pub fn connector() -> Result<TlsConnector, String> {
     let config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    Ok(TlsConnector::from(Arc::new(config)))
+        .with_root_certificates(roots);
+    let http1 = match ours {
+        Some(certificate) => config.with_client_cert_resolver(certificate),
+        None => config.with_no_client_auth(),
+    };
+    let mut http2 = http1.clone();
+    http2.alpn_protocols = vec![b"h2".into()];
+    Ok([http1, http2].map(|config| TlsConnector::from(Arc::new(config))))
 }
 
 #[cfg(test)]
@@ -127,7 +149,8 @@ mod tests {
             for file in [&certificate, &key] {
                 fs::write(file, edit(&fs::read_to_string(file).unwrap())).unwrap();
             }
-            Certificate::read(certificate.to_str().unwrap(), key.to_str().unwrap()).map(drop)
+            Certificate::read("--tls", certificate.to_str().unwrap(), key.to_str().unwrap())
+                .map(drop)
         };
         assert_eq!(Ok(()), with(|text| format!("\u{feff}{text}").into()));
         assert_eq!(Ok(()), with(|text| text.replace('\n', "\r\n").into()));

@@ -1,0 +1,86 @@
+//! What signals have a running proxy do: read its settings again, and end.
+//!
+//! | at the end | for how long | readiness |
+//! |-|-|-|
+//! | it goes on answering, and asks each client to connect anew | `--shutdown-delay-ms` | 503 |
+//! | it lets nobody in, and finishes what is in flight | `--drain-ms` | 503 |
+//! | it hands the store the responses that clients have and the store hasn't | the rest of `--drain-ms` | 503 |
+
+use std::ffi::OsString;
+use std::sync::atomic::Ordering::Relaxed;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::error_page::ErrorPage;
+use super::options::ProxyOptions;
+use super::route::Plan;
+use crate::command::Failed;
+use crate::server::Connections;
+
+/// Nothing tells when the store has taken a response.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Reads all files again, and says what has changed and needs a restart.
+pub fn reload(arguments: &[OsString], running: &ProxyOptions, plan: &Plan) {
+    match read_again(arguments, plan) {
+        Ok(options) => {
+            log::info!("reloaded: the certificate, and which requests are the same");
+            let flags = running.needs_restart_for(&options);
+            if !flags.is_empty() {
+                log::warn!("these have changed, and need a restart: {}", flags.join(", "));
+            }
+        }
+        Err(Failed::Help(_)) => log::error!("nothing is reloaded: it asks for help"),
+        Err(Failed::Usage(why)) => log::error!("nothing is reloaded: {why}"),
+        Err(Failed::Run(why)) => log::error!("nothing is reloaded: {why}"),
+    }
+}
+
+fn read_again(arguments: &[OsString], plan: &Plan) -> Result<ProxyOptions, Failed> {
+    let options = ProxyOptions::parse(arguments)?;
+    let page = ErrorPage::read(options.error_page.as_ref())?;
+    let renewed = plan.certificates.iter().map(|certificate| certificate.read_again());
+    let renewed: Vec<_> = renewed.collect::<Result<_, _>>().map_err(Failed::Usage)?;
+    for (certificate, new) in plan.certificates.iter().zip(renewed) {
+        certificate.replace(new);
+    }
+    plan.error_page.replace(page);
+    plan.gets.replace_identity(options.identity.clone());
+    options.warn();
+    Ok(options)
+}
+
+/// Returns when the process may end.
+pub fn stop(options: &ProxyOptions, plan: &Plan, clients: &Connections) {
+    plan.is_leaving.store(true, Relaxed);
+    if !options.shutdown_delay.is_zero() {
+        log::info!("going in {:?}: until then, all are answered", options.shutdown_delay);
+        thread::sleep(options.shutdown_delay);
+    }
+    let began = Instant::now();
+    let left = || options.drain.saturating_sub(began.elapsed());
+    if plan.is_inherited {
+        // The next proxy starts when this one has ended. Until then, somebody has to serve those who come.
+        log::info!("going, when those who are here now have left");
+        // The rest of the time is for the newcomers.
+        clients.see_off(options.drain / 2);
+    }
+    clients.stop();
+    log::info!("stopping: what is in flight is finished first");
+    let busy = clients.drain(left());
+    if busy > 0 {
+        return log::warn!("stopped, with {busy} requests still busy");
+    }
+    // The table keeps a lead until the store has its response, and goes on trying by itself.
+    let unsaved = || plan.keys.idempotency().table().stats().in_flight;
+    if unsaved() > 0 {
+        log::info!("waiting for the store, which hasn't taken all responses");
+    }
+    while unsaved() > 0 && !left().is_zero() {
+        thread::sleep(PAUSE);
+    }
+    match unsaved() {
+        0 => log::info!("stopped"),
+        lost => log::warn!("stopped, and the store lacks {lost} responses that clients have got"),
+    }
+}

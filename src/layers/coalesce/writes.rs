@@ -1,0 +1,106 @@
+//! After a write has succeeded, no request joins one from before it. That holds for anybody's write to any path: only the server
+//! knows what a write changes, and who has written.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::task::{Context, Poll, ready};
+
+use ::http::{Request, Response};
+use bytes::Bytes;
+use http_body::{Body as _, SizeHint};
+
+use super::changes::changed_by;
+use super::{CoalesceShared, Identity};
+use crate::layers::{Body, BoxError, HttpBody, Polled, asked};
+
+/// How many have succeeded, or may have.
+#[derive(Default)]
+pub(super) struct Writes(AtomicU64);
+
+impl Writes {
+    pub fn count(&self) -> u64 {
+        self.0.load(SeqCst)
+    }
+}
+
+/// One that is under way. It counts when it is dropped, which is before its client hears of its end.
+pub(super) struct Write {
+    shared: Arc<CoalesceShared>,
+    /// The names of what it changes among the responses that are kept.
+    changed: Vec<Vec<u8>>,
+    is_refused: bool,
+}
+
+impl Write {
+    pub fn of<B>(
+        shared: &Arc<CoalesceShared>,
+        identity: &Identity,
+        request: &Request<B>,
+    ) -> Option<Self> {
+        if request.method().is_safe() {
+            return None;
+        }
+        let (uri, headers) = (asked(request.uri(), request.extensions()), request.headers());
+        identity.is_write(request.method(), uri).then(|| {
+            let changed = if shared.settings.window.is_zero() {
+                Vec::new()
+            } else {
+                changed_by(uri, headers, &identity.counted_cookies(headers))
+            };
+            shared.places.changed(&changed);
+            Self { shared: Arc::clone(shared), changed, is_refused: false }
+        })
+    }
+
+    /// Its response is there. If that is a stream, the server may write until its end.
+    pub fn end<R: HttpBody>(write: Option<Self>, response: Response<Body<R>>) -> Response<Body<R>> {
+        let Some(mut write) = write else { return response };
+        write.is_refused = response.status().is_client_error();
+        if write.is_refused || response.body().size_hint().exact().is_some() {
+            return response;
+        }
+        write.count();
+        response.map(|body| Body::boxed(Box::pin(Streamed { body, write: Some(write) })))
+    }
+
+    fn count(&self) {
+        self.shared.places.changed(&self.changed);
+        if !self.is_refused {
+            self.shared.writes.0.fetch_add(1, SeqCst);
+        }
+    }
+}
+
+impl Drop for Write {
+    fn drop(&mut self) {
+        self.count();
+    }
+}
+
+struct Streamed<R> {
+    body: Body<R>,
+    write: Option<Write>,
+}
+
+impl<R: HttpBody> http_body::Body for Streamed<R> {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+        let goes_on = matches!(&frame, Some(Ok(frame)) if frame.is_data());
+        if !goes_on || self.body.is_end_stream() {
+            self.write = None;
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

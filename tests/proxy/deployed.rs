@@ -1,0 +1,251 @@
+//! The proxy where it stands: in Kubernetes, behind nginx, and before an operator who changes its settings.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::UnixListener;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, mpsc};
+use std::time::Instant;
+use std::{env, fs, io, thread};
+
+use hyper::StatusCode;
+
+use crate::admin::metric;
+use crate::harness::{
+    Backend, Dead, LIMIT, Proxy, Scratch, all, crowd, get, read_head, run, scripted,
+};
+use crate::keyed::{pay, problem};
+use crate::raw::Client;
+use crate::server::text;
+
+/// What stands behind the first `name` in the manual's deployment.
+fn deployed(name: &str) -> &'static str {
+    let manual = include_str!("../../docs/proxy.md");
+    let deployment = manual.split("```yaml").nth(1).unwrap();
+    deployment.split_once(name).expect(name).1.lines().next().unwrap().trim()
+}
+
+/// The path of a probe, which asks the admin address.
+fn probe(name: &str) -> &'static str {
+    let (path, port) =
+        deployed(name).split_once("path: ").unwrap().1.split_once(", port: ").unwrap();
+    assert_eq!(deployed("--admin=:"), port.trim_end_matches('}'));
+    path
+}
+
+/// Plays the kubelet, with the manual's flags and probes. Only the addresses are others, and the delay has no end.
+#[test]
+fn a_rollout_refuses_nobody() {
+    let scratch = Scratch::new();
+    let socket = scratch.file();
+    let site = UnixListener::bind(&socket).unwrap();
+    thread::spawn(move || {
+        for stream in site.incoming().map(Result::unwrap) {
+            BufReader::new(&stream).lines().map(Result::unwrap).find(String::is_empty);
+            write!(&stream, "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 2\r\n\r\nok")
+                .unwrap();
+        }
+    });
+    let seconds = |text: &str| text.parse::<u64>().unwrap();
+    let ends =
+        (seconds(deployed("--shutdown-delay-ms=")) + seconds(deployed("--drain-ms="))) / 1000;
+    assert!(ends < seconds(deployed("terminationGracePeriodSeconds:")));
+    assert!(
+        deployed("--backend=unix:")
+            .starts_with(deployed("mountPath:").trim_end_matches(['}', ']']))
+    );
+
+    let backend = format!("unix:{socket}");
+    let flags = ["--backend", &backend, "--admin", "127.0.0.1:0", "--log", deployed("--log=")];
+    let mut proxy = Proxy::start(&[&flags[..], &["--shutdown-delay-ms", "600000"]].concat());
+    let probes = |proxy: &Proxy| {
+        ["readinessProbe", "livenessProbe"].map(|it| get(&proxy.admin_url(probe(it))).status)
+    };
+    let request = "GET / HTTP/1.1\r\nhost: x\r\n\r\n";
+    let mut balancer = Client::of(&proxy);
+    assert!(!balancer.say(request).response().contains("connection: close"));
+    assert_eq!(probes(&proxy), [200, 200]);
+    proxy.signal("TERM");
+    proxy.wait_for(|line| line.contains("until then, all are answered"));
+    assert_eq!(probes(&proxy), [503, 200]);
+    for mut client in [balancer, Client::of(&proxy)] {
+        let said = client.say(request).rest();
+        assert!(said.contains("connection: close\r\n") && said.ends_with("ok"), "{said}");
+    }
+    proxy.signal("TERM");
+    for line in proxy.end().1 {
+        assert!(serde_json::from_str::<serde_json::Value>(&line).is_ok(), "{line}");
+    }
+
+    let mut proxy = Proxy::start(&[&flags[..], &["--shutdown-delay-ms", "1"]].concat());
+    proxy.signal("TERM");
+    assert_eq!(proxy.exit().code(), Some(0));
+}
+
+/// nginx speaks HTTP/1.0 unless it is set otherwise.
+#[test]
+fn the_backend_hears_when_a_client_with_http_1_0_has_left() {
+    let (sender, heard) = mpsc::channel();
+    let url = scripted(move |_, mut stream| {
+        read_head(&mut stream);
+        sender.send("request").unwrap();
+        let _ = stream.read(&mut [0]);
+        sender.send("end").unwrap();
+    });
+    let proxy = Proxy::start(&["--backend", &url]);
+    let mut nginx = Client::of(&proxy);
+    nginx.say("GET /report HTTP/1.0\r\nhost: x\r\nconnection: close\r\n\r\n");
+    assert_eq!(heard.recv_timeout(LIMIT), Ok("request"));
+    drop(nginx);
+    assert_eq!(heard.recv_timeout(LIMIT), Ok("end"));
+}
+
+#[test]
+fn a_client_with_http_1_0_that_says_no_more_gets_its_whole_response() {
+    let backend = Backend::held();
+    let proxy = Proxy::before(&backend, &[]);
+    let mut client = Client::of(&proxy);
+    client.say("GET / HTTP/1.0\r\n\r\n").0.shutdown(Shutdown::Write).unwrap();
+    assert_eq!(client.hear(1), "H");
+    backend.release();
+    let said = client.rest();
+    assert!(said.starts_with("TTP/1.0 200 OK\r\n") && said.ends_with("1: GET / \n"), "{said}");
+}
+
+#[test]
+fn settings_are_checked_beside_a_running_proxy_and_nothing_is_made() {
+    let (scratch, dead) = (Scratch::new(), Dead::new());
+    let running = Proxy::start(&["--backend", &dead.url]);
+    let store = scratch.store();
+    let right = [
+        "proxy",
+        "--check",
+        "--backend",
+        &dead.url,
+        "--listen",
+        &running.address,
+        "--store",
+        &store,
+    ];
+    assert_eq!(run(&right).status.code(), Some(0));
+    assert!(!Path::new(&scratch.file()).exists());
+    for (wrong, said) in [
+        (&["--backend", "ftp://a"][..], "--backend: "),
+        (&["--admin", "8081"], "isn't an address"),
+        (&["--store", "nowhere:"], "there is no store for this URL"),
+        (&["--store", "sqlite:/no/such/folder/keys.db"], "/no/such/folder"),
+        (&["--error-page", "/no/such/file"], "--error-page: /no/such/file"),
+        (&["--tls-cert", "/no/such/file", "--tls-key", "key"], "--tls-cert: /no/such/file"),
+        (
+            &["--backend-cert", "/no/such/file", "--backend-key", "key"],
+            "--backend-cert: /no/such/file",
+        ),
+        (&["--public", "blog"], "--public: \"blog\" isn't a path"),
+        (&["--caller-cookie", "*_id"], "isn't a cookie's name"),
+    ] {
+        let output = run(&[&right[..], wrong, &["--log", "json"]].concat());
+        let lines = output.stderr.lines().map(|line| serde_json::from_str(&line.unwrap()).unwrap());
+        let last: serde_json::Value = lines.last().unwrap();
+        assert!(
+            !output.status.success() && last["message"].as_str().unwrap().contains(said),
+            "{last}"
+        );
+    }
+}
+
+#[test]
+fn a_reload_names_what_needs_a_restart() {
+    let (scratch, dead) = (Scratch::new(), Dead::new());
+    let file = scratch.file();
+    fs::write(&file, "ttl 1h\nlease 10s\nvia\npublic /a\n").unwrap();
+    let proxy = Proxy::start(&["--backend", &dead.url, "--config", &file]);
+    fs::write(&file, "ttl 2h\nlease=10s\nobserve\npublic '/b/*'\ncount-cookie a\n").unwrap();
+    proxy.signal("HUP");
+    proxy.wait_for_line("WARN: these have changed, and need a restart: --observe, --ttl, --via");
+}
+
+#[test]
+fn metrics_count_statuses_and_keys_that_wait_for_a_decision() {
+    let scratch = Scratch::new();
+    let backend = Backend::start(|_, _| text(StatusCode::INTERNAL_SERVER_ERROR, ""));
+    let flags = ["--admin", "127.0.0.1:0", "--at-most-once", "--store", &scratch.store()];
+    let proxy = Proxy::before(&backend, &flags);
+    get(&proxy.url("/"));
+    pay(&proxy.url("/"), "1", "tea");
+    assert_eq!(problem(&pay(&proxy.url("/"), "1", "tea")), "outcome-unknown");
+    assert_eq!(metric(&proxy, "onceflight_responses_total{status=\"500\"}"), 2);
+    assert_eq!(metric(&proxy, "onceflight_responses_total{status=\"409\"}"), 1);
+    let began = Instant::now();
+    // A store that is slow is left out.
+    while !String::from_utf8(get(&proxy.admin_url("/metrics")).body)
+        .unwrap()
+        .contains("\nonceflight_undecided_keys 1\n")
+    {
+        assert!(began.elapsed() < LIMIT);
+    }
+}
+
+#[test]
+fn the_stores_files_are_for_their_user_alone() {
+    let scratch = Scratch::new();
+    let backend = Backend::start(|_, _| text(StatusCode::OK, ""));
+    let proxy = Proxy::before(&backend, &["--store", &scratch.store()]);
+    pay(&proxy.url("/"), "1", "tea");
+    for end in ["", "-wal", "-shm"] {
+        let mode = fs::metadata(scratch.file() + end).unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, 0o600, "{end}");
+    }
+}
+
+/// A way to the tests' Redis that carries nothing while it is cut. Its URL.
+fn redis_behind(is_cut: &Arc<AtomicBool>) -> String {
+    let url = env::var("ONCEFLIGHT_TEST_REDIS").expect("run this under `scripts/servers.sh run`");
+    let redis = url.rsplit(['@']).next().unwrap().trim_start_matches("redis://");
+    let redis = redis.split(['/', '?']).next().unwrap().to_owned();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = url.replace(&redis, &listener.local_addr().unwrap().to_string());
+    let is_cut = Arc::clone(is_cut);
+    let carry = move |mut from: TcpStream, mut to: TcpStream| -> io::Result<()> {
+        let mut bytes = [0; 4096];
+        while let Ok(len @ 1..) = from.read(&mut bytes)
+            && !is_cut.load(SeqCst)
+        {
+            to.write_all(&bytes[..len])?;
+        }
+        to.shutdown(Shutdown::Both).and(from.shutdown(Shutdown::Both))
+    };
+    thread::spawn(move || {
+        for client in listener.incoming().map(Result::unwrap) {
+            let server = TcpStream::connect(&redis).unwrap();
+            for (from, to) in [(&client, &server), (&server, &client)] {
+                let (carry, from, to) =
+                    (carry.clone(), from.try_clone().unwrap(), to.try_clone().unwrap());
+                thread::spawn(move || carry(from, to));
+            }
+        }
+    });
+    url
+}
+
+#[test]
+fn at_its_end_the_proxy_waits_for_redis_to_take_a_response_that_a_client_has() {
+    let is_cut = Arc::<AtomicBool>::default();
+    let store = redis_behind(&is_cut);
+    let backend = Backend::held();
+    let flags = ["--store", &store, "--at-most-once", "--lease", "10m", "--drain-ms", "600000"];
+    let mut old = Proxy::before(&backend, &flags);
+    let key = format!("{:?}-{store}", std::time::SystemTime::now()).replace(' ', "");
+    let (url, first) = (old.url("/"), key.clone());
+    let customer = crowd(1, move |_| pay(&url, &first, "tea"));
+    backend.wait_for(1);
+    is_cut.store(true, SeqCst);
+    backend.release();
+    assert_eq!(all(customer)[0].status, 200);
+    old.signal("TERM");
+    old.wait_for(|line| line.starts_with("INFO: waiting for the store"));
+    is_cut.store(false, SeqCst);
+    assert_eq!(old.exit().code(), Some(0));
+    assert_eq!(pay(&Proxy::before(&backend, &flags).url("/"), &key, "tea").role(), "replayed");
+}

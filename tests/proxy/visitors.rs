@@ -1,0 +1,208 @@
+//! Sixty visitors ask for one slow page of a site that behaves like `WordPress`: how many requests reach it.
+
+use std::collections::BTreeSet;
+use std::io::Write;
+
+use flate2::write::GzEncoder;
+use hyper::{Request, Response};
+
+use crate::harness::{Backend, Proxy, Reply, all, ask, crowd};
+
+const VISITORS: usize = 60;
+
+type Headers = Vec<(&'static str, String)>;
+
+/// Guests' pages say nothing about caches. A plugin begins a session below `/shop/`, which has PHP say `no-store`.
+fn site() -> Backend {
+    Backend::start(|nth, request| {
+        let said = |name| request.headers().get(name).map_or("", |it| it.to_str().unwrap());
+        let cookie = |name| said("cookie").split("; ").find_map(|it| it.strip_prefix(name));
+        let mut response = Response::builder()
+            .header("content-type", "text/html; charset=UTF-8")
+            .header("vary", "Accept-Encoding");
+        let reader = cookie("wordpress_logged_in_5c01=");
+        if reader.is_some() {
+            response = response.header("cache-control", "no-cache, must-revalidate, max-age=0");
+        } else if request.uri().path().starts_with("/shop/") {
+            response = response.header("cache-control", "no-store, no-cache, must-revalidate");
+            if cookie("PHPSESSID=").is_none() {
+                response = response.header("set-cookie", format!("PHPSESSID={nth}; path=/"));
+            }
+        }
+        let language = said("accept-language").get(..2).unwrap_or("en");
+        let page = format!("{language} for {}", reader.unwrap_or("guests"));
+        if !said("accept-encoding").contains("gzip") {
+            return response.body(page.into()).unwrap();
+        }
+        let mut zipping = GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        zipping.write_all(page.as_bytes()).unwrap();
+        response.header("content-encoding", "gzip").body(zipping.finish().unwrap().into()).unwrap()
+    })
+}
+
+fn visit(url: &str, headers: Headers) -> Reply {
+    let request = headers.into_iter().fold(Request::get(url), |all, it| all.header(it.0, it.1));
+    ask(request.body(()).unwrap())
+}
+
+/// How many requests reach the site for this crowd, and what each visitor reads.
+fn burst(
+    site: &Backend,
+    proxy: &Proxy,
+    path: &str,
+    of: fn(usize) -> Headers,
+) -> (usize, Vec<Reply>) {
+    let (before, url) = (site.seen(), proxy.url(path));
+    site.hold();
+    let visitors = crowd(VISITORS, move |number| visit(&url, of(number)));
+    proxy.steps(VISITORS);
+    site.release();
+    let replies = all(visitors);
+    (site.seen() - before, replies)
+}
+
+fn reached(flags: &[&str], path: &str, of: fn(usize) -> Headers) -> usize {
+    let site = site();
+    burst(&site, &Proxy::before(&site, flags), path, of).0
+}
+
+fn with_analytics(number: usize) -> Headers {
+    vec![("cookie", format!("_ga=GA1.1.{number}.7; _fbp=fb.1.{number}"))]
+}
+
+/// Three browsers in two languages, and a robot that doesn't read gzip.
+fn mixed(number: usize) -> Headers {
+    let language = ["en-US", "de-DE"][number % 2];
+    let (agent, accept, languages, codings) = match number / 2 % 3 {
+        _ if number == 0 => ("robot", "text/html", language.into(), "identity"),
+        0 => (
+            "Chrome",
+            "text/html,image/avif,*/*;q=0.8",
+            format!("{language},en;q=0.9"),
+            "gzip, deflate, br, zstd",
+        ),
+        1 => (
+            "Firefox",
+            "text/html,application/xml;q=0.9",
+            format!("{language},en;q=0.5"),
+            "gzip, deflate, br, zstd",
+        ),
+        _ => ("Safari", "text/html,*/*;q=0.8", language.into(), "gzip, deflate, br"),
+    };
+    let mut headers = with_analytics(number);
+    headers.extend([
+        ("user-agent", format!("{agent}/{}", 120 + number % 7)),
+        ("accept", accept.into()),
+        ("accept-language", languages),
+        ("accept-encoding", codings.into()),
+        ("referer", format!("https://news.example/{}", number % 11)),
+        ("sec-fetch-site", ["none", "cross-site", "same-origin"][number % 3].into()),
+    ]);
+    headers
+        .extend((agent == "Chrome").then(|| ("sec-ch-ua", format!("\"Chrome\";v=\"{number}\""))));
+    headers
+}
+
+#[test]
+fn those_who_differ_in_analytics_are_one() {
+    assert_eq!(reached(&[], "/tea/", with_analytics), 1);
+}
+
+#[test]
+fn a_usual_mixture_is_one_for_each_language_and_encoding() {
+    let site = site();
+    let (reached, replies) = burst(&site, &Proxy::before(&site, &[]), "/tea/", mixed);
+    assert_eq!(reached, 3);
+    for (number, reply) in replies.iter().enumerate() {
+        assert_eq!(reply.body, [b"en for guests", b"de for guests"][number % 2]);
+    }
+}
+
+#[test]
+fn a_reader_who_is_logged_in_changes_nothing_for_guests() {
+    let site = site();
+    let proxy = Proxy::before(&site, &[]);
+    let ada = visit(&proxy.url("/tea/"), vec![("cookie", "wordpress_logged_in_5c01=ada".into())]);
+    assert_eq!((&ada.body[..], proxy.steps(1)), (&b"en for ada"[..], (1, 0, 0, 0)));
+    assert_eq!(burst(&site, &proxy, "/tea/", with_analytics).0, 1);
+}
+
+#[test]
+fn a_cdn_in_front_changes_nothing() {
+    let behind = |number| {
+        let mut headers = mixed(number);
+        headers[0].1 = format!("{}; __cf_bm={number}; AWSALB={number}", headers[0].1);
+        let added = ["cf-ray", "cf-connecting-ip", "x-forwarded-for", "x-amz-cf-id", "x-azure-ref"];
+        headers.extend(added.map(|name| (name, number.to_string())));
+        headers
+    };
+    assert_eq!(reached(&[], "/tea/", behind), 3);
+}
+
+#[test]
+fn sessions_and_consent_dont_count_on_public_pages() {
+    let visitor =
+        |number| vec![("cookie", format!("PHPSESSID=s{number}; OptanonConsent={number}"))];
+    assert_eq!(reached(&["--public", "/shop/*"], "/shop/tea", visitor), 1);
+    assert_eq!(reached(&["--public", "/blog/*"], "/shop/tea", visitor), VISITORS);
+}
+
+/// It doesn't matter which of them comes first.
+#[test]
+fn on_a_public_page_nobody_gets_anothers_session_or_a_members_page() {
+    let visitor = |number| match number {
+        0..5 => vec![],
+        5..10 => {
+            vec![("cookie", format!("PHPSESSID=s{number}; wordpress_logged_in_5c01={number}"))]
+        }
+        _ => vec![("cookie", format!("PHPSESSID=s{number}"))],
+    };
+    let site = site();
+    let proxy = Proxy::before(&site, &["--public", "/shop/*"]);
+    let (_, replies) = burst(&site, &proxy, "/shop/tea", visitor);
+    let sessions = replies.iter().map(|reply| reply.header("set-cookie"));
+    let sessions: Vec<_> = sessions.filter(|it| !it.is_empty()).collect();
+    assert_eq!(sessions.iter().collect::<BTreeSet<_>>().len(), sessions.len());
+    for (number, reply) in replies.iter().enumerate() {
+        let reader = if (5..10).contains(&number) { number.to_string() } else { "guests".into() };
+        assert_eq!(reply.body, format!("en for {reader}").as_bytes());
+        assert!(number < 5 || reply.header("set-cookie").is_empty());
+    }
+}
+
+#[test]
+fn an_ignored_login_mixes_up_nobody_and_the_log_says_why() {
+    let shop = Backend::start(|_, request| {
+        Response::new(request.headers()["cookie"].as_bytes().to_vec().into())
+    });
+    let proxy = Proxy::before(&shop, &["--ignore-cookie", "connect.sid"]);
+    proxy.wait_for(|line| {
+        line.starts_with("WARN: --ignore-cookie connect.sid: that may say who asks")
+    });
+    let customer = |number| vec![("cookie", format!("connect.sid={number}"))];
+    for (number, reply) in burst(&shop, &proxy, "/basket", customer).1.iter().enumerate() {
+        assert_eq!(reply.body, format!("connect.sid={number}").as_bytes());
+    }
+    proxy.wait_for(|line| {
+        line.contains("not joined: GET /basket: the response may depend on ignored cookies")
+    });
+}
+
+#[test]
+fn the_log_names_what_keeps_two_requests_apart_and_no_value() {
+    let site = Backend::held();
+    let proxy = Proxy::quiet(&["--backend", &site.url, "--explain"]);
+    let url = proxy.url("/tea");
+    let visitors = crowd(2, move |number| {
+        let cookies = format!("_ga={number}; theme=dark; sid=secret{number}");
+        visit(
+            &format!("{url}?page={number}"),
+            vec![("cookie", cookies), ("referer", number.to_string())],
+        )
+    });
+    proxy.wait_for_line(
+        "DEBUG: not joined: GET /tea: it differs from one under way in cookie sid, parameter page",
+    );
+    site.release();
+    all(visitors);
+}
