@@ -6,6 +6,7 @@
 //! once it has joined. So a test knows that everybody is in place before it lets the backend go.
 
 mod admin;
+mod advice;
 #[path = "../support/authority.rs"]
 #[allow(dead_code, reason = "shared")]
 mod authority;

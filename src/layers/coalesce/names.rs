@@ -52,6 +52,9 @@ const OF_GATEWAYS: [&str; 15] = [
     "cf_clearance",
 ];
 
+/// `WooCommerce`'s scripts give these to each visitor, for its analytics.
+const OF_SHOPS: [&str; 3] = ["sbjs_*", "tk_ai", "tk_qs"];
+
 /// They say what a visitor has agreed to, which often changes the page. So they count, except on public pages.
 const OF_CONSENT_TOOLS: [&str; 17] = [
     "OptanonConsent",
@@ -109,7 +112,8 @@ impl NameRules {
         let Ok(name) = str::from_utf8(name) else { return Counts::Always };
         match self.of(name) {
             Some(true) => Counts::Always,
-            _ if is_analytics(name) || is_one_of(name, &OF_GATEWAYS) => Counts::Never,
+            _ if is_analytics(name) || is_one_of(name, &OF_SHOPS) => Counts::Never,
+            _ if is_one_of(name, &OF_GATEWAYS) => Counts::Never,
             _ if is_public && is_one_of(name, &OF_CONSENT_TOOLS) => Counts::As(Aspects::CONSENT),
             None if !is_public || name != OF_PHP => Counts::Always,
             _ => Counts::As(Aspects::IGNORED_COOKIES),

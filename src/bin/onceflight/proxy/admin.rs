@@ -80,6 +80,10 @@ fn answer(path: &str, plan: &Plan, clients: &Connections) -> Response<Full<Bytes
             let status = status(plan, &now(plan, clients)).to_string();
             content("application/json", status)
         }
+        "/settings" => match &plan.observed {
+            Some(observed) => content("text/plain; charset=utf-8", observed.settings()),
+            None => text(StatusCode::NOT_FOUND, "with --observe, the proxy writes settings here"),
+        },
         "/healthz" if plan.is_leaving.load(Relaxed) => {
             text(StatusCode::SERVICE_UNAVAILABLE, "stopping")
         }
@@ -169,6 +173,7 @@ fn status(plan: &Plan, now: &Now) -> Value {
         "waiting": now.waiting.iter().sum::<u64>(),
         "connections": now.connections,
         "busiest": plan.metrics.busiest.top(BUSIEST).into_iter().map(names).collect::<Vec<_>>(),
+        "observes": plan.observed.is_some(),
         "observed": observed.collect::<Vec<_>>(),
     })
 }

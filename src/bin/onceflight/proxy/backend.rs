@@ -190,7 +190,7 @@ impl<B: HttpBody> Backend<B> {
                 let mut response = failure.response(question.is_keyed);
                 // Who can't be reached can't be asked, either.
                 if !matches!(failure, BackendFailure::Unreachable(_) | BackendFailure::NoFiles(_)) {
-                    self.admit(preflight, response.headers_mut()).await;
+                    Box::pin(self.admit(preflight, response.headers_mut())).await;
                 }
                 response
             }

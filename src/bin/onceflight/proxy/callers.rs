@@ -467,7 +467,8 @@ impl Callers {
     }
 }
 
-fn is_named(name: &[u8], cookie: &str) -> bool {
+/// Whether `--caller-cookie` means a cookie of this name.
+pub fn is_named(name: &[u8], cookie: &str) -> bool {
     match cookie.strip_suffix('*') {
         Some(beginning) => name.starts_with(beginning.as_bytes()),
         None => name == cookie.as_bytes(),

@@ -130,6 +130,14 @@ impl<B: HttpBody> Body for Sending<B> {
 /// The body of a response: the backend's, or a line of the proxy's own.
 pub struct Download<B>(Kind<B>);
 
+/// Reads a body beside its client.
+pub trait Tap: Send {
+    /// The next piece. Whether it wants more.
+    fn take(&mut self, bytes: &[u8]) -> bool;
+    /// It has got all.
+    fn end(&mut self);
+}
+
 enum Kind<B> {
     Text(Bytes),
     Coming(Box<Coming<B>>),
@@ -141,6 +149,7 @@ struct Coming<B> {
     line: Option<BackendLine<B>>,
     pool: Arc<BackendPool<B>>,
     limit: Duration,
+    tap: Option<Box<dyn Tap>>,
 }
 
 impl<B> Download<B> {
@@ -161,7 +170,14 @@ impl<B> Download<B> {
             line: Some(line),
             pool: Arc::clone(pool),
             limit,
+            tap: None,
         })))
+    }
+
+    pub fn tap(&mut self, tap: Option<Box<dyn Tap>>) {
+        if let Kind::Coming(coming) = &mut self.0 {
+            coming.tap = tap;
+        }
     }
 }
 
@@ -196,7 +212,11 @@ impl<B> Coming<B> {
                     Some(Ok(frame)) => frame.is_trailers() || self.body.is_end_stream(),
                     _ => true,
                 };
+                if let Some(bytes) = frame.iter().flatten().find_map(Frame::data_ref) {
+                    self.tap.take_if(|tap| !tap.take(bytes));
+                }
                 if is_last {
+                    self.tap.take().iter_mut().for_each(|tap| tap.end());
                     self.line.take().into_iter().for_each(|line| self.pool.keep(line));
                 }
                 Poll::Ready(frame.map(|frame| frame.map_err(Into::into)))

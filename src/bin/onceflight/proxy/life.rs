@@ -46,7 +46,7 @@ fn read_again(arguments: &[OsString], plan: &Plan) -> Result<ProxyOptions, Faile
     }
     plan.error_page.replace(page);
     plan.gets.replace_identity(options.identity.clone());
-    options.warn();
+    options.tell();
     Ok(options)
 }
 

@@ -7,6 +7,7 @@
 //! | `route.rs` | what becomes of a request |
 //! | `callers.rs` | who has sent a key, by the cookies |
 //! | `upgrade.rs`, `observe.rs` | those that go past the layers |
+//! | `advice/`, `recipes.txt` | settings for a site: by what was observed, and for common programs |
 //! | `backend.rs`, `pool.rs`, `download.rs` | asking the backend; its connections; the bodies on the way |
 //! | `outage.rs`, `error_page.rs` | a backend that is away |
 //! | `headers.rs` | what is of one connection; who asks |
@@ -15,6 +16,7 @@
 //! | `demo.rs` | a slow backend and a crowd of clients |
 
 mod admin;
+mod advice;
 mod backend;
 mod busiest;
 mod callers;
@@ -81,7 +83,7 @@ pub fn run(mut arguments: lexopt::Parser) -> Result<ExitCode, Failed> {
     let arguments: Vec<_> = arguments.raw_args()?.collect();
     let ended = ProxyOptions::parse(&arguments).and_then(|options| {
         journal::start(options.verbose, options.explain, options.log_json);
-        options.warn();
+        options.tell();
         if options.check { check(&options) } else { live(&arguments, &options) }
     });
     let (why, code) = match &ended {
@@ -160,6 +162,9 @@ fn live(arguments: &[OsString], options: &ProxyOptions) -> Result<ExitCode, Fail
         process::exit(1);
     });
     life::stop(options, &plan, server.connections());
+    if let Some(observed) = &plan.observed {
+        log::info!("observed:\n{}", observed.settings());
+    }
     Ok(code)
 }
 
@@ -225,7 +230,7 @@ fn serve(options: &ProxyOptions, demo: Option<&demo::Demo>) -> Result<(Server, A
     }
     let spared = options.observe.then(|| {
         let metrics = Arc::clone(&metrics);
-        Observed::new(keys.idempotency(), gets.clone(), options.window, options.ttl, metrics)
+        Observed::new(keys.idempotency(), gets.clone(), options, metrics)
     });
     let plan = Arc::new(Plan {
         site,

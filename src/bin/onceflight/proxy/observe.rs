@@ -11,7 +11,12 @@ use onceflight::layers::CoalesceLayer;
 use onceflight::{DedupTable, Fingerprint, Lead, TryBegin};
 use parking_lot::Mutex;
 
+use super::advice::Advice;
+use super::backend::Backend;
+use super::download::Download;
 use super::metrics::Metrics;
+use super::options::ProxyOptions;
+use crate::server::Upload;
 
 /// Routes that are told apart; what comes later is counted as one.
 const ROUTES: usize = 200;
@@ -36,18 +41,19 @@ pub struct Observed {
     /// How many have succeeded, and the route of the latest one.
     writes: AtomicU64,
     written: Mutex<String>,
+    advice: Arc<Advice>,
     metrics: Arc<Metrics>,
 }
 
 /// A write, which counts when it is dropped.
-pub struct OngoingWrite<'o> {
+struct OngoingWrite<'o> {
     observed: &'o Observed,
     /// `None`: it was refused.
     route: Option<String>,
 }
 
 /// A request that was passed on. Only its response shows whether others may have it.
-pub struct PassedRequest<'o> {
+struct PassedRequest<'o> {
     observed: &'o Observed,
     request: Parts,
     keyed: Option<Keyed>,
@@ -66,25 +72,55 @@ impl Observed {
     pub fn new(
         idempotency: &Arc<Idempotency>,
         layer: CoalesceLayer,
-        window: Duration,
-        ttl: Duration,
+        options: &ProxyOptions,
         metrics: Arc<Metrics>,
     ) -> Self {
         Self {
             idempotency: Arc::clone(idempotency),
             layer,
-            window,
+            window: options.window,
             gets: DedupTable::default(),
             without_writes: DedupTable::default(),
-            keys: DedupTable::builder().completed_ttl(ttl).build(),
+            keys: DedupTable::builder().completed_ttl(options.ttl).build(),
             writes: AtomicU64::new(0),
             written: Mutex::default(),
+            advice: Arc::new(Advice::new(options.caller_cookie.clone())),
             metrics,
         }
     }
 
+    /// Passes a request on, and notes what it and its response show.
+    pub async fn pass(
+        &self,
+        backend: &Backend<Upload>,
+        request: Request<Upload>,
+    ) -> Response<Download<Upload>> {
+        let (head, body) = request.into_parts();
+        let (rules, asked) = (self.layer.identity_now(), head.clone());
+        let write = self.write(&head);
+        let seen = self.see(&head, !http_body::Body::is_end_stream(&body));
+        let visit = self.advice.see(&rules, &head, self.writes.load(Relaxed));
+        let (head, mut body) = backend.answer(Request::from_parts(head, body)).await.into_parts();
+        if let Some(write) = write {
+            write.end(head.status);
+        }
+        if let Some(seen) = seen {
+            seen.settle(&head);
+        }
+        body.tap(visit.end(&rules, &asked, &head));
+        Response::from_parts(head, body)
+    }
+
+    /// The settings that would spare the backend more, as a file for `--config`.
+    pub fn settings(&self) -> String {
+        let observed = self.metrics.observed.lock().clone();
+        let parted = observed.into_iter().map(|(route, counts)| (route, counts[PART]));
+        let parted = parted.filter(|(route, count)| *count > 0 && route.contains(' '));
+        self.advice.report(&parted.collect::<Vec<_>>())
+    }
+
     /// Finds a request's place, if the proxy would do something about it.
-    pub fn see(&self, request: &Parts, has_body: bool) -> Option<PassedRequest<'_>> {
+    fn see(&self, request: &Parts, has_body: bool) -> Option<PassedRequest<'_>> {
         let request = Request::from_parts(request.clone(), []);
         // What the proxy would refuse isn't counted.
         let keyed = self.idempotency.identify(&request).ok()?;
@@ -106,7 +142,7 @@ impl Observed {
     }
 
     /// Hold it until the request is answered.
-    pub fn write(&self, request: &Parts) -> Option<OngoingWrite<'_>> {
+    fn write(&self, request: &Parts) -> Option<OngoingWrite<'_>> {
         let is_write = self.layer.identity_now().is_write(&request.method, &request.uri);
         is_write.then(|| OngoingWrite { observed: self, route: Some(route(request)) })
     }
@@ -133,7 +169,7 @@ impl<'o> Place<'o> {
 }
 
 impl OngoingWrite<'_> {
-    pub fn end(mut self, status: StatusCode) {
+    fn end(mut self, status: StatusCode) {
         self.route.take_if(|_| status.is_client_error());
     }
 }
@@ -149,7 +185,7 @@ impl Drop for OngoingWrite<'_> {
 
 impl PassedRequest<'_> {
     /// Its response is there. What may be replayed counts from here on.
-    pub fn settle(self, response: &response::Parts) {
+    fn settle(self, response: &response::Parts) {
         let Self { observed, request, keyed, place, without_writes } = self;
         let is_keyed = keyed.is_some();
         let fresh = observed.layer.identity_now().shares_for(&request, response);

@@ -17,7 +17,10 @@ use crate::command::{self, Failed};
 use crate::text;
 
 /// A reload takes these over, as it does those that begin with `ignore-` or `count-`.
-const RELOADED: [&str; 4] = ["coalesce", "config", "error-page", "public"];
+const RELOADED: [&str; 5] = ["coalesce", "config", "error-page", "public", "recipe"];
+
+/// Each begins with its name in brackets, and with a comment that says what its program needs.
+const RECIPES: &str = include_str!("recipes.txt");
 
 #[allow(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub struct ProxyOptions {
@@ -73,6 +76,7 @@ pub struct ProxyOptions {
     pub log_json: bool,
     pub check: bool,
     pub demo_exit: bool,
+    recipes: Vec<&'static str>,
     /// Each flag with its values, as they were written.
     given: BTreeMap<String, Vec<OsString>>,
 }
@@ -127,6 +131,7 @@ impl Default for ProxyOptions {
             log_json: false,
             check: false,
             demo_exit: false,
+            recipes: Vec::new(),
             given: BTreeMap::new(),
         }
     }
@@ -196,8 +201,11 @@ impl ProxyOptions {
         flags
     }
 
-    /// Says what flags do that could show somebody another's page.
-    pub fn warn(&self) {
+    /// Says what recipes have chosen, and what flags do that could show somebody another's page.
+    pub fn tell(&self) {
+        for (note, flags) in self.recipes.iter().filter_map(|it| it[2..].split_once('\n')) {
+            log::info!("the recipe has --{}. {note}", flags.trim_end().replace('\n', " --"));
+        }
         for flag in ["ignore-cookie", "ignore-header", "ignore-parameter"] {
             let Some(names) = self.given.get(flag) else { continue };
             let names: Vec<_> = names.iter().map(|name| name.to_string_lossy()).collect();
@@ -231,10 +239,26 @@ impl ProxyOptions {
         Ok(())
     }
 
-    /// Flags in a file: one a line, with or without its dashes, and its value behind it.
     fn read_file(&mut self, path: &str) -> Result<(), Failed> {
         let text = text::read(path).map_err(|error| Failed::Usage(format!("{path}: {error}")))?;
-        for (number, line) in (1..).zip(String::from_utf8_lossy(&text).lines()) {
+        self.read_lines(path, &String::from_utf8_lossy(&text))
+    }
+
+    fn read_recipe(&mut self, name: &str) -> Result<(), Failed> {
+        let mut recipes =
+            RECIPES.split("\n\n").filter_map(|it| it.strip_prefix('[')?.split_once("]\n"));
+        let names: Vec<_> = recipes.clone().map(|(name, _)| name).collect();
+        let wanted = if name.eq_ignore_ascii_case("woocommerce") { "wordpress" } else { name };
+        let Some((_, recipe)) = recipes.find(|(it, _)| it.eq_ignore_ascii_case(wanted)) else {
+            return Err(Failed::Usage(format!("{name:?} is none of {}", names.join(", "))));
+        };
+        self.recipes.push(recipe);
+        self.read_lines(name, recipe)
+    }
+
+    /// Flags in a file: one a line, with or without its dashes, and its value behind it.
+    fn read_lines(&mut self, path: &str, text: &str) -> Result<(), Failed> {
+        for (number, line) in (1..).zip(text.lines()) {
             let line = line.trim();
             if line.is_empty() || line.starts_with('#') {
                 continue;
@@ -254,6 +278,7 @@ impl ProxyOptions {
     fn set(&mut self, flag: &str, arguments: &mut lexopt::Parser) -> Result<(), Failed> {
         match flag {
             "config" => self.read_file(&arguments.value()?.string()?)?,
+            "recipe" => self.read_recipe(&arguments.value()?.string()?)?,
             "backend" => self.backend = Some(arguments.value()?.string()?),
             "backend-host" => {
                 let host = arguments.value()?.string()?;

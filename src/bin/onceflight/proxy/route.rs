@@ -182,25 +182,12 @@ impl Route {
         let scheme = if client.is_secure { Scheme::HTTPS } else { Scheme::HTTP };
         request.extensions_mut().insert(scheme);
         if let Some(protocol) = protocol {
-            let response = upgrade::pass(&self.direct, request, protocol).await;
+            let response = Box::pin(upgrade::pass(&self.direct, request, protocol)).await;
             return (ResponseOrigin::Alone, response.map(http_body_util::Either::Right));
         }
         if let Some(observed) = &self.plan.observed {
-            let (head, body) = request.into_parts();
-            let write = observed.write(&head);
-            let seen = observed.see(&head, !http_body::Body::is_end_stream(&body));
-            let response = self.direct.answer(Request::from_parts(head, body)).await;
-            let (head, body) = response.into_parts();
-            if let Some(write) = write {
-                write.end(head.status);
-            }
-            if let Some(seen) = seen {
-                seen.settle(&head);
-            }
-            return (
-                ResponseOrigin::Alone,
-                Response::from_parts(head, http_body_util::Either::Right(body)),
-            );
+            let response = Box::pin(observed.pass(&self.direct, request)).await;
+            return (ResponseOrigin::Alone, response.map(http_body_util::Either::Right));
         }
         if let Some(observer) = &self.plan.observer
             && !is_keyed
@@ -235,7 +222,7 @@ impl Route {
                      same key.",
                     Problem::InProgress,
                 );
-                self.direct.admit(preflight, response.headers_mut()).await;
+                Box::pin(self.direct.admit(preflight, response.headers_mut())).await;
                 // A gateway in front would take the status for an unknown outcome.
                 response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
                 response.headers_mut().insert(KEEP, HeaderValue::from_static("no"));

@@ -1,0 +1,332 @@
+//! `--observe` writes settings: which cookies, headers and parameters keep visitors apart, and whether their pages were equal.
+//!
+//! | file | its one idea |
+//! |-|-|
+//! | `mod.rs` | what is noted of requests and responses: names and hashes, and no values |
+//! | `words.rs` | whether two pages are equal |
+//! | `report.rs` | the flags that follow from it |
+
+mod report;
+mod words;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use http::header::{
+    ACCEPT, ACCEPT_LANGUAGE, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, HOST, LOCATION,
+    SET_COOKIE,
+};
+use http::request::Parts;
+use http::{HeaderValue, Method, StatusCode, response};
+use onceflight::layers::Identity;
+use onceflight::layers::internal::{is_endless, list};
+use parking_lot::Mutex;
+
+use super::callers::is_named;
+use super::download::Tap;
+use words::{LONGEST, Spot, Words};
+
+/// So many paths, names and places of nonces are known. Of what doesn't fit, nothing is advised.
+const PAGES: usize = 256;
+const NAMES: usize = 1024;
+const NONCES: usize = 4096;
+
+/// Of each path: so many requests under way, sets of names, and pages to compare the next one with.
+const KINDS: usize = 64;
+const SAMPLES: usize = 4;
+
+/// So many bodies are collected at once.
+const COLLECTED: usize = 64;
+
+/// After this time, the site itself may have changed a page.
+const RECENT: Duration = Duration::from_secs(60);
+
+/// `cookie`, `header` or `parameter`, and its name.
+type Name = (&'static str, String);
+type Names = BTreeSet<Name>;
+
+/// What counts of a request.
+struct Visitor {
+    /// Its host, and the types and languages that it accepts, hashed.
+    wants: u64,
+    parts: BTreeSet<(Name, u64)>,
+}
+
+impl Visitor {
+    fn differences(&self, other: &Self) -> Names {
+        self.parts.symmetric_difference(&other.parts).map(|(name, _)| name.clone()).collect()
+    }
+}
+
+#[derive(Default)]
+pub struct Advice {
+    /// Of `--caller-cookie`.
+    login: Option<String>,
+    hasher: RandomState,
+    collected: AtomicUsize,
+    findings: Mutex<Findings>,
+}
+
+#[derive(Default)]
+struct Findings {
+    pages: BTreeMap<String, Page>,
+    names: BTreeMap<Name, Known>,
+    /// Where two answers to the same visitor differed.
+    nonces: BTreeSet<Spot>,
+}
+
+#[derive(Default)]
+struct Known {
+    /// Why it must count, whatever pages are compared.
+    counts: Option<&'static str>,
+    /// `--public` alone has it not count.
+    is_implied: bool,
+}
+
+#[derive(Default)]
+struct Page {
+    visits: u64,
+    under_way: Vec<Arc<Visitor>>,
+    samples: Vec<Sample>,
+    /// Requests that would have joined another if these names didn't count.
+    apart: BTreeMap<Names, u64>,
+    /// Pairs of answers, by what their requests differed in, and where they differed. `None`: widely.
+    pairs: BTreeMap<(Names, Option<BTreeSet<Spot>>), u64>,
+    /// There were more kinds of pairs than are kept.
+    is_unclear: bool,
+    /// Its server doesn't say that it is for all.
+    needs_word: bool,
+}
+
+struct Sample {
+    visitor: Arc<Visitor>,
+    words: Words,
+    at: Instant,
+    writes: u64,
+}
+
+/// A request that is under way.
+pub struct Visit {
+    advice: Arc<Advice>,
+    path: String,
+    visitor: Arc<Visitor>,
+    /// What keeps it from joining the one under way that is most like it.
+    apart: Option<Names>,
+    /// How many writes had succeeded.
+    writes: u64,
+}
+
+impl Advice {
+    pub fn new(login: Option<String>) -> Self {
+        Self { login, ..Self::default() }
+    }
+
+    pub fn see(self: &Arc<Self>, rules: &Identity, request: &Parts, writes: u64) -> Visit {
+        let named = |kind, name: &[u8]| (kind, name.escape_ascii().to_string());
+        let counted = rules.counted(request).into_iter();
+        let parts =
+            counted.map(|(kind, name, value)| (named(kind, name), self.hasher.hash_one(value)));
+        let first = |name| {
+            let list = request.headers.get(name).map(HeaderValue::as_bytes).unwrap_or_default();
+            list.split(|byte| b",;".contains(byte)).next()
+        };
+        let wants = self.hasher.hash_one([HOST, ACCEPT, ACCEPT_LANGUAGE].map(first));
+        let visitor = Arc::new(Visitor { wants, parts: parts.collect() });
+        let mut public = rules.clone();
+        public.public("*");
+        let on_public: Names =
+            public.counted(request).into_iter().map(|it| named(it.0, it.1)).collect();
+
+        let path = request.uri.path().to_owned();
+        let mut findings = self.findings.lock();
+        for (name, _) in &visitor.parts {
+            if let Some(known) = findings.known(name) {
+                known.is_implied |= !on_public.contains(name);
+            }
+            let is_login = |login: &String| is_named(name.1.as_bytes(), login);
+            if name.0 == "cookie" && self.login.as_ref().is_some_and(is_login) {
+                findings.must_count(name, "--caller-cookie names it");
+            }
+        }
+        let page = (request.method == Method::GET).then(|| findings.visited(&path)).flatten();
+        let apart = page.and_then(|page| {
+            let others = page.under_way.iter().filter(|other| other.wants == wants);
+            let apart = others.map(|other| visitor.differences(other)).min_by_key(Names::len);
+            if page.under_way.len() < KINDS {
+                page.under_way.push(Arc::clone(&visitor));
+            }
+            apart
+        });
+        Visit { advice: Arc::clone(self), path, visitor, apart, writes }
+    }
+}
+
+impl Findings {
+    fn known(&mut self, name: &Name) -> Option<&mut Known> {
+        let has_room = self.names.len() < NAMES || self.names.contains_key(name);
+        has_room.then(|| self.names.entry(name.clone()).or_default())
+    }
+
+    /// Robots ask for many paths once. Those make room, since nothing is known of them.
+    fn visited(&mut self, path: &str) -> Option<&mut Page> {
+        if self.pages.len() >= PAGES && !self.pages.contains_key(path) {
+            let idle =
+                self.pages.iter().filter(|(_, it)| it.under_way.is_empty() && it.pairs.is_empty());
+            let least = idle.min_by_key(|(_, page)| page.visits)?.0.clone();
+            self.pages.remove(&least);
+        }
+        let page = self.pages.entry(path.to_owned()).or_default();
+        page.visits += 1;
+        Some(page)
+    }
+
+    fn must_count(&mut self, name: &Name, why: &'static str) {
+        if let Some(known) = self.known(name) {
+            known.counts.get_or_insert(why);
+        }
+    }
+
+    fn compare(&mut self, path: &str, new: Sample) {
+        let Some(page) = self.pages.get_mut(path) else { return };
+        page.samples.retain(|sample| sample.at.elapsed() < RECENT);
+        let alike = page.samples.iter().filter(|it| it.visitor.wants == new.visitor.wants);
+        let (same, others): (Vec<_>, Vec<_>) = alike
+            .map(|sample| (new.visitor.differences(&sample.visitor), sample))
+            .partition(|(names, _)| names.is_empty());
+        for (_, sample) in same {
+            if let Some(found) = new.words.differences(&sample.words)
+                && self.nonces.len() < NONCES
+            {
+                // After a write, it may be the number of things in a basket.
+                self.nonces.extend(if sample.writes == new.writes {
+                    found.all
+                } else {
+                    found.random
+                });
+            }
+        }
+        if let Some((names, sample)) = others.into_iter().min_by_key(|(names, _)| names.len()) {
+            let pair = (names, new.words.differences(&sample.words).map(|found| found.all));
+            if page.pairs.len() < KINDS || page.pairs.contains_key(&pair) {
+                *page.pairs.entry(pair).or_default() += 1;
+            } else {
+                page.is_unclear = true;
+            }
+        }
+        // The first ones stay, so that their visitors are known when they come again.
+        page.samples.truncate(SAMPLES - 1);
+        page.samples.push(new);
+    }
+}
+
+impl Visit {
+    /// Its response is there. Returns what wants the body, if that can be compared.
+    pub fn end(
+        self,
+        rules: &Identity,
+        request: &Parts,
+        response: &response::Parts,
+    ) -> Option<Box<dyn Tap>> {
+        let headers = &response.headers;
+        let is_private = list(headers, &CACHE_CONTROL)
+            .iter()
+            .any(|it| it.to_ascii_lowercase().starts_with("private"));
+        // Logins are forms, or redirects back from another site.
+        let may_log_in = !request.method.is_safe() || headers.contains_key(LOCATION);
+        let joins = self.apart.as_ref().and_then(|names| joins(rules, names, request, response));
+
+        let mut findings = self.advice.findings.lock();
+        for set in headers.get_all(SET_COOKIE).iter().filter(|_| may_log_in) {
+            let name = set.as_bytes().split(|byte| *byte == b'=').next().unwrap_or_default();
+            let name = ("cookie", name.trim_ascii().escape_ascii().to_string());
+            findings.must_count(&name, "it may have come from a login");
+        }
+        for (name, _) in self.visitor.parts.iter().filter(|_| is_private) {
+            findings.must_count(name, "an answer with it was private");
+        }
+        let page = findings.pages.get_mut(&self.path).filter(|_| request.method == Method::GET)?;
+        if let (Some(names), Some(needs_word)) = (&self.apart, joins)
+            && (page.apart.len() < KINDS || page.apart.contains_key(names))
+        {
+            *page.apart.entry(names.clone()).or_default() += 1;
+            page.needs_word |= needs_word;
+        }
+        drop(findings);
+
+        let kind = headers.get(CONTENT_TYPE).and_then(|it| it.to_str().ok()).unwrap_or("text/");
+        let is_text = ["text/", "json", "xml"].iter().any(|it| kind.contains(it));
+        let is_zipped = match headers.get(CONTENT_ENCODING) {
+            Some(coding) if coding != "gzip" => return None,
+            coding => coding.is_some(),
+        };
+        let is_page = response.status == StatusCode::OK && !headers.contains_key(SET_COOKIE);
+        if !is_page || !is_text || is_private || is_endless(headers) {
+            return None;
+        }
+        let one_more = |count| (count < COLLECTED).then_some(count + 1);
+        self.advice.collected.fetch_update(Relaxed, Relaxed, one_more).ok()?;
+        Some(Box::new(Collected { visit: self, is_zipped, body: Vec::new() }))
+    }
+}
+
+impl Drop for Visit {
+    fn drop(&mut self) {
+        if let Some(page) = self.advice.findings.lock().pages.get_mut(&self.path) {
+            page.under_way.retain(|visitor| !Arc::ptr_eq(visitor, &self.visitor));
+        }
+    }
+}
+
+/// Whether a response would need `--public` to be shared, if these names were ignored. `None`: that wouldn't help, or isn't needed.
+fn joins(
+    rules: &Identity,
+    names: &Names,
+    request: &Parts,
+    response: &response::Parts,
+) -> Option<bool> {
+    let mut rules = rules.clone();
+    for (kind, name) in names {
+        match *kind {
+            "cookie" => rules.ignore_cookie(name),
+            "parameter" => rules.ignore_parameter(name),
+            _ => rules.ignore(name.parse().ok()?).ok()?,
+        }
+    }
+    if rules.shares_for(request, response).is_some() {
+        return (!names.is_empty()).then_some(false);
+    }
+    rules.public("*");
+    rules.shares_for(request, response).map(|_| true)
+}
+
+/// A body on its way to the client.
+struct Collected {
+    visit: Visit,
+    is_zipped: bool,
+    body: Vec<u8>,
+}
+
+impl Tap for Collected {
+    fn take(&mut self, bytes: &[u8]) -> bool {
+        self.body.extend_from_slice(bytes);
+        self.body.len() <= LONGEST
+    }
+
+    fn end(&mut self) {
+        let Visit { advice, path, visitor, writes, .. } = &self.visit;
+        if let Some(words) = Words::of(&self.body, self.is_zipped, &advice.hasher) {
+            let sample =
+                Sample { visitor: Arc::clone(visitor), words, at: Instant::now(), writes: *writes };
+            advice.findings.lock().compare(path, sample);
+        }
+    }
+}
+
+impl Drop for Collected {
+    fn drop(&mut self) {
+        self.visit.advice.collected.fetch_sub(1, Relaxed);
+    }
+}

@@ -1,0 +1,151 @@
+//! The flags that follow from what was observed, as a file for `--config`, with the figures behind each.
+//!
+//! What is ignored counts again wherever a page isn't public. So a page that differed isn't called public, and a name is refused
+//! only if it may be a login, or if it mostly changed the page.
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Write};
+
+use super::{Advice, Findings, Name, Names, Page};
+
+/// So many pairs of answers have to be equal before anything is advised.
+const PAIRS: u64 = 3;
+
+/// Requests that a flag would save, and pairs of answers.
+#[derive(Clone, Copy, Default)]
+struct Figures {
+    saved: u64,
+    equal: u64,
+    different: u64,
+}
+
+impl fmt::Display for Figures {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { saved, equal, different } = self;
+        write!(
+            f,
+            "{saved} requests kept apart; pairs of answers: {equal} equal, {different} different"
+        )
+    }
+}
+
+impl Advice {
+    /// `parted`: the routes of writes, and how many GETs each has kept from joining.
+    pub fn report(&self, parted: &[(String, u64)]) -> String {
+        let mut text = String::new();
+        // Writing to a string can't fail.
+        let _ = self.findings.lock().write(&mut text, parted);
+        text
+    }
+}
+
+impl Findings {
+    fn write(&self, text: &mut String, parted: &[(String, u64)]) -> fmt::Result {
+        writeln!(
+            text,
+            "# Settings for --config, by what was observed. Read them first: only you know all pages."
+        )?;
+        let mut names: BTreeMap<&Name, Figures> = BTreeMap::new();
+        for (name, known) in &self.names {
+            let figures = self.figures(self.pages.values(), |names| self.blames(names, name));
+            if figures.saved > 0 || known.is_implied {
+                names.insert(name, figures);
+            }
+        }
+        let is_harmless = |name: &&Name| self.objection(name, names[*name]).is_none();
+        let ignored: Names = names.keys().copied().filter(is_harmless).cloned().collect();
+        let paths = self.public(&ignored);
+        for (path, figures) in &paths {
+            writeln!(text, "\n# {figures}\npublic {path}")?;
+        }
+        for (name @ (kind, bare), figures) in names {
+            let is_implied = self.names[name].is_implied;
+            writeln!(text, "\n# {kind} {bare}: {figures}")?;
+            match self.objection(name, figures) {
+                Some(why) if is_implied && !paths.is_empty() => {
+                    writeln!(text, "# It has to count: {why}.\ncount-{kind} {bare}")?;
+                }
+                Some(why) => writeln!(text, "# It has to count: {why}.")?,
+                None if is_implied && !paths.is_empty() => {
+                    writeln!(text, "# It doesn't count on public pages.")?
+                }
+                None => writeln!(text, "ignore-{kind} {bare}")?,
+            }
+        }
+        for (route, count) in parted {
+            let path = route.rsplit(' ').next().unwrap_or_default();
+            writeln!(
+                text,
+                "\n# {route} kept {count} requests from joining. If it changes no page:"
+            )?;
+            writeln!(text, "# ignore-writes {path}")?;
+        }
+        Ok(())
+    }
+
+    /// Whether a difference in these names says something about that one. Beside a login, it doesn't.
+    fn blames(&self, names: &Names, name: &Name) -> bool {
+        let is_open = |other| self.names.get(other).is_some_and(|it| it.counts.is_none());
+        names.contains(name) && (!is_open(name) || names.iter().all(is_open))
+    }
+
+    /// Why a name has to count.
+    fn objection(&self, name: &Name, figures: Figures) -> Option<&'static str> {
+        // Clients choose names, and each is to be one word of a file.
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        let is_word = !name.1.is_empty() && name.1.bytes().all(is_plain);
+        // A session may change the basket and not the blog. A parameter is a part of the page's name.
+        let tolerated = if name.0 == "cookie" { figures.equal } else { 0 };
+        self.names[name]
+            .counts
+            .or((figures.different > tolerated).then_some("the pages differed"))
+            .or((figures.equal < PAIRS).then_some("too few pages were compared"))
+            .or((!is_word).then_some("its name is unusual"))
+    }
+
+    /// Of these pages, and the requests whose differences `matter`.
+    fn figures<'p>(
+        &self,
+        pages: impl IntoIterator<Item = &'p Page>,
+        matter: impl Fn(&Names) -> bool,
+    ) -> Figures {
+        let mut figures = Figures::default();
+        for page in pages {
+            let apart = page.apart.iter().filter(|(names, _)| matter(names));
+            figures.saved += apart.map(|(_, count)| count).sum::<u64>();
+            figures.different += u64::from(page.is_unclear);
+            for ((_, spots), count) in page.pairs.iter().filter(|((names, _), _)| matter(names)) {
+                let is_equal = spots.as_ref().is_some_and(|spots| spots.is_subset(&self.nonces));
+                *if is_equal { &mut figures.equal } else { &mut figures.different } += count;
+            }
+        }
+        figures
+    }
+
+    /// The paths to call public if those names are ignored: a whole folder, if several pages in it were seen, and all were equal.
+    fn public(&self, ignored: &Names) -> Vec<(String, Figures)> {
+        let of = |pages: &[&Page]| self.figures(pages.iter().copied(), |it| it.is_subset(ignored));
+        let is_advised = |pages: &[&Page]| {
+            let Figures { saved, equal, different } = of(pages);
+            saved > 0 && equal >= PAIRS && different == 0 && pages.iter().any(|it| it.needs_word)
+        };
+        let mut folders: BTreeMap<&str, Vec<(&String, &Page)>> = BTreeMap::new();
+        // A `*` in a path would be a pattern.
+        for (path, page) in self.pages.iter().filter(|(it, _)| it.is_ascii() && !it.contains('*')) {
+            let folder = path[1..].find('/').map_or("", |end| &path[..end + 2]);
+            folders.entry(folder).or_default().push((path, page));
+        }
+        let mut public = Vec::new();
+        for (folder, paths) in folders {
+            let pages: Vec<_> = paths.iter().map(|(_, page)| *page).collect();
+            let all_compared = pages.iter().all(|page| of(&[page]).equal > 0);
+            if !folder.is_empty() && pages.len() > 1 && all_compared && is_advised(&pages) {
+                public.push((format!("{folder}*"), of(&pages)));
+                continue;
+            }
+            let advised = paths.into_iter().filter(|(_, page)| is_advised(&[page]));
+            public.extend(advised.map(|(path, page)| (path.clone(), of(&[page]))));
+        }
+        public
+    }
+}
