@@ -331,6 +331,24 @@ fn a_public_page_is_shared_against_no_store_and_against_nothing_else() {
 }
 
 #[test]
+fn sessions_stop_waiting_for_each_other_after_two_private_pages_and_not_after_one() {
+    let mut setup = counting_no_visits();
+    run(async {
+        for (member, step) in [("visits=ada", Step::Waits), ("visits=bob", Step::Leads)] {
+            let sent = setup.send(visit("/a", member), Step::Leads).await;
+            setup.calls.next().await.say(200, &[("cache-control", "private")], "");
+            read(sent).await;
+            let first = setup.send(visit("/a", "visits=1"), Step::Leads).await;
+            let _asks = setup.calls.next().await;
+            for guest in [setup.send(visit("/a", "visits=2"), step).await, first] {
+                guest.abort();
+                assert!(guest.await.is_err());
+            }
+        }
+    });
+}
+
+#[test]
 fn a_login_counts_on_public_pages_and_a_session_on_all_others() {
     let mut identity = Identity::default();
     identity.public("/blog/*");

@@ -86,6 +86,7 @@ pub(super) async fn answer<S: Inner<B>, B: HttpBody>(
         let step = if kept.is_some() { Step::Replays } else { Step::Waits };
         shared.settings.observer.tell(step, &head);
         let Some((reader, news)) = waiter.wait(reader).await else { continue };
+        let kept = kept.filter(|_| Arc::ptr_eq(reader.flight(), &flight));
         match waiter.hear(reader, news, kept, &head) {
             Next::Answer(answer) => return answer,
             Next::Again => {}

@@ -312,16 +312,20 @@ impl CoalesceShared {
         if sent.asked.writes {
             return;
         }
+        let (places, apart) = (&self.places, self.settings.apart);
         if let Ok(aspects) = depends {
-            self.places.unite(visitor);
-            self.places.learn(resource, aspects);
-        } else {
-            self.places.part(visitor, self.settings.apart);
-            if visitor != resource {
-                // Each session may have a page of its own.
-                self.places.learn(resource, self.places.learned(resource) | Aspects::IGNORED);
-            }
+            places.unite(visitor);
+            places.unite(resource.sessions());
+            return places.learn(resource, aspects);
         }
+        if visitor != resource && !places.is_apart(visitor, apart) {
+            // One private page may be a member's. After a second one, each session is taken to have its own.
+            if places.is_apart(resource.sessions(), apart) {
+                places.learn(resource, places.learned(resource) | Aspects::IGNORED);
+            }
+            places.part(resource.sessions(), apart);
+        }
+        places.part(visitor, apart);
     }
 
     /// Nobody joins it any more. Called soon after its stage is past asking.

@@ -38,6 +38,11 @@ impl Resource {
         let half = |hash: Fingerprint| u64::from_le_bytes(hash.as_bytes().as_chunks().0[0]);
         Self(half(core) ^ more.map_or(0, half))
     }
+
+    /// The same, as any visitor with an ignored cookie has it.
+    pub fn sessions(self) -> Self {
+        Self(self.0.rotate_left(32))
+    }
 }
 
 impl Places {

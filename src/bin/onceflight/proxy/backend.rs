@@ -78,7 +78,8 @@ pub struct Site {
     pub host: Option<HeaderValue>,
     /// How many connections each core keeps for later.
     pub kept: usize,
-    pub habit: Arc<Habit>,
+    /// With HTTP/1.1, and with HTTP/2.
+    pub habits: [Arc<Habit>; 2],
     /// It speaks only HTTP/2.
     pub is_http2: bool,
     pub outage: Outage,
@@ -151,7 +152,7 @@ impl<B: HttpBody> Service<Request<B>> for Backend<B> {
 
 impl<B: HttpBody> Backend<B> {
     pub fn new(site: &Arc<Site>, counts: &Arc<CoreCounts>) -> Self {
-        let pools = [(); 2].map(|()| Arc::new(BackendPool::new(site.kept, &site.habit)));
+        let pools = site.habits.each_ref().map(|it| Arc::new(BackendPool::new(site.kept, it)));
         Self { site: Arc::clone(site), counts: Arc::clone(counts), pools }
     }
 
@@ -260,15 +261,13 @@ impl<B: HttpBody> Backend<B> {
         let is_safe = body.is_none()
             && asked.upgrade.is_none()
             && [Method::GET, Method::HEAD, Method::OPTIONS].contains(&head.method);
-        let habit = &self.site.habit;
+        let habit = &self.pool(asked).habit;
         // HTTP/2 says when it closes a connection, so any request may take an old one.
         if let Some(mut line) = self.pool(asked).take(is_safe || asked.is_http2) {
             let copy = is_safe.then(|| head.clone());
             match self.send(&mut line, head, body, asked).await? {
                 Ok(response) => {
-                    if !asked.is_http2 {
-                        habit.keeps();
-                    }
+                    habit.keeps();
                     return self.receive(response, line, asked);
                 }
                 Err(mut lost) => match (lost.take_message(), copy) {
@@ -411,7 +410,7 @@ impl<B: HttpBody> Backend<B> {
             // It was made for one client, and nothing else says so now.
             head.headers.append(CACHE_CONTROL, HeaderValue::from_static("private"));
         }
-        self.site.habit.learn_from(&head.headers);
+        self.pool(asked).habit.learn_from(&head.headers);
         end_to_end(&mut head.headers);
         if let Some(host) = &asked.host {
             stay_here(&mut head.headers, host, &self.site);

@@ -289,7 +289,7 @@ fn site(
         kept: kept.clamp(1, KEPT),
         told: HopHeaders { forwarded: options.forwarded, via: options.via },
         host: options.backend_host.clone(),
-        habit: Arc::default(),
+        habits: Default::default(),
         is_http2: options.backend_http2,
         outage: Outage::new(options.restart_wait),
     })

@@ -30,7 +30,7 @@ const REMEMBERED: Duration = Duration::from_secs(60);
 pub struct BackendPool<B> {
     lines: Mutex<Vec<(Instant, BackendLine<B>)>>,
     most: usize,
-    habit: Arc<Habit>,
+    pub habit: Arc<Habit>,
 }
 
 /// Whether the backend keeps connections.

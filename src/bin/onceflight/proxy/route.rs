@@ -153,7 +153,8 @@ impl Route {
         if role == ResponseOrigin::Refused && unread.contains(&response.status()) {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        if self.plan.is_leaving.load(Relaxed) && !self.plan.is_inherited {
+        let switches = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+        if self.plan.is_leaving.load(Relaxed) && !self.plan.is_inherited && !switches {
             // A load balancer that keeps its connection would go on using this proxy.
             client.dismiss();
         }
