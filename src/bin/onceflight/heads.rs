@@ -65,9 +65,15 @@ impl Heads {
     pub fn check(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         // Of a body, not even the lines are looked for.
         while self.due.0.is_due.load(Relaxed) && !bytes.is_empty() {
-            let end = bytes.iter().position(|byte| *byte == b'\n').map_or(bytes.len(), |at| at + 1);
+            let end = memchr::memchr(b'\n', bytes).map_or(bytes.len(), |at| at + 1);
             let (piece, rest) = bytes.split_at(end);
             bytes = rest;
+            if self.line.is_empty()
+                && let Some(line) = piece.strip_suffix(b"\r\n")
+            {
+                self.see(line)?;
+                continue;
+            }
             self.line.extend_from_slice(piece);
             if self.line.ends_with(b"\n") {
                 let mut line = std::mem::take(&mut self.line);

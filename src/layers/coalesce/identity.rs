@@ -83,6 +83,7 @@ impl Identity {
     ///
     /// # Errors
     /// [`Invalid`](ErrorKind::Invalid): it says who asks, or for which variant.
+    #[allow(clippy::needless_pass_by_value, reason = "released programs call it so")]
     pub fn ignore(&mut self, name: HeaderName) -> Result<(), Error> {
         if always_counts(&name) {
             let why = format!("{name} says who asks, or for what, and can't be ignored");

@@ -1,9 +1,6 @@
 //! Headers that a proxy takes out, and those that it puts in.
 
-use http::header::{
-    CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, HOST, PROXY_AUTHENTICATE,
-    PROXY_AUTHORIZATION, TE, TRANSFER_ENCODING, UPGRADE, VIA,
-};
+use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, HOST, VIA};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use onceflight::layers::internal::list;
 
@@ -17,7 +14,11 @@ const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto")
 /// Takes out what concerns one connection only: the headers that are made for that, and those that
 /// `Connection` names.
 pub fn end_to_end(headers: &mut HeaderMap) {
-    if headers.contains_key(CONNECTION) {
+    // Most messages have none of them, or only `Connection: keep-alive`.
+    if !headers.keys().any(is_of_one_hop) {
+        return;
+    }
+    if headers.get_all(CONNECTION).iter().any(|it| it != "keep-alive") {
         let named: Vec<HeaderName> =
             list(headers, &CONNECTION).iter().filter_map(|name| name.parse().ok()).collect();
         // Without Host a request would be another one, and without its length too.
@@ -25,18 +26,23 @@ pub fn end_to_end(headers: &mut HeaderMap) {
             headers.remove(name);
         }
     }
-    for name in [
-        CONNECTION,
-        HeaderName::from_static("keep-alive"),
-        PROXY_AUTHENTICATE,
-        PROXY_AUTHORIZATION,
-        HeaderName::from_static("proxy-connection"),
-        TE,
-        TRANSFER_ENCODING,
-        UPGRADE,
-    ] {
+    while let Some(name) = headers.keys().find(|name| is_of_one_hop(name)).cloned() {
         headers.remove(name);
     }
+}
+
+fn is_of_one_hop(name: &HeaderName) -> bool {
+    matches!(
+        name.as_str(),
+        "connection"
+            | "keep-alive"
+            | "proxy-authenticate"
+            | "proxy-authorization"
+            | "proxy-connection"
+            | "te"
+            | "transfer-encoding"
+            | "upgrade"
+    )
 }
 
 /// HTTP/2 may have each cookie on a line of its own. One line has them all for keys, for scopes and for the backend (RFC 9113,

@@ -16,8 +16,9 @@ use crate::amount::{milliseconds, size, time};
 use crate::command::{self, Failed};
 use crate::text;
 
-/// A reload takes these over, as it does those that begin with `ignore-` or `count-`.
-const RELOADED: [&str; 5] = ["coalesce", "config", "error-page", "public", "recipe"];
+/// A reload takes these over. What a recipe has is compared flag by flag.
+const RELOADED: &str = "coalesce config count-cookie count-header count-parameter error-page ignore-cookie ignore-header \
+                        ignore-parameter ignore-writes public recipe";
 
 /// Each begins with its name in brackets, and with a comment that says what its program needs.
 const RECIPES: &str = include_str!("recipes.txt");
@@ -186,10 +187,7 @@ impl ProxyOptions {
 
     /// The flags that differ in `new`, and that a reload doesn't take over.
     pub fn needs_restart_for(&self, new: &Self) -> Vec<String> {
-        let is_reloaded = |flag: &str| {
-            let is_rule = flag.starts_with("ignore-") || flag.starts_with("count-");
-            is_rule || RELOADED.contains(&flag)
-        };
+        let is_reloaded = |flag: &str| RELOADED.split(' ').any(|it| it == flag);
         let differs = |flag: &&String| self.given.get(*flag) != new.given.get(*flag);
         let flags = self.given.keys().chain(new.given.keys()).filter(differs);
         let flags = flags.filter(|flag| !is_reloaded(flag)).map(String::as_str);

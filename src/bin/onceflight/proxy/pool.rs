@@ -63,7 +63,8 @@ impl Habit {
     }
 
     pub fn learn_from(&self, response: &HeaderMap) {
-        if list(response, &CONNECTION).iter().any(|said| said.eq_ignore_ascii_case("keep-alive")) {
+        let says_so = |said: &String| said.eq_ignore_ascii_case("keep-alive");
+        if !self.keeps.load(Relaxed) && list(response, &CONNECTION).iter().any(says_so) {
             self.keeps();
         }
     }

@@ -67,7 +67,7 @@ impl Findings {
                 }
                 Some(why) => writeln!(text, "# It has to count: {why}.")?,
                 None if is_implied && !paths.is_empty() => {
-                    writeln!(text, "# It doesn't count on public pages.")?
+                    writeln!(text, "# It doesn't count on public pages.")?;
                 }
                 None => writeln!(text, "ignore-{kind} {bare}")?,
             }
