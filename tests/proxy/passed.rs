@@ -289,6 +289,18 @@ fn a_backend_may_refuse_before_it_has_read_all() {
     assert_eq!((reply.status, &reply.body[..]), (403, &b"no"[..]));
 }
 
+#[test]
+fn headers_keep_their_order_when_those_of_one_hop_go() {
+    let url = scripted(|_, mut stream| {
+        read_head(&mut stream);
+        let head = "connection: close, x-hop\r\nx-hop: 0\r\nx-a: 1\r\nx-b: 2\r\nx-c: 3\r\ncontent-length: 0";
+        write!(stream, "HTTP/1.1 200 OK\r\n{head}\r\n\r\n").unwrap();
+    });
+    let proxy = Proxy::start(&["--backend", &url]);
+    let said = Client::of(&proxy).say("GET / HTTP/1.1\r\nhost: x\r\n\r\n").response();
+    assert!(said.starts_with("HTTP/1.1 200 OK\r\nx-a: 1\r\nx-b: 2\r\nx-c: 3\r\n"), "{said}");
+}
+
 /// Before there is a response, and after.
 #[test]
 fn the_backend_hears_when_the_last_client_has_left() {

@@ -12,23 +12,23 @@ const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
 /// Takes out what concerns one connection only: the headers that are made for that, and those that
-/// `Connection` names.
+/// `Connection` names. The others keep their order, which `HeaderMap::remove` would change.
 pub fn end_to_end(headers: &mut HeaderMap) {
-    // Most messages have none of them, or only `Connection: keep-alive`.
     if !headers.keys().any(is_of_one_hop) {
         return;
     }
-    if headers.get_all(CONNECTION).iter().any(|it| it != "keep-alive") {
-        let named: Vec<HeaderName> =
-            list(headers, &CONNECTION).iter().filter_map(|name| name.parse().ok()).collect();
-        // Without Host a request would be another one, and without its length too.
-        for name in named.into_iter().filter(|name| ![HOST, CONTENT_LENGTH].contains(name)) {
-            headers.remove(name);
-        }
+    let named = list(headers, &CONNECTION);
+    // Without Host a request would be another one, and without its length too.
+    let is_named = |name: &HeaderName| {
+        named.iter().any(|it| it.eq_ignore_ascii_case(name.as_str()))
+            && ![HOST, CONTENT_LENGTH].contains(name)
+    };
+    let others = headers.iter().filter(|(name, _)| !is_of_one_hop(name) && !is_named(name));
+    let mut kept = HeaderMap::with_capacity(headers.len());
+    for (name, value) in others {
+        kept.append(name, value.clone());
     }
-    while let Some(name) = headers.keys().find(|name| is_of_one_hop(name)).cloned() {
-        headers.remove(name);
-    }
+    *headers = kept;
 }
 
 fn is_of_one_hop(name: &HeaderName) -> bool {
