@@ -188,6 +188,21 @@ fn metrics_count_statuses_and_keys_that_wait_for_a_decision() {
 }
 
 #[test]
+fn ignored_fields_dont_make_a_retry_another_order() {
+    let backend = Backend::start(|_, _| text(StatusCode::OK, ""));
+    let proxy = Proxy::before(&backend, &["--ignore-field", "sent_at", "--ignore-field", "try"]);
+    for (body, role) in [
+        (r#"{"item":"tea","sent_at":1,"try":1}"#, "led"),
+        (r#"{"item":"tea","sent_at":2,"try":2}"#, "replayed"),
+        (r#"{"item":"milk","sent_at":1,"try":1}"#, "refused"),
+    ] {
+        let order = hyper::Request::post(proxy.url("/")).header("idempotency-key", "1");
+        let order = order.header("content-type", "application/json").body(body).unwrap();
+        assert_eq!(crate::harness::ask(order).role(), role, "{body}");
+    }
+}
+
+#[test]
 fn the_stores_files_are_for_their_user_alone() {
     let scratch = Scratch::new();
     let backend = Backend::start(|_, _| text(StatusCode::OK, ""));

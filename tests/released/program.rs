@@ -24,7 +24,7 @@ const COMMANDS: [(&str, &[[&str; 3]]); 4] = [
             ["--ignore-header", "X-Span", "X-Request-Id"],
             ["--window-ms", "100", "0"],
             ["--wait-ms", "100", "30000"],
-            ["--backend-timeout-ms", "100", "30000"],
+            ["--backend-timeout-ms", "100", "600000"], // it was 30000, and slow pages never came
             ["--client-timeout-ms", "100", "60000"],
             ["--drain-ms", "0", "30000"],
             ["--max-body", "1024", "16777216"],

@@ -146,7 +146,7 @@ fn a_new_file_is_its_owners_whatever_the_umask() {
     store.claim(&RecordKey::new("", "k").expect("short"), &claim(), soon()).expect("a claim");
     for name in ["keys.db", "keys.db-wal", "keys.db-shm"] {
         let mode = fs::metadata(format!("{folder}/{name}")).expect("it is there").permissions();
-        assert_eq!(mode.mode() & 0o777, 0o644, "{name}");
+        assert_eq!(mode.mode() & 0o777, 0o600, "{name}");
     }
     drop(store);
     fs::remove_dir_all(&folder).expect("it is there");

@@ -387,6 +387,7 @@ fn keys(options: &ProxyOptions) -> Result<Idempotency, Failed> {
             }
         })
         .aliases(&options.aliases)
+        .ignore_fields(&options.ignored_fields)
         .old_names(options.old_names)
         .wait(options.wait.unwrap_or(wait))
         .max_request(options.max_body)

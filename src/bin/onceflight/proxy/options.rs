@@ -51,6 +51,7 @@ pub struct ProxyOptions {
     pub caller_cookie: Option<String>,
     /// Hosts of one service; `*` is any.
     pub aliases: Vec<String>,
+    pub ignored_fields: Vec<String>,
     pub old_names: bool,
     pub ttl: Duration,
     pub lease: Duration,
@@ -108,6 +109,7 @@ impl Default for ProxyOptions {
             scope_header: AUTHORIZATION,
             caller_cookie: None,
             aliases: Vec::new(),
+            ignored_fields: Vec::new(),
             old_names: false,
             ttl: Duration::from_secs(24 * 3600),
             lease: Duration::from_secs(30),
@@ -317,6 +319,7 @@ impl ProxyOptions {
             }
             "alias" => self.aliases.push(arguments.value()?.string()?),
             "one-host" => self.aliases.push("*".into()),
+            "ignore-field" => self.ignored_fields.push(arguments.value()?.string()?),
             "old-names" => self.old_names = true,
             "ttl" => self.ttl = arguments.value()?.parse_with(time)?,
             "lease" => self.lease = arguments.value()?.parse_with(time)?,
