@@ -3,7 +3,7 @@
 | the Rust source | is at |
 |-|-|
 | in a clone | ``..`` |
-| in a source distribution | ``rust``, with a manifest that has the C libraries' package alone |
+| in a source distribution | ``rust``, with a manifest that has no tests, examples or program |
 
 ``ONCEFLIGHT_LIBRARY`` names a library that is built already.
 """
@@ -58,8 +58,9 @@ class Build(build_py):
         (package / "_lib").mkdir(parents=True, exist_ok=True)
         to = package / "_lib" / NAME
         shutil.copyfile(library(), to)
-        if shutil.which("strip"):
-            subprocess.run(["strip", "-S", str(to)], check=True)
+        strip = os.environ.get("CROSS_COMPILE", "") + "strip"
+        if shutil.which(strip):
+            subprocess.run([strip, "-S", str(to)], check=True)
 
 
 class Source(sdist):
@@ -74,8 +75,8 @@ class Source(sdist):
                 rust.mkdir(exist_ok=True)
                 shutil.copyfile(part, rust / name)
         manifest = (HERE.parent / "Cargo.toml").read_text()
-        parts = re.findall(r"^\[(?:workspace\.package|profile\.release)\]\n(?:[^\[\n].*\n|\n)*", manifest, re.MULTILINE)
-        (rust / "Cargo.toml").write_text('[workspace]\nresolver = "3"\nmembers = ["packaging"]\n\n' + "".join(parts))
+        manifest = re.sub(r"(?m)^\[(?:\[\w+\]|dev-dependencies)\]\n(?:[^\[\n].*\n|\n)*|^default-run .*\n", "", manifest)
+        (rust / "Cargo.toml").write_text(re.sub(r"(?m)^members = .*", 'members = ["packaging"]', manifest))
 
 
 class Platform(Distribution):

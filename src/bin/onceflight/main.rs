@@ -1,9 +1,10 @@
-//! `onceflight`: a proxy that makes identical HTTP requests run once, and what operators need beside it.
+//! `onceflight`: makes commands and identical HTTP requests run once, and has what operators need beside that.
 //!
 //! | file | its one idea |
 //! |-|-|
 //! | `command.rs` | what all commands share: how they end, and the secret |
 //! | `amount.rs` | times and sizes as people type them |
+//! | `run/` | `run`: any command, once |
 //! | `proxy/` | the command `proxy`, from its flags to its end |
 //! | `check/` | `check`: whether a server executes repeated requests once |
 //! | `operate/` | `inspect`, `evict`, `purge`: looking into a store |
@@ -11,11 +12,15 @@
 //! | `origin.rs`, `addresses.rs` | a server by its URL, and connections to it |
 //! | `heads.rs` | no response loses a header that it can't do without |
 //! | `journal.rs` | what is logged |
+//! | `allocator.rs` | memory goes back to the system |
 //! | `scope.rs` | whose keys they are |
 
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
 mod addresses;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+#[allow(unsafe_code)]
+mod allocator;
 mod amount;
 mod check;
 mod command;
@@ -24,6 +29,7 @@ mod journal;
 mod operate;
 mod origin;
 mod proxy;
+mod run;
 mod scope;
 mod server;
 mod text;
@@ -36,13 +42,10 @@ use lexopt::prelude::*;
 
 use command::Failed;
 
-/// It gives the memory of a burst back to the system, and costs a request less time than that of most systems.
-#[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
-
 const HELP: &str = "\
 usage: onceflight COMMAND [flags]
 
+  run        runs a command once, though it is started several times, or on several machines
   proxy      stands in front of an HTTP server, and lets identical requests reach it once
   check      sends repeated requests to a server of yours, and says whether it executes them once
   inspect    shows what a store has of a key, or the keys of a scope
@@ -79,7 +82,12 @@ fn help(name: &str) -> ExitCode {
 
 fn run(name: &str, arguments: lexopt::Parser) -> ExitCode {
     let ended = match name {
-        "proxy" => proxy::run(arguments),
+        "run" => run::run(arguments),
+        "proxy" => {
+            #[cfg(all(target_os = "linux", target_env = "gnu"))]
+            allocator::give_memory_back();
+            proxy::run(arguments)
+        }
         "check" => check::run(arguments),
         "inspect" => operate::inspect(arguments),
         "evict" => operate::evict(arguments),

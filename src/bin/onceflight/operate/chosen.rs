@@ -12,6 +12,7 @@ use onceflight::{Error, ErrorKind, IdempotencyTable};
 
 use super::names::{self, AskedRequest, RecordPlace};
 use crate::command::{self, Failed, secret};
+use crate::run::place;
 
 pub struct Chosen {
     pub store: Arc<dyn Store>,
@@ -19,6 +20,8 @@ pub struct Chosen {
     pub key: Option<String>,
     pub response: bool,
     pub unknown: bool,
+    /// Whether the jobs of `run` are meant, because nobody else was named.
+    pub is_of_jobs: bool,
     pub max: Option<usize>,
 }
 
@@ -55,15 +58,25 @@ impl Chosen {
                 _ => return Err(argument.unexpected().into()),
             }
         }
-        let Some(store) = command::store(store.as_ref(), file.as_ref())? else {
-            return Err(Failed::Usage("--store URL is missing".into()));
-        };
         let is_named = target.is_some() || scope.is_some();
+        let store = command::store(store.as_ref(), file.as_ref())?;
+        // Where nobody is named, a key is that of a job, and the store may be the one that jobs have by default.
+        let is_of_jobs = !is_named && (key.is_some() || store.is_none());
+        let store = match store {
+            Some(store) => store,
+            None if is_of_jobs => Some(place::default_store()?)
+                .filter(|url| url.strip_prefix("sqlite:").is_some_and(|it| Path::new(it).exists()))
+                .ok_or_else(no_store)?,
+            None => return Err(no_store()),
+        };
+        if is_of_jobs {
+            scope = Some(place::SCOPE.into());
+        }
         if unknown && (is_named || key.is_some()) {
             let detail = "--unknown lists the keys of all callers; leave out --url, --path, --scope and --key";
             return Err(Failed::Usage(detail.into()));
         }
-        if *purpose != Use::Purge && !unknown && !is_named {
+        if *purpose != Use::Purge && !unknown && !is_named && !is_of_jobs {
             return Err(nobody_named());
         }
         // Opening the store would create the file, and hide a mistyped path.
@@ -89,7 +102,7 @@ impl Chosen {
             }
             None => scope.map(RecordPlace::Scope),
         };
-        Ok(Self { store, place, key, response, unknown, max })
+        Ok(Self { store, place, key, response, unknown, is_of_jobs, max })
     }
 
     pub fn place(&self) -> Result<&RecordPlace, Failed> {
@@ -146,8 +159,12 @@ impl Chosen {
     }
 }
 
+fn no_store() -> Failed {
+    Failed::Usage("--store URL is missing".into())
+}
+
 fn nobody_named() -> Failed {
-    Failed::Usage("whose key? --url, --path or --scope is missing".into())
+    Failed::Usage("whose key? --url, --path or --scope is missing, or the --key of a job".into())
 }
 
 /// How long the store may take over one answer.

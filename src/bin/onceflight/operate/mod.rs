@@ -13,6 +13,7 @@ use onceflight::store::{Record, RecordKey, RecordState, SqliteStore, Store, Unde
 use onceflight::{Error, ErrorKind, IdempotencyTable};
 
 use crate::command::Failed;
+use crate::run::{self, Run, place};
 use chosen::{Chosen, Use, is_unknown, replay, soon};
 
 /// Shows the records of a key, or those of a scope.
@@ -31,6 +32,9 @@ pub fn inspect(arguments: lexopt::Parser) -> Result<ExitCode, Failed> {
         if let Some(kept) = record.as_ref().and_then(|record| record.response.as_ref())
             && chosen.response
         {
+            if key.scope() == place::SCOPE.as_bytes() {
+                return run::show_output(kept);
+            }
             let response = replay(&chosen.store, kept)?;
             write!(out, "HTTP/1.1 {}\r\n", response.status())?;
             for (name, value) in response.headers() {
@@ -52,7 +56,7 @@ pub fn inspect(arguments: lexopt::Parser) -> Result<ExitCode, Failed> {
             writeln!(out, "last failure {}", text.escape_debug())?;
         }
     }
-    Ok(if keys.is_empty() { none() } else { ExitCode::SUCCESS })
+    Ok(if keys.is_empty() { none(&chosen) } else { ExitCode::SUCCESS })
 }
 
 fn table(store: &Arc<dyn Store>, scope: &[u8]) -> Result<IdempotencyTable, Error> {
@@ -84,7 +88,7 @@ fn list(chosen: &Chosen, out: &mut impl Write) -> Result<ExitCode, Failed> {
         let state = state(&chosen.store, whole.as_ref().unwrap_or(record))?;
         writeln!(out, "{}\t{state}", place.told(&record.key))?;
     }
-    Ok(if records.is_empty() { none() } else { ExitCode::SUCCESS })
+    Ok(if records.is_empty() { none(chosen) } else { ExitCode::SUCCESS })
 }
 
 /// The keys that wait for a decision, as `evict` takes them.
@@ -167,7 +171,7 @@ pub fn evict(arguments: lexopt::Parser) -> Result<ExitCode, Failed> {
         is_dropped |= table(&chosen.store, key.scope())?.evict(key.key())?;
     }
     if !is_dropped {
-        return Ok(none());
+        return Ok(none(&chosen));
     }
     writeln!(io::stdout(), "evicted")?;
     Ok(ExitCode::SUCCESS)
@@ -193,8 +197,12 @@ pub fn purge(arguments: lexopt::Parser) -> Result<ExitCode, Failed> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn none() -> ExitCode {
-    eprintln!("there is no such record");
+fn none(chosen: &Chosen) -> ExitCode {
+    if chosen.is_of_jobs && chosen.key.is_some() {
+        eprintln!("there is no such record of a job; other keys need --url, --path or --scope");
+    } else {
+        eprintln!("there is no such record");
+    }
     ExitCode::FAILURE
 }
 
@@ -214,6 +222,11 @@ impl std::fmt::Display for Told<'_> {
         writeln!(f, "fence        {}", record.epoch)?;
         if let Some(left) = record.expires_in {
             writeln!(f, "expires in   {}", seconds(left))?;
+        }
+        if let Some(run) = Run::of(record) {
+            writeln!(f, "run on       {run}")?;
+            let code = record.response.as_ref().map(onceflight::Response::status);
+            return code.map_or(Ok(()), |code| writeln!(f, "exit code    {code}"));
         }
         if let Some(bytes) = &record.fingerprint {
             f.write_str("fingerprint  ")?;

@@ -1,0 +1,58 @@
+//! Exit codes and messages of our own. 124 to 127 mean what they mean for `timeout` and `env`; few programs use the three below them.
+
+use std::fmt::Display;
+use std::io::{self, Write};
+
+pub const STORE_AWAY: u8 = 121;
+pub const UNKNOWN: u8 = 122;
+pub const OVERTAKEN: u8 = 123;
+pub const TIME_LIMIT: u8 = 124;
+pub const OWN_ERROR: u8 = 125;
+pub const CANNOT_START: u8 = 126;
+pub const NOT_FOUND: u8 = 127;
+
+/// As a shell reports a process that this signal has ended.
+pub fn by_signal(signal: i32) -> u8 {
+    u8::try_from(128 + signal).unwrap_or(u8::MAX)
+}
+
+/// Why there is no exit code of the command.
+pub struct Refusal {
+    code: u8,
+    why: Option<String>,
+}
+
+impl Refusal {
+    pub fn new(code: u8, why: impl Display) -> Self {
+        Self { code, why: Some(why.to_string()) }
+    }
+
+    pub fn own(why: impl Display) -> Self {
+        Self::new(OWN_ERROR, why)
+    }
+
+    /// Says why, and returns the exit code.
+    pub fn report(self) -> u8 {
+        self.why.inspect(|why| say(why));
+        self.code
+    }
+}
+
+impl From<io::Error> for Refusal {
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            // As in `| head`, which is no error.
+            io::ErrorKind::BrokenPipe => Self { code: by_signal(libc::SIGPIPE), why: None },
+            _ => Self::own(error),
+        }
+    }
+}
+
+pub fn message(text: impl Display) -> String {
+    format!("onceflight run: {text}\n")
+}
+
+/// A closed stderr doesn't stop the job.
+pub fn say(text: impl Display) {
+    let _ = io::stderr().write_all(message(text).as_bytes());
+}

@@ -1,0 +1,196 @@
+//! This process leads: it keeps the lease while the job runs, and stores the result.
+//!
+//! | the job | followers | later commands |
+//! |-|-|-|
+//! | has finished | get its result | get it while it stays |
+//! | was stopped | get its result | run it, unless it is `--at-most-once` |
+//! | was interrupted, or this process is lost | one takes over, unless it is `--at-most-once` | the same |
+//! | couldn't be started | one tries it | run it |
+//!
+//! While the store is away the job goes on, even beyond the lease. It is stopped only when the store says that the record isn't ours.
+
+use std::env;
+use std::io;
+use std::sync::Arc;
+use std::sync::mpsc::Sender;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use onceflight::store::{Held, Release, Settled};
+use onceflight::{Error, ErrorKind};
+use parking_lot::Mutex;
+
+use super::exit::{self, Refusal, say};
+use super::job::{End, Job};
+use super::options::Options;
+use super::output::MOST;
+use super::record::{Outcome, Run};
+use super::signals::{Event, Signals};
+use super::spool::SpoolWriter;
+use super::taps::Recording;
+use super::{ANSWER, Slot, after};
+
+/// A job's environment has the ids of the runs that it is a part of.
+const WITHIN: &str = "ONCEFLIGHT_RUNS";
+
+/// A lead, as the store has granted it.
+#[derive(Clone, Copy)]
+pub struct Granted {
+    pub held: Held,
+    /// Whether the run before was lost.
+    pub is_takeover: bool,
+}
+
+/// Whether this process was started by the job of that run.
+pub fn is_within(run: &Run) -> bool {
+    env::var(WITHIN).is_ok_and(|runs| runs.split(' ').any(|id| id == run.id))
+}
+
+pub fn lead(
+    slot: &Slot,
+    granted: Granted,
+    options: &Options,
+    signals: &Signals,
+) -> Result<u8, Refusal> {
+    let mut job = Job::new(options, signals);
+    let run = Run::here(granted.held, options);
+    let within =
+        env::var(WITHIN).map_or_else(|_| run.id.clone(), |runs| format!("{runs} {}", run.id));
+    job.command.env(WITHIN, within);
+    if options.verbose {
+        say(format_args!("leads on {run}"));
+    }
+    let spool = SpoolWriter::create(&run).ok();
+    let recording = Arc::new(Mutex::new(Recording { spool, ..Recording::default() }));
+    let lead = Lead { slot, granted, options };
+    let end =
+        lead.start_heartbeat(&run, job.sender.clone()).and_then(|()| job.run(Some(&recording)));
+    let Recording { output, mut spool, failure } = std::mem::take(&mut *recording.lock());
+    let end = end.inspect_err(|_| lead.release(granted.is_takeover))?;
+    match end {
+        End::Finished(code) | End::Stopped(code) => {
+            spool.iter_mut().for_each(|spool| spool.end(code));
+            let stays = match end {
+                End::Finished(_) => code == 0 || !options.retry_failed,
+                _ => options.at_most_once,
+            };
+            if lead.complete(Outcome { run, code, output }, stays) {
+                spool.iter_mut().for_each(SpoolWriter::settle);
+            }
+        }
+        End::Interrupted(_) => lead.release(options.at_most_once),
+        End::Overtaken => {
+            say("the command was stopped: another one has taken over, or its record was evicted");
+        }
+    }
+    drop(spool);
+    Ok(match end.code() {
+        // Without us, the job would have failed to write.
+        0 if failure.is_some_and(|it| it != io::ErrorKind::BrokenPipe) => exit::OWN_ERROR,
+        code => code,
+    })
+}
+
+struct Lead<'l> {
+    slot: &'l Slot,
+    granted: Granted,
+    options: &'l Options,
+}
+
+impl Lead<'_> {
+    /// A thread names the run in the record, and renews the lease until the process ends.
+    fn start_heartbeat(&self, run: &Run, job: Sender<Event>) -> Result<(), Refusal> {
+        /// A job that is over by then saves a write to the store's disk.
+        const SHORT: Duration = Duration::from_millis(20);
+        let (Slot { store, key }, held) = (self.slot.clone(), self.granted.held);
+        let (lease, name) = (self.options.lease, run.encode());
+        // If this run is lost, the next period has to learn that it wasn't its own.
+        let mut is_named = self.options.at_most_once && self.options.period.is_some();
+        if is_named {
+            match self.persist(ANSWER, |until| store.checkpoint(&key, held, &name, until)) {
+                Ok(Settled::Done) => {}
+                Ok(Settled::Stale) => {
+                    return Err(Refusal::new(
+                        exit::OVERTAKEN,
+                        "nothing was run: another one has taken over",
+                    ));
+                }
+                Err(error) => {
+                    return Err(Refusal::new(
+                        exit::STORE_AWAY,
+                        format!("nothing was run: {error}"),
+                    ));
+                }
+            }
+        }
+        let beat = move || {
+            let soon = || after(ANSWER.min(lease / 2));
+            thread::sleep(SHORT);
+            loop {
+                is_named = is_named || store.checkpoint(&key, held, &name, soon()).is_ok();
+                thread::sleep(match store.renew(&key, held, Some(lease), soon()) {
+                    Ok(Settled::Done) => lease / 4,
+                    Ok(Settled::Stale) => break,
+                    Err(_) => (lease / 8).min(Duration::from_secs(1)),
+                });
+            }
+            let _ = job.send(Event::Overtaken);
+        };
+        thread::Builder::new().spawn(beat)?;
+        Ok(())
+    }
+
+    /// False: another run has the record, so its result counts.
+    fn complete(&self, mut outcome: Outcome, stays: bool) -> bool {
+        let (Slot { store, key }, held) = (self.slot, self.granted.held);
+        let ttl = || if stays { self.options.ttl() } else { Duration::ZERO };
+        let mut most = MOST;
+        let completed = loop {
+            outcome.output.shorten(most);
+            let response = outcome.encode();
+            // A second more for each 256 KiB, which a slow line needs.
+            let time = ANSWER + Duration::from_secs(response.data().len() as u64 >> 18);
+            match self.persist(time, |until| store.complete(key, held, &response, ttl(), until)) {
+                Err(error) if error.kind() == ErrorKind::TooLarge && most > 2 => most /= 2,
+                completed => break completed,
+            }
+        };
+        match &completed {
+            // No process lives long enough to purge by the clock, so one run in 16 does it.
+            Ok(Settled::Done) if held.token.0[0] < 16 => drop(store.purge(256, after(ANSWER))),
+            Ok(Settled::Done) => {}
+            Ok(Settled::Stale) => say(
+                "the command has ended, but another one has taken over, or its record was evicted; it may run twice",
+            ),
+            Err(error) => say(format_args!(
+                "the command has ended, but its result isn't stored, so it may run again: {error}"
+            )),
+        }
+        !matches!(completed, Ok(Settled::Stale))
+    }
+
+    /// Ends the lead without a result. `is_lost`: the record stays as after a crash. If the store is away, the lease ends it.
+    fn release(&self, is_lost: bool) {
+        let cancel = Release::Cancel { successor: false, keep: self.options.lease };
+        let release = if is_lost { Release::Abandon } else { cancel };
+        let _ = self.slot.store.release(&self.slot.key, self.granted.held, release, after(ANSWER));
+    }
+
+    /// Asks until the store answers, or has been away for too long. Each try has that time.
+    fn persist(
+        &self,
+        time: Duration,
+        ask: impl Fn(Instant) -> Result<Settled, Error>,
+    ) -> Result<Settled, Error> {
+        const PAUSE: Duration = Duration::from_millis(100);
+        let until = after(self.options.patience());
+        loop {
+            match ask(after(time)) {
+                Err(error) if error.kind() != ErrorKind::TooLarge && Instant::now() < until => {
+                    thread::sleep(PAUSE); // nothing tells when a server is back
+                }
+                answer => return answer,
+            }
+        }
+    }
+}

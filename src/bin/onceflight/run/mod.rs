@@ -1,0 +1,137 @@
+//! `run`: any command, once, on all machines that share a store. `docs/run-once.md` is the guide.
+//!
+//! | file | its one idea |
+//! |-|-|
+//! | `options.rs`, `period.rs` | the command line |
+//! | `place.rs` | which record a command has, and in which store |
+//! | `wait.rs` | from the first claim until this process leads, or has shown another one's result |
+//! | `lead.rs` | keeps the lease while the job runs, and stores the result |
+//! | `job.rs`, `signals.rs`, `family.rs` | the job's processes, from their start to their end |
+//! | `taps.rs` | catches what the job writes |
+//! | `output.rs`, `spool.rs` | that output: its beginning and end for the store, all of it for this machine |
+//! | `record.rs` | what the store has of a run |
+//! | `exit.rs` | exit codes and messages of our own |
+//! | `system.rs` | system calls that the standard library lacks |
+//!
+//! It asks the [`Store`] itself. A table would add nothing for a process with one caller, and tells neither a follower which run it waits
+//! for, nor a leader that it has to stop.
+
+mod exit;
+mod family;
+mod job;
+mod lead;
+mod options;
+mod output;
+mod period;
+pub mod place;
+mod record;
+mod signals;
+mod spool;
+#[allow(unsafe_code)]
+mod system;
+mod taps;
+mod wait;
+
+use std::fs::File;
+use std::io::{self, Seek};
+use std::os::fd::AsFd;
+use std::os::unix::fs::FileTypeExt;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use onceflight::store::{self, RecordKey, Store};
+use onceflight::{Error, ErrorKind, Response};
+
+use crate::command::Failed;
+use exit::{Refusal, say};
+use job::Job;
+use options::Options;
+use output::Screen;
+use record::Outcome;
+pub use record::Run;
+use signals::Signals;
+use wait::Turn;
+
+/// How long the store may take for an answer.
+const ANSWER: Duration = Duration::from_secs(5);
+
+/// A job's record, and the store that has it.
+#[derive(Clone)]
+struct Slot {
+    store: Arc<dyn Store>,
+    key: RecordKey,
+}
+
+pub fn run(arguments: lexopt::Parser) -> Result<ExitCode, Failed> {
+    let ended = match Options::parse(arguments) {
+        Ok(options) => once(&options),
+        Err(Failed::Usage(error)) => {
+            Err(Refusal::own(format!("{error}\nonceflight run --help says what there is")))
+        }
+        Err(Failed::Run(error)) => Err(Refusal::own(error)),
+        Err(help) => return Err(help),
+    };
+    Ok(ended.unwrap_or_else(Refusal::report).into())
+}
+
+/// For `inspect`: shows what a job has written.
+pub fn show_output(result: &Response) -> Result<ExitCode, Failed> {
+    let unreadable = || io::Error::other("this record isn't the result of a job");
+    Screen::new()?.show_all(&Outcome::decode(result).ok_or_else(unreadable)?.output)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn once(options: &Options) -> Result<u8, Refusal> {
+    let signals = Signals::watch()?;
+    let alone = || Ok(Job::new(options, &signals).run(None)?.code());
+    if options.key.is_none() && has_input()? {
+        say(
+            "its input is piped, so this command runs by itself; add --key to run it once, or </dev/null if it needs no input",
+        );
+        return alone();
+    }
+    let key = place::key_of(options)?;
+    let away = match open(options) {
+        Ok(store) => {
+            let slot = Slot { store, key };
+            match wait::for_turn(&slot, options)? {
+                Turn::Lead(granted) => return lead::lead(&slot, granted, options, &signals),
+                Turn::Ended(code) => return Ok(code),
+                Turn::StoreAway(error) => error,
+            }
+        }
+        Err(error) if error.kind() == ErrorKind::Store => error,
+        Err(error) => return Err(Refusal::own(error)),
+    };
+    if !options.anyway {
+        let why = format!("nothing was run (--anyway would run it): {away}");
+        return Err(Refusal::new(exit::STORE_AWAY, why));
+    }
+    say(format_args!("runs without the store: {away}"));
+    alone()
+}
+
+fn open(options: &Options) -> Result<Arc<dyn Store>, Error> {
+    match &options.store {
+        Some(url) => store::open(url),
+        None => store::open(&place::make_default_store()?),
+    }
+}
+
+/// Whether something is piped in, or may still be. Cron gives every job a pipe, and closes it at once.
+fn has_input() -> io::Result<bool> {
+    const SILENCE: Duration = Duration::from_secs(1);
+    let mut input = File::from(io::stdin().as_fd().try_clone_to_owned()?);
+    let about = input.metadata()?;
+    let kind = about.file_type();
+    if kind.is_fifo() || kind.is_socket() {
+        let is_decided = system::readable(&[input.as_fd()], Some(SILENCE))?[0];
+        return Ok(!is_decided || system::unread(input.as_fd())? > 0);
+    }
+    Ok(kind.is_block_device() || kind.is_file() && input.stream_position()? < about.len())
+}
+
+fn after(time: Duration) -> Instant {
+    Instant::now() + time
+}

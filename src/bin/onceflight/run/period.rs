@@ -1,0 +1,147 @@
+//! The periods of `--once-a`. They follow the calendar of one time zone, so all machines agree on them. Times are seconds since 1970.
+
+use std::ops::Range;
+
+use tz::{TimeZone, TzError, UtcDateTime};
+
+use crate::amount;
+
+const HOUR: i64 = 3600;
+const DAY: i64 = 24 * HOUR;
+const WEEK: i64 = 7 * DAY;
+/// The first Monday of 1970, from which periods are counted.
+const MONDAY: i64 = 4 * DAY;
+
+pub type Span = Range<i64>;
+
+#[derive(Clone, Copy)]
+pub enum Period {
+    Seconds(i64),
+    Month,
+}
+
+pub fn zone(name: &str) -> Result<TimeZone, &'static str> {
+    match name {
+        "UTC" | "utc" => Ok(TimeZone::utc()),
+        "localtime" => Err("machines may differ in that; name a zone, such as Europe/Berlin"),
+        _ => TimeZone::from_posix_tz(name).map_err(
+            |_| "this machine has no such zone; write it like Europe/Berlin, and install tzdata",
+        ),
+    }
+}
+
+impl Period {
+    pub fn parse(text: &str) -> Result<Self, &'static str> {
+        if text.eq_ignore_ascii_case("month") {
+            return Ok(Self::Month);
+        }
+        // A unit alone, such as `day`, is one of it.
+        let time = amount::time(text).or_else(|_| amount::time(&format!("1{text}")));
+        let whole = time.ok().filter(|time| time.subsec_nanos() == 0 && !text.is_empty());
+        match whole.and_then(|time| i32::try_from(time.as_secs()).ok()) {
+            Some(seconds @ 1..) => Ok(Self::Seconds(seconds.into())),
+            _ => Err("a period is minute, hour, day, week, month, or whole seconds such as 15m"),
+        }
+    }
+
+    /// The period that contains `now`.
+    pub fn around(self, now: i64, zone: &TimeZone) -> Result<Span, TzError> {
+        let offset_at = |time| zone.find_local_time_type(time).map(|it| i64::from(it.ut_offset()));
+        let offset = offset_at(now)?;
+        let on_wall = self.on_wall(now + offset)?;
+        // An hour that the clocks repeat is a new hour, but not a new day.
+        if on_wall.end - on_wall.start <= HOUR {
+            return Ok(on_wall.start - offset..on_wall.end - offset);
+        }
+        // The clocks may change within the period: a bound is the first moment at which they show it, or have skipped it.
+        let first_at = |wall: i64| {
+            let (before, later) = (offset_at(wall - DAY)?, offset_at(wall + DAY)?);
+            let is_later = offset_at(wall - before)? != before && offset_at(wall - later)? == later;
+            Ok::<_, TzError>(wall - if is_later { later } else { before })
+        };
+        let span = first_at(on_wall.start)?..first_at(on_wall.end)?;
+        if now < span.end {
+            return Ok(span);
+        }
+        // The clocks were set back into a period that is over.
+        Ok(span.end..first_at(self.on_wall(on_wall.end)?.end)?)
+    }
+
+    /// The same by a clock that never changes.
+    fn on_wall(self, now: i64) -> Result<Span, TzError> {
+        match self {
+            Self::Seconds(length) => {
+                let origin = if length % WEEK == 0 { MONDAY } else { 0 };
+                let start = now - (now - origin).rem_euclid(length);
+                Ok(start..start + length)
+            }
+            Self::Month => {
+                let first = |time| {
+                    let date = UtcDateTime::from_timespec(time, 0)?;
+                    UtcDateTime::new(date.year(), date.month(), 1, 0, 0, 0, 0)
+                };
+                let start = first(now)?.unix_time();
+                Ok(start..first(start + 31 * DAY)?.unix_time())
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::options::moment;
+    use super::*;
+
+    const BERLIN: &str = "CET-1CEST,M3.5.0,M10.5.0/3";
+    /// Its clocks change at midnight.
+    const SANTIAGO: &str = "<-04>4<-03>,M9.1.6/24,M4.1.6/24";
+
+    fn seconds(time: &str) -> i64 {
+        let time = humantime::parse_rfc3339(&format!("2026-{time}:00Z")).unwrap();
+        time.duration_since(moment(0)).unwrap().as_secs().cast_signed()
+    }
+
+    #[test]
+    fn periods_follow_the_calendar_of_their_zone() {
+        for (period, name, now, start, end) in [
+            ("day", "UTC", "05-07T23:59", "05-07T00:00", "05-08T00:00"),
+            ("15m", "UTC", "05-07T10:15", "05-07T10:15", "05-07T10:30"),
+            ("week", "UTC", "05-10T12:00", "05-04T00:00", "05-11T00:00"),
+            ("month", "UTC", "02-28T12:00", "02-01T00:00", "03-01T00:00"),
+            ("Hour", "IST-5:30", "05-07T10:15", "05-07T09:30", "05-07T10:30"),
+            ("day", BERLIN, "03-29T00:30", "03-28T23:00", "03-29T22:00"),
+            ("day", BERLIN, "10-25T12:00", "10-24T22:00", "10-25T23:00"),
+            ("hour", BERLIN, "10-25T00:30", "10-25T00:00", "10-25T01:00"),
+            ("month", BERLIN, "03-31T21:00", "02-28T23:00", "03-31T22:00"),
+        ] {
+            let span = Period::parse(period).unwrap().around(seconds(now), &zone(name).unwrap());
+            assert_eq!(span.unwrap(), seconds(start)..seconds(end), "{period} {name} {now}");
+        }
+    }
+
+    /// Catches a job that runs twice, or not at all, when the clocks change.
+    #[test]
+    fn each_period_begins_where_the_last_one_ends() {
+        for name in [BERLIN, SANTIAGO] {
+            let zone = zone(name).unwrap();
+            for text in ["15m", "hour", "2h", "3h", "day", "week", "month"] {
+                let period = Period::parse(text).unwrap();
+                let year = seconds("01-01T00:00")..seconds("12-31T00:00");
+                let mut last = period.around(year.start, &zone).unwrap();
+                for now in year.step_by(900) {
+                    let span = period.around(now, &zone).unwrap();
+                    assert!(span.contains(&now), "{name} {text} {now}");
+                    assert!(span == last || span.start == last.end, "{name} {text} {now}");
+                    last = span;
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn what_is_no_period_is_refused() {
+        for wrong in ["", "0", "0m", "1.5s", "fortnight", "-1h", "9999w"] {
+            assert!(Period::parse(wrong).is_err(), "{wrong}");
+        }
+    }
+}

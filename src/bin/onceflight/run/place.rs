@@ -1,0 +1,85 @@
+//! Which record a command has, and in which store.
+
+use std::fs::DirBuilder;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::{env, io};
+
+use onceflight::store::{RecordId, RecordKey};
+use onceflight::{Error, Fingerprinter};
+
+use super::exit::Refusal;
+use super::options::Options;
+use super::system;
+
+/// The scope of all jobs.
+pub const SCOPE: &str = "onceflight-run";
+
+/// A `--key` as it was typed. Otherwise the program's name and a hash, because arguments may be passwords.
+pub(super) fn key_of(options: &Options) -> Result<RecordKey, Refusal> {
+    let key = match &options.key {
+        Some(key) => key.clone(),
+        None => format!("{} {}", name_of(options), hash_of(options)?),
+    };
+    RecordKey::new(SCOPE, key).map_err(Refusal::own)
+}
+
+/// Only the first word: somebody may have quoted the whole command line.
+fn name_of(options: &Options) -> String {
+    let program = options.program.to_string_lossy();
+    let word = program.split([' ', '\t', '\n', '=']).next().unwrap_or_default();
+    word.rsplit('/').next().unwrap_or_default().into()
+}
+
+fn hash_of(options: &Options) -> Result<RecordId, Refusal> {
+    let directory = env::current_dir().map_err(|error| {
+        Refusal::own(format!(
+            "the working directory can't be found: {error}; change it, or add --key"
+        ))
+    })?;
+    // A user has one name on all machines more often than one number.
+    let user = whoami::username().unwrap_or_else(|_| system::user().to_string());
+    let mut hash = Fingerprinter::keyed(&options.secret);
+    hash.field(user).field(directory.as_os_str().as_bytes()).field(options.program.as_bytes());
+    for argument in &options.arguments {
+        hash.field(argument.as_bytes());
+    }
+    Ok(RecordId(*hash.finish().as_bytes()))
+}
+
+/// The user's own directory for what `run` keeps.
+pub(super) fn state_directory() -> io::Result<PathBuf> {
+    let named = env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|it| it.is_absolute());
+    let usual = || env::home_dir().filter(|it| it.is_absolute()).map(|it| it.join(".local/state"));
+    let state = named.or_else(usual).ok_or_else(|| {
+        io::Error::other("this user has no home directory; set XDG_STATE_HOME, or add --store")
+    })?;
+    Ok(state.join("onceflight"))
+}
+
+/// Others can't read it: it has the output of jobs.
+pub(super) fn make_private(directory: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)
+}
+
+/// The URL of the store that jobs have if none is named.
+pub fn default_store() -> io::Result<String> {
+    let file = state_directory()?.join("run.db");
+    let text = file.to_str().ok_or_else(|| {
+        io::Error::other(format!("{} isn't text; set XDG_STATE_HOME", file.display()))
+    })?;
+    Ok(format!("sqlite:{text}"))
+}
+
+pub(super) fn make_default_store() -> Result<String, Error> {
+    let failed = |error: io::Error| Error::store(error.to_string());
+    let directory = state_directory().map_err(failed)?;
+    make_private(&directory).map_err(|error| {
+        let directory = directory.display();
+        Error::store(format!(
+            "{directory} can't be made: {error}; set XDG_STATE_HOME, or add --store"
+        ))
+    })?;
+    default_store().map_err(failed)
+}

@@ -1,0 +1,108 @@
+//! What the store has of a run. Other versions of the program read it, so members are only ever added.
+//!
+//! | in the record | is |
+//! |-|-|
+//! | checkpoint | a [`Run`], as a line of JSON |
+//! | response | the same line, then the pieces of the [`Output`]. Its status is the exit code |
+
+use std::fmt;
+
+use onceflight::Response;
+use onceflight::store::{Held, Record};
+use serde_json::{Value, json};
+
+use super::options::{self, Options};
+use super::output::Output;
+
+const FORMAT: u64 = 1;
+
+/// One start of a job.
+#[derive(Clone)]
+pub struct Run {
+    /// 32 random hexadecimal digits.
+    pub id: String,
+    pub epoch: u64,
+    host: String,
+    process: u64,
+    /// As [`Options::asked`].
+    pub asked: i64,
+    since: i64,
+}
+
+impl Run {
+    pub(super) fn here(held: Held, options: &Options) -> Self {
+        Self {
+            id: format!("{:032x}", u128::from_be_bytes(held.token.0)),
+            epoch: held.epoch,
+            host: whoami::hostname().unwrap_or_else(|_| "a machine without a name".into()),
+            process: std::process::id().into(),
+            asked: options.asked,
+            since: options::now(),
+        }
+    }
+
+    /// The last run of a record. `None` also while that run hasn't named itself: the checkpoint is then an earlier run's.
+    pub fn of(record: &Record) -> Option<Self> {
+        let bytes = record.response.as_ref().map(Response::data).or(record.checkpoint.as_deref());
+        Self::decode(bytes?).map(|(run, _)| run).filter(|run| run.epoch == record.epoch)
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let Self { id, epoch, host, process, asked, since } = self;
+        let line = json!({
+            "run": FORMAT, "id": id, "epoch": epoch, "host": host, "process": process, "asked": asked, "since": since,
+        });
+        format!("{line}\n").into()
+    }
+
+    /// Returns what follows the line, too.
+    pub(super) fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
+        let (line, rest) = bytes.split_at(bytes.iter().position(|&byte| byte == b'\n')? + 1);
+        let line = serde_json::from_slice(line).ok().filter(|it: &Value| it["run"] == FORMAT)?;
+        // It becomes a file's name.
+        let id = line["id"].as_str().filter(|id| id.bytes().all(|it| it.is_ascii_hexdigit()))?;
+        // Later times can't be printed.
+        let time = |name: &str| line[name].as_i64().filter(|time| *time < 1 << 37);
+        let run = Self {
+            id: id.into(),
+            epoch: line["epoch"].as_u64()?,
+            host: line["host"].as_str()?.into(),
+            process: line["process"].as_u64()?,
+            asked: time("asked")?,
+            since: time("since")?,
+        };
+        Some((run, rest))
+    }
+
+    /// Whether it was meant for a period before the one of this command.
+    pub(super) fn is_before(&self, options: &Options) -> bool {
+        options.period.as_ref().is_some_and(|period| self.asked < period.start)
+    }
+}
+
+impl fmt::Display for Run {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let since = humantime::format_rfc3339_seconds(options::moment(self.since));
+        write!(f, "{} (process {}, since {since})", self.host.escape_debug(), self.process)
+    }
+}
+
+/// A run that has ended.
+pub struct Outcome {
+    pub run: Run,
+    pub code: u8,
+    pub output: Output,
+}
+
+impl Outcome {
+    pub fn encode(&self) -> Response {
+        let mut data = self.run.encode();
+        self.output.encode(&mut data);
+        Response::new(self.code.into(), &data)
+    }
+
+    pub fn decode(response: &Response) -> Option<Self> {
+        let (run, rest) = Run::decode(response.data())?;
+        Some(Self { run, code: response.status().try_into().ok()?, output: Output::decode(rest)? })
+    }
+}

@@ -1,0 +1,145 @@
+//! System calls that the standard library lacks.
+
+use std::fs::File;
+use std::mem::MaybeUninit;
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::os::unix::process::ExitStatusExt;
+use std::process::{Command, ExitStatus};
+use std::time::{Duration, Instant};
+use std::{io, ptr};
+
+use libc::{c_int, pid_t};
+
+fn check(result: c_int) -> io::Result<c_int> {
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
+}
+
+pub fn user() -> libc::uid_t {
+    // SAFETY: it has no arguments, and can't fail.
+    unsafe { libc::geteuid() }
+}
+
+pub fn is_ignored(signal: c_int) -> bool {
+    let mut action = MaybeUninit::<libc::sigaction>::zeroed();
+    // SAFETY: the call only fills `action`, for which zeros are valid, too.
+    unsafe {
+        libc::sigaction(signal, ptr::null(), action.as_mut_ptr());
+        action.assume_init().sa_sigaction == libc::SIG_IGN
+    }
+}
+
+/// A process that has ended, or isn't ours to signal, is left alone.
+pub fn send(signal: c_int, process: pid_t) {
+    // SAFETY: it touches no memory.
+    unsafe { libc::kill(process, signal) };
+}
+
+/// Ends this process as the signal would have: a shell leaves its loop only then. The first process of a container can't end that way.
+pub fn die_by(signal: c_int) -> ! {
+    // SAFETY: none of these touches memory.
+    unsafe {
+        libc::signal(signal, libc::SIG_DFL);
+        libc::raise(signal);
+        libc::_exit(super::exit::by_signal(signal).into())
+    }
+}
+
+/// Ties a command to this process: its orphans become our children, and it is killed when the thread that starts it ends.
+#[cfg(target_os = "linux")]
+pub fn tie(command: &mut Command) {
+    use std::os::unix::process::{CommandExt, parent_id};
+
+    let us = std::process::id();
+    // SAFETY: neither `prctl` touches memory. Between fork and exec, the closure only makes system calls.
+    unsafe {
+        libc::prctl(libc::PR_SET_CHILD_SUBREAPER, libc::c_ulong::from(true));
+        command.pre_exec(move || {
+            libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as libc::c_ulong);
+            if parent_id() == us { Ok(()) } else { Err(io::ErrorKind::Interrupted.into()) }
+        });
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+pub fn tie(_: &mut Command) {}
+
+/// Any child that has ended.
+pub fn reap() -> Option<(pid_t, ExitStatus)> {
+    let mut status = 0;
+    // SAFETY: the call only fills `status`.
+    let process = unsafe { libc::waitpid(-1, &raw mut status, libc::WNOHANG) };
+    (process > 0).then(|| (process, ExitStatus::from_raw(status)))
+}
+
+/// Waits until a read wouldn't block, and says for which files.
+pub fn readable(files: &[BorrowedFd<'_>], limit: Option<Duration>) -> io::Result<Vec<bool>> {
+    poll(files, libc::POLLIN, limit)
+}
+
+pub fn wait_for_room(file: BorrowedFd<'_>) -> io::Result<()> {
+    poll(&[file], libc::POLLOUT, None).map(drop)
+}
+
+fn poll(files: &[BorrowedFd<'_>], events: i16, limit: Option<Duration>) -> io::Result<Vec<bool>> {
+    let ask = |file: &BorrowedFd<'_>| libc::pollfd { fd: file.as_raw_fd(), events, revents: 0 };
+    let mut asked: Vec<_> = files.iter().map(ask).collect();
+    let began = Instant::now();
+    loop {
+        let left = limit.map(|limit| limit.saturating_sub(began.elapsed()).as_millis());
+        let left = left.map_or(-1, |left| left.try_into().unwrap_or(c_int::MAX));
+        // SAFETY: `asked` has that many elements.
+        match check(unsafe { libc::poll(asked.as_mut_ptr(), asked.len() as libc::nfds_t, left) }) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            done => return done.map(|_| asked.iter().map(|file| file.revents != 0).collect()),
+        }
+    }
+}
+
+/// How many bytes wait in a pipe or a socket.
+pub fn unread(file: BorrowedFd<'_>) -> io::Result<usize> {
+    let mut count: c_int = 0;
+    // SAFETY: this request fills an int.
+    check(unsafe { libc::ioctl(file.as_raw_fd(), libc::FIONREAD, &raw mut count) })?;
+    Ok(count.try_into().unwrap_or(0))
+}
+
+/// In bytes, on the disk that has this file.
+pub fn free_space(file: BorrowedFd<'_>) -> io::Result<u64> {
+    let mut about = MaybeUninit::<libc::statvfs>::uninit();
+    // SAFETY: if the call succeeds, it has filled `about`.
+    let about = unsafe {
+        check(libc::fstatvfs(file.as_raw_fd(), about.as_mut_ptr()))?;
+        about.assume_init()
+    };
+    #[allow(clippy::useless_conversion, reason = "their widths depend on the system")]
+    Ok(u64::from(about.f_bavail).saturating_mul(about.f_frsize.into()))
+}
+
+/// A new terminal that passes its output on unchanged: the end to read, and the end to write. No other thread may start a process meanwhile.
+pub fn open_terminal() -> io::Result<(File, OwnedFd)> {
+    let (mut reader, mut writer) = (0, 0);
+    let mut modes = MaybeUninit::<libc::termios>::uninit();
+    // SAFETY: if `openpty` succeeds, both descriptors are open and nobody else owns them. If `tcgetattr` does, it has filled `modes`.
+    unsafe {
+        let (name, no_modes, size) = (ptr::null_mut(), ptr::null_mut(), ptr::null_mut());
+        check(libc::openpty(&raw mut reader, &raw mut writer, name, no_modes, size))?;
+        let ends = (File::from_raw_fd(reader), OwnedFd::from_raw_fd(writer));
+        check(libc::fcntl(reader, libc::F_SETFD, libc::FD_CLOEXEC))?;
+        check(libc::fcntl(writer, libc::F_SETFD, libc::FD_CLOEXEC))?;
+        check(libc::tcgetattr(writer, modes.as_mut_ptr()))?;
+        modes.assume_init_mut().c_oflag &= !libc::OPOST;
+        check(libc::tcsetattr(writer, libc::TCSANOW, modes.as_ptr()))?;
+        Ok(ends)
+    }
+}
+
+/// Gives one terminal the rows and columns of another.
+pub fn copy_size(from: BorrowedFd<'_>, to: BorrowedFd<'_>) {
+    let mut size = MaybeUninit::<libc::winsize>::uninit();
+    // SAFETY: the first request fills a `winsize`, and the second one reads it.
+    unsafe {
+        if libc::ioctl(from.as_raw_fd(), libc::TIOCGWINSZ, size.as_mut_ptr()) == 0 {
+            libc::ioctl(to.as_raw_fd(), libc::TIOCSWINSZ, size.as_ptr());
+        }
+    }
+}

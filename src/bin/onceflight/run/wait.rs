@@ -1,0 +1,373 @@
+//! From the first claim until this process leads, or has shown another one's result.
+//!
+//! A follower claims again when the store has news, when the leader's lease should have ended, and once a second. Each claim names the
+//! first lead that it has met, so it gets that result even if the result doesn't stay. Meanwhile it shows the leader's spool, if there is one.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use onceflight::store::{Claim, Claimed, Grant, Heard, Held, News, RecordKey, Release, Token};
+use onceflight::{Error, ErrorKind, Response};
+
+use super::exit::{self, Refusal, say};
+use super::lead::{self, Granted};
+use super::options::{DAY, Options};
+use super::output::Screen;
+use super::record::{Outcome, Run};
+use super::spool::SpoolReader;
+use super::{ANSWER, Slot, after};
+
+/// How often a follower reads a spool.
+const TICK: Duration = Duration::from_millis(20);
+const SELDOM: Duration = Duration::from_secs(1);
+
+/// The scope of the records that say who drops the result of an earlier period.
+const DROPPING: &str = "onceflight-run: dropping";
+
+pub enum Turn {
+    Lead(Granted),
+    /// Another process has run the job, or is running it. This is the exit code.
+    Ended(u8),
+    /// No run is known of, because the store doesn't answer.
+    StoreAway(Error),
+}
+
+/// What a claim has come to.
+enum Step {
+    Done(Turn),
+    Again(Duration),
+}
+
+/// Why it has come to nothing.
+enum Trouble {
+    Store(Error),
+    Refused(Refusal),
+}
+
+impl From<Error> for Trouble {
+    fn from(error: Error) -> Self {
+        match error.kind() {
+            ErrorKind::Store | ErrorKind::Timeout => Self::Store(error),
+            _ => Self::Refused(Refusal::own(error)),
+        }
+    }
+}
+
+impl From<std::io::Error> for Trouble {
+    fn from(error: std::io::Error) -> Self {
+        Self::Refused(error.into())
+    }
+}
+
+fn refuse<T>(code: u8, why: impl std::fmt::Display) -> Result<T, Trouble> {
+    Err(Trouble::Refused(Refusal::new(code, why)))
+}
+
+pub fn for_turn(slot: &Slot, options: &Options) -> Result<Turn, Refusal> {
+    let mut caller = Caller {
+        slot,
+        options,
+        token: Token::draw().map_err(Refusal::own)?,
+        may_take_over: !options.at_most_once || options.anew,
+        following: None,
+        run: None,
+        spool: None,
+        screen: Screen::new()?,
+        news: None,
+        pause: TICK,
+        away_since: None,
+        back_since: None,
+    };
+    if options.anew
+        && let Err(error) = slot.store.forget(&slot.key, after(ANSWER))
+    {
+        return Ok(Turn::StoreAway(error));
+    }
+    loop {
+        let pause = match caller.claim() {
+            Ok(Step::Done(turn)) => return Ok(turn),
+            Ok(Step::Again(pause)) => pause,
+            Err(Trouble::Refused(refusal)) => return Err(refusal),
+            Err(Trouble::Store(error)) if caller.following.is_none() => {
+                caller.withdraw();
+                return Ok(Turn::StoreAway(error));
+            }
+            Err(Trouble::Store(error)) => caller.wait_out(&error)?,
+        };
+        if let Some(code) = caller.watch(after(pause))? {
+            return Ok(Turn::Ended(code));
+        }
+    }
+}
+
+struct Caller<'c> {
+    slot: &'c Slot,
+    options: &'c Options,
+    token: Token,
+    may_take_over: bool,
+    /// The epoch of the first lead that it has met.
+    following: Option<u64>,
+    /// The last run that it has met, and the spool of that run.
+    run: Option<Run>,
+    spool: Option<SpoolReader>,
+    screen: Screen,
+    news: Option<Box<dyn News>>,
+    /// Until it looks again for a run that hasn't named itself.
+    pause: Duration,
+    away_since: Option<Instant>,
+    back_since: Option<Instant>,
+}
+
+impl Caller<'_> {
+    fn claim(&mut self) -> Result<Step, Trouble> {
+        let Self { slot: Slot { store, key }, options, .. } = *self;
+        // No leader could renew its lease during an outage. It gets a whole lease to do so afterwards.
+        let is_lenient = self.away_since.is_some()
+            || self.back_since.is_some_and(|back| back.elapsed() < options.lease);
+        let claim = Claim {
+            token: self.token,
+            fingerprint: None,
+            lease: Some(options.lease),
+            keep: (!options.at_most_once).then_some(DAY),
+            take_over: self.may_take_over && !is_lenient,
+            watch: !options.skip,
+            following: self.following,
+        };
+        // An outage that a lease doesn't survive must be noticed as one.
+        let time = if self.following.is_some() { ANSWER.min(options.lease / 2) } else { ANSWER };
+        // Or the answer is a large result on a slow line.
+        let time = self.away_since.map_or(time, |away| away.elapsed().clamp(time, ANSWER * 12));
+        let claimed = store.claim(key, &claim, after(time))?;
+        let was_away = self.away_since.take().is_some();
+        if was_away {
+            self.back_since = Some(Instant::now());
+            if options.verbose {
+                say("the store answers again");
+            }
+        }
+        match claimed {
+            Claimed::Lead(grant) => self.lead(&grant, was_away),
+            Claimed::Completed(response) => self.show_result(&response),
+            Claimed::InProgress { epoch, lease_left } => self.follow(epoch, lease_left),
+            Claimed::Unknown if is_lenient => Ok(Step::Again(SELDOM.min(options.lease / 4))),
+            Claimed::Unknown => self.after_loss(),
+            Claimed::Mismatch => not_ours(),
+        }
+    }
+
+    fn lead(&mut self, grant: &Grant, was_away: bool) -> Result<Step, Trouble> {
+        let Self { slot: Slot { store, key }, options, .. } = *self;
+        let held = Held { token: self.token, epoch: grant.epoch };
+        let give_back =
+            || store.release(key, held, Release::of_withdrawn(grant.attempt), after(ANSWER));
+        if let Some(code) = self.show_spool()? {
+            let _ = give_back();
+            return Ok(Step::Done(Turn::Ended(code)));
+        }
+        let has_waited = self.following.is_some() && !options.anew;
+        if has_waited && grant.attempt == 1 && options.at_most_once {
+            let _ = give_back();
+            return refuse(
+                exit::UNKNOWN,
+                "the store has nothing any more of the run that this command has waited for; check what it has done",
+            );
+        }
+        if was_away {
+            // The grant may be that of a claim long ago, whose answer was lost. If it is stale, the heartbeat stops the job.
+            let _ = store.renew(key, held, Some(options.lease), after(ANSWER));
+        }
+        if grant.taken_over || has_waited {
+            let last = grant.checkpoint.as_deref().and_then(Run::decode).map(|(run, _)| run);
+            let last = last.or(self.run.take());
+            say(format_args!("takes over: {} has no result", named(last.as_ref())));
+        }
+        Ok(Step::Done(Turn::Lead(Granted { held, is_takeover: grant.taken_over })))
+    }
+
+    fn show_result(&mut self, response: &Response) -> Result<Step, Trouble> {
+        if let Some(code) = self.show_spool()? {
+            return Ok(Step::Done(Turn::Ended(code)));
+        }
+        let Some(Outcome { run, code, output }) = Outcome::decode(response) else {
+            return not_ours();
+        };
+        let is_replay = self.following.is_none();
+        if is_replay && run.is_before(self.options) {
+            self.drop_result(&run)?;
+            return Ok(Step::Again(TICK * 5));
+        }
+        if self.run.as_ref().is_some_and(|shown| shown.id != run.id) {
+            self.screen.begin_anew();
+        }
+        if self.options.verbose {
+            say(format_args!("shows the result of the run on {run}"));
+        }
+        self.screen.show_all(&output)?;
+        if is_replay && code != 0 {
+            say(format_args!(
+                "this failure is the result of the run on {run}; --anew runs it again"
+            ));
+        }
+        Ok(Step::Done(Turn::Ended(code)))
+    }
+
+    /// A result ends with its period, but the clocks of machines differ. So a command of the next period may have to drop it.
+    ///
+    /// A `forget` that came late would hit the next run. So only one command may forget this result, and only if it isn't about to expire.
+    fn drop_result(&self, old: &Run) -> Result<(), Error> {
+        let Slot { store, key } = self.slot;
+        let enough = ANSWER * 3;
+        let claim = Claim {
+            token: self.token,
+            fingerprint: None,
+            lease: Some(enough),
+            keep: Some(Duration::ZERO),
+            take_over: true,
+            watch: false,
+            following: None,
+        };
+        if let Claimed::Lead(_) =
+            store.claim(&RecordKey::new(DROPPING, &old.id)?, &claim, after(ANSWER))?
+            && let Some(record) = store.read(key, after(ANSWER))?
+            && record.epoch == old.epoch
+            && record.expires_in.is_none_or(|left| left > enough)
+        {
+            store.forget(key, after(ANSWER))?;
+        }
+        Ok(())
+    }
+
+    fn follow(&mut self, epoch: u64, lease_left: Option<Duration>) -> Result<Step, Trouble> {
+        let Self { slot: Slot { store, .. }, options, .. } = *self;
+        if options.skip {
+            if options.verbose {
+                let run = self.last_run().ok().flatten();
+                say(format_args!("skips: {} is in progress", named(run.as_ref())));
+            }
+            return Ok(Step::Done(Turn::Ended(0)));
+        }
+        let following = *self.following.get_or_insert(epoch);
+        let mut pause = lease_left.map_or(SELDOM, |left| SELDOM.min(left + TICK));
+        if self.run.as_ref().is_none_or(|run| run.epoch != epoch) {
+            match self.last_run()? {
+                Some(run) if self.run.as_ref().is_some_and(|known| known.id == run.id) => {}
+                Some(run) => {
+                    if let Some(code) = self.show_spool()? {
+                        return Ok(Step::Done(Turn::Ended(code)));
+                    }
+                    self.meet(run, following)?;
+                }
+                None => {
+                    pause = pause.min(self.pause);
+                    self.pause = SELDOM.min(self.pause * 2);
+                }
+            }
+        }
+        if self.news.is_none()
+            && let Ok(news) = store.listen(after(ANSWER))
+        {
+            // The run may have ended before the subscription began.
+            (self.news, pause) = (Some(news), TICK);
+        }
+        Ok(Step::Again(pause))
+    }
+
+    fn meet(&mut self, run: Run, following: u64) -> Result<(), Trouble> {
+        if lead::is_within(&run) {
+            let why =
+                "this command would wait for the job that has started it; give it another --key";
+            return refuse(exit::OWN_ERROR, why);
+        }
+        self.screen.begin_anew();
+        // After `--anew`, the store names a later epoch than that of the run in progress.
+        self.spool = SpoolReader::open(&run).filter(|_| run.epoch >= following);
+        if self.options.verbose {
+            say(format_args!("waits for the run on {run}"));
+        }
+        self.run = Some(run);
+        Ok(())
+    }
+
+    /// A run with `--at-most-once` was lost.
+    fn after_loss(&mut self) -> Result<Step, Trouble> {
+        if let Some(code) = self.show_spool()? {
+            return Ok(Step::Done(Turn::Ended(code)));
+        }
+        let lost = self.last_run()?;
+        if lost.as_ref().is_some_and(|lost| lost.is_before(self.options)) {
+            self.may_take_over = true;
+            return Ok(Step::Again(Duration::ZERO));
+        }
+        let lost = named(lost.as_ref());
+        refuse(
+            exit::UNKNOWN,
+            format!("{lost} has no result, and may have taken effect; check that, then use --anew"),
+        )
+    }
+
+    fn last_run(&self) -> Result<Option<Run>, Error> {
+        Ok(self.slot.store.read(&self.slot.key, after(ANSWER))?.as_ref().and_then(Run::of))
+    }
+
+    /// The store has failed a follower, and may be restarting. Returns how long to wait for the next claim.
+    fn wait_out(&mut self, error: &Error) -> Result<Duration, Refusal> {
+        if self.options.verbose && self.away_since.is_none() {
+            say(format_args!("goes on waiting, though the store is away: {error}"));
+        }
+        let away = self.away_since.get_or_insert_with(Instant::now).elapsed();
+        if away < self.options.patience()
+            || self.spool.as_ref().is_some_and(SpoolReader::has_leader)
+        {
+            return Ok(SELDOM.min(self.options.lease / 4));
+        }
+        self.withdraw();
+        let run = named(self.run.as_ref());
+        Err(Refusal::new(exit::STORE_AWAY, format!("the result of {run} can't be read: {error}")))
+    }
+
+    /// A claim whose answer was lost may have been granted. If the store stays away, the lease ends it.
+    fn withdraw(&self) {
+        let _ = self.slot.store.withdraw(&self.slot.key, self.token, after(SELDOM));
+    }
+
+    /// Shows the spool until it is time for the next claim. Returns the exit code, if the run is over.
+    fn watch(&mut self, until: Instant) -> Result<Option<u8>, Refusal> {
+        let id = self.slot.key.id();
+        let mut has_news = false;
+        loop {
+            // Not before the leader has stored the result: our caller's next command would still meet this run.
+            if let Some(code) = self.show_spool()?
+                && self.spool.as_ref().is_some_and(|spool| spool.is_settled)
+            {
+                return Ok(Some(code));
+            }
+            if has_news || Instant::now() >= until {
+                return Ok(None);
+            }
+            let until = if self.spool.is_some() { until.min(after(TICK)) } else { until };
+            let mut hear = |heard| has_news |= heard == Heard::Any || heard == Heard::Record(id);
+            match &mut self.news {
+                Some(news) => {
+                    if news.wait(until, &mut hear).is_err() {
+                        self.news = None;
+                    }
+                }
+                None => thread::sleep(until.saturating_duration_since(Instant::now())),
+            }
+        }
+    }
+
+    /// Returns the exit code, if the spool has it. That result comes before anything that the store says: it is the one we have shown.
+    fn show_spool(&mut self) -> std::io::Result<Option<u8>> {
+        self.spool.as_mut().map_or(Ok(None), |spool| spool.show(&mut self.screen))
+    }
+}
+
+fn named(run: Option<&Run>) -> String {
+    run.map_or_else(|| "an earlier run".into(), |run| format!("the run on {run}"))
+}
+
+fn not_ours<T>() -> Result<T, Trouble> {
+    let why = "another program or a later version has written this job's record; evict it, or use another --key";
+    refuse(exit::OWN_ERROR, why)
+}

@@ -1,0 +1,210 @@
+//! A directory with jobs, and commands that are started in it.
+
+use std::cell::Cell;
+use std::fs::{self, File};
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::SystemTime;
+use std::{env, process};
+
+use crate::patience::{eventually, wait_until};
+
+pub const PROGRAM: &str = env!("CARGO_BIN_EXE_onceflight");
+
+/// Each job begins with this. It counts its runs in `$run`, and `gate` waits until the test opens it.
+const PRELUDE: &str =
+    "echo >>runs; run=$(wc -l <runs); gate() { while [ -e closed ]; do sleep 0.05; done; }";
+
+pub const GATED: &str = "echo begin $run; gate; echo end $run";
+
+pub struct Site {
+    pub dir: PathBuf,
+    pub store: Option<String>,
+    started: Cell<u32>,
+}
+
+impl Site {
+    /// Its commands have no `--store`.
+    pub fn new() -> Self {
+        static COUNT: AtomicU32 = AtomicU32::new(0);
+        let (count, now) =
+            (COUNT.fetch_add(1, Ordering::Relaxed), SystemTime::UNIX_EPOCH.elapsed());
+        let name = format!("onceflight-run-{}-{count}-{}", process::id(), now.unwrap().as_nanos());
+        let site = Self { dir: env::temp_dir().join(name), store: None, started: Cell::new(0) };
+        fs::create_dir(&site.dir).unwrap();
+        site.write("runs", "");
+        site.write("closed", "");
+        site
+    }
+
+    pub fn over(store: &str) -> Self {
+        let mut site = Self::new();
+        site.store = Some(store.into());
+        site
+    }
+
+    /// One of the servers that all tests share. Jobs of two sites differ by their directory, but not by a `--key`.
+    pub fn over_server(name: &str) -> Self {
+        let url = env::var(format!("ONCEFLIGHT_TEST_{name}"));
+        Self::over(&url.expect("run this under `scripts/servers.sh run`"))
+    }
+
+    /// Its machines share a file.
+    pub fn shared() -> Self {
+        Self::over("sqlite:jobs.db")
+    }
+
+    pub fn write(&self, file: &str, text: &str) {
+        fs::write(self.dir.join(file), text).unwrap();
+    }
+
+    pub fn read(&self, file: &str) -> String {
+        String::from_utf8_lossy(&fs::read(self.dir.join(file)).unwrap_or_default()).into()
+    }
+
+    pub fn open_gate(&self) {
+        fs::remove_file(self.dir.join("closed")).unwrap();
+    }
+
+    pub fn runs(&self) -> usize {
+        self.read("runs").len()
+    }
+
+    /// Any program, as on that machine. No signal is ignored, however the tests were started.
+    pub fn command(&self, machine: &str, program: &str) -> Command {
+        let mut command = Command::new("env");
+        command.args(["--default-signal", program]).current_dir(&self.dir).stdin(Stdio::null());
+        command.env("XDG_STATE_HOME", self.dir.join(machine)).env("PROGRAM", PROGRAM);
+        command.env("ONCEFLIGHT_STORE", self.store.as_deref().unwrap_or_default());
+        command
+    }
+
+    /// `onceflight run` with these flags, and a script as its job.
+    pub fn job(&self, machine: &str, flags: &str, script: &str) -> Command {
+        let mut command = self.command(machine, PROGRAM);
+        command.arg("run").args(flags.split_whitespace());
+        command.args(["--", "sh", "-c", &format!("{PRELUDE}; {script}")]);
+        command
+    }
+
+    pub fn spawn(&self, command: &mut Command) -> Started {
+        let number = self.started.replace(self.started.get() + 1);
+        let [out, err] = ["out", "err"].map(|name| self.dir.join(format!("{number}.{name}")));
+        command.stdout(File::create(&out).unwrap()).stderr(File::create(&err).unwrap());
+        Started { child: command.process_group(0).spawn().unwrap(), out, err }
+    }
+
+    pub fn start(&self, machine: &str, flags: &str, script: &str) -> Started {
+        self.spawn(&mut self.job(machine, flags, script))
+    }
+
+    /// Returns when its job has begun.
+    pub fn leader(&self, machine: &str, flags: &str, script: &str) -> Started {
+        let before = self.runs();
+        let leader = self.start(machine, flags, script);
+        wait_until("the job", || self.runs() > before);
+        leader
+    }
+
+    /// Returns when it has met the run in progress.
+    pub fn follower(&self, machine: &str, flags: &str, script: &str) -> Started {
+        let follower = self.start(machine, &format!("--verbose {flags}"), script);
+        follower.says("onceflight run: ");
+        follower
+    }
+
+    pub fn run(&self, flags: &str, script: &str) -> Ended {
+        self.start("a", flags, script).end()
+    }
+
+    /// A line of the shell, in which `$PROGRAM` is onceflight.
+    pub fn shell(&self, line: &str) -> Ended {
+        self.spawn(self.command("a", "sh").args(["-c", line])).end()
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.dir);
+    }
+}
+
+pub struct Started {
+    pub child: Child,
+    out: PathBuf,
+    err: PathBuf,
+}
+
+impl Started {
+    #[track_caller]
+    pub fn prints(&self, text: &str) {
+        wait_until(text, || String::from_utf8_lossy(&fs::read(&self.out).unwrap()).contains(text));
+    }
+
+    #[track_caller]
+    pub fn says(&self, text: &str) {
+        wait_until(text, || fs::read_to_string(&self.err).unwrap().contains(text));
+    }
+
+    /// To onceflight alone.
+    pub fn signal(&self, signal: i32) {
+        // SAFETY: it touches no memory.
+        unsafe { libc::kill(self.child.id().cast_signed(), signal) };
+    }
+
+    /// As if its machine were lost.
+    pub fn kill(self) {
+        drop(self);
+    }
+
+    #[track_caller]
+    pub fn end(mut self) -> Ended {
+        let status = eventually("its end", || self.child.try_wait().unwrap());
+        let (bytes, err) = (fs::read(&self.out).unwrap(), fs::read_to_string(&self.err).unwrap());
+        Ended { status, out: String::from_utf8_lossy(&bytes).into(), bytes, err }
+    }
+}
+
+impl Drop for Started {
+    fn drop(&mut self) {
+        if let Ok(None) = self.child.try_wait() {
+            // SAFETY: it touches no memory.
+            unsafe { libc::killpg(self.child.id().cast_signed(), libc::SIGKILL) };
+            let _ = self.child.wait();
+        }
+    }
+}
+
+pub struct Ended {
+    pub status: ExitStatus,
+    pub bytes: Vec<u8>,
+    pub out: String,
+    pub err: String,
+}
+
+impl Ended {
+    #[track_caller]
+    pub fn is(&self, code: i32, out: &str) -> &Self {
+        assert_eq!((self.status.code(), &*self.out), (Some(code), out), "{}", self.err);
+        self
+    }
+
+    #[track_caller]
+    pub fn said(&self, text: &str) -> &Self {
+        assert!(self.err.contains(text), "{text}: {}", self.err);
+        self
+    }
+
+    #[track_caller]
+    pub fn was_quiet(&self) {
+        assert_eq!(self.err, "");
+    }
+}
+
+/// Whether the process with this number, as a job has written it, is gone but for its parent's notice.
+pub fn is_gone(process: &str) -> bool {
+    let about = fs::read_to_string(format!("/proc/{}/stat", process.trim()));
+    about.map_or(true, |about| about.contains(") Z "))
+}

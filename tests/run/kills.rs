@@ -1,0 +1,125 @@
+//! The table "what happens, then" of `docs/run-once.md`: machines and stores are killed.
+
+use std::env;
+use std::time::Duration;
+
+use crate::harness::{GATED, Site, Started};
+use crate::patience::pass;
+use crate::random::Random;
+use crate::servers::Servers;
+
+#[test]
+fn after_a_lost_machine_one_takes_over_and_says_so() {
+    let site = Site::shared();
+    let leader = site.leader("a", "--lease 2s", GATED);
+    let followers = ["a", "b", "c"].map(|machine| site.follower(machine, "", GATED));
+    leader.kill();
+    site.open_gate();
+    let ended = followers.map(Started::end);
+    assert!(ended.iter().all(|it| it.status.success() && it.out.ends_with("begin 2\nend 2\n")));
+    assert_eq!(ended.iter().filter(|it| it.err.contains("takes over")).count(), 1);
+    assert_eq!(site.runs(), 2);
+}
+
+#[test]
+fn with_at_most_once_nobody_takes_over() {
+    let site = Site::shared();
+    let flags = "--key k --at-most-once --lease 1s";
+    let (leader, follower) = (site.leader("a", flags, GATED), site.follower("b", flags, GATED));
+    leader.kill();
+    site.open_gate();
+    follower.end().is(122, "").said("may have taken effect");
+    site.run(flags, GATED).is(122, "");
+    site.run(&format!("{flags} --anew"), GATED).is(0, "begin 2\nend 2\n");
+}
+
+#[test]
+fn a_leader_that_was_overtaken_stops_its_job() {
+    // No file: a process that is paused in the midst of a write would keep its lock.
+    let site = Site::over_server("POSTGRES");
+    let paused = site.leader("a", "--lease 2s", GATED);
+    paused.prints("begin 1");
+    paused.signal(libc::SIGSTOP);
+    let next = site.start("b", "", GATED);
+    next.prints("begin 2");
+    paused.signal(libc::SIGCONT);
+    paused.end().is(123, "begin 1\n").said("another one has taken over");
+    site.open_gate();
+    next.end().is(0, "begin 2\nend 2\n");
+}
+
+#[test]
+fn an_outage_that_is_longer_than_the_lease_repeats_nothing() {
+    let servers = Servers::start("redis", &[]);
+    let site = Site::over(&servers.url);
+    let (leader, follower) = (site.leader("a", "--lease 5s", GATED), site.follower("b", "", GATED));
+    servers.order("redis", "kill");
+    leader.signal(libc::SIGSTOP); // so that the follower is the first to ask afterwards
+    follower.says("the store is away");
+    pass(Duration::from_secs(5));
+    servers.order("redis", "start");
+    follower.says("the store answers again");
+    leader.signal(libc::SIGCONT);
+    site.open_gate();
+    leader.end().is(0, "begin 1\nend 1\n").was_quiet();
+    follower.end().is(0, "begin 1\nend 1\n");
+}
+
+#[test]
+fn if_the_store_stays_away_only_this_machine_gets_the_result() {
+    let servers = Servers::start("redis", &[]);
+    let site = Site::over(&servers.url);
+    let leader = site.leader("a", "--lease 4s", GATED);
+    let [near, far] = ["a", "b"].map(|machine| site.follower(machine, "--lease 2s", GATED));
+    servers.order("redis", "kill");
+    site.open_gate();
+    far.end().is(121, "").said("can't be read");
+    leader.end().is(0, "begin 1\nend 1\n").said("its result isn't stored");
+    near.end().is(0, "begin 1\nend 1\n");
+}
+
+fn number(variable: &str, usual: u64) -> u64 {
+    env::var(variable).map_or(usual, |text| text.parse().expect("a number"))
+}
+
+/// One of four commands is killed at any moment, whether it leads or waits, or else the store is.
+#[test]
+fn at_any_moment() {
+    let seed = number("ONCEFLIGHT_SEED", 1);
+    println!("ONCEFLIGHT_SEED={seed}");
+    let (mut random, servers) = (Random(seed), Servers::start("postgres", &[]));
+    for round in 0..number("ONCEFLIGHT_JOBS", 6) {
+        let site = Site::over(&servers.url);
+        let (kills_store, at_most_once) = (round % 3 == 0, random.one_in(3));
+        let policy = if at_most_once { "--at-most-once" } else { "" };
+        let job = "echo begin $run; sleep 0.1; echo end $run";
+        let start = |machine, lease| {
+            site.start(machine, &format!("--key {round} -v --lease {lease} {policy}"), job)
+        };
+        let victim = (!kills_store).then(|| start("a", "1s"));
+        pass(Duration::from_millis(random.below(20)));
+        let others = ["a", "b", "c"].map(|machine| start(machine, "30s"));
+        pass(Duration::from_millis(random.below(200)));
+        let mut has_led = false;
+        if let Some(victim) = victim {
+            victim.kill();
+            has_led = site.read("0.err").contains("leads on");
+        } else {
+            servers.order("postgres", "kill");
+            servers.order("postgres", "start");
+        }
+        let ended = others.map(Started::end);
+        let runs = site.runs();
+        assert!(runs <= 1 + usize::from(has_led && !at_most_once), "round {round}: {runs} runs");
+        assert!(runs < 2 || ended.iter().any(|it| it.err.contains("takes over")), "round {round}");
+        for one in &ended {
+            let is_right = match one.status.code() {
+                Some(0) => one.out.ends_with(&format!("begin {runs}\nend {runs}\n")),
+                Some(121) => kills_store && !one.err.contains("waits for"),
+                Some(122) => at_most_once,
+                _ => false,
+            };
+            assert!(is_right, "round {round}: {}\n{}{}", one.status, one.out, one.err);
+        }
+    }
+}

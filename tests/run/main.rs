@@ -1,0 +1,19 @@
+//! `onceflight run` as a process, with real jobs, signals and stores. Two state directories stand for two machines; `machines.sh` has real
+//! cron on two networks.
+
+#[path = "../support/patience.rs"]
+#[allow(dead_code, reason = "shared")]
+mod patience;
+#[path = "../support/random.rs"]
+#[allow(dead_code, reason = "shared")]
+mod random;
+#[path = "../crash/servers.rs"]
+#[allow(dead_code, reason = "shared with the tests of crashes")]
+mod servers;
+
+mod citizen;
+mod harness;
+mod kills;
+mod overlap;
+mod recipes;
+mod results;

@@ -1,0 +1,162 @@
+//! Which results stay, and what people do with jobs.
+
+use crate::harness::{GATED, PROGRAM, Site, is_gone};
+
+/// Runs a job on a machine whose clock says that, in UTC. The store is a server, with a clock of its own.
+fn at(site: &Site, time: &str, flags: &str, script: &str) -> std::process::Command {
+    let mut command = site.command("a", "faketime");
+    command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").arg(format!("{time} UTC")).arg(PROGRAM);
+    command.arg("run").args(flags.split(' ')).args(["sh", "-c", script]);
+    command
+}
+
+const COUNT: &str = "echo >>runs; wc -l <runs";
+
+#[test]
+fn once_a_day_goes_by_one_zone_on_all_machines() {
+    let site = Site::over_server("POSTGRES");
+    for (time, machine, run) in [
+        ("2026-05-07 00:10", "UTC0", "1\n"),
+        ("2026-05-07 22:50", "JST-9", "1\n"),
+        ("2026-05-08 00:10", "EST5", "2\n"),
+        ("2026-05-07 23:59", "UTC0", "2\n"), // a clock that is behind
+    ] {
+        site.spawn(at(&site, time, "--once-a day", COUNT).env("TZ", machine))
+            .end()
+            .is(0, run)
+            .was_quiet();
+    }
+    site.spawn(&mut at(&site, "2026-05-08 15:10", "--once-a day --zone JST-9", COUNT))
+        .end()
+        .is(0, "3\n");
+}
+
+/// Catches two machines that both drop yesterday's result, the second one in the midst of today's run.
+#[test]
+fn a_crowd_in_a_new_period_runs_once() {
+    let site = Site::over_server("POSTGRES");
+    site.spawn(&mut at(&site, "2026-05-07 03:00", "--once-a day", COUNT)).end().is(0, "1\n");
+    let next = |_| site.spawn(&mut at(&site, "2026-05-08 03:00", "--once-a day", COUNT));
+    for one in (0..8).map(next).collect::<Vec<_>>() {
+        one.end().is(0, "2\n");
+    }
+}
+
+#[test]
+fn a_lost_run_holds_up_its_own_period_only() {
+    let site = Site::over_server("POSTGRES");
+    let job =
+        "echo >>runs; [ $(wc -l <runs) = 1 ] && kill -TERM $PPID && exec sleep 600; echo done";
+    let run = |time| site.spawn(&mut at(&site, time, "--once-a day --at-most-once", job)).end();
+    assert!(!run("2026-05-07 03:00").status.success());
+    run("2026-05-07 04:00").is(122, "").said("--anew");
+    run("2026-05-08 03:00").is(0, "done\n").said("takes over");
+}
+
+#[test]
+fn a_key_stays_for_a_day_and_is_named_as_it_was_typed() {
+    let site = Site::new();
+    let key = "'Käse für \"all\"'";
+    site.shell(&format!("$PROGRAM run --key {key} echo first")).is(0, "first\n").was_quiet();
+    site.shell(&format!("$PROGRAM run --key {key} echo second")).is(0, "first\n").was_quiet();
+    let record = site.shell(&format!("$PROGRAM inspect --key {key}")).out;
+    for part in ["key          Käse für \"all\"\n", "expires in   86", "run on", "exit code    0"]
+    {
+        assert!(record.contains(part), "{record}");
+    }
+    site.shell(&format!("$PROGRAM inspect --key {key} --response")).is(0, "first\n");
+    site.shell(&format!("$PROGRAM evict --key {key}")).is(0, "evicted\n");
+    site.shell(&format!("$PROGRAM evict --key {key}")).is(1, "").said("no such record of a job");
+    site.shell(&format!("$PROGRAM run --key {key} echo third")).is(0, "third\n");
+}
+
+#[test]
+fn a_failure_stays_unless_it_is_to_be_retried() {
+    let site = Site::new();
+    let job = "echo $run; exit 7";
+    site.run("--key kept", job).is(7, "1\n").was_quiet();
+    site.run("--key kept", job).is(7, "1\n").said("--anew runs it again");
+    site.run("--key kept --anew", job).is(7, "2\n").was_quiet();
+    site.run("--key again --retry-failed", job).is(7, "3\n");
+    site.run("--key again --retry-failed", "echo $run").is(0, "4\n");
+    site.run("--key again --retry-failed", job).is(0, "4\n");
+}
+
+#[test]
+fn skip_doesnt_wait_and_anew_does() {
+    let site = Site::new();
+    let leader = site.leader("a", "--key k", GATED);
+    site.run("--key k --skip", GATED).is(0, "").was_quiet();
+    let anew = site.follower("a", "--key k --anew", GATED);
+    anew.says(&format!("(process {}, since 20", leader.child.id()));
+    site.run("--key k --skip --verbose", GATED).is(0, "").said("skips: the run on");
+    assert_eq!(site.runs(), 1);
+    site.open_gate();
+    leader.end().is(0, "begin 1\nend 1\n");
+    anew.end().is(0, "begin 2\nend 2\n");
+    site.run("--key k", GATED).is(0, "begin 2\nend 2\n");
+}
+
+#[test]
+fn the_time_limit_stops_all_of_the_job() {
+    let site = Site::new();
+    let job = "(setsid sleep 600 & echo $! >orphan); sleep 600 & echo $! >child; wait";
+    site.run("--key k --time-limit 2s", job).is(124, "").said("time limit of 2s");
+    for process in ["orphan", "child"].map(|file| site.read(file)) {
+        assert!(process.is_empty() || is_gone(&process));
+    }
+    site.run("--key k", "echo again").is(0, "again\n");
+}
+
+#[test]
+fn a_killed_job_is_a_result_for_those_who_wait() {
+    let site = Site::shared();
+    let job = "gate; kill -KILL $$";
+    let (leader, follower) = (site.leader("a", "--key k", job), site.follower("b", "--key k", job));
+    site.open_gate();
+    leader.end().is(137, "");
+    follower.end().is(137, "");
+    site.run("--key k --at-most-once", job).is(137, "");
+    site.run("--key k --at-most-once", job).is(137, "");
+    assert_eq!(site.runs(), 2);
+}
+
+#[test]
+fn without_its_store_it_runs_only_if_asked() {
+    let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let site = Site::over(&format!("postgres://ada:sesame@{}/jobs", server.local_addr().unwrap()));
+    std::thread::spawn(move || server.incoming().for_each(drop)); // it hangs up on everybody
+    let refused = site.run("", "echo $run");
+    assert!(!refused.is(121, "").said("127.0.0.1").said("--anyway").err.contains("sesame"));
+    site.run("--anyway", "echo $run; exit 5").is(5, "1\n").said("runs without the store");
+}
+
+#[test]
+fn what_is_wrong_is_said_and_nothing_runs() {
+    let site = Site::new();
+    for (flags, said) in [
+        ("--once-a fortnight", "a period is"),
+        ("--once-a day --zone Mars/Olympus", "no such zone"),
+        ("--once-a day --ttl 1h", "choose one"),
+        ("--zone UTC", "add --once-a"),
+        ("--key", "--key has no value"),
+        ("--lease 0", "--lease"),
+        ("--time-limit 0", "--time-limit"),
+        ("--store nowhere:x --anyway", "there is no store for this URL"),
+        ("--quick", "--quick"),
+    ] {
+        site.run(flags, "true").is(125, "").said(said);
+    }
+    site.shell("$PROGRAM run").is(125, "").said("which command?");
+    assert_eq!(site.runs(), 0);
+}
+
+#[test]
+fn a_command_that_cant_be_started_leaves_no_result() {
+    let site = Site::new();
+    let line = "$PROGRAM run --key k --at-most-once -- ./job";
+    site.shell(line).is(127, "").said("no such file");
+    site.write("job", "#!/bin/sh\necho done\n");
+    site.shell(line).is(126, "").said("can't be started");
+    site.shell(&format!("chmod +x job; {line}")).is(0, "done\n").was_quiet();
+}
