@@ -4,6 +4,7 @@
 # make install   headers, libraries, pkg-config and CMake files into PREFIX (/usr/local), under DESTDIR if given
 # make wheel     the Python wheel, in python/dist
 # make package   a Debian package of the program, the libraries and the headers, in target/release
+# make dist      what a release has, in target/dist: archives, Debian packages, wheels, checksums; TARGETS names Rust's targets
 # make test      every test that a change must pass; installs what is missing, and runs private servers
 # make sanitize  ThreadSanitizer, AddressSanitizer, and the bounds of instructions and allocations
 # make verify    the same, and the controls whose source or test differs from BASE (HEAD~1)
@@ -39,6 +40,9 @@ package: lib
 	$(CARGO) build --release --features cli --bin onceflight
 	packaging/debian.sh '$(TARGET)/release'
 
+dist:
+	CARGO='$(CARGO)' packaging/dist.sh $(TARGETS)
+
 test sanitize verify nightly soak:
 	scripts/setup.sh $@
 	scripts/servers.sh run scripts/suite.py $@
@@ -47,4 +51,4 @@ clean:
 	$(CARGO) clean
 	rm -rf python/dist
 
-.PHONY: help lib header install wheel package test sanitize verify nightly soak clean
+.PHONY: help lib header install wheel package dist test sanitize verify nightly soak clean

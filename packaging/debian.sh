@@ -2,13 +2,16 @@
 # Builds a Debian package of the program, the libraries and the headers: packaging/debian.sh BUILD_DIR [DIRECTORY]
 #
 # BUILD_DIR (target/release) holds what `cargo build --release --features cli` and `make lib` have built. The package goes to DIRECTORY, or to
-# BUILD_DIR.
+# BUILD_DIR. $CROSS_COMPILE, such as aarch64-linux-gnu-, names another processor.
 set -eu
 [ $# -ge 1 ] || { sed -n 2,5p "$0" >&2 && exit 2; }
 root=$(cd "$(dirname "$0")/.." && pwd)
 from=$(cd "$1" && pwd)
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' "$root/Cargo.toml" | head -n 1)
-machine=$(dpkg --print-architecture)
+case ${CROSS_COMPILE:-} in
+'') machine=$(dpkg --print-architecture) ;;
+*) machine=$(dpkg-architecture --host-type "${CROSS_COMPILE%-}" --query DEB_HOST_ARCH 2>/dev/null) ;;
+esac
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
@@ -16,7 +19,7 @@ chmod 755 "$work"
 DESTDIR=$work "$root/packaging/install.sh" /usr "$from"
 # install -D makes the directories.
 put() { install -D -m "$1" "$root/$2" "$work/$3"; }
-strip --strip-unneeded -o "$work/program" "$from/onceflight"
+"${CROSS_COMPILE:-}strip" --strip-unneeded -o "$work/program" "$from/onceflight"
 install -D -m 755 "$work/program" "$work/usr/bin/onceflight"
 rm "$work/program"
 put 644 packaging/onceflight.service lib/systemd/system/onceflight.service
@@ -38,12 +41,13 @@ Version: $version
 Architecture: $machine
 Maintainer: The onceflight developers <onceflight@localhost>
 Depends: libc6 (>= $libc), libgcc-s1
-Recommends: ca-certificates
+Recommends: ca-certificates, tzdata
 Installed-Size: $(du -sk "$work" | cut -f 1)
 Section: net
 Priority: optional
-Description: makes identical HTTP requests and calls run once
- A proxy that executes a request with an Idempotency-Key once, and a library for
- C and C++ that does the same for any work.
+Description: makes commands, HTTP requests and calls run once
+ A program that runs a job once on several machines, a proxy that executes a
+ request with an Idempotency-Key once, and a library for C and C++ that does the
+ same for any work.
 END
 dpkg-deb --root-owner-group --build "$work" "${2:-$from}/onceflight_${version}_$machine.deb"

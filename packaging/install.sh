@@ -5,12 +5,14 @@
 #
 # LIB_DIR (target/release) holds libonceflight.so and libonceflight.a. $DESTDIR, if set, is put before PREFIX. Nothing that is
 # installed names PREFIX, so it can be moved afterwards. Programs that pkg-config builds find the library where the system's
-# loader doesn't look, unless there is a DESTDIR: a package's files go where it does.
+# loader doesn't look, unless there is a DESTDIR: a package's files go where it does. $CROSS_COMPILE is put before the names of
+# tools, for another processor.
 set -eu
-[ $# -ge 1 ] || { sed -n 2,7p "$0" >&2 && exit 2; }
+[ $# -ge 1 ] || { sed -n 2,9p "$0" >&2 && exit 2; }
 root=$(cd "$(dirname "$0")/.." && pwd)
 to=${DESTDIR:-}$1
 from=${2:-$root/target/release}
+tools=${CROSS_COMPILE:-}
 
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' "$root/Cargo.toml" | head -n 1)
 soname=libonceflight.so.${version%%.*}
@@ -42,13 +44,13 @@ install -m 644 "$root"/include/onceflight* "$to/include"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 # shellcheck disable=SC2046 # symbols are words
-ld -r --gc-sections -o "$work/all.o" $(nm -D --defined-only "$from/libonceflight.so" | sed -n 's/.* T \(onceflight_\)/-u \1/p') \
+"${tools}ld" -r --gc-sections -o "$work/all.o" $("${tools}nm" -D --defined-only "$from/libonceflight.so" | sed -n 's/.* T \(onceflight_\)/-u \1/p') \
     "$from/libonceflight.a"
-objcopy --strip-debug -R .llvmbc -R .llvmcmd --wildcard --keep-global-symbol='onceflight_*' "$work/all.o" "$work/onceflight.o"
+"${tools}objcopy" --strip-debug -R .llvmbc -R .llvmcmd --wildcard --keep-global-symbol='onceflight_*' "$work/all.o" "$work/onceflight.o"
 rm -f "$lib/libonceflight.a"
-ar rcs "$lib/libonceflight.a" "$work/onceflight.o"
+"${tools}ar" rcs "$lib/libonceflight.a" "$work/onceflight.o"
 chmod 644 "$lib/libonceflight.a"
-strip --strip-unneeded -o "$work/libonceflight.so" "$from/libonceflight.so"
+"${tools}strip" --strip-unneeded -o "$work/libonceflight.so" "$from/libonceflight.so"
 install -m 755 "$work/libonceflight.so" "$lib/libonceflight.so.$version"
 ln -sf "libonceflight.so.$version" "$lib/$soname"
 ln -sf "$soname" "$lib/libonceflight.so"

@@ -29,7 +29,8 @@ need mariadb-server-core test -x /usr/sbin/mariadbd # the whole package brings a
 if [[ $suite == nightly ]]; then
     # A browser, the languages of examples/, and other platforms.
     programs chromium node=nodejs npm go=golang-go ruby javac=default-jdk-headless php=php-cli mcs=mono-mcs mono=mono-runtime luajit \
-        musl-gcc=musl-tools aarch64-linux-gnu-g++=g++-aarch64-linux-gnu qemu-aarch64=qemu-user
+        musl-gcc=musl-tools aarch64-linux-gnu-g++=g++-aarch64-linux-gnu qemu-aarch64=qemu-user qemu-aarch64-static=qemu-user-static \
+        debootstrap dpkg-architecture=dpkg-dev ip=iproute2 systemd-analyze=systemd cron
     need libjna-java test -e /usr/share/java/jna.jar
     need golang-golang-x-sync-dev test -d /usr/share/gocode/src/golang.org/x/sync
 fi

@@ -45,7 +45,8 @@ LOCKS = """
     done"""
 
 # All that the tests need: the programs, and the C libraries, unoptimised. `make lib` builds what users get.
-BUILD = Step("build", "cargo build --locked --all-features --lib --bins --examples --tests")
+PACKAGES = "--package onceflight --package onceflight-c"
+BUILD = Step("build", f"cargo build --locked {PACKAGES} --all-features --lib --bins --examples --tests")
 
 
 def with_libraries(libraries: str, how: str = "") -> Lane:
@@ -170,6 +171,7 @@ SOAK = {
     "ONCEFLIGHT_SCHEDULES": 100_000,  # schedules a model
     "ONCEFLIGHT_STRESS": 1800,  # seconds of stress on a table, and as many on one over a store
     "ONCEFLIGHT_KILLS": 10_000,  # workers killed on each store
+    "ONCEFLIGHT_JOBS": 1000,  # jobs whose leaders, followers and store are killed
     "ONCEFLIGHT_STOPS": 200,  # servers stopped under load, and replaced
     "ONCEFLIGHT_RECORDS": 1_000_000,  # records in each store, one store at a time
     "ONCEFLIGHT_SEEDS": 10_000,  # simulated clusters
@@ -215,6 +217,7 @@ def soak() -> Lane:
         ),
         step("sessions", f"{release} --test session -- --nocapture random::", "ONCEFLIGHT_SEQUENCES"),
         step("crash", f"{crash} --skip many::", "ONCEFLIGHT_KILLS"),
+        step("jobs", f"{release} --all-features --test run -- --nocapture kills::", "ONCEFLIGHT_JOBS"),
         step("stops", f"{release} --all-features --test layers -- --nocapture shop::", "ONCEFLIGHT_STOPS"),
         step("records", f"{crash} --test-threads 1 many::", "ONCEFLIGHT_RECORDS"),
         step("cluster", f"{release} --test cluster -- --nocapture", "ONCEFLIGHT_SEEDS"),
@@ -235,9 +238,8 @@ OLDEST_RUST = Step(
     need=f"rustup run {OLDEST} cargo --version || rustup toolchain install --profile minimal {OLDEST}",
 )
 
-PACKAGE = """
-    make package
-    packaging/debian_test.sh $TARGET/release/onceflight_*.deb"""
+# A new system and a network namespace need root.
+ROOT_ONLY = 'test "$(id -u)" = 0'
 
 # As somebody without a clone installs the Python package.
 PIP = """
@@ -290,13 +292,15 @@ NIGHTLY: Sequence[Stage] = [
             Step("asan-c", "ffi-tests/run.sh $TARGET/release address"),
             Step("valgrind", "ffi-tests/run.sh $TARGET/release valgrind"),
             Step("languages", "ffi-tests/languages.sh $TARGET/release"),
-            Step("package", PACKAGE),
+            Step("dist", "make dist"),
+            Step("clean-root", "packaging/dist_test.sh $TARGET/dist", need=ROOT_ONLY),
             Step("pip", PIP),
             Step("git", GIT),
         ],
         [
             Step("rust", f"{TESTS} --all-features --profile nightly"),
             Step("page", "python3 tests/proxy/page.py $TARGET/debug/onceflight"),
+            Step("machines", "tests/run/machines.sh $TARGET/debug/onceflight", need=ROOT_ONLY),
             Step("servers", "scripts/servers_test.sh"),
             Step("plain", "unset ${!ONCEFLIGHT_TEST_*}\ncargo test --locked --no-fail-fast"),
             *(Step(f"clippy-{feature}", f"{CLIPPY} --lib --features {feature} -- -D warnings") for feature in FEATURES),
