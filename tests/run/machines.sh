@@ -4,7 +4,7 @@
 # Each machine has its own network, name, processes and home. All of it is in namespaces that end with this script.
 set -euo pipefail
 [[ $# == 1 ]] || { sed -n 2p "$0" >&2 && exit 2; }
-[[ $$ == 1 ]] || exec unshare --net --mount --pid --fork --kill-child --mount-proc "$0" "$@"
+[[ ${ONCEFLIGHT_TEST_APART:-} ]] || ONCEFLIGHT_TEST_APART=yes exec unshare --net --mount --pid --fork --kill-child --mount-proc "$0" "$@"
 program=$(realpath "$1")
 cd "$(dirname "$0")/../.."
 . scripts/checks.sh

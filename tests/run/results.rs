@@ -98,6 +98,17 @@ fn skip_doesnt_wait_and_anew_does() {
 }
 
 #[test]
+fn a_command_that_skips_takes_no_result_away() {
+    let site = Site::new();
+    let leader = site.leader("a", "--key k", GATED);
+    site.run("--key k --skip --anew", GATED).is(0, "");
+    site.open_gate();
+    leader.end().is(0, "begin 1\nend 1\n");
+    site.run("--key k", GATED).is(0, "begin 1\nend 1\n");
+    site.run("--key k --skip --anew", GATED).is(0, "begin 2\nend 2\n");
+}
+
+#[test]
 fn the_time_limit_stops_all_of_the_job() {
     let site = Site::new();
     let job = "(setsid sleep 600 & echo $! >orphan); sleep 600 & echo $! >child; wait";

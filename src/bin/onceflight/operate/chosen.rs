@@ -20,7 +20,7 @@ pub struct Chosen {
     pub key: Option<String>,
     pub response: bool,
     pub unknown: bool,
-    /// Whether the jobs of `run` are meant, because nobody else was named.
+    /// Whether the jobs of `run` are meant.
     pub is_of_jobs: bool,
     pub max: Option<usize>,
 }
@@ -61,7 +61,8 @@ impl Chosen {
         let is_named = target.is_some() || scope.is_some();
         let store = command::store(store.as_ref(), file.as_ref())?;
         // Where nobody is named, a key is that of a job, and the store may be the one that jobs have by default.
-        let is_of_jobs = !is_named && (key.is_some() || store.is_none());
+        let is_of_jobs = !is_named && (key.is_some() || store.is_none())
+            || target.is_none() && scope.as_deref() == Some(place::SCOPE.as_bytes());
         let store = match store {
             Some(store) => store,
             None if is_of_jobs => Some(place::default_store()?)

@@ -9,6 +9,7 @@
 //!
 //! While the store is away the job goes on, even beyond the lease. It is stopped only when the store says that the record isn't ours.
 
+use std::any::Any;
 use std::env;
 use std::io;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use std::sync::mpsc::Sender;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use onceflight::store::{Held, Release, Settled};
+use onceflight::store::{Held, Release, Settled, SqliteStore};
 use onceflight::{Error, ErrorKind};
 use parking_lot::Mutex;
 
@@ -98,16 +99,16 @@ struct Lead<'l> {
 }
 
 impl Lead<'_> {
-    /// A thread names the run in the record, and renews the lease until the process ends.
+    /// A thread names the run in the record, and renews the lease until the store is closed.
     fn start_heartbeat(&self, run: &Run, job: Sender<Event>) -> Result<(), Refusal> {
         /// A job that is over by then saves a write to the store's disk.
         const SHORT: Duration = Duration::from_millis(20);
-        let (Slot { store, key }, held) = (self.slot.clone(), self.granted.held);
+        let (Slot { store, key }, held) = (self.slot, self.granted.held);
         let (lease, name) = (self.options.lease, run.encode());
         // If this run is lost, the next period has to learn that it wasn't its own.
         let mut is_named = self.options.at_most_once && self.options.period.is_some();
         if is_named {
-            match self.persist(ANSWER, |until| store.checkpoint(&key, held, &name, until)) {
+            match self.persist(ANSWER, |until| store.checkpoint(key, held, &name, until)) {
                 Ok(Settled::Done) => {}
                 Ok(Settled::Stale) => {
                     return Err(Refusal::new(
@@ -123,18 +124,21 @@ impl Lead<'_> {
                 }
             }
         }
+        let (store, key) = (Arc::downgrade(store), key.clone());
         let beat = move || {
             let soon = || after(ANSWER.min(lease / 2));
             thread::sleep(SHORT);
+            let mut pause = lease / 4;
             loop {
-                is_named = is_named || store.checkpoint(&key, held, &name, soon()).is_ok();
-                thread::sleep(match store.renew(&key, held, Some(lease), soon()) {
+                is_named =
+                    is_named || store.upgrade()?.checkpoint(&key, held, &name, soon()).is_ok();
+                thread::sleep(pause);
+                pause = match store.upgrade()?.renew(&key, held, Some(lease), soon()) {
                     Ok(Settled::Done) => lease / 4,
-                    Ok(Settled::Stale) => break,
+                    Ok(Settled::Stale) => return job.send(Event::Overtaken).ok(),
                     Err(_) => (lease / 8).min(Duration::from_secs(1)),
-                });
+                };
             }
-            let _ = job.send(Event::Overtaken);
         };
         thread::Builder::new().spawn(beat)?;
         Ok(())
@@ -156,9 +160,7 @@ impl Lead<'_> {
             }
         };
         match &completed {
-            // No process lives long enough to purge by the clock, so one run in 16 does it.
-            Ok(Settled::Done) if held.token.0[0] < 16 => drop(store.purge(256, after(ANSWER))),
-            Ok(Settled::Done) => {}
+            Ok(Settled::Done) => self.tidy(outcome.output.end()),
             Ok(Settled::Stale) => say(
                 "the command has ended, but another one has taken over, or its record was evicted; it may run twice",
             ),
@@ -167,6 +169,17 @@ impl Lead<'_> {
             )),
         }
         !matches!(completed, Ok(Settled::Stale))
+    }
+
+    /// No process lives long enough to do this by the clock. So one run in 16 does it, and each one that has stored much.
+    fn tidy(&self, stored: u64) {
+        let store = &self.slot.store;
+        if self.granted.held.token.0[0] < 16 || stored > 64 << 10 {
+            let _ = store.purge(256, after(ANSWER));
+        } else if (&**store as &dyn Any).is::<SqliteStore>() {
+            // Closing the file would copy its log back, which costs four syncs more. The next command reads a short log faster.
+            std::mem::forget(Arc::clone(store));
+        }
     }
 
     /// Ends the lead without a result. `is_lost`: the record stays as after a crash. If the store is away, the lease ends it.

@@ -57,7 +57,6 @@ use wait::Turn;
 const ANSWER: Duration = Duration::from_secs(5);
 
 /// A job's record, and the store that has it.
-#[derive(Clone)]
 struct Slot {
     store: Arc<dyn Store>,
     key: RecordKey,

@@ -6,7 +6,9 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use onceflight::store::{Claim, Claimed, Grant, Heard, Held, News, RecordKey, Release, Token};
+use onceflight::store::{
+    Claim, Claimed, Grant, Heard, Held, News, Record, RecordKey, Release, Token,
+};
 use onceflight::{Error, ErrorKind, Response};
 
 use super::exit::{self, Refusal, say};
@@ -79,7 +81,7 @@ pub fn for_turn(slot: &Slot, options: &Options) -> Result<Turn, Refusal> {
         back_since: None,
     };
     if options.anew
-        && let Err(error) = slot.store.forget(&slot.key, after(ANSWER))
+        && let Err(error) = caller.forget()
     {
         return Ok(Turn::StoreAway(error));
     }
@@ -119,6 +121,16 @@ struct Caller<'c> {
 }
 
 impl Caller<'_> {
+    /// Drops the result that is there, or that the run in progress will have. A command that skips that run leaves it its result.
+    fn forget(&self) -> Result<bool, Error> {
+        let Slot { store, key } = self.slot;
+        let is_live = |record: Record| record.lease_left.is_some_and(|left| !left.is_zero());
+        if self.options.skip && store.read(key, after(ANSWER))?.is_some_and(is_live) {
+            return Ok(false);
+        }
+        store.forget(key, after(ANSWER))
+    }
+
     fn claim(&mut self) -> Result<Step, Trouble> {
         let Self { slot: Slot { store, key }, options, .. } = *self;
         // No leader could renew its lease during an outage. It gets a whole lease to do so afterwards.
