@@ -1,12 +1,14 @@
 //! The recipes of `docs/run-once.md`: each one's command, as it is printed, in the surroundings that its starter gives it.
 
 use std::process::Command;
+use std::sync::LazyLock;
+use std::time::SystemTime;
 
 use crate::harness::{PROGRAM, Site};
 
 const PAGE: &str = include_str!("../../docs/run-once.md");
 
-/// What follows `beginning` in its line, with the paths of the test. The clock stands in the middle of a day.
+/// What follows `beginning` in its line, with the paths of the test.
 fn recipe(site: &Site, beginning: &str) -> String {
     let line = PAGE.lines().find_map(|line| line.trim().strip_prefix(beginning)).expect(beginning);
     site.write(".onceflight-store", "sqlite:jobs.db\n");
@@ -17,9 +19,13 @@ fn recipe(site: &Site, beginning: &str) -> String {
 
 /// With hardly any variables, and at noon, so that no day ends meanwhile.
 fn bare(site: &Site, variables: &[&str]) -> Command {
+    static TO_NOON: LazyLock<String> = LazyLock::new(|| {
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
+        format!("+{}", 36 * 3600 - now % (24 * 3600))
+    });
     let mut command = site.command("a", "env");
     command.args(["-i", "PATH=/usr/bin:/bin", "FAKETIME_DONT_FAKE_MONOTONIC=1"]).args(variables);
-    command.arg(format!("HOME={}", site.dir.display())).args(["faketime", "2026-05-07 12:00"]);
+    command.arg(format!("HOME={}", site.dir.display())).args(["faketime", "-f", &TO_NOON]);
     command
 }
 

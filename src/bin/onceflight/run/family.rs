@@ -61,7 +61,9 @@ impl Family {
                 return;
             }
             if began.elapsed() > GRACE {
-                living.into_iter().for_each(|process| system::send(SIGKILL, process));
+                for process in living {
+                    system::send(SIGKILL, process);
+                }
             }
             thread::sleep(PAUSE); // nothing tells of a grandchild's end
         }

@@ -70,13 +70,17 @@ pub fn lead(
     let end = end.inspect_err(|_| lead.release(granted.is_takeover))?;
     match end {
         End::Finished(code) | End::Stopped(code) => {
-            spool.iter_mut().for_each(|spool| spool.end(code));
+            if let Some(spool) = &mut spool {
+                spool.end(code);
+            }
             let stays = match end {
                 End::Finished(_) => code == 0 || !options.retry_failed,
                 _ => options.at_most_once,
             };
-            if lead.complete(Outcome { run, code, output }, stays) {
-                spool.iter_mut().for_each(SpoolWriter::settle);
+            if lead.complete(Outcome { run, code, output }, stays)
+                && let Some(spool) = &mut spool
+            {
+                spool.settle();
             }
         }
         End::Interrupted(_) => lead.release(options.at_most_once),
