@@ -105,7 +105,7 @@ impl<'o> Job<'o> {
             family.stop(); // nothing of this run goes on beside the next one
         }
         drop(job_runs);
-        events.finish_copying(&family, is_cut_off);
+        events.finish_copying(&family, status.is_none() || is_interrupted);
 
         let failure = recording.and_then(|recording| recording.lock().failure);
         Ok(match status {
@@ -171,8 +171,8 @@ impl Events {
     }
 
     /// Our own reader may take its time, as a pager does, unless this process has to end.
-    fn finish_copying(&mut self, family: &Family, is_cut_off: bool) {
-        self.is_interrupted = is_cut_off;
+    fn finish_copying(&mut self, family: &Family, has_to_end: bool) {
+        self.is_interrupted = has_to_end;
         while !self.is_copied && !self.is_interrupted {
             self.next(family, None);
         }
