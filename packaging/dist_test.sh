@@ -34,6 +34,8 @@ new_system() {
     if [[ ${emulator:-} ]]; then
         for package in "$root"/var/cache/apt/archives/*python3*.deb "$root"/var/cache/apt/archives/lib*.deb; do unpack "$package"; done
         cp "$(command -v "qemu-$1-static")" "$root/qemu"
+        [[ ! -L $root/proc ]] || rm "$root/proc" # debootstrap makes it a link in a container
+        mkdir -p "$root"/{opt,proc,root,tmp}
     fi
     cp -r "$dist" "$root/dist"
 }
