@@ -1,14 +1,16 @@
-"""The recipe for a nightly job runs it once each night, also when the clocks change."""
+"""The recipes of docs/run-once.md: a nightly job, also when the clocks change; a webhook; a message."""
 
 import contextlib
 import io
 import os
 import re
 import tempfile
+import threading
 import unittest
 from datetime import datetime, timedelta, timezone
+from unittest import mock
 
-from support import ROOT, onceflight
+from support import PATIENCE, ROOT, Thread, onceflight
 
 REPORT = "making the report\n"
 
@@ -21,6 +23,44 @@ class Clock(datetime):
     @classmethod
     def now(cls, tz=None):
         return cls.moment.astimezone(tz)
+
+
+class Events(unittest.TestCase):
+    def recipe(self, heading):
+        folder = tempfile.TemporaryDirectory()
+        self.addCleanup(folder.cleanup)
+        text = (ROOT / "docs" / "run-once.md").read_text()
+        program = re.search(rf"^## {heading}.*?```python\n(.*?)```", text, re.MULTILINE | re.DOTALL)[1]
+        names = {"print": lambda *words: None}
+        exec(program.replace("sqlite:", f"sqlite:{folder.name}/"), names)
+        self.addCleanup(names["table"].close)
+        return names
+
+    def test_slow_webhooks_hold_two_threads_at_most(self):
+        recipe, began, ends = self.recipe("A webhook"), threading.Semaphore(0), threading.Event()
+        recipe["print"] = lambda *words: began.release() or ends.wait(PATIENCE)
+
+        def deliver(number):
+            return recipe["receive"]({"id": number, "type": "slow"})
+
+        slow = [Thread(deliver, number) for number in (1, 2)]
+        for _ in slow:
+            self.assertTrue(began.acquire(timeout=PATIENCE))
+        self.assertEqual([deliver(number) for number in (1, 2, 3, "evt_42")], [503, 503, 503, 200])
+        ends.set()
+        self.assertEqual([thread.result() for thread in slow] + [deliver(1), deliver(3)], [200] * 4)
+
+    def test_a_message_is_acknowledged_only_when_it_is_handled(self):
+        recipe = self.recipe("A message")
+        recipe["time"] = recipe["logging"] = mock.Mock()
+        work, acknowledge = mock.Mock(side_effect=[OSError] * 5 + [None]), mock.Mock()
+        recipe["print"], message = work, {"id": 1, "type": "order"}
+        with self.assertRaises(OSError):
+            recipe["consume"](message, acknowledge)
+        acknowledge.assert_not_called()
+        for _ in range(2):
+            recipe["consume"](message, acknowledge)
+        self.assertEqual((work.call_count, acknowledge.call_count), (6, 2))
 
 
 class NightlyJob(unittest.TestCase):
