@@ -199,7 +199,7 @@ fn what_browsers_and_gateways_add_counts_if_the_response_says_so() {
     let weights = ("accept-language", "en-US,en;q=0.9", "en-US,en;q=0.5");
     let fallbacks = ("accept-language", "fr-CH,de;q=0.9", "fr-CH,en;q=0.9");
     let by_language = ("vary", "Accept-Language");
-    let cases: [(_, u16, Headers, bool); 20] = [
+    let cases: [(_, u16, Headers, bool); 21] = [
         (agents, 200, &[], true),
         (agents, 404, &[], true),
         (agents, 200, &[("vary", "Referer")], true),
@@ -220,6 +220,7 @@ fn what_browsers_and_gateways_add_counts_if_the_response_says_so() {
         (fallbacks, 200, &[by_language], false),
         (fallbacks, 200, &[by_language, ("content-language", "fr")], true),
         (fallbacks, 200, &[("content-language", "de")], false),
+        (fallbacks, 200, &[("content-language", "it")], false),
     ];
     for ((name, ada, bob), status, says, expected) in cases {
         let visitors: [Headers; 2] = [&[(name, ada)], &[(name, bob)]];
@@ -309,12 +310,13 @@ fn a_public_page_is_shared_against_no_store_and_against_nothing_else() {
     identity.public("/blog/*");
     let no_store = ("cache-control", "no-store, no-cache, must-revalidate");
     let gzip = ("content-encoding", "gzip");
-    let cases: [(u16, Headers, &[u8], bool); 11] = [
+    let cases: [(u16, Headers, &[u8], bool); 12] = [
         (200, &[], b"tea", true),
         (200, &[no_store], b"tea", true),
         (200, &[no_store, gzip], &zipped(b"tea"), true),
         (200, &[no_store], FORM, false),
         (200, &[], FORM, false),
+        (200, &[("cache-control", "public")], FORM, false),
         (200, &[no_store, gzip], &zipped(FORM), false),
         (200, &[no_store, ("content-encoding", "br")], b"tea", false),
         (200, &[no_store, ("set-cookie", "PHPSESSID=new")], b"tea", false),
@@ -377,5 +379,22 @@ fn orders_of_two_sessions_arent_merged_though_pages_ignore_their_cookie() {
                 setup.send(request("POST", "/a", &[("cookie", cookie)], "tea"), Step::Leads).await,
             );
         }
+    });
+}
+
+/// The second one would join the first one's flight for ever, and never get its response.
+#[test]
+fn a_cookie_and_a_parameter_with_the_same_text_are_different() {
+    let mut identity = Identity::default();
+    identity.ignore_cookie("ref");
+    identity.ignore_parameter("ref");
+    let mut setup = Setup::new(|layer| layer.identity(identity).window(Duration::from_secs(3600)));
+    run(async {
+        let first = setup.send(visit("/a?ref=x", ""), Step::Leads).await;
+        setup.calls.next().await.say(200, &[], "by parameter");
+        read(first).await;
+        let second = setup.send(visit("/a", "ref=x"), Step::Replays).await;
+        setup.calls.next().await.say(200, &[], "by cookie");
+        assert_eq!(read(second).await.text, "by cookie");
     });
 }

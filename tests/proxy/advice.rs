@@ -12,15 +12,19 @@ const OBSERVE: [&str; 3] = ["--observe", "--admin", "127.0.0.1:0"];
 fn shop() -> Backend {
     Backend::start(|nth, request| {
         let cookies = request.headers().get("cookie").map_or("", |it| it.to_str().unwrap());
+        let token = format!("<input type=hidden name=check value=\"{nth:08}\">");
         let response = Response::builder().header("content-type", "text/html");
         let (response, text) = match request.uri().path() {
             "/login" => (response.header("set-cookie", "member=1"), ""),
             "/account" => (response.header("cache-control", "private"), ""),
             "/basket" => (response, cookies),
+            "/form" => (response.header("cache-control", "no-store"), &*token),
             "/list" => (response, request.uri().query().unwrap()),
             path => (response.header("cache-control", "no-store"), path),
         };
-        response.body(format!("<script nonce=\"{nth}\"></script><h1>{text}</h1>").into()).unwrap()
+        response
+            .body(format!("<script nonce=\"{nth:08}\"></script><h1>{text}</h1>").into())
+            .unwrap()
     })
 }
 
@@ -98,6 +102,22 @@ fn a_cookie_of_a_login_or_of_a_private_answer_is_never_advised() {
     assert!(!settings.contains("ignore-cookie") && settings.contains("from a login"), "{settings}");
     // A public page would ignore it by itself.
     assert!(flags(&settings).ends_with(&["public /news", "count-cookie PHPSESSID"]), "{settings}");
+}
+
+#[test]
+fn no_page_is_advised_that_may_differ_between_visitors() {
+    let shop = shop();
+    for (more, target) in [
+        (&[][..], "/form"),
+        (&[], "/index.php?page=blog"),
+        (&["--recipe", "express"], "/basket"),
+        (&["--recipe", "express"], "/news"),
+    ] {
+        let proxy = Proxy::before(&shop, &[&OBSERVE, more].concat());
+        visit(&shop, &proxy, target, "connect.sid=N");
+        visit(&shop, &proxy, target, "connect.sid=1; theme=N");
+        assert!(!settings(&proxy).contains("\npublic"), "{}", settings(&proxy));
+    }
 }
 
 #[test]

@@ -46,6 +46,8 @@ impl Details {
             self.text.reserve(1024);
             self.all.reserve(24);
         }
+        // Its aspect stands before each, for the hash: a cookie and a parameter may have the same text.
+        self.text.extend_from_slice(&aspect.0.to_le_bytes());
         let start = self.text.len();
         parts.into_iter().for_each(|part| self.text.extend_from_slice(part));
         self.all.push((aspect, start..self.text.len()));
@@ -89,7 +91,9 @@ impl Details {
     }
 
     fn hash(&self, aspects: Aspects) -> Option<Fingerprint> {
-        self.of(aspects).next().map(|_| Fingerprint::of(self.of(aspects)))
+        let those = self.all.iter().filter(|(aspect, _)| aspects.meets(*aspect));
+        let named = those.map(|(_, it)| &self.text[it.start - size_of::<Aspects>()..it.end]);
+        self.of(aspects).next().map(|_| Fingerprint::of(named))
     }
 }
 

@@ -214,6 +214,16 @@ impl Identity {
         name.is_none_or(|name| self.cookies.of(name) == Some(true) || !is_analytics(name))
     }
 
+    /// These rules, if the operator ignored nothing and called no page public.
+    #[must_use]
+    pub fn strict(&self) -> Self {
+        let mut strict = Self { public: Paths::default(), ..self.clone() };
+        for rules in [&mut strict.headers, &mut strict.cookies, &mut strict.parameters] {
+            rules.forget_ignored();
+        }
+        strict
+    }
+
     /// Whether a request with this method and URL may change pages.
     pub fn is_write(&self, method: &Method, uri: &Uri) -> bool {
         !method.is_safe() && !self.ignored_writes.contains(uri)

@@ -102,6 +102,10 @@ impl NameRules {
         self.0.iter().any(|(_, counts)| !counts)
     }
 
+    pub fn forget_ignored(&mut self) {
+        self.0.retain(|(_, counts)| *counts);
+    }
+
     /// Whether it is to count, if a rule says so.
     pub fn of(&self, name: &str) -> Option<bool> {
         self.0.iter().rev().find(|(rule, _)| is_one_of(name, &[rule])).map(|(_, counts)| *counts)

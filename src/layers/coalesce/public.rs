@@ -8,7 +8,6 @@ use ::http::{HeaderMap, HeaderValue, Response};
 use flate2::read::MultiGzDecoder;
 
 use super::choices;
-use super::sharing::is_for_all;
 use crate::layers::body::{Gathered, gather, is_endless};
 use crate::layers::memory::BodyRoom;
 use crate::layers::{Body, HttpBody};
@@ -38,7 +37,7 @@ pub(super) async fn read<R: HttpBody>(
     head.extensions.remove::<PublicPage>();
     let headers = &head.headers;
     // The operator's word would change nothing.
-    if is_endless(headers) || headers.contains_key(SET_COOKIE) || is_for_all(headers) {
+    if is_endless(headers) || headers.contains_key(SET_COOKIE) {
         return Response::from_parts(head, Body::passed(body));
     }
     let body = match gather(&mut body, most, &mut room, |_| {}).await {

@@ -158,17 +158,15 @@ pub(super) fn obstacles(
     } else {
         depends |= Aspects::CODINGS;
     }
-    if let Some(language) = said(CONTENT_LANGUAGE) {
-        let speaks = |it: &Compared| choices::speaks(it.list(Aspects::LANGUAGES), language);
-        if speaks(theirs) && !speaks(ours) {
-            depends |= Aspects::LANGUAGES;
-        }
+    if said(CONTENT_LANGUAGE).is_some_and(|it| !choices::speaks(ours.list(Aspects::LANGUAGES), it))
+    {
+        depends |= Aspects::LANGUAGES;
     }
     ours.differences(theirs) & depends
 }
 
 /// Whether the server says that anybody may have it. Express says `public, max-age=0` of each file, also of somebody's invoice.
-pub(super) fn is_for_all(response: &HeaderMap) -> bool {
+fn is_for_all(response: &HeaderMap) -> bool {
     let time = |name| {
         let said = cache_control(response).find(|it| it.name == name)?;
         Some(said.value.and_then(|it| seconds(&it)).unwrap_or(0))

@@ -47,6 +47,7 @@ use http::header::HOST;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, Request};
 use onceflight::http::{Idempotency, Requirement};
+use onceflight::layers::internal::Defaults;
 use onceflight::layers::{CoalesceLayer, IdempotencyLayer, Memory, Step};
 use onceflight::store::MemoryStore;
 use onceflight::{IdempotencyTable, OnLeaseExpired};
@@ -70,10 +71,7 @@ use options::ProxyOptions;
 use outage::Outage;
 use route::{Plan, Route};
 
-/// How long a request waits for another's response by default.
-const WAIT: Duration = Duration::from_secs(30);
-
-/// The same for a request without a key. It is longer than a long poll, or the backend would get each one twice.
+/// How long a request without a key waits for another's response by default. It is longer than a long poll, or the backend would get each one twice.
 const PAGE_WAIT: Duration = Duration::from_secs(60);
 
 /// Told of every step of every request.
@@ -363,7 +361,7 @@ fn keys(options: &ProxyOptions) -> Result<Idempotency, Failed> {
     let one_host = options.aliases.iter().any(|host| host == "*");
     let usual = if options.tls_cert.is_some() { scope::HTTPS } else { scope::HTTP };
     let mut rules = Idempotency::builder();
-    let mut wait = WAIT;
+    let mut wait = Defaults::PROXY.wait;
     if preset {
         (rules, wait) = (rules.created_then_ok(), Duration::ZERO);
     }

@@ -99,7 +99,7 @@ impl Observed {
         let (rules, asked) = (self.layer.identity_now(), head.clone());
         let write = self.write(&head);
         let seen = self.see(&head, !http_body::Body::is_end_stream(&body));
-        let visit = self.advice.see(&rules, &head, self.writes.load(Relaxed));
+        let visit = self.advice.see(&rules, &head);
         let (head, mut body) = backend.answer(Request::from_parts(head, body)).await.into_parts();
         if let Some(write) = write {
             write.end(head.status);

@@ -9,6 +9,7 @@ use http::uri::Authority;
 use http::{HeaderName, HeaderValue, Method};
 use lexopt::prelude::*;
 use onceflight::layers::Identity;
+use onceflight::layers::internal::Defaults;
 
 use super::backend::Asker;
 use super::headers::FORWARDED_FOR;
@@ -111,7 +112,7 @@ impl Default for ProxyOptions {
             aliases: Vec::new(),
             ignored_fields: Vec::new(),
             old_names: false,
-            ttl: Duration::from_secs(24 * 3600),
+            ttl: Defaults::PROXY.keep,
             lease: Duration::from_secs(30),
             at_most_once: false,
             take_over: false,
@@ -213,6 +214,12 @@ impl ProxyOptions {
                 "--{flag} {}: that may say who asks. Visitors who differ in it share a page only if the backend says \
                  Cache-Control: public, or --public names the page",
                 names.join(", ")
+            );
+        }
+        if self.given.contains_key("public") {
+            log::warn!(
+                "--public: visitors share these pages whatever their PHPSESSID is. If one shows who is logged in, give it \
+                 Cache-Control: private, or say --count-cookie PHPSESSID"
             );
         }
     }

@@ -43,7 +43,7 @@ struct ToPeople(Problem);
 /// A response with such a document. People get the page of the problem `like` this one.
 pub fn response<B: From<Bytes>>(
     status: StatusCode,
-    name: &str,
+    name: &'static str,
     title: &str,
     detail: &str,
     like: Problem,
@@ -51,6 +51,7 @@ pub fn response<B: From<Bytes>>(
     let mut response = Response::new(document(status, name, title, detail).into());
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(DOCUMENT));
+    response.headers_mut().insert("onceflight-problem", HeaderValue::from_static(name));
     response.extensions_mut().insert(ToPeople(like));
     response
 }

@@ -23,7 +23,7 @@ use http::{
 };
 use hyper::ext::ReasonPhrase;
 use onceflight::http::Problem;
-use onceflight::layers::internal::{self, list, preflight};
+use onceflight::layers::internal::{self, Defaults, list, preflight};
 use onceflight::layers::{
     self, CoalesceLayer, CoalesceService, IdempotencyLayer, IdempotencyService, Memory, Step,
 };
@@ -201,6 +201,7 @@ impl Route {
         let (callers, rules) = (&self.plan.callers, &self.plan.gets);
         let seen = callers.see(&mut request, client, badge, is_keyed, rules);
         let preflight = if is_keyed { preflight(&request) } else { None };
+        let is_from_proxy = is_keyed && request.headers().contains_key(internal::ATTEMPT);
         let answer = self.layered.clone().call(request);
         let Some(late) = late else {
             let mut answered = self.answered(answer.await);
@@ -225,8 +226,11 @@ impl Route {
                 );
                 Box::pin(self.direct.admit(preflight, response.headers_mut())).await;
                 // A gateway in front would take the status for an unknown outcome.
-                response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
-                response.headers_mut().insert(KEEP, HeaderValue::from_static("no"));
+                let headers = response.headers_mut();
+                headers.insert(RETRY_AFTER, Defaults::PROXY.retry_after.as_secs().into());
+                if is_from_proxy {
+                    headers.insert(KEEP, HeaderValue::from_static("no"));
+                }
                 (ResponseOrigin::Led, response.map(http_body_util::Either::Left))
             }
         }

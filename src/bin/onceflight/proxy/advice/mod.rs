@@ -84,6 +84,8 @@ struct Known {
     counts: Option<&'static str>,
     /// `--public` alone has it not count.
     is_implied: bool,
+    /// The operator ignores it already.
+    is_given: bool,
 }
 
 #[derive(Default)]
@@ -91,11 +93,13 @@ struct Page {
     visits: u64,
     under_way: Vec<Arc<Visitor>>,
     samples: Vec<Sample>,
+    /// Of all its requests.
+    names: Names,
     /// Requests that would have joined another if these names didn't count.
     apart: BTreeMap<Names, u64>,
     /// Pairs of answers, by what their requests differed in, and where they differed. `None`: widely.
     pairs: BTreeMap<(Names, Option<BTreeSet<Spot>>), u64>,
-    /// There were more kinds of pairs than are kept.
+    /// There were more names, or kinds of pairs, than are kept.
     is_unclear: bool,
     /// Its server doesn't say that it is for all.
     needs_word: bool,
@@ -105,7 +109,6 @@ struct Sample {
     visitor: Arc<Visitor>,
     words: Words,
     at: Instant,
-    writes: u64,
 }
 
 /// A request that is under way.
@@ -115,8 +118,6 @@ pub struct Visit {
     visitor: Arc<Visitor>,
     /// What keeps it from joining the one under way that is most like it.
     apart: Option<Names>,
-    /// How many writes had succeeded.
-    writes: u64,
 }
 
 impl Advice {
@@ -124,9 +125,11 @@ impl Advice {
         Self { login, ..Self::default() }
     }
 
-    pub fn see(self: &Arc<Self>, rules: &Identity, request: &Parts, writes: u64) -> Visit {
+    pub fn see(self: &Arc<Self>, rules: &Identity, request: &Parts) -> Visit {
         let named = |kind, name: &[u8]| (kind, name.escape_ascii().to_string());
-        let counted = rules.counted(request).into_iter();
+        // What the operator ignores tells visitors apart, too: `--public` would give them each other's pages.
+        let mut strict = rules.strict();
+        let counted = strict.counted(request).into_iter();
         let parts =
             counted.map(|(kind, name, value)| (named(kind, name), self.hasher.hash_one(value)));
         let first = |name| {
@@ -135,16 +138,20 @@ impl Advice {
         };
         let wants = self.hasher.hash_one([HOST, ACCEPT, ACCEPT_LANGUAGE].map(first));
         let visitor = Arc::new(Visitor { wants, parts: parts.collect() });
+        let names = |rules: &Identity| -> Names {
+            rules.counted(request).into_iter().map(|it| named(it.0, it.1)).collect()
+        };
         let mut public = rules.clone();
         public.public("*");
-        let on_public: Names =
-            public.counted(request).into_iter().map(|it| named(it.0, it.1)).collect();
+        strict.public("*");
+        let [on_public, by_default] = [&public, &strict].map(names);
 
         let path = request.uri.path().to_owned();
         let mut findings = self.findings.lock();
         for (name, _) in &visitor.parts {
             if let Some(known) = findings.known(name) {
-                known.is_implied |= !on_public.contains(name);
+                known.is_implied |= !by_default.contains(name);
+                known.is_given |= by_default.contains(name) && !on_public.contains(name);
             }
             let is_login = |login: &String| is_named(name.1.as_bytes(), login);
             if name.0 == "cookie" && self.login.as_ref().is_some_and(is_login) {
@@ -155,12 +162,16 @@ impl Advice {
         let apart = page.and_then(|page| {
             let others = page.under_way.iter().filter(|other| other.wants == wants);
             let apart = others.map(|other| visitor.differences(other)).min_by_key(Names::len);
+            page.is_unclear |= page.names.len() >= KINDS;
+            if !page.is_unclear {
+                page.names.extend(visitor.parts.iter().map(|(name, _)| name.clone()));
+            }
             if page.under_way.len() < KINDS {
                 page.under_way.push(Arc::clone(&visitor));
             }
             apart
         });
-        Visit { advice: Arc::clone(self), path, visitor, apart, writes }
+        Visit { advice: Arc::clone(self), path, visitor, apart }
     }
 }
 
@@ -200,12 +211,8 @@ impl Findings {
             if let Some(found) = new.words.differences(&sample.words)
                 && self.nonces.len() < NONCES
             {
-                // After a write, it may be the number of things in a basket.
-                self.nonces.extend(if sample.writes == new.writes {
-                    found.all
-                } else {
-                    found.random
-                });
+                // Any other word may be the name of one who has logged out, or the number of things in a basket.
+                self.nonces.extend(found.random);
             }
         }
         if let Some((names, sample)) = others.into_iter().min_by_key(|(names, _)| names.len()) {
@@ -316,10 +323,9 @@ impl Tap for Collected {
     }
 
     fn end(&mut self) {
-        let Visit { advice, path, visitor, writes, .. } = &self.visit;
+        let Visit { advice, path, visitor, .. } = &self.visit;
         if let Some(words) = Words::of(&self.body, self.is_zipped, &advice.hasher) {
-            let sample =
-                Sample { visitor: Arc::clone(visitor), words, at: Instant::now(), writes: *writes };
+            let sample = Sample { visitor: Arc::clone(visitor), words, at: Instant::now() };
             advice.findings.lock().compare(path, sample);
         }
     }

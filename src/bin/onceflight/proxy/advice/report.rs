@@ -48,7 +48,7 @@ impl Findings {
         let mut names: BTreeMap<&Name, Figures> = BTreeMap::new();
         for (name, known) in &self.names {
             let figures = self.figures(self.pages.values(), |names| self.blames(names, name));
-            if figures.saved > 0 || known.is_implied {
+            if figures.saved > 0 || known.is_implied || known.is_given {
                 names.insert(name, figures);
             }
         }
@@ -62,6 +62,7 @@ impl Findings {
             let is_implied = self.names[name].is_implied;
             writeln!(text, "\n# {kind} {bare}: {figures}")?;
             match self.objection(name, figures) {
+                None if self.names[name].is_given => writeln!(text, "# You ignore it already.")?,
                 Some(why) if is_implied && !paths.is_empty() => {
                     writeln!(text, "# It has to count: {why}.\ncount-{kind} {bare}")?;
                 }
@@ -122,12 +123,26 @@ impl Findings {
         figures
     }
 
+    /// Whether the pairs of a page speak for all that `--public` would share at its path.
+    fn is_known(&self, page: &Page, ignored: &Names) -> bool {
+        page.names.iter().all(|name| {
+            if ignored.contains(name) {
+                let has_varied = |names: &Names| names.contains(name) && names.is_subset(ignored);
+                return self.figures([page], has_varied).equal > 0;
+            }
+            // A parameter that counts may choose any page of the site.
+            name.0 != "parameter" && self.names.get(name).is_some_and(|it| !it.is_given)
+        })
+    }
+
     /// The paths to call public if those names are ignored: a whole folder, if several pages in it were seen, and all were equal.
     fn public(&self, ignored: &Names) -> Vec<(String, Figures)> {
         let of = |pages: &[&Page]| self.figures(pages.iter().copied(), |it| it.is_subset(ignored));
         let is_advised = |pages: &[&Page]| {
             let Figures { saved, equal, different } = of(pages);
-            saved > 0 && equal >= PAIRS && different == 0 && pages.iter().any(|it| it.needs_word)
+            let is_equal = equal >= PAIRS && different == 0;
+            let is_known = pages.iter().all(|page| self.is_known(page, ignored));
+            saved > 0 && is_equal && is_known && pages.iter().any(|it| it.needs_word)
         };
         let mut folders: BTreeMap<&str, Vec<(&String, &Page)>> = BTreeMap::new();
         // A `*` in a path would be a pattern.

@@ -23,8 +23,14 @@ pub struct Words(Vec<u32>);
 /// Where two pages differ.
 pub struct Differences {
     pub all: BTreeSet<Spot>,
-    /// Those where both have a long word with a digit.
+    /// Those where both have what may be a nonce: a long word with a digit, and no token.
     pub random: BTreeSet<Spot>,
+}
+
+/// Whether a value follows that the browser sends back. That may be new each time, and still belong to one session.
+fn announces_token(word: &[u8]) -> bool {
+    let has = |part: &[u8]| word.windows(part.len()).any(|it| it.eq_ignore_ascii_case(part));
+    word.eq_ignore_ascii_case(b"value") || has(b"srf") || has(b"token")
 }
 
 impl Words {
@@ -37,10 +43,13 @@ impl Words {
         let text =
             Some(if is_zipped { &unpacked } else { body }).filter(|it| it.len() <= LONGEST)?;
         let words = text.split(|byte| byte.is_ascii_whitespace() || b"<>\"'=&,;".contains(byte));
+        let mut since_token = CONTEXT;
         let hash = |word: &[u8]| {
             let looks_random = word.len() >= 8 && word.iter().any(u8::is_ascii_digit);
+            let may_be_nonce = looks_random && since_token >= CONTEXT;
+            since_token = if announces_token(word) { 0 } else { since_token + 1 };
             let hash = u32::try_from(hasher.hash_one(word) >> 32).unwrap_or_default();
-            hash & !LOOKS_RANDOM | u32::from(looks_random)
+            hash & !LOOKS_RANDOM | u32::from(may_be_nonce)
         };
         Some(Self(words.filter(|word| !word.is_empty()).map(hash).collect()))
     }
