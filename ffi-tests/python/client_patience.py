@@ -86,6 +86,53 @@ class Threads(Case):
                     connection.sendall(WHOLE[beginning:])
                     self.assertEqual(patient.result().content, b"green")
 
+    def error_waits_for_a_follower(self):
+        end = Flight.end
+
+        def once_it_is_followed(flight, error=None, is_whole=False):
+            while first and error is not None and not flight.followers():
+                time.sleep(0.001)
+            first.clear()
+            end(flight, error, is_whole)
+
+        first = [True]
+        return mock.patch.object(Flight, "end", once_it_is_followed)
+
+    def test_after_a_timeout_in_the_handshake_the_follower_connects(self):
+        url = self.url.replace("http:", "https:")
+        for client, _, _ in self.clients():
+            with self.subTest(client=client), self.error_waits_for_a_follower():
+                hasty = self.pool.submit(client.post, url, timeout=10 * HASTY)
+                with self.listener.accept()[0]:
+                    patient = self.pool.submit(client.post, url, timeout=PATIENCE)
+                    self.assertFalse(known(hasty.exception(PATIENCE)).sent)
+                self.listener.accept()[0].close()
+                self.assertNotIn("Timeout", type(patient.exception(PATIENCE)).__name__)
+
+    def test_after_a_timeout_for_the_pool_the_follower_sends(self):
+        limits = httpx.Limits(max_connections=1)
+        with onceflight.httpx.Client(trust_env=False, limits=limits, timeout=PATIENCE) as client:
+            other = self.pool.submit(client.post, self.url + "/other")
+            busy = self.accept(0)
+            with self.error_waits_for_a_follower():
+                hasty = self.pool.submit(client.post, self.url, timeout=httpx.Timeout(PATIENCE, pool=HASTY))
+                while client.coalesce.table.stats().leads < 2:
+                    time.sleep(0.001)
+                patient = self.pool.submit(client.post, self.url)
+                self.assertIsInstance(hasty.exception(PATIENCE), httpx.PoolTimeout)
+            busy.close()
+            other.exception(PATIENCE)
+            self.accept(len(WHOLE))
+            self.assertEqual(patient.result().content, b"green")
+
+    def test_retries_may_be_set_as_a_number(self):
+        with onceflight.requests.Session() as session:
+            session.trust_env = False
+            session.get_adapter(self.url).max_retries = 3
+            asked = self.pool.submit(session.post, self.url, timeout=PATIENCE)
+            self.accept(len(WHOLE))
+            self.assertEqual(asked.result().content, b"green")
+
     def test_the_request_ends_with_its_last_caller(self):
         for beginning, count in product(BEGINNINGS, (1, 2)):
             for client, _, timeout in self.clients():

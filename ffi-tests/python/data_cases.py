@@ -9,6 +9,7 @@ import pyarrow
 from test_sizes import LENGTH, Item, Limits
 
 from onceflight import Table
+from onceflight._names import to_name
 
 from stores import Sqlite
 
@@ -41,6 +42,10 @@ class Sizes(Limits):
 
 
 class Keys(unittest.TestCase):
+    def test_a_duration_that_earlier_releases_accepted_keeps_its_bytes(self):
+        self.assertEqual(to_name(numpy.timedelta64(5, "ns")), b"\xffint:5")
+        self.assertEqual(to_name(("a", numpy.timedelta64(5, "ns"))), b"\xfftuple:1:a6:\xffint:5")
+
     def test_each_is_a_key_of_its_own(self):
         def keys():
             row = numpy.arange(4)

@@ -1,22 +1,30 @@
 """What a key, a principal, a payload and a response may be, and which bytes they are."""
 
 import enum
+import os
+import subprocess
+import sys
 import uuid
-from dataclasses import dataclass
+from collections import OrderedDict, defaultdict
+from dataclasses import dataclass, field, make_dataclass
 from datetime import date, datetime
 from decimal import Decimal
+from functools import cached_property
 from numbers import Integral
 from pathlib import Path
-from types import SimpleNamespace
-from unittest import TestCase, main
+from types import ModuleType, SimpleNamespace
+from unittest import TestCase, main, mock
+
+from wsgi_servers import HERE, python
 
 from onceflight import Table, dedupe, fingerprint, request_key
 from onceflight._keys import to_key
 from onceflight._names import shortened, to_name
 from onceflight.wsgi import Idempotency
 
+from capi import LIBRARY
 from stores import Sqlite, on_every_store
-from support import onceflight
+from support import PATIENCE, ROOT, onceflight
 
 ID = uuid.UUID("12345678-1234-5678-1234-567812345678")
 
@@ -80,8 +88,8 @@ VALUES = [
     (["a", None], b"\xfflist:1:a5:\xffNone"),
     ({"b", "a"}, b"\xffset:1:a1:b"),
     ({"b": None, "a": "x"}, b"\xffdict:13:\xfftuple:1:a1:x17:\xfftuple:1:b5:\xffNone"),
-    (Plain.ONE, b"\xffenum:5:Plain3:ONE"),
-    (Question("a"), b"\xffdataclass:8:Question25:\xffdict:16:\xfftuple:4:text1:a"),
+    (Plain.ONE, b"\xffenum:15:test_keys:Plain3:ONE"),
+    (Question("a"), b"\xffdataclass:18:test_keys:Question25:\xffdict:16:\xfftuple:4:text1:a"),
 ]
 
 NO_KEYS = [True, 1.5, None, Plain.ONE, {1: 2}, [1], {1}, object(), int, ("a", None), ("a", (True,))]
@@ -180,6 +188,106 @@ class Keys(TestCase):
         http = Idempotency(lambda environ, start: [], "memory:", principal=lambda environ: 7)
         names = {http.name_of("k", "/", principal=principal) for principal in (7, "7", b"\0" * 7, 10**18, ID)}
         self.assertEqual(len(names), 5)
+
+
+class Dated(Question):
+    def __init__(self, text, day):
+        self.text, self.day = text, day
+
+
+@dataclass(eq=False)
+class Connection:
+    host: str
+
+
+@dataclass
+class Asked:
+    text: str
+    at: int = field(compare=False)
+
+    @cached_property
+    def words(self):
+        return self.text.split()
+
+
+@dataclass
+class Strict(Asked):
+    def __eq__(self, other):
+        return (self.text, self.at) == (other.text, other.at)
+
+
+class Money(Decimal):
+    __slots__ = ("currency",)
+
+
+class Rows(list):
+    pass
+
+
+class Terms(dict):
+    def __eq__(self, other):
+        return self.user == other.user and super().__eq__(other)
+
+
+def having(value, **attributes):
+    for name, item in attributes.items():
+        setattr(value, name, item)
+    return value
+
+
+class Likeness(TestCase):
+    def test_classes_of_one_name_in_two_modules(self):
+        names = set()
+        for module in (ModuleType("users"), ModuleType("orders")):
+            module.Id = having(make_dataclass("Id", ["number"]), __module__=module.__name__)
+            module.Kind = enum.Enum("Kind", "NEW", module=module.__name__)
+            with mock.patch.dict(sys.modules, {module.__name__: module}):
+                names |= {to_name(module.Id(1)), to_name(module.Kind.NEW)}
+        self.assertEqual(len(names), 4)
+
+    def test_all_state_counts(self):
+        for make in (
+            lambda it: Dated("a", it),
+            lambda it: having(Question("a"), token=it),
+            lambda it: Strict("a", it),
+            lambda it: having(Money(1), currency=it),
+            lambda it: having(Rows(), page=it),
+            lambda it: having(Terms(a=1), user=it),
+            lambda it: [OrderedDict.fromkeys([it, 3 - it])],
+            lambda it: Decimal(10**40 + it),
+        ):
+            with self.subTest(make(1)):
+                self.assertEqual(to_name(make(1)), to_name(make(1)))
+                self.assertNotEqual(to_name(make(1)), to_name(make(2)))
+
+    def test_what_cannot_be_told_apart_is_refused(self):
+        for key in (Connection("a"), make_dataclass("Id", ["number"])(1), enum.Enum("Kind", "NEW").NEW):
+            with self.subTest(key), self.assertRaisesRegex(TypeError, "pass .*text"):
+                to_name(key)
+
+    def test_equal_values_are_one_key(self):
+        used = Asked("a b", 1)
+        self.assertEqual(used.words, ["a", "b"])
+        for one, other in (
+            (used, Asked("a b", 2)),
+            (Decimal("10"), Decimal("10.00")),
+            (Decimal("0"), Decimal("-0.0")),
+            (Path("a"), Path("a/.")),
+        ):
+            with self.subTest(one):
+                self.assertEqual(to_name(one), to_name(other))
+
+    def test_values_of_frameworks(self):
+        if python() is None:
+            self.skipTest("no environment for them")
+        environment = dict(os.environ, ONCEFLIGHT_LIBRARY=LIBRARY, PYTHONPATH=str(ROOT / "python"))
+        command = [python(), str(HERE / "key_cases.py")]
+        done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=5 * PATIENCE)
+        self.assertEqual(done.returncode, 0, done.stderr)
+
+    def test_dicts_of_earlier_releases_keep_their_bytes(self):
+        for key in (OrderedDict(b=None, a="x"), defaultdict(list, a="x", b=None)):
+            self.assertEqual(to_name(key), b"\xffdict:13:\xfftuple:1:a1:x17:\xfftuple:1:b5:\xffNone")
 
 
 @on_every_store

@@ -267,8 +267,6 @@ class OfEarlierCode(Sqlite, unittest.TestCase):
             (typed_json, report("rows"), [1], report("rows", "day"), [2, 3]),
             (typed_json, namedtuple("Row", "a"), [1], namedtuple("Row", "a b"), [2, 3]),
             (typed_json, enum.Enum("State", "DONE"), [1], enum.Enum("State", "LOADED"), [1]),
-            (typed_json, report("rows"), [1], namedtuple("Renamed", "rows"), [2]),
-            (pickle, report("rows"), [1], namedtuple("Renamed", "rows"), [2]),
         ]
         for serializer, old, before, new, after in changes:
             for run in (Table.run, lambda table, *work: asyncio.run(table.aio.run(*work))):
@@ -278,6 +276,33 @@ class OfEarlierCode(Sqlite, unittest.TestCase):
                 with self.subTest(new), define(new), self.assertLogs("onceflight"):
                     self.assertEqual(run(table, key, lambda: new(*after)), new(*after))
                     self.assertEqual(run(table, key, self.fail), new(*after))
+
+    def test_it_is_made_anew_each_time(self):
+        table, key, old, new = self.table(), self.key(), report("rows"), report("rows", "day")
+        for day in range(3):
+            with define(old):
+                table.run(key, lambda: old(1), fingerprint="May")
+            with define(new), self.assertLogs("onceflight"):
+                self.assertEqual(table.run(key, lambda: new(2, day), fingerprint="May"), new(2, day))
+            table.forget(key)
+
+    def test_a_class_that_this_process_lacks_repeats_nothing(self):
+        for serializer in (typed_json, pickle):
+            table, key, kind = self.table(serializer=serializer), self.key(), report("rows")
+            with define(kind):
+                table.run(key, lambda: kind(1))
+            with self.subTest(serializer), self.assertRaisesRegex(ValueError, "forget"):
+                table.run(key, self.fail)
+            with define(kind):
+                self.assertEqual(table.run(key, self.fail), kind(1))
+
+    def test_a_class_of_that_name_in_another_program_repeats_nothing(self):
+        table, key, ours = self.table(), self.key(), report("rows", "day")
+        table.begin(key).complete(b'!{"!dataclass": ["__main__/daily:Report", {"rows": 1}]}')
+        ours.__module__ = "__main__"
+        with mock.patch.object(sys.modules["__main__"], "Report", ours, create=True):
+            with self.assertRaisesRegex(ValueError, "has no day"):
+                table.run(key, self.fail)
 
     def test_a_caller_that_is_late_does_not_drop_the_new_result(self):
         (table, key), new, do = self.stored(), report("rows", "day"), Table._do

@@ -46,6 +46,11 @@ def tree():
     return root
 
 
+def indexed(wrap):
+    rows = [Node(bytes(LENGTH // 10)) for _ in range(10)]
+    return {"rows": rows, "by_id": wrap(dict(enumerate(rows)))}
+
+
 class Limits(unittest.TestCase):
     def assert_limit_holds(self, work, outside=lambda: 0):
         """By what Python has allocated, and by what a library has ``outside`` of that."""
@@ -79,6 +84,10 @@ class Objects(Limits):
             "many small objects": lambda: [Item(number + 0.5) for number in range(1000)],
             "objects": lambda: Node([Node(Slots(Node(bytes(LENGTH))))]),
             "a tree": tree,
+            "a tree in a dict": lambda: {"root": tree()},
+            "rows with an index": lambda: indexed(dict),
+            "rows with an index further down": lambda: indexed(lambda index: [Node([index])]),
+            "a model that it knows twice": lambda: [model, {"model": model}, bytes(LENGTH)],
             "a view": lambda: memoryview(array("B", bytes(LENGTH)))[:10],
             "a result that knows its model": lambda: Node([model, logging.getLogger(), bytes(LENGTH), self.fail]),
         }
@@ -110,6 +119,18 @@ class Objects(Limits):
         with Table(completed_ttl=3600) as table:
             model = table.run("model", lambda: Node([Node(bytes(300 << 20))]))
             self.assertIs(table.run("model", self.fail), model)
+
+    def test_two_models_stay_loaded_under_that_limit(self):
+        with Table(completed_ttl=3600) as table:
+            models = [table.run(key, lambda: Node(Node(bytes(160 << 20)))) for key in range(2)]
+            self.assertEqual([table.run(key, self.fail) for key in range(2)], models)
+
+    def test_that_limit_says_once_that_it_drops_results(self):
+        with Table(completed_ttl=3600) as table, self.assertLogs("onceflight") as logged:
+            for key in range(3):
+                table.run(key, lambda: Item(Item(bytes(160 << 20))))
+        self.assertEqual(len(logged.output), 1)
+        self.assertIn("max_completed_bytes", logged.output[0])
 
     def test_a_size_that_fails_costs_no_result(self):
         class Broken:

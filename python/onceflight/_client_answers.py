@@ -266,12 +266,20 @@ class Flight:
             kept = policy.kept_for(head.status, head.header(b"cache-control"), options.ttl, mutation_ttl)
             data = head.pack(self._turn, self._body)
             self._over("led", lambda: lead.complete_for(kept, data, status=head.status))
-        elif call.repeatable() and (not isinstance(error, Exception) or "Timeout" in type(error).__name__):
+        elif self._may_be_sent_by_another(error):
             self._over("failed", lead.cancel)  # another may have more time
         else:
             is_told = isinstance(error, Exception)  # else its caller has left
             name = type(error).__name__ if is_told else "ReadError"
             self._fail("failed", name, f"an identical request failed: {error}" if is_told else "", error)
+
+    def _may_be_sent_by_another(self, error: Optional[BaseException]) -> bool:
+        call = self.call
+        if not isinstance(error, Exception):  # its caller has left
+            return call.repeatable()
+        # Only the library's own code is known to have made no attempt before this one.
+        is_unsent = call.is_direct and self._head is None and call.is_unsent(error)
+        return "Timeout" in type(error).__name__ and (call.repeatable() or is_unsent)
 
     def _decline(self, is_stream: bool) -> None:
         """Others send their own request, unless it mustn't be executed twice."""

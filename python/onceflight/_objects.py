@@ -38,6 +38,7 @@ from .errors import NotKept
 
 INFINITE = float("inf")
 MISSING = object()
+MODEL = 16  # a result that takes more than this fraction of the default limit may be a model
 REAP_PAUSE = 0.05  # seconds between two reaps at the least, so that short windows don't spin a thread
 
 
@@ -99,6 +100,7 @@ class Objects:
         self._capacity = capacity
         self._max_bytes = max_bytes
         self._is_default_limit = is_default_limit
+        self._large = max_bytes // MODEL if is_default_limit else max_bytes
         self._has_warned = False
         self.bytes = 0
         """What the objects that are kept take, roughly."""
@@ -186,9 +188,10 @@ class Objects:
         gone = []  # user objects die outside the lock
         lead = outcome.lead
         size, blocks = size_of(outcome.value, self._max_bytes) if ttl else (0, {})
-        fits = (size + sum(blocks.values()) if blocks else size) <= self._max_bytes
-        if not fits:
-            size, blocks, fits = self._too_large(outcome.value)
+        total = size + sum(blocks.values()) if blocks else size
+        fits, is_full = True, False
+        if total > self._large:
+            size, blocks, fits = self._of_large(outcome.value)
         with self._lock:
             if ttl and not (self._detach(key, lead) and fits):
                 ttl = 0
@@ -211,25 +214,31 @@ class Objects:
                 self._due = [(o.deadline, o.lead, k) for k, o in self.kept.items()]
                 heapq.heapify(self._due)
             while (len(self.kept) > self._capacity or self.bytes > self._max_bytes) and self._due:
+                is_full = self.bytes > self._max_bytes
                 gone += self._pop()
             if outcome.deadline < self._timer_due:
                 self._arm()
+        if is_full and self._is_default_limit:
+            self._warn("results are dropped before their time: together they take")
 
-    def _too_large(self, value: Any) -> Tuple[int, Blocks, bool]:
-        """Under a limit that nobody has set, a model stays loaded, and so does a row of a large matrix."""
-        if self._is_default_limit:
-            size, blocks = size_of(value, self._max_bytes, is_deep=False)
+    def _of_large(self, value: Any) -> Tuple[int, Blocks, bool]:
+        """Under a limit that nobody has set, models stay loaded, and so does a row of a large matrix."""
+        for views in (True, False) if self._is_default_limit else ():
+            size, blocks = size_of(value, self._max_bytes, objects=False, views=views)
             if size + sum(blocks.values()) <= self._max_bytes:
                 return size, blocks, True
+        self._warn(f"a result of type {type(value).__name__} isn't kept: it takes")
+        return 0, {}, False
+
+    def _warn(self, what: str) -> None:
         if self._max_bytes and not self._has_warned:
             self._has_warned = True
             logging.getLogger("onceflight").warning(
-                "a result of type %s isn't kept: it takes more than the table's max_completed_bytes, %d. Raise that, "
-                "or return less; of an array, return a copy and not a view",
-                type(value).__name__,
+                "%s more than the table's max_completed_bytes, %d. Raise that, or return less; of an array, return a "
+                "copy and not a view",
+                what,
                 self._max_bytes,
             )
-        return 0, {}, False
 
     def _count(self, address: int, size: int, change: int) -> None:
         """A block counts from its first result until its last."""

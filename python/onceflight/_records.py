@@ -130,8 +130,7 @@ def read(objects: Objects, name: bytes, response: Response, link: Optional[Link]
                 f"{_name(serializer)} can't read the response of {name[:200]!r}: {error}. Was it completed with "
                 "another serializer, by other code, or by begin and complete? After forget, the work is done again"
             )
-            is_gone = _name(serializer) == "pickle" and isinstance(error, AttributeError)  # a class, or a slot
-            unreadable.is_outdated = is_gone or isinstance(error, typed_json.Outdated)
+            unreadable.is_outdated = isinstance(error, typed_json.Outdated)
             raise unreadable from error
     if response.status != FAILED:
         return response

@@ -62,7 +62,7 @@ NUMBER = 8  # bytes
 
 PLAIN = frozenset((bool, bytes, dict, float, int, list, str, type(None)))  # which no framework changes
 
-DROPPED = 60  # seconds for which a store knows that an outdated result was dropped
+DROPS = 3  # of outdated results in one call: earlier code that still runs may store one again
 
 raw_status = raw("response_status", ctypes.PyDLL(_native._path))
 raw_free = raw("response_free", ctypes.PyDLL(_native._path))
@@ -89,11 +89,13 @@ class Settle(NamedTuple):
 
 
 class Drop(NamedTuple):
-    """A store can't drop a result only if it is still the same one. So dropping it is work under a key of its own, and
-    a caller that is late doesn't drop the new result."""
+    """A store can't drop a result only if it is still the same one. So one caller at a time, under a key of its own,
+    compares the result and drops it. A caller that is late doesn't drop the new result."""
 
     key: bytes
     name: bytes
+    data: bytes
+    request: _native.Request
 
 
 class _Call:
@@ -177,7 +179,7 @@ def steps(
     link: Optional[Link] = None
     grant: Optional[Grant]
     attached = 0  # the lead's number, where its outcome may be kept
-    may_drop = not table._holds  # else no work is repeated
+    drops = 0 if table._holds else DROPS
     grant, reply[0] = reply[0], None
     try:
         while True:
@@ -220,12 +222,13 @@ def steps(
                     reply[0] = read(objects, name, response, link, serializer or table._serializer)
                     return
                 except Unreadable as error:
-                    if not (may_drop and error.is_outdated):
+                    if not (drops and error.is_outdated):
                         raise
                     logging.getLogger("onceflight").warning("a result is made anew: %s", error.__cause__)
-                may_drop = False
+                drops -= 1
                 both = hashlib.sha256(b"%d:%s%s" % (len(name), name, response.data))
-                yield Drop(b"\xffoutdated:" + both.hexdigest()[:32].encode(), name)
+                key = b"\xffoutdated:" + both.hexdigest()[:32].encode()
+                yield Drop(key, name, response.data, cast(_native.Request, request))
                 continue
             lead = _lead_of(response)
             reply[0] = objects.find(name, link, lead) if lead else response

@@ -2,7 +2,7 @@
 
 A result counts with all values that it refers to, however deep, and a view with the memory behind it. An object that
 has no value, such as a client or a logger, may lead to the whole program. It counts only if it belongs to the result:
-nothing else refers to it, or it refers back to a part of the result, as a node of a tree does.
+all references to it come from within the result, or it refers back to a part of the result, as a node of a tree does.
 
 Results may share large blocks, such as the batch of which each is a row. A table counts each block once.
 """
@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import gc
 import sys
-from collections import defaultdict
+from collections import Counter, defaultdict
 from functools import lru_cache
 from itertools import chain
 from mmap import mmap
@@ -23,6 +23,7 @@ from ._names import has_value
 
 BLOCK = 4096  # bytes from which on it pays to count an object once for all results
 NAMES = 32  # a dict with more keys has keys of its own; fewer are usually names that all results share
+NEAR = 200  # objects around one that are searched for references back to it
 ATOMS = frozenset((bool, bytearray, bytes, complex, float, int, str, type(None)))
 CONTAINERS = frozenset((dict, frozenset, list, set, tuple))
 PROGRAM = (type, ModuleType, FunctionType, BuiltinFunctionType, MethodType, CodeType, FrameType)
@@ -32,20 +33,20 @@ Blocks = Dict[int, int]
 NO_BLOCKS: Blocks = {}  # one for all small results; nobody changes it
 
 
-def size_of(value: Any, most: float = float("inf"), is_deep: bool = True) -> Tuple[int, Blocks]:
+def size_of(value: Any, most: float = float("inf"), objects: bool = True, views: bool = True) -> Tuple[int, Blocks]:
     """Returns the bytes of the small parts, and the large ones. It stops once they are more than ``most``.
 
-    Without ``is_deep``, the memory behind views doesn't count, nor do inner objects that have no value.
+    ``objects``: whether inner objects that have no value count. ``views``: whether the memory behind views does.
     """
     if type(value) in ATOMS:
         size = getsizeof(value)
         return (size, NO_BLOCKS) if size < BLOCK else (0, {id(value): size})
     if size := _size_of_few(value):
         return size, NO_BLOCKS
-    walk = _Walk(is_deep)
+    walk = _Walk(objects, views)
     level = [value]
     while level and walk.total <= most:
-        level = walk.count(level)
+        level = walk.count(level) or walk.in_cycles()
     return walk.total - sum(walk.blocks.values()), walk.blocks
 
 
@@ -64,17 +65,22 @@ def _size_of_few(value: Any) -> int:
 class _Walk:
     """Level by level and type by type, so that loops in C do most of the work."""
 
-    def __init__(self, is_deep: bool) -> None:
+    def __init__(self, objects: bool, views: bool) -> None:
         self.total = 0
         self.blocks: Blocks = {}
-        self._is_deep = is_deep
+        self._has_objects, self._has_views = objects, views
+        self._references: Dict[int, int] = defaultdict(int)  # from within the result, to objects without a value
+        self._doubtful: Dict[int, Any] = {}  # such objects that have more references, so far
+        self._owned: Set[int] = set()  # and those whose other references are their own
         self._seen: Dict[int, Any] = {}  # holds them, so that no address is used twice
         self._objects: Set[int] = set()  # those that have attributes
         self._inner: List[Any] = []  # the next level
 
     def count(self, level: List[Any]) -> List[Any]:
         """Empties the level, and returns the next one."""
-        found = dict(zip(map(id, level), level))
+        addresses = list(map(id, level))
+        found = dict(zip(addresses, level))
+        times: Dict[int, int] = {}
         level.clear()
         is_first, self._inner = not self._seen, []
         kinds: Dict[int, List[Any]] = defaultdict(list)
@@ -85,20 +91,63 @@ class _Walk:
             try:
                 count, is_value = _rule_of(cast(Hashable, type(parts[0])))
                 if not is_value and not is_first:
-                    parts = self._own(parts) if self._is_deep else []
+                    times = times or Counter(addresses)
+                    parts = self._own(parts, times) if self._has_objects else []
                 self._seen.update(zip(map(id, parts), parts))
                 count(self, parts)
             except Exception:  # of the program's own classes. The work is done, and its caller gets the result
                 continue
         return self._inner
 
-    def _own(self, parts: List[Any]) -> List[Any]:
+    def _own(self, parts: List[Any], times: Dict[int, int]) -> List[Any]:
+        self._doubtful.update(zip(map(id, parts), parts))
         alone = object()
-        holders = [alone], {0: alone}, [alone]  # as for a part: its owner, ``found`` and ``parts``
+        holders = {0: alone}, {0: alone}, [alone]  # as for a part: ``found``, ``_doubtful`` and ``parts``
         del alone
-        least = next(map(getrefcount, holders[2]))
-        counts = list(map(getrefcount, parts))
-        return [part for part, count in zip(parts, counts) if count <= least or self._refers_back(part)]
+        ours = next(map(getrefcount, holders[2]))
+        own = []
+        for part, count in zip(parts, list(map(getrefcount, parts))):
+            address = id(part)
+            self._references[address] += times[address]
+            if count - ours <= self._references[address] or address in self._owned or self._refers_back(part):
+                own.append(self._doubtful.pop(address))
+        return own
+
+    def in_cycles(self) -> List[Any]:
+        """Returns the doubtful objects that the program doesn't hold, such as the root of an inner tree.
+
+        As in Python's collector, an object is held if it has a reference that wasn't found, or a held one refers to it.
+        """
+        if not self._doubtful:
+            return []
+        roots, near, self._doubtful = list(self._doubtful), self._doubtful, {}
+        edges = self._search(near)
+        found = Counter(chain.from_iterable(edges.values()))
+        near[0] = object()
+        counts = dict(zip(near, map(getrefcount, near.values())))
+        held = [each for each in near if counts[each] - counts[0] > found[each] + self._references.get(each, 0)]
+        for address in held:  # grows
+            held += edges.pop(address, ())
+        owned = near.keys() - held
+        self._owned |= owned
+        return [near[address] for address in roots if address in owned]
+
+    def _search(self, near: Dict[int, Any]) -> Dict[int, List[int]]:
+        """Adds the objects around these. Returns what each refers to."""
+        edges: Dict[int, List[int]] = {}
+        parts, left = list(near.values()), NEAR * len(near)
+        for part in parts:  # grows
+            if type(part) in CONTAINERS and len(part) > left:
+                continue
+            inner = list(filter(gc.is_tracked, gc.get_referents(part)))
+            edges[id(part)] = list(map(id, inner))
+            for each in inner:
+                if id(each) not in near and id(each) not in self._seen and not issubclass(type(each), PROGRAM):
+                    near[id(each)] = each
+                    parts.append(each)
+            if (left := left - 1) <= 0:
+                break
+        return edges
 
     def _refers_back(self, part: Any) -> bool:
         inner = gc.get_referents(part)
@@ -123,7 +172,8 @@ class _Walk:
 
     def dicts(self, parts: List[Any]) -> None:
         self.containers(parts)
-        self._inner += chain.from_iterable(dict.keys(part) for part in parts if dict.__len__(part) > NAMES)
+        keys = chain.from_iterable(dict.keys(part) for part in parts if dict.__len__(part) > NAMES)
+        self._inner += filter(str.__instancecheck__, keys)  # the collector has named all others
 
     def objects(self, parts: List[Any], size: Callable[[Any], int] = getsizeof) -> None:
         self._objects.update(map(id, parts))
@@ -139,16 +189,17 @@ class _Walk:
 
     def views(self, parts: List[memoryview]) -> None:
         self.leaves(parts)
-        if self._is_deep:
+        if self._has_views:
             self._inner += (part.obj for part in parts)
 
     def arrays(self, parts: List[Any]) -> None:
         self.leaves(parts)  # with its items, if they are its own
         for array in parts:
-            if array.dtype.kind == "O":
-                self._inner += array.flat
             base = array.base
-            if base is None or isinstance(base, mmap) or not self._is_deep:
+            is_in_base = self._has_views and isinstance(base, sys.modules["numpy"].ndarray) and base.dtype.kind == "O"
+            if array.dtype.kind == "O" and not is_in_base:  # each reference counts once
+                self._inner += array.flat
+            if base is None or isinstance(base, mmap) or not self._has_views:
                 continue
             if isinstance(base, (sys.modules["numpy"].ndarray, bytes, bytearray, memoryview)):
                 self._inner.append(base)
@@ -159,7 +210,7 @@ class _Walk:
         """Arrow's, in which pandas keeps text. A slice has the buffers of the whole."""
         for part in parts:
             for column in getattr(part, "columns", [part]):
-                chunks = getattr(column, "chunks", [column]) if self._is_deep else ()
+                chunks = getattr(column, "chunks", [column]) if self._has_views else ()
                 for buffer in filter(None, chain.from_iterable(chunk.buffers() for chunk in chunks)):
                     if buffer.address not in self.blocks:
                         self._add([buffer.address], [buffer.size])

@@ -15,7 +15,7 @@ from ._callee import check_async_function, finished, is_time_limit
 from ._native import LEAD, check
 from ._objects import Outcome
 from ._pump import Pump
-from ._run import CALL, DROPPED, Begin, Drop, Raised, Settle, steps
+from ._run import CALL, Begin, Drop, Raised, Settle, steps
 from ._waits import started_by
 from .outcome import Begun
 
@@ -83,8 +83,8 @@ class AsyncTable:
                 elif type(step) is Begin:
                     reply[0] = await pump.begin(step.request, step.grant, step.name)
                 elif type(step) is Drop:
-                    drop = partial(aside, table._forget, step.name)
-                    await self.run(step.key, drop, ttl=DROPPED, serializer=typed_json)
+                    drop = partial(aside, table._drop, step)
+                    await self.run(step.key, drop, ttl=0, serializer=typed_json)
                 else:
                     reply[0] = await pump.settle(cast(Settle, step))
             if raised is not None:

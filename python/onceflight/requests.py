@@ -81,7 +81,8 @@ class Adapter(HTTPAdapter):
         proxies: Any = None,
     ) -> requests.Response:
         options, inner = self.coalesce.options(), super().send
-        repeated = self.max_retries.allowed_methods  # urllib3 would send these again after their caller has left
+        # urllib3 would send these again after their caller has left. A program may have set a number.
+        repeated = urllib3.Retry.from_int(self.max_retries).allowed_methods
 
         def send(until: float) -> Live:
             response = inner(
@@ -231,6 +232,8 @@ def _rewind(request: requests.PreparedRequest) -> Optional[Callable[[], object]]
 
 def _is_unsent(error: BaseException) -> bool:
     reason = getattr(error.args[0], "reason", None) if error.args else None
+    if error.args and isinstance(error.args[0], urllib3.exceptions.ReadTimeoutError):  # also of a TLS handshake
+        return "handshake operation timed out" in str(error.args[0].__context__)
     if isinstance(reason, urllib3.exceptions.ProxyError):  # also of a proxy that has passed the request on
         reason = reason.original_error
         if str(reason).startswith("Tunnel connection failed"):

@@ -34,10 +34,11 @@ from ._native import (
 from ._objects import Outcome
 from ._operators import Operators
 from ._request import make_request
-from ._run import CALL, DROPPED, Begin, Drop, Raised, Reply, Steps, call, steps
+from ._run import CALL, Begin, Drop, Raised, Reply, Steps, call, steps
 from ._waits import Wait
 from .aio import AsyncTable
-from .outcome import ASKED, STARTED, Begun, Grant, Lead
+from .errors import Timeout
+from .outcome import ASKED, STARTED, Begun, Grant, Lead, Response
 
 if TYPE_CHECKING:
     from typing_extensions import Literal
@@ -176,7 +177,7 @@ class Table(Operators):
         coroutine) is returned only to the caller that ran fn. The others get NotKept, and fn doesn't run again. A
         coroutine function or a generator function is a TypeError.
 
-        If a class has changed so much that a stored result can't be read, fn runs again, except with ``at_most_once``.
+        If ``typed_json`` finds a stored result ``Outdated``, fn runs again, except with ``at_most_once``.
         """
         code = getattr(fn, "__code__", None)
         if code is None or code.co_flags & ONCE:
@@ -223,7 +224,7 @@ class Table(Operators):
             step.grant.event.outcome = self._wait(step.request, step.grant, step.name)
             return step.grant
         if type(step) is Drop:
-            return self.run(step.key, lambda: self._forget(step.name), ttl=DROPPED, serializer=typed_json)
+            return self.run(step.key, lambda: self._drop(step), ttl=0, serializer=typed_json)
         core, number = step.grant.core, step.grant.event.lead
         if step.data is None:
             code = core.calls.complete_unkept(core.pointer, number, step.status)
@@ -234,6 +235,20 @@ class Table(Operators):
                 core.pointer, number, step.status, step.data, len(step.data), step.ttl_ms
             )
         return failure(code) if code else None
+
+    def _drop(self, step: Drop) -> None:
+        if not self._has(step.name):
+            return
+        request = _native.Request.from_buffer_copy(step.request)  # with its fingerprint
+        request.timeout_ms = 0
+        try:
+            found = self.begin(step.name, _request=request)
+        except Timeout:  # the new result is on its way
+            return
+        if isinstance(found, Lead):  # the old one has just expired
+            found.cancel()
+        elif isinstance(found, Response) and found.data == step.data:
+            self._forget(step.name)
 
     def begin(
         self,
@@ -261,7 +276,7 @@ class Table(Operators):
             or lease is not None
             or fingerprint is not None
             or recover
-            or len(name) > KEY_LEN
+            or (len(name) > KEY_LEN and request is None)
         ):
             request = self._ask_for(name, timeout, ttl, lease, fingerprint, _native.RECOVER if recover else 0)
         while True:

@@ -11,8 +11,8 @@ There, enums and the keys of a dict keep their types. Subclasses of these types 
 equal then. Otherwise they are refused. numpy's numbers come back as Python's.
 
 Dataclasses, named tuples and enums are looked up by module and name among the imported modules. Reading imports
-nothing and calls no constructor, so a store can't make a process run its code. A value whose class has changed too much
-is ``Outdated``.
+nothing and calls no constructor, so a store can't make a process run its code. A value is ``Outdated`` if its class is
+there and has changed too much. A class that is missing proves nothing: another process may have it.
 """
 
 from __future__ import annotations
@@ -38,8 +38,8 @@ MAIN = "__main__/"
 
 
 class Outdated(TypeError):
-    """Other code has written a value, and this code can't make it: a class has a new field without a default, or a
-    name is gone. ``run`` then does the work again, unless its table has ``at_most_once``. Your own serializer may raise
+    """Other code has written a value, and this code can't make it: its class has a new field without a default, or
+    has lost a member. ``run`` then does the work again, unless its table has ``at_most_once``. Your own serializer may raise
     this, too.
     """
 
@@ -159,7 +159,7 @@ def _unpack_tuple(items: List[Any]) -> Tuple[Any, ...]:
     kind: Any = _find(name, tuple) if name else tuple
     for field in getattr(kind, "_fields", ())[len(rest) :]:
         if field not in getattr(kind, "_field_defaults", ()):
-            raise Outdated(f"a {name} of another version has no {field}")
+            raise _changed(name, kind, f"a {name} of another version has no {field}")
         rest.append(kind._field_defaults[field])
     made: Tuple[Any, ...] = tuple.__new__(kind, rest)
     return made
@@ -194,7 +194,7 @@ def _unpack_dataclass(packed: List[Any]) -> Any:
     kind: Any = _find(packed[0], object)
     state = packed[1]
     if not (isinstance(kind, type) and dataclasses.is_dataclass(kind)):
-        raise Outdated(f"{packed[0]} is no dataclass")
+        raise TypeError(f"{packed[0]} is no dataclass")
     made = object.__new__(kind)
     for field in dataclasses.fields(kind):
         if field.name not in state:
@@ -203,12 +203,12 @@ def _unpack_dataclass(packed: List[Any]) -> Any:
             elif field.default is not dataclasses.MISSING:
                 state[field.name] = field.default
             else:
-                raise Outdated(f"a {packed[0]} of another version has no {field.name}")
+                raise _changed(packed[0], kind, f"a {packed[0]} of another version has no {field.name}")
     for name, item in state.items():
         try:
             object.__setattr__(made, name, item)
         except AttributeError as error:
-            raise Outdated(f"a {packed[0]} has no field {name} any more") from error
+            raise _changed(packed[0], kind, f"a {packed[0]} has no field {name} any more") from error
     return made
 
 
@@ -223,7 +223,7 @@ def _unpack_enum(packed: List[Any]) -> Any:
     try:
         return kind[packed[1]] if isinstance(packed[1], str) else kind(packed[1])
     except (KeyError, ValueError) as error:
-        raise Outdated(f"{packed[0]} has no {packed[1]} any more") from error
+        raise _changed(packed[0], kind, f"{packed[0]} has no {packed[1]} any more") from error
 
 
 def _name(kind: Type[Any]) -> str:
@@ -235,6 +235,17 @@ def _name(kind: Type[Any]) -> str:
     if _look_up(name) is not kind:
         raise TypeError(f"{name} couldn't be found by its name when it is read")
     return name
+
+
+def class_name(kind: Type[Any]) -> str:
+    """The same in a program and in those that import it. ``TypeError``: the class isn't found by that name."""
+    return _name(kind).removeprefix(MAIN)
+
+
+def _changed(name: str, kind: Type[Any], text: str) -> TypeError:
+    """The class that was found may be another program's, and only have the same name."""
+    is_same = _is_found(kind) and class_name(kind) == name.removeprefix(MAIN)
+    return Outdated(text) if is_same else TypeError(text)
 
 
 def _is_found(kind: Type[Any]) -> bool:
@@ -250,9 +261,6 @@ def _name_of_main() -> str:
 def _find(name: str, base: Type[Any]) -> Any:
     found = _look_up(name)
     if not isinstance(found, type) or not issubclass(found, base):
-        module = name.partition(":")[0]
-        if module == MAIN + _name_of_main() or module.replace(MAIN, "", 1) in sys.modules:
-            raise Outdated(f"there is no class {name} any more")
         raise TypeError(f"there is no class {name}; import its module before you read the value")
     return found
 

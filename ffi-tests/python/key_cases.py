@@ -1,0 +1,48 @@
+"""Values of frameworks as keys. test_keys.py runs this where Django, Werkzeug and Pydantic are."""
+
+import unittest
+from functools import cached_property
+
+from django.conf import settings
+from django.http import QueryDict
+from pydantic import BaseModel
+from werkzeug.datastructures import CombinedMultiDict, ImmutableMultiDict
+
+from onceflight._names import to_name
+
+settings.configure()
+
+
+class Prompt(BaseModel):
+    text: str
+    temperature: float = 0.0
+    _user: str = ""
+
+    @cached_property
+    def words(self):
+        return self.text.split()
+
+
+class Keys(unittest.TestCase):
+    def test_all_values_of_a_form_count(self):
+        for form in (
+            lambda ids: QueryDict("&".join(f"id={each}" for each in ids)),
+            lambda ids: ImmutableMultiDict([("id", each) for each in ids]),
+            lambda ids: CombinedMultiDict([ImmutableMultiDict({"id": each}) for each in ids]),
+        ):
+            for place in (lambda it: it, lambda it: ("ann", it)):
+                names = {to_name(place(form(ids))) for ids in ("1", "12", "13", "23", "21", "12")}
+                self.assertEqual(len(names), 5)
+            self.assertEqual(to_name(form("1")), b"\xffdict:14:\xfftuple:2:id1:1")  # as in earlier releases
+
+    def test_equal_models_are_one_key(self):
+        used, private = Prompt(text="a b"), Prompt(text="a b")
+        self.assertEqual(used.words, ["a", "b"])
+        private._user = "ann"
+        equal = [used, Prompt(text="a b"), Prompt(text="a b", temperature=0.0)]
+        self.assertEqual(len(set(map(to_name, equal))), 1)
+        self.assertEqual(len(set(map(to_name, [used, private, Prompt(text="a b", temperature=1)]))), 3)
+
+
+if __name__ == "__main__":
+    unittest.main()
