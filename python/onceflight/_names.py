@@ -187,7 +187,7 @@ def _lists(value: Any) -> Optional[Dict[Any, Any]]:
 
 def _compares_attributes(value: Any) -> bool:
     """Whether the ``==`` of a dict's subclass may see more than its items."""
-    if type(value).__eq__ is dict.__eq__ or not _attributes(value, dict):
+    if type(value).__eq__ == vars(dict)["__eq__"] or not _attributes(value, dict):
         return False
     with suppress(AttributeError):  # it asks the other for an attribute
         return value.__eq__(dict(value.items())) is not True

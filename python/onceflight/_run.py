@@ -109,8 +109,10 @@ Reply = List[Any]
 """At last the result, or an Outcome of somebody else to take it from."""
 
 
-def call(table: Table, name: bytes, fn: Callable[..., Any], args: Tuple[Any, ...], kwargs: Dict[str, Any]) -> Any:
-    """``Table.run`` in memory with the table's own terms, for a name that a raw function takes."""
+def call(
+    table: Table, name: bytes, fn: Callable[..., Any], args: Tuple[Any, ...], kwargs: Dict[str, Any], ttl_ms: int
+) -> Any:
+    """``Table.run`` in memory with no terms other than a ttl, for a name that a raw function takes."""
     objects = table._objects
     grant: Optional[Grant]
     try:  # as table._take does, without a call
@@ -126,7 +128,6 @@ def call(table: Table, name: bytes, fn: Callable[..., Any], args: Tuple[Any, ...
             grant.state = STARTED
             grant.name = name
             grant.leader = core.leading[name] = (get_ident(), None, monotonic(), fn, -1)
-            ttl_ms = table._ttl_ms
             if ttl_ms:
                 attached = grant.lead.value
                 objects.attach(name, attached)
@@ -136,7 +137,7 @@ def call(table: Table, name: bytes, fn: Callable[..., Any], args: Tuple[Any, ...
                 if not is_time_limit(error):
                     _share_error(table, grant, name, None, error)
                 raise
-            _share(objects, grant, made, ttl_ms, False)
+            _share(objects, grant, made, ttl_ms, False, ttl_ms != table._ttl_ms)
             attached = 0
             return made
         # While no lead is settling, what is kept is the outcome of this response, or of a later one.
@@ -160,7 +161,13 @@ def call(table: Table, name: bytes, fn: Callable[..., Any], args: Tuple[Any, ...
                 grant.let_go()
             core.spares.append(grant)
     work = partial(fn, *args, **kwargs)
-    return table._follow(steps(table, name, work, None, None, False, reply), work, reply)
+    request = None
+    if ttl_ms != table._ttl_ms:
+        request = make_request(name, None, None, None, None, 0)
+        request.ttl_ms = ttl_ms
+        if reply[0].event.outcome == E_TIMEOUT:
+            table._probed()
+    return table._follow(steps(table, name, work, request, None, False, reply), work, reply)
 
 
 def steps(
@@ -264,13 +271,19 @@ def steps(
         link = None  # an exception's trace holds this frame
 
 
-def _share(objects: Objects, grant: Grant, made: Any, ttl_ms: int, copies: bool) -> None:
-    """In memory all callers get the object itself. The response is only the lead's number."""
+def _share(objects: Objects, grant: Grant, made: Any, ttl_ms: int, copies: bool, has_own_ttl: bool = False) -> None:
+    """In memory all callers get the object itself. The response is only the lead's number.
+
+    ``has_own_ttl``: the library hasn't heard of this ttl yet.
+    """
     core, name, number = grant.core, grant.name, grant.lead.value
     outcome = made if type(made) in PLAIN and not copies else Outcome.of(number, made, copies)
     try:
         objects.settling[number] = outcome
-        code = raw_complete_event(core.at, grant.event_out)
+        if has_own_ttl:
+            code = quick.complete_for(core.pointer, number, RUN, bytes(grant.lead), NUMBER, ttl_ms)
+        else:
+            code = raw_complete_event(core.at, grant.event_out)
         if not code or code == E_STALE:
             leader = core.leading.pop(name, None)  # as settled does, without a call
             if leader is not grant.leader and leader is not None:  # who has taken over

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Callable, Dict, Optional, TypeVar, Union,
 from ._aside import aside
 from ._callee import check_async_function, is_coroutine_function
 from ._names import KEY_LEN, is_empty, to_name
+from ._native import to_ms
 from ._owners import Owners, is_for_owners
 from ._run import call
 from ._scope import scope_of, version_of
@@ -71,12 +72,12 @@ def dedupe(
         def terms(args: Any, kwargs: Any) -> Dict[str, Any]:
             return options if fingerprint is None else {**options, "fingerprint": fingerprint(*args, **kwargs)}
 
-        has_terms = copy or any(each is not None for each in (timeout, ttl, lease, fingerprint))
+        has_terms = copy or any(each is not None for each in (timeout, lease, fingerprint))
         is_quick = not has_terms and not table._durable and type(table).run is Table.run
         if is_coroutine_function(fn):
             decorated = _for_tasks(table, fn, names, terms)
         else:
-            decorated = _for_threads(table, fn, names, terms, is_quick)
+            decorated = _for_threads(table, fn, names, terms, to_ms(ttl, table._ttl_ms) if is_quick else None)
         if scope is None and is_for_owners(fn, key):
             names.owners = Owners(fn, decorated, table._durable)
         return cast(F, decorated)
@@ -121,11 +122,13 @@ Terms = Callable[[Any, Any], Dict[str, Any]]
 RENEWALS = 2
 
 
-def _for_threads(table: Table, fn: Callable[..., Any], names: Names, terms: Terms, is_quick: bool) -> Any:
+def _for_threads(table: Table, fn: Callable[..., Any], names: Names, terms: Terms, ttl_ms: Optional[int]) -> Any:
+    """``ttl_ms`` None: the quick path can't be taken."""
+
     def once(*args: Any, **kwargs: Any) -> Any:
         name = names.of(args, kwargs)
-        if is_quick and len(name) <= KEY_LEN:
-            return call(table, name, fn, args, kwargs)
+        if ttl_ms is not None and len(name) <= KEY_LEN:
+            return call(table, name, fn, args, kwargs, ttl_ms)
         return table.run(name, partial(fn, *args, **kwargs), **terms(args, kwargs))
 
     def forget(*args: Any, **kwargs: Any) -> None:

@@ -187,7 +187,7 @@ class Table(Operators):
         if timeout is not None or ttl is not None or lease is not None or fingerprint is not None or len(name) > KEY_LEN:
             request = self._ask_for(name, timeout, ttl, lease, fingerprint)
         elif not self._durable and not copy:
-            made: T = call(self, name, fn, (), {})
+            made: T = call(self, name, fn, (), {}, self._ttl_ms)
             return made
         reply: Reply = [None]
         return self._follow(steps(self, name, fn, request, serializer, copy, reply), fn, reply)

@@ -39,8 +39,8 @@ MAIN = "__main__/"
 
 class Outdated(TypeError):
     """Other code has written a value, and this code can't make it: its class has a new field without a default, or
-    has lost a member. ``run`` then does the work again, unless its table has ``at_most_once``. Your own serializer may raise
-    this, too.
+    has lost a member. ``run`` then does the work again, unless its table has ``at_most_once``. Your own
+    serializer may raise this, too.
     """
 
 

@@ -1,0 +1,44 @@
+"""A function in memory with a ``ttl`` of its own."""
+
+import math
+import unittest
+from unittest import mock
+
+from onceflight import Table, dedupe
+
+from stores import Thread
+from support import until_waiting
+
+
+class OwnTtl(unittest.TestCase):
+    def test_it_counts_in_place_of_the_tables_and_needs_no_steps(self):
+        for usual, own, leads in ((0, 3600, 1), (3600, 0, 2), (3600, math.inf, 1), (3600, 3600, 1)):
+            with self.subTest(usual=usual, own=own), Table(completed_ttl=usual) as table:
+                rows = dedupe(table, key=str, ttl=own)(lambda day: [day])
+                with mock.patch.object(table, "_follow", self.fail):
+                    self.assertEqual([rows(1), rows(1)], [[1], [1]])
+                self.assertEqual((table.stats().leads, table.stats().completed), (leads, 2 - leads))
+
+    def test_it_counts_for_a_follower_that_comes_to_lead(self):
+        class Leaves(BaseException):
+            pass
+
+        with Table() as table:
+            followers = []
+
+            @dedupe(table, key=str, ttl=3600)
+            def rows(day):
+                if not followers:
+                    followers.append(None)
+                    followers.append(Thread(rows, day))
+                    until_waiting(table, 1)
+                    raise Leaves
+                return [day]
+
+            self.assertRaises(Leaves, rows, 1)
+            self.assertIs(followers[1].result(), rows(1))
+            self.assertEqual(table.stats().timeouts, 0)
+
+
+if __name__ == "__main__":
+    unittest.main()
