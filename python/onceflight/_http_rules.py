@@ -44,7 +44,7 @@ _SCOPE = 32  # hexadecimal digits in front of the client's key
 
 
 class Defaults(NamedTuple):
-    """In seconds. The C library has them, and docs/http.md lists them."""
+    """In whole seconds. The C library has them, and docs/http.md lists them."""
 
     wait: float
     keep: float
@@ -55,7 +55,7 @@ class Defaults(NamedTuple):
     def of(cls, server: int) -> Defaults:
         found = _native.HttpDefaults(ctypes.sizeof(_native.HttpDefaults))
         check(quick.http_defaults_of(server, byref(found)))
-        return cls(*(getattr(found, f"{name}_ms") / 1000 for name in cls._fields))
+        return cls(*(getattr(found, f"{name}_ms") // 1000 for name in cls._fields))
 
 
 MIDDLEWARE, VIEW, VIEW_IN_WORKER = map(Defaults.of, range(3))

@@ -69,7 +69,6 @@ pub use memory::Memory;
 #[doc(hidden)]
 pub mod internal {
     pub use super::body::is_endless;
-    pub use super::coalesce::changes::{asked_for, changed_by};
     pub use super::fields::list;
     pub use super::preflight::{grant, preflight};
     pub use crate::http::Caller;

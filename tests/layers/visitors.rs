@@ -393,7 +393,7 @@ fn a_cookie_and_a_parameter_with_the_same_text_are_different() {
         let first = setup.send(visit("/a?ref=x", ""), Step::Leads).await;
         setup.calls.next().await.say(200, &[], "by parameter");
         read(first).await;
-        let second = setup.send(visit("/a", "ref=x"), Step::Replays).await;
+        let second = setup.send(visit("/a", "ref=x"), Step::Leads).await;
         setup.calls.next().await.say(200, &[], "by cookie");
         assert_eq!(read(second).await.text, "by cookie");
     });

@@ -3,18 +3,17 @@
 interface.py          compares today's with interface.txt
 interface.py --write  adds today's new ones to interface.txt
 
+Both need the C library, which has some of the defaults.
+
 An interface is a set of facts, one a line. New names and optional arguments add facts, which is fine. What
 breaks a program takes one away: a name that is gone, an argument that was renamed, moved or has another
 default, and one that has become necessary.
 """
 
 import contextlib
-import ctypes
 import importlib
 import inspect
-import os
 import pkgutil
-import re
 import sys
 from pathlib import Path
 from typing import Callable, Iterator, Set
@@ -24,15 +23,7 @@ HERE = Path(__file__).parent
 LIST = HERE / "interface.txt"
 CALLED = {"__aenter__", "__aexit__", "__call__", "__enter__", "__exit__", "__init__", "__iter__", "__len__"}
 
-# Little is called here, so a stand-in will do for the library in C.
 ROOT = HERE.parent.parent
-HEADER = (ROOT / "include/onceflight.h").read_text(encoding="utf-8")
-MAJOR, MINOR = (int(part) for part in re.findall(r"VERSION_M\w+ (\d+)", HEADER))
-library = MagicMock()
-library.return_value.onceflight_version_number.return_value = MAJOR * 1_000_000 + MINOR * 1_000
-library.return_value.onceflight_http_new.return_value = 0
-ctypes.CDLL = ctypes.PyDLL = library  # type: ignore[misc]
-os.environ["ONCEFLIGHT_LIBRARY"] = "a stand-in"
 sys.path.insert(0, str(ROOT / "python"))
 
 onceflight, asgi, wsgi = map(importlib.import_module, ["onceflight", "onceflight.asgi", "onceflight.wsgi"])

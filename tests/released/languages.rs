@@ -1,4 +1,4 @@
-//! The interfaces in C and Python: their own programs know what was released.
+//! The interfaces in C and C++: their own programs know what was released. `run.sh` checks that in Python.
 
 use std::path::Path;
 use std::process::Command;
@@ -27,9 +27,4 @@ fn compiles(compiler: &str, standard: &str, program: &str) {
     let program = format!("tests/released/{program}");
     let flags = ["-Wall", "-Wextra", "-Wpedantic", "-Werror", "-Wno-unused", "-fsyntax-only"];
     run(compiler, &[&flags[..], &[standard, "-Iinclude", &program]].concat());
-}
-
-#[test]
-fn python_programs_find_every_name_and_argument() {
-    run("python3", &["tests/released/interface.py"]);
 }

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# run.sh LIBRARIES: a released C program, and stored responses in Python, with the libraries in that directory, which
-# `make lib` builds.
+# run.sh LIBRARIES: a released C program, and Python's names and stored responses, with the libraries in that directory,
+# which `make lib` builds.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 libraries=$(cd "${1:?where are the libraries?}" && pwd)
@@ -13,5 +13,6 @@ LD_LIBRARY_PATH=$work "$work/interface"
 
 load='import sqlite3, sys; sqlite3.connect(sys.argv[1]).executescript(sys.stdin.read())'
 python3 -c "$load" "$work/records.db" <"$here/stored/records.sql"
-ONCEFLIGHT_LIBRARY=$libraries/libonceflight.so PYTHONPATH=$here/../../python \
-    python3 "$here/middlewares.py" read "$work/records.db" wsgi asgi
+export ONCEFLIGHT_LIBRARY=$libraries/libonceflight.so PYTHONPATH=$here/../../python
+python3 "$here/interface.py"
+python3 "$here/middlewares.py" read "$work/records.db" wsgi asgi

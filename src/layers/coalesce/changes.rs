@@ -12,7 +12,7 @@ use ::http::{HeaderMap, Uri};
 const ABOVE: usize = 8;
 
 /// The names of what a write changes, with the cookies that count.
-pub fn changed_by(uri: &Uri, headers: &HeaderMap, cookies: &[u8]) -> Vec<Vec<u8>> {
+pub(super) fn changed_by(uri: &Uri, headers: &HeaderMap, cookies: &[u8]) -> Vec<Vec<u8>> {
     let mut names = asked_for(uri, headers, cookies);
     let mut path = path(uri);
     for _ in 0..ABOVE {
@@ -24,7 +24,7 @@ pub fn changed_by(uri: &Uri, headers: &HeaderMap, cookies: &[u8]) -> Vec<Vec<u8>
 }
 
 /// The names of what a request may see. If one of them was changed, so may its response have been.
-pub fn asked_for(uri: &Uri, headers: &HeaderMap, cookies: &[u8]) -> Vec<Vec<u8>> {
+pub(super) fn asked_for(uri: &Uri, headers: &HeaderMap, cookies: &[u8]) -> Vec<Vec<u8>> {
     let mut names = vec![name(uri, headers, &[path(uri).as_bytes()])];
     let credentials = headers.get_all(AUTHORIZATION).into_iter().map(HeaderValue::as_bytes);
     for caller in credentials.chain((!cookies.is_empty()).then_some(cookies)) {

@@ -13,7 +13,7 @@
 
 mod answer;
 mod aspects;
-pub(super) mod changes;
+mod changes;
 mod choices;
 mod compared;
 mod explain;
