@@ -1,11 +1,12 @@
 //! Signals, terminals, pipes and programs in the background are as without onceflight.
 
-use std::io::Write;
+use std::fs::File;
+use std::io::{self, Write};
 use std::os::unix::process::ExitStatusExt;
 
-use libc::{SIGHUP, SIGINT, SIGKILL, SIGTERM, SIGUSR1};
+use libc::{SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGTERM, SIGUSR1};
 
-use crate::harness::{GATED, PROGRAM, Site, is_gone};
+use crate::harness::{GATED, PROGRAM, Site, Started, is_gone};
 use crate::patience::wait_until;
 
 #[test]
@@ -71,7 +72,7 @@ fn in_a_terminal_the_job_has_one_with_its_size_and_keys() {
     let job = "trap 'echo interrupted; exit 4' INT; [ -t 1 ] && [ -t 2 ] && stty size <&1
         read -r name; echo hello $name; while :; do sleep 0.05; done";
     site.write("job", job);
-    let (typed, mut keys) = std::io::pipe().unwrap();
+    let (typed, mut keys) = io::pipe().unwrap();
     let line = "stty rows 11 cols 77 -echo; exec $PROGRAM run sh job";
     let mut script = site.command("a", "script");
     let terminal =
@@ -84,11 +85,81 @@ fn in_a_terminal_the_job_has_one_with_its_size_and_keys() {
 }
 
 #[test]
-fn a_reader_that_has_enough_ends_the_job_and_leaves_no_result() {
+fn a_reader_that_has_enough_changes_nothing_for_the_job() {
+    for (begin, code) in [("", 0), ("", 3), ("trap '' PIPE;", 0)] {
+        let site = Site::new();
+        site.write("job", &format!("echo >>runs; {begin} seq 100000; exit {code}"));
+        site.shell("$PROGRAM run --key k sh job | head -n 1").is(0, "1\n").was_quiet();
+        let replayed = site.shell("$PROGRAM run --key k sh job");
+        assert_eq!((replayed.status.code(), replayed.out.lines().count()), (Some(code), 100_000));
+        assert_eq!(site.runs(), 1);
+    }
+    let line = "$PROGRAM run --time-limit 1s sh -c 'while echo; do sleep 0.05; done' | true";
+    Site::new().shell(line).is(0, "").said("time limit");
+}
+
+/// Its leader writes both streams to a pipe that nobody reads yet.
+fn unread_leader(site: &Site, flags: &str, job: &str) -> (Started, File) {
+    site.shell("mkfifo pipe").is(0, "");
+    site.write("job", &format!("echo >>runs; {job}"));
+    let line = format!("exec $PROGRAM run {flags} sh job >pipe 2>&1");
+    let leader = site.spawn(site.command("a", "sh").args(["-c", &line]));
+    let pipe = File::open(site.dir.join("pipe")).unwrap();
+    wait_until("its lead", || site.dir.join("a/onceflight/output").exists());
+    (leader, pipe)
+}
+
+#[test]
+fn a_slow_reader_neither_delays_nor_shortens_the_result() {
+    for is_ended in [false, true] {
+        let site = Site::new();
+        let (leader, mut pipe) = unread_leader(&site, "--key k", "head -c 120000 /dev/zero");
+        assert_eq!(site.run("--key k", "").bytes.len(), 120_000);
+        if is_ended {
+            leader.signal(SIGTERM);
+            assert_eq!(leader.end().status.signal(), Some(SIGTERM));
+        } else {
+            assert_eq!(io::copy(&mut pipe, &mut io::sink()).unwrap(), 120_000);
+            leader.end().is(0, "");
+        }
+        assert_eq!(site.run("--key k", "").bytes.len(), 120_000);
+        assert_eq!(site.runs(), 1);
+    }
+}
+
+#[test]
+fn a_slow_reader_slows_the_job_down_and_doesnt_defeat_the_time_limit() {
     let site = Site::new();
-    site.shell("$PROGRAM run --key k yes | head -n 1").is(0, "y\n").was_quiet();
-    site.shell("$PROGRAM run --key k seq 100000 >/dev/null").is(0, "").was_quiet();
-    site.shell("$PROGRAM run --key k true | head -n 1").is(0, "1\n").was_quiet();
+    let flags = "--key k --at-most-once --time-limit 1s";
+    let (leader, _pipe) = unread_leader(&site, flags, "exec yes");
+    let follower = site.run("--key k", "");
+    assert_eq!(follower.said("time limit").status.code(), Some(124));
+    assert!(follower.bytes.len() < 4 << 20);
+    leader.end().is(124, "");
+}
+
+#[test]
+fn a_failure_after_a_signal_that_the_job_has_survived_is_a_result() {
+    for signal in [SIGHUP, SIGQUIT] {
+        let site = Site::new();
+        let job = "trap 'echo noted' HUP QUIT; echo ready; gate; exit 3";
+        let leader = site.leader("a", "--key k", job);
+        leader.prints("ready");
+        leader.signal(signal);
+        leader.prints("noted");
+        site.open_gate();
+        leader.end().is(3, "ready\nnoted\n");
+        site.run("--key k", job).is(3, "ready\nnoted\n");
+    }
+}
+
+#[test]
+fn a_job_that_dies_of_a_hangup_was_interrupted() {
+    let site = Site::new();
+    let leader = site.leader("a", "--key k --at-most-once", GATED);
+    leader.signal(SIGHUP);
+    assert_eq!(leader.end().status.signal(), Some(SIGHUP));
+    site.run("--key k --at-most-once", GATED).is(122, "");
 }
 
 #[test]

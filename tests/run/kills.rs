@@ -34,6 +34,23 @@ fn with_at_most_once_nobody_takes_over() {
 }
 
 #[test]
+fn at_most_once_binds_commands_without_the_flag() {
+    let servers = ["POSTGRES", "MYSQL", "REDIS", "MEMCACHED"].map(Site::over_server);
+    for site in servers.into_iter().chain([Site::shared()]) {
+        let job = "[ $run = 3 ] || gate";
+        for signal in [libc::SIGTERM, libc::SIGKILL] {
+            let leader = site.leader("a", "--at-most-once --anew --lease 2s", job);
+            let follower = site.follower("b", "", job);
+            leader.signal(signal);
+            follower.end().is(122, "").said("may have taken effect");
+            site.run("", job).is(122, "");
+        }
+        site.run("--anew", job).is(0, "");
+        assert_eq!(site.runs(), 3);
+    }
+}
+
+#[test]
 fn a_leader_that_was_overtaken_stops_its_job() {
     // No file: a process that is paused in the midst of a write would keep its lock.
     let site = Site::over_server("POSTGRES");

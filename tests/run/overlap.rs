@@ -89,6 +89,15 @@ fn piped_input_runs_by_itself_unless_it_has_a_key() {
 }
 
 #[test]
+fn piped_input_doesnt_override_a_promise() {
+    let site = Site::new();
+    for flag in ["--once-a day", "--at-most-once"] {
+        let refused = site.shell(&format!("echo one | $PROGRAM run {flag} cat"));
+        refused.is(125, "").said("add --key, or </dev/null");
+    }
+}
+
+#[test]
 fn an_empty_pipe_as_from_cron_is_no_input() {
     let site = Site::new();
     for _ in 0..2 {

@@ -80,6 +80,9 @@ fn a_failure_stays_unless_it_is_to_be_retried() {
     site.run("--key again --retry-failed", job).is(7, "3\n");
     site.run("--key again --retry-failed", "echo $run").is(0, "4\n");
     site.run("--key again --retry-failed", job).is(0, "4\n");
+    site.run("--key kept --retry-failed", "echo $run").is(0, "5\n").was_quiet();
+    site.run("--key once --at-most-once", job).is(7, "6\n");
+    site.run("--key once --retry-failed", job).is(7, "6\n");
 }
 
 #[test]
@@ -130,6 +133,14 @@ fn a_killed_job_is_a_result_for_those_who_wait() {
     site.run("--key k --at-most-once", job).is(137, "");
     site.run("--key k --at-most-once", job).is(137, "");
     assert_eq!(site.runs(), 2);
+}
+
+#[test]
+fn a_script_whose_program_is_killed_has_a_result() {
+    let site = Site::new();
+    for _ in 0..2 {
+        site.run("--key k", "echo $run; sh -c 'kill -KILL $$'; exit $?").is(137, "1\n");
+    }
 }
 
 #[test]

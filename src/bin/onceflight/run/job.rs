@@ -1,16 +1,14 @@
 //! Runs the command, and says how it has ended.
 
+use std::collections::HashSet;
 use std::fs::File;
-use std::io::{self, PipeWriter};
+use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitStatus};
-use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 use std::time::{Duration, Instant};
-
-use parking_lot::Mutex;
 
 use super::exit::{self, Refusal, say};
 use super::family::Family;
@@ -18,15 +16,16 @@ use super::options::Options;
 use super::output::Stream;
 use super::signals::{ENDING, Event, Signals};
 use super::taps::{self, Recording, Tap};
-use super::{ANSWER, after, system};
+use super::{after, system};
 
 #[derive(Clone, Copy)]
 pub enum End {
     /// By itself.
     Finished(u8),
-    /// By the time limit, or by a signal for the job alone.
-    Stopped(u8),
-    /// Because our caller has sent a signal, or has stopped reading. Other callers still want the job done.
+    /// By a signal for the job alone.
+    Killed(u8),
+    TimeLimit,
+    /// Because our caller has sent a signal. Other callers still want the job done.
     Interrupted(ExitStatus),
     Overtaken,
 }
@@ -35,7 +34,8 @@ impl End {
     /// If an interruption has killed the job, it kills this process here.
     pub fn code(self) -> u8 {
         match self {
-            Self::Finished(code) | Self::Stopped(code) => code,
+            Self::Finished(code) | Self::Killed(code) => code,
+            Self::TimeLimit => exit::TIME_LIMIT,
             Self::Interrupted(status) => match status.signal() {
                 Some(signal @ (libc::SIGHUP | libc::SIGINT | libc::SIGTERM)) => {
                     system::die_by(signal)
@@ -64,9 +64,8 @@ struct Events {
     receiver: Receiver<Event>,
     /// Ours and the job's.
     terminals: Vec<(File, File)>,
-    is_interrupted: bool,
+    signals: HashSet<i32>,
     is_overtaken: bool,
-    is_copied: bool,
 }
 
 impl<'o> Job<'o> {
@@ -78,67 +77,67 @@ impl<'o> Job<'o> {
         let events = Events {
             receiver,
             terminals: Vec::new(),
-            is_interrupted: false,
+            signals: HashSet::new(),
             is_overtaken: false,
-            is_copied: true,
         };
         Self { options, command, sender, events }
     }
 
-    /// Without a recording, the job writes to our streams itself. After an error, it hasn't started.
-    pub fn run(mut self, recording: Option<&Arc<Mutex<Recording>>>) -> Result<End, Refusal> {
-        let job_runs = recording.map(|recording| self.tap(recording)).transpose()?;
+    /// The job writes to our streams itself. After an error, it hasn't started.
+    pub fn run(self) -> Result<End, Refusal> {
+        let options = self.options;
+        let end = self.wait()?;
+        if let End::TimeLimit = end {
+            say(at_limit(options));
+        }
+        Ok(end)
+    }
+
+    /// Returns when the recording has all the output, whatever our own reader has of it. After an error, the job hasn't started.
+    pub fn record(mut self, recording: &mut Recording) -> Result<End, Refusal> {
+        let options = self.options;
+        let ((out, stdout), (err, stderr)) = (Tap::open(Stream::Out)?, Tap::open(Stream::Err)?);
+        self.command.stdout(stdout).stderr(stderr);
+        self.events.terminals = [&out, &err].into_iter().filter_map(Tap::terminals).collect();
+        let (job_runs, until_its_end) = io::pipe()?;
+        let stop_waiting_for_reader = recording.relay.on_end();
+        let end = thread::scope(|scope| {
+            let copy = || taps::copy(vec![out, err], &job_runs, recording);
+            thread::Builder::new().spawn_scoped(scope, copy)?;
+            let end = self.wait();
+            drop(until_its_end);
+            stop_waiting_for_reader();
+            end
+        })?;
+        if let End::TimeLimit = end {
+            recording.push(Stream::Err, exit::message(at_limit(options)).as_bytes());
+        }
+        Ok(end)
+    }
+
+    /// Starts the job, and waits for its end.
+    fn wait(self) -> Result<End, Refusal> {
         let Self { options, command, mut events, .. } = self;
         let mut family = Family::start(command).map_err(|error| not_started(options, &error))?;
         let limit = options.time_limit.map(after);
         while family.status().is_none() && !events.is_overtaken && events.next(&family, limit) {}
         let status = family.status();
-        let has_failed = status.is_some_and(|status| !status.success());
         // A signal to the whole group may end the job before it arrives here.
-        if status.is_some_and(|status| ENDING.map(exit::by_signal).contains(&code_of(status))) {
+        if let Some(status) = status
+            && ENDING.map(exit::by_signal).contains(&code_of(status))
+        {
             let soon = after(Duration::from_millis(100));
-            while !events.is_interrupted && events.next(&family, Some(soon)) {}
+            while !events.has_interrupted(status) && events.next(&family, Some(soon)) {}
         }
-        let is_interrupted = has_failed && events.is_interrupted;
-        let is_cut_off = status.is_none_or(|status| status.signal().is_some()) || is_interrupted;
-        if is_cut_off {
-            family.stop(); // nothing of this run goes on beside the next one
-        }
-        drop(job_runs);
-        events.finish_copying(&family, status.is_none() || is_interrupted);
-
-        let failure = recording.and_then(|recording| recording.lock().failure);
-        Ok(match status {
+        let end = match status {
             None if events.is_overtaken => End::Overtaken,
-            None => {
-                let limit = humantime::format_duration(options.time_limit.unwrap_or_default());
-                let why = format!("the command was stopped at its time limit of {limit}");
-                recording.inspect(|it| it.lock().push(Stream::Err, exit::message(&why).as_bytes()));
-                say(why);
-                End::Stopped(exit::TIME_LIMIT)
-            }
-            Some(status) if is_interrupted => End::Interrupted(status),
-            Some(status) if has_failed && failure == Some(io::ErrorKind::BrokenPipe) => {
-                End::Interrupted(status)
-            }
-            Some(status) if is_cut_off => End::Stopped(code_of(status)),
-            Some(status) => End::Finished(code_of(status)),
-        })
-    }
-
-    /// Has a thread copy the job's output. Dropping the result tells it that the job has ended.
-    fn tap(&mut self, recording: &Arc<Mutex<Recording>>) -> io::Result<PipeWriter> {
-        let ((out, stdout), (err, stderr)) = (Tap::open(Stream::Out)?, Tap::open(Stream::Err)?);
-        self.command.stdout(stdout).stderr(stderr);
-        self.events.terminals = [&out, &err].into_iter().filter_map(Tap::terminals).collect();
-        self.events.is_copied = false;
-        let (job_runs, writer) = io::pipe()?;
-        let (recording, sender) = (Arc::clone(recording), self.sender.clone());
-        thread::Builder::new().spawn(move || {
-            taps::copy(vec![out, err], &job_runs, &recording);
-            let _ = sender.send(Event::Copied);
-        })?;
-        Ok(writer)
+            None => End::TimeLimit,
+            Some(status) if events.has_interrupted(status) => End::Interrupted(status),
+            Some(status) if status.signal().is_some() => End::Killed(code_of(status)),
+            Some(status) => return Ok(End::Finished(code_of(status))),
+        };
+        family.stop(); // nothing of this run goes on beside the next one
+        Ok(end)
     }
 }
 
@@ -152,7 +151,7 @@ impl Events {
         };
         match event {
             Event::Signal { signal, is_typed } => {
-                self.is_interrupted |= ENDING.contains(&signal);
+                self.signals.insert(signal);
                 if !is_typed {
                     family.send(signal);
                 }
@@ -164,21 +163,25 @@ impl Events {
                 family.send(libc::SIGWINCH); // it may have asked for the size too early
             }
             Event::Overtaken => self.is_overtaken = true,
-            Event::Copied => self.is_copied = true,
             Event::ChildEnded => {}
         }
         true
     }
 
-    /// Our own reader may take its time, as a pager does, unless this process has to end.
-    fn finish_copying(&mut self, family: &Family, has_to_end: bool) {
-        self.is_interrupted = has_to_end;
-        while !self.is_copied && !self.is_interrupted {
-            self.next(family, None);
-        }
-        let until = after(ANSWER);
-        while !self.is_copied && self.next(family, Some(until)) {}
+    /// Whether a signal to us has made the job end so. Jobs live on after SIGHUP (reload) and SIGQUIT (list the threads), so these count
+    /// only if the exit code names them.
+    fn has_interrupted(&self, status: ExitStatus) -> bool {
+        let is_cause = |signal| match signal {
+            libc::SIGINT | libc::SIGTERM => !status.success(),
+            _ => code_of(status) == exit::by_signal(signal),
+        };
+        ENDING.into_iter().any(|signal| self.signals.contains(&signal) && is_cause(signal))
     }
+}
+
+fn at_limit(options: &Options) -> String {
+    let limit = humantime::format_duration(options.time_limit.unwrap_or_default());
+    format!("the command was stopped at its time limit of {limit}")
 }
 
 fn not_started(options: &Options, error: &io::Error) -> Refusal {

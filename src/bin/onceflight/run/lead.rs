@@ -3,15 +3,14 @@
 //! | the job | followers | later commands |
 //! |-|-|-|
 //! | has finished | get its result | get it while it stays |
-//! | was stopped | get its result | run it, unless it is `--at-most-once` |
-//! | was interrupted, or this process is lost | one takes over, unless it is `--at-most-once` | the same |
+//! | was killed, or reached its time limit | get its result | run it, unless it was `--at-most-once` |
+//! | was interrupted, or this process is lost | one takes over, unless the run or the follower is `--at-most-once` | the same |
 //! | couldn't be started | one tries it | run it |
 //!
 //! While the store is away the job goes on, even beyond the lease. It is stopped only when the store says that the record isn't ours.
 
 use std::any::Any;
 use std::env;
-use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::thread;
@@ -19,13 +18,13 @@ use std::time::{Duration, Instant};
 
 use onceflight::store::{Held, Release, Settled, SqliteStore};
 use onceflight::{Error, ErrorKind};
-use parking_lot::Mutex;
 
 use super::exit::{self, Refusal, say};
 use super::job::{End, Job};
 use super::options::Options;
-use super::output::MOST;
+use super::output::{MOST, Output};
 use super::record::{Outcome, Run};
+use super::relay::Relay;
 use super::signals::{Event, Signals};
 use super::spool::SpoolWriter;
 use super::taps::Recording;
@@ -62,14 +61,17 @@ pub fn lead(
         say(format_args!("leads on {run}"));
     }
     let spool = SpoolWriter::create(&run).ok();
-    let recording = Arc::new(Mutex::new(Recording { spool, ..Recording::default() }));
     let lead = Lead { slot, granted, options };
-    let end =
-        lead.start_heartbeat(&run, job.sender.clone()).and_then(|()| job.run(Some(&recording)));
-    let Recording { output, mut spool, failure } = std::mem::take(&mut *recording.lock());
-    let end = end.inspect_err(|_| lead.release(granted.is_takeover))?;
+    let recorded = Relay::start().map_err(Refusal::from).and_then(|relay| {
+        let mut recording = Recording { output: Output::default(), spool, relay };
+        lead.start_heartbeat(&run, job.sender.clone())?;
+        Ok((job.record(&mut recording)?, recording))
+    });
+    let (end, Recording { output, mut spool, relay }) =
+        recorded.inspect_err(|_| lead.release(granted.is_takeover))?;
     match end {
-        End::Finished(code) | End::Stopped(code) => {
+        End::Finished(_) | End::Killed(_) | End::TimeLimit => {
+            let code = end.code();
             if let Some(spool) = &mut spool {
                 spool.end(code);
             }
@@ -89,9 +91,12 @@ pub fn lead(
         }
     }
     drop(spool);
+    // Our own reader may take its time, as a pager does, unless this process has to end.
+    let may_wait = matches!(end, End::Finished(_) | End::Killed(_));
+    let is_written = relay.finish(if may_wait { Duration::MAX } else { ANSWER });
     Ok(match end.code() {
         // Without us, the job would have failed to write.
-        0 if failure.is_some_and(|it| it != io::ErrorKind::BrokenPipe) => exit::OWN_ERROR,
+        0 if !is_written => exit::OWN_ERROR,
         code => code,
     })
 }
@@ -109,8 +114,8 @@ impl Lead<'_> {
         const SHORT: Duration = Duration::from_millis(20);
         let (Slot { store, key }, held) = (self.slot, self.granted.held);
         let (lease, name) = (self.options.lease, run.encode());
-        // If this run is lost, the next period has to learn that it wasn't its own.
-        let mut is_named = self.options.at_most_once && self.options.period.is_some();
+        // If this run is lost, later commands have to learn of its flag and its period.
+        let mut is_named = self.options.at_most_once;
         if is_named {
             match self.persist(ANSWER, |until| store.checkpoint(key, held, &name, until)) {
                 Ok(Settled::Done) => {}

@@ -8,6 +8,7 @@
 //! | `lead.rs` | keeps the lease while the job runs, and stores the result |
 //! | `job.rs`, `signals.rs`, `family.rs` | the job's processes, from their start to their end |
 //! | `taps.rs` | catches what the job writes |
+//! | `relay.rs` | passes it on to our own streams |
 //! | `output.rs`, `spool.rs` | that output: its beginning and end for the store, all of it for this machine |
 //! | `record.rs` | what the store has of a run |
 //! | `exit.rs` | exit codes and messages of our own |
@@ -25,6 +26,7 @@ mod output;
 mod period;
 pub mod place;
 mod record;
+mod relay;
 mod signals;
 mod spool;
 #[allow(unsafe_code)]
@@ -83,8 +85,13 @@ pub fn show_output(result: &Response) -> Result<ExitCode, Failed> {
 
 fn once(options: &Options) -> Result<u8, Refusal> {
     let signals = Signals::watch()?;
-    let alone = || Ok(Job::new(options, &signals).run(None)?.code());
+    let alone = || Ok(Job::new(options, &signals).run()?.code());
     if options.key.is_none() && has_input()? {
+        if options.period.is_some() || options.at_most_once {
+            return Err(Refusal::own(
+                "nothing was run: with piped input, --once-a and --at-most-once can't tell which commands are the same; add --key, or </dev/null if the command needs no input",
+            ));
+        }
         say(
             "its input is piped, so this command runs by itself; add --key to run it once, or </dev/null if it needs no input",
         );

@@ -27,6 +27,7 @@ pub struct Run {
     /// As [`Options::asked`].
     pub asked: i64,
     since: i64,
+    pub at_most_once: bool,
 }
 
 impl Run {
@@ -38,6 +39,7 @@ impl Run {
             process: std::process::id().into(),
             asked: options.asked,
             since: options::now(),
+            at_most_once: options.at_most_once,
         }
     }
 
@@ -48,9 +50,10 @@ impl Run {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let Self { id, epoch, host, process, asked, since } = self;
+        let Self { id, epoch, host, process, asked, since, at_most_once } = self;
         let line = json!({
             "run": FORMAT, "id": id, "epoch": epoch, "host": host, "process": process, "asked": asked, "since": since,
+            "at_most_once": at_most_once,
         });
         format!("{line}\n").into()
     }
@@ -70,6 +73,7 @@ impl Run {
             process: line["process"].as_u64()?,
             asked: time("asked")?,
             since: time("since")?,
+            at_most_once: line["at_most_once"] == true,
         };
         Some((run, rest))
     }

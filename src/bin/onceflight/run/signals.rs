@@ -4,7 +4,7 @@
 //! |-|-|
 //! | it waits for another run | ends it at once |
 //! | its job runs | is an [`Event`], and goes on to the job |
-//! | it stores the result | ends it once the store has had its time |
+//! | it stores the result, or waits for its reader | ends it once the store has had its time |
 
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
@@ -31,8 +31,6 @@ pub enum Event {
     Resized,
     /// The store says that this process doesn't lead any more.
     Overtaken,
-    /// All of the job's output has been read.
-    Copied,
 }
 
 pub struct Signals(Arc<Mutex<Option<Sender<Event>>>>);

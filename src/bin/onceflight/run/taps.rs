@@ -5,23 +5,18 @@
 use std::fs::File;
 use std::io::{self, IsTerminal, PipeReader, Read};
 use std::os::fd::{AsFd, OwnedFd};
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
-
-use super::exit::say;
-use super::output::{self, Output, PIECE, Stream};
+use super::output::{MOST, Output, PIECE, Stream};
+use super::relay::Relay;
 use super::spool::SpoolWriter;
 use super::{after, system};
 
-/// What others will get of a job's output.
-#[derive(Default)]
+/// Where a job's output goes: to the store, to followers on this machine, and to our own streams.
 pub struct Recording {
     pub output: Output,
     pub spool: Option<SpoolWriter>,
-    /// Why our own stream doesn't have all of it.
-    pub failure: Option<io::ErrorKind>,
+    pub relay: Relay,
 }
 
 impl Recording {
@@ -30,14 +25,13 @@ impl Recording {
             spool.push(stream, self.output.end(), bytes);
         }
         self.output.push(stream, bytes);
+        self.relay.push(stream, bytes);
     }
 }
 
 pub struct Tap {
     stream: Stream,
     from: File,
-    /// `None` after it has failed.
-    to: Option<File>,
 }
 
 impl Tap {
@@ -53,49 +47,27 @@ impl Tap {
             let (from, jobs) = io::pipe()?;
             (OwnedFd::from(from).into(), jobs.into())
         };
-        Ok((Self { stream, from, to: Some(to) }, jobs))
+        Ok((Self { stream, from }, jobs))
     }
 
     /// Our terminal and the job's, if it has one.
     pub fn terminals(&self) -> Option<(File, File)> {
-        let ours = self.to.as_ref().filter(|ours| ours.is_terminal())?;
-        Some((ours.try_clone().ok()?, self.from.try_clone().ok()?))
+        let ours = self.stream.open().ok().filter(IsTerminal::is_terminal)?;
+        Some((ours, self.from.try_clone().ok()?))
     }
 
     /// Copies one piece. `None`: this tap is to be closed.
-    fn copy(&mut self, buffer: &mut [u8], recording: &Mutex<Recording>) -> Option<usize> {
+    fn copy(&mut self, buffer: &mut [u8], recording: &mut Recording) -> Option<usize> {
         // A terminal ends with an error.
         let len = self.from.read(buffer).ok().filter(|len| *len > 0)?;
-        recording.lock().push(self.stream, &buffer[..len]);
-        let Some(Err(error)) = self.to.as_ref().map(|to| output::write_all(to, &buffer[..len]))
-        else {
-            return Some(len);
-        };
-        self.to = None;
-        recording.lock().failure = Some(error.kind());
-        if error.kind() != io::ErrorKind::BrokenPipe {
-            say(error);
-            return Some(len);
-        }
-        // Our reader has gone, and the job learns that as it would without us. What it has written until now still counts.
-        if system::unread(self.from.as_fd()).is_ok_and(|unread| unread > 0) {
-            self.copy(buffer, recording);
-        }
-        None
-    }
-
-    /// A server that the job has started would die of its next line if nobody read it.
-    fn leave_to_cat(self) {
-        let to = self.to.map_or_else(Stdio::null, Stdio::from);
-        let _ = Command::new("cat").stdin(self.from).stdout(to).stderr(Stdio::null()).spawn();
+        recording.push(self.stream, &buffer[..len]);
+        Some(len)
     }
 }
 
 /// Copies until the taps end. Programs that the job leaves behind may keep them open: they have a moment after `job_runs` has closed.
-pub fn copy(mut taps: Vec<Tap>, job_runs: &PipeReader, recording: &Mutex<Recording>) {
+pub fn copy(mut taps: Vec<Tap>, job_runs: &PipeReader, recording: &mut Recording) {
     const MOMENT: Duration = Duration::from_millis(250);
-    /// More than the pipes can have held at the job's end.
-    const BACKLOG: usize = 4 << 20;
     let mut buffer = vec![0; PIECE];
     let (mut until, mut late) = (None::<Instant>, 0);
     while !taps.is_empty() {
@@ -103,7 +75,7 @@ pub fn copy(mut taps: Vec<Tap>, job_runs: &PipeReader, recording: &Mutex<Recordi
         files.extend(until.is_none().then(|| job_runs.as_fd()));
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
         let Ok(ready) = system::readable(&files, left) else { break };
-        if !ready.contains(&true) || late > BACKLOG {
+        if !ready.contains(&true) || late > MOST {
             break;
         }
         if ready.get(taps.len()) == Some(&true) {
@@ -113,11 +85,13 @@ pub fn copy(mut taps: Vec<Tap>, job_runs: &PipeReader, recording: &Mutex<Recordi
         taps.retain_mut(|tap| {
             let copied =
                 if ready.next() == Some(true) { tap.copy(&mut buffer, recording) } else { Some(0) };
-            if left == Some(Duration::ZERO) {
+            if until.is_some() {
                 late += copied.unwrap_or(0);
             }
             copied.is_some()
         });
     }
-    taps.into_iter().for_each(Tap::leave_to_cat);
+    for tap in taps {
+        recording.relay.leave_to_cat(tap.stream, tap.from);
+    }
 }

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use onceflight::store::{
-    Claim, Claimed, Grant, Heard, Held, News, Record, RecordKey, Release, Token,
+    Claim, Claimed, Grant, Heard, Held, News, Record, RecordKey, RecordState, Release, Token,
 };
 use onceflight::{Error, ErrorKind, Response};
 
@@ -23,7 +23,7 @@ use super::{ANSWER, Slot, after};
 const TICK: Duration = Duration::from_millis(20);
 const SELDOM: Duration = Duration::from_secs(1);
 
-/// The scope of the records that say who drops the result of an earlier period.
+/// The scope of the records that say who drops a result.
 const DROPPING: &str = "onceflight-run: dropping";
 
 pub enum Turn {
@@ -70,7 +70,7 @@ pub fn for_turn(slot: &Slot, options: &Options) -> Result<Turn, Refusal> {
         slot,
         options,
         token: Token::draw().map_err(Refusal::own)?,
-        may_take_over: !options.at_most_once || options.anew,
+        may_take_over: false,
         following: None,
         run: None,
         spool: None,
@@ -106,6 +106,7 @@ struct Caller<'c> {
     slot: &'c Slot,
     options: &'c Options,
     token: Token,
+    /// The last claim has met a lost run that may be repeated.
     may_take_over: bool,
     /// The epoch of the first lead that it has met.
     following: Option<u64>,
@@ -141,7 +142,7 @@ impl Caller<'_> {
             fingerprint: None,
             lease: Some(options.lease),
             keep: (!options.at_most_once).then_some(DAY),
-            take_over: self.may_take_over && !is_lenient,
+            take_over: (std::mem::take(&mut self.may_take_over) || options.anew) && !is_lenient,
             watch: !options.skip,
             following: self.following,
         };
@@ -177,19 +178,26 @@ impl Caller<'_> {
             return Ok(Step::Done(Turn::Ended(code)));
         }
         let has_waited = self.following.is_some() && !options.anew;
-        if has_waited && grant.attempt == 1 && options.at_most_once {
+        let at_most_once =
+            options.at_most_once || self.run.as_ref().is_some_and(|run| run.at_most_once);
+        if has_waited && grant.attempt == 1 && at_most_once {
             let _ = give_back();
             return refuse(
                 exit::UNKNOWN,
                 "the store has nothing any more of the run that this command has waited for; check what it has done",
             );
         }
+        let last = grant.checkpoint.as_deref().and_then(Run::decode).map(|(run, _)| run);
+        // Another run may have begun, and been lost, since `after_loss` has looked.
+        if grant.taken_over && self.is_barred_by(last.as_ref()) {
+            let _ = give_back();
+            return unknown(last.as_ref());
+        }
         if was_away {
             // The grant may be that of a claim long ago, whose answer was lost. If it is stale, the heartbeat stops the job.
             let _ = store.renew(key, held, Some(options.lease), after(ANSWER));
         }
         if grant.taken_over || has_waited {
-            let last = grant.checkpoint.as_deref().and_then(Run::decode).map(|(run, _)| run);
             let last = last.or(self.run.take());
             say(format_args!("takes over: {} has no result", named(last.as_ref())));
         }
@@ -204,7 +212,8 @@ impl Caller<'_> {
             return not_ours();
         };
         let is_replay = self.following.is_none();
-        if is_replay && run.is_before(self.options) {
+        let is_retried = code != 0 && self.options.retry_failed && !run.at_most_once;
+        if is_replay && (is_retried || run.is_before(self.options)) {
             self.drop_result(&run)?;
             return Ok(Step::Again(TICK * 5));
         }
@@ -223,7 +232,8 @@ impl Caller<'_> {
         Ok(Step::Done(Turn::Ended(code)))
     }
 
-    /// A result ends with its period, but the clocks of machines differ. So a command of the next period may have to drop it.
+    /// A result ends with its period, but the clocks of machines differ. So a command of the next period may have to drop it. So may
+    /// `--retry-failed`, if a command without it has stored a failure.
     ///
     /// A `forget` that came late would hit the next run. So only one command may forget this result, and only if it isn't about to expire.
     fn drop_result(&self, old: &Run) -> Result<(), Error> {
@@ -300,21 +310,30 @@ impl Caller<'_> {
         Ok(())
     }
 
-    /// A run with `--at-most-once` was lost.
+    /// A run was lost. Its record says whether it may be repeated.
     fn after_loss(&mut self) -> Result<Step, Trouble> {
         if let Some(code) = self.show_spool()? {
             return Ok(Step::Done(Turn::Ended(code)));
         }
-        let lost = self.last_run()?;
-        if lost.as_ref().is_some_and(|lost| lost.is_before(self.options)) {
-            self.may_take_over = true;
-            return Ok(Step::Again(Duration::ZERO));
+        let record = self.slot.store.read(&self.slot.key, after(ANSWER))?;
+        let is_lost = |record: &Record| {
+            record.state == RecordState::InProgress && record.lease_left == Some(Duration::ZERO)
+        };
+        let Some(record) = record.filter(is_lost) else { return Ok(Step::Again(TICK)) };
+        // A successor that hasn't named itself leaves the bar of the run before it.
+        let named = record.checkpoint.as_deref().and_then(Run::decode).map(|(run, _)| run);
+        if self.is_barred_by(named.as_ref()) {
+            return unknown(named.as_ref());
         }
-        let lost = named(lost.as_ref());
-        refuse(
-            exit::UNKNOWN,
-            format!("{lost} has no result, and may have taken effect; check that, then use --anew"),
-        )
+        self.may_take_over = true;
+        Ok(Step::Again(Duration::ZERO))
+    }
+
+    /// Whether this command mustn't take over from a lost run. `None`: that run hasn't named itself.
+    fn is_barred_by(&self, lost: Option<&Run>) -> bool {
+        let options = self.options;
+        let at_most_once = options.at_most_once || lost.is_some_and(|lost| lost.at_most_once);
+        at_most_once && !options.anew && !lost.is_some_and(|lost| lost.is_before(options))
     }
 
     fn last_run(&self) -> Result<Option<Run>, Error> {
@@ -377,6 +396,13 @@ impl Caller<'_> {
 
 fn named(run: Option<&Run>) -> String {
     run.map_or_else(|| "an earlier run".into(), |run| format!("the run on {run}"))
+}
+
+fn unknown<T>(lost: Option<&Run>) -> Result<T, Trouble> {
+    let lost = named(lost);
+    let why =
+        format!("{lost} has no result, and may have taken effect; check that, then use --anew");
+    refuse(exit::UNKNOWN, why)
 }
 
 fn not_ours<T>() -> Result<T, Trouble> {
