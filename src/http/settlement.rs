@@ -8,6 +8,7 @@ use std::time::Duration;
 use http::{HeaderValue, StatusCode};
 
 use super::answer::{AppAnswer, Content, Doubts};
+use super::asked::Remembered;
 use super::policy::{Keep, Rules};
 use super::record::{self, NOT_KEPT, TRAILER};
 use super::reply::Recipient;
@@ -61,7 +62,7 @@ impl Rules {
             ending,
             status: status.as_u16().into(),
             record,
-            note: answer.asked.filter(|_| is_in_doubt).map(|asked| asked.without_outcome()),
+            note: answer.asked.filter(|_| is_in_doubt).map(Remembered::without_outcome),
             checkpoint: is_repeated.then_some(answer.status),
             told: answer.told(verdict, at_most_once || is_held),
         }

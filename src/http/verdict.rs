@@ -184,12 +184,11 @@ impl AppAnswer<'_> {
         let is_open = matches!(self.content, Content::Begun) && verdict.keep == Keep::Response;
         let is_in_doubt = is_open || verdict.keep == Keep::MayHaveHappened;
         let verdict = match (is_in_doubt, holds) {
-            (false, _) => verdict,
             (true, true) => Keep::NothingHappened.into(),
             (true, false) if is_open => self.said()?,
             // The proxy reads an answered failure as this server does. "unknown" would make it hold the key.
             (true, false) if !self.is_unanswered() && !self.signs.has_failed => return None,
-            (true, false) => verdict,
+            _ => verdict,
         };
         Some(match (verdict.keep, verdict.ttl) {
             (Keep::Response, None) => HeaderValue::from_static("yes"),

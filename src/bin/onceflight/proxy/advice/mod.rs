@@ -138,13 +138,13 @@ impl Advice {
         };
         let wants = self.hasher.hash_one([HOST, ACCEPT, ACCEPT_LANGUAGE].map(first));
         let visitor = Arc::new(Visitor { wants, parts: parts.collect() });
-        let names = |rules: &Identity| -> Names {
+        let counted_by = |rules: &Identity| -> Names {
             rules.counted(request).into_iter().map(|it| named(it.0, it.1)).collect()
         };
         let mut public = rules.clone();
         public.public("*");
         strict.public("*");
-        let [on_public, by_default] = [&public, &strict].map(names);
+        let [on_public, by_default] = [&public, &strict].map(counted_by);
 
         let path = request.uri.path().to_owned();
         let mut findings = self.findings.lock();
