@@ -1,11 +1,11 @@
 """Responses that a program stores by SQL: they are judged without a table, and replayed from what was stored."""
 
 import unittest
-from ctypes import byref, c_void_p, sizeof
+from ctypes import byref, c_uint64, c_void_p, sizeof
 
 from test_capi_http import KEEP, MAY_HAVE_HAPPENED, NOTHING_HAPPENED, TOO_LARGE, USUAL, Answer, rules
 
-from capi import DEFAULT, E_INVALID, E_NULL, OK, HttpAnswer, HttpRequest, HttpVerdict, api, read
+from capi import DEFAULT, E_INVALID, E_NULL, LEAD, OK, HttpAnswer, HttpRequest, HttpVerdict, api, read, table
 
 ASKED = HttpRequest(sizeof(HttpRequest), b"POST")
 
@@ -63,6 +63,23 @@ class Stored(unittest.TestCase):
                 kept = replay(http, *read(said.record))
                 api.response_free(said.record)
                 self.assertEqual((said.keep, kept.headers[0][0]), (keep, "onceflight-trailer-grpc-status"))
+
+    def test_an_answer_is_settled_for_its_request(self):
+        t = table()
+        self.addCleanup(api.table_free, t)
+        with rules() as http:
+            lead, response = c_uint64(), c_void_p()
+            self.assertEqual(api.begin(t, b"k", 1, 0, byref(lead), byref(response)), LEAD)
+            self.assertEqual(
+                api.http_settle_for(t, lead, http.pointer, byref(ASKED), USUAL, 201, b"", 0, b"paid", 4), OK
+            )
+            self.assertEqual(http.replay(t, b"k").body, b"paid")
+
+    def test_each_kind_of_server_has_defaults(self):
+        found = (c_uint64 * 5)(40)
+        self.assertEqual(api.http_defaults_of(0, found), OK)
+        self.assertEqual(list(found)[1:], [10_000, 86_400_000, 1000, 600_000])
+        self.assertEqual((api.http_defaults_of(99, found), api.http_defaults_of(0, None)), (E_INVALID, E_NULL))
 
     def test_nothing_is_written_without_a_place(self):
         with rules() as http:

@@ -195,11 +195,11 @@ def run(cell):
     client.execute_interactive(cell, timeout=60, output_hook=note)
     print("".join(said).strip())
 
-cell = 'work = table.begin("report")\\npages = 42 / parts\\nwork.complete(b"")'
+cell = 'work = table.begin("report", timeout=1)\\npages = 42 / parts\\nwork.complete(b"")'
 try:
     run("from onceflight import Table; table, parts = Table(), 0")
     run(cell)
-    run("parts = 1")
+    run("import onceflight._waits; parts, onceflight._waits.LONG = 1, 0.01")
     run(cell)
     run("work.abandon()")
     run(cell + "; pages")
@@ -215,7 +215,7 @@ class Notebook(Place):
         self.start("python", str(self.folder / "kernel.py")).wait(PATIENCE)
         said = (self.folder / "said").read_text()
         self.assertRegex(
-            said, r"division by zero\n+only the variable 'work' has the lead of the key 'report'(.|\n)*42.0\n'awaited'"
+            said, r"division by zero\n+.*the key 'report'.* A variable may still have that lead(.|\n)*42.0\n'awaited'"
         )
 
 

@@ -122,6 +122,9 @@ class Wait:
         told.add((lead, is_within))
         if leader is not None:
             who = f"is led {_by(leader)}"
+            # As in a notebook, where a cell has begun, has failed, and is run again.
+            if not leader[0] and getattr(leader[3], "co_name", None) == "<module>":
+                who += ". A variable may still have that lead: abandon it, or begin by `with table.begin(...)`"
         else:
             who = "another process leads" if self.core.durable else "a caller was about to lead when it was interrupted"
         if is_within:
