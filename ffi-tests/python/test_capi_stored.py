@@ -5,7 +5,7 @@ from ctypes import byref, c_uint64, c_void_p, sizeof
 
 from test_capi_http import KEEP, MAY_HAVE_HAPPENED, NOTHING_HAPPENED, TOO_LARGE, USUAL, Answer, rules
 
-from capi import DEFAULT, E_INVALID, E_NULL, LEAD, OK, HttpAnswer, HttpRequest, HttpVerdict, api, read, table
+from capi import DEFAULT, E_INVALID, E_NULL, LEAD, OK, HttpAnswer, HttpRequest, HttpVerdict, a_table, api, read
 
 ASKED = HttpRequest(sizeof(HttpRequest), b"POST")
 
@@ -65,9 +65,7 @@ class Stored(unittest.TestCase):
                 self.assertEqual((said.keep, kept.headers[0][0]), (keep, "onceflight-trailer-grpc-status"))
 
     def test_an_answer_is_settled_for_its_request(self):
-        t = table()
-        self.addCleanup(api.table_free, t)
-        with rules() as http:
+        with rules() as http, a_table(completed_ttl_ms=60_000) as t:
             lead, response = c_uint64(), c_void_p()
             self.assertEqual(api.begin(t, b"k", 1, 0, byref(lead), byref(response)), LEAD)
             self.assertEqual(

@@ -53,7 +53,7 @@ broken shared-own layers::coalesce::changes::tests::a_write_concerns_its_path_th
     src/layers/coalesce/changes.rs 's/credentials\.chain\(.*?cookies\)\)/credentials/'
 
 # What a request's body means.
-broken same-token-counts http::same::tests::forms_count_by_their_fields src/http/same/fields.rs 's/    b"_token",/    b"_tokens",/'
+broken same-token-counts http::same::tests::forms_count_by_their_fields src/http/same/left_out.rs 's/    "_token",/    "_tokens",/'
 broken same-file-without-type http::same::tests::uploads_count_by_their_parts src/http/same/form.rs \
     's/in &headers \{/in \&headers[..1] {/'
 broken same-rows-mixed http::same::tests::the_order_of_fields_counts_where_a_server_reads_it src/http/same/fields.rs \
