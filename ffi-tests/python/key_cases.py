@@ -39,9 +39,10 @@ class Keys(unittest.TestCase):
         used, private = Prompt(text="a b"), Prompt(text="a b")
         self.assertEqual(used.words, ["a", "b"])
         private._user = "ann"
-        equal = [used, Prompt(text="a b"), Prompt(text="a b", temperature=0.0)]
-        self.assertEqual(len(set(map(to_name, equal))), 1)
-        self.assertEqual(len(set(map(to_name, [used, private, Prompt(text="a b", temperature=1)]))), 3)
+        self.assertEqual(to_name(used), to_name(Prompt(text="a b")))
+        # A PATCH leaves alone what wasn't passed.
+        others = [used, private, Prompt(text="a b", temperature=1), Prompt(text="a b", temperature=0.0)]
+        self.assertEqual(len(set(map(to_name, others))), 4)
 
 
 if __name__ == "__main__":

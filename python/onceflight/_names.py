@@ -6,7 +6,7 @@ value has ``FF``, a tag, ``:`` and its content. A class is known by its module a
 | what | its content |
 |-|-|
 | a list, a set | the items, as of a tuple; those of a set sorted |
-| a dict | its pairs, sorted, each as a tuple; those of an ``OrderedDict`` in their order |
+| a dict | its pairs, sorted, each as a tuple; those of an inner ``OrderedDict`` in their order |
 | a dict with several values for a name, as of a form | all values |
 | a float, a ``Decimal``, a date, a time, a path and the like | its text |
 | an enum | its class and its name |
@@ -43,8 +43,6 @@ from .typed_json import class_name
 
 KEY_LEN = 64 << 10  # the library's own max_key_len
 SHOWN = 100  # bytes of a longer key that stay readable, for the log and for operators
-
-_HISTORY = ("__orig_class__", "__pydantic_fields_set__", "__fields_set__")  # of typing, Pydantic 2 and Pydantic 1
 
 
 def _decimal(value: Decimal) -> str:
@@ -210,7 +208,7 @@ def _uncached(kind: type, state: Dict[Any, Any]) -> Dict[Any, Any]:
     return {
         name: _uncached(kind, item) if name == "__dict__" else item  # as Pydantic has its fields
         for name, item in state.items()
-        if name not in _HISTORY and type(getattr(kind, str(name), None)).__name__ != "cached_property"
+        if name != "__orig_class__" and type(getattr(kind, str(name), None)).__name__ != "cached_property"
     }
 
 
