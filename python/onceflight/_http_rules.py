@@ -18,7 +18,7 @@ Field = Callable[[str], Optional[str]]
 
 # As the header onceflight.h has them.
 USUAL, OFF, OPTIONAL, REQUIRED, KEEP, NOTHING_HAPPENED, MAY_HAVE_HAPPENED = range(7)
-INCOMPLETE, LENGTH_REQUIRED, NOT_EXECUTED, NO_RESPONSE = 400, 411, 503, 500
+INCOMPLETE, CARRIED_OUT, LENGTH_REQUIRED, NOT_EXECUTED, NO_RESPONSE = 400, 409, 411, 503, 500
 SHOWS_ERRORS, TELLS_OF_AN_ERROR, HAS_WRITTEN, HAS_FAILED = 1, 2, 4, 8
 ONLY_DATABASE, AT_MOST_ONCE, HAS_BEGUN, BROKE_OFF = 16, 32, 64, 128
 UNKEPT = ctypes.c_size_t(-1).value
@@ -40,6 +40,7 @@ _NAME_SIZE = ctypes.sizeof(_native.HttpName)
 _REQUEST_SIZE = ctypes.sizeof(_native.HttpRequest)
 _KEY = _native.HttpName.key.offset
 _NAME = _native.HttpName.name.offset
+_OPERATION = _native.HttpName.operation.offset
 _SCOPE = 32  # hexadecimal digits in front of the client's key
 
 
@@ -129,8 +130,18 @@ class Keyed(NamedTuple):
 
     @property
     def name(self) -> bytes:
-        """What operators call the record."""
+        """The record's name with the caller in it."""
         return bytes(self.record)[_NAME : _NAME + self.record.name_len]
+
+    @property
+    def is_unique(self) -> bool:
+        """Whether the key names its operation, whoever calls."""
+        return bool(self.record.operation_len)
+
+    @property
+    def operation(self) -> bytes:
+        """The name without a caller. Empty, unless the key is unique."""
+        return bytes(self.record)[_OPERATION : _OPERATION + self.record.operation_len]
 
 
 def no_field(name: str) -> None:
@@ -184,6 +195,7 @@ class Rules(_native.Handle):
         page: Optional[_pages.Page] = None,
         document: Optional[_pages.Document] = None,
         ignore_fields: Iterable[str] = (),
+        unique_keys: bool = False,
     ) -> None:
         self.changes_successes = successes is not None
         self._page, self._document = page, document
@@ -206,6 +218,7 @@ class Rules(_native.Handle):
             old_names,
             None if template is None else template.encode(),
             "\n".join(ignore_fields).encode(),
+            unique_keys,
         )
         check(quick.http_new(byref(options), self._adopt()))
 
@@ -292,8 +305,8 @@ class Rules(_native.Handle):
         self, reason: int, request: _native.HttpRequest, form: str = "", words: Optional[Mapping[str, str]] = None
     ) -> Answer:
         """Makes the answer for a request whose begin failed with this code; or for ``INCOMPLETE``,
-        ``LENGTH_REQUIRED``, ``NOT_EXECUTED``, ``NO_RESPONSE``. People get a page.
-        ``form`` is HTML for those who wait. ``words`` stand in a problem document in place of the usual ones.
+        ``CARRIED_OUT``, ``LENGTH_REQUIRED``, ``NOT_EXECUTED``, ``NO_RESPONSE``. People get a page.
+        ``form`` is HTML with a button for them. ``words`` stand in a problem document in place of the usual ones.
         """
         response = ResponseHandle()
         check(quick.http_refuse_for(self._pointer, byref(request), reason, response._adopt()))

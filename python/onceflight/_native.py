@@ -57,6 +57,8 @@ class HttpName(ctypes.Structure):
         ("former_count", c_uint32),
         ("former_scopes", c_ubyte * 32),
         ("first_fingerprint", c_ubyte * 16),
+        ("operation_len", c_size_t),
+        ("operation", c_ubyte * 544),
     ]
 
 
@@ -141,6 +143,7 @@ class HttpOptions(ctypes.Structure):
         ("old_names", c_uint32),
         ("page", c_char_p),
         ("ignore_fields", c_char_p),
+        ("unique_keys", c_uint64),
     ]
 
 

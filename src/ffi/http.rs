@@ -85,6 +85,8 @@ pub struct onceflight_http_options {
     /// Fields of forms and members of JSON that don't count in a payload, one in each line. NULL: only the usual tokens
     /// of forms.
     pub ignore_fields: *const c_char,
+    /// 1: all keys are random, so each names its operation, as a UUID of version 4 or 7 does.
+    pub unique_keys: u64,
 }
 
 // SAFETY: repr(C), struct_size first, integers and raw pointers only.
@@ -222,6 +224,7 @@ unsafe fn rules(options: *const onceflight_http_options) -> Result<Rules, CallFa
     let ignored = text(options.ignore_fields, "ignore_fields")?.unwrap_or_default();
     rules.ignored_fields = ignored.lines().map(Into::into).collect();
     rules.replay_all = options.replay_all != 0;
+    rules.unique_keys = options.unique_keys != 0;
     rules.old_names = options.old_names != 0;
     rules.successes = match (options.first_status, options.repeated_status) {
         (0, 0) => None,

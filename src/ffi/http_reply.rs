@@ -24,6 +24,8 @@ use crate::response::Response;
 
 /// For onceflight_http_refuse: the body ended too early.
 pub const ONCEFLIGHT_HTTP_INCOMPLETE: i32 = 400;
+/// For onceflight_http_refuse: a request with this unique key was executed, perhaps for another caller.
+pub const ONCEFLIGHT_HTTP_CARRIED_OUT: i32 = 409;
 /// For onceflight_http_refuse: the server doesn't know where the body ends.
 pub const ONCEFLIGHT_HTTP_LENGTH_REQUIRED: i32 = 411;
 /// For onceflight_http_refuse: the execution has failed without a response, and nothing happened.
@@ -107,7 +109,7 @@ fn parsed(method: &str) -> Method {
 
 /// Makes the answer for a request that wasn't executed, in the form that onceflight_http_replay describes.
 /// reason is the negative result of the begin, ONCEFLIGHT_BYPASS, or one of ONCEFLIGHT_HTTP_INCOMPLETE, _LENGTH_REQUIRED,
-/// _NOT_EXECUTED and _NO_RESPONSE.
+/// _CARRIED_OUT, _NOT_EXECUTED and _NO_RESPONSE.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_refuse(
     http: *const onceflight_http,
@@ -144,6 +146,7 @@ pub unsafe extern "C" fn onceflight_http_refuse_for(
 fn problem(reason: i32) -> Result<Problem, CallFailure> {
     let kind = match reason {
         ONCEFLIGHT_HTTP_INCOMPLETE => return Ok(Problem::RequestIncomplete),
+        ONCEFLIGHT_HTTP_CARRIED_OUT => return Ok(Problem::CarriedOut),
         ONCEFLIGHT_HTTP_LENGTH_REQUIRED => return Ok(Problem::LengthRequired),
         ONCEFLIGHT_HTTP_NOT_EXECUTED => return Ok(Problem::NothingHappened),
         ONCEFLIGHT_HTTP_NO_RESPONSE => {

@@ -128,6 +128,10 @@ pub struct onceflight_http_name {
     pub former_scopes: [[u8; 16]; 2],
     /// What its first builds may have stored in place of fingerprint. For the library.
     pub first_fingerprint: [u8; 16],
+    /// The length of operation, in bytes. 0: the key belongs to its caller.
+    pub operation_len: usize,
+    /// If the key is unique: the name without a caller.
+    pub operation: [u8; 544],
 }
 
 const _: () = assert!(LONGEST_NAME <= 544);
@@ -258,6 +262,9 @@ impl onceflight_http {
         };
         name.key_len = put(&mut name.key, &scope, &key);
         name.name_len = put(&mut name.name, &named.scope, &named.key);
+        if let Some(operation) = rules.operation(&key, asked, &named) {
+            name.operation_len = put(&mut name.operation, &operation.scope, &operation.key);
+        }
         for principal in [Some(asked.principal), *former_principal].into_iter().flatten() {
             let scope = rules.scope(principal, asked.method, asked.path);
             name.former_scopes[name.former_count as usize] = *scope.as_bytes();
@@ -284,7 +291,8 @@ impl<'a> HttpName<'a> {
     pub unsafe fn read(name: *const onceflight_http_name) -> Result<Option<Self>, CallFailure> {
         // SAFETY: the caller's promise.
         let Some(name) = (unsafe { name.as_ref() }) else { return Ok(None) };
-        let is_whole = name.struct_size >= size_of::<onceflight_http_name>();
+        let is_whole =
+            name.struct_size >= std::mem::offset_of!(onceflight_http_name, operation_len);
         if !is_whole || !(DIGITS..=name.name.len()).contains(&name.name_len) {
             return Err(CallFailure::invalid(
                 "http_name wasn't written by onceflight_http_identify",

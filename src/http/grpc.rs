@@ -110,7 +110,10 @@ pub(super) fn refusal(problem: &Problem) -> (u16, String) {
         | Problem::RequestTooLarge { .. }
         | Problem::RequestIncomplete
         | Problem::LengthRequired => 3,
-        Problem::KeyReused | Problem::OutcomeUnknown | Problem::ResponseNotKept(_) => 9,
+        Problem::KeyReused
+        | Problem::OutcomeUnknown
+        | Problem::ResponseNotKept(_)
+        | Problem::CarriedOut => 9,
         Problem::InProgress => 10,
         Problem::Unavailable
         | Problem::Overloaded

@@ -42,6 +42,7 @@ mod same;
 mod settle;
 pub(crate) mod settlement;
 mod transaction;
+mod unique;
 pub(crate) mod verdict;
 
 #[cfg(feature = "capi")]

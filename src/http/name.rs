@@ -49,7 +49,7 @@ impl Rules {
     }
 
     /// A key as its record has it. `caller`: empty, unless our proxy knows it by cookies.
-    fn key_at(&self, key: &str, host: &[u8], caller: &str) -> String {
+    pub(super) fn key_at(&self, key: &str, host: &[u8], caller: &str) -> String {
         let service = self.service_of(host);
         // Text of what isn't UTF-8 is longer.
         let mut service = String::from_utf8_lossy(&service).into_owned();

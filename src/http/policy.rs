@@ -103,6 +103,10 @@ pub(crate) struct Rules {
     pub principal: Box<Principal>,
     /// What release 0.1 of this server took for it, if that differs.
     pub former_principal: Option<Box<Principal>>,
+    /// The principal of a caller without credentials.
+    pub nobody: Vec<u8>,
+    /// All keys are random, so each names its operation.
+    pub unique_keys: bool,
     /// `None`: the body's bytes.
     pub payload: Option<Box<Payload>>,
     /// Fields of forms and members of JSON that don't count, beside the usual tokens.
@@ -184,6 +188,8 @@ impl Default for Rules {
             requires_calls: false,
             principal: Box::new(authorization),
             former_principal: None,
+            nobody: Vec::new(),
+            unique_keys: false,
             payload: None,
             ignored_fields: Vec::new(),
             keep: Box::new(Keep::usual),

@@ -21,6 +21,7 @@ use crate::error::{Error, ErrorKind};
 /// | `InProgress` | 409, `Retry-After` | `in-progress` |
 /// | `OutcomeUnknown` | 409 | `outcome-unknown` |
 /// | `ResponseNotKept` | 409 | `response-not-kept` |
+/// | `CarriedOut` | 409 | `carried-out` |
 /// | `RequestTooLarge` | 413 | `request-too-large` |
 /// | `Unavailable` | 503, `Retry-After` | `unavailable` |
 /// | `Overloaded` | 503, `Retry-After` | `overloaded` |
@@ -81,6 +82,8 @@ pub enum Problem {
     RecordCorrupt,
     /// It wasn't refused: its execution ended without a response, or in the midst of one. The client gets this status.
     NoResponse(StatusCode),
+    /// A request with this unique key was executed, and nobody knows whether its caller is this one.
+    CarriedOut,
 }
 
 impl Problem {
@@ -108,7 +111,10 @@ impl Problem {
     pub fn status(&self) -> StatusCode {
         match self {
             Self::KeyMissing | Self::KeyInvalid(_) | Self::RequestIncomplete => status(400),
-            Self::InProgress | Self::OutcomeUnknown | Self::ResponseNotKept(_) => status(409),
+            Self::InProgress
+            | Self::OutcomeUnknown
+            | Self::ResponseNotKept(_)
+            | Self::CarriedOut => status(409),
             Self::LengthRequired => status(411),
             Self::RequestTooLarge { .. } => status(413),
             Self::KeyReused => status(422),
@@ -129,6 +135,7 @@ impl Problem {
             Self::InProgress => "in-progress",
             Self::OutcomeUnknown => "outcome-unknown",
             Self::ResponseNotKept(_) => "response-not-kept",
+            Self::CarriedOut => "carried-out",
             Self::RequestTooLarge { .. } => "request-too-large",
             Self::RequestIncomplete => "request-incomplete",
             Self::LengthRequired => "length-required",
@@ -149,6 +156,7 @@ impl Problem {
             Self::InProgress => "A request with this Idempotency-Key is in progress",
             Self::OutcomeUnknown => "It is unknown whether the request was executed",
             Self::ResponseNotKept(_) => "The request was executed, but its response wasn't kept",
+            Self::CarriedOut => "A request with this key was carried out",
             Self::RequestTooLarge { .. } => "The request is too large",
             Self::RequestIncomplete => "The request is incomplete",
             Self::LengthRequired => "The request needs a Content-Length",
@@ -190,6 +198,10 @@ impl Problem {
                     "The request was answered {status}, but the response couldn't be kept: it was too large, or broke off. \
                      Look up the result, and don't send the request again."
                 );
+            }
+            Self::CarriedOut => {
+                "A request with this key was carried out. If you don't find it among your orders, send it again as a new one, \
+                 with a new key. Its response is only for the credentials that it came with."
             }
             Self::RequestTooLarge { most, .. } => {
                 return format!(
@@ -296,6 +308,7 @@ mod tests {
             (Problem::InProgress, 409, "in-progress", true),
             (Problem::OutcomeUnknown, 409, "outcome-unknown", false),
             (not_kept, 409, "response-not-kept", false),
+            (Problem::CarriedOut, 409, "carried-out", false),
             (too_large, 413, "request-too-large", false),
             (Problem::Unavailable, 503, "unavailable", true),
             (Problem::Overloaded, 503, "overloaded", true),

@@ -58,6 +58,11 @@ impl Problem {
                 "You won’t be charged again.",
                 "We can’t show you the answer a second time. Please look at your orders.".into(),
             ),
+            Self::CarriedOut => (
+                "A request with this key was carried out",
+                "You haven’t been charged a second time.",
+                "If you don’t find it among your orders, send it again as a new one.".into(),
+            ),
             Self::RequestTooLarge { most, .. } => (
                 "This is too large",
                 NOT_CHARGED,
@@ -128,6 +133,7 @@ mod tests {
             Problem::InProgress,
             Problem::OutcomeUnknown,
             Problem::ResponseNotKept(StatusCode::OK),
+            Problem::CarriedOut,
             Problem::RequestTooLarge { len: 2, most: 16 << 20 },
             Problem::RequestIncomplete,
             Problem::LengthRequired,
@@ -140,7 +146,7 @@ mod tests {
         ];
         assert_eq!(
             all.iter().map(Problem::name).collect::<std::collections::HashSet<_>>().len(),
-            15
+            16
         );
         all
     }
