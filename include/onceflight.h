@@ -33,7 +33,7 @@
 #define ONCEFLIGHT_SESSION_STATS_INIT { sizeof(onceflight_session_stats), 0, 0, 0 }
 #define ONCEFLIGHT_HTTP_OPTIONS_INIT \
     { sizeof(onceflight_http_options), NULL, NULL, NULL, NULL, ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT, 0, 0, 0, NULL, NULL, 0, 0, \
-      NULL, NULL }
+      NULL, NULL, 0 }
 #define ONCEFLIGHT_HTTP_REQUEST_INIT \
     { sizeof(onceflight_http_request), NULL, NULL, 0, NULL, 0, NULL, 0, NULL, 0, NULL, 0, NULL, 0, 0, \
       NULL, 0, NULL, NULL, 0, NULL, 0, NULL, 0, 0, NULL, 0, NULL, 0, 0 }
@@ -41,7 +41,7 @@
 #define ONCEFLIGHT_HTTP_DEFAULTS_INIT { sizeof(onceflight_http_defaults), 0, 0, 0, 0 }
 #define ONCEFLIGHT_HTTP_VERDICT_INIT { sizeof(onceflight_http_verdict), 0, NULL, 0, 0, { 0 } }
 #define ONCEFLIGHT_HTTP_NAME_INIT \
-    { sizeof(onceflight_http_name), 0, 0, 0, { 0 }, { 0 }, { 0 }, 0, { 0 }, 0, 0, { { 0 } }, { 0 } }
+    { sizeof(onceflight_http_name), 0, 0, 0, { 0 }, { 0 }, { 0 }, 0, { 0 }, 0, 0, { { 0 } }, { 0 }, 0, { 0 } }
 
 // The call succeeded.
 #define ONCEFLIGHT_OK 0
@@ -231,6 +231,9 @@
 // For onceflight_http_refuse: the body ended too early.
 #define ONCEFLIGHT_HTTP_INCOMPLETE 400
 
+// For onceflight_http_refuse: a request with this unique key was executed, perhaps for another caller.
+#define ONCEFLIGHT_HTTP_CARRIED_OUT 409
+
 // For onceflight_http_refuse: the server doesn't know where the body ends.
 #define ONCEFLIGHT_HTTP_LENGTH_REQUIRED 411
 
@@ -329,6 +332,10 @@ typedef struct onceflight_http_name {
     uint8_t former_scopes[2][16];
     // What its first builds may have stored in place of fingerprint. For the library.
     uint8_t first_fingerprint[16];
+    // The length of operation, in bytes. 0: the key belongs to its caller.
+    size_t operation_len;
+    // If the key is unique: the name without a caller.
+    uint8_t operation[544];
 } onceflight_http_name;
 
 // A request to begin; start from ONCEFLIGHT_REQUEST_INIT. The library reads it only during the call.
@@ -451,6 +458,8 @@ typedef struct onceflight_http_options {
     // Fields of forms and members of JSON that don't count in a payload, one in each line. NULL: only the usual tokens
     // of forms.
     const char *ignore_fields;
+    // 1: all keys are random, so each names its operation, as a UUID of version 4 or 7 does.
+    uint64_t unique_keys;
 } onceflight_http_options;
 
 // The times that docs/http.md lists; start from ONCEFLIGHT_HTTP_DEFAULTS_INIT.
@@ -1184,7 +1193,7 @@ int32_t onceflight_http_replay_stored(const struct onceflight_http *http,
 
 // Makes the answer for a request that wasn't executed, in the form that onceflight_http_replay describes.
 // reason is the negative result of the begin, ONCEFLIGHT_BYPASS, or one of ONCEFLIGHT_HTTP_INCOMPLETE, _LENGTH_REQUIRED,
-// _NOT_EXECUTED and _NO_RESPONSE.
+// _CARRIED_OUT, _NOT_EXECUTED and _NO_RESPONSE.
 int32_t onceflight_http_refuse(const struct onceflight_http *http,
                                int32_t reason,
                                struct onceflight_response **response);

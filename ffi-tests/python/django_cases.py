@@ -11,12 +11,17 @@ import django_site
 import django_views
 from django.contrib.auth.models import User
 from django.core.files.uploadedfile import SimpleUploadedFile
+from django.core.management import call_command
 from django.core.management.sql import emit_post_migrate_signal
 from django.db import connection, connections
 from django.test import Client, RequestFactory, SimpleTestCase, TestCase, TransactionTestCase, override_settings
 from shop.models import Order
 
+from onceflight import _leases
+from onceflight.django import decide, drop_answers, unknown_outcomes
 from onceflight.django.apps import check_settings
+
+from capi import until
 
 HTML = {"Accept": "text/html"}
 # Django refuses asynchronous views then.
@@ -89,7 +94,7 @@ class Requests(Orders, TestCase):
         self.assertEqual(len(keys), 2)
 
     def test_the_key_of_another_caller_is_another_key(self):
-        key, other = new_key(), Client()
+        key, other = "order-7", Client()
         other.force_login(User.objects.create(username="anna"))
         self.client.get("/form/")  # starts a session
         stranger = Client()
@@ -106,8 +111,31 @@ class Requests(Orders, TestCase):
         self.count(1)
         another = Client()
         another.get("/form/")
-        self.post("/checkout/", key, another)
-        self.count(2)
+        page = self.post("/checkout/", key, another, HTML)
+        self.assertEqual((page.status_code, page.headers["Onceflight-Problem"]), (409, "carried-out"))
+        self.count(1)
+
+    def test_after_a_logout_a_form_is_sent_again_only_by_its_button(self):
+        self.client.force_login(User.objects.create(username="anna"))
+        form, kind = f"books=2&idempotency_key={new_key()}", "application/x-www-form-urlencoded"
+        self.client.post("/plain/", form, kind)
+        stranger = Client(enforce_csrf_checks=True)
+        stranger.get("/form/")
+        token = stranger.cookies["csrftoken"].value
+        page = stranger.post("/plain/", f"{form}&csrfmiddlewaretoken={token}", kind, headers=HTML)
+        self.count(1)
+        fields = dict(re.findall(r'name="(\w+)" value="(.*?)"', page.content.decode()))
+        self.assertEqual(stranger.post("/plain/", fields).status_code, 302)
+        self.assertEqual([order.books for order in Order.objects.all()], [2, 2])
+
+    def test_a_webhook_settles_a_payment_and_a_customer_is_dropped(self):
+        self.client.force_login(anna := User.objects.create(username="anna"))
+        self.post("/fails/broken/", "order-7")
+        self.assertEqual([it.request for it in unknown_outcomes()], [f"POST /fails/broken/, user {anna.pk}"])
+        self.assertEqual([decide("order-7", happened=True) for _ in range(2)], [True, False])
+        self.post("/account/")
+        self.assertEqual((drop_answers(anna.pk), self.post("/account/").status_code), (1, 409))
+        self.count(1)
 
     def test_other_entries_under_the_same_key_are_refused(self):
         key = new_key()
@@ -211,12 +239,12 @@ class Requests(Orders, TestCase):
         self.assertEqual(django_views.database(request).content, b"ordered")
 
     def test_uploads(self):
-        for path in ("/upload/", "/stream/"):
-            for key in (None, new_key()):
+        for path in ("/upload/", "/stream/", "/stream/once/"):
+            for key in (None, new_key())["once" in path :]:
                 for text in (b"a file", b"a file"):
                     answer = self.post(path, key, file=SimpleUploadedFile("a.txt", text))
                     self.assertEqual(answer.content, text, (path, key))
-                if path == "/upload/" and key:
+                if path != "/stream/" and key:
                     answer = self.post(path, key, file=SimpleUploadedFile("a.txt", b"another"))
                     self.assertEqual(answer.status_code, 422)
         self.count(3)
@@ -345,16 +373,22 @@ class Tables(TransactionTestCase):
 
     test_and_in_the_next_one = test_a_route_is_free_again_in_the_next_test
 
+    @skipIf(connection.settings_dict["ATOMIC_REQUESTS"], "it has one anyway")
+    def test_a_view_without_once_gets_no_transaction(self):
+        for _ in range(2):
+            self.assertEqual(self.client.post("/durable/", headers={"Idempotency-Key": "k1"}).status_code, 302)
+        self.assertEqual(Order.objects.count(), 1)
+
+    def test_keys_go_also_where_a_test_wants_no_signal(self):
+        self.test_a_route_is_free_again_in_the_next_test()
+        call_command("flush", interactive=False, inhibit_post_migrate=True)
+        self.test_a_route_is_free_again_in_the_next_test()
+
 
 @skipUnless(connection.vendor in ("postgresql", "mysql"), "threads can't share a database in memory")
 class LongViews(Orders, TransactionTestCase):
-    """The lease of each claim is over at once. What counts is whether a transaction has the record."""
-
     def setUp(self):
         super().setUp()
-        lease = mock.patch("onceflight.django.requests.BRIEF", 0.001)
-        lease.start()
-        self.addCleanup(lease.stop)
         self.ends = django_views.ends = threading.Event()
         self.addCleanup(self.ends.set)
 
@@ -375,10 +409,11 @@ class LongViews(Orders, TransactionTestCase):
 
     def test_a_view_at_work_is_left_alone(self):
         key = new_key()
-        first = self.request(key)
-        self.assertTrue(django_views.begun.wait(30))
+        with mock.patch.object(_leases, "LEASE", 0):  # so only a renewal says that it lives
+            first = self.request(key)
+            self.assertTrue(django_views.begun.wait(30))
         django_views.begun.clear()
-        self.assertEqual(self.request(key).result().json()["type"], "urn:onceflight:problem:in-progress")
+        until(lambda: self.request(key).result().headers["Onceflight-Problem"] == "in-progress", "a renewal")
         self.ends.set()
         self.assertEqual(first.result().content, self.request(key).result().content)
         self.count(1)
@@ -406,8 +441,8 @@ class LongViews(Orders, TransactionTestCase):
                 django_views.begun.clear()
                 self.end_other_connections()
                 self.ends.set()
-                self.assertEqual(self.post(path, key).status_code, status)
                 self.assertEqual(first.result().status_code, 500)
+                self.assertEqual(self.post(path, key).status_code, status)
                 self.ends.clear()
 
 
@@ -434,6 +469,12 @@ class RestFramework(Orders, TestCase):
         first, second = (self.order("/api/", "k1") for _ in range(2))
         self.assertEqual(first.json(), second.json())
         self.count(1)
+
+    def test_a_view_has_its_own_parser(self):
+        key = new_key()
+        answers = [self.post("/api/photos/", it, books=3) for it in (None, key, key)]
+        self.assertEqual([answer.json() for answer in answers], ["3"] * 3)
+        self.assertIn("Idempotent-Replayed", answers[2].headers)
 
     def test_functions_share_no_keys(self):
         answers = [self.order(f"/api/{path}/7/", "k1").json() for path in ("pay", "refund", "pay")]

@@ -5,7 +5,6 @@ first, and then the answer.
 """
 
 import os
-import re
 import signal
 from pathlib import Path
 
@@ -25,22 +24,16 @@ def die(order, point):
         os.kill(os.getpid(), signal.SIGKILL)
 
 
-def commits_apart(self, verdict):
-    work, self.transaction = self.transaction, None
-    work.__exit__(None, None, None)
-    if order := re.search(rb"order (\d+)$", self.asked.name.key):
-        die(int(order[1]), "before the commit")  # of the answer
-    self._settle(verdict)
-
-
 class Crashes:
     def __init__(self, get_response):
         from shop import bank
 
-        from onceflight.django import execution, middleware, requests
+        from onceflight import _leases, _work
+        from onceflight.django import middleware
 
-        requests.LONG = requests.BRIEF  # so that customers soon hear of a dead worker
-        self.get_response, charge, run = get_response, bank.charge, execution.run
+        _leases.LEASE = 2  # so that customers soon hear of a dead worker
+        self.get_response, charge, mark, settle = get_response, bank.charge, _work.Work.mark, _work.Work._settle
+        broken = os.environ.get("DJANGO_SITE_BROKEN")
 
         def charges(card, what):
             self.order = int(what.split()[1])
@@ -49,18 +42,18 @@ class Crashes:
             die(self.order, "after the charge")
             return receipt
 
-        def runs(steps, execute):
-            done = run(steps, execute)
-            if self.order and steps.__name__ == "settle":
-                die(self.order, "before the commit")
-            return done
+        def marks(work, execute):
+            if broken != "together":
+                mark(work, execute)
+            die(self.order, "before the commit")
 
-        bank.charge, execution.run = charges, runs
-        broken = os.environ.get("DJANGO_SITE_BROKEN")
+        def settles(work, verdict):
+            die(self.order, "after the commit")
+            settle(work, verdict)
+
+        bank.charge, _work.Work.mark, _work.Work._settle = charges, marks, settles
         if broken == "once":
             middleware.ask = lambda *_, **__: None
-        if broken == "together":
-            execution.Execution._commit = commits_apart
 
     def __call__(self, request):
         self.order = 0

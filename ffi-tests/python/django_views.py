@@ -44,6 +44,7 @@ ERRORS = {
 }
 
 
+@once
 def fails(request, how):
     """Charges, orders and then fails."""
     charges.append(how)
@@ -119,6 +120,7 @@ def long(request):
     return HttpResponse(f"order {order.pk}")
 
 
+@once
 def late(request):
     """Says after each step whether the database has begun a transaction, which would lock a file of SQLite's."""
     states = []
@@ -210,6 +212,11 @@ def stream(request):
     return HttpResponse(request.FILES["file"].read())
 
 
+def durable(request):
+    with transaction.atomic(durable=True):
+        return plain(request)
+
+
 async def async_pages(request):
     async def pieces():
         yield b"one"
@@ -253,7 +260,7 @@ urlpatterns = [
     path("message/<int:order>/", message),
     path("unmailed/<int:order>/", unmailed),
     path("cancel/<int:order>/", cancel),
-    path("long/", long),
+    path("long/", once(long)),
     path("long/database/", once(only_database=True)(long)),
     path("late/", late),
     path("member/", member),
@@ -261,6 +268,8 @@ urlpatterns = [
     path("checkout/", checkout),
     path("upload/", upload),
     path("stream/", stream),
+    path("stream/once/", once(stream)),
+    path("durable/", durable),
     path("pages/", pages),
     path("account/", account),
     path("misplaced/", misplaced(once(plain))),
@@ -271,7 +280,8 @@ urlpatterns = [
 ]
 try:
     from rest_framework.authentication import TokenAuthentication
-    from rest_framework.decorators import api_view
+    from rest_framework.decorators import api_view, parser_classes
+    from rest_framework.parsers import MultiPartParser
     from rest_framework.response import Response
     from rest_framework.serializers import ModelSerializer
     from rest_framework.viewsets import ModelViewSet
@@ -313,7 +323,17 @@ else:
     def refund(request, order):
         return Response("refunded")
 
+    class Capitals(MultiPartParser):
+        def parse(self, *arguments, **names):
+            return {name.upper(): text for name, text in super().parse(*arguments, **names).data.items()}
+
+    @api_view(["POST"])
+    @parser_classes([Capitals])
+    def photos(request):
+        return Response(request.data["BOOKS"])
+
     urlpatterns += [
+        path("api/photos/", photos),
         path("api/", api),
         path("api/orders/", Orders.as_view({"post": "create"})),
         path("api/pay/<int:order>/", pay),

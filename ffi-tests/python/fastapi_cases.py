@@ -8,10 +8,9 @@ import sys
 import tempfile
 import threading
 import unittest
+import uuid
 import warnings
-from concurrent.futures import ThreadPoolExecutor
 from typing import Annotated
-from unittest import mock
 
 import flask_cases
 import httpx
@@ -21,10 +20,10 @@ from fastapi import BackgroundTasks, Depends, FastAPI, File, Form, HTTPException
 from fastapi.responses import HTMLResponse, RedirectResponse, StreamingResponse
 from fastapi.testclient import TestClient
 from pydantic import BaseModel
-from sqlalchemy import create_engine, func, select
+from sqlalchemy import create_engine, func, select, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
-from sqlalchemy.pool import NullPool
+from sqlalchemy.pool import NullPool, StaticPool
 from starlette.applications import Starlette
 from starlette.authentication import AuthCredentials, AuthenticationBackend, SimpleUser
 from starlette.middleware.authentication import AuthenticationMiddleware
@@ -33,11 +32,11 @@ from starlette.responses import PlainTextResponse
 from starlette.routing import Route
 from starlette.templating import Jinja2Templates
 
-from onceflight import _sqlalchemy_work
 from onceflight.fastapi import IdempotencyMiddleware, NothingHappened, idempotency_key, once
 from onceflight.sqlalchemy import decide, unknown_outcomes
 
 import support  # noqa: F401 # finds the package
+from capi import until
 
 HTML = "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"
 
@@ -135,7 +134,7 @@ class Endpoints(Case):
             return RedirectResponse(f"/orders/{number}", 303)
 
         @self.app.post("/fails/{how}")
-        @once
+        @once(atomic=True)
         def fails(how: str, session: Database):
             session.add(self.charge(how))
             session.commit()
@@ -250,8 +249,8 @@ class Endpoints(Case):
 
     def test_a_hidden_field(self):
         key = self.client.get("/form").text.split('value="')[1].split('"')[0]
-        for text in ("one", "one"):
-            answer = self.client.post("/upload", data={"idempotency_key": key}, files={"file": ("a.txt", text)})
+        for _ in range(2):
+            answer = self.client.post("/upload", data={"idempotency_key": key}, files={"file": ("a.txt", "one")})
             self.assertEqual(answer.json(), "one")
         answer = self.client.post("/upload", data={"idempotency_key": key}, files={"file": ("a.txt", "two")})
         self.assertEqual((answer.status_code, self.orders()), (422, ["tea"]))
@@ -328,6 +327,39 @@ class Endpoints(Case):
             self.assertEqual([self.post(f"/{kind}/7").json() for kind in ("order", "bill")], ["order", "bill"])
         with self.assertWarnsRegex(RuntimeWarning, "payable.<locals>.pay, and share their keys"):
             self.post("/invoice/7")
+
+    def test_an_endpoint_that_moves_keeps_its_keys_and_two_of_one_name_stay_apart(self):
+        def deploy(*places):
+            app = FastAPI()
+            app.add_middleware(IdempotencyMiddleware, db=self.engine)
+            for module, path in places:
+
+                def pay(number: int, module=module):
+                    return self.charge(module).what
+
+                pay.__module__, pay.__qualname__ = module, "pay"
+                app.post(path)(once(key="order {number}")(pay))
+            return TestClient(app)
+
+        self.assertEqual(deploy(("shop", "/shop/{number}")).post("/shop/7").json(), "shop")
+        moved = deploy(("shop.views", "/shop/{number}"), ("bar", "/bar/{number}"))
+        with self.assertLogs("onceflight") as logged:
+            self.assertEqual([moved.post(path).json() for path in ("/shop/7", "/bar/7")], ["shop", "bar"])
+        self.assertIn("name=", logged.output[0])
+        self.assertEqual(self.charged, ["shop", "bar"])
+
+    def test_an_endpoint_reads_its_body_in_its_own_way(self):
+        @self.app.post("/reads/{how}")
+        @once
+        async def reads(how: str, request: Request, session: Annotated[Session, Depends(self.get_session)]):
+            if how == "bytes":
+                return len(await request.body()) > 2 << 20
+            return len((await request.form(max_part_size=3 << 20))["drawing"]) == 2 << 20
+
+        for how in "bytes", "form":
+            first, second = self.twice(f"/reads/{how}", files={"drawing": (None, "x" * (2 << 20))})
+            self.assertEqual((first.json(), second.headers["idempotent-replayed"]), (True, "true"))
+            self.assertEqual(self.post(f"/reads/{how}", files={"drawing": (None, "y")}).status_code, 422)
 
     def test_mistakes_are_named(self):
         bare = FastAPI()
@@ -430,6 +462,83 @@ class Sessions(Case):
             self.assertEqual((answer.json(), answer.headers["x-hurry"]), ("ordered", "yes"))
         self.assertEqual(found, [["tea"]])
 
+    def test_an_answer_doesnt_wait_for_a_background_task(self):
+        has_answer = threading.Event()
+
+        def get_session():
+            with Session(self.engine) as session, session.begin():
+                yield session
+
+        @self.app.post("/")
+        @once
+        def order(session: Annotated[Session, Depends(get_session)], tasks: BackgroundTasks):
+            session.add(self.charge())
+            tasks.add_task(lambda: self.assertTrue(has_answer.wait(60)))
+            return "ordered"
+
+        async def app(scope, receive, send):
+            await self.app(scope, receive, lambda message: has_answer.set() or send(message))
+
+        self.client = TestClient(app)
+        self.assertEqual(([answer.json() for answer in self.twice()], self.orders()), (["ordered"] * 2, ["tea"]))
+
+    def test_in_memory_and_with_a_pool_of_one(self):
+        in_memory = create_engine("sqlite://", poolclass=StaticPool, connect_args={"check_same_thread": False})
+        Base.metadata.create_all(in_memory)
+
+        def get_user(session: Annotated[Session, Depends(self.get_session)]):
+            return session.scalar(select(func.count(Order.id))) * 0
+
+        @self.app.post("/")
+        @once
+        def order(user: Annotated[int, Depends(get_user)], session: Annotated[Session, Depends(self.get_session)]):
+            session.add(made := self.charge())
+            session.commit()
+            return made.what
+
+        for self.engine in in_memory, create_engine(self.url, pool_size=1, max_overflow=0, pool_timeout=1):
+            self.assertEqual(([answer.json() for answer in self.twice()], self.orders()), (["tea"] * 2, ["tea"]))
+
+    def test_only_the_database_in_each_style(self):
+        def commits():
+            with Session(self.engine) as session:
+                yield session
+                session.commit()
+
+        def begins():
+            with Session(self.engine) as session, session.begin():
+                yield session
+
+        def write(session, style):
+            if style == "block":
+                with session.begin():
+                    session.add(self.charge(style))
+                return
+            session.add(self.charge(style))
+            session.commit() if style in ("view", "closes") else session.flush()
+            if style == "closes":
+                session.close()
+
+        for style in "view", "block", "closes", "commits", "begins":
+
+            @self.app.post(f"/{style}")
+            @once(only_database=True)
+            def order(
+                request: Request,
+                session: Annotated[
+                    Session, Depends({"commits": commits, "begins": begins}.get(style, self.get_session))
+                ],
+            ):
+                write(session, request.url.path[1:])
+                if len(self.charged) == 1:
+                    raise ValueError
+                return PlainTextResponse("", 503 if len(self.charged) == 2 else 200)
+
+            with self.subTest(style):
+                self.charged.clear()
+                self.assertEqual([self.post(f"/{style}").status_code for _ in range(4)], [500, 503, 200, 200])
+                self.assertEqual(self.orders().count(style), 1)
+
     def test_a_repository_has_the_session(self):
         class Orders:
             def __init__(self, session: Annotated[Session, Depends(self.get_session)]):
@@ -500,10 +609,121 @@ class Sessions(Case):
             await session.commit()
             return "ordered"
 
+        @self.app.post("/database")
+        @once(only_database=True)
+        async def only_database(session: Annotated[AsyncSession, Depends(get_session)]):
+            async with session.begin():
+                session.add(self.charge())
+            return 1 / (len(self.charged) - 2)
+
         with self.client:
             self.assertEqual([answer.json() for answer in self.twice()], ["ordered"] * 2)
+            self.assertEqual([self.post("/database").status_code for _ in range(3)], [500, 200, 200])
             self.client.portal.call(engine.dispose)
-        self.assertEqual(self.orders(), ["a customer"] * 2)
+        self.assertEqual(self.orders(), ["a customer", "a customer", "tea"])
+
+
+@unittest.skipUnless("ONCEFLIGHT_TEST_POSTGRES" in os.environ, "no Postgres")
+class OnPostgres(Case):
+    def setUp(self):
+        super().setUp()
+        self.engine = create_engine(flask_cases.postgres(self), isolation_level="REPEATABLE READ")
+        self.addCleanup(self.engine.dispose)
+        Base.metadata.create_all(self.engine)
+
+    def all_at_once(self, count):
+        async def send():
+            async with httpx.AsyncClient(transport=httpx.ASGITransport(self.app), base_url="http://test") as client:
+                keys = [{"Idempotency-Key": str(uuid.uuid4())} for _ in range(count)]
+                return [it.json() for it in await asyncio.gather(*(client.post("/", headers=key) for key in keys))]
+
+        return asyncio.run(send())
+
+    def test_the_endpoint_has_the_transaction_of_its_dependencies(self):
+        what = text("SELECT pg_backend_pid(), txid_current(), current_setting('search_path')")
+
+        def prepare(session: Annotated[Session, Depends(self.get_session)]):
+            session.execute(text("SET LOCAL search_path = pg_catalog"))
+            return session.execute(what).one()
+
+        for only_database in False, True:
+
+            @self.app.post(f"/{only_database}")
+            @once(only_database=only_database)
+            def order(
+                before: Annotated[tuple, Depends(prepare)], session: Annotated[Session, Depends(self.get_session)]
+            ):
+                is_the_same = session.execute(what).one() == before
+                session.commit()
+                return is_the_same
+
+            self.assertEqual([answer.json() for answer in self.twice(f"/{only_database}")], [True, True])
+
+    def test_requests_that_hold_the_whole_pool_get_their_keys(self):
+        whole_pool = threading.Barrier(15)
+
+        def get_user(session: Annotated[Session, Depends(self.get_session)]):
+            session.scalar(select(1))
+            whole_pool.wait(60)
+            return 1
+
+        @self.app.post("/")
+        @once
+        def order(user: Annotated[int, Depends(get_user)], session: Annotated[Session, Depends(self.get_session)]):
+            session.add(self.charge())
+            session.commit()
+            return "ordered"
+
+        self.assertEqual(self.all_at_once(30), ["ordered"] * 30)
+
+    def test_nobody_who_waits_for_a_bank_holds_a_connection(self):
+        at_the_bank = threading.Barrier(20)
+
+        @self.app.post("/")
+        @once
+        def order(session: Annotated[Session, Depends(self.get_session)]):
+            at_the_bank.wait(60)
+            return self.engine.pool.checkedout()
+
+        self.assertEqual(self.all_at_once(20), [0] * 20)
+
+    def test_a_request_that_is_cancelled(self):
+        began, go = threading.Event(), threading.Event()
+
+        @self.app.post("/")
+        @once
+        def order(session: Annotated[Session, Depends(self.get_session)]):
+            self.charged.append("tea")
+            began.set()
+            return go.wait(60)
+
+        def waits():
+            with self.engine.connect() as other:
+                return other.scalar(text("SELECT count(*) FROM pg_locks WHERE NOT granted"))
+
+        async def cancel(has_come):
+            async with httpx.AsyncClient(
+                transport=httpx.ASGITransport(self.app), base_url="http://testserver"
+            ) as client:
+                sent = asyncio.ensure_future(client.post("/", headers={"Idempotency-Key": self.key}, json={}))
+                await asyncio.to_thread(until, has_come, "the request")
+                sent.cancel()
+                await asyncio.wait([sent])
+
+        def problem():
+            return self.post().headers.get("Onceflight-Problem")
+
+        self.app.user_middleware[0].kwargs["wait"] = 0
+        asyncio.run(cancel(began.is_set))
+        self.assertEqual(problem(), "in-progress", "its thread goes on")
+        go.set()
+        until(lambda: problem() == "outcome-unknown", "its end")
+        self.key = "2"
+        with self.engine.begin() as migration:
+            migration.execute(text("LOCK TABLE onceflight_records"))
+            asyncio.run(cancel(waits))
+        until(lambda: problem() is None, "that a key is free whose endpoint never began")
+        self.assertEqual(len(self.charged), 2)
 
 
 class Anybody(AuthenticationBackend):
@@ -588,23 +808,6 @@ class Packages(unittest.TestCase):
             script = f"import sys; sys.modules.update(dict.fromkeys({others - needs})); import onceflight.{name}"
             ran = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True)
             self.assertEqual(ran.returncode, 0, ran.stderr)
-
-
-class FirstRequests(Case):
-    """Catches a second listener, which fails the request whose connection is with the first one."""
-
-    def test_threads_that_come_at_once_add_one_listener(self):
-        threads, are_complete = threading.Barrier(4), _sqlalchemy_work._are_complete
-
-        def look(bind):
-            is_first = are_complete(bind)
-            threads.wait(30)
-            return is_first
-
-        _sqlalchemy_work.make_tables(create_engine(self.url))
-        with mock.patch.object(_sqlalchemy_work, "_are_complete", look), ThreadPoolExecutor() as pool:
-            list(pool.map(_sqlalchemy_work.make_tables, [self.engine] * threads.parties))
-        self.assertEqual(len(self.engine.pool.dispatch.checkout), 1)
 
 
 class Streams(Case):

@@ -11,7 +11,7 @@ import threading
 import time
 import unittest
 import uuid
-from contextlib import suppress
+from contextlib import nullcontext
 from html import unescape
 from unittest import mock
 
@@ -26,11 +26,9 @@ from sqlalchemy.orm import scoped_session, sessionmaker
 from wtforms import StringField
 from wtforms.validators import ValidationError
 
-from onceflight import _sqlalchemy_work
-from onceflight._records_in_sql import IN_PROGRESS, Lead, Name, Records, run
-from onceflight._sqlalchemy_work import short_transaction
+from onceflight import _leases, _sqlalchemy_database, _sqlalchemy_session, _staff, _work
 from onceflight.flask import Idempotency, NothingHappened, once
-from onceflight.sqlalchemy import decide, unknown_outcomes
+from onceflight.sqlalchemy import create_tables, decide, drop_answers, unknown_outcomes
 
 import support  # noqa: F401 # finds the package
 from capi import Thread, until
@@ -171,7 +169,7 @@ class Requests(Case):
             return f"order {len(self.charged)}"
 
         @app.post("/fails/<how>")
-        @once
+        @once(atomic=True)
         def fails(how):
             self.add(how)
             if how == "declined":
@@ -207,6 +205,12 @@ class Requests(Case):
         def upload():
             self.add()
             return request.files["file"].read()
+
+        @app.post("/drawing")
+        @once
+        def drawing():
+            request.max_content_length = request.max_form_memory_size = 10 << 20
+            return str(len(request.form["drawing"]))
 
         @app.post("/closed")
         @once
@@ -328,9 +332,85 @@ class Requests(Case):
         key = re.search(r'name="idempotency_key" value="(.+?)"', self.client.get("/form").text)[1]
         another = self.app.test_client()
         another.get("/form")
-        for client in (self.client, self.client, self.app.test_client(), another):
-            self.post("/checkout", key, client)
-        self.assertEqual(len(self.orders()), 2)
+        answers = [
+            self.post("/checkout", key, it) for it in (self.client, self.client, self.app.test_client(), another)
+        ]
+        self.assertEqual([answer.status_code for answer in answers], [200, 200, 409, 409], "a key may be from a log")
+        self.assertEqual(len(self.orders()), 1)
+
+    def test_a_uuid_is_one_order_unless_another_user_sends_it(self):
+        key = str(uuid.uuid4())
+        self.client.get("/login/ada")
+        self.assertEqual(self.post("/", key, what="tea").text, "order 1")
+        self.client.get("/logout")
+        page = self.post("/", key, accept=HTML, what="milk")
+        self.assertEqual((page.status_code, page.headers["Onceflight-Problem"]), (409, "carried-out"))
+        again = dict(re.findall(r'name="(\w+)" value="(.*?)"', page.text))
+        self.assertEqual(self.client.post("/", data=again).text, "order 2")
+        for name, order in ("bob", "order 3"), ("ada", "order 1"), ("bob", "order 3"):
+            self.client.get(f"/login/{name}")
+            self.assertEqual(self.post("/", key, what="tea").text, order)
+        self.assertEqual(self.orders(), ["tea", "milk", "tea"])
+
+    def test_a_uuid_that_is_free_or_unknown_is_so_for_all_callers(self):
+        for how, statuses in ("declined", [402, 402, 402]), ("broken", [500, 409, 409]):
+            key = {"Idempotency-Key": str(uuid.uuid4())}
+            answers = [self.client.post(f"/fails/{how}", headers={**key, "Authorization": it}) for it in "aba"]
+            self.assertEqual([answer.status_code for answer in answers], statuses)
+
+    def test_callers_that_send_one_uuid_at_once_order_once(self):
+        self.post()  # makes the tables
+        for _ in range(5):
+            key = {"Idempotency-Key": str(uuid.uuid4())}
+            sent = [Thread(self.app.test_client().post, "/", headers={**key, "Authorization": it}) for it in "abcd"]
+            self.assertEqual(sorted(it.result().status_code for it in sent), [200, 409, 409, 409])
+        self.assertEqual(len(self.orders()), 6)
+
+    def test_sixty_visitors_have_sixty_orders(self):
+        def visit():
+            client = self.app.test_client()
+            key = re.search(r'name="idempotency_key" value="(.+?)"', client.get("/form/cached").text)[1]
+            while (status := self.post("/", key, client).status_code) == 503:  # SQLite was busy
+                pass
+            return status
+
+        self.assertEqual([visitor.result() for visitor in [Thread(visit) for _ in range(60)]], [200] * 60)
+        self.assertEqual(len(self.orders()), 60)
+
+    def test_a_webhook_settles_a_payment_by_its_key(self):
+        self.post("/fails/broken", "order-7")
+        with self.app.app_context():
+            (found,) = unknown_outcomes(self.db.session)
+            self.assertEqual((found.key, found.has_committed), ("order-7", True))
+            self.assertLess(abs(found.since.timestamp() - time.time()), 600)
+            said = [decide(self.db.session, key, happened=True) for key in ("order-8", "order-7", "order-7")]
+            self.db.session.commit()
+        self.assertEqual(said, [False, True, False])
+        self.assertEqual((self.post("/fails/broken", "order-7").status_code, self.charged), (409, ["broken"]))
+
+    def test_what_is_kept_of_a_customer_is_dropped_and_the_order_stays_done(self):
+        for name in "ada", "bob":
+            self.client.get(f"/login/{name}")
+            self.post("/account")
+        with self.app.app_context():
+            self.assertEqual([drop_answers(self.db.session, "ada") for _ in range(2)], [1, 0])
+            self.db.session.commit()
+        self.assertEqual(self.post("/account").text, "ordered")
+        self.client.get("/login/ada")
+        self.assertEqual((self.post("/account").status_code, len(self.orders())), (409, 2))
+
+    def test_no_key_stays_when_a_test_drops_all_tables(self):
+        for _ in range(2):
+            self.assertNotIn("Idempotent-Replayed", self.post().headers)
+            with self.app.app_context():
+                self.db.drop_all()
+                self.db.create_all()
+
+    def test_a_view_sets_its_own_limits(self):
+        self.app.config["MAX_CONTENT_LENGTH"] = 1000
+        for size in 10, 600_000:
+            data = {"drawing": "x" * size, "file": (io.BytesIO(b""), "a.txt")}
+            self.assertEqual(self.client.post("/drawing", data=data, headers={"Idempotency-Key": size}).text, str(size))
 
     def test_other_entries_under_the_same_key_are_refused(self):
         self.post(what="tea")
@@ -390,13 +470,12 @@ class Requests(Case):
         self.assertEqual((first.text, self.post("/stream").text, len(self.orders())), ("onetwo", "onetwo", 1))
 
     def test_a_stream_keeps_its_key_for_longer_than_a_lease(self):
-        with mock.patch("onceflight._once.SILENT", -1), mock.patch("onceflight._once.Streaming.is_due", False):
+        def is_in_progress():
+            return self.post("/stream").headers["Onceflight-Problem"] == "in-progress"
+
+        with mock.patch.object(_leases, "LEASE", 0):
             first = self.post("/stream")
-            self.assertEqual(self.post("/stream").headers["Onceflight-Problem"], "outcome-unknown")
-        with mock.patch("onceflight._once.Streaming.is_due", True):
-            pieces = first.iter_encoded()
-            self.assertEqual([next(pieces), next(pieces)], [b"one", b"two"])
-        self.assertEqual(self.post("/stream").headers["Onceflight-Problem"], "in-progress")
+        until(is_in_progress, "a sign of life")
         first.close()
         self.assertEqual(self.post("/stream").text, "onetwo")
 
@@ -494,13 +573,102 @@ class TablesInPostgres(Case):
                 self.assertEqual([answer.text for answer in self.twice("/pay")], ["paid", "paid"])
                 with self.app.app_context(), self.db.engine.begin() as connection:
                     connection.exec_driver_sql(dropped)
-                _sqlalchemy_work._made.clear()
+                _sqlalchemy_database._spares.clear()
                 self.assertEqual([answer.text for answer in self.twice("/pay")], ["paid", "paid"])
                 self.assertEqual(len(self.charged), 2 * count)
 
 
 class OverPostgresInAutocommit(OverPostgres):
     engine_options = {"isolation_level": "AUTOCOMMIT"}
+
+
+class LateWorkers(Case):
+    """A worker stands still for longer than its lease, in a transaction that began before its claim."""
+
+    def views(self, app):
+        @app.before_request
+        def find_the_user():
+            self.db.session.query(self.Order).all()
+
+        def order(what):
+            meanwhile, self.meanwhile = self.meanwhile, lambda: None
+            meanwhile()
+            self.add(what)
+            return what
+
+        app.post("/note/<what>", endpoint="note")(once(key="7", only_database=True)(order))
+        app.post("/pay/<what>", endpoint="pay")(once(key="7")(order))
+
+    def setUp(self):
+        super().setUp()
+        for target, name, value in (_leases, "LEASE", -1), (_staff, "QUIET", 0), (_work, "_Life", mock.Mock()):
+            patch = mock.patch.object(target, name, value)
+            patch.start()
+            self.addCleanup(patch.stop)
+
+    def late(self, path, meanwhile):
+        if "note" in path and type(self) is LateWorkers:
+            self.skipTest("it has SQLite's lock, so nobody overtakes it")
+        self.meanwhile = lambda: Thread(meanwhile).result()
+        return self.client.post(path).status_code
+
+    def test_a_successor_bars_it(self):
+        self.assertIn(self.late("/note/late", lambda: self.app.test_client().post("/note/next")), (500, 503))
+        self.assertEqual((self.orders(), self.client.post("/note/third").text), (["next"], "next"))
+
+    def test_without_the_bar_it_orders_twice(self):
+        if "SERIALIZABLE" in self.engine_options.values():
+            self.skipTest("the server bars it")
+        with mock.patch.object(_work.Work, "mark"):
+            self.late("/note/late", lambda: self.app.test_client().post("/note/next"))
+        self.assertEqual(self.orders(), ["next", "late"])
+
+    def test_staff_bar_it(self):
+        def free():
+            with self.app.app_context():
+                self.assertTrue(decide(self.db.session, "7", happened=False))
+                self.db.session.commit()
+
+        self.assertEqual((self.late("/pay/late", free), self.orders()), (500, []))
+        self.assertEqual(self.client.post("/pay/next").text, "next")
+
+    def test_it_may_finish_if_nobody_has_decided(self):
+        def click():
+            self.assertEqual(self.app.test_client().post("/pay/next").headers["Onceflight-Problem"], "outcome-unknown")
+
+        self.assertEqual((self.late("/pay/late", click), self.client.post("/pay/next").text), (200, "late"))
+
+    def test_an_answer_that_has_committed_outlasts_its_worker(self):
+        self.meanwhile = lambda: None
+        with mock.patch.object(_work.Work, "_settle"):
+            self.client.post("/note/first")
+        with self.app.app_context():
+            self.assertEqual(unknown_outcomes(self.db.session), [])
+        self.assertEqual((self.client.post("/note/next").text, self.orders()), ("first", ["first"]))
+
+    def test_staff_read_that_a_view_has_committed(self):
+        self.meanwhile = lambda: None
+        with mock.patch.object(_work.Work, "_settle"):
+            self.client.post("/pay/first")
+        with self.app.app_context():
+            (found,) = unknown_outcomes(self.db.session)
+        self.assertEqual((found.request, found.has_committed), ("POST /pay/first, client, pay: 7", True))
+
+
+def at_each_level():
+    for server, name in (postgres, "Postgres"), (mysql, "Mysql"):
+        for level in "READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE":
+            options = {"isolation_level": level}
+            if server is mysql:
+                options["connect_args"] = {"init_command": "SET innodb_snapshot_isolation = ON"}
+            if server is postgres or level != "SERIALIZABLE":  # where a read locks, so that nobody overtakes it
+                case = type(
+                    f"LateIn{name}At{level[:6].strip()}", (LateWorkers,), {"url": server, "engine_options": options}
+                )
+                yield case.__name__, unittest.skipUnless(f"ONCEFLIGHT_TEST_{name.upper()}" in os.environ, "none")(case)
+
+
+globals().update(at_each_level())
 
 
 class OverMysql(Requests):
@@ -546,7 +714,7 @@ class Deadlocks(InMysql):
 
     def views(self, app):
         @app.post("/<when>")
-        @once
+        @once(atomic=True)
         def order(when):
             if when == "savepoint":
                 with self.db.session.begin_nested():
@@ -609,61 +777,28 @@ class Deadlocks(InMysql):
         self.check("before", (200, 200), ["one!", "two!", "tea"])
 
 
-class Rights(InMysql):
-    def test_who_may_make_no_tables_leaves_the_old_procedure(self):
-        with self.app.app_context():
-            root = self.db.engine
-        _sqlalchemy_work.make_tables(root)
-        user = f"u{uuid.uuid4().hex[:12]}"
-
-        def sql(statement):
-            with root.begin() as connection:
-                connection.exec_driver_sql(statement)
-
-        sql(f"CREATE USER {user}")
-        self.addCleanup(sql, f"DROP USER {user}")
-        sql(f"GRANT SELECT, INSERT, UPDATE, DELETE, EXECUTE, ALTER ROUTINE ON {root.url.database}.* TO {user}")
-        engine = create_engine(root.url.set(username=user))
-        self.addCleanup(engine.dispose)
-        with mock.patch("onceflight._records_in_sql._mysql_revision", return_value=10**6):  # of a newer program
-            with self.assertRaisesRegex(OperationalError, "CREATE command denied"):
-                _sqlalchemy_work.make_tables(engine)
-        _sqlalchemy_work.make_tables(engine)
-
-
 class Snapshots(InMysql):
     """As MariaDB has them since 11.6.2: a transaction can't change what others have changed since its first read."""
 
     engine_options = {"connect_args": {"init_command": "SET innodb_snapshot_isolation = ON"}}
 
+    def views(self, app):
+        app.post("/<order>")(once(key="{order}")(lambda order: self.add(order) or "paid"))
+
     def test_a_second_click_waits_for_the_first(self):
         with self.app.app_context():
-            engine = self.db.engine
-        _sqlalchemy_work.make_tables(engine)
-        records, name = Records("mysql"), Name(b"orders", b"7")
-
-        def claim():
-            with short_transaction(engine) as execute:
-                return run(records.claim(name), execute)
-
-        def waits():
-            with engine.connect() as other:
-                return other.exec_driver_sql(
-                    "SELECT count(*) FROM information_schema.processlist"
-                    " WHERE db = database() AND command <> 'Sleep' AND time > 0"
-                ).scalar()
-
-        with short_transaction(engine) as execute:
-            self.assertIsInstance(run(records.claim(name), execute), Lead)
-            second = Thread(claim)
-            until(waits, "that it waits")
-        self.assertEqual(second.result(), IN_PROGRESS)
+            create_tables(self.db.session)
+        with mock.patch.object(_sqlalchemy_database._Spare, "turn", nullcontext):  # as in two processes
+            for order in range(10):
+                clicks = [Thread(self.app.test_client().post, f"/{order}") for _ in range(2)]
+                self.assertLessEqual({click.result().status_code for click in clicks}, {200, 409})
+        self.assertEqual(len(self.orders()), 10)
 
 
 class Transactions(Case):
     def views(self, app):
         @app.post("/<how>")
-        @once(atomic=False)
+        @once
         def apart(how):
             self.add(how)
             if how == "seen":
@@ -671,7 +806,7 @@ class Transactions(Case):
             return "ordered"
 
         @app.post("/atomic/<how>")
-        @once
+        @once(atomic=True)
         def together(how):
             if how == "slow":
                 self.db.session.query(self.Order).all()
@@ -712,7 +847,7 @@ class Transactions(Case):
         self.assertEqual(self.post("/atomic/slow").text, "ordered")
         self.assertEqual(self.orders(), ["another", "slow"])
 
-    def test_commits_become_final_with_the_answer_unless_told_otherwise(self):
+    def test_commits_are_final_at_once_unless_told_otherwise(self):
         self.assertEqual([answer.text for answer in self.twice("/seen")], ["1", "1"])
         self.assertEqual([answer.text for answer in self.twice("/atomic/seen")], ["1", "1"])
         self.assertEqual(self.orders(), ["seen", "seen"])
@@ -735,15 +870,21 @@ class Transactions(Case):
         self.assertIn("You may have been charged", first.text)
 
     def test_a_view_that_never_began_can_run_later(self):
-        with mock.patch("onceflight._late_begin.connect", side_effect=ConnectionError("there is none left")):
+        with mock.patch.object(_sqlalchemy_session.ViewSession, "start", side_effect=ConnectionError("none is left")):
             self.assertEqual(self.post("/atomic/tea").status_code, 503)
         self.assertEqual(self.post("/atomic/tea").text, "ordered")
 
-    def test_a_short_transaction_is_one(self):
-        with self.app.app_context(), suppress(KeyError), short_transaction(self.db.engine) as execute:
-            execute("INSERT INTO 'order' (what) VALUES ('tea')", {})
-            raise KeyError
-        self.assertEqual(self.orders(), [])
+    def test_a_key_is_settled_when_the_database_is_back(self):
+        settle, failures = _work.Work._settle, []
+
+        def away(steps):
+            failures.append(steps)
+            raise _work.Away
+
+        with mock.patch.object(_work.Work, "_settle", lambda work, verdict: settle(work, verdict, away)):
+            self.assertEqual((self.post("/tea").text, len(failures)), ("ordered", 1))
+        until(lambda: self.post("/tea").text == "ordered", "its answer")
+        self.assertEqual(self.orders(), ["tea"])
 
 
 class TransactionsInAutocommit(Transactions):
@@ -752,6 +893,8 @@ class TransactionsInAutocommit(Transactions):
 
 class TransactionsThatTheAppBegins(Transactions):
     """As SQLAlchemy's documentation has it for savepoints in SQLite."""
+
+    test_a_slow_bank_keeps_nobody_from_writing = None  # it does, as without @once: a transaction begins with a read
 
     def setUp(self):
         super().setUp()
@@ -835,8 +978,9 @@ class Forms(Case):
 
     def test_after_a_declined_card_that_is_noted_another_one_is_taken(self):
         self.client.post("/flash/7", data={"card": "visa"})
-        with mock.patch("onceflight._records_in_sql._wall", lambda: int(time.time() + 11) * 1000):
-            self.client.post("/flash/7", data={"card": "other"})
+        with self.app.app_context(), self.db.engine.begin() as connection:
+            connection.exec_driver_sql("UPDATE onceflight_records SET expires = expires - 11000")
+        self.client.post("/flash/7", data={"card": "other"})
         self.assertEqual(self.orders(), ["visa", "other"])
 
     def test_other_views_have_other_keys(self):

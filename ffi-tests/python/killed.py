@@ -31,10 +31,7 @@ def fastapi_orders():
 
 
 def example(folder, module):
-    """An app of examples/, for a server. Its customers soon hear of a dead worker, as they do on Postgres."""
-    from onceflight import _sqlalchemy_work
-
-    _sqlalchemy_work.LONG = _sqlalchemy_work.BRIEF
+    """An app of examples/, for a server."""
     sys.path.insert(0, str(ROOT / "examples" / folder))
     return importlib.import_module(module).app
 

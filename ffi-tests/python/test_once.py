@@ -1,99 +1,99 @@
-"""Records in an application's own database, without any framework: onceflight/_once.py and _records_in_sql.py."""
+"""Records in an application's own database, without any framework: onceflight/_work.py and _records_in_sql.py."""
 
 import contextlib
 import json
+import logging
 import sqlite3
+import threading
 import unittest
 from unittest import mock
 
-from onceflight import NothingHappened, sql
+from onceflight import NothingHappened, _leases, _staff, _work, sql
+from onceflight._bodies import of_bytes
 from onceflight._http_rules import Answer
 from onceflight._once import Lost, Once, caller_of
-from onceflight._records_in_sql import Lead, run
+from onceflight._records_in_sql import run
+from onceflight._terms import Route
+from onceflight._work import Work
 
-from stores import Sqlite
+from stores import PATIENCE, Sqlite
 from support import onceflight
 
 FORM = "application/x-www-form-urlencoded"
+ORDER = Route("pay", "order 7")
 
 
 class Steps(Sqlite, unittest.TestCase):
+    """It is the `Database` of its works."""
+
+    log = logging.getLogger("onceflight.test")
+    log.propagate = False
+
     def setUp(self):
         super().setUp()
-        self.once = Once("sqlite")
-        self.connection = self.connect()
-        with self.transaction():
-            run(self.once.records.tables(), self.execute)
+        self.once, self.file = Once("sqlite", wait=0), self.path
+        self.connection = sqlite3.connect(self.path, isolation_level=None, timeout=0)
+        self.addCleanup(self.connection.close)
+        self.apart(self.once.records.tables)
 
-    def connect(self):
-        connection = sqlite3.connect(self.path, isolation_level=None, timeout=0)
-        self.addCleanup(connection.close)
-        return connection
-
-    @contextlib.contextmanager
-    def transaction(self):
+    def apart(self, steps, **_):
         self.connection.execute("BEGIN")
         with self.connection:
-            yield
+            return run(steps(), self.execute)
 
     def execute(self, sql, values):
         cursor = self.connection.execute(sql, values)
         return cursor.rowcount if cursor.description is None else cursor.fetchall()
 
-    def ask(self, *, user=5, body=b"a=1", **options):
+    def begin(self, *, user=5, body=b"a=1", **options):
         options = options or {"key": "k1"}
-        return self.once.ask("POST", "/pay", caller=caller_of(user=user), body=body, content_type=FORM, **options)
+        asked = self.once.ask("POST", "/pay", caller=caller_of(user=user), body=of_bytes(body, FORM), **options)
+        work = Work(self.once, asked, self)
+        for _ in work.pauses():
+            work.claim()
+        if work.refusal is None:
+            work.enter()
+            self.addCleanup(work._life.end)
+        return work
 
-    def begin(self, asked):
-        for turn in self.once.turns(asked, wait=0):
-            with self.transaction():
-                turn.take(self.execute)
-        return turn.result
+    def problem(self, **options):
+        return dict(self.begin(**options).refusal.headers).get("Onceflight-Problem")
 
-    def settle(self, asked, lead, verdict):
-        with self.transaction():
-            return run(self.once.settle(asked, lead, verdict), self.execute)
+    @contextlib.contextmanager
+    def without_lease(self):
+        with mock.patch.object(_leases, "LEASE", -1), mock.patch.object(_work, "chores"):
+            yield
 
-    def answer(self, asked, status=200, headers=(), body=b"paid"):
-        return self.once.judge(asked, Answer(status, list(headers), body or b""), is_whole=body is not None)
-
-    def status(self, asked):
-        found = self.begin(asked)
-        self.assertIsInstance(found, Answer)
-        return found.code
+    def listed(self):
+        return self.apart(lambda: _staff.unknown_outcomes(self.once.records, self.file))
 
     def test_one_leads_and_all_others_get_its_answer(self):
-        asked = self.ask()
-        lead = self.begin(asked)
-        self.assertIsInstance(lead, Lead)
-        self.assertEqual(self.status(asked), 409)
-        self.assertTrue(self.settle(asked, lead, self.answer(asked)))
-        self.assertFalse(self.settle(asked, lead, self.answer(asked)), "it is over")
-        self.assertEqual(self.begin(asked).body, b"paid")
-        self.assertEqual(self.status(self.ask(body=b"a=2")), 422)
-        self.assertIsInstance(self.begin(self.ask(user=6)), Lead)
+        work = self.begin()
+        self.assertEqual(self.problem(), "in-progress")
+        work.settle(Answer(200, [], b"paid"))
+        self.assertEqual(self.begin().refusal.body, b"paid")
+        self.assertEqual(self.begin(body=b"a=2", key="k1").refusal.code, 422)
+        self.assertIsNone(self.begin(user=6, key="k1").refusal)
 
     def test_a_routes_key_is_everybodys_and_its_answer_one_callers(self):
-        asked = self.ask(route="order 7")
-        self.settle(asked, self.begin(asked), self.answer(asked, 302, [("Location", "/7/")]))
-        replayed = self.begin(self.ask(route="order 7", body=b"another card"))
+        self.begin(route=ORDER).settle(Answer(302, [("Location", "/7/")], b""))
+        replayed = self.begin(route=ORDER, body=b"another card").refusal
         self.assertEqual(replayed.headers, [("Location", "/7/"), ("Idempotent-Replayed", "true")])
-        other = self.begin(self.ask(route="order 7", user=6))
+        other = self.begin(route=ORDER, user=6).refusal
         self.assertEqual((other.code, "Location" in dict(other.headers)), (409, False))
 
     def test_the_log_says_once_that_no_user_was_found(self):
         with self.assertLogs("onceflight") as logged:
             for user in 5, None, None:
-                self.ask(user=user, key="k")
+                self.begin(user=user, key="k")
         self.assertEqual([record.args for record in logged.records], [("POST", "/pay")])
 
     def test_nobody_is_told_to_send_a_routes_key_anew(self):
-        asked = self.ask(route="order 7")
-        self.settle(asked, self.begin(asked), self.once.judge(asked, error=ValueError()))
-        told = json.loads(self.begin(asked).body)
+        self.begin(route=ORDER).fail(ValueError())
+        told = json.loads(self.begin(route=ORDER).refusal.body)
         self.assertIn("those who run the server can let you send it again", told["detail"])
         self.assertNotIn("key", told["detail"])
-        page = self.begin(self.ask(route="order 7", field={"accept": "text/html"}.get))
+        page = self.begin(route=ORDER, field={"accept": "text/html"}.get).refusal
         self.assertIn(b"You may have been charged", page.body)
 
     def test_what_an_exception_leaves(self):
@@ -101,65 +101,73 @@ class Steps(Sqlite, unittest.TestCase):
             ("k1", ValueError(), False, False),
             ("k2", ValueError(), True, True),
             ("k3", NothingHappened(), False, True),
-            ("k4", Lost(), False, True),
         ):
             with self.subTest(key, error=error):
-                asked = self.ask(key=key, only_database=only_database)
-                self.settle(asked, self.begin(asked), self.once.judge(asked, error=error))
-                self.assertEqual(isinstance(self.begin(asked), Lead), is_free)
+                self.begin(key=key, only_database=only_database).fail(error)
+                self.assertEqual(self.begin(key=key, only_database=only_database).refusal is None, is_free)
 
-    def test_work_that_outlives_its_lease_is_in_progress(self):
-        """It has the lock of the file."""
-        asked = self.ask(lease=0, key="k1")
-        lead, other = self.begin(asked), self.connect()
-        other.execute("BEGIN")
-        self.assertTrue(run(self.once.records.start(lead), lambda sql, values: other.execute(sql, values).fetchall()))
-        for turn in self.once.turns(asked, wait=0):
-            try:
-                with self.transaction():
-                    turn.take(self.execute)
-            except sqlite3.OperationalError:
-                turn.put_off()
-        self.assertIn(b"in-progress", turn.result.body)
-        other.execute("ROLLBACK")
-        self.assertIn(b"outcome-unknown", self.begin(asked).body)
+    def test_work_that_outlives_its_lease_is_in_progress_while_it_has_its_lock(self):
+        with self.without_lease():
+            work = self.begin()
+        self.assertEqual(self.problem(), "in-progress")
+        work._life._lock._file.close()  # as the end of its process does
+        self.assertEqual(self.problem(), "outcome-unknown")
 
-    def test_work_that_was_taken_over_cant_commit_its_answer(self):
-        asked = self.ask(lease=0, key="k1", only_database=True)
-        late, other = self.begin(asked), self.begin(asked)
-        self.assertFalse(self.settle(asked, late, self.answer(asked, body=b"late")))
-        self.assertTrue(self.settle(asked, other, self.answer(asked)))
-        self.assertFalse(self.settle(asked, late, self.answer(asked, body=b"late")))
-        self.assertEqual(self.begin(asked).body, b"paid")
+    def test_work_that_was_taken_over_cant_commit(self):
+        with self.without_lease():
+            late = self.begin(key="k1", only_database=True)
+        late._life.end()
+        self.begin(key="k1", only_database=True).settle(Answer(200, [], b"paid"))
+        self.assertRaises(Lost, late.mark, self.execute)
+        late.settle(Answer(200, [], b"late"))
+        self.assertEqual(self.begin().refusal.body, b"paid")
+
+    def test_a_mark_tells_what_a_dead_leader_has_said(self):
+        def after(key, status):
+            with self.without_lease():
+                work = self.begin(key=key, only_database=True)
+            if status is not None:
+                work.note(Answer(status, [], b"paid"))
+            work.mark(self.execute)
+            work._life.end()
+            return self.begin(key=key, only_database=True).refusal
+
+        self.assertEqual((after("k1", 200).body, after("k2", 402), after("k3", None).code), (b"paid", None, 409))
 
     def test_staff_see_what_nobody_knows_and_decide(self):
-        def listed():
-            records = self.once.records
-            return self.execute(f"SELECT epoch, key FROM onceflight_records WHERE {records.lost}", {})
+        self.begin()
+        self.assertEqual(self.listed(), [], "it may still be going on")
+        self.begin(key="k2").fail(ValueError())
+        (found,) = self.listed()
+        self.assertEqual((found.request, found.key, found.has_committed), ("POST /pay, user 5", "k2", False))
+        self.assertTrue(self.apart(lambda: _staff.decide(self.once.records, self.file, found, False)))
+        self.assertEqual(self.listed(), [])
+        self.assertIsNone(self.begin(key="k2").refusal)
 
-        self.begin(self.ask())
-        self.assertEqual(listed(), [], "it may still be going on")
-        asked = self.ask(key="k2")
-        self.settle(asked, self.begin(asked), self.once.judge(asked, error=ValueError()))
-        ((epoch, key),) = listed()
-        self.assertTrue(key.endswith(b"\nPOST /pay, user 5"), key)
-        with self.transaction():
-            self.assertTrue(run(self.once.records.decide(epoch, self.once.judge(asked, error=Lost())), self.execute))
-        self.assertEqual(listed(), [])
-        self.assertIsInstance(self.begin(asked), Lead)
+    def test_a_key_of_two_views_isnt_decided(self):
+        for view in "pay", "refund":
+            self.begin(route=Route(view, "order 7", "shop")).fail(ValueError())
+        with self.assertRaisesRegex(onceflight.InvalidArgument, "shop.refund: order 7; .*shop.pay: order 7"):
+            self.apart(lambda: _staff.decide(self.once.records, self.file, "order 7", True))
+        self.assertTrue(self.apart(lambda: _staff.decide(self.once.records, self.file, "pay: order 7", True)))
+
+    def test_the_log_tells_of_work_that_doesnt_end(self):
+        told = threading.Event()
+        with mock.patch.object(_work, "LONG", -1), mock.patch.object(_leases, "LEASE", 0.03):
+            with mock.patch.object(self.log, "warning", lambda *_: told.set()):
+                self.work = self.begin()
+                self.assertTrue(told.wait(PATIENCE))
 
     def test_what_has_expired_is_dropped_by_the_way(self):
         """By chance, since some servers draw only odd epochs, or none that end in 0."""
         self.once.keep_for = -60
         for key in ("k1", "k2"):
-            asked = self.ask(key=key)
-            with mock.patch("os.urandom", return_value=bytes(16)):
-                lead = self.begin(asked)
-            self.settle(asked, lead, self.answer(asked))
+            with mock.patch("os.urandom", return_value=bytes(15) + b"1"):
+                self.begin(key=key).settle(Answer(200, [], b"paid"))
         self.assertEqual(self.execute("SELECT count(*) FROM onceflight_records", {}), [(1,)])
 
     def test_an_answer_that_mysql_refuses_costs_no_order(self):
-        asked, body = self.ask(), bytes(10 << 20)
+        asked, body = self.begin().asked, bytes(10 << 20)
         kept = [len(once.judge(asked, Answer(200, [], body)).data) > len(body) for once in (self.once, Once("mysql"))]
         self.assertEqual(kept, [True, False])
 
@@ -175,11 +183,10 @@ class Steps(Sqlite, unittest.TestCase):
         self.assertIsNot(*errors)
 
     def test_a_table_of_the_library_reads_them(self):
-        asked = self.ask()
-        self.settle(asked, self.begin(asked), self.answer(asked))
+        self.begin().settle(Answer(200, [], b"paid"))
         with self.table() as table:
             self.assertEqual(table.run("k", lambda: 1), 1)
-        self.assertEqual(self.begin(asked).body, b"paid")
+        self.assertEqual(self.begin().refusal.body, b"paid")
 
     def test_texts_need_no_server(self):
         for statement in ("claim", "complete", "release", "abandon", "purge", "schema"):

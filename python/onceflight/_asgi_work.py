@@ -11,40 +11,29 @@ import inspect
 import sys
 import warnings
 from functools import lru_cache, partial, wraps
-from typing import TYPE_CHECKING, Any, Callable, Dict, Iterable, List, Mapping, NamedTuple, Optional, TypeVar, Union
+from typing import TYPE_CHECKING, Any, Callable, Dict, Iterable, List, Mapping, Optional, Tuple, Union
 
 from sqlalchemy import Connection, Engine, create_engine
 from sqlalchemy.orm import Session, scoped_session
 from starlette.concurrency import run_in_threadpool
-from starlette.datastructures import FormData, UploadFile
 from starlette.requests import Request
 from starlette.responses import Response
 
-from . import _cors
-from ._asgi_response import App, Client, Collector, Message, Receive, Scope, Send, changed, header_of, tell
-from ._forms import FIELD, FORM, HAS_KEY, for_one_visitor, has_errors, is_form, payload
-from ._http_rules import (
-    ATTEMPT,
-    NO_RESPONSE,
-    NOT_EXECUTED,
-    OFF,
-    REQUIRED,
-    VIEW,
-    Answer,
-    Refused,
-    key_of,
-    requirement_of,
-)
+from ._asgi_body import body_of
+from ._asgi_exchange import Exchange
+from ._asgi_response import App, Receive, Scope, Send, changed, header_of
+from ._bodies import Body
+from ._forms import FIELD, HAS_KEY, for_one_visitor
+from ._http_rules import ATTEMPT, NOT_EXECUTED, OFF, REQUIRED, VIEW, Answer, Refused, key_of, requirement_of
 from ._once import GUEST, Asked, Caller, Once, caller_of
 from ._pages import Document, Page
-from ._sqlalchemy_work import Work, lease_of
-from ._terms import DECLARED, TERMS, Terms, check_order
+from ._sqlalchemy_database import SqlalchemyDatabase
+from ._sqlalchemy_session import SessionWork
+from ._terms import DECLARED, TERMS, Route, Terms, check_order
 from .errors import NothingHappened
 
 if TYPE_CHECKING:
-    from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession
-
-T = TypeVar("T")
+    from sqlalchemy.ext.asyncio import AsyncEngine
 
 EXCHANGE = "onceflight.exchange"  # in the scope
 REQUEST, KEY = "onceflight_request", "onceflight_key"
@@ -64,7 +53,7 @@ class IdempotencyMiddleware:
     | ``keep_for``: seconds for which an answer is kept | see docs/http.md |
     | ``page``: what people read who are refused something: a template, or a function of a ``Problem`` | a plain one |
     | ``document``: a function that turns the problem document, a dict, into the JSON that programs get | the document |
-    | ``secret``, ``aliases``, ``login_pages``, ``ignore_fields``: see docs/http.md | |
+    | ``secret``, ``aliases``, ``login_pages``, ``ignore_fields``, ``unique_keys``: see docs/http.md | |
     """
 
     def __init__(
@@ -80,6 +69,7 @@ class IdempotencyMiddleware:
         aliases: Iterable[str] = (),
         login_pages: Optional[Iterable[str]] = None,
         ignore_fields: Iterable[str] = (),
+        unique_keys: bool = False,
     ) -> None:
         self.app = app
         self.db = create_engine(db) if isinstance(db, str) else db
@@ -92,6 +82,7 @@ class IdempotencyMiddleware:
             "aliases": aliases,
             "login_pages": login_pages,
             "ignore_fields": ignore_fields,
+            "unique_keys": unique_keys,
         }
         self.rules: Callable[[str], Once] = lru_cache(maxsize=None)(lambda dialect: Once(dialect, **options))
         self._is_checked = False
@@ -113,8 +104,8 @@ class IdempotencyMiddleware:
             for route in getattr(scope.get("app"), "routes", ()):
                 check_order(getattr(route, "endpoint", None))
             self._is_checked = True
-        exchange = Exchange(self, scope, receive, send)
-        scope[EXCHANGE] = exchange
+        exchange = Exchange(scope, receive, send)
+        scope[EXCHANGE] = self, exchange
         try:
             await self.app(scope, exchange.receive, exchange.send)
         except BaseException as error:
@@ -133,171 +124,24 @@ class IdempotencyMiddleware:
             warnings.warn(text, RuntimeWarning, stacklevel=2)
 
 
-class AtWork(NamedTuple):
-    work: Work
-    database: Database
-    client: Client
-    collector: Collector
-
-
-class Exchange:
-    """A request, and what becomes of it."""
-
-    def __init__(self, middleware: IdempotencyMiddleware, scope: Scope, receive: Receive, send: Send) -> None:
-        self._middleware, self._scope, self._receive, self._send = middleware, scope, receive, send
-        self._at_work: Optional[AtWork] = None
-        self._has_returned = False  # the endpoint
-        self._late: Optional[Answer] = None  # which waits for the commit of a dependency
-
-    # For @once
-
-    async def begin(
-        self, view: Callable[..., Any], terms: Terms, request: Request, names: Mapping[str, Any], caller: Caller
-    ) -> Optional[Answer]:
-        """An answer: the endpoint mustn't run."""
-        name = f"{view.__module__}.{view.__qualname__}"
-        self._middleware.warn_of_twins(view, name, terms)
-        database = Database.of(request, names, self._middleware.db)
-        once = self._middleware.rules(database.bind.dialect.name)
-        lease = lease_of(database.bind, database.session, terms)
-        try:
-            asked = await _ask(once, terms, terms.route(name, names), request, caller, lease)
-        except Refused as refused:
-            return refused.answer
-        work = Work(once, asked, database.bind, database.session if terms.atomic else None)
-        for turn in once.turns(asked):
-            await database.run(work.take, turn)
-            await asyncio.sleep(turn.pause)
-        begun = turn.result
-        if not isinstance(begun, Answer):
-            assert begun is not None, "the last turn has a result"
-            begun = await database.run(work.start, begun)
-        if begun is None:
-            client = Client(self._receive, self._send, work.finish_within)
-            self._at_work = AtWork(work, database, client, Collector(request.method, work, database.run, client))
-            # The answer is to come as bytes, and not as the path of a file.
-            extensions = self._scope.get("extensions") or {}
-            kept = {name: value for name, value in extensions.items() if not name.startswith("http.response.")}
-            self._scope["extensions"] = kept
-        return begun
-
-    @property
-    def is_at_work(self) -> bool:
-        return self._at_work is not None
-
-    def note(self, error: BaseException) -> None:
-        """What the endpoint has raised."""
-        if self._at_work is not None:
-            self._at_work.work.error = error
-
-    def look(self, returned: T) -> T:
-        """Notes whether the endpoint's template shows a form with its errors."""
-        self._has_returned = True
-        context = getattr(returned, "context", None)
-        if self._at_work is not None and isinstance(context, Mapping):
-            self._at_work.work.came_back = has_errors(context.values())
-        return returned
-
-    def refuse(self, reason: int) -> Answer:
-        assert self._at_work is not None, "it is at work"
-        return self._at_work.work.refuse(reason)
-
-    # For the middleware
-
-    async def receive(self) -> Message:
-        """A stream doesn't hear that its client has left, so it is finished."""
-        message = await self._receive()
-        if message["type"] != "http.disconnect" or self._at_work is None or not self._has_returned:
-            return message
-        self._at_work.client.leave(is_closed=False)
-        return await self._at_work.client.disconnect()
-
-    async def send(self, message: Message) -> None:
-        it = self._at_work
-        if it is None:
-            return await self._send(message)
-        if await it.collector.send(message):
-            answer = it.collector.whole()
-            if answer is not None and it.work.awaits_commit:
-                it.work.note(answer)
-                self._late = answer
-            else:
-                await self._tell(it, answer)
-
-    async def end(self) -> None:
-        """The application has returned."""
-        if self._at_work is not None and self._late is not None:
-            await self._tell(self._at_work, self._late)
-        elif self._at_work is not None:
-            await self.fail(RuntimeError("the application returned before its response was whole"))
-
-    async def fail(self, error: BaseException) -> bool:
-        """Returns whether the error is only the end of a stream that we have given up."""
-        it, self._at_work = self._at_work, None
-        if it is None:
-            return False
-        it.client.end()
-        if it.client.is_overdue and isinstance(error, Exception):
-            await it.collector.break_off()
-            return True
-        await asyncio.shield(it.database.run(it.work.fail, error))
-        if isinstance(error, Exception) and not it.collector.has_sent:
-            await self._tell_lost(it, self._late)
-        return False
-
-    async def _tell(self, it: AtWork, answer: Optional[Answer]) -> None:
-        self._at_work = None
-        try:
-            first = await it.collector.end(answer)
-        except Exception:
-            if not it.collector.has_sent:
-                await self._tell_lost(it, answer)
-            raise
-        else:
-            if first is not None:
-                await tell(first, self._scope["method"], self._send)
-        finally:
-            it.client.end()
-
-    async def _tell_lost(self, it: AtWork, answer: Optional[Answer]) -> None:
-        lost = _cors.granted(it.work.refuse(NO_RESPONSE), [] if answer is None else answer.headers)
-        await tell(lost, self._scope["method"], self._send)
-
-
-class Database:
-    """Where an endpoint works, and how its queries are run: on the loop, or on a thread."""
-
-    def __init__(
-        self, bind: Union[Engine, Connection], session: Optional[Session], runner: Optional[AsyncSession]
-    ) -> None:
-        self.bind, self.session, self._runner = bind, session, runner
-
-    @classmethod
-    def of(cls, request: Request, names: Mapping[str, Any], db: Any) -> Database:
-        given = [*names.values(), *getattr(request.state, "_state", {}).values()]
-        given += [part for value in given for part in getattr(value, "__dict__", {}).values()]  # of a repository
-        for value in given:
-            if isinstance(value, scoped_session):
-                value = value()
-            if _is(value, "AsyncSession"):
-                return cls(value.get_bind(), value.sync_session, value)
-            if isinstance(value, Session):
-                return cls(value.get_bind(), value, None)
-        if _is(db, "AsyncEngine"):
-            from sqlalchemy.ext.asyncio import AsyncSession
-
-            return cls(db.sync_engine, None, AsyncSession(db))
-        if db is None:
-            raise RuntimeError(
-                "onceflight keeps its records in your database. Give the endpoint its session as an argument, or pass"
-                " an engine: app.add_middleware(IdempotencyMiddleware, db=engine)"
-            )
-        return cls(db, None, None)
-
-    async def run(self, call: Callable[..., T], *arguments: Any) -> T:
-        if self._runner is None:
-            return await run_in_threadpool(call, *arguments)
-        return await self._runner.run_sync(lambda session: call(*arguments))
+def _database_of(
+    request: Request, names: Mapping[str, Any], db: Any
+) -> Tuple[Union[Engine, Connection], Optional[Session]]:
+    given = [*names.values(), *getattr(request.state, "_state", {}).values()]
+    given += [part for value in given for part in getattr(value, "__dict__", {}).values()]  # of a repository
+    for value in given:
+        if isinstance(value, scoped_session):
+            value = value()
+        if _is(value, "AsyncSession"):
+            value = value.sync_session
+        if isinstance(value, Session):
+            return value.get_bind(), value
+    if db is None:
+        raise RuntimeError(
+            "onceflight keeps its records in your database. Give the endpoint its session as an argument, or pass"
+            " an engine: app.add_middleware(IdempotencyMiddleware, db=engine)"
+        )
+    return db.sync_engine if _is(db, "AsyncEngine") else db, None
 
 
 def _is(value: Any, name: str) -> bool:
@@ -352,25 +196,28 @@ async def _run(
     user: Any,
     call: Callable[[], Any],
 ) -> Any:
-    exchange: Optional[Exchange] = request.scope.get(EXCHANGE)
-    if not inspect.iscoroutinefunction(view):
-        call = partial(run_in_threadpool, call)
+    middleware, exchange = request.scope.get(EXCHANGE, (None, None))
+    is_async = inspect.iscoroutinefunction(view)
     if requirement_of(request.method) == OFF or exchange is not None and exchange.is_at_work:
-        return await call()
+        return await (call() if is_async else run_in_threadpool(call))
     if exchange is None:
         raise RuntimeError("@once needs the middleware: app.add_middleware(IdempotencyMiddleware)")
-    answer = await exchange.begin(view, terms, request, names, _caller(request, user))
-    if answer is not None:
-        return _response(answer)
+    middleware.warn_of_twins(view, f"{view.__module__}.{view.__qualname__}", terms)
+    bind, session = _database_of(request, names, middleware.db)
+    once = middleware.rules(bind.dialect.name)
     try:
-        return exchange.look(await call())
+        asked = await _ask(once, terms, terms.route(view.__qualname__, names, view.__module__), request, user)
+    except Refused as refused:
+        return _response(refused.answer)
+    work = SessionWork(once, asked, SqlalchemyDatabase(bind, asyncio.get_running_loop()), session, terms)
+    if not await exchange.begin(work):
+        assert work.refusal is not None, "it doesn't lead"
+        return _response(work.refusal)
+    try:
+        return await exchange.call(call, is_async=is_async)
     except NothingHappened as error:
-        exchange.note(error)
         # Anything else would get the status of a success.
-        return error.response if isinstance(error.response, Response) else _response(exchange.refuse(NOT_EXECUTED))
-    except BaseException as error:
-        exchange.note(error)
-        raise
+        return error.response if isinstance(error.response, Response) else _response(work.refuse(NOT_EXECUTED))
 
 
 def with_parameter(signature: inspect.Signature, parameter: inspect.Parameter) -> inspect.Signature:
@@ -402,45 +249,26 @@ def _identity(user: Any) -> str:
     raise TypeError(f"@once can't tell {type(user).__qualname__} from others: it has none of {', '.join(IDENTITIES)}")
 
 
-async def _ask(once: Once, terms: Terms, route: Optional[str], request: Request, caller: Caller, lease: float) -> Asked:
+async def _ask(once: Once, terms: Terms, route: Optional[Route], request: Request, user: Any) -> Asked:
     """Which record a request is about. Raises Refused."""
-    key, body, header = None, b"", partial(header_of, request.scope)
-    content_type: Optional[str] = None
+    key, body, header = None, Body(), partial(header_of, request.scope)
     if route is None:
-        key = key_of(header)
-        content_type = request.headers.get("content-type", "")
-        if is_form(content_type):
-            if content_type.lower().startswith(FORM) and getattr(request, "_form", None) is None:
-                await request.body()  # so that an endpoint can read it as it came, too
-            form = await request.form()
-            field = form.get(FIELD)
-            key = field if not key and isinstance(field, str) else key
-            content_type, body = FORM, await run_in_threadpool(_payload, form)
-        else:
-            body = await request.body()
-        once.rules.check(REQUIRED, request.method, key, str(len(body)), header)
+        body = await body_of(request)
+        key = key_of(header) or body.fields.get(FIELD, key_of(header))
+        once.rules.check(REQUIRED, request.method, key, str(len(body.payload)), header)
     return once.ask(
         request.method,
         request.scope["path"],
-        caller=caller,
+        caller=_caller(request, user),
         field=header,
         key=key,
         route=route,
         body=body,
-        content_type=content_type,
         query=request.scope["query_string"].decode("latin-1"),
         scheme=request.url.scheme,
         host=request.headers.get("host", ""),
         only_database=terms.only_database,
-        lease=lease,
     )
-
-
-def _payload(form: FormData) -> bytes:
-    items = form.multi_items()
-    fields = [(name, value) for name, value in items if isinstance(value, str)]
-    files = [(name, value.filename or "", value.file) for name, value in items if isinstance(value, UploadFile)]
-    return payload(fields, files)
 
 
 def _response(answer: Answer) -> Response:

@@ -80,6 +80,11 @@ def guest_of(key: Optional[str], guest: str) -> str:
     return found[1] if found and guest in (found[1], "") else ""
 
 
+def is_of_guest(key: str) -> bool:
+    """Whether ``hidden_field`` has drawn it for a guest."""
+    return _OF_GUEST.fullmatch(key) is not None
+
+
 _OF_GUEST = re.compile(r"[0-9a-f-]{36}-guest-([0-9a-f-]{32,36})")
 
 

@@ -5,25 +5,27 @@ text serves every driver, with threads and with tasks: see ``run``.
 
 | step | in which transaction | |
 |-|-|-|
-| ``look`` | none | says what can be said without a lock |
-| ``claim`` | a short one, committed before the work begins | at most one caller gets a Lead |
-| ``start`` | the work's, first | locks the record, or in SQLite the file |
-| ``settle`` | the work's, last | the result commits with the work's rows, or neither does |
-| ``settle`` | a short one, after a rollback | frees the key or holds it |
-| ``go_on`` | the work's, last; then short ones | the rows commit, and a stream's answer comes later |
+| ``claim`` | a short one, before the work begins | at most one caller gets a Lead |
+| ``renew`` | short ones, while the work goes on | the leader lives |
+| ``mark`` | each one of the work that commits | "this lead has committed", with its answer if that is known |
+| ``settle`` | a short one, after the work | keeps the answer, frees the key or holds it |
+| ``recover``, ``decide`` | a short one | ends a lead that has fallen silent |
 
-Only a stream renews its lease. While the work goes on, its transaction has the lock, and the database gives that up
-when the process dies. A claimant that finds an old claim without a lock knows that its work has ended without a result.
-The lease only covers the moment between ``claim`` and ``start``, or all of the work if that has no transaction.
+The work's transaction never touches the record, which renewals change. It inserts the lead's *mark*, a row with a
+unique id. A successor, or staff, insert the same row first. So one of the two fails, at every isolation level and on
+every node of a cluster.
+
+A *signpost* is a row that leads from a second name to a record. By it, a key is found that comes back under another
+name: from another caller, or at a view that has moved.
 """
 
 from __future__ import annotations
 
-import os
 import time
+from datetime import datetime, timezone
 from functools import cache
 from pathlib import Path
-from typing import Any, Callable, Dict, Generator, List, NamedTuple, Optional, Tuple, TypeVar, Union
+from typing import Any, Callable, Dict, Generator, List, NamedTuple, Optional, Sequence, Tuple, TypeVar, Union
 
 from ._http_rules import KEEP, NOTHING_HAPPENED, Verdict
 from .errors import InvalidArgument, Mismatch, StoreFailed, Timeout, Unknown
@@ -70,12 +72,23 @@ class Name(NamedTuple):
         return fingerprint(self.scope, self.key)
 
 
+class Signpost(NamedTuple):
+    """A second name of a record."""
+
+    key: bytes
+    user: bytes
+    """Who the framework has verified, or empty. Two users don't share a signpost."""
+    ttl: Optional[float]
+
+
 class Lead(NamedTuple):
     """The right to do the work, and to settle it."""
 
     id: bytes
     token: bytes
     epoch: int
+    place: str = ""
+    """The table's schema and a dot, since the work may change its ``search_path``."""
 
 
 class Kept(NamedTuple):
@@ -83,20 +96,57 @@ class Kept(NamedTuple):
 
     status: int
     data: bytes
+    is_by_signpost: bool = False
 
 
-Claimed = Union[Lead, Kept, int]
-"""An ``int`` is why there is neither: the ``code`` of Timeout (it is in progress), Unknown or Mismatch."""
+class Silent(NamedTuple):
+    """A lead whose lease has passed."""
+
+    id: bytes
+    epoch: int
+
+
+class Undecided(NamedTuple):
+    """A lead of which nobody knows whether its work took effect."""
+
+    epoch: int
+    scope: bytes
+    key: bytes
+    note: str
+    since: datetime
+    has_committed: bool
+
+
+Claimed = Union[Lead, Kept, Silent, int]
+"""An ``int`` is why there is none of them: the ``code`` of Timeout (it is in progress) or Mismatch."""
 
 IN_PROGRESS, UNKNOWN, MISMATCH = Timeout.code, Unknown.code, Mismatch.code
-_REASONS = {"in progress": IN_PROGRESS, "unknown": UNKNOWN, "mismatch": MISMATCH}
+_REASONS = {"in progress": IN_PROGRESS, "mismatch": MISMATCH}
 
-BRIEF = 5.0
-"""Seconds between a claim and the start of its transaction, at most."""
-QUIET = 60
-"""Seconds after its lease from which on work counts as lost, if it hasn't said so. It may still be going on."""
+MARKS, SIGNPOSTS = b"onceflight: marks", b"onceflight: signposts"
+NOBODY = bytes(16)
+"""The token of a lead that was abandoned, and of a mark that bars its lead."""
+COMMITTED, FREED = 0, -1
+"""The status of a mark without an answer: the work goes on, or has said that nothing happened."""
+REPEATABLE, HELD = b"r", b"h"
+"""The first byte of a record's checkpoint: may work that has committed nothing be done again? A note follows."""
+BARRED_FOR = 30 * 24 * 3600  # seconds
 NEVER_MS = 1 << 53  # as the store writes it
-DAY = 24 * 3600  # that lost work is remembered which may be done again; any other is, until somebody decides
+
+_LEADS = "id = :id AND token = :token AND epoch = :epoch AND state = 1"
+
+
+class _Record(NamedTuple):
+    state: int
+    token: bytes
+    epoch: int
+    is_live: bool
+    is_expired: bool
+    is_dispensable: bool
+    """An earlier release has claimed it for work that may be done again."""
+    status: int
+    body: bytes
+    checkpoint: bytes
 
 
 class Records:
@@ -131,84 +181,257 @@ class Records:
             for statement in _statements(sql(f"{self.dialect}:", "schema")):
                 yield Query(statement, {})
 
-    def look(self, name: Name) -> Steps[Optional[Claimed]]:
-        """None and Unknown: only a claim can tell."""
-        raise NotImplementedError
+    def claim(
+        self,
+        name: Name,
+        token: bytes,
+        lease: float,
+        *,
+        note: str = "",
+        is_repeatable: bool = False,
+        signpost: Optional[Signpost] = None,
+    ) -> Steps[Claimed]:
+        """``token``: 16 random bytes; with the same ones, a claim may be sent again. ``note`` is for staff."""
+        claimed = yield from self._claim(name, token, lease)
+        if not isinstance(claimed, Lead):
+            return claimed
+        if signpost is not None and (first := (yield from self._follow(signpost, claimed))) is not None:
+            yield self._cancel(claimed)
+            return first
+        checkpoint = (REPEATABLE if is_repeatable else HELD) + note.encode("utf-8", "replace")
+        yield self._change(claimed, "checkpoint = :checkpoint", checkpoint=checkpoint)
+        return claimed
 
-    def claim(self, name: Name, *, lease: float = BRIEF, takes_over: bool = False) -> Steps[Claimed]:
-        """``takes_over``: work that was lost may be done again."""
-        raise NotImplementedError
+    def withdraw(self, name: Name, token: bytes) -> Steps[None]:
+        """Gives back what a claim may have got whose answer was lost."""
+        found = yield from self._read(name.id)
+        if found is not None and found.token == token:
+            yield self._cancel(Lead(name.id, token, found.epoch))
 
-    def start(self, lead: Lead) -> Steps[bool]:
-        """False: the lead is over, and the work mustn't begin."""
-        raise NotImplementedError
+    def renew(self, lead: Lead, lease: float) -> Steps[bool]:
+        """False: the lead is over."""
+        return (yield self._change(lead, f"lease_until = {self._lease_end(lease)}")) == 1
 
-    def settle(self, lead: Lead, verdict: Verdict, ttl: Optional[float]) -> Steps[bool]:
-        """False: somebody else has taken over, so the work has to be rolled back. ``ttl``: for how many seconds a
-        response is kept, unless the verdict says it; None: for good."""
+    def mark(self, lead: Lead, verdict: Optional[Verdict] = None, ttl: Optional[float] = None) -> Steps[bool]:
+        """The last step of a transaction of the work. False: the lead is barred, so the transaction mustn't commit."""
+        status, body, kept_for = COMMITTED, b"", None
+        if verdict is not None and verdict.keep == KEEP:
+            status, body, kept_for = verdict.status, verdict.data, ttl if verdict.ttl is None else verdict.ttl
+        elif verdict is not None and verdict.keep == NOTHING_HAPPENED:
+            status = FREED
+        seconds = b"" if kept_for is None else repr(float(kept_for)).encode()
+        return (yield from self._put(_mark_of(lead), lead, status, body, seconds, None))
+
+    def settle(self, lead: Lead, verdict: Verdict, ttl: Optional[float], *, has_mark: bool = True) -> Steps[bool]:
+        """False: the lead is over. ``ttl``: for how many seconds a response is kept, unless the verdict says it; None:
+        for good."""
         ttl = ttl if verdict.ttl is None else verdict.ttl
         if verdict.keep == KEEP:
-            changed = yield self._complete(lead, verdict, ttl)
+            changed = yield self._complete(lead, verdict.status, verdict.data, ttl)
         elif verdict.keep == NOTHING_HAPPENED:
             changed = yield self._cancel(lead)
         else:
-            changed = yield self._abandon(lead)
-        return (changed if isinstance(changed, int) else len(changed)) == 1
-
-    def go_on(self, lead: Lead, lease: float) -> Steps[bool]:
-        """Renews the lease. The work may have committed, so from now on nobody takes over. False: somebody has."""
-        changed = yield Query(f"UPDATE onceflight_records SET {self._going_on(lease)} WHERE {_LEADS}", lead._asdict())
+            return (
+                yield self._change(lead, f"token = :nobody, lease_until = {self._lease_end(0)}", nobody=NOBODY)
+            ) == 1
+        if has_mark:
+            yield self._drop_mark(lead)
         return changed == 1
 
-    def _going_on(self, lease: float) -> str:
-        raise NotImplementedError
+    def recover(self, silent: Silent) -> Steps[Optional[int]]:
+        """Ends a silent lead if its mark tells how. None: claim again. Otherwise IN_PROGRESS or UNKNOWN."""
+        found = yield from self._read(silent.id, self._free)
+        if found is None:  # it is gone, or a view of an earlier release has its lock
+            return None if (yield from self._read(silent.id)) is None else IN_PROGRESS
+        if found.epoch != silent.epoch or found.state != 1 or found.is_live:
+            return None
+        lead = Lead(silent.id, found.token, found.epoch)
+        is_repeatable = found.is_dispensable or found.checkpoint.startswith(REPEATABLE)
+        mark = yield from (self._bar(lead) if is_repeatable else self._read(_mark_of(lead).id))
+        if (yield from self._settle_by(mark, lead)):
+            return None
+        if not is_repeatable or mark is None or mark.token != NOBODY:
+            return UNKNOWN
+        yield self._cancel(lead)
+        return None
 
-    def purge(self) -> Query:
+    def undecided(self, scopes: Sequence[bytes], quiet: float) -> Steps[List[Undecided]]:
+        """Those that were abandoned, or whose lease passed ``quiet`` seconds ago; the latest first. It only reads."""
+        named = {f"scope_{letter}": scope for letter, scope in zip("abcdefgh", scopes)}
+        rows = yield Query(
+            f"""SELECT id, epoch, scope, onceflight_records.key, checkpoint, {self._since} FROM onceflight_records
+            WHERE scope IN (:{", :".join(named)}) AND state = 1 AND NOT {self._is_dispensable}
+                AND (token = :nobody OR NOT {self._lasts(-quiet)}) ORDER BY epoch DESC""",
+            {**named, "nobody": NOBODY},
+        )
+        found = []
+        for record, epoch, scope, key, checkpoint, since in _rows(rows):
+            mark, said = (
+                (yield from self._read(_mark_of(Lead(bytes(record), NOBODY, epoch)).id)),
+                bytes(checkpoint or b""),
+            )
+            has_committed = mark is not None and mark.token != NOBODY
+            if mark.status == COMMITTED if mark is not None and has_committed else not said.startswith(REPEATABLE):
+                began = datetime.fromtimestamp(float(since), timezone.utc)
+                note = said[1:].decode("utf-8", "replace")
+                found.append(Undecided(epoch, bytes(scope), bytes(key), note, began, has_committed))
+        return found
+
+    def decide(self, epoch: int, verdict: Verdict) -> Steps[bool]:
+        """Settles a silent lead for somebody who has found out what happened. False: it isn't open any more."""
+        rows = yield Query(
+            f"SELECT id, token FROM onceflight_records WHERE epoch = :epoch AND state = 1 AND NOT {self._lasts(0)}",
+            {"epoch": epoch},
+        )
+        if not rows or (yield from self._read(bytes(_rows(rows)[0][0]), self._free)) is None:
+            return False
+        lead = Lead(*map(bytes, _rows(rows)[0]), epoch)
+        mark = yield from self._bar(lead)
+        if (yield from self._settle_by(mark, lead)):
+            return False
+        barred = f"token = :nobody, {self._expiry} = {self._expires(BARRED_FOR)}"
+        values = {"id": _mark_of(lead).id, "nobody": NOBODY}
+        yield Query(f"UPDATE onceflight_records SET {barred} WHERE id = :id", values)
+        return (yield from self.settle(lead, verdict, None, has_mark=False))
+
+    def drop_answers(self, scopes: Sequence[bytes], in_answer: bytes, in_key: bytes, instead: bytes) -> Steps[int]:
+        """Replaces the answers that contain ``in_answer``, or whose key ends with ``in_key``. Returns how many."""
+        named = {f"scope_{letter}": scope for letter, scope in zip("abcdefgh", scopes)}
+        key = "onceflight_records.key"
+        changed = yield Query(
+            f"""UPDATE onceflight_records SET body = :instead
+            WHERE scope IN (:{", :".join(named)}) AND state = 2 AND body <> :instead AND ({self._in_body} > 0
+                OR substr({key}, length({key}) - {len(in_key) - 1}) = :in_key)""",
+            {**named, "in_answer": in_answer, "in_key": in_key, "instead": instead},
+        )
+        assert isinstance(changed, int), "it has no rows"
+        return changed
+
+    def purge(self) -> Steps[None]:
         """Drops some of the records that have expired."""
         raise NotImplementedError
 
-    lost: str
-    """The condition for records of which nobody knows whether their work took effect. Work that may be done again isn't
-    among them, nor what may still be going on."""
-    since: str
-    """The time at which a record's work began."""
+    def empty(self) -> Steps[None]:
+        """Drops all records, as between two tests."""
+        yield Query("DELETE FROM onceflight_records", {})
 
-    def decide(self, epoch: int, verdict: Verdict) -> Steps[bool]:
-        """Settles a lost record for somebody who has found out what happened. False: it isn't lost any more."""
+    def _follow(self, signpost: Signpost, lead: Lead) -> Steps[Optional[Claimed]]:
+        """What has become of the record that came first. None: the lead may go on."""
+        name = Name(SIGNPOSTS, signpost.key)
+        while not (yield from self._put(name, lead, 0, lead.id, signpost.user, signpost.ttl)):
+            post = yield from self._read(name.id)
+            if post is None:
+                continue
+            first = None if post.body == lead.id else (yield from self._read(post.body))
+            if first is not None and first.state in (1, 2) and not first.is_expired:
+                if post.checkpoint and signpost.user and post.checkpoint != signpost.user:
+                    return None
+                if first.state == 2:
+                    return Kept(first.status, first.body, is_by_signpost=True)
+                return IN_PROGRESS if first.is_live else Silent(post.body, first.epoch)
+            # By its token: another lead may have taken it meanwhile, also one of the record that it names.
+            values = {"id": name.id, "token": post.token}
+            yield Query("DELETE FROM onceflight_records WHERE id = :id AND token = :token", values)
+        return None
+
+    def _bar(self, lead: Lead) -> Steps[Optional[_Record]]:
+        """Inserts a lead's mark before its work can. Returns the mark that there is then."""
+        name = _mark_of(lead)
+        yield from self._put(name, lead._replace(token=NOBODY), COMMITTED, b"", b"", BARRED_FOR)
+        return (yield from self._read(name.id, self._current))
+
+    def _settle_by(self, mark: Optional[_Record], lead: Lead) -> Steps[bool]:
+        """Does what a leader would have done that died after its last commit."""
+        if mark is None or mark.status == COMMITTED:
+            return False
+        ttl = float(mark.checkpoint) if mark.checkpoint else None
+        yield self._cancel(lead) if mark.status == FREED else self._complete(lead, mark.status, mark.body, ttl)
+        yield self._drop_mark(lead._replace(token=mark.token))
+        return True
+
+    def _put(self, name: Name, lead: Lead, status: int, body: bytes, said: bytes, ttl: Optional[float]) -> Steps[bool]:
+        """Writes a completed row, unless it is there with another token."""
+        values = {"id": name.id, "scope": name.scope, "key": name.key, "token": lead.token, "body": body, "said": said}
+        columns, others = self._others(lead)
+        changed = yield Query(
+            f"""INSERT INTO {lead.place}onceflight_records{self._alias} (id, scope, {self._key}, state, token, attempt,
+                status, body, checkpoint, {self._expiry}, {columns})
+            VALUES (:id, :scope, :key, 2, :token, 1, {status}, :body, :said, {self._expires(ttl)}, {others})
+            {self._or_update}""",
+            values,
+        )
+        return changed == 1
+
+    def _read(self, record: bytes, lock: str = "") -> Steps[Optional[_Record]]:
         rows = yield Query(
-            f"SELECT id, token FROM onceflight_records WHERE epoch = :epoch AND state = 1{self._free}", {"epoch": epoch}
+            f"""SELECT state, token, epoch, {self._lasts(0)}, {self._expiry} <= {self._expires(0)},
+                {self._is_dispensable}, status, body, checkpoint FROM onceflight_records WHERE id = :id{lock}""",
+            {"id": record},
         )
         if not rows:
-            return False
-        record, token = _rows(rows)[0]
-        return (yield from self.settle(Lead(bytes(record), bytes(token), epoch), verdict, None))
+            return None
+        state, token, epoch, is_live, is_expired, is_dispensable, status, body, checkpoint = _rows(rows)[0]
+        flags = bool(is_live), bool(is_expired), bool(is_dispensable)
+        return _Record(state, bytes(token), epoch, *flags, status, bytes(body or b""), bytes(checkpoint or b""))
 
-    _free: str
-    """What leaves out a record that is locked."""
+    def _change(self, lead: Lead, change: str, **values: Any) -> Query:
+        return Query(f"UPDATE {lead.place}onceflight_records SET {change} WHERE {_LEADS}", {**_of(lead), **values})
 
-    def _complete(self, lead: Lead, verdict: Verdict, ttl: Optional[float]) -> Query:
-        raise NotImplementedError
+    def _complete(self, lead: Lead, status: int, body: bytes, ttl: Optional[float]) -> Query:
+        change = f"state = 2, status = {status}, body = :body, checkpoint = NULL, {self._expiry} = {self._expires(ttl)}"
+        return self._change(lead, change, body=body)
 
     def _cancel(self, lead: Lead) -> Query:
+        return Query(f"DELETE FROM {lead.place}onceflight_records WHERE {_LEADS}", _of(lead))
+
+    def _drop_mark(self, lead: Lead) -> Query:
+        values = {"id": _mark_of(lead).id, "token": lead.token}
+        return Query(f"DELETE FROM {lead.place}onceflight_records WHERE id = :id AND token = :token", values)
+
+    # What each database says in its own way
+
+    _expiry, _key, _alias = "expires_at", "key", " AS r"
+    _free, _current = " FOR UPDATE SKIP LOCKED", ""
+    _is_dispensable = "(keep IS NOT NULL)"
+    _in_body = "instr(body, :in_answer)"
+    _or_update = """ON CONFLICT (id) DO UPDATE
+        SET status = excluded.status, body = excluded.body, checkpoint = excluded.checkpoint
+        WHERE r.token = excluded.token"""
+    _since: str
+    """When a record's work began, in seconds since 1970."""
+
+    def _claim(self, name: Name, token: bytes, lease: float) -> Steps[Claimed]:
         raise NotImplementedError
 
-    def _abandon(self, lead: Lead) -> Query:
+    def _lease_end(self, seconds: float) -> str:
+        return self._expires(seconds)
+
+    def _lasts(self, seconds: float) -> str:
+        """Whether a lease lasts so long from now."""
+        return f"(lease_until > {self._lease_end(seconds)})"
+
+    def _expires(self, seconds: Optional[float]) -> str:
         raise NotImplementedError
+
+    def _others(self, lead: Lead) -> Tuple[str, str]:
+        """The further columns of a row, and their values."""
+        raise NotImplementedError
+
+
+def _mark_of(lead: Lead) -> Name:
+    return Name(MARKS, f"{lead.id.hex()} {lead.epoch}".encode())
+
+
+def _of(lead: Lead) -> Values:
+    return {"id": lead.id, "token": lead.token, "epoch": lead.epoch}
 
 
 OLDEST_SQLITE = 3, 37
 
-_LEADS = "id = :id AND token = :token AND epoch = :epoch AND state = 1"
-HELD = f"SELECT epoch FROM onceflight_records WHERE {_LEADS}"
-
 
 class SqliteRecords(Records):
-    since = "datetime((expires - keep) / 1000, 'unixepoch')"
-    _free = ""
-
-    @property
-    def lost(self) -> str:  # type: ignore[override]
-        return f"state = 1 AND keep >= {NEVER_MS} AND lease_until < {_now() - int(QUIET * 1e9)}"
+    _expiry, _free, _since = "expires", "", "(expires - keep) / 1000"
+    _is_dispensable = f"ifnull(keep < {NEVER_MS}, 0)"
 
     def are_complete(self) -> Steps[bool]:
         version: str = _rows((yield Query("SELECT sqlite_version()", {})))[0][0]
@@ -220,160 +443,88 @@ class SqliteRecords(Records):
             raise _were_dropped("DROP VIEW onceflight_keys")
         return bool(found)
 
-    def look(self, name: Name) -> Steps[Optional[Claimed]]:
-        claimed = yield from self._look(name, b"\0" * 16, False)
-        return None if isinstance(claimed, tuple) and not isinstance(claimed, Kept) else claimed
-
-    def claim(self, name: Name, *, lease: float = BRIEF, takes_over: bool = False) -> Steps[Claimed]:
-        # With the lock, nobody else works in a transaction. A look without it couldn't be acted on.
-        yield Query(_LOCK, {})
-        token = os.urandom(16)
-        is_held = takes_over and (yield Query(_KEPT_FOR_GOOD, {"id": name.id}))
-        found = yield from self._look(name, token, takes_over and not is_held)
-        if not isinstance(found, tuple) or isinstance(found, Kept):
+    def _claim(self, name: Name, token: bytes, lease: float) -> Steps[Claimed]:
+        # A replay needs no lock. A look without it can't be acted on.
+        found = yield from self._look(name, token)
+        if found is None:
+            yield Query(_LOCK, {})
+            found = yield from self._look(name, token)
+        if found is not None:
             return found
-        attempt, checkpoint = found
-        now, wall = _now(), _wall()
-        rows = yield Query(
-            _sqlite("lead"),
-            {
-                "id": name.id,
-                "scope": name.scope,
-                "key": name.key,
-                "fingerprint": name.fingerprint,
-                "token": token,
-                "attempt": attempt,
-                "checkpoint": checkpoint,
-                "boot": _boot(),
-                "lease_until": now + int(lease * 1e9),
-                "ends": wall + int(lease * 1000),
-                "keep": DAY * 1000 if takes_over else NEVER_MS,
-            },
-        )
-        return Lead(name.id, token, _rows(rows)[0][0])
+        values = {
+            **name._asdict(),
+            "id": name.id,
+            "token": token,
+            "attempt": 1,
+            "checkpoint": None,
+            "boot": _boot(),
+            "lease_until": _now() + int(lease * 1e9),
+            "ends": _wall(),
+            "keep": NEVER_MS,
+        }
+        return Lead(name.id, token, _rows((yield Query(_sqlite("lead"), values)))[0][0])
 
-    def _look(self, name: Name, token: bytes, takes_over: bool) -> Steps[Any]:
-        """As a claim, but a lead is only the attempt and the checkpoint that it would have."""
+    def _look(self, name: Name, token: bytes) -> Steps[Optional[Claimed]]:
+        values = {"id": name.id, "token": token, "fingerprint": name.fingerprint, "following": None, "take_over": 0}
         rows = yield Query(
-            f"SELECT verdict, status, body, attempt, checkpoint FROM ({_sqlite('look')})",
-            {
-                "id": name.id,
-                "token": token,
-                "fingerprint": name.fingerprint,
-                "following": None,
-                "take_over": int(takes_over),
-                "boot": _boot(),
-                "now": _now(),
-                "wall": _wall(),
-            },
+            f"SELECT verdict, epoch, status, body FROM ({_sqlite('look')})",
+            {**values, "boot": _boot(), "now": _now(), "wall": _wall()},
         )
-        if not rows:
-            return 1, None
-        verdict, status, body, attempt, checkpoint = _rows(rows)[0]
-        if verdict == "completed":
-            return Kept(status, bytes(body))
-        if verdict in _REASONS:
-            return _REASONS[verdict]
-        return (attempt + 1, checkpoint) if verdict == "succeed" else (1, None)
+        if not rows or _rows(rows)[0][0] in ("vacant", "succeed"):
+            return None
+        return _claimed(name, token, *_rows(rows)[0])
 
-    def start(self, lead: Lead) -> Steps[bool]:
+    def recover(self, silent: Silent) -> Steps[Optional[int]]:
         yield Query(_LOCK, {})
-        rows = yield Query(HELD, lead._asdict())
-        return bool(rows)
+        return (yield from super().recover(silent))
 
-    def _going_on(self, lease: float) -> str:
-        until, expires = _now() + int(lease * 1e9), _wall() + int(lease * 1000) + NEVER_MS
-        return f"lease_until = {until}, keep = {NEVER_MS}, expires = {expires}"
+    def purge(self) -> Steps[None]:
+        yield Query(_sqlite("purge"), {"before": _wall() - 10_000, "max": 200})
 
-    def purge(self) -> Query:
-        return Query(_sqlite("purge"), {"before": _wall() - 10_000, "max": 200})
+    def _lease_end(self, seconds: float) -> str:
+        return str(_now() + int(seconds * 1e9))
 
-    def _complete(self, lead: Lead, verdict: Verdict, ttl: Optional[float]) -> Query:
-        expires = None if ttl is None else _wall() + int(ttl * 1000)
-        values = {**lead._asdict(), "status": verdict.status, "body": verdict.data, "expires": expires}
-        return Query(_sqlite("complete"), values)
+    def _lasts(self, seconds: float) -> str:
+        return f"(boot = x'{_boot().hex()}' AND lease_until > {self._lease_end(seconds)})"
 
-    def _cancel(self, lead: Lead) -> Query:
-        return Query(_sqlite("cancel"), lead._asdict())
+    def _expires(self, seconds: Optional[float]) -> str:
+        return "NULL" if seconds is None else str(_wall() + int(seconds * 1000))
 
-    def _abandon(self, lead: Lead) -> Query:
-        return Query(_sqlite("abandon"), lead._asdict())
+    def _others(self, lead: Lead) -> Tuple[str, str]:
+        return "boot", "zeroblob(16)"
 
 
 class ServerRecords(Records):
     """Of a database that locks single records."""
 
-    since = "created_at"
-    _free = " FOR UPDATE SKIP LOCKED"
-    _held: str
-    """Locks a record for a view's transaction."""
-
-    def look(self, name: Name) -> Steps[Optional[Claimed]]:
-        return None  # a claim waits for nobody
-        yield
-
-    def claim(self, name: Name, *, lease: float = BRIEF, takes_over: bool = False) -> Steps[Claimed]:
-        token = os.urandom(16)
-        found = yield from self._claim(name, token, lease, False, takes_over)
-        if found != UNKNOWN:
-            return found
-        # Its lease is over. If a transaction has the record, the work goes on.
-        rows = yield Query(
-            "SELECT keep IS NULL FROM onceflight_records WHERE id = :id FOR UPDATE SKIP LOCKED", {"id": name.id}
-        )
-        if not rows:
-            return IN_PROGRESS
-        is_held = _rows(rows)[0][0]
-        return (yield from self._claim(name, token, lease, takes_over and not is_held, takes_over))
-
-    def _claim(self, name: Name, token: bytes, lease: float, takes_over: bool, may_be_lost: bool) -> Steps[Claimed]:
-        rows = yield self._query(
-            "claim",
-            id=name.id,
-            scope=name.scope,
-            key=name.key,
-            fingerprint=name.fingerprint,
-            token=token,
-            lease=int(lease * 1e6),
-            keep=DAY * 1_000_000 if may_be_lost else None,
-            take_over=takes_over,
-            watch=False,
-            following=None,
-        )
+    def _claim(self, name: Name, token: bytes, lease: float) -> Steps[Claimed]:
+        values = {"token": token, "lease": int(lease * 1e6), "keep": None, "take_over": False, "watch": False}
+        rows = yield self._query("claim", id=name.id, **name._asdict(), **values, following=None)
         verdict, epoch, _, _, _, _, status, body, *_ = _rows(rows)[0]
-        if verdict == "granted":
-            return Lead(name.id, token, epoch)
-        if verdict == "completed":
-            return Kept(status, bytes(body))
-        if verdict not in _REASONS:
-            raise StoreFailed(f"the record of {name.key!r} is {verdict}")
-        return _REASONS[verdict]
+        return _claimed(name, token, verdict, epoch, status, body)
 
-    def start(self, lead: Lead) -> Steps[bool]:
-        rows = yield Query(self._held, lead._asdict())
-        return bool(rows)
-
-    def purge(self) -> Query:
-        return self._query("purge", max=200)
-
-    def _complete(self, lead: Lead, verdict: Verdict, ttl: Optional[float]) -> Query:
-        kept_for = None if ttl is None else int(ttl * 1e6)
-        return self._query("complete", **lead._asdict(), status=verdict.status, body=verdict.data, ttl=kept_for)
-
-    def _cancel(self, lead: Lead) -> Query:
-        return self._query("release", **lead._asdict(), successor=False, keep=0)
-
-    def _abandon(self, lead: Lead) -> Query:
-        return self._query("abandon", **lead._asdict())
+    def purge(self) -> Steps[None]:
+        yield self._query("purge", max=200)
 
     def _query(self, statement: str, **values: Any) -> Query:
         raise NotImplementedError
 
 
+def _claimed(name: Name, token: bytes, verdict: str, epoch: int, status: int, body: bytes) -> Claimed:
+    if verdict in ("granted", "held"):
+        return Lead(name.id, token, epoch)
+    if verdict == "completed":
+        return Kept(status, bytes(body))
+    if verdict == "unknown":
+        return Silent(name.id, epoch)
+    if verdict not in _REASONS:
+        raise StoreFailed(f"the record of {name.key!r} is {verdict}")
+    return _REASONS[verdict]
+
+
 class PostgresRecords(ServerRecords):
-    _held = f"{HELD} FOR NO KEY UPDATE"
-    lost = f"""state = 1 AND keep IS NULL
-        AND (token = decode(repeat('00', 16), 'hex') OR lease_until < now() - interval '{QUIET} s')"""
+    _since = "extract(epoch FROM created_at)"
+    _in_body = "position(CAST(:in_answer AS bytea) IN body)"
 
     def are_complete(self) -> Steps[bool]:
         has_records, has_index, has_epochs, has_type, is_unused = _rows((yield Query(_PARTS, {})))[0]
@@ -381,8 +532,19 @@ class PostgresRecords(ServerRecords):
             raise _were_dropped("DROP TYPE onceflight_claimed CASCADE")
         return bool(has_records and has_index and has_epochs and has_type)
 
-    def _going_on(self, lease: float) -> str:
-        return f"lease_until = clock_timestamp() + interval '{lease} s', keep = NULL, expires_at = 'infinity'"
+    def _claim(self, name: Name, token: bytes, lease: float) -> Steps[Claimed]:
+        claimed = yield from super()._claim(name, token, lease)
+        if not isinstance(claimed, Lead):
+            return claimed
+        table = "pg_class WHERE oid = CAST('onceflight_records' AS regclass)"
+        rows = yield Query(f"SELECT CAST(CAST(relnamespace AS regnamespace) AS text) FROM {table}", {})
+        return claimed._replace(place=f"{_rows(rows)[0][0]}.")
+
+    def _expires(self, seconds: Optional[float]) -> str:
+        return "'infinity'" if seconds is None else f"clock_timestamp() + interval '{seconds:f} s'"
+
+    def _others(self, lead: Lead) -> Tuple[str, str]:
+        return "epoch, taken_over, lease_until, watched, created_at", f"{lead.epoch}, false, now(), false, now()"
 
     def _query(self, statement: str, **values: Any) -> Query:
         return Query(_postgres_text(statement, tuple(values)), values)
@@ -390,13 +552,35 @@ class PostgresRecords(ServerRecords):
 
 class MysqlRecords(ServerRecords):
     largest = 8 << 20  # MySQL takes a tenth of its redo log, 10 MB; MariaDB a packet of 16 MB, where quotes count twice
-    _held = f"{HELD} FOR UPDATE"
-    _time = "timestampdiff(MICROSECOND, '1970-01-01', utc_timestamp(6))"
-    lost = f"""state = 1 AND keep IS NULL AND (token = repeat(x'00', 16)
-        OR lease_until < {_time} - {QUIET * 1_000_000})"""
+    _key, _alias, _current = "`key`", "", " FOR UPDATE"
+    _since = "timestampdiff(SECOND, '1970-01-01', created_at)"
+    _or_update = "ON DUPLICATE KEY UPDATE attempt = mod(attempt, 1000) + 1, " + ", ".join(
+        f"{column} = IF(token = VALUES(token), VALUES({column}), {column})"
+        for column in ("status", "body", "checkpoint")
+    )
 
-    def _going_on(self, lease: float) -> str:
-        return f"lease_until = {self._time} + {int(lease * 1e6)}, keep = NULL, expires_at = {(1 << 63) - 1}"
+    def _put(self, name: Name, lead: Lead, status: int, body: bytes, said: bytes, ttl: Optional[float]) -> Steps[bool]:
+        # A row that is there always changes, and so counts as two. Drivers count one that stays as it is differently.
+        # A new row needs no read, which a transaction couldn't make that is older than the table.
+        if (yield from super()._put(name, lead, status, body, said, ttl)):
+            return True
+        rows = yield Query("SELECT token FROM onceflight_records WHERE id = :id FOR UPDATE", {"id": name.id})
+        return bytes(_rows(rows)[0][0]) == lead.token
+
+    def _bar(self, lead: Lead) -> Steps[Optional[_Record]]:
+        # A connection that has died without a word may hold it.
+        yield Query("SELECT 1 FROM onceflight_records WHERE id = :id FOR UPDATE NOWAIT", {"id": _mark_of(lead).id})
+        return (yield from super()._bar(lead))
+
+    def _cancel(self, lead: Lead) -> Query:
+        return self._change(lead, f"state = 4, checkpoint = NULL, expires_at = {self._expires(0)}")
+
+    def _expires(self, seconds: Optional[float]) -> str:
+        now = "timestampdiff(MICROSECOND, '1970-01-01', utc_timestamp(6))"
+        return str((1 << 63) - 1) if seconds is None else f"{now} + {int(seconds * 1e6)}"
+
+    def _others(self, lead: Lead) -> Tuple[str, str]:
+        return "epoch, taken_over, lease_until, watched, created_at", f"{lead.epoch}, false, 0, false, utc_timestamp(6)"
 
     def are_complete(self) -> Steps[bool]:
         # The procedure is made last, so it is looked for first.
@@ -439,9 +623,6 @@ _PARTS = """
         LATERAL (SELECT to_regclass(here || 'records') AS records, to_regclass(here || 'epochs') AS epochs) AS found"""
 """What there is in the first schema, as the store looks for it. Not in another one of the ``search_path``: its orders
 may have the same numbers."""
-
-_KEPT_FOR_GOOD = f"SELECT 1 FROM onceflight_records WHERE id = :id AND state = 1 AND keep >= {NEVER_MS}"
-"""Finds a lead of SQLite that nobody may take over."""
 
 _LOCK = "UPDATE onceflight_meta SET value = value WHERE 0"
 """Changes nothing, and takes SQLite's write lock."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, Callable, Mapping, Optional, Union
+from typing import Any, Callable, Mapping, NamedTuple, Optional, Union
 
 Key = Union[str, Callable[..., Any], None]
 
@@ -13,23 +13,35 @@ TERMS = "_onceflight_terms"
 """An attribute of what ``@once`` makes of a view."""
 
 
+class Route(NamedTuple):
+    """A key that the route gives. Only views of the same name share it."""
+
+    view: str
+    key: str
+    module: str = ""
+
+    @property
+    def text(self) -> str:
+        return f"{self.module}.{self.view}: {self.key}" if self.module else f"{self.view}: {self.key}"
+
+
 @dataclass(frozen=True)
 class Terms:
     key: Key = None
-    atomic: bool = True
+    atomic: Optional[bool] = None
     only_database: bool = False
     is_key_needed: bool = True
     name: Optional[str] = None
 
-    def route(self, view: str, names: Mapping[str, Any]) -> Optional[str]:
-        """The key that the route gives, which only views of the same name share. None: the client has to give one."""
+    def route(self, view: str, names: Mapping[str, Any], module: str = "") -> Optional[Route]:
+        """None: the client has to give a key."""
         if self.key is None:
             return None
-        view = self.name or view
+        view, module = (self.name, "") if self.name else (view, module)
         if callable(self.key):
-            return f"{view}: {self.key(**names)}"
+            return Route(view, f"{self.key(**names)}", module)
         try:
-            return f"{view}: {self.key.format(**names)}"
+            return Route(view, self.key.format(**names), module)
         except (KeyError, IndexError) as error:
             have = ", ".join(names) or "none"
             raise TypeError(

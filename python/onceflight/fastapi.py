@@ -55,7 +55,7 @@ def once(
     *,
     key: Key = None,
     user: Optional[str] = None,
-    atomic: bool = True,
+    atomic: Optional[bool] = None,
     only_database: bool = False,
     name: Optional[str] = None,
 ) -> Callable[[View], View]: ...
@@ -64,7 +64,7 @@ def once(
     *,
     key: Key = None,
     user: Optional[str] = None,
-    atomic: bool = True,
+    atomic: Optional[bool] = None,
     only_database: bool = False,
     name: Optional[str] = None,
 ) -> Any:
@@ -82,11 +82,11 @@ def once(
 
     ``user``: the parameter by which a dependency says who calls, unless it is ``user`` or ``current_user``.
 
-    ``atomic=False``: each ``commit()`` of the endpoint is final at once. Usually what it commits becomes final with its
-    answer, so that a crash leaves both or neither.
+    ``atomic=True``: what the endpoint commits becomes final with its answer, so that a crash leaves both or neither.
+    Otherwise each ``commit()`` is final at once, as without ``@once``.
 
     ``only_database``: the endpoint changes nothing but this database: it calls no bank and sends no mail. So it may run
-    again after an exception or a crash, since all that it did was rolled back.
+    again after an exception or a crash, since all that it did was rolled back. It implies ``atomic=True``.
     """
     terms = Terms(key, atomic, only_database, name=name)
 

@@ -17,6 +17,7 @@ from __future__ import annotations
 import io
 import logging
 import time
+from contextlib import ExitStack
 from functools import lru_cache, wraps
 from typing import Any, Callable, Dict, Iterable, List, Mapping, Optional, Tuple, TypeVar, Union, overload
 from uuid import uuid4
@@ -33,24 +34,14 @@ from flask import (
 )
 from sqlalchemy import Connection, Engine, create_engine
 from sqlalchemy.orm import Session, sessionmaker
-from werkzeug.exceptions import InternalServerError
+from werkzeug.exceptions import InternalServerError, RequestEntityTooLarge
+from werkzeug.formparser import FormDataParser
 from werkzeug.wrappers import Response as BaseResponse
+from werkzeug.wsgi import get_input_stream
 
-from . import _cors
-from ._forms import (
-    FIELD,
-    FORM,
-    HAS_KEY,
-    UPLOAD,
-    WAITS,
-    Html,
-    for_one_visitor,
-    guest_of,
-    has_errors,
-    hidden_field,
-    is_form,
-    payload,
-)
+from . import _bodies, _cors
+from ._bodies import Body
+from ._forms import FIELD, FORM, HAS_KEY, UPLOAD, Html, for_one_visitor, has_errors, hidden_field, is_form
 from ._http_rules import (
     NO_RESPONSE,
     NOT_EXECUTED,
@@ -66,8 +57,10 @@ from ._http_rules import (
 )
 from ._once import GUEST, Asked, Caller, Once, caller_of
 from ._pages import Document, Page, Problem
-from ._sqlalchemy_work import Work, lease_of
+from ._sqlalchemy_database import SqlalchemyDatabase
+from ._sqlalchemy_session import SessionWork
 from ._terms import DECLARED, HONOURED, TERMS, Key, Terms, check_order
+from ._work import Work
 from ._wsgi_response import App, Collector, Environ, StartResponse, Write, changed, tell
 from .errors import NothingHappened
 from .sqlalchemy import UnknownOutcome, unknown_outcomes
@@ -79,10 +72,13 @@ View = TypeVar("View", bound=Callable[..., Any])
 EXTENSION = "onceflight"
 WORK = "onceflight.work"  # in the environ, while a view works
 REPLAY = "onceflight.replay"  # the answer that was kept
+BODY = "onceflight.body"
+SAID = "onceflight.said"  # the categories of the messages that the customer gets with the answer
 OUTSIDE = "onceflight.outside"  # that somebody finishes the work
 
 SHORT = 500_000
 """Bytes of a form that is read to look for a key before a view without ``@once``. It is Flask's limit, too."""
+MOST_PARTS = 10_000
 
 log = logging.getLogger(__name__)
 
@@ -98,7 +94,7 @@ class Idempotency:
     | ``keep_for``: seconds for which an answer is kept | see docs/http.md |
     | ``page``: what people read who are refused something: a template, or a function of a ``Problem`` | a plain one |
     | ``document``: a function that turns the problem document, a dict, into the JSON that programs get | the document |
-    | ``secret``, ``aliases``, ``login_pages``, ``ignore_fields``: see docs/http.md | |
+    | ``secret``, ``aliases``, ``login_pages``, ``ignore_fields``, ``unique_keys``: see docs/http.md | |
     """
 
     def __init__(
@@ -115,6 +111,7 @@ class Idempotency:
         aliases: Iterable[str] = (),
         login_pages: Optional[Iterable[str]] = None,
         ignore_fields: Iterable[str] = (),
+        unique_keys: bool = False,
     ) -> None:
         self._db, self._user = db, user
         options: Dict[str, Any] = {
@@ -126,6 +123,7 @@ class Idempotency:
             "aliases": aliases,
             "login_pages": login_pages,
             "ignore_fields": ignore_fields,
+            "unique_keys": unique_keys,
         }
         self._rules: Callable[[str], Once] = lru_cache(maxsize=None)(lambda dialect: Once(dialect, **options))
         self._engine: Callable[[str], Engine] = lru_cache(maxsize=None)(create_engine)
@@ -163,23 +161,20 @@ class Idempotency:
         bind, db_session = self._database()
         once = self._rules(bind.dialect.name)
         try:
-            asked = self._ask(once, terms, names, lease_of(bind, db_session, terms))
+            asked = self._ask(once, terms, names)
         except Refused as refused:
             return _response(refused.answer)
         if asked is None:
             return view()
-        work = Work(once, asked, bind, db_session if terms.atomic else None)
-        for turn in once.turns(asked):
-            work.take(turn)
-            time.sleep(turn.pause)
-        begun = turn.result
-        if not isinstance(begun, Answer):
-            assert begun is not None, "the last turn has a result"
-            begun = work.start(begun)
-        elif ("Idempotent-Replayed", "true") in begun.headers:
-            request.environ[REPLAY] = begun
-        if begun is not None:
-            return _response(begun)
+        work = SessionWork(once, asked, SqlalchemyDatabase(bind), db_session, terms)
+        for pause in work.pauses():
+            time.sleep(pause)
+            work.claim()
+        if work.refusal is not None:
+            if ("Idempotent-Replayed", "true") in work.refusal.headers:
+                request.environ[REPLAY] = work.refusal
+            return _response(work.refusal)
+        work.enter()
         request.environ[WORK] = work
         try:
             return view()
@@ -206,7 +201,7 @@ class Idempotency:
         current: Session = getattr(db, "session", db)()
         return current.get_bind(), current
 
-    def _ask(self, once: Once, terms: Terms, names: Mapping[str, Any], lease: float) -> Optional[Asked]:
+    def _ask(self, once: Once, terms: Terms, names: Mapping[str, Any]) -> Optional[Asked]:
         """Which record a request is about. None: it has no key, and needs none. Raises Refused."""
         endpoint = request.endpoint or ""
         if hasattr(current_app.view_functions.get(endpoint), "view_class"):  # whose methods do different things
@@ -218,16 +213,7 @@ class Idempotency:
             length = "" if is_form(request.mimetype) else str(request.content_length or "")
             if not once.rules.check(needed, request.method, key, length, request.headers.get):
                 return None
-        content_type: Optional[str] = None
-        body = b""
-        if route is None and request.mimetype == UPLOAD:
-            fields = request.form.items(multi=True)
-            files = [(name, file.filename or "", file.stream) for name, file in request.files.items(multi=True)]
-            body, content_type = payload(fields, files), FORM
-        elif route is None:
-            body, content_type = _read(), request.headers.get("Content-Type", "")
-        elif request.mimetype == FORM:
-            _read()
+        body = _body() if route is None or request.mimetype == FORM else Body()
         return once.ask(
             request.method,
             request.script_root + request.path,
@@ -236,14 +222,11 @@ class Idempotency:
             key=key,
             route=route,
             body=body,
-            content_type=content_type,
             query=request.query_string.decode("latin-1"),
             scheme=request.scheme,
             host=request.host,
-            waits=request.form.get(WAITS) if request.mimetype == FORM else None,
             hidden=_csrf_field() if request.headers.get("Accept") else None,
             only_database=terms.only_database,
-            lease=lease,
         )
 
     def _key(self, terms: Terms) -> Optional[str]:
@@ -251,19 +234,17 @@ class Idempotency:
         header = key_of(request.headers.get)
         if header or request.method != "POST":
             return header
-        if request.mimetype == FORM and (terms.is_key_needed or 0 < (request.content_length or 0) <= SHORT):
-            _read()
-            return request.form.get(FIELD, header)
-        if request.mimetype == UPLOAD and terms.is_key_needed:  # any other view may want to read the files itself
-            return request.form.get(FIELD, header)
+        is_short = request.mimetype == FORM and 0 < (request.content_length or 0) <= SHORT
+        if is_short or is_form(request.mimetype) and terms.is_key_needed:
+            return _body().fields.get(FIELD, header)
         return header
 
     def _caller(self, key: Optional[str]) -> Caller:
-        user, guest = self.user(), session.get(GUEST, "")
-        authorization = request.headers.get("Authorization", "").encode("latin-1", "replace")
-        if shown_to := guest_of(key, guest):
-            return caller_of(session=shown_to)
-        return caller_of(user=user, session=guest, authorization=authorization)
+        guest, authorization = (
+            session.get(GUEST, ""),
+            request.headers.get("Authorization", "").encode("latin-1", "replace"),
+        )
+        return caller_of(user=self.user(), session=guest, authorization=authorization, key=key or "", guest=guest)
 
     def user(self) -> Optional[str]:
         """What identifies who is logged in."""
@@ -282,13 +263,13 @@ class Idempotency:
 def once(view: View) -> View: ...
 @overload
 def once(
-    *, key: Key = None, atomic: bool = True, only_database: bool = False, name: Optional[str] = None
+    *, key: Key = None, atomic: Optional[bool] = None, only_database: bool = False, name: Optional[str] = None
 ) -> Callable[[View], View]: ...
 def once(
     view: Optional[Callable[..., Any]] = None,
     *,
     key: Key = None,
-    atomic: bool = True,
+    atomic: Optional[bool] = None,
     only_database: bool = False,
     name: Optional[str] = None,
 ) -> Any:
@@ -304,11 +285,11 @@ def once(
     ``name``: in such a key, it stands for the view's own name. Set it before you rename the view, or for two views that
     share their keys, such as two ways to pay.
 
-    ``atomic=False``: each ``commit()`` of the view is final at once. Usually what the view commits becomes final with
-    its answer, so that a crash leaves both or neither.
+    ``atomic=True``: what the view commits becomes final with its answer, so that a crash leaves both or neither.
+    Otherwise each ``commit()`` is final at once, as without ``@once``.
 
     ``only_database``: the view changes nothing but this database: it calls no bank and sends no mail. So it may run
-    again after an exception or a crash, since all that it did was rolled back.
+    again after an exception or a crash, since all that it did was rolled back. It implies ``atomic=True``.
     """
     terms = Terms(key, atomic, only_database, name=name)
 
@@ -351,12 +332,51 @@ def _has_once(view: Callable[..., Any]) -> bool:
     return any(hasattr(it, TERMS) for it in (view, *methods))
 
 
-def _read() -> bytes:
-    """The request's body. The view can still read it, also as a stream."""
+def _body() -> Body:
+    if BODY not in request.environ:
+        request.environ[BODY] = _copy() if "stream" not in request.__dict__ else _rest()
+    body: Body = request.environ[BODY]
+    return body
+
+
+def _copy() -> Body:
+    """Of a body that nobody has begun to read. The view may still set its own limits."""
+    environ, limit = request.environ, request.max_content_length
+    if limit is not None and (request.content_length or 0) > limit:
+        has_key = key_of(request.headers.get) or not is_form(request.mimetype)
+        if has_key:
+            return _bodies.of_length(request.content_length)
+        raise RequestEntityTooLarge  # its key is within
+    file = environ["wsgi.input"] = _bodies.copy(get_input_stream(environ, max_content_length=limit))
+    try:
+        if request.mimetype != UPLOAD:
+            return _bodies.of_bytes(file.read(), request.headers.get("Content-Type", ""))
+        parser = FormDataParser(max_form_memory_size=_bodies.LONGEST_FIELD, max_form_parts=MOST_PARTS)
+        _, form, files = parser.parse(file, UPLOAD, request.content_length, request.mimetype_params)
+        with ExitStack() as opened:
+            for _, upload in files.items(multi=True):
+                opened.callback(upload.close)
+            return _of_form(form, files)
+    except RequestEntityTooLarge:
+        return _bodies.of_length(request.content_length)
+    finally:
+        file.seek(0)
+
+
+def _rest() -> Body:
+    """A check against forgery may have read the form before."""
+    if request.mimetype == UPLOAD:
+        return _of_form(request.form, request.files)
     body = request.get_data()
-    fields = list(request.form.items(multi=True)) if request.mimetype == FORM else []
+    if not body and request.mimetype == FORM:
+        return _of_form(request.form, request.files)
     request.__dict__["stream"] = io.BytesIO(body)
-    return body or payload(fields, ())  # a check against forgery may have read the form before
+    return _bodies.of_bytes(body, request.headers.get("Content-Type", ""))
+
+
+def _of_form(form: Any, files: Any) -> Body:
+    named = [(name, file.filename or "", file.stream) for name, file in files.items(multi=True)]
+    return _bodies.of_form(form.items(multi=True), named)
 
 
 def _csrf_field() -> str:
@@ -371,13 +391,16 @@ def _csrf_field() -> str:
 def _look_for_errors(app: Flask, context: Dict[str, Any], **_: Any) -> None:
     work: Optional[Work] = request.environ.get(WORK) if request else None
     if work is not None and has_errors(context.values()):
-        work.came_back = True
+        work.shows_errors = True
 
 
 def _note_message(app: Flask, category: str, **_: Any) -> None:
     work: Optional[Work] = request.environ.get(WORK)
     if work is not None:
-        work.said.add(category)
+        said = request.environ.setdefault(SAID, set())
+        said.add(category)
+        # Usually a view with such a message redirects to the form, where the customer tries another card.
+        work.tells_of_an_error = bool(said & {"error", "danger"}) and "success" not in said
 
 
 def _is_response(value: Any) -> bool:
@@ -443,12 +466,8 @@ class _Keeper:
     def __init__(self, flask: Flask, environ: Environ, work: Work) -> None:
         self._flask, self._environ, self._work = flask, environ, work
         self.most, self.finish_within = work.most, work.finish_within
-        self.go_on, self.fail = work.go_on, work.fail
+        self.is_due, self.go_on, self.fail = work.is_due, work.go_on, work.fail
         self._has_begun = False
-
-    @property
-    def is_due(self) -> bool:
-        return self._work.is_due
 
     def begin(self, head: Answer) -> Answer:
         self._has_begun = True

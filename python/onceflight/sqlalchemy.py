@@ -5,33 +5,24 @@
 
 from __future__ import annotations
 
-from datetime import datetime, timezone
-from typing import List, NamedTuple, Union
+from typing import List, Union
 
-from sqlalchemy import Connection, text
+from sqlalchemy import Connection
 from sqlalchemy.orm import Session, scoped_session
 
-from ._once import DONE, FREE, REQUESTS, ROUTES
+from . import _staff
 from ._records_in_sql import Records, run
-from ._sqlalchemy_work import make_tables, on
+from ._sqlalchemy_database import file_of, make_tables, on
+from ._staff import UnknownOutcome
 
-__all__ = ["UnknownOutcome", "create_tables", "decide", "unknown_outcomes"]
+__all__ = ["UnknownOutcome", "create_tables", "decide", "drop_answers", "unknown_outcomes"]
 
 Database = Union[Session, "scoped_session[Session]", Connection]
 
 
-class UnknownOutcome(NamedTuple):
-    """A request of which nobody knows whether it took effect. Look at the bank's list, and then `decide`."""
-
-    request: str
-    """Such as ``POST /orders/7/pay, user 5``, or the route's key."""
-    since: datetime
-    number: int
-
-
 def create_tables(database: Database) -> None:
     """For a migration, where the application itself may not make tables: ``create_tables(op.get_bind())``."""
-    make_tables(_connection(database))
+    _connection(database)
 
 
 def unknown_outcomes(database: Database) -> List[UnknownOutcome]:
@@ -39,30 +30,26 @@ def unknown_outcomes(database: Database) -> List[UnknownOutcome]:
     ``await session.run_sync(unknown_outcomes)``.
     """
     connection = _connection(database)
-    make_tables(connection)
-    records = Records(connection.dialect.name)
-    query = f"""SELECT onceflight_records.key, {records.since}, epoch FROM onceflight_records
-        WHERE scope IN (:requests, :routes) AND {records.lost} ORDER BY epoch DESC"""
-    rows = connection.execute(text(query), {"requests": REQUESTS, "routes": ROUTES})
-    return [
-        UnknownOutcome(bytes(key).decode("utf-8", "replace").split("\n")[-1], _time(since), number)
-        for key, since, number in rows
-    ]
+    return run(_staff.unknown_outcomes(Records(connection.dialect.name), file_of(connection)), on(connection))
 
 
-def decide(database: Database, outcome: UnknownOutcome, *, happened: bool) -> bool:
-    """Settles a request. If it happened, nobody can send it again; if not, the customer can. Commit afterwards. False:
-    it was settled meanwhile.
+def decide(database: Database, outcome: Union[UnknownOutcome, str], *, happened: bool) -> bool:
+    """Settles a request: one of the list, or the one with this key, such as ``order 7``. If it happened, nobody can
+    send it again; if not, the customer can. Commit afterwards. False: it is settled already, or still at work.
     """
     connection = _connection(database)
-    verdict = DONE if happened else FREE
-    return run(Records(connection.dialect.name).decide(outcome.number, verdict), on(connection))
+    return run(_staff.decide(Records(connection.dialect.name), file_of(connection), outcome, happened), on(connection))
+
+
+def drop_answers(database: Database, user: Union[str, int]) -> int:
+    """Drops the answers that are kept for the user with this id, and returns how many. Their orders stay done. Commit
+    afterwards.
+    """
+    connection = _connection(database)
+    return run(_staff.drop_answers(Records(connection.dialect.name), user), on(connection))
 
 
 def _connection(database: Database) -> Connection:
-    return database if isinstance(database, Connection) else database.connection()
-
-
-def _time(since: Union[datetime, str]) -> datetime:
-    found = datetime.fromisoformat(since) if isinstance(since, str) else since
-    return found.replace(tzinfo=timezone.utc) if found.tzinfo is None else found
+    connection = database if isinstance(database, Connection) else database.connection()
+    make_tables(connection)
+    return connection

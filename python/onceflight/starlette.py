@@ -43,13 +43,13 @@ View = TypeVar("View", bound=Callable[..., Any])
 def once(view: View) -> View: ...
 @overload
 def once(
-    *, key: Key = None, atomic: bool = True, only_database: bool = False, name: Optional[str] = None
+    *, key: Key = None, atomic: Optional[bool] = None, only_database: bool = False, name: Optional[str] = None
 ) -> Callable[[View], View]: ...
 def once(
     view: Optional[Callable[..., Any]] = None,
     *,
     key: Key = None,
-    atomic: bool = True,
+    atomic: Optional[bool] = None,
     only_database: bool = False,
     name: Optional[str] = None,
 ) -> Any:
@@ -64,11 +64,11 @@ def once(
     ``name``: in such a key, it stands for the view's own name. Set it before you rename the view, or for two views that
     share their keys, such as two ways to pay.
 
-    ``atomic=False``: each ``commit()`` of the endpoint is final at once. Usually what it commits becomes final with its
-    answer, so that a crash leaves both or neither.
+    ``atomic=True``: what the endpoint commits becomes final with its answer, so that a crash leaves both or neither.
+    Otherwise each ``commit()`` is final at once, as without ``@once``.
 
     ``only_database``: the endpoint changes nothing but this database: it calls no bank and sends no mail. So it may run
-    again after an exception or a crash, since all that it did was rolled back.
+    again after an exception or a crash, since all that it did was rolled back. It implies ``atomic=True``.
     """
     terms = Terms(key, atomic, only_database, name=name)
 

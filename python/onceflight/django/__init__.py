@@ -15,5 +15,6 @@ docs/pay-once.md has the rest.
 from ..errors import NothingHappened
 from .decorators import once
 from .middleware import IdempotencyMiddleware
+from .staff import decide, drop_answers, unknown_outcomes
 
-__all__ = ["IdempotencyMiddleware", "NothingHappened", "once"]
+__all__ = ["IdempotencyMiddleware", "NothingHappened", "decide", "drop_answers", "once", "unknown_outcomes"]

@@ -2,54 +2,63 @@
 
 from __future__ import annotations
 
-from datetime import datetime, timezone
+from datetime import datetime
 from typing import Any, Optional
 
 from django.contrib import admin
-from django.db import transaction
 from django.db.models import QuerySet
 from django.http import HttpRequest
 
-from .._http_rules import Verdict
-from .._once import DONE, FREE, REQUESTS, ROUTES
-from .._records_in_sql import run
-from .conf import database, rules
-from .database import execute
+from .._once import REQUESTS, ROUTES
+from .conf import database
 from .models import UnknownOutcome
+from .staff import decide, unknown_outcomes
+
+LISTED = "_onceflight_listed"
+"""An attribute of a request, and of each record that it shows."""
 
 
 @admin.register(UnknownOutcome)
 class UnknownOutcomeAdmin(admin.ModelAdmin):
-    list_display = ("request", "since")
+    list_display = ("request", "since", "has_committed")
     list_display_links = None
     actions = ("it_happened", "nothing_happened")
     ordering = ("-epoch",)
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[UnknownOutcome]:
-        records = rules().records
-        found = UnknownOutcome.objects.using(database()).filter(scope__in=(REQUESTS, ROUTES))
-        return found.extra(where=[records.lost], select={"since": records.since}).order_by("-epoch")
+        listed = {outcome.number: outcome for outcome in unknown_outcomes()}
+        request.__dict__.setdefault(LISTED, {}).update(listed)
+        found = UnknownOutcome.objects.using(database()).filter(scope__in=(REQUESTS, ROUTES), epoch__in=listed)
+        return found.order_by("-epoch")
+
+    def get_changelist_instance(self, request: HttpRequest) -> Any:
+        shown = super().get_changelist_instance(request)
+        for record in shown.result_list:
+            setattr(record, LISTED, getattr(request, LISTED)[record.epoch])
+        return shown
 
     def request(self, record: UnknownOutcome) -> str:
-        return str(record)
+        return str(getattr(record, LISTED).request)
 
-    def since(self, record: Any) -> datetime:
-        """SQLite has no type for it, and MySQL none with a time zone."""
-        found = datetime.fromisoformat(record.since) if isinstance(record.since, str) else record.since
-        return found.replace(tzinfo=timezone.utc) if found.tzinfo is None else found
+    def since(self, record: UnknownOutcome) -> datetime:
+        since: datetime = getattr(record, LISTED).since
+        return since
+
+    @admin.display(description="Has committed", boolean=True)
+    def has_committed(self, record: UnknownOutcome) -> bool:
+        return bool(getattr(record, LISTED).has_committed)
 
     @admin.action(description="It happened: nobody can send it again")
     def it_happened(self, request: HttpRequest, chosen: QuerySet[UnknownOutcome]) -> None:
-        self._decide(request, chosen, DONE)
+        self._decide(request, chosen, happened=True)
 
     @admin.action(description="Nothing happened: the customer can send it again")
     def nothing_happened(self, request: HttpRequest, chosen: QuerySet[UnknownOutcome]) -> None:
-        self._decide(request, chosen, FREE)
+        self._decide(request, chosen, happened=False)
 
-    def _decide(self, request: HttpRequest, chosen: QuerySet[UnknownOutcome], verdict: Verdict) -> None:
+    def _decide(self, request: HttpRequest, chosen: QuerySet[UnknownOutcome], *, happened: bool) -> None:
         for record in chosen:
-            with transaction.atomic(using=database()):
-                is_settled = run(rules().records.decide(record.epoch, verdict), execute)
+            is_settled = decide(getattr(request, LISTED)[record.epoch], happened=happened)
             self.message_user(request, f"{record}: {'done' if is_settled else 'it is no longer open'}")
 
     def has_add_permission(self, request: HttpRequest) -> bool:

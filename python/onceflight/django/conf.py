@@ -10,10 +10,10 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 from django.utils.module_loading import import_string
 
-from .. import _pages
 from .._http_rules import VIEW_IN_WORKER
 from .._once import Once
 from ..errors import InvalidArgument
+from .pages import PARTS
 
 DEFAULTS: Dict[str, Any] = {
     "DATABASE": "default",
@@ -23,6 +23,7 @@ DEFAULTS: Dict[str, Any] = {
     "ALIASES": (),
     "LOGIN_PAGES": None,
     "IGNORE_FIELDS": (),
+    "UNIQUE_KEYS": False,
     "DOCUMENT": None,
 }
 
@@ -56,7 +57,8 @@ def rules() -> Once:
             aliases=chosen["ALIASES"],
             login_pages=chosen["LOGIN_PAGES"],
             ignore_fields=chosen["IGNORE_FIELDS"],
-            page=_pages.PARTS,  # which pages.py puts into the template
+            unique_keys=chosen["UNIQUE_KEYS"],
+            page=PARTS,
             document=import_string(chosen["DOCUMENT"]) if isinstance(chosen["DOCUMENT"], str) else chosen["DOCUMENT"],
         )
     except (InvalidArgument, TypeError, ImportError) as error:

@@ -2,18 +2,31 @@
 
 from __future__ import annotations
 
+import logging
 import re
-from contextlib import contextmanager
-from typing import Iterator, TypeVar
+from contextlib import suppress
+from typing import Any, Callable, Optional, TypeVar
 
-from django.db import InterfaceError, OperationalError, connections, transaction
+from django.db import DatabaseError, InterfaceError, OperationalError, connections, transaction
 
 from .._records_in_sql import Reply, Steps, Values, run
+from .._work import Away, Conflict, is_conflict
 from .conf import database
 
 T = TypeVar("T")
 
 _PARAMETER = re.compile(r"(?<![:\w]):([a-z_]+)")
+
+# At any higher level, a claim that meets another one is refused. A connection that has died without a word would keep
+# its locks for hours.
+BEGIN = {
+    "postgresql": (
+        "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = '1s';"
+        " SET LOCAL idle_in_transaction_session_timeout = '10s'",
+    ),
+    "mysql": ("SET TRANSACTION ISOLATION LEVEL READ COMMITTED", "START TRANSACTION"),
+    "sqlite": ("BEGIN",),
+}
 
 
 def execute(sql: str, values: Values) -> Reply:
@@ -23,21 +36,62 @@ def execute(sql: str, values: Values) -> Reply:
         return cursor.rowcount if cursor.description is None else [tuple(row) for row in cursor.fetchall()]
 
 
-def in_short_transaction(steps: Steps[T]) -> T:
-    """Commits at once, unless the request is in a transaction already, as tests are."""
-    with transaction.atomic(using=database()):
-        return run(steps, execute)
+def file_of(connection: Any) -> Optional[str]:
+    """That of SQLite; empty in memory."""
+    if connection.vendor != "sqlite":
+        return None
+    connection.ensure_connection()
+    return str(connection.connection.execute("PRAGMA database_list").fetchall()[0][2])
 
 
-@contextmanager
-def lock_errors() -> Iterator[None]:
-    """Another transaction has SQLite's file for longer than a connection waits."""
-    try:
-        yield
-    except OperationalError as error:
-        if "locked" not in str(error):
+class DjangoDatabase:
+    """The request's own connection has no transaction before its view, nor after it. Except in tests."""
+
+    log = logging.getLogger("onceflight.django")
+
+    def __init__(self) -> None:
+        connection = connections[database()]
+        self.file = "" if connection.in_atomic_block else file_of(connection)
+
+    def apart(self, steps: Callable[[], Steps[T]], *, needs_transaction: bool = False) -> T:
+        try:
+            return _in_short_transaction(steps())
+        except (DatabaseError, InterfaceError) as error:
+            if is_conflict(error.__cause__):
+                raise Conflict(error) from error
+            if is_away(error):
+                raise Away(error) from error
             raise
-        raise Locked from error
+
+    def in_background(self, steps: Callable[[], Steps[T]]) -> T:
+        try:
+            return self.apart(steps)
+        except (OperationalError, InterfaceError) as error:
+            raise Away(error) from error
+        finally:
+            connections[database()].close()  # it is this thread's
+
+
+def _in_short_transaction(steps: Steps[T]) -> T:
+    connection = connections[database()]
+    if not connection.get_autocommit():
+        with transaction.atomic(using=database()):
+            return run(steps, execute)
+    try:
+        for statement in BEGIN[connection.vendor]:
+            execute(statement, {})
+        result = run(steps, execute)
+        execute("COMMIT", {})
+    except BaseException:
+        try:
+            execute("ROLLBACK", {})
+        except (DatabaseError, InterfaceError):
+            if connection.vendor != "sqlite":
+                connection.close()
+                with suppress(DatabaseError):  # as Django does after a rollback that has failed
+                    connection.connect()
+        raise
+    return result
 
 
 def is_away(error: BaseException) -> bool:
@@ -46,7 +100,3 @@ def is_away(error: BaseException) -> bool:
     if not isinstance(error, (OperationalError, InterfaceError)) or connection.vendor == "sqlite":
         return False
     return connection.connection is None or not connection.is_usable()
-
-
-class Locked(Exception):
-    pass

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import wraps
-from typing import Any, Callable, Optional, TypeVar, overload
+from typing import Any, Callable, Optional, Tuple, TypeVar, overload
 
 from asgiref.sync import iscoroutinefunction
 from django.core.exceptions import ImproperlyConfigured
@@ -85,14 +85,15 @@ def terms_of(view: Callable[..., Any], method: str) -> Optional[Terms]:
     return found
 
 
-def name_of(view: Callable[..., Any], method: str) -> str:
-    """The function's, or that of the class and its method: Django calls all class-based views the same."""
+def name_of(view: Callable[..., Any], method: str) -> Tuple[str, str]:
+    """The module, and the function's name or that of the class and its method: Django calls all class-based views the
+    same."""
     kind = _class_of(view)
     if kind is None:
-        return f"{view.__module__}.{view.__qualname__}"
+        return view.__module__, view.__qualname__
     # Django REST framework makes a class of a function, and gives it the function's name alone.
     name = kind.__name__ if kind.__qualname__ == "WrappedAPIView" else kind.__qualname__
-    return f"{kind.__module__}.{name}.{_handler(view, method)}"
+    return kind.__module__, f"{name}.{_handler(view, method)}"
 
 
 def _class_of(view: Callable[..., Any]) -> Any:

@@ -1,4 +1,4 @@
-"""The middleware: a view whose request has a key runs once, in one transaction with its result."""
+"""The middleware: a view whose request has a key runs once."""
 
 from __future__ import annotations
 
@@ -10,11 +10,12 @@ from typing import Any, Callable, Dict, List, Optional
 
 from asgiref.sync import iscoroutinefunction, markcoroutinefunction, sync_to_async
 from django.conf import settings
+from django.db import connections
 from django.http import HttpRequest
 from django.http.response import HttpResponseBase
 
 from .._forms import FOR_CACHES, HAS_KEY, private
-from .._http_rules import ATTEMPT, NO_RESPONSE, NOT_EXECUTED, OFF, SAYS, Answer, Refused, requirement_of, to_request
+from .._http_rules import ATTEMPT, NO_RESPONSE, NOT_EXECUTED, OFF, SAYS, Refused, requirement_of, to_request
 from .._once import BUSY, Lost
 from .._terms import TERMS
 from ..errors import NothingHappened
@@ -22,7 +23,7 @@ from . import pages
 from .conf import database, rules
 from .database import is_away
 from .decorators import terms_of
-from .execution import EXECUTION, Execution, begin
+from .execution import EXECUTION, Execution
 from .failures import tells_of_an_error
 from .requests import ask
 
@@ -109,15 +110,14 @@ class IdempotencyMiddleware:
             return pages.answer(request, refused.answer)
         if asked is None:
             return None
-        begun = begin(asked, uses_transaction=uses_transaction)
-        if isinstance(begun, Answer):
+        execution = Execution(asked)
+        is_atomic = terms is not None or connections[database()].settings_dict["ATOMIC_REQUESTS"]
+        execution.start(uses_transaction=uses_transaction and is_atomic)
+        if execution.refusal is not None:
             # The first request has changed its session meanwhile. Django may save this one's copy.
             getattr(request, "session", request).__dict__.pop("_session_cache", None)
-            return pages.answer(request, begun, asked.form)
-        if asked.only_waits:  # for an answer that will never come: the view isn't to run
-            begun.fail(NothingHappened())
-            return self._refuse(request, NOT_EXECUTED)
-        setattr(request, EXECUTION, begun)
+            return pages.answer(request, execution.refusal)
+        setattr(request, EXECUTION, execution)
         return None
 
     def process_exception(self, request: HttpRequest, error: Exception) -> Optional[HttpResponseBase]:

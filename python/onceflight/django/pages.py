@@ -17,16 +17,18 @@ from .._http_rules import Answer
 
 TEMPLATE = "onceflight/refused.html"
 
-TOKEN = "<!-- token -->"
+PARTS = _pages.PARTS + "\n{form}"
+"""What the library fills in, for the template."""
+
+TOKEN = '<input type="hidden" name="csrfmiddlewaretoken" value="">'
 """Stands for a form's token until it is shown. Making one sets a cookie."""
 
 
-def answer(request: HttpRequest, answer: Answer, form: str = "") -> HttpResponse:
-    """``form``: HTML for a person who has to wait."""
+def answer(request: HttpRequest, answer: Answer) -> HttpResponse:
     headers = {name: value for name, value in answer.headers if name.lower() != "set-cookie"}
     body = answer.body
     if headers.get("Content-Type", "").startswith("text/html") and "Idempotent-Replayed" not in headers:
-        body = _page(request, body, form).encode()
+        body = _page(request, body).encode()
     response = HttpResponse(body, status=answer.code, headers=headers)
     if "Location" in headers:
         response.url = headers["Location"]  # as redirects have it
@@ -36,11 +38,12 @@ def answer(request: HttpRequest, answer: Answer, form: str = "") -> HttpResponse
     return response
 
 
-def _page(request: HttpRequest, parts: bytes, form: str) -> str:
-    problem = _pages.read(parts)
-    if problem.name == "in-progress":
+def _page(request: HttpRequest, parts: bytes) -> str:
+    *lines, form = parts.split(b"\n", 5)
+    problem = _pages.read(b"\n".join(lines))
+    if form:
         token = format_html('<input type="hidden" name="csrfmiddlewaretoken" value="{}">', get_token(request))
-        problem = problem._replace(form=mark_safe(form.replace(TOKEN, token)))
+        problem = problem._replace(form=mark_safe(form.decode().replace(TOKEN, token)))
     context = {"problem": problem}
     try:
         return str(render_to_string(TEMPLATE, context, request))

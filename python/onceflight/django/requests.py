@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Any, Callable, Optional, Tuple
+from contextlib import ExitStack
+from typing import Any, Callable, Optional
 
-from django.core.exceptions import ImproperlyConfigured, RequestDataTooBig
+from django.core.exceptions import ImproperlyConfigured, SuspiciousOperation
+from django.core.files.uploadhandler import MemoryFileUploadHandler, TemporaryFileUploadHandler
 from django.http import HttpRequest
+from django.http.multipartparser import MultiPartParser, MultiPartParserError
 from django.http.request import RawPostDataException
 
-from .._forms import FIELD, FORM, UPLOAD, WAITS, guest_of, is_form, payload
+from .. import _bodies
+from .._bodies import Body
+from .._forms import FIELD, FORM, UPLOAD, is_form
 from .._http_rules import OFF, OPTIONAL, REQUIRED, key_of, requirement_of
-from .._once import GUEST, LONG, Asked, Caller, caller_of
-from .._records_in_sql import BRIEF
+from .._once import GUEST, Asked, Caller, caller_of
 from .._terms import Terms
 from . import pages
 from .conf import rules
@@ -33,18 +37,22 @@ def ask(
         return None
     if terms and terms.only_database and not uses_transaction:
         raise ImproperlyConfigured("@once(only_database=True) rolls a view back, so it can't have non_atomic_requests")
-    route = terms.route(name_of(view, method), {**names, "request": request}) if terms else None
-    # A view that is exempt from Django's own look into the form may want to read the upload by itself.
-    is_unread = getattr(view, "csrf_exempt", False) and not hasattr(request, "_post")
-    reads_itself = is_unread and terms is None and not hasattr(view, "cls")
-    key = None if route is not None else _key(request, reads_itself)
+    route, key, body = None, None, None
+    if terms:
+        module, name = name_of(view, method)
+        route = terms.route(name, {**names, "request": request}, module)
+    # A view that is exempt from Django's own look into the form may want to read the upload as it comes.
+    reads_itself = getattr(view, "csrf_exempt", False) and terms is None and not hasattr(view, "cls")
     if route is None:
-        needed = REQUIRED if terms else OPTIONAL
+        key = key_of(request.headers.get)
+        if not key and _may_have_field(request, terms, reads_itself):
+            body = _body(request, reads_itself)
+            key = body.fields.get(FIELD, key)
         length = request.META.get("CONTENT_LENGTH") or "" if not is_form(request.content_type) else ""
-        if not rules().rules.check(needed, method, key, length, request.headers.get):
+        if not rules().rules.check(REQUIRED if terms else OPTIONAL, method, key, length, request.headers.get):
             return None
-    body, content_type = (b"", None) if route is not None else _payload(request, reads_itself)
-    locks = rules().records.dialect != "sqlite"  # where a transaction begins late
+    if body is None:
+        body = _body(request, reads_itself) if route is None or request.content_type == FORM else Body()
     return rules().ask(
         method,
         request.path,
@@ -53,39 +61,58 @@ def ask(
         key=key,
         route=route,
         body=body,
-        content_type=content_type,
         query=request.META.get("QUERY_STRING", ""),
         scheme=request.scheme or "",
         host=request.get_host(),
-        waits=request.POST.get(WAITS) if request.content_type == FORM and not reads_itself else None,
         hidden=pages.TOKEN,
         only_database=bool(terms and terms.only_database),
-        lease=BRIEF if uses_transaction and (locks or terms and terms.only_database) else LONG,
     )
 
 
-def _key(request: HttpRequest, reads_itself: bool) -> Optional[str]:
-    header = key_of(request.headers.get)
-    if header or reads_itself or not is_form(request.content_type) or request.method != "POST":
-        return header
-    field: Optional[str] = request.POST.get(FIELD, header)
-    return field
+def _may_have_field(request: HttpRequest, terms: Optional[Terms], reads_itself: bool) -> bool:
+    if request.method != "POST" or not is_form(request.content_type):
+        return False
+    if hasattr(request, "_post"):
+        return FIELD in request.POST
+    if terms is not None or reads_itself:
+        return terms is not None
+    if request.content_type == FORM or hasattr(request, "_body"):
+        return True
+    has_field, request._stream = _bodies.peek(request._stream)
+    return has_field
 
 
-def _payload(request: HttpRequest, reads_itself: bool) -> Tuple[bytes, Optional[str]]:
-    """What tells requests with the same key apart, and its type."""
-    length = request.META.get("CONTENT_LENGTH", "").encode()
-    if reads_itself and request.content_type == UPLOAD:
-        return length, None
-    if request.content_type == UPLOAD:
-        # It was read already, and may be larger than memory.
-        fields = [(name, text) for name, texts in request.POST.lists() for text in texts]
-        files = [(name, file.name, file) for name, found in request.FILES.lists() for file in found]
-        return payload(fields, files), FORM
+def _body(request: HttpRequest, reads_itself: bool) -> Body:
+    """The view still gets to parse it in its own way."""
+    length = request.META.get("CONTENT_LENGTH", "")
     try:
-        return request.body, request.META.get("CONTENT_TYPE", "")
-    except (RequestDataTooBig, RawPostDataException):  # which the view reads piece by piece
-        return length, None
+        if request.content_type != UPLOAD:
+            return _bodies.of_bytes(request.body, request.META.get("CONTENT_TYPE", ""))
+        if hasattr(request, "_post"):
+            return _of_form(request.POST, request.FILES)
+        if reads_itself:
+            return _bodies.of_length(length)
+        return _of_copy(request)
+    except (RawPostDataException, SuspiciousOperation, MultiPartParserError):
+        return _bodies.of_length(length)
+
+
+def _of_copy(request: HttpRequest) -> Body:
+    copy = request._stream = _bodies.copy(request._stream)
+    try:
+        handlers = [MemoryFileUploadHandler(), TemporaryFileUploadHandler()]
+        form, files = MultiPartParser(request.META, copy, handlers, request.encoding).parse()
+        with ExitStack() as opened:
+            for file in (file for _, found in files.lists() for file in found):
+                opened.callback(file.close)
+            return _of_form(form, files)
+    finally:
+        copy.seek(0)
+
+
+def _of_form(form: Any, files: Any) -> Body:
+    fields = [(name, text) for name, texts in form.lists() for text in texts]
+    return _bodies.of_form(fields, [(name, file.name, file) for name, found in files.lists() for file in found])
 
 
 def _caller(request: HttpRequest, view: Callable[..., Any], key: Optional[str]) -> Caller:
@@ -96,12 +123,14 @@ def _caller(request: HttpRequest, view: Callable[..., Any], key: Optional[str]) 
     is_user = getattr(user, "is_authenticated", False) and getattr(user, "pk", None) is not None
     session = getattr(request, "session", None)
     authorization = request.headers.get("Authorization", "").encode("latin-1", "replace")
-    if shown_to := guest_of(key, "" if session is None else session.get(GUEST, "")):
-        return caller_of(session=shown_to)
-    if is_user:
-        return caller_of(user=str(user.pk))  # type: ignore[union-attr]
-    guest = "" if session is None else session.get(GUEST) or session.session_key or ""
-    return caller_of(session=guest, authorization=authorization)
+    guest = "" if session is None else session.get(GUEST, "")
+    return caller_of(
+        user=str(user.pk) if is_user else None,  # type: ignore[union-attr]
+        session=guest or getattr(session, "session_key", None) or "",
+        authorization=authorization,
+        key=key or "",
+        guest=guest,
+    )
 
 
 def _user_of_rest_framework(request: HttpRequest, view: Callable[..., Any]) -> Any:

@@ -24,4 +24,4 @@ def after_migration(*, using: str, **_: Any) -> None:
 
 def after_flush(*, using: str, **_: Any) -> None:
     if using == database() and router.allow_migrate(using, "onceflight"):
-        execute("DELETE FROM onceflight_records", {})
+        run(rules().records.empty(), execute)

@@ -19,6 +19,10 @@ class Command(flush.Command):
         if config is None:  # a test has other ``available_apps``
             super().handle(**options)
             return
+        if options.get("inhibit_post_migrate"):  # which only tests say
+            super().handle(**options)
+            after_flush(using=options["database"])
+            return
         post_migrate.connect(after_flush, sender=config)
         try:
             super().handle(**options)
