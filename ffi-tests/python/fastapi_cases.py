@@ -496,7 +496,8 @@ class Sessions(Case):
             session.commit()
             return made.what
 
-        for self.engine in in_memory, create_engine(self.url, pool_size=1, max_overflow=0, pool_timeout=1):
+        for engine in in_memory, create_engine(self.url, pool_size=1, max_overflow=0, pool_timeout=1):
+            self.engine = engine
             self.assertEqual(([answer.json() for answer in self.twice()], self.orders()), (["tea"] * 2, ["tea"]))
 
     def test_only_the_database_in_each_style(self):

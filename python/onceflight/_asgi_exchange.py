@@ -6,7 +6,7 @@ import asyncio
 from threading import Lock
 from typing import Any, Callable, Mapping, NamedTuple, Optional, TypeVar
 
-from anyio import CancelScope, CapacityLimiter, to_thread
+from anyio import CancelScope, CapacityLimiter, sleep, to_thread
 from starlette.concurrency import run_in_threadpool
 
 from . import _cors
@@ -49,7 +49,7 @@ class Exchange:
         """Whether the endpoint may run."""
         try:
             for pause in work.pauses():
-                await asyncio.sleep(pause)
+                await sleep(pause)
                 await run_in_threadpool(work.claim)
         except BaseException:
             work.leave()
@@ -105,7 +105,7 @@ class Exchange:
     async def receive(self) -> Message:
         """A stream doesn't hear that its client has left, so it is finished."""
         message = await self._receive()
-        if message["type"] != "http.disconnect" or self._at_work is None or not self._has_returned:
+        if message["type"] != "http.disconnect" or self._at_work is None or not self._has_returned or not running_loop():
             return message
         self._at_work.client.leave(is_closed=False)
         return await self._at_work.client.disconnect()
@@ -113,18 +113,19 @@ class Exchange:
     async def send(self, message: Message) -> None:
         it = self._at_work
         if it is None:
-            return await self._send(message)
-        if not await it.collector.send(message):
-            return
+            await self._send(message)
+        elif await it.collector.send(message):
+            await self._take(it)
+
+    async def _take(self, it: AtWork) -> None:
+        """The answer is whole."""
         answer, view = it.collector.whole(), it.work.transaction
-        if answer is None or view is None or not view.awaits_commit:
-            return await self._tell(it, answer)
-        verdict = it.work.note(answer)
-        if verdict.undoes:
-            return await self._tell(it, answer)
+        if answer is None or view is None or not view.awaits_commit or (verdict := it.work.note(answer)).undoes:
+            await self._tell(it, answer)
+            return
         view.expects_answer()
         self._late = answer
-        if not it.collector.has_sent:
+        if not it.collector.has_sent and running_loop():
             self._hurry = asyncio.ensure_future(self._tell_early(it, answer.telling(verdict.told)))
 
     async def end(self) -> None:
@@ -185,4 +186,13 @@ class Exchange:
 async def _aside(call: Callable[[], T]) -> T:
     """Ends a request also if it is cancelled, and while all of the framework's threads wait for its connection."""
     with CancelScope(shield=True):
-        return await asyncio.shield(to_thread.run_sync(call, limiter=CapacityLimiter(1)))
+        called = to_thread.run_sync(call, limiter=CapacityLimiter(1))
+        return await (asyncio.shield(called) if running_loop() else called)
+
+
+def running_loop() -> Optional[asyncio.AbstractEventLoop]:
+    """None: the server runs on Trio."""
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None

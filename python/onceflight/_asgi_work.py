@@ -20,7 +20,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from ._asgi_body import body_of
-from ._asgi_exchange import Exchange
+from ._asgi_exchange import Exchange, running_loop
 from ._asgi_response import App, Receive, Scope, Send, changed, header_of
 from ._bodies import Body
 from ._forms import FIELD, HAS_KEY, for_one_visitor
@@ -89,7 +89,7 @@ class IdempotencyMiddleware:
         self._views: Dict[Any, Callable[..., Any]] = {}
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["type"] != "http":
+        if scope["type"] != "http" or "headers" not in scope:
             return await self.app(scope, receive, send)
         shown: List[bool] = scope.setdefault(HAS_KEY, [])  # which copies of the scope share
 
@@ -209,7 +209,7 @@ async def _run(
         asked = await _ask(once, terms, terms.route(view.__qualname__, names, view.__module__), request, user)
     except Refused as refused:
         return _response(refused.answer)
-    work = SessionWork(once, asked, SqlalchemyDatabase(bind, asyncio.get_running_loop()), session, terms)
+    work = SessionWork(once, asked, SqlalchemyDatabase(bind, running_loop()), session, terms)
     if not await exchange.begin(work):
         assert work.refusal is not None, "it doesn't lead"
         return _response(work.refusal)

@@ -41,8 +41,15 @@ def of_length(length: object) -> Body:
     return Body(str(length or "").encode())
 
 
+class _Spool(SpooledTemporaryFile[bytes]):
+    """It lasts as long as its request, which may be read after its view has returned."""
+
+    def __del__(self) -> None:
+        self.close()
+
+
 def spool() -> IO[bytes]:
-    return SpooledTemporaryFile(1 << 20)
+    return _Spool(1 << 20)
 
 
 def copy(stream: Any) -> IO[bytes]:

@@ -37,10 +37,11 @@ def payload(fields: Iterable[Tuple[str, str]], files: Iterable[Tuple[str, str, I
 
 
 def _digest(file: IO[bytes]) -> str:
-    digest = hashlib.sha256()
+    digest, place = hashlib.sha256(), file.tell()
+    file.seek(0)
     while piece := file.read(PIECE):
         digest.update(piece)
-    file.seek(0)
+    file.seek(place)
     return digest.hexdigest()
 
 

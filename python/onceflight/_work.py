@@ -74,8 +74,9 @@ class Database(Protocol):
 
 
 class Transaction(Protocol):
-    has_written: bool
-    """The view has written something that stays."""
+    @property
+    def has_written(self) -> bool:
+        """The view has written something that stays."""
 
     @property
     def is_undone(self) -> bool:

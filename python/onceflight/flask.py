@@ -136,7 +136,7 @@ class Idempotency:
         app.extensions[EXTENSION] = self
         if db is not None:
             self._db = db
-        app.add_template_global(idempotency_key)
+        _add_template_global(app)
         before_render_template.connect(_look_for_errors, app)
         message_flashed.connect(_note_message, app)
         dispatch = app.dispatch_request
@@ -323,6 +323,21 @@ def idempotency_key() -> Html:
         except RuntimeError:  # without a SECRET_KEY there are no sessions, and keys know nobody
             log.debug("guests have no session")
     return hidden_field(session.get(GUEST, ""))
+
+
+def _add_template_global(app: Flask) -> None:
+    """Flask reads the templates' settings when it first needs them, and the app may not have made them yet."""
+    if "jinja_env" in app.__dict__:
+        app.add_template_global(idempotency_key)
+        return
+    create = app.create_jinja_environment
+
+    def create_with_key() -> Any:
+        environment = create()
+        environment.globals["idempotency_key"] = idempotency_key
+        return environment
+
+    setattr(app, "create_jinja_environment", create_with_key)  # noqa: B010
 
 
 def _has_once(view: Callable[..., Any]) -> bool:
