@@ -56,7 +56,7 @@ fn capi() {
 
 #[cfg(feature = "capi")]
 fn declarations(root: &str, config: cbindgen::Config) -> cbindgen::Bindings {
-    const FILES: [&str; 22] = [
+    const FILES: [&str; 23] = [
         "code",
         "options",
         "response",
@@ -66,6 +66,7 @@ fn declarations(root: &str, config: cbindgen::Config) -> cbindgen::Bindings {
         "settle",
         "lead",
         "stored",
+        "stale",
         "stats",
         "turn",
         "queue",

@@ -384,6 +384,10 @@ public:
     ~Options() = default;
 
     Options &completed_ttl(Duration ttl) { return set(onceflight_options_set_completed_ttl_ms, ttl); }
+    /// For so long after its ttl, callers get the old result at once while one of them makes a new one.
+    Options &stale_for(Duration time) { return set(onceflight_options_set_stale_for_ms, time); }
+    /// The same for so long before the end of its ttl.
+    Options &renew_before(Duration time) { return set(onceflight_options_set_renew_before_ms, time); }
     Options &lease(Duration lease) { return set(onceflight_options_set_lease_ms, lease); }
     Options &heartbeat(bool on) { return set(onceflight_options_set_heartbeat, on ? 1 : 0); }
     Options &max_lead(Duration time) { return set(onceflight_options_set_max_lead_ms, time); }

@@ -32,7 +32,8 @@ class Request(ctypes.Structure):
     _fields_ = [
         ("struct_size", c_size_t), ("key", c_char_p), ("key_len", c_size_t), ("fingerprint", c_char_p),
         ("fingerprint_len", c_size_t), ("timeout_ms", c_uint64), ("lease_ms", c_uint64),
-        ("ttl_ms", c_uint64), ("flags", c_uint32), ("http_name", c_void_p),
+        ("ttl_ms", c_uint64), ("flags", c_uint32), ("http_name", c_void_p), ("stale_for_ms", c_uint64),
+        ("renew_before_ms", c_uint64),
     ]  # fmt: skip
 
 
@@ -123,7 +124,7 @@ class HttpName(ctypes.Structure):
 SETTERS = (
     "completed_ttl_ms lease_ms heartbeat max_lead_ms max_in_flight max_waiters max_completed "
     "max_completed_bytes max_key_len max_response_len on_cancel on_lease_expired offer_ms store_timeout_ms "
-    "open_timeout_ms at_most_once log_wait_after_ms"
+    "open_timeout_ms at_most_once log_wait_after_ms stale_for_ms renew_before_ms"
 ).split()
 
 LEAD_OUT = [POINTER(c_uint64), POINTER(c_void_p)]
@@ -173,6 +174,7 @@ SIGNATURES = {
     "checkpoint": (c_int32, [*TABLE_LEAD, *DATA]),
     "lead_details": (c_int32, [*TABLE_LEAD, POINTER(LeadInfo)]),
     "set_failure": (c_int32, [*TABLE_LEAD, *DATA]),
+    "stale": (c_int32, [*TABLE_LEAD, POINTER(c_void_p)]),
     "last_failure": (c_int32, [*TABLE_LEAD, POINTER(c_void_p)]),
     "forget": (c_int32, [c_void_p, *DATA]),
     "evict": (c_int32, [c_void_p, *DATA, *DATA]),

@@ -19,7 +19,7 @@ import onceflight.requests
 from onceflight._client_answers import Flight
 from onceflight.client import Coalesce, known
 
-HEAD = b"HTTP/1.1 201 Created\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n"
+HEAD = b"HTTP/1.1 201 Created\r\ncontent-type: text/plain\r\ntransfer-encoding: chunked\r\n\r\n"
 WHOLE = HEAD + b"3\r\ngre\r\n2\r\nen\r\n0\r\n\r\n"
 BEGINNINGS = (0, 20, len(HEAD) + 8)  # of it, before the server is silent: nothing, a part of the head, a word
 HASTY = 0.05

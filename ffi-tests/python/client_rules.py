@@ -483,13 +483,9 @@ class Streams(unittest.TestCase):
                 self.pieces.put(b"")
                 self.assertEqual(list(body), [])
 
-    def test_another_click_gets_all_events(self):
-        """Catches a second payment whose progress is told by events."""
-        self.test_another_click_gets_all_of_it(content_type="text/event-stream")
-
-    def test_another_click_gets_all_of_it(self, **headers):
+    def test_another_click_gets_all_of_it(self):
         for _ in range(3):
-            self.server.answer(200, self.pieces, **headers)
+            self.server.answer(200, self.pieces)
         for client, body in self.streams("POST"):
             self.pieces.put(b"Tea")
             next(body)

@@ -23,6 +23,12 @@ class Clients(unittest.TestCase):
     def test_client_patience(self):
         self.run_file("client_patience.py")
 
+    def test_client_streams(self):
+        self.run_file("client_streams.py")
+
+    def test_the_gateway_and_the_dashboard(self):
+        self.run_file("stream_examples.py")
+
     def test_urllib3_before_2(self):
         with tempfile.TemporaryDirectory() as folder:
             install = [python() or "false", "-m", "pip", "install", "-q", "--target", folder, "urllib3==1.26.20"]

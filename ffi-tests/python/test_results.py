@@ -122,8 +122,6 @@ class Functions(unittest.TestCase):
                     table.run("k", fn)
                 with self.assertRaisesRegex(TypeError, "return a list"):
                     asyncio.run(table.aio.run("k", fn))
-                with self.assertRaisesRegex(TypeError, "return a list"):
-                    dedupe(table, key=str, scope="rows")(fn)
             self.assertEqual(table.stats().leads, 0)
 
     def test_all_kinds_of_coroutine_functions_are_awaited(self):

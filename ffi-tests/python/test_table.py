@@ -34,7 +34,7 @@ class Begins(unittest.TestCase):
             (lambda: Table(Path("once.db")), "url='sqlite:"),
             (lambda: table.run("k", str, ttl="60"), "such as 60"),
             (lambda: table.begin("k", timeout=[5]), "such as 60"),
-            (lambda: pickle.dumps(table), "with the same URL"),
+            (lambda: pickle.dumps(table), "URL of a store"),
         ):
             with self.subTest(right), self.assertRaisesRegex(TypeError, right):
                 call()

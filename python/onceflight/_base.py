@@ -36,6 +36,8 @@ class Base:
     _spares: deque[Grant]
     """Those of the core. Empty until that is open."""
     _objects: Objects
+    _checks_store = True
+    """Whether it connects once as it is made."""
 
     def __init__(
         self,
@@ -62,7 +64,8 @@ class Base:
         if self._durable:
             # A server that imports its application first forks its workers then: a file that is open can't be opened
             # by them, and there must be no threads yet.
-            self._connect().close()
+            if self._checks_store:
+                self._connect().close()
         else:
             self._open()
         _tables.add(self)

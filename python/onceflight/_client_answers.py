@@ -12,11 +12,13 @@ from weakref import ref
 from . import _client_policy as policy
 from ._client_ahead import Ahead, AsyncAhead, call_soon
 from ._client_call import Call
+from ._streams import Stream
 from .errors import OnceflightError
 from .outcome import Lead
 
 SHORT = 1 << 16  # bytes that come at once: nobody misses them as a stream
 FAILED = -1  # the status of what is no response: an error's name and text, and what is known
+STREAMED = -2  # likewise: the response is a stream, which its callers have joined
 
 
 class Reply(NamedTuple):
@@ -41,6 +43,10 @@ class Reply(NamedTuple):
         reason, version, headers, turn = json.loads(bytes(data[4:start]))
         pairs = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in headers]
         return cls(status, reason, version, pairs, bytes(data[start:]), turn)
+
+    def kept_for(self, call: Call) -> float:
+        mutation_ttl = call.options.mutation_ttl if call.writes() else 0
+        return policy.kept_for(self.status, self.header(b"cache-control"), call.options.ttl, mutation_ttl)
 
     def header(self, wanted: bytes) -> bytes:
         return b",".join(value for name, value in self.headers if name.lower() == wanted)
@@ -110,6 +116,11 @@ class Live:
         if call.method == "HEAD" or (head.length is not None and head.length <= SHORT):
             return True
         return call.streams is False or (call.named() and (call.streams is None or head.status == 409))
+
+    def is_read_along(self, call: Call) -> bool:
+        """Whether it is a stream that several callers read as it comes."""
+        head = self.head
+        return head.kind in policy.READ_ALONG and 200 <= head.status < 300 and not self.comes_whole(call)
 
     def take(self, chunk: bytes) -> bytes:
         if self.flight is not None:
@@ -189,6 +200,7 @@ class Flight:
         """Whether other requests use its connection at the same time."""
         self.on_timeout: Optional[Callable[[BaseException], object]] = None
         """Gives an error to the first caller, if another thread or task reads for it."""
+        self._stream: Optional[Stream] = None
         self._live: Callable[[], Optional[Live]] = lambda: None
         self._turn, self._tell = turn, tell
         self._lead = lead
@@ -213,6 +225,8 @@ class Flight:
 
     def goes_on(self, until: float) -> bool:
         """Returns whether anybody still waits. The first caller does ``until`` then, and gets its timeout here."""
+        if self._stream is not None:  # its readers have their own timeouts
+            return self._stream.is_wanted and (self._stream.readers > 0 or time.monotonic() < until)
         if self.has_left:
             return self.leave()
         if time.monotonic() < until:
@@ -228,11 +242,20 @@ class Flight:
 
     def answered(self, live: Live) -> None:
         self.heard, self._head = time.monotonic(), live.head
-        is_stream = live.head.kind in policy.STREAMS and not self.call.writes()  # two equal POSTs are one even so
+        is_stream = live.head.kind in policy.EVENTS and not self.call.writes()  # two equal POSTs are one even so
         if is_stream or (live.head.length or 0) > self.call.options.max_response:
             self._decline(is_stream)
         else:
             live.flight = self
+
+    def streamed(self, stream: Stream) -> None:
+        """Its followers read the response from that stream."""
+        self._stream = stream
+        self._over("led", lambda: self._lead.complete_for(0, status=STREAMED))
+
+    def leave_alone(self) -> None:
+        """Its followers send their own requests."""
+        self._decline(True)
 
     def streams(self, live: Live) -> None:
         """Its caller is to read the response."""
@@ -261,10 +284,7 @@ class Flight:
             return
         # A reader that knows the length may close the response without asking for its end.
         if head is not None and (is_whole or (error is None and head.length == self._length)):
-            options = call.options
-            mutation_ttl = options.mutation_ttl if call.writes() else 0
-            kept = policy.kept_for(head.status, head.header(b"cache-control"), options.ttl, mutation_ttl)
-            data = head.pack(self._turn, self._body)
+            kept, data = head.kept_for(call), head.pack(self._turn, self._body)
             self._over("led", lambda: lead.complete_for(kept, data, status=head.status))
         elif self._may_be_sent_by_another(error):
             self._over("failed", lead.cancel)  # another may have more time

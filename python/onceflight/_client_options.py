@@ -35,11 +35,13 @@ class Options:
     within: Optional[float] = None
     at_most_once: bool = False
     reads: bool = False
+    stale_for: float = 0
+    renew_before: float = 0
 
     def __post_init__(self) -> None:
         for name in ("enabled", "at_most_once", "reads"):
             _checks.flag(name, getattr(self, name))
-        for name in ("ttl", "mutation_ttl", "wait", "retry_for"):
+        for name in ("ttl", "mutation_ttl", "wait", "retry_for", "stale_for", "renew_before"):
             _checks.seconds(name, getattr(self, name), 30)
         if self.within is not None:
             _checks.seconds("within", self.within, 30)
@@ -81,6 +83,8 @@ def wish(
     within: Optional[float] = None,
     at_most_once: Optional[bool] = None,
     reads: Optional[bool] = None,
+    stale_for: Optional[float] = None,
+    renew_before: Optional[float] = None,
 ) -> Iterator[None]:
     """Sets options for the requests that begin within: those of ``profile``, if one is named, and then these. Other
     options stay as the ``wish`` around this one has set them.
@@ -90,6 +94,7 @@ def wish(
     With ``reads``, a POST counts as a request that changes nothing, as a search does. GraphQL's queries always do.
     """
     options = {"ttl": ttl, "wait": wait, "retry_for": retry_for, "within": within, "at_most_once": at_most_once}
+    options.update(stale_for=stale_for, renew_before=renew_before)
     given = {"profile": profile, "key": key, "enabled": enabled, "reads": reads, **options}
     given = {name: value for name, value in given.items() if value is not None}
     token = _wish.set({"enabled": True, **_wish.get(), **given})

@@ -30,7 +30,9 @@ FINAL = (b'outcome-unknown"', b'response-not-kept"')  # how the types of such pr
 IN_PROGRESS = (b"in progress", b"in_progress", b"in use", b"in_use", b"outstanding")
 
 EVENTS = ("text/event-stream", "multipart/x-mixed-replace")
-STREAMS = (*EVENTS, "application/x-ndjson", "application/jsonl")
+LINES = ("application/x-ndjson", "application/jsonl")
+STREAMS = (*EVENTS, *LINES)
+READ_ALONG = ("text/event-stream", *LINES)
 
 # They number or trace a request, and say nothing of what it asks for.
 TRACES = (

@@ -74,6 +74,8 @@ class Request(ctypes.Structure):
         ("ttl_ms", c_uint64),
         ("flags", c_uint32),
         ("http_name", POINTER(HttpName)),
+        ("stale_for_ms", c_uint64),
+        ("renew_before_ms", c_uint64),
     ]
 
 
@@ -273,6 +275,7 @@ _PROTOTYPES: Dict[str, Tuple[Any, List[Any]]] = {
     "lead_details": (c_int32, [c_void_p, c_uint64, POINTER(LeadInfo)]),
     "set_failure": (c_int32, [c_void_p, c_uint64, *_BYTES]),
     "last_failure": (c_int32, [c_void_p, c_uint64, c_void_p]),
+    "stale": (c_int32, [c_void_p, c_uint64, c_void_p]),
     "forget": (c_int32, [c_void_p, *_BYTES]),
     "forget_response": (c_int32, [c_void_p, *_BYTES, c_void_p]),
     "stored": (c_int32, [c_void_p, *_BYTES]),

@@ -5,7 +5,8 @@
 | ``Begin`` | begins, and waits for whoever leads | the grant, whose event has the outcome |
 | ``CALL`` | calls or awaits the function | what it returned, or ``Raised`` |
 | ``Settle`` | settles the lead over a store | the error, or None |
-| ``Drop`` | forgets a result that this code can't read, once for all callers | |
+| ``Drop`` | forgets a result that this code can't read, or that isn't valid, once for all callers | |
+| ``Renew`` | has a thread or a task drive new ``steps`` with this lead | |
 
 ``Table.run`` is the driver on a thread, and ``AsyncTable.run`` the one in a task. After an exception that isn't for
 others, a driver closes the generator, which abandons the lead. Replies go through a list of one item, which has the
@@ -50,6 +51,7 @@ from ._native import (
 from ._objects import Link, Objects, Outcome
 from ._records import FAILED, LOST, VALUE, Unreadable, described, read, write
 from ._request import make_request
+from ._stale import FRESH, takes_stale
 from .errors import NothingHappened, NotKept, OnceflightError, Stale, TooLarge, Unrecorded
 from .outcome import ASKED, NOTHING, STARTED, Grant, Response, describe
 
@@ -96,6 +98,16 @@ class Drop(NamedTuple):
     name: bytes
     data: bytes
     request: _native.Request
+    is_valid: Optional[Callable[[Response], bool]] = None
+    """Asked once more, since a new result may have the same bytes."""
+
+
+class Renew(NamedTuple):
+    """The caller has a stale result. These steps make the new one, and have their own reply."""
+
+    name: bytes
+    steps: Callable[[Optional["asyncio.Task[Any]"]], "Steps"]
+    reply: "Reply"
 
 
 class _Call:
@@ -103,7 +115,7 @@ class _Call:
 
 
 CALL = _Call()
-Step = Union[_Call, Begin, Settle, Drop]
+Step = Union[_Call, Begin, Settle, Drop, Renew]
 Steps = Generator[Step, None, None]
 Reply = List[Any]
 """At last the result, or an Outcome of somebody else to take it from."""
@@ -179,14 +191,17 @@ def steps(
     copies: bool,
     reply: Reply,
     task: Optional[asyncio.Task[Any]] = None,
+    valid: Optional[Callable[[Any], object]] = None,
+    renews: bool = False,
 ) -> Steps:
     """``request`` None: with the table's own terms, for as long as it takes. ``reply`` may bring a grant whose event
-    has the outcome of a first begin. ``fn`` is only for the log."""
+    has the outcome of a first begin. ``fn`` is only for the log. ``renews``: that grant has the lead of a renewal."""
     objects = table._objects
     link: Optional[Link] = None
     grant: Optional[Grant]
     attached = 0  # the lead's number, where its outcome may be kept
     drops = 0 if table._holds else DROPS
+    has_dropped = False
     grant, reply[0] = reply[0], None
     try:
         while True:
@@ -225,26 +240,39 @@ def steps(
             response = Response(owned, replayed)
             del owned
             if core.durable:
+                is_valid = None
                 try:
                     reply[0] = read(objects, name, response, link, serializer or table._serializer)
-                    return
                 except Unreadable as error:
                     if not (drops and error.is_outdated):
                         raise
                     logging.getLogger("onceflight").warning("a result is made anew: %s", error.__cause__)
-                drops -= 1
+                    drops -= 1
+                else:
+                    if valid is None or not replayed or _is_valid(reply[0], valid):
+                        return
+                    is_valid = partial(_is_still_valid, table, name, serializer, valid)
+                if has_dropped:  # it may be the stale result, which stays while another caller renews it
+                    FRESH.put(cast(_native.Request, request))
+                has_dropped = True
                 both = hashlib.sha256(b"%d:%s%s" % (len(name), name, response.data))
                 key = b"\xffoutdated:" + both.hexdigest()[:32].encode()
-                yield Drop(key, name, response.data, cast(_native.Request, request))
+                yield Drop(key, name, response.data, cast(_native.Request, request), is_valid)
                 continue
-            lead = _lead_of(response)
-            reply[0] = objects.find(name, link, lead) if lead else response
-            found = reply[0]
-            if copies and type(found) is Outcome and found.error is None and found.copier is None:
-                reply[0] = Outcome.of(lead, found.value, True)  # its leader didn't ask for copies
-            if found is not None:
+            reply[0] = found = _find(objects, name, response, link, copies)
+            if found is not None and (valid is None or not replayed or _is_valid(found, valid)):
                 return
             table._forget_response(name, response)
+        if request is not None and not renews and takes_stale(request):
+            old = _stale_result(table, grant, name, serializer, copies, valid)
+            if old:
+                grant.event.outcome = LEAD
+                theirs: Reply = [grant]
+                grant = None
+                renewal = partial(steps, table, name, fn, request, serializer, copies, theirs, renews=True)
+                yield Renew(name, renewal, theirs)
+                reply[0] = old[0]
+                return
         grant.state = STARTED
         grant.name = name
         grant.leader = core.leading[name] = (get_ident(), task, monotonic(), fn, -1)
@@ -257,10 +285,13 @@ def steps(
             attached = grant.event.lead
             objects.attach(name, attached)
         yield CALL
-        if type(reply[0]) is Raised:
-            _share_error(table, grant, name, request, reply[0].error)
+        if type(reply[0]) is not Raised:
+            lasts_ms = ttl_ms + request.stale_for_ms if ttl_ms and request is not None else ttl_ms
+            _share(objects, grant, reply[0], lasts_ms, copies)
+        elif renews:
+            grant.state = ASKED  # so it is cancelled: an outcome would take the place of the old object
         else:
-            _share(objects, grant, reply[0], ttl_ms, copies)
+            _share_error(table, grant, name, request, reply[0].error)
     finally:
         if attached:
             objects.detach(name, attached)
@@ -269,6 +300,49 @@ def steps(
                 grant.let_go()
             grant.core.spares.append(grant)
         link = None  # an exception's trace holds this frame
+
+
+def _find(objects: Objects, name: bytes, response: Response, link: Optional[Link], copies: bool) -> Any:
+    """In memory: the outcome that a response stands for, or somebody's own response. None: its object is gone."""
+    lead = _lead_of(response)
+    found = objects.find(name, link, lead) if lead else response
+    if copies and type(found) is Outcome and found.error is None and found.copier is None:
+        return Outcome.of(lead, found.value, True)  # its leader didn't ask for copies
+    return found
+
+
+def _is_valid(found: Any, valid: Callable[[Any], object]) -> bool:
+    if type(found) is Outcome:
+        return found.error is not None or bool(valid(found.value))
+    return bool(valid(found))
+
+
+def _is_still_valid(
+    table: Base, name: bytes, serializer: Optional[Serializer], valid: Callable[[Any], object], response: Response
+) -> bool:
+    return _is_valid(read(table._objects, name, response, None, serializer or table._serializer), valid)
+
+
+def _stale_result(
+    table: Base,
+    grant: Grant,
+    name: bytes,
+    serializer: Optional[Serializer],
+    copies: bool,
+    valid: Optional[Callable[[Any], object]],
+) -> Reply:
+    """What a lead renews, as a list of one item. It is empty if there is nothing that its caller can use."""
+    response = grant.stale()
+    if response is None:
+        return []
+    if table._durable:
+        try:
+            found = read(table._objects, name, response, None, serializer or table._serializer)
+        except (Unreadable, OnceflightError):
+            return []
+    elif (found := _find(table._objects, name, response, None, copies)) is None:
+        return []
+    return [found] if valid is None or _is_valid(found, valid) else []
 
 
 def _share(objects: Objects, grant: Grant, made: Any, ttl_ms: int, copies: bool, has_own_ttl: bool = False) -> None:

@@ -11,14 +11,15 @@ from . import _fork
 from ._base import Base
 from ._native import LEAD, PENDING, Queue, check, quick
 from ._request import make_request
+from ._stale import FRESH, Staleness
 from ._waits import Wait
 from .outcome import Begun
 
 
-async def begin_in_trio(table: Base, name: bytes, timeout: Optional[float]) -> Begun:
+async def begin_in_trio(table: Base, name: bytes, timeout: Optional[float], staleness: Staleness = FRESH) -> Begun:
     trio = sys.modules["trio"]
     _fork.start_anew()
-    request, grant = make_request(name, timeout, None, None, None, 0), table._take()
+    request, grant = staleness.put(make_request(name, timeout, None, None, None, 0)), table._take()
     with Wait(grant.core, name, request.timeout_ms, trio.lowlevel.current_task()) as wait, Queue() as queue:
         code = quick.begin_async(
             grant.core.pointer, byref(request), queue._pointer, 1, grant.lead_out, grant.response_out

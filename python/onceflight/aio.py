@@ -6,21 +6,23 @@ import asyncio
 from functools import partial
 from sys import _getframe
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Awaitable, Callable, List, Optional, TypeVar, cast
+from typing import TYPE_CHECKING, Any, AsyncContextManager, Awaitable, Callable, List, Optional, TypeVar, cast
 
 from . import _fork, _native, typed_json
 from ._aside import aside
-from ._base import Base
 from ._callee import check_async_function, finished, is_time_limit
 from ._native import LEAD, check
 from ._objects import Outcome
+from ._one_at_a_time import one_at_a_time_async
 from ._pump import Pump
-from ._run import CALL, Begin, Drop, Raised, Settle, steps
+from ._run import CALL, Begin, Drop, Raised, Renew, Reply, Settle, Steps, steps
+from ._stale import FRESH, renew_in_task
 from ._waits import started_by
 from .outcome import Begun
 
 if TYPE_CHECKING:
     from ._records import Serializer
+    from .table import Table
 
 T = TypeVar("T")
 
@@ -30,7 +32,7 @@ DEEP = 16  # runs within runs that a task remembers: each refresh may start the 
 class AsyncTable:
     """``table.aio``: the same keys and outcomes, awaited. Works with any number of event loops."""
 
-    def __init__(self, table: Base) -> None:
+    def __init__(self, table: Table) -> None:
         self._table = table
 
     async def run(
@@ -44,19 +46,36 @@ class AsyncTable:
         fingerprint: object = None,
         serializer: Optional[Serializer] = None,
         copy: bool = False,
+        stale_for: Optional[float] = None,
+        renew_before: Optional[float] = None,
+        valid: Optional[Callable[[T], object]] = None,
     ) -> T:
         """Awaits fn(), or the task or thread that is doing so; all get the one object, or with ``copy`` their own.
 
         A task that is cancelled while it waits leaves the line, and the flight goes on. A task that
         is cancelled while it leads abandons: the next in line awaits its own fn. Over a store as
-        ``Table.run``; threads of the table's wait for it, not the loop.
+        ``Table.run``; threads of the table's wait for it, not the loop. A task of this loop renews a stale result.
         """
         check_async_function(fn)
         table, pump = self._table, await self._pump()
         name = table._name(key)
-        request = table._ask_for(name, timeout, ttl, lease, fingerprint)
-        reply: List[Any] = [None]
-        todo = steps(table, name, fn, request, serializer, copy, reply, asyncio.current_task())
+        if stale_for is None and renew_before is None and valid is None and table._staleness is FRESH:
+            request = table._ask_for(name, timeout, ttl, lease, fingerprint)
+        else:
+            request = table._ask_to_run(name, timeout, ttl, lease, fingerprint, stale_for, renew_before, valid)
+        reply: Reply = [None]
+        todo = steps(table, name, fn, request, serializer, copy, reply, asyncio.current_task(), valid)
+        return await self._follow(pump, name, todo, fn, reply)
+
+    def one_at_a_time(self, key: object, *, timeout: Optional[float] = None) -> AsyncContextManager[None]:
+        """``Table.one_at_a_time``, for ``async with``."""
+        return one_at_a_time_async(self._table, key, timeout)
+
+    async def _renew(self, pump: Pump, step: Renew, fn: Callable[[], Awaitable[Any]]) -> None:
+        await self._follow(pump, step.name, step.steps(asyncio.current_task()), fn, step.reply)
+
+    async def _follow(self, pump: Pump, name: bytes, todo: Steps, fn: Callable[[], Awaitable[T]], reply: Reply) -> T:
+        table = self._table
         raised: Optional[BaseException] = None
         try:
             for step in todo:
@@ -85,6 +104,8 @@ class AsyncTable:
                 elif type(step) is Drop:
                     drop = partial(aside, table._drop, step)
                     await self.run(step.key, drop, ttl=0, serializer=typed_json)
+                elif type(step) is Renew:
+                    renew_in_task(name, self._renew(pump, step, fn))
                 else:
                     reply[0] = await pump.settle(cast(Settle, step))
             if raised is not None:
@@ -104,6 +125,8 @@ class AsyncTable:
         lease: Optional[float] = None,
         fingerprint: object = None,
         recover: bool = False,
+        stale_for: Optional[float] = None,
+        renew_before: Optional[float] = None,
         _request: Optional[_native.Request] = None,
     ) -> Begun:
         """``Table.begin``, awaited. Over a store the lead's own methods wait for the store: where the loop mustn't,
@@ -111,6 +134,8 @@ class AsyncTable:
         flags = _native.RECOVER if recover else 0
         name = self._table._name(key)
         request = _request or self._table._ask_for(name, timeout, ttl, lease, fingerprint, flags)
+        if _request is None:
+            self._table._staleness.changed(stale_for, renew_before, self._table._holds).put(request)
         pump = await self._pump()
         grant = await pump.begin(request, self._table._take(), name)
         if grant.event.outcome == LEAD:

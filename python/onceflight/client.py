@@ -19,7 +19,9 @@ ms, gets the first answer; or any equal write, if you set ``mutation_ttl``.
 | something was written to its host since | yes | its own. A POST or PATCH that writes, and is in progress, is joined |
 | the one in progress timed out, and may be sent again | yes, the first in line | its own, which the others share |
 | the one in progress has lost its caller, and mustn't be sent again | no | the same response, when it comes |
-| its body, or the response's, is too long or streamed | yes | its own |
+| one like it is answered by a stream of events or of JSON lines | no | that stream, from its beginning |
+| it reads, and the response to one like it is stale | once for all, in the background | the old response, at once |
+| its body is streamed, or it or the response's is too long | yes | its own |
 
 For a write, only what the same person has written since counts.
 
@@ -39,6 +41,8 @@ An error says what is known: ``known(error)`` returns whether the request was se
 send it again.
 
 The caller that has sent a request reads the response as it comes. The others get it when it is whole.
+All read ``text/event-stream`` and NDJSON as they come. Such a stream ends when its last reader leaves, unless the
+request has an ``Idempotency-Key``. Beyond ``max_response`` it takes no new readers, and drops one so far behind.
 """
 
 from __future__ import annotations
@@ -60,6 +64,7 @@ from typing import (
     Awaitable,
     Callable,
     Generator,
+    List,
     Mapping,
     NamedTuple,
     Optional,
@@ -71,8 +76,9 @@ from urllib.parse import urlsplit
 from weakref import WeakValueDictionary
 
 from . import _client_policy as policy
-from ._client_answers import FAILED, Flight, Live, Reply
-from ._client_apart import is_trio, send_apart, send_apart_async, sending, sleep
+from . import _streams
+from ._client_answers import FAILED, STREAMED, AsyncLive, Flight, Live, Reply
+from ._client_apart import is_trio, send_apart, send_apart_async, sending, sleep, spawn
 from ._client_call import Call, Known, explain, known
 from ._client_options import (
     DOUBLE_CLICK,
@@ -87,8 +93,12 @@ from ._client_options import (
     key_of_wish,
     wish,
 )
+from ._client_streams import Source, read_along
 from ._client_visitors import Visit, Visitors, this_visit, watch_django
 from ._keys import Key, to_key
+from ._native import Request
+from ._stale import FRESH, Staleness, log_failure, renew_on_thread
+from ._streams import Reader
 from ._trio import begin_in_trio
 from .errors import Timeout
 from .fingerprint import fingerprint
@@ -103,9 +113,24 @@ NUMBERS = count()
 Answer = Union[Reply, Live]
 
 
+class Asked(NamedTuple):
+    """A request that may share a response."""
+
+    key: bytes
+    same: bytes  # the key, whatever was written before
+    place: policy.Place
+    turn: int
+    is_named: bool
+    is_second_try: bool
+    visit: Optional[Visit]
+    start: float
+    until: float
+
+
 class Begin(NamedTuple):
     key: bytes
     timeout: Optional[float]
+    staleness: Staleness
 
 
 class Send(NamedTuple):
@@ -136,7 +161,20 @@ class Apart(NamedTuple):
     flight: Flight
 
 
-Step = Union[Begin, Send, Read, Close, Pause, Apart]
+class Along(NamedTuple):
+    """Makes a response of another caller's stream."""
+
+    reader: Reader
+
+
+class Renew(NamedTuple):
+    """Steps that nobody waits for: their caller has a stale response."""
+
+    steps: Steps
+    key: bytes
+
+
+Step = Union[Begin, Send, Read, Close, Pause, Apart, Along, Renew]
 Steps = Generator[Step, Any, Answer]
 
 logger = logging.getLogger("onceflight")
@@ -160,6 +198,7 @@ class Coalesce:
     |-|-|
     | ``enabled`` | whether requests are coalesced; ``with wish():`` some are though it is off |
     | ``ttl`` | how long a response is given to later requests |
+    | ``stale_for``, ``renew_before`` | how long after and before the end of that time a read gets the old response at once, while one request fetches a new one |
     | ``mutation_ttl`` | the same after a POST, PUT, PATCH or DELETE: the second click of a double click finds it. Default: 0.5 if the visitor is known, and else 0 |
     | ``within`` | how long a caller waits for a response at most, with all attempts, pauses and waits. Default: no limit |
     | ``retry_for`` | how long a request with an ``Idempotency-Key`` is repeated |
@@ -188,6 +227,8 @@ class Coalesce:
         on_event: Optional[OnEvent] = None,
         within: Optional[float] = None,
         at_most_once: bool = False,
+        stale_for: float = 0,
+        renew_before: float = 0,
     ) -> None:
         self._usual = Options(
             enabled=enabled,
@@ -200,6 +241,8 @@ class Coalesce:
             ignore_headers=ignore_headers,
             within=within,
             at_most_once=at_most_once,
+            stale_for=stale_for,
+            renew_before=renew_before,
         )
         self._profiles = dict(profiles or {})
         self._on_event = on_event
@@ -216,6 +259,8 @@ class Coalesce:
     max_response = _option("max_response")
     within = _option("within")
     at_most_once = _option("at_most_once")
+    stale_for = _option("stale_for")
+    renew_before = _option("renew_before")
 
     def __reduce__(self) -> Tuple[Any, ...]:
         """A copy has the same options, and shares nothing with the original."""
@@ -262,8 +307,7 @@ class Coalesce:
         who = _who(visit) if writes else b""
         is_window_usual = isinstance(options.mutation_ttl, ForVisitors)
         place = _place(call, who)
-        streams = call.streams and not writes
-        if call.body is None or streams or len(call.body) > options.max_request or not options.enabled:
+        if call.body is None or len(call.body) > options.max_request or not options.enabled:
             return (yield from self._alone(call, place, until))
         start, wished = time.monotonic(), key_of_wish()
         is_named = writes and (wished is not None or call.named())
@@ -271,10 +315,30 @@ class Coalesce:
         turn = self._changes.turn_of(place, same if writes else None)
         is_joined = is_named or (writes and call.method in ("POST", "PATCH"))  # whatever was written since
         key = same if is_joined else same + b" %d" % turn
+        if call.streams and not writes:  # it shares only a stream, so it mustn't wait for a download
+            key += b" stream"
         if writes and is_window_usual and not who:
             call = call._replace(options=replace(options, mutation_ttl=0))
         is_second_try = is_window_usual and not options.ttl and visit is not None and visit.written == key
+        reader = _streams.join((self, key), options.max_response)
+        try:
+            asked = Asked(key, same, place, turn, is_named, is_second_try, visit, start, until)
+            answer = yield from self._shared(call, asked, reader)
+        except BaseException:
+            reader.close()
+            raise
+        source = reader.stream.maker
+        if isinstance(answer, Reply) or source is None or answer.head is not source.head:
+            reader.close()
+        return answer
+
+    def _shared(self, call: Call, asked: Asked, reader: Reader) -> Steps:
+        key, _, place, turn, is_named, is_second_try, visit, start, until = asked
         while True:
+            if reader.stream.maker is not None:
+                self._tell("shared", key, start)
+                along: Live = yield Along(reader)
+                return along
             flight = self._flights.get(key)
             if flight is not None and flight.owner == _me() and not flight.is_over:  # it would wait for itself
                 return (yield from self._alone(call, place, until))
@@ -285,8 +349,13 @@ class Coalesce:
             except Timeout as error:
                 self._tell("timed out", key, start)
                 raise call.error_of("ReadTimeout", "another caller's identical request has no response yet") from error
+            if isinstance(begun, Lead) and reader.stream.maker is not None:  # it has started just now
+                begun.complete_for(0, status=STREAMED)
+                continue
             if not isinstance(begun, Response):
                 break
+            if begun.status == STREAMED:
+                continue
             if begun.status == FAILED:
                 self._tell("shared", key, start)
                 name, text, what = json.loads(begun.data)
@@ -300,18 +369,48 @@ class Coalesce:
             self.table._forget_response(key, begun)  # something else was written since, or it is meant again
         if not isinstance(begun, Lead):
             return (yield from self._alone(call, place, until))
+        stale = begun.stale()
+        old = None if stale is None else Reply.unpack(stale.status, stale.view)
+        if old is not None and old.turn >= turn and old.kind not in policy.EVENTS:
+            yield Renew(self._renew(call._replace(streams=False), begun, asked), key)
+            self._tell("replayed", key, start)
+            return old
         flight = Flight(call, begun, turn, _me(), lambda kind: self._tell(kind, key, start))
         self._flights[key] = flight
         if visit is not None:
             visit.written = key
-        steps = self._lead(flight, place, same, until)
+        steps = self._lead(flight, asked, reader, Reader(reader.stream))
         live: Live = (yield from steps) if call.repeatable() else (yield Apart(steps, flight))
         return live
 
-    def _lead(self, flight: Flight, place: policy.Place, same: bytes, until: float) -> Generator[Step, Any, Live]:
-        call = flight.call
+    def _renew(self, call: Call, lead: Lead, asked: Asked) -> Generator[Step, Any, Live]:
+        """No caller waits for it, so ``within`` doesn't count."""
+        flight = Flight(call, lead, asked.turn, None, lambda kind: self._tell(kind, asked.key, asked.start))
         try:
-            live = yield from self._sent(call, place, same, until)
+            live: Live = yield Send(math.inf)
+            flight.answered(live)
+            if not flight.is_over:
+                yield Read(live, call.options.max_response, math.inf)
+        except BaseException as error:
+            flight.end(error)
+            raise
+        if not live.is_whole:
+            yield Close(live)
+        if not (live.is_whole and live.head.kept_for(call)):
+            log_failure(asked.key, f"the answer, with status {live.head.status}, can't be kept")
+        return live
+
+    def _lead(self, flight: Flight, asked: Asked, reader: Reader, hold: Reader) -> Generator[Step, Any, Live]:
+        """``hold`` keeps the stream open for followers, though the first caller leaves before the answer."""
+        call, until = flight.call, asked.until
+        try:
+            live = yield from self._sent(call, asked.place, asked.same, until)
+            if live.is_read_along(call):
+                Source(reader.stream, live, flight, partial(self._keep, call, asked, live.head)).start()
+                return read_along(reader, call, live.response, isinstance(live, AsyncLive))
+            if call.streams and not call.writes():
+                flight.leave_alone()
+                return (yield from self._checked(call, live, until))
             flight.answered(live)
             if live.comes_whole(call):
                 yield Read(live, call.options.max_response, until)
@@ -322,11 +421,26 @@ class Coalesce:
         except BaseException as error:
             flight.end(error)
             raise
+        finally:
+            hold.close()
         return live
 
+    def _keep(self, call: Call, asked: Asked, head: Reply, body: List[bytes]) -> None:
+        """A stream that was whole is a response like any other."""
+        kept = head.kept_for(call)
+        if kept:
+            request = _staleness(call).put(self.table._ask_for(asked.key, 0, None, None, None))
+            begun = self.table.begin(asked.key, _request=request)
+            if isinstance(begun, Lead):
+                begun.complete_for(kept, head.pack(asked.turn, body), status=head.status)
+
     def _alone(self, call: Call, place: policy.Place, until: float) -> Generator[Step, Any, Live]:
-        """Sends a request for its own caller. One that may be repeated is read, to see whether it has to be."""
+        """Sends a request for its own caller."""
         live = yield from self._sent(call, place, b"%d" % next(NUMBERS), until)
+        return (yield from self._checked(call, live, until))
+
+    def _checked(self, call: Call, live: Live, until: float) -> Generator[Step, Any, Live]:
+        """The answer to a request that may be repeated is read, to see whether it has to be."""
         if call.may_be_repeated_after(None) and live.comes_whole(call):
             yield Read(live, call.options.max_response, until)
         return live
@@ -352,7 +466,8 @@ class Coalesce:
         while True:
             end = min(own, turns)
             try:
-                begun: Begun = yield Begin(key, None if end == math.inf else max(end - time.monotonic(), 0))
+                timeout = None if end == math.inf else max(end - time.monotonic(), 0)
+                begun: Begun = yield Begin(key, timeout, _staleness(call))
                 return begun
             except Timeout:
                 if turns <= own:
@@ -380,6 +495,14 @@ def _copy(usual: Options, profiles: Mapping[str, Options]) -> Coalesce:
     coalesce = Coalesce(profiles=profiles)
     coalesce._usual = usual
     return coalesce
+
+
+def _staleness(call: Call) -> Staleness:
+    """Only a read is ever sent for nobody."""
+    options = call.options
+    if not (options.stale_for or options.renew_before) or call.writes():
+        return FRESH
+    return FRESH.changed(options.stale_for, options.renew_before, False)
 
 
 def _me() -> object:
@@ -439,7 +562,7 @@ def _follow(steps: Steps, coalesce: Coalesce, call: Call, send: Callable[[float]
         error: Optional[BaseException] = None
         try:
             if isinstance(step, Begin):
-                result = coalesce.table.begin(step.key, timeout=step.timeout)
+                result = coalesce.table.begin(step.key, _request=_request(coalesce.table, step))
             elif isinstance(step, Send):
                 result = send(step.until)
             elif isinstance(step, Read):
@@ -447,6 +570,10 @@ def _follow(steps: Steps, coalesce: Coalesce, call: Call, send: Callable[[float]
             elif isinstance(step, Close):
                 step.live.end()
                 step.live.close()
+            elif isinstance(step, Along):
+                result = read_along(step.reader, call, None, is_async=False)
+            elif isinstance(step, Renew):
+                renew_on_thread(step.key, partial(_follow, step.steps, coalesce, call, send))
             elif isinstance(step, Apart) and call.is_direct:
                 result = send_apart(partial(apart, step), step.flight)
             elif isinstance(step, Apart):  # a mock may need this thread, as for its connection to a database
@@ -488,6 +615,12 @@ async def _follow_async(steps: Steps, coalesce: Coalesce, call: Call, send: Call
         sending.set(step.flight if call.is_direct else None)  # an application may send requests of its own
         return await _follow_async(step.steps, coalesce, call, send)
 
+    async def renew(step: Renew) -> None:
+        try:
+            await _follow_async(step.steps, coalesce, call, send)
+        except Exception as error:
+            log_failure(step.key, error)
+
     step = _advance(steps)
     while not isinstance(step, (Reply, Live)):
         result: Any = None
@@ -502,6 +635,10 @@ async def _follow_async(steps: Steps, coalesce: Coalesce, call: Call, send: Call
             elif isinstance(step, Close):
                 step.live.end()
                 await step.live.close()
+            elif isinstance(step, Along):
+                result = read_along(step.reader, call, None, is_async=True)
+            elif isinstance(step, Renew):
+                spawn(partial(renew, step))
             elif isinstance(step, Apart):
                 result = await send_apart_async(partial(apart, step), step.flight)
             else:
@@ -538,8 +675,12 @@ def _check_time(call: Call, step: Read) -> None:
 
 async def _begin(table: Table, step: Begin) -> Begun:
     if is_trio():
-        return await begin_in_trio(table, step.key, step.timeout)
-    return await table.aio.begin(step.key, timeout=step.timeout)
+        return await begin_in_trio(table, step.key, step.timeout, step.staleness)
+    return await table.aio.begin(step.key, _request=_request(table, step))
+
+
+def _request(table: Table, step: Begin) -> Request:
+    return step.staleness.put(table._ask_for(step.key, step.timeout, None, None, None))
 
 
 def _advance(steps: Steps, result: Any = None, error: Optional[BaseException] = None) -> Union[Step, Answer]:

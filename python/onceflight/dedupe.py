@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import functools
+import inspect
 from functools import partial
 from typing import TYPE_CHECKING, Any, Callable, Dict, Optional, TypeVar, Union, cast
 
+from . import _streams
 from ._aside import aside
-from ._callee import check_async_function, is_coroutine_function
+from ._callee import _flags, is_coroutine_function
+from ._generators import read, read_async, stream_key
 from ._names import KEY_LEN, is_empty, to_name
 from ._native import to_ms
 from ._owners import Owners, is_for_owners
@@ -33,8 +36,11 @@ def dedupe(
     version: Union[str, int, None] = None,
     serializer: Optional[Serializer] = None,
     copy: bool = False,
+    stale_for: Optional[float] = None,
+    renew_before: Optional[float] = None,
+    valid: Optional[Callable[[Any], object]] = None,
 ) -> Callable[[F], F]:
-    """For functions and coroutine functions, methods included.
+    """For functions, coroutine functions and generators of both kinds, methods included.
 
     ``key`` takes the call's own arguments and names the call; whatever the result depends on
     belongs in it. A call with arguments can't have an empty key, which calls without an id would
@@ -57,10 +63,15 @@ def dedupe(
     its payload is refused by ``Mismatch``. With ``version=True`` the results of other code of this function don't count, as
     of an earlier release or an earlier run of a notebook's cell. The code of functions that it calls makes no difference.
     Any other ``version``, such as 2, is one that you change yourself.
+
+    The callers of a generator read one stream: a later one gets the items so far at once, and then reads along. A
+    thread or a task of its own runs the generator. If the table keeps results, it runs to its end, and the list of its
+    items is the result. Otherwise it stops when its last reader leaves. Other processes get the items when all are
+    there. Beyond ``max_response_len`` bytes, a stream takes no new readers and isn't kept. ``timeout`` limits each wait
+    for an item of another caller's stream.
     """
 
     def decorate(fn: F) -> F:
-        check_async_function(fn)
         own = scope_of(fn, table._durable, table._scopes) if scope is None else scope
         if version is not None and version is not False:
             own = f"{own}@{version_of(fn, version)}"
@@ -68,14 +79,24 @@ def dedupe(
         if own:
             table._functions[names.prefix] = names
         options: Dict[str, Any] = {"timeout": timeout, "ttl": ttl, "lease": lease, "serializer": serializer, "copy": copy}
+        ages = {"stale_for": stale_for, "renew_before": renew_before, "valid": valid}
+        ages = {name: value for name, value in ages.items() if value is not None}
+        if ages:
+            table._ask_to_run(b"", timeout, ttl, lease, None, stale_for, renew_before, valid)  # refuses them now
+            options.update(ages)
 
         def terms(args: Any, kwargs: Any) -> Dict[str, Any]:
             return options if fingerprint is None else {**options, "fingerprint": fingerprint(*args, **kwargs)}
 
         has_terms = copy or any(each is not None for each in (timeout, lease, fingerprint))
+        has_terms = has_terms or bool(ages) or any(table._staleness)
         is_quick = not has_terms and not table._durable and type(table).run is Table.run
-        if is_coroutine_function(fn):
+        if _flags(fn) & inspect.CO_ASYNC_GENERATOR:
+            decorated = _for_async_generators(table, fn, names, terms)
+        elif is_coroutine_function(fn):
             decorated = _for_tasks(table, fn, names, terms)
+        elif _flags(fn) & inspect.CO_GENERATOR:
+            decorated = _for_generators(table, fn, names, terms)
         else:
             decorated = _for_threads(table, fn, names, terms, to_ms(ttl, table._ttl_ms) if is_quick else None)
         if scope is None and is_for_owners(fn, key):
@@ -165,6 +186,43 @@ def _for_tasks(table: Table, fn: Callable[..., Any], names: Names, terms: Terms)
             if work.has_run:
                 break
         return result
+
+    return _wrap(fn, once, forget, renew)
+
+
+def _for_generators(table: Table, fn: Callable[..., Any], names: Names, terms: Terms) -> Any:
+    def once(*args: Any, **kwargs: Any) -> Any:
+        yield from read(table, names.of(args, kwargs), partial(fn, *args, **kwargs), terms(args, kwargs))
+
+    def forget(*args: Any, **kwargs: Any) -> None:
+        name = names.of(args, kwargs)
+        table._forget(table._name(name))
+        _streams.forget(stream_key(table, name, terms(args, kwargs)))
+
+    def renew(*args: Any, **kwargs: Any) -> Any:
+        forget(*args, **kwargs)
+        return once(*args, **kwargs)
+
+    return _wrap(fn, once, forget, renew)
+
+
+def _for_async_generators(table: Table, fn: Callable[..., Any], names: Names, terms: Terms) -> Any:
+    async def once(*args: Any, **kwargs: Any) -> Any:
+        items: Any = read_async(table, names.of(args, kwargs), partial(fn, *args, **kwargs), terms(args, kwargs))
+        try:
+            async for item in items:
+                yield item
+        finally:
+            await items.aclose()
+
+    async def forget(*args: Any, **kwargs: Any) -> None:
+        name = names.of(args, kwargs)
+        await aside(table._forget, table._name(name))
+        _streams.forget(stream_key(table, name, terms(args, kwargs)))
+
+    async def renew(*args: Any, **kwargs: Any) -> Any:
+        await forget(*args, **kwargs)
+        return once(*args, **kwargs)
 
     return _wrap(fn, once, forget, renew)
 

@@ -318,13 +318,12 @@ def _head(response: httpx.Response) -> Reply:
 
 
 def _response(answer: Answer, stream: Callable[[Any], Any]) -> httpx.Response:
-    if isinstance(answer, Live):
+    if isinstance(answer, Live) and answer.response is not None:
         response: httpx.Response = answer.response
         if not answer.is_untouched:
             response.stream = httpx.ByteStream(answer.body) if answer.is_whole else stream(answer)
         return response
+    head, body = (answer.head, stream(answer)) if isinstance(answer, Live) else (answer, httpx.ByteStream(answer.body))
     versions = {number: name for name, number in VERSIONS.items()}
-    extensions = {"http_version": versions[answer.version], "reason_phrase": answer.reason.encode("latin-1")}
-    return httpx.Response(
-        answer.status, headers=answer.headers, stream=httpx.ByteStream(answer.body), extensions=extensions
-    )
+    extensions = {"http_version": versions[head.version], "reason_phrase": head.reason.encode("latin-1")}
+    return httpx.Response(head.status, headers=head.headers, stream=body, extensions=extensions)

@@ -112,6 +112,13 @@ class Grant:
             if other is not leader and other is not None:  # who has taken over
                 leading.setdefault(self.name, other)
 
+    def stale(self) -> Optional[Response]:
+        """The stale response that its lead renews."""
+        holder = Grant(self.core)
+        holder.state = ASKED
+        check(quick.stale(self.core.pointer, self.event.lead, holder.response_out))
+        return Response(holder, True) if holder.event.response else None
+
     def spare(self) -> None:
         """Nobody holds it but the caller, who lets go."""
         self.drop()
@@ -247,6 +254,11 @@ class Lead:
         """How many callers of this process wait for this lead's outcome. 0 once it is settled."""
         grant = self._grant
         return quick.followers(grant.core.pointer, grant.event.lead) if grant is not None else 0
+
+    def stale(self) -> Optional[Response]:
+        """The stale response that this lead renews. With it the leader can answer at once, and work afterwards."""
+        grant = self._grant
+        return grant.stale() if grant is not None else None
 
     def complete(self, data: Bytes = b"", status: int = 0) -> int:
         """Gives the response to all callers that wait, and keeps it for the table's ``completed_ttl``.

@@ -112,6 +112,8 @@ class Adapter(HTTPAdapter):
         answer = run(self.coalesce, call, send)
         if isinstance(answer, Reply):
             return self.build_response(request, _raw(answer, call.method, BytesIO(answer.body)))
+        if answer.response is None:  # another caller's stream
+            return self.build_response(request, _raw(answer.head, call.method, _Chunks(answer)))
         response: requests.Response = answer.response
         if answer.is_untouched:
             return response

@@ -11,11 +11,11 @@ from sys import _getframe
 from threading import get_ident
 from time import monotonic
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Callable, NamedTuple, Optional, Type, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Callable, ContextManager, NamedTuple, Optional, Tuple, Type, TypeVar, cast
 
-from . import _checks, _native, typed_json
+from . import _checks, _native, _travel, typed_json
 from ._base import is_child
-from ._callee import ONCE, check_function, is_time_limit
+from ._callee import ONCE, check_function, is_coroutine_function, is_time_limit
 from ._names import KEY_LEN
 from ._native import (
     E_TIMEOUT,
@@ -32,9 +32,11 @@ from ._native import (
     to_ms,
 )
 from ._objects import Outcome
+from ._one_at_a_time import one_at_a_time
 from ._operators import Operators
 from ._request import make_request
-from ._run import CALL, Begin, Drop, Raised, Reply, Steps, call, steps
+from ._run import CALL, Begin, Drop, Raised, Renew, Reply, Steps, call, steps
+from ._stale import FRESH, renew_on_thread, without_ttl
 from ._waits import Wait
 from .aio import AsyncTable
 from .errors import Timeout
@@ -78,6 +80,7 @@ class Table(Operators):
     | option | |
     |-|-|
     | ``completed_ttl`` | how long a result is kept. Default: 0, so only callers that already wait get it; over a store a day |
+    | ``stale_for``, ``renew_before`` | how long after and before the end of its ttl a result is stale: see ``run``. Default: 0 |
     | ``lease`` | how long a leader may take before another caller takes over. Default: forever; over a store 30 s |
     | ``heartbeat`` | renews leases while the process lives. Default: only over a store |
     | ``store_timeout`` | how long a call waits for the store. Default: 5 s |
@@ -90,6 +93,8 @@ class Table(Operators):
 
     After a fork, the table opens anew in the child when it is first used. In memory it is empty there. An SQLite file
     that the parent has in use can't be opened by its children: let the workers be the first to use the table.
+
+    A table over a store can be pickled, as for a process pool, Dask or Ray. Its URL goes along, with its password.
     """
 
     def __init__(
@@ -113,10 +118,15 @@ class Table(Operators):
         store_timeout: Optional[float] = None,
         serializer: Serializer = typed_json,
         open_timeout: Optional[float] = None,
+        stale_for: Optional[float] = None,
+        renew_before: Optional[float] = None,
     ) -> None:
+        given = {name: value for name, value in locals().items() if name in _OPTIONS and value is not None}
         if not isinstance(url, str):
             _checks.url("url", url)
         on_lease_expired = _checks.at_most_once(at_most_once, on_lease_expired)
+        self._recipe = _travel.anchored(url), given
+        self._staleness = FRESH.changed(stale_for, renew_before, on_lease_expired == "hold")
         settings = {
             "completed_ttl_ms": _ms("completed_ttl", completed_ttl, 60, positive=False),
             "lease_ms": _ms("lease", lease, 30),
@@ -146,8 +156,8 @@ class Table(Operators):
             serializer=serializer,
         )
 
-    def __reduce__(self) -> str:
-        raise TypeError("a table can't be sent to another process: make one there, with the same URL")
+    def __reduce__(self) -> Tuple[Any, ...]:
+        return _travel.pack(self, Table, *self._recipe)
 
     def run(
         self,
@@ -160,6 +170,9 @@ class Table(Operators):
         fingerprint: object = None,
         serializer: Optional[Serializer] = None,
         copy: bool = False,
+        stale_for: Optional[float] = None,
+        renew_before: Optional[float] = None,
+        valid: Optional[Callable[[T], object]] = None,
     ) -> T:
         """Calls fn, or waits for the caller that is calling it. All get the same object; with ``copy``, each gets its own.
         Responses of Flask, Django and Starlette are always copied, since these frameworks change them.
@@ -178,25 +191,69 @@ class Table(Operators):
         coroutine function or a generator function is a TypeError.
 
         If ``typed_json`` finds a stored result ``Outdated``, fn runs again, except with ``at_most_once``.
+
+        For ``stale_for`` seconds after its ttl, and for ``renew_before`` seconds before, a result is stale: callers get
+        it at once, and one thread of one process calls fn for a new one. If that fails, the old result stays, and the
+        logger ``onceflight`` says why.
+
+        ``valid`` gets each result that was kept, such as a path. If it returns false, fn runs again, once for all
+        callers that find it so.
         """
         code = getattr(fn, "__code__", None)
         if code is None or code.co_flags & ONCE:
             check_function(fn)
         name = key if type(key) is bytes and len(key) <= KEY_LEN else self._name(key)
         request: Optional[_native.Request] = None
-        if timeout is not None or ttl is not None or lease is not None or fingerprint is not None or len(name) > KEY_LEN:
+        if stale_for is not None or renew_before is not None or valid is not None or self._staleness is not FRESH:
+            request = self._ask_to_run(name, timeout, ttl, lease, fingerprint, stale_for, renew_before, valid)
+        elif timeout is not None or ttl is not None or lease is not None or fingerprint is not None or len(name) > KEY_LEN:
             request = self._ask_for(name, timeout, ttl, lease, fingerprint)
         elif not self._durable and not copy:
             made: T = call(self, name, fn, (), {}, self._ttl_ms)
             return made
         reply: Reply = [None]
-        return self._follow(steps(self, name, fn, request, serializer, copy, reply), fn, reply)
+        return self._follow(steps(self, name, fn, request, serializer, copy, reply, None, valid), fn, reply)
+
+    def one_at_a_time(self, key: object, *, timeout: Optional[float] = None) -> ContextManager[None]:
+        """``with table.one_at_a_time(player):`` lets one caller at a time into the block, of all that share the table
+        or its store. Each does its own work, and nothing is kept. In memory they enter in the order of their arrival.
+
+        The end of the block raises Stale if the lease has ended, and another caller has entered meanwhile.
+        """
+        return one_at_a_time(self, key, timeout)
+
+    def _ask_to_run(
+        self,
+        name: bytes,
+        timeout: Optional[float],
+        ttl: Optional[float],
+        lease: Optional[float],
+        fingerprint: object,
+        stale_for: Optional[float],
+        renew_before: Optional[float],
+        valid: Optional[Callable[[Any], object]],
+    ) -> _native.Request:
+        request = self._ask_for(name, timeout, ttl, lease, fingerprint)
+        if valid is not None:
+            _checks.function("valid", valid, "os.path.exists")
+            if is_coroutine_function(valid):
+                raise TypeError("valid is a coroutine function, and nobody would await it: pass a plain function")
+        staleness = self._staleness.changed(stale_for, renew_before, self._holds)
+        # A call with ttl=0 may opt out of the table's own staleness.
+        if any(staleness) and not self._keeps(ttl) and (ttl is None or staleness is not self._staleness):
+            raise without_ttl()
+        return staleness.put(request)
+
+    def _keeps(self, ttl: Optional[float]) -> bool:
+        """Whether a result with that ttl is kept. None: with the table's."""
+        usual = self._settings["completed_ttl_ms"]
+        return bool(ttl if ttl is not None else self._durable if usual is None else usual)
 
     def _follow(self, todo: Steps, fn: Callable[[], T], reply: Reply) -> T:
         try:
             for step in todo:
                 if step is not CALL:
-                    reply[0] = self._do(step)
+                    reply[0] = self._renew(step, fn) if type(step) is Renew else self._do(step)
                     continue
                 try:
                     reply[0] = fn()
@@ -218,6 +275,9 @@ class Table(Operators):
                 reply.clear()  # an exception's trace holds this frame, and the caller's
                 del result
         return cast(T, result)
+
+    def _renew(self, step: Renew, fn: Callable[[], Any]) -> None:
+        renew_on_thread(step.name, lambda: self._follow(step.steps(None), fn, step.reply))
 
     def _do(self, step: Any) -> Any:
         if type(step) is Begin:
@@ -241,6 +301,7 @@ class Table(Operators):
             return
         request = _native.Request.from_buffer_copy(step.request)  # with its fingerprint
         request.timeout_ms = 0
+        FRESH.put(request)
         try:
             found = self.begin(step.name, _request=request)
         except Timeout:  # the new result is on its way
@@ -248,7 +309,8 @@ class Table(Operators):
         if isinstance(found, Lead):  # the old one has just expired
             found.cancel()
         elif isinstance(found, Response) and found.data == step.data:
-            self._forget(step.name)
+            if step.is_valid is None or not step.is_valid(found):
+                self._forget(step.name)
 
     def begin(
         self,
@@ -260,6 +322,8 @@ class Table(Operators):
         fingerprint: object = None,
         recover: bool = False,
         same_thread: bool = False,
+        stale_for: Optional[float] = None,
+        renew_before: Optional[float] = None,
         _request: Optional[_native.Request] = None,
     ) -> Begun:
         """Returns a Lead (do the work and settle it), a Response, or BYPASS (do your own work).
@@ -267,6 +331,8 @@ class Table(Operators):
         ``timeout`` None waits as long as it takes, and 0 not at all. Under the policy "hold", a key whose leader was
         lost can only be led with ``recover``. With ``same_thread`` you promise to settle the lead on this thread.
         Then a wait that would never end is found: WouldDeadlock.
+
+        With ``stale_for`` or ``renew_before``, a stale response comes at once while another caller leads.
         """
         request = _request  # of HTTP
         name = key if type(key) is bytes and len(key) <= KEY_LEN else self._name(key)
@@ -279,6 +345,9 @@ class Table(Operators):
             or (len(name) > KEY_LEN and request is None)
         ):
             request = self._ask_for(name, timeout, ttl, lease, fingerprint, _native.RECOVER if recover else 0)
+        if (stale_for is not None or renew_before is not None or self._staleness is not FRESH) and _request is None:
+            request = request or self._ask_for(name, None, None, None, None)
+            self._staleness.changed(stale_for, renew_before, self._holds).put(request)
         while True:
             try:  # as _take does
                 grant = self._spares.pop()
@@ -392,6 +461,9 @@ class Table(Operators):
         if code == E_TIMEOUT and request.timeout_ms:
             self._probed()
         return code
+
+
+_OPTIONS = frozenset(Table.__init__.__kwdefaults__ or ()) - {"serializer"}
 
 
 def _next(queue: Queue, grant: Grant, seconds: float, green: bool) -> bool:

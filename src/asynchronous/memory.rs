@@ -192,6 +192,14 @@ impl<K: Key, V: Value, S> OwnedLead<K, V, S> {
         self.lend().followers()
     }
 
+    /// See [`Lead::stale`].
+    pub fn stale(&self) -> Option<V>
+    where
+        V: Clone,
+    {
+        self.lend().stale()
+    }
+
     /// See [`Lead::checkpoint`].
     pub fn checkpoint(&self) -> Result<Option<Arc<[u8]>>, Error> {
         self.lend().checkpoint()

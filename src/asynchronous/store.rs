@@ -20,8 +20,8 @@ use crate::idempotency::{Lead, Refused, Request};
 use crate::signals;
 use crate::store::Response;
 use crate::sync::Mutex;
-use crate::table::Role;
-use crate::table::internal::Waker;
+use crate::table::internal::{Waker, renew_on_thread};
+use crate::table::{Outcome, Role};
 
 /// Holds a table open: the last hold that goes closes it.
 struct Hold(Arc<StoreTable>);
@@ -46,6 +46,32 @@ impl Drop for Hold {
 }
 
 impl Request<'_, '_> {
+    /// [`run`](Self::run) for work that owns what it uses. A thread of its own renews a [stale](Self::stale_for) response, so this caller
+    /// gets the old one at once, too. That thread holds the table open.
+    pub fn run_detached(
+        self,
+        work: impl FnOnce() -> Response + Send + 'static,
+    ) -> Result<Outcome<Response>, Error> {
+        let (shared, asking) = (self.shared(), Asking { thread: 0, ..self.asking()? });
+        let begun = ClaimAttempt::new(shared, asking, None).run().map_err(Error::for_rust)?;
+        let (value, role) = match begun {
+            Begun::Lead(granted) => {
+                if let Some(old) = shared.stale_of(granted.number) {
+                    let lead = StoreLead::new(shared, granted);
+                    renew_on_thread(move || drop(lead.publish(work())));
+                    (old, Role::Replayed)
+                } else {
+                    let (lead, response) = (Lead::new(shared, granted), work());
+                    (response.clone(), publish(lead, response))
+                }
+            }
+            Begun::Shared(response) => (response, Role::Shared),
+            Begun::Replayed(response) => (response, Role::Replayed),
+            Begun::Bypass => (work(), Role::Bypassed),
+        };
+        Ok(Outcome { value, role })
+    }
+
     /// Leads, or waits for the outcome, without blocking the thread. The future holds the table open, and can go to another
     /// task. [`same_thread`](Self::same_thread) says nothing here.
     ///
@@ -221,6 +247,11 @@ impl StoreLead {
     /// See [`Lead::attempt`].
     pub fn attempt(&self) -> u32 {
         self.led().attempt
+    }
+
+    /// See [`Lead::stale`].
+    pub fn stale(&self) -> Option<Response> {
+        self.hold.0.stale_of(self.led().number)
     }
 
     /// See [`Lead::checkpoint`].

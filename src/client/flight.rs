@@ -7,6 +7,7 @@ use ureq::Body;
 use ureq::http::Response;
 
 use super::shared::{self, For, GivenOutcome, SentOutcome, SharedFailure, TakenResponse};
+use super::stream::SharedStream;
 use super::{Call, EventKind};
 use crate::asynchronous::OwnedLead;
 use crate::error::Error;
@@ -23,8 +24,7 @@ impl SentFlight {
         answer: Result<Response<Body>, ureq::Error>,
     ) -> Result<Response<Body>, ureq::Error> {
         let settings = self.call.settings;
-        let purpose = if self.call.reads { For::Reader } else { For::Writer };
-        match shared::take(answer, self.call.options.max_response, purpose) {
+        match shared::take(answer, self.call.options.max_response, For::Flight) {
             TakenResponse::Whole(outcome) if outcome.is_timeout() && self.call.repeatable => {
                 self.cancel();
                 outcome.give(&settings)
@@ -38,8 +38,14 @@ impl SentFlight {
                 }
                 Err(error)
             }
-            TakenResponse::TooLong(response, is_stream) => {
-                self.decline(is_stream);
+            TakenResponse::TooLong(response) => {
+                self.decline();
+                settings.apply(response)
+            }
+            TakenResponse::Stream(head, source) => {
+                let stream = SharedStream::new(&self.call, head, source);
+                let response = stream.respond(); // first: the last reader that leaves closes the stream
+                self.complete(SentOutcome::Stream(stream));
                 settings.apply(response)
             }
             TakenResponse::Live(head, reader) => {
@@ -52,13 +58,7 @@ impl SentFlight {
     /// Everybody who waits has the outcome, and only what isn't a failure is kept.
     pub fn complete(self, outcome: SentOutcome) -> Arc<GivenOutcome> {
         let Self { call, lead } = self;
-        let ttl = if outcome.is_passing() {
-            Duration::ZERO
-        } else if outcome.is_no_store() {
-            call.window
-        } else {
-            call.options.ttl
-        };
+        let ttl = call.ttl_of(&outcome);
         let kind = if outcome.is_failure() { EventKind::Failed } else { EventKind::Led };
         let given = Arc::new(GivenOutcome { turn: call.turn, outcome });
         let waiters = lead.followers();
@@ -82,10 +82,10 @@ impl SentFlight {
     }
 
     /// The response isn't for others: they send their own request, unless it mustn't be executed twice.
-    pub fn decline(self, is_stream: bool) {
+    pub fn decline(self) {
         let Self { call, lead } = self;
         let waiters = lead.followers();
-        let settled = if is_stream || call.repeatable {
+        let settled = if call.repeatable {
             lead.decline()
         } else {
             let why = "the response to an identical request is too long to share: look for the effect of that request";
@@ -103,6 +103,19 @@ impl SentFlight {
 }
 
 impl Call {
+    /// How long later requests get this outcome.
+    pub(super) fn ttl_of(&self, outcome: &SentOutcome) -> Duration {
+        if matches!(outcome, SentOutcome::Stream(_)) {
+            Duration::MAX // it says itself when it is over
+        } else if outcome.is_passing() {
+            Duration::ZERO
+        } else if outcome.is_no_store() {
+            self.window
+        } else {
+            self.options.ttl
+        }
+    }
+
     /// A lead that couldn't be settled has no followers any more, and the response is this caller's.
     fn over(&self, kind: EventKind, waiters: usize, _settled: Result<(), Error>) {
         self.tell(kind, waiters);

@@ -116,7 +116,7 @@ impl LiveBody {
             };
             drop(state);
             survive(|| match &end {
-                None => flight.decline(false),
+                None => flight.decline(),
                 Some(end) => flight.end(head.with(body, end.as_ref().err().map(Broken::of))),
             });
             state = self.state.lock();

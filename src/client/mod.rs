@@ -15,7 +15,9 @@
 //! | is a POST or PATCH without an `Idempotency-Key`, and has waited for longer than a `wait` that you have set | no | [`Timeout`](crate::ErrorKind::Timeout), as [`ureq::Error::Other`] |
 //! | has coalescing off, or a body that is too long, or is sent by another middleware for an identical request | yes | its own response |
 //! | is a POST or PATCH without an `Idempotency-Key`, and the request that it waits for runs into its own timeout | no: the server may have executed it | an error that says so |
-//! | waits for a response that is too long to share, or only reads and waits for a stream of events | yes, but for such a POST or PATCH with a long response | its own response |
+//! | waits for a response that is too long to share | yes, unless it is such a POST or PATCH | its own response |
+//! | is identical to one that is answered by `text/event-stream` or NDJSON | no | that stream, from its beginning. It ends with its last reader, unless the request has an `Idempotency-Key` |
+//! | reads, and finds a [stale](Builder::stale_for) response while another request renews it | no | the old response, at once |
 //! | is any other, and the request that it waits for runs into its own timeout | yes: the first one that waits leads | its own response, which the others share |
 //! | waits for one whose thread panics | yes: the first one that waits leads | its own response, which the others share |
 //!
@@ -24,7 +26,7 @@
 //! | `operation.rs`, `retry.rs` | an operation with a name; keys for requests that are sent again |
 //! | `options.rs`, this file | the middleware and its options |
 //! | `policy.rs`, `identity.rs`, `changes.rs` | what may be sent again; which requests are identical, and until when |
-//! | `flight.rs`, `live.rs`, `shared.rs` | how others get a response, also while its caller reads it; what they share |
+//! | `flight.rs`, `live.rs`, `stream.rs`, `shared.rs` | how others get a response, also while its caller reads it, or as it comes; what they share |
 //! | `settings.rs` | what each caller has set for itself |
 
 mod changes;
@@ -37,6 +39,7 @@ mod policy;
 mod retry;
 mod settings;
 mod shared;
+mod stream;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -65,7 +68,7 @@ use flight::SentFlight;
 use live::LiveBodies;
 use options::OnEvent;
 use settings::CallSettings;
-use shared::GivenOutcome;
+use shared::{GivenOutcome, SentOutcome};
 
 /// A middleware that sends identical requests at the same time once. Give a clone to each [`ureq::Agent`] that is to share.
 ///
@@ -105,10 +108,14 @@ struct ClientParts {
     table: Arc<DedupTable<Vec<u8>, Arc<GivenOutcome>>>,
     changes: Changes,
     live: LiveBodies,
+    /// Keeps callers from beginning while a whole response takes the place of its stream.
+    beginning: parking_lot::RwLock<()>,
     usual: Options,
     mutation_ttl: Duration,
     /// Whether the program has set `mutation_ttl`. Otherwise it counts only for requests with a caller.
     has_mutation_ttl: bool,
+    stale_for: Duration,
+    renew_before: Duration,
     profiles: HashMap<String, Options>,
     on_event: Option<OnEvent>,
 }
@@ -236,7 +243,8 @@ impl Middleware for Coalesce {
             let caller = wish.caller.as_deref().filter(|_| !reads);
             identity::of(&parts, &sent, settings.own, agent, caller, |name| options.ignores(name))
         };
-        let is_named = wish.key.is_some() || parts.headers.contains_key(retry::HEADER);
+        let has_key = parts.headers.contains_key(retry::HEADER);
+        let is_named = wish.key.is_some() || has_key;
         let written = (!reads).then(|| self.inner.changes.hash(&key));
         // An operation with a name is the same, whatever was written since.
         let turn = if is_named && !reads { 0 } else { self.inner.changes.turn(place, written) };
@@ -246,15 +254,21 @@ impl Middleware for Coalesce {
         }
         let window = self.inner.window(&wish, reads);
         options.ttl = options.ttl.max(window);
+        let of_read = |own: Option<Duration>, usual| {
+            if reads { own.unwrap_or(usual) } else { Duration::ZERO }
+        };
         let call = Call {
             inner: Arc::clone(&self.inner),
             options,
             settings,
             window,
+            stale_for: of_read(wish.stale_for, self.inner.stale_for),
+            renew_before: of_read(wish.renew_before, self.inner.renew_before),
             key,
             turn,
             repeatable: reads || policy::is_repeatable(&parts.method, &parts.headers),
             reads,
+            has_key,
             start: Instant::now(),
         };
         let (settings, start) = (call.settings, call.start);
@@ -318,12 +332,17 @@ struct Call {
     settings: CallSettings,
     /// How long its response is kept although caches may not.
     window: Duration,
+    /// Both are zero for a write, which is never renewed.
+    stale_for: Duration,
+    renew_before: Duration,
     key: Vec<u8>,
     /// Which changes it comes after.
     turn: u64,
     /// Whether it may be sent again although it may have been executed.
     repeatable: bool,
     reads: bool,
+    /// Whether it has an `Idempotency-Key`.
+    has_key: bool,
     start: Instant,
 }
 
@@ -336,7 +355,15 @@ impl Call {
         let wait = Some(self.options.wait).filter(|wait| self.repeatable || *wait != options::WAIT);
         let own = self.settings.patience().filter(|(time, _)| wait.is_none_or(|wait| *time < wait));
         match self.begin(own.map(|(time, _)| time).or(wait)) {
-            Ok(OwnedBegin::Lead(lead)) => SentFlight { lead, call: self }.land(send()),
+            Ok(OwnedBegin::Lead(lead)) => {
+                let (old, settings) =
+                    (lead.stale().filter(|old| old.turn >= self.turn), self.settings);
+                let answer = SentFlight { lead, call: self }.land(send());
+                match old {
+                    Some(old) if has_failed(&answer) => old.outcome.give(&settings),
+                    _ => answer,
+                }
+            }
             Ok(OwnedBegin::Shared(given)) => {
                 self.tell(EventKind::Shared, 0);
                 given.outcome.give(&self.settings)
@@ -369,8 +396,19 @@ impl Call {
         limit: Option<Duration>,
     ) -> Result<OwnedBegin<Vec<u8>, Arc<GivenOutcome>>, Error> {
         loop {
-            let begun = match self.inner.table.request(&self.key).same_thread().try_begin()? {
+            let mut request = self.inner.table.request(&self.key).same_thread();
+            if !(self.stale_for.is_zero() && self.renew_before.is_zero()) {
+                request = request.stale_for(self.stale_for).renew_before(self.renew_before);
+            }
+            let beginning = self.inner.beginning.read();
+            let begun = request.try_begin();
+            drop(beginning);
+            let begun = match begun? {
                 TryBegin::Lead(lead) => Begin::Lead(lead),
+                // Its request is still in progress.
+                TryBegin::Replayed(given) if matches!(given.outcome, SentOutcome::Stream(_)) => {
+                    Begin::Shared(given)
+                }
                 TryBegin::Replayed(given) => Begin::Replayed(given),
                 TryBegin::Follower(follower) => self.follow(follower, limit)?,
             };
@@ -419,6 +457,16 @@ impl Call {
     }
 }
 
+/// Whether the server gave no answer, or one that says to try again later.
+fn has_failed(answer: &Result<Response<Body>, ureq::Error>) -> bool {
+    let status = match answer {
+        Ok(response) => response.status().as_u16(),
+        Err(ureq::Error::StatusCode(status)) => *status,
+        Err(_) => return true,
+    };
+    status >= 500 || policy::is_passing(status)
+}
+
 impl ClientParts {
     fn options(&self, wish: &Wish) -> Result<Options, ureq::Error> {
         let base = match &wish.profile {
@@ -454,7 +502,6 @@ impl fmt::Debug for Coalesce {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use shared::SentOutcome;
 
     /// Catches a second payment by a click that has found an old answer.
     #[test]

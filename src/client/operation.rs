@@ -138,8 +138,10 @@ impl Operation {
                 }
                 TakenResponse::Whole(outcome) => outcome.whole(&settings.with_any_status()),
                 TakenResponse::Failed(_, error) => Err(error),
-                TakenResponse::TooLong(response, _) => Ok(response),
-                TakenResponse::Live(head, reader) => Ok(head.respond(reader)),
+                TakenResponse::TooLong(response) => Ok(response),
+                TakenResponse::Live(head, reader) | TakenResponse::Stream(head, reader) => {
+                    Ok(head.respond(reader))
+                }
             };
             let asked_for = match &answer {
                 Err(error) if is_single && !retry::is_unsent(error) => {

@@ -85,6 +85,8 @@ impl Options {
 pub struct Wish {
     enabled: Option<bool>,
     pub(super) ttl: Option<Duration>,
+    pub(super) stale_for: Option<Duration>,
+    pub(super) renew_before: Option<Duration>,
     wait: Option<Duration>,
     pub(super) key: Option<Vec<u8>>,
     pub(super) caller: Option<Vec<u8>>,
@@ -113,6 +115,18 @@ impl Wish {
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
         Self { ttl: Some(ttl), ..self }
+    }
+
+    /// See [`Builder::stale_for`].
+    #[must_use]
+    pub fn stale_for(self, time: Duration) -> Self {
+        Self { stale_for: Some(time), ..self }
+    }
+
+    /// See [`Builder::renew_before`].
+    #[must_use]
+    pub fn renew_before(self, time: Duration) -> Self {
+        Self { renew_before: Some(time), ..self }
     }
 
     /// How long the request waits for the response of another one.
@@ -172,6 +186,8 @@ pub struct Builder {
     usual: Options,
     ttl: Option<Duration>,
     mutation_ttl: Option<Duration>,
+    stale_for: Duration,
+    renew_before: Duration,
     profiles: HashMap<String, Options>,
     on_event: Option<OnEvent>,
 }
@@ -196,6 +212,19 @@ impl Builder {
     /// is 0: equal writes may be for two people, or meant twice. [A request](Wish::ttl) can ask for less.
     pub fn mutation_ttl(mut self, ttl: Duration) -> Self {
         self.mutation_ttl = Some(ttl);
+        self
+    }
+
+    /// How long after its ttl the response to a read is stale. The first request that finds it so is sent, and all others get the old
+    /// response at once. If that request fails, its caller gets the old response, too.
+    pub fn stale_for(mut self, time: Duration) -> Self {
+        self.stale_for = time;
+        self
+    }
+
+    /// How long before the end of its ttl the response to a read is [stale](Self::stale_for).
+    pub fn renew_before(mut self, time: Duration) -> Self {
+        self.renew_before = time;
         self
     }
 
@@ -232,7 +261,8 @@ impl Builder {
     /// The middleware.
     pub fn build(self) -> Coalesce {
         const DOUBLE_CLICK: Duration = Duration::from_millis(500);
-        let Self { mut usual, ttl, mutation_ttl, profiles, on_event } = self;
+        let Self { mut usual, ttl, mutation_ttl, stale_for, renew_before, profiles, on_event } =
+            self;
         usual.ttl = ttl.unwrap_or(usual.ttl);
         let has_mutation_ttl = mutation_ttl.is_some();
         let mutation_ttl =
@@ -243,14 +273,17 @@ impl Builder {
             })
             .build();
         let table = Arc::new(table);
-        let (changes, live) = Default::default();
+        let (changes, live, beginning) = Default::default();
         Coalesce::of(Arc::new(ClientParts {
             table,
             changes,
             live,
+            beginning,
             usual,
             mutation_ttl,
             has_mutation_ttl,
+            stale_for,
+            renew_before,
             profiles,
             on_event,
         }))

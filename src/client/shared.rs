@@ -1,6 +1,7 @@
 //! What a leader passes on: a response read to its end, or why there is none.
 
 use std::io::{self, Cursor, Read};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use ureq::http::Response;
@@ -10,6 +11,7 @@ use ureq::{Body, BodyReader, Timeout};
 
 use super::policy;
 use super::settings::CallSettings;
+use super::stream::SharedStream;
 
 /// What the table keeps.
 pub(super) struct GivenOutcome {
@@ -30,6 +32,7 @@ pub(super) enum SentOutcome {
         /// Why the body ends there, if it isn't whole. Whoever reads it finds out, as without a middleware.
         broken: Option<Broken>,
     },
+    Stream(Arc<SharedStream>),
     Failure(SharedFailure),
 }
 
@@ -49,10 +52,12 @@ pub(super) enum TakenResponse {
     Whole(SentOutcome),
     /// The leader has the error itself, the others what can be told of it.
     Failed(SentOutcome, ureq::Error),
-    /// Only the leader has it, whole: what was read of it, and then the rest. And whether it is a stream for that one alone.
-    TooLong(Response<Body>, bool),
+    /// Only the leader has it, whole: what was read of it, and then the rest.
+    TooLong(Response<Body>),
     /// It comes piece by piece, and the leader reads it so.
     Live(ResponseHead, BodyReader<'static>),
+    /// The same, and all others read along.
+    Stream(ResponseHead, BodyReader<'static>),
 }
 
 /// A response without its body.
@@ -74,13 +79,13 @@ impl ResponseHead {
     }
 }
 
-/// Who a response is for: only those who read get a stream of their own. Two equal POSTs are one, however the answer comes.
+/// Who a response is for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum For {
     /// One who may have to repeat the request.
     Operation,
-    Reader,
-    Writer,
+    /// All callers with the same request.
+    Flight,
 }
 
 /// Reads a response to its end, if it is short or a document. Of any other, the leader gets each piece as it comes.
@@ -96,13 +101,12 @@ pub(super) fn take(
         }
     };
     let (parts, body) = response.into_parts();
-    let is_stream = match body.mime_type() {
-        Some("text/event-stream") => purpose != For::Writer,
-        Some("application/x-ndjson" | "application/jsonl") => purpose == For::Reader,
-        _ => false,
-    };
-    if is_stream || body.content_length().is_some_and(|len| len > longest as u64) {
-        return TakenResponse::TooLong(Response::from_parts(parts, body), is_stream);
+    let is_events = body.mime_type() == Some("text/event-stream");
+    let is_lines = matches!(body.mime_type(), Some("application/x-ndjson" | "application/jsonl"));
+    let is_stream = (is_events || is_lines) && purpose == For::Flight && parts.status.is_success();
+    let is_long = body.content_length().is_some_and(|len| len > longest as u64);
+    if !is_stream && (is_long || is_events && purpose == For::Operation) {
+        return TakenResponse::TooLong(Response::from_parts(parts, body));
     }
     let comes_whole = purpose == For::Operation || comes_whole(&parts, body.mime_type());
     let mime = body.mime_type().map(str::to_owned);
@@ -110,20 +114,17 @@ pub(super) fn take(
     let is_text = mime.as_deref().is_some_and(|mime| mime.starts_with("text/"));
     let charset = body.charset().filter(|_| !is_text).map(str::to_owned);
     let mut reader = body.into_reader();
-    if !comes_whole {
-        return TakenResponse::Live(ResponseHead { parts: Box::new(parts), mime, charset }, reader);
+    if is_stream || !comes_whole {
+        let head = ResponseHead { parts: Box::new(parts), mime, charset };
+        let taken = if is_stream { TakenResponse::Stream } else { TakenResponse::Live };
+        return taken(head, reader);
     }
     let mut body = Vec::new();
     let read = reader.by_ref().take((longest as u64).saturating_add(1)).read_to_end(&mut body);
-    let broken = read.err().map(|error| {
-        let error = ureq::Error::from(error);
-        let broken = Broken::of(&error);
-        *broken.error.lock() = Some(error);
-        broken
-    });
+    let broken = read.err().map(|error| Broken::by(error.into()));
     if body.len() > longest {
         let whole = of_kind(mime, charset).reader(Cursor::new(body).chain(reader));
-        return TakenResponse::TooLong(Response::from_parts(parts, whole), false);
+        return TakenResponse::TooLong(Response::from_parts(parts, whole));
     }
     TakenResponse::Whole(SentOutcome::Response {
         parts: Box::new(parts),
@@ -167,6 +168,7 @@ impl SentOutcome {
     pub fn is_failure(&self) -> bool {
         match self {
             Self::Response { parts, .. } => parts.status.is_server_error(),
+            Self::Stream(_) => false,
             Self::Failure(_) => true,
         }
     }
@@ -215,7 +217,7 @@ impl SentOutcome {
                 let headers = parts.headers.iter();
                 body.len() + headers.map(|(name, it)| name.as_str().len() + it.len()).sum::<usize>()
             }
-            Self::Failure(_) => 0,
+            Self::Stream(_) | Self::Failure(_) => 0,
         }
     }
 
@@ -238,6 +240,7 @@ impl SentOutcome {
                 };
                 settings.apply(Response::from_parts(Parts::clone(parts), body))
             }
+            Self::Stream(stream) => settings.apply(stream.respond()),
             Self::Failure(failure) => Err(failure.give()),
         }
     }
@@ -257,12 +260,17 @@ impl Broken {
         Self { error: Mutex::new(None), failure: SharedFailure::of(error), is_left: false }
     }
 
+    /// With the error itself.
+    pub fn by(error: ureq::Error) -> Self {
+        Self { failure: SharedFailure::of(&error), error: Mutex::new(Some(error)), is_left: false }
+    }
+
     pub fn left() -> Self {
         let why = "who has sent the request didn't read the rest of its response";
         Self { error: Mutex::new(None), failure: SharedFailure::Other(why.into()), is_left: true }
     }
 
-    fn take(&self) -> ureq::Error {
+    pub fn take(&self) -> ureq::Error {
         let error = self.error.lock().take();
         error.unwrap_or_else(|| self.failure.give())
     }

@@ -5,7 +5,7 @@
 //!
 //! | files | what they have |
 //! |-|-|
-//! | `table`, `begin`, `lead`, `settle`, `stored`, `stats` | the calls of a table, on threads that may block |
+//! | `table`, `begin`, `lead`, `settle`, `stale`, `stored`, `stats` | the calls of a table, on threads that may block |
 //! | `queue`, `settle_async` | the same for event loops |
 //! | `sessions` | the sessions of a replicated state machine |
 //! | `http`, `http_request`, `http_answer`, `http_reply` | the rules for `Idempotency-Key` |
@@ -43,6 +43,7 @@ mod sessions;
 mod settle;
 mod settle_async;
 mod sql;
+mod stale;
 mod stats;
 mod stored;
 mod table;
@@ -66,6 +67,7 @@ pub use sessions::*;
 pub use settle::*;
 pub use settle_async::*;
 pub use sql::*;
+pub use stale::*;
 pub use stats::*;
 pub use stored::*;
 pub use table::*;

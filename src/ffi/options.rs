@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::code::{CallFailure, ONCEFLIGHT_OK, entry};
 use super::key::text;
-use crate::clock::FOREVER;
+use crate::clock::{FOREVER, span};
 use crate::table::internal::TableConfig;
 use crate::{OnCancel, OnLeaseExpired};
 
@@ -70,6 +70,8 @@ fn apply(config: &mut TableConfig, name: &str, value: u64) -> Result<(), CallFai
     let hold = |hold| if hold { OnLeaseExpired::Hold } else { OnLeaseExpired::TakeOver };
     match name {
         "completed_ttl_ms" => config.ttl = duration(value),
+        "stale_for_ms" => config.staleness.stale_for = span(duration(value)),
+        "renew_before_ms" => config.staleness.renew_before = span(duration(value)),
         "lease_ms" => config.lease = some_time(value)?,
         "heartbeat" => config.heartbeat = choose("1 or 0")?,
         "max_lead_ms" => config.max_lead = some_time(value)?,
@@ -131,7 +133,7 @@ pub unsafe extern "C" fn onceflight_options_free(options: *mut onceflight_option
 }
 
 /// Sets one option.
-unsafe fn set(options: *mut onceflight_options, name: &str, value: u64) -> i32 {
+pub(super) unsafe fn set(options: *mut onceflight_options, name: &str, value: u64) -> i32 {
     entry(|| {
         // SAFETY: NULL, or options that the caller hasn't freed and that no other thread uses.
         let options = unsafe { options.as_mut() }.ok_or_else(|| CallFailure::null("options"))?;

@@ -6,7 +6,8 @@ use super::code::{CallFailure, ONCEFLIGHT_E_TOO_LARGE, ONCEFLIGHT_E_UNSUPPORTED}
 use super::http_request::{HttpName, onceflight_http_name};
 use super::key::bytes;
 use super::options::{Lengths, ONCEFLIGHT_DEFAULT, ONCEFLIGHT_FOREVER, duration};
-use crate::clock::FOREVER;
+use crate::clock::{FOREVER, span};
+use crate::table::internal::{Staleness, TableConfig};
 
 /// The thread that begins will also settle the lead. Then the library finds waits that would never end.
 pub const ONCEFLIGHT_SAME_THREAD: u32 = 1;
@@ -40,6 +41,10 @@ pub struct onceflight_request {
     pub flags: u32,
     /// What onceflight_http_identify has written, in place of key and fingerprint. NULL: it is no HTTP request.
     pub http_name: *const onceflight_http_name,
+    /// See onceflight_options_set_stale_for_ms. ONCEFLIGHT_DEFAULT: the table's.
+    pub stale_for_ms: u64,
+    /// See onceflight_options_set_renew_before_ms. ONCEFLIGHT_DEFAULT: the table's.
+    pub renew_before_ms: u64,
 }
 
 /// No struct will ever be larger. Such a size means that the struct wasn't initialised.
@@ -151,6 +156,8 @@ pub(super) struct Parsed<'a> {
     pub timeout: Duration,
     pub lease: Option<Duration>,
     pub ttl: Option<Duration>,
+    stale_for_ms: u64,
+    renew_before_ms: u64,
     pub same_thread: bool,
     pub recover: bool,
     pub http: Option<HttpName<'a>>,
@@ -165,10 +172,26 @@ impl<'a> Parsed<'a> {
             timeout,
             lease: None,
             ttl: None,
+            stale_for_ms: ONCEFLIGHT_DEFAULT,
+            renew_before_ms: ONCEFLIGHT_DEFAULT,
             same_thread: false,
             recover: false,
             http: None,
         }
+    }
+
+    /// `None`: as the table has it.
+    #[inline(always)]
+    pub fn staleness(&self, config: &TableConfig) -> Option<Staleness> {
+        if (self.stale_for_ms, self.renew_before_ms) == (ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT) {
+            return None;
+        }
+        let usual = config.staleness;
+        let asked = Staleness {
+            stale_for: own(self.stale_for_ms).map_or(usual.stale_for, span),
+            renew_before: own(self.renew_before_ms).map_or(usual.renew_before, span),
+        };
+        (asked != usual).then_some(asked)
     }
 }
 
@@ -211,6 +234,8 @@ pub(super) fn plain(key: *const u8, key_len: usize, timeout_ms: u64) -> onceflig
         ttl_ms: ONCEFLIGHT_DEFAULT,
         flags: 0,
         http_name: std::ptr::null(),
+        stale_for_ms: ONCEFLIGHT_DEFAULT,
+        renew_before_ms: ONCEFLIGHT_DEFAULT,
     }
 }
 
@@ -248,6 +273,8 @@ pub(super) unsafe fn parse<'a>(
         timeout: timeout(request.timeout_ms),
         lease: own(request.lease_ms),
         ttl: own(request.ttl_ms),
+        stale_for_ms: request.stale_for_ms,
+        renew_before_ms: request.renew_before_ms,
         same_thread: request.flags & ONCEFLIGHT_SAME_THREAD != 0,
         recover: request.flags & ONCEFLIGHT_RECOVER != 0,
     })

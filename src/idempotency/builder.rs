@@ -7,7 +7,7 @@ use super::IdempotencyTable;
 use super::table::StoreTable;
 use crate::error::{Error, ErrorKind};
 use crate::store::{self, RecordKey, Store};
-use crate::table::internal::{TableConfig, config_options};
+use crate::table::internal::{TableConfig, config_options, stale_options};
 use crate::table::{OnCancel, OnLeaseExpired};
 
 /// The options of an [`IdempotencyTable`].
@@ -16,6 +16,7 @@ use crate::table::{OnCancel, OnLeaseExpired};
 /// |-|-|
 /// | [`scope`](Self::scope) | empty |
 /// | [`ttl`](Self::ttl) | 24 hours |
+/// | [`stale_for`](Self::stale_for), [`renew_before`](Self::renew_before) | 0 |
 /// | [`lease`](Self::lease) | 30 s |
 /// | [`heartbeat`](Self::heartbeat), [`max_lead`](Self::max_lead) | on, no limit |
 /// | [`store_timeout`](Self::store_timeout) | 5 s |
@@ -102,6 +103,8 @@ impl Builder {
         on_lease_expired(policy: OnLeaseExpired) = on_lease_expired;
     }
 
+    stale_options!(self => self.config.staleness);
+
     /// How long [`open`](Self::open) waits for a store that is still starting. Default: as long as [`store_timeout`](Self::store_timeout).
     pub fn open_timeout(mut self, timeout: Duration) -> Self {
         self.config.open_timeout = Some(timeout);
@@ -150,6 +153,7 @@ impl Builder {
     fn checked(self) -> Result<Self, Error> {
         let invalid = |detail: &'static str| Err(Error::new(ErrorKind::Invalid, detail));
         RecordKey::new(&self.config.scope, [])?;
+        self.config.check()?;
         if self.config.lease.is_zero() {
             return invalid(
                 "a lease of 0 would be over at once; use a longer one, or Duration::MAX for no end",

@@ -26,6 +26,8 @@ pub(crate) struct Asking {
     /// `None`: it doesn't end.
     pub lease: Option<Duration>,
     pub ttl: Duration,
+    /// `None`: it takes no stale results.
+    pub renewal: Option<Arc<super::stale::Renewal>>,
     pub recover: bool,
     /// What may have happened isn't repeated, unless it `recover`s.
     pub at_most_once: bool,

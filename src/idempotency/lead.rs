@@ -95,6 +95,11 @@ impl<'t> Lead<'t> {
         self.shared.followers(self.led.number)
     }
 
+    /// The [stale](super::Builder::stale_for) response that this lead renews. With it the leader can answer at once, and work afterwards.
+    pub fn stale(&self) -> Option<Response> {
+        self.shared.stale_of(self.led.number)
+    }
+
     /// The bytes that an earlier leader left.
     pub fn checkpoint(&self) -> Option<&[u8]> {
         self.led.checkpoint.as_deref()

@@ -8,6 +8,7 @@
 //! | `work.rs` | where callers of `run_async` find the work for their key | the table |
 //! | `table.rs` | puts together what follows | |
 //! | `held/` | the leads of this process. Here a lost lease is noticed | `callers`, by two calls: pass on, answer |
+//! | `stale.rs` | copies of results, which callers get while a result is renewed | the store |
 //! | `callers.rs` | what a caller asks for and gets, and what the callers of this process share | the table in memory |
 //! | `watch.rs` | news of what other processes have settled | the store |
 //! | `pool.rs` | threads, and the schedule that says when | work and alarms, nothing of tables |
@@ -24,6 +25,7 @@ mod lead;
 mod name;
 mod pool;
 mod request;
+mod stale;
 mod table;
 mod transaction;
 mod watch;
@@ -50,6 +52,7 @@ pub(crate) mod internal {
     pub(crate) use super::callers::{Asking, Begun, Former, Led};
     pub(crate) use super::claim::{ClaimAttempt, PendingBegin};
     pub(crate) use super::request::publish;
+    pub(crate) use super::stale::Renewal;
     pub(crate) use super::table::StoreTable;
     pub(crate) use super::work::WorkOfKey;
 }

@@ -7,10 +7,12 @@ use std::time::Duration;
 use super::callers::{Asking, Begun, Former};
 use super::claim::ClaimAttempt;
 use super::lead::{Lead, Refused};
+use super::stale::Renewal;
 use super::table::StoreTable;
 use crate::clock::{FOREVER, ending};
 use crate::error::{Error, ErrorKind};
 use crate::store::{RecordKey, Response};
+use crate::table::internal::{Staleness, stale_options};
 use crate::table::{OnLeaseExpired, Outcome, Role};
 use crate::thread;
 
@@ -70,6 +72,7 @@ pub struct Request<'t, 'r> {
     timeout: Duration,
     lease: Option<Duration>,
     ttl: Option<Duration>,
+    staleness: Staleness,
     recover: bool,
     at_most_once: bool,
     former: Option<Arc<Former>>,
@@ -86,6 +89,7 @@ impl<'t, 'r> Request<'t, 'r> {
             timeout: FOREVER,
             lease: None,
             ttl: None,
+            staleness: shared.config.staleness,
             recover: false,
             at_most_once: shared.config.on_lease_expired == OnLeaseExpired::Hold,
             former: None,
@@ -124,6 +128,8 @@ impl<'t, 'r> Request<'t, 'r> {
         self.ttl = Some(ttl);
         self
     }
+
+    stale_options!(self => self.staleness);
 
     /// Allows this request to lead where an earlier attempt may have taken effect. Check its effect before.
     pub fn recover(mut self) -> Self {
@@ -208,6 +214,7 @@ impl<'t, 'r> Request<'t, 'r> {
             timeout: self.timeout,
             lease: ending(self.lease.unwrap_or(config.lease)),
             ttl: self.ttl.unwrap_or(config.ttl),
+            renewal: Renewal::of(self.staleness, self.at_most_once)?,
             recover: self.recover,
             at_most_once: self.at_most_once,
             former: self.former.clone(),

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use super::bucket::Slot;
 use super::deadlock;
 use super::entry::{Content, Entry, Extras, QueuedFollower, StoredKey, StoredResponse, Terms};
-use super::flight::{Flight, FlightEvent, FlightStage, LeadId, ToCaller};
+use super::flight::{Flight, FlightEvent, FlightStage, LeadId, Staleness, ToCaller};
 use super::index::{Guard, folded};
 use super::policy::Reason;
+use super::stale::Beside;
 use super::table::{After, MemoryTable};
 use super::threads::ThreadPart;
 use super::waiters::{FollowerState, Waiters, Waker};
@@ -72,9 +73,18 @@ fn entry_of<K: StoredKey, R, Q: Query<K>>(
 pub(crate) struct MemoryAsk<'a> {
     pub terms: Terms,
     pub fingerprint: Option<&'a [u8]>,
+    /// `None`: as the table has it.
+    pub staleness: Option<Staleness>,
     pub follow: Follow,
     /// When a follower that no thread blocks for leaves the queue.
     pub deadline: Moment,
+}
+
+/// A caller that has found an entry for its key.
+struct Caller<'a, R> {
+    ask: &'a MemoryAsk<'a>,
+    waker: Option<&'a Arc<dyn Waker>>,
+    beside: Option<Beside<R>>,
 }
 
 /// Whether a caller waits for a flight.
@@ -159,6 +169,9 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         waker: Option<&Arc<dyn Waker>>,
     ) -> Result<MemoryBegun<K, R>, Error> {
         self.check_fork()?;
+        if let Some(staleness) = ask.staleness {
+            self.expect_stale(staleness)?;
+        }
         let hash = folded(query.hash());
         let mut key = query.is_cheap().then(|| query.to_key());
         loop {
@@ -166,6 +179,14 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             let mut bucket = self.index.lock(hash);
             if self.is_closed() {
                 return Err(ErrorKind::Closed.into());
+            }
+            let mut beside = None;
+            if self.has_stale() {
+                let found = beside.insert(self.look_beside(&mut bucket, hash, query, ask)?);
+                if let Some(response) = found.answer(false) {
+                    mine.counters.replayed.increment();
+                    return Ok(MemoryBegun::Replayed(response));
+                }
             }
             if let Some(slot) = find(&bucket, hash, query) {
                 if let Some(response) = bucket.entry(slot).replay(ask.fingerprint) {
@@ -175,7 +196,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                     return Ok(MemoryBegun::Replayed(response));
                 }
                 let mut after = After::default();
-                let begun = self.meet(&mine, &mut bucket, slot, ask, waker, &mut after);
+                let caller = Caller { ask, waker, beside };
+                let begun = self.meet(&mine, &mut bucket, slot, caller, &mut after);
                 drop((bucket, mine));
                 self.finish(after);
                 if let Some(begun) = begun {
@@ -190,7 +212,11 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             } else {
                 let id = bucket.next_id(hash);
                 let until = clock::after(ask.terms.lease);
-                let (thread, extras) = (ask.terms.thread, self.unusual(ask));
+                let (thread, mut extras) = (ask.terms.thread, self.unusual(ask));
+                if let Some(renewal) = beside.and_then(|beside| beside.renewal) {
+                    extras.get_or_insert_with(|| Box::new(Extras::new(ask.terms))).renewal =
+                        Some(renewal);
+                }
                 let entry = entry_of(&mine, query, key, thread, (id, until), extras);
                 let crowded = self.index.insert(&mut bucket, entry);
                 drop(bucket);
@@ -232,11 +258,11 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         mine: &ThreadPart<K, R>,
         bucket: &mut Guard<'_, K, R>,
         slot: Slot,
-        ask: &MemoryAsk<'_>,
-        waker: Option<&Arc<dyn Waker>>,
+        caller: Caller<'_, R>,
         after: &mut After<K, R>,
     ) -> Option<Result<MemoryBegun<K, R>, Error>> {
         let entry = bucket.entry(slot);
+        let ask = caller.ask;
         let alike = entry.fingerprint() == ask.fingerprint;
         match &entry.content {
             Content::Kept(_, kept) | Content::Executed(kept) if !clock::before(kept.expires) => {
@@ -245,7 +271,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             }
             _ if !alike => Some(Err(ErrorKind::Mismatch.into())),
             Content::Kept(..) | Content::Executed(_) => Some(Err(ErrorKind::NotKept.into())),
-            Content::Flight(..) => Some(self.join(mine, bucket, slot, ask, waker, after)),
+            Content::Flight(..) => Some(self.join(mine, bucket, slot, caller, after)),
+            Content::Lasting(_) => unreachable!("no look-up finds it"),
             Content::Nothing => unreachable!("an entry without content is in no bucket"),
         }
     }
@@ -256,8 +283,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         mine: &ThreadPart<K, R>,
         bucket: &mut Guard<'_, K, R>,
         slot: Slot,
-        ask: &MemoryAsk<'_>,
-        waker: Option<&Arc<dyn Waker>>,
+        Caller { ask, waker, beside }: Caller<'_, R>,
         after: &mut After<K, R>,
     ) -> Result<MemoryBegun<K, R>, Error> {
         let hash = bucket.entry(slot).hash;
@@ -267,9 +293,16 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         match self.pass(mine, bucket, slot, begin, None, after) {
             ToCaller::Unknown => return Err(ErrorKind::Unknown.into()),
             ToCaller::Lead(reason) => {
+                if let Some(beside) = beside {
+                    bucket.entry(slot).extras_or_new(&self.defaults).renewal = beside.renewal;
+                }
                 return Ok(MemoryBegun::Lead(self.succeed(mine, bucket, slot, ask.terms, reason)));
             }
             ToCaller::Follow | ToCaller::Done => {}
+        }
+        if let Some(response) = beside.and_then(|beside| beside.answer(true)) {
+            mine.counters.replayed.increment();
+            return Ok(MemoryBegun::Replayed(response));
         }
         if ask.follow == Follow::No {
             mine.counters.timeouts.increment();

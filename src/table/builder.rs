@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, Hash};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::config::{TableConfig, config_options};
+use super::config::{TableConfig, config_options, stale_options};
 use super::policy::{OnCancel, OnLeaseExpired};
 use super::values::Hooks;
 use super::{DedupTable, Key, Value};
@@ -16,6 +16,7 @@ use crate::hash::RandomState;
 /// | option | default |
 /// |-|-|
 /// | [`completed_ttl`](Self::completed_ttl) | 0: only callers that wait share a value |
+/// | [`stale_for`](Self::stale_for), [`renew_before`](Self::renew_before) | 0 |
 /// | [`lease`](Self::lease) | none |
 /// | [`heartbeat`](Self::heartbeat), [`max_lead`](Self::max_lead) | off, no limit |
 /// | [`offer`](Self::offer) | 5 s |
@@ -96,6 +97,8 @@ impl<K, V, S> Builder<K, V, S> {
         on_lease_expired(policy: OnLeaseExpired) = on_lease_expired;
     }
 
+    stale_options!(self => self.config.staleness);
+
     /// How long a follower that doesn't block has to accept the lead. Then the next one gets it. At least a millisecond.
     pub fn offer(mut self, offer: Duration) -> Self {
         self.config.offer = offer.max(Duration::from_millis(1));
@@ -132,12 +135,16 @@ impl<K, V, S> Builder<K, V, S> {
     }
 
     /// Makes the table.
+    ///
+    /// # Panics
+    /// If it has [`at_most_once`](Self::at_most_once), and `stale_for` or `renew_before`.
     pub fn build(self) -> DedupTable<K, V, S>
     where
         K: Hash + Key,
         V: Value,
         S: BuildHasher,
     {
+        self.config.check().unwrap_or_else(|error| panic!("{error}"));
         DedupTable::with(self.hooks, self.config, self.hasher)
     }
 }

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use super::flight::Staleness;
 use super::policy::{OnCancel, OnLeaseExpired};
 use crate::clock::{self, FOREVER, Span};
+use crate::error::Error;
 
 /// Methods of a builder that set one field of its `config`: `method(argument: Type) = field`.
 macro_rules! config_options {
@@ -17,10 +19,34 @@ macro_rules! config_options {
 }
 pub(crate) use config_options;
 
+/// The methods `stale_for` and `renew_before` of a builder or a request. The expression is its `Staleness`.
+macro_rules! stale_options {
+    ($this:ident => $staleness:expr) => {
+        /// How long after its ttl a result is *stale*. The first caller that finds it so leads, and renews it. All others get the old
+        /// result at once, as `Replayed`. If the renewal has no result to keep, the old one stays, and the log says so.
+        ///
+        /// With `run_detached`, and with `run_async` in tokio, that first caller doesn't wait either. A ttl of zero keeps nothing.
+        /// `at_most_once` refuses this option.
+        pub fn stale_for(mut $this, time: std::time::Duration) -> Self {
+            $staleness.stale_for = $crate::clock::span(time);
+            $this
+        }
+
+        /// How long before the end of its ttl a result is [stale](Self::stale_for). So a result that is in demand is renewed before it
+        /// expires.
+        pub fn renew_before(mut $this, time: std::time::Duration) -> Self {
+            $staleness.renew_before = $crate::clock::span(time);
+            $this
+        }
+    };
+}
+pub(crate) use stale_options;
+
 #[derive(Clone, Debug)]
 pub(crate) struct TableConfig {
     /// How long a response is kept.
     pub ttl: Duration,
+    pub staleness: Staleness,
     pub lease: Duration,
     pub heartbeat: bool,
     pub max_lead: Duration,
@@ -48,6 +74,7 @@ impl Default for TableConfig {
     fn default() -> Self {
         Self {
             ttl: Duration::ZERO,
+            staleness: Staleness::default(),
             lease: FOREVER,
             heartbeat: false,
             max_lead: FOREVER,
@@ -78,6 +105,11 @@ impl TableConfig {
             heartbeat: true,
             ..Self::default()
         }
+    }
+
+    /// Refuses options that contradict each other.
+    pub fn check(&self) -> Result<(), Error> {
+        self.staleness.check(self.on_lease_expired == OnLeaseExpired::Hold)
     }
 
     /// How long a lead is safe that asked for `lease`. A heartbeat renews a lead for as long as its

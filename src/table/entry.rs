@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::flight::{Flight, FlightStage, FollowerQueue, LeadId};
 use super::policy::Policy;
+use super::stale::{Lasting, Renewal};
 use super::waiters::{FollowerState, Waiters};
 use crate::clock::{self, Moment, Span};
 use crate::timer::AlarmKey;
@@ -45,6 +46,8 @@ pub(super) enum Content<K, R> {
     Kept(R, KeptDetails),
     /// The work was executed, and its response isn't kept.
     Executed(KeptDetails),
+    /// A response that turns stale: see `stale.rs`.
+    Lasting(Box<Lasting<R>>),
     /// The entry is in no bucket, and waits to be used again.
     Nothing,
 }
@@ -93,6 +96,7 @@ pub(super) struct Extras<K, R> {
     pub elsewhere: Option<Moment>,
     /// The last attempt that `long_waits.rs` has logged.
     pub logged: u32,
+    pub renewal: Option<Box<Renewal>>,
 }
 
 impl<K, R> Extras<K, R> {
@@ -109,6 +113,7 @@ impl<K, R> Extras<K, R> {
             alarm: None,
             elsewhere: None,
             logged: 0,
+            renewal: None,
         }
     }
 }
@@ -187,14 +192,18 @@ impl<K, R> Entry<K, R> {
     pub fn flight(&self) -> Option<&Flight> {
         match &self.content {
             Content::Flight(flight, _) => Some(flight),
-            Content::Kept(..) | Content::Executed(_) | Content::Nothing => None,
+            Content::Kept(..) | Content::Executed(_) | Content::Lasting(_) | Content::Nothing => {
+                None
+            }
         }
     }
 
     pub fn extras(&self) -> Option<&Extras<K, R>> {
         match &self.content {
             Content::Flight(_, extras) => extras.as_deref(),
-            Content::Kept(..) | Content::Executed(_) | Content::Nothing => None,
+            Content::Kept(..) | Content::Executed(_) | Content::Lasting(_) | Content::Nothing => {
+                None
+            }
         }
     }
 
@@ -211,7 +220,16 @@ impl<K, R> Entry<K, R> {
     pub fn kept(&self) -> Option<&KeptDetails> {
         match &self.content {
             Content::Kept(_, kept) | Content::Executed(kept) => Some(kept),
+            Content::Lasting(lasting) => Some(&lasting.kept),
             Content::Flight(..) | Content::Nothing => None,
+        }
+    }
+
+    pub fn response(&self) -> Option<&R> {
+        match &self.content {
+            Content::Kept(response, _) => Some(response),
+            Content::Lasting(lasting) => Some(&lasting.response),
+            Content::Flight(..) | Content::Executed(_) | Content::Nothing => None,
         }
     }
 
@@ -226,6 +244,7 @@ impl<K, R> Entry<K, R> {
         match &self.content {
             Content::Flight(_, extras) => extras.as_ref()?.fingerprint.as_deref(),
             Content::Kept(_, kept) | Content::Executed(kept) => kept.fingerprint(),
+            Content::Lasting(lasting) => lasting.kept.fingerprint(),
             Content::Nothing => None,
         }
     }
@@ -242,7 +261,7 @@ impl<K, R> Entry<K, R> {
     /// Whether a look-up of its key finds it.
     #[inline(always)]
     pub fn is_visible(&self) -> bool {
-        self.flight().is_none_or(|flight| !flight.is_forgotten())
+        self.flight().is_none_or(|flight| !flight.is_forgotten()) && self.lasting().is_none()
     }
 
     pub fn is_abandoned(&self, now: Moment, policy: Policy) -> bool {
@@ -253,7 +272,9 @@ impl<K, R> Entry<K, R> {
             Content::Flight(flight, Some(extras)) => {
                 flight.is_abandoned(&extras.followers, now, policy)
             }
-            Content::Kept(..) | Content::Executed(_) | Content::Nothing => false,
+            Content::Kept(..) | Content::Executed(_) | Content::Lasting(_) | Content::Nothing => {
+                false
+            }
         }
     }
 
@@ -267,7 +288,9 @@ impl<K, R> Entry<K, R> {
     pub fn take_fingerprint(&mut self) -> Option<Box<[u8]>> {
         match &mut self.content {
             Content::Flight(_, extras) => extras.as_mut()?.fingerprint.take(),
-            Content::Kept(..) | Content::Executed(_) | Content::Nothing => None,
+            Content::Kept(..) | Content::Executed(_) | Content::Lasting(_) | Content::Nothing => {
+                None
+            }
         }
     }
 
@@ -299,16 +322,18 @@ impl<K: StoredKey, R: StoredResponse> Entry<K, R> {
 
     /// The same of the response that is kept here.
     pub fn weight(&self) -> usize {
-        let response = match &self.content {
-            Content::Kept(response, _) => Some(response),
-            Content::Flight(..) | Content::Executed(_) | Content::Nothing => None,
-        };
         let rare = self.kept().and_then(|kept| kept.rare.as_deref());
-        self.weight_of(response, rare.map_or(0, |rare| rare.weight))
+        self.weight_of(self.response(), rare.map_or(0, |rare| rare.weight))
     }
 }
 
 impl KeptDetails {
+    #[inline(always)]
+    pub fn new(expires: Moment, weight: usize, fingerprint: Option<Box<[u8]>>) -> Self {
+        let rare = weight != 0 || fingerprint.is_some();
+        Self { expires, rare: rare.then(|| Box::new(Rare { weight, fingerprint })) }
+    }
+
     #[inline(always)]
     fn fingerprint(&self) -> Option<&[u8]> {
         self.rare.as_ref()?.fingerprint.as_deref()

@@ -9,12 +9,20 @@
 //! | `Led` | a leader is working | it settles; or its lease has ended, and somebody takes over |
 //! | `Offered` | a follower may lead; a leader whose lease has ended may still settle | the follower accepts, or the offer passes on |
 //! | `Lost` | the leader was lost, and nobody follows | the next begin leads; by the policy `Hold`, only one that recovers |
+//!
+//! The result of a flight has an [`Age`]. Without a [`Staleness`] it is never stale. A flight beside a stale result is its *renewal*.
+//!
+//! | age | means | a caller that begins | ends when |
+//! |-|-|-|-|
+//! | `Fresh` | its ttl lasts for more than `renew_before` | gets the result | that time has come |
+//! | `Stale` | a new result is due | leads; if it would follow, it gets the old result at once | a renewal has a result to keep; or `stale_for` after the ttl |
+//! | `Gone` | it has expired, or it is stale and the caller takes only fresh results | leads or follows | |
 
 use std::num::NonZero;
 
 use super::policy::{Policy, Reason};
-use crate::clock::{Moment, NEVER};
-use crate::error::ErrorKind;
+use crate::clock::{Moment, NEVER, Span};
+use crate::error::{Error, ErrorKind};
 
 /// Names a lead, and the follower that may become it. No two leads of a table have the same.
 pub(crate) type LeadId = NonZero<u64>;
@@ -403,6 +411,63 @@ impl Flight {
             return self.over(answer);
         }
         Self { leader: None, offered: None, lapsed: false, ..self }.answered(answer)
+    }
+}
+
+/// When a result is stale, around the end of its ttl.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Staleness {
+    pub stale_for: Span,
+    pub renew_before: Span,
+}
+
+impl Staleness {
+    pub fn is_set(self) -> bool {
+        self != Self::default()
+    }
+
+    /// How long a result with that ttl is fresh, and how long it lasts. A ttl of zero keeps nothing, as after an error.
+    pub fn lifetime(self, ttl: Span) -> (Span, Span) {
+        if ttl == 0 {
+            return (0, 0);
+        }
+        (ttl.saturating_sub(self.renew_before), ttl.saturating_add(self.stale_for))
+    }
+
+    pub fn check(self, at_most_once: bool) -> Result<(), Error> {
+        if !(at_most_once && self.is_set()) {
+            return Ok(());
+        }
+        let why = "stale_for and renew_before repeat the work, also after a failure, and at_most_once forbids that; use another table for results that are renewed";
+        Err(Error::new(ErrorKind::Invalid, why))
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Age {
+    Fresh,
+    Stale,
+    Gone,
+}
+
+impl Age {
+    pub fn at(now: Moment, fresh_until: Moment, expires: Moment, takes_stale: bool) -> Self {
+        if now < fresh_until {
+            Self::Fresh
+        } else if now < expires && takes_stale {
+            Self::Stale
+        } else {
+            Self::Gone
+        }
+    }
+
+    /// Whether a caller gets a result of this age, and neither leads nor follows.
+    pub fn answers(self, others_lead: bool) -> bool {
+        match self {
+            Self::Fresh => true,
+            Self::Stale => others_lead,
+            Self::Gone => false,
+        }
     }
 }
 

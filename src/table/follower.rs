@@ -216,7 +216,7 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
         fingerprint: Option<&[u8]>,
     ) -> Result<Option<Arrived<R>>, Error> {
         let Self { terms, follow, deadline, hash, .. } = *self;
-        let ask = MemoryAsk { terms, fingerprint, follow, deadline };
+        let ask = MemoryAsk { terms, fingerprint, staleness: None, follow, deadline };
         match self.table.begin(SameKey { key, hash }, &ask, self.waker.as_ref())? {
             MemoryBegun::Lead(granted) => Ok(Some(Arrived::Lead(granted))),
             MemoryBegun::Replayed(response) => Ok(Some(Arrived::Replayed(response))),

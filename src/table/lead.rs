@@ -195,6 +195,14 @@ impl<'t, K: Key, V: Value> Lead<'t, K, V> {
         if self.table.is_forked() { 0 } else { self.table.waiting(self.at()) }
     }
 
+    /// The [stale](crate::Builder::stale_for) value that this lead renews. With it the leader can answer at once, and work afterwards.
+    pub fn stale(&self) -> Option<V>
+    where
+        V: Clone,
+    {
+        self.table.stale(self.at()).map(SharedValue::into_value)
+    }
+
     /// What an earlier leader of this flight left for its successor.
     pub fn checkpoint(&self) -> Result<Option<Arc<[u8]>>, Error> {
         self.table.details(self.at()).map(|details| details.checkpoint)

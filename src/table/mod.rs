@@ -13,6 +13,7 @@
 //! | `table.rs` | an event changes a flight: lock, ask the state machine, carry out the effects | the files above |
 //! | `maintenance.rs`, `long_waits.rs` | alarms, expired responses, room for others, the end of the table; the log of long waits | `table.rs` |
 //! | `begin.rs`, `settle.rs` | what callers and leaders do | `table.rs`, `maintenance.rs` |
+//! | `stale.rs` | results that outlast their ttl, beside the flights that renew them | `table.rs`, `maintenance.rs` |
 //! | `shared.rs`, `values.rs`, `bytes.rs` | values that callers share; keys and values of Rust types; keys of bytes | `settle.rs` |
 //! | `lead.rs`, `follower.rs`, `request.rs`, `run_async.rs`, `builder.rs`, this file | the public interface | the files above |
 
@@ -41,6 +42,7 @@ mod settle;
 // Values are stored in place where they fit.
 #[allow(unsafe_code)]
 mod shared;
+mod stale;
 mod stats;
 #[allow(clippy::module_inception)] // it is the table; the others are its parts
 mod table;
@@ -77,11 +79,13 @@ pub(crate) mod internal {
     //! What the C ABI, tables over a store and sessions build on.
     pub(crate) use super::begin::{Arrived, Follow, Granted, MemoryAsk, MemoryBegun};
     pub(crate) use super::bytes::{BytesKey, BytesQuery};
-    pub(crate) use super::config::{TableConfig, config_options};
+    pub(crate) use super::config::{TableConfig, config_options, stale_options};
     pub(crate) use super::entry::{StoredResponse, Terms};
+    pub(crate) use super::flight::{Age, Staleness};
     pub(crate) use super::follower::Waiter;
     pub(crate) use super::settle::{Completion, LeadRef, Settle};
     pub(crate) use super::shared::SharedValue;
+    pub(crate) use super::stale::{log_failed_renewal, renew_in_task, renew_on_thread};
     pub(crate) use super::table::MemoryTable;
     pub(crate) use super::waiters::Waker;
     pub(crate) use super::work::{Share, SharedWork};
@@ -95,6 +99,7 @@ pub(crate) mod internal {
 /// | vacant | leads | | | | |
 /// | in flight | waits; `Shared` after the completion | the followers get the value; it is kept for its ttl | the first follower leads, or all get `Cancelled` | the first follower, or the next caller, leads; or `Unknown`, by policy | all followers get `Bypass` |
 /// | completed | `Replayed`, until the ttl has passed | | | | |
+/// | [stale](Builder::stale_for) | leads; `Replayed` while another caller leads | the new value takes its place | the old value stays | the same | the same |
 /// | unknown | `Unknown`; leads with `recover` | by the old leader, until another one leads | | | |
 ///
 /// Share the table by reference or in an `Arc`. All methods may be called from any thread. Callers with different keys never

@@ -5,9 +5,12 @@ use std::hash::{BuildHasher, Hash};
 use std::time::Duration;
 
 use super::begin::{Arrived, Follow, MemoryAsk, MemoryBegun};
+use super::config::stale_options;
 use super::entry::Terms;
+use super::flight::Staleness;
 use super::follower::{Follower, Waiter};
-use super::lead::{Lead, Refused};
+use super::lead::{DetachedLead, Lead, Refused};
+use super::stale::renew_on_thread;
 use super::values::Borrowed;
 use super::{Begin, DedupTable, Key, Outcome, Role, TryBegin, Value};
 use crate::clock::{self, FOREVER, NEVER};
@@ -32,6 +35,7 @@ pub struct Request<'t, 'r, K: Key, V: Value, S, Q: ?Sized> {
     pub(super) timeout: Duration,
     lease: Option<Duration>,
     ttl: Option<Duration>,
+    staleness: Option<Staleness>,
     fingerprint: Option<&'r [u8]>,
     recover: bool,
     same_thread: bool,
@@ -59,6 +63,7 @@ where
             timeout: FOREVER,
             lease: None,
             ttl: None,
+            staleness: None,
             fingerprint: None,
             recover: false,
             same_thread: false,
@@ -82,6 +87,8 @@ where
         self.ttl = Some(ttl);
         self
     }
+
+    stale_options!(self => self.staleness.get_or_insert(self.table.table.config.staleness));
 
     /// Bytes that identify the payload. If the key is in use with other bytes, the request gets
     /// [`Mismatch`](crate::ErrorKind::Mismatch). No fingerprint equals only no fingerprint.
@@ -120,6 +127,7 @@ where
     fn is_usual(&self) -> bool {
         self.lease.is_none()
             && self.ttl.is_none()
+            && self.staleness.is_none()
             && self.fingerprint.is_none()
             && !self.recover
             && self.timeout == FOREVER
@@ -147,7 +155,8 @@ where
         thread: u32,
     ) -> Result<Arrived<V>, Error> {
         let terms = Terms { thread, ..table.table.defaults };
-        let ask = MemoryAsk { terms, fingerprint: None, follow: Follow::Blocking, deadline: NEVER };
+        let follow = Follow::Blocking;
+        let ask = MemoryAsk { terms, fingerprint: None, staleness: None, follow, deadline: NEVER };
         Self::begin_as(table, query, &ask, FOREVER)
     }
 
@@ -213,6 +222,45 @@ where
         Ok(Outcome { value, role })
     }
 
+    /// [`run`](Self::run) for work that owns what it uses. A thread of its own renews a [stale](Self::stale_for) value, so this caller
+    /// gets the old one at once, too.
+    ///
+    /// ```
+    /// use onceflight::DedupTable;
+    /// use std::time::Duration;
+    ///
+    /// let minute = Duration::from_secs(60);
+    /// let table = DedupTable::<String, u64>::builder().completed_ttl(minute).stale_for(10 * minute).build();
+    /// assert_eq!(table.request("sales").run_detached(|| 42)?.value, 42);
+    /// # Ok::<(), onceflight::Error>(())
+    /// ```
+    pub fn run_detached(
+        mut self,
+        work: impl FnOnce() -> V + Send + 'static,
+    ) -> Result<Outcome<V>, Error> {
+        let table = self.table;
+        self.same_thread = false;
+        let (value, role) = match self.begin()? {
+            Begin::Lead(lead) => {
+                if let Some(old) = lead.stale() {
+                    let mut lead = DetachedLead::new(table, lead);
+                    renew_on_thread(move || {
+                        let value = work();
+                        publish(lead.take(), value);
+                    });
+                    (old, Role::Replayed)
+                } else {
+                    let value = work();
+                    (V::clone(&value), publish(lead, value))
+                }
+            }
+            Begin::Shared(value) => (value, Role::Shared),
+            Begin::Replayed(value) => (value, Role::Replayed),
+            Begin::Bypass => (work(), Role::Bypassed),
+        };
+        Ok(Outcome { value, role })
+    }
+
     #[inline(always)]
     fn ask(&self, follow: Follow) -> MemoryAsk<'r> {
         let table = &self.table.table;
@@ -223,7 +271,8 @@ where
             thread: if self.same_thread { thread::serial() } else { 0 },
             recovers: self.recover,
         };
-        MemoryAsk { terms, fingerprint: self.fingerprint, follow, deadline: NEVER }
+        let Self { fingerprint, staleness, .. } = *self;
+        MemoryAsk { terms, fingerprint, staleness, follow, deadline: NEVER }
     }
 }
 

@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::begin::{Query, find};
 use super::bucket::{ID_HASH_BITS, Slot};
 use super::deadlock;
-use super::entry::{Content, Entry, Extras, KeptDetails, Rare, StoredKey, StoredResponse};
+use super::entry::{Content, Entry, Extras, KeptDetails, StoredKey, StoredResponse};
 use super::flight::{Flight, FlightEvent, LeadId, ToFollowers};
 use super::index::{Guard, folded};
+use super::stale::{find_lasting, log_failed_renewal};
 use super::table::{After, MemoryTable, recycle};
 use super::threads::{Counters, Mine, ThreadPart};
 use super::waiters::FollowerOutcome;
@@ -69,6 +70,14 @@ impl<R> Settle<R> {
     }
 }
 
+impl<K, R: Clone> FollowerOutcome<K, R> {
+    /// What followers get of a completion.
+    #[inline(always)]
+    pub(super) fn of(response: Option<&R>) -> Self {
+        response.map_or(Self::Failed(ErrorKind::NotKept), |it| Self::Shared(it.clone()))
+    }
+}
+
 /// What a leader completes with.
 pub(crate) struct Completion<R> {
     /// `None`: the work was executed, and callers get only that.
@@ -94,7 +103,7 @@ pub(crate) struct FlightDetails {
 impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     /// Locks the bucket of a lead that may still settle.
     #[inline(always)]
-    fn find_lead(&self, lead: LeadRef) -> Option<(Guard<'_, K, R>, Slot)> {
+    pub(super) fn find_lead(&self, lead: LeadRef) -> Option<(Guard<'_, K, R>, Slot)> {
         let Some(hash) = lead.hash else { return self.find_numbered(lead.id) };
         let bucket = self.index.lock(hash);
         let slot = bucket.find_lead(hash, lead.id)?;
@@ -148,17 +157,20 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     ) -> Result<T, Error> {
         self.check_fork()?;
         let mut after = After::default();
-        let (thread, seen) = {
+        let (thread, renews, seen) = {
             let mine = self.parts.mine();
             let (mut bucket, slot) = self.find_live(&mine, lead)?;
             let (event, response) = how.event(&mine.counters);
             let entry = bucket.entry(slot);
-            let before = (entry.thread, look(entry));
+            let before = (entry.thread, entry.renews(), look(entry));
             self.pass(&mine, &mut bucket, slot, event, response, &mut after);
             before
         };
         deadlock::lead_settled(thread);
         self.finish(after);
+        if renews {
+            log_failed_renewal();
+        }
         Ok(seen)
     }
 
@@ -227,6 +239,11 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 reservation.settle(keeps);
             }
             let followers = bucket.entry(slot).followers();
+            if self.has_stale() {
+                let kept = keeps.then_some((ttl, by_weigher));
+                self.end_beside_stale(mine, bucket, (slot, lead.id), response, kept);
+                return Ok(followers);
+            }
             let kept = keeps.then(|| (expiry(ttl), by_weigher));
             self.end_with(mine, bucket, slot, response, kept);
             return Ok(followers);
@@ -247,9 +264,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let (hash, thread) = (entry.hash, entry.thread);
         let keep = |entry: &mut Entry<K, R>, response: Option<R>, (expires, weight)| {
             let fingerprint = entry.take_fingerprint();
-            let rare = weight != 0 || fingerprint.is_some();
-            let rare = rare.then(|| Box::new(Rare { weight, fingerprint }));
-            let kept = KeptDetails { expires, rare };
+            let kept = KeptDetails::new(expires, weight, fingerprint);
             entry.content = match response {
                 Some(response) => Content::Kept(response, kept),
                 None => Content::Executed(kept),
@@ -260,10 +275,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             keep(entry, response, kept);
             self.parts.return_place(&mine);
         } else {
-            let outcome = match &response {
-                Some(response) => FollowerOutcome::Shared(response.clone()),
-                None => FollowerOutcome::Failed(ErrorKind::NotKept),
-            };
+            let outcome = FollowerOutcome::of(response.as_ref());
             self.pass(&mine, &mut bucket, slot, FlightEvent::Complete, Some(outcome), &mut after);
             if let Some(kept) = kept
                 && let Some(mut entry) = after.removed.take()
@@ -410,10 +422,19 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         self.check_fork()?;
         let hash = folded(query.hash());
         let mut after = After::default();
-        let found = {
+        let mut old = None;
+        let found = 'locked: {
             let mine = self.parts.mine();
             let mut bucket = self.index.lock(hash);
-            let Some(slot) = find(&bucket, hash, query) else { return Ok(false) };
+            if self.has_stale()
+                && let Some(slot) = find_lasting(&bucket, hash, query)
+            {
+                old = Some(self.remove_kept(&mut bucket, slot));
+            }
+            let Some(slot) = find(&bucket, hash, query) else {
+                let kept = old.as_ref().and_then(|entry| entry.kept());
+                break 'locked kept.is_some_and(|kept| clock::before(kept.expires));
+            };
             if let Some(kept) = bucket.entry(slot).kept() {
                 let found = clock::before(kept.expires);
                 after.removed = Some(self.remove_kept(&mut bucket, slot));
@@ -445,10 +466,12 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let hash = folded(query.hash());
         let removed = {
             let mut bucket = self.index.lock(hash);
-            let Some(slot) = find(&bucket, hash, query) else { return Ok(false) };
-            match &bucket.entry(slot).content {
-                Content::Kept(response, _) if is(response) => {}
-                _ => return Ok(false),
+            let lasting = self.has_stale().then(|| find_lasting(&bucket, hash, query)).flatten();
+            let Some(slot) = lasting.or_else(|| find(&bucket, hash, query)) else {
+                return Ok(false);
+            };
+            if !bucket.entry(slot).response().is_some_and(is) {
+                return Ok(false);
             }
             self.remove_kept(&mut bucket, slot)
         };

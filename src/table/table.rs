@@ -45,6 +45,8 @@ pub(crate) struct MemoryTable<K: StoredKey, R: StoredResponse> {
     pub(super) reclaiming: Mutex<usize>,
     /// Set before the buckets are emptied, and read under their locks.
     pub(super) closed: AtomicBool,
+    /// See `stale.rs`. It is never reset.
+    pub(super) has_stale: std::sync::atomic::AtomicBool,
     generation: u64,
     pub(super) weak_self: Weak<Self>,
     pub(super) alarms: Arc<Timer>,
@@ -99,6 +101,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             lost_from: AtomicU64::new(NEVER),
             reclaiming: Mutex::default(),
             closed: AtomicBool::new(false),
+            has_stale: config.staleness.is_set().into(),
             generation,
             weak_self: Weak::clone(weak_self),
             alarms: Timer::shared(AlarmKind::Transition),

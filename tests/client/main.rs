@@ -5,6 +5,7 @@ mod edges;
 mod operations;
 mod same;
 mod server;
+mod stale;
 mod streams;
 mod vectors;
 

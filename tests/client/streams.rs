@@ -27,6 +27,14 @@ impl Stream {
         write!(connection, "{HEAD}content-type: {}\r\n\r\n", self.kind).unwrap();
         connection
     }
+
+    /// What a request returns that reaches this server, and its connection.
+    fn opened_by<T>(&self, ask: &dyn Fn() -> T) -> (T, TcpStream) {
+        thread::scope(|scope| {
+            let connection = scope.spawn(|| self.accept());
+            (ask(), connection.join().unwrap())
+        })
+    }
 }
 
 fn say(mut connection: &TcpStream, word: &str) {
@@ -35,16 +43,7 @@ fn say(mut connection: &TcpStream, word: &str) {
 
 #[test]
 fn the_first_words_come_before_the_last_and_another_click_gets_all() {
-    ask_twice(&Stream::new());
-}
-
-/// Catches a second payment whose progress is told by events.
-#[test]
-fn another_click_gets_all_events() {
-    ask_twice(&Stream { kind: "text/event-stream", ..Stream::new() });
-}
-
-fn ask_twice(server: &Stream) {
+    let server = Stream::new();
     let (agent, events, coalesce) = agent(|it| it);
     let ask = || agent.post(&server.url).send("tea?").unwrap();
     thread::scope(|scope| {
@@ -156,4 +155,81 @@ fn a_reader_that_leaves_lets_another_ask() {
         assert_eq!(second.join().unwrap(), "a line");
         drop(first.join());
     });
+}
+
+fn hear(reader: &mut impl Read, words: &str) {
+    let mut had = vec![0; words.len()];
+    reader.read_exact(&mut had).unwrap();
+    assert_eq!(had, words.as_bytes());
+}
+
+/// Catches a second payment for an answer that comes as events.
+#[test]
+fn a_second_caller_gets_the_events_so_far_and_reads_along() {
+    for kind in ["text/event-stream", "application/x-ndjson"] {
+        let (server, (agent, ..)) = (Stream { kind, ..Stream::new() }, agent(|it| it));
+        let post = || agent.post(&server.url).send("tea?").unwrap().into_body().into_reader();
+        let get = || agent.get(&server.url).call().unwrap().into_body().into_reader();
+        for ask in [&post as &dyn Fn() -> _, &get] {
+            let (mut first, connection) = server.opened_by(ask);
+            say(&connection, "Tea");
+            hear(&mut first, "Tea");
+            let (mut second, mut slow) = (ask(), ask());
+            hear(&mut second, "Tea");
+            drop(first);
+            say(&connection, " is ready");
+            hear(&mut second, " is ready");
+            say(&connection, "");
+            assert_eq!(second.read(&mut [0]).unwrap(), 0);
+            assert_eq!(std::io::read_to_string(&mut slow).unwrap(), "Tea is ready");
+        }
+    }
+}
+
+#[test]
+fn a_stream_ends_with_its_last_reader_unless_it_has_a_key() {
+    let server = Stream { kind: "text/event-stream", ..Stream::new() };
+    let (agent, _, coalesce) = agent(|it| it.ttl(LONG));
+    let (response, mut connection) =
+        server.opened_by(&|| agent.post(&server.url).send("").unwrap());
+    drop(response);
+    let _ = connection.read_to_end(&mut Vec::new()); // returns once the client has closed it
+    assert_eq!(coalesce.stats().completed, 0);
+
+    let ask = || agent.post(&server.url).header("idempotency-key", "7").send("");
+    let (response, connection) = server.opened_by(&|| ask().unwrap());
+    drop(response);
+    say(&connection, "Tea");
+    say(&connection, "");
+    for _ in 0..2 {
+        assert_eq!(text(ask()).1, "Tea");
+    }
+}
+
+#[test]
+fn a_long_stream_takes_no_new_readers_and_drops_one_that_is_far_behind() {
+    let server = Stream { kind: "text/event-stream", ..Stream::new() };
+    let (agent, ..) = agent(|it| it.max_body(1000, 4));
+    let ask = || agent.get(&server.url).call().unwrap().into_body().into_reader();
+    let (mut first, connection) = server.opened_by(&ask);
+    let mut slow = ask();
+    for word in ["Tea", " is", " ready"] {
+        say(&connection, word);
+        hear(&mut first, word);
+    }
+    assert!(slow.read(&mut [0]).unwrap_err().to_string().contains("behind"));
+    drop(server.opened_by(&ask));
+}
+
+/// Catches a second payment for a stream that is still open.
+#[test]
+fn a_post_joins_its_stream_whatever_was_written_since() {
+    let server = Stream { kind: "text/event-stream", ..Stream::new() };
+    let (agent, ..) = agent(|it| it);
+    let ask = |question| agent.post(&server.url).send(question).unwrap().into_body().into_reader();
+    let (_first, connection) = server.opened_by(&|| ask("tea?"));
+    let _other = server.opened_by(&|| ask("coffee?"));
+    drop(server.listener); // another request would fail
+    say(&connection, "Tea");
+    hear(&mut ask("tea?"), "Tea");
 }

@@ -223,6 +223,8 @@ fn unkept_work_is_told_apart_from_another_payload() {
                 ttl_ms: ONCEFLIGHT_DEFAULT,
                 flags: 0,
                 http_name: std::ptr::null(),
+                stale_for_ms: 0,
+                renew_before_ms: 0,
             };
             let (request, leads, responses) =
                 (&raw const request, &raw mut lead, &raw mut response);

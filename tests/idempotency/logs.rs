@@ -91,3 +91,20 @@ fn a_long_wait_in_the_leaders_process_is_logged_with_the_thread_of_its_caller() 
         std::thread::Builder::new().name("slow-claim".into()).spawn_scoped(scope, caller).unwrap();
     });
 }
+
+#[test]
+fn a_renewal_that_fails_is_logged() {
+    start_logger();
+    let count = || LINES.lock().iter().filter(|line| line.contains("a renewal has ended")).count();
+    let [one] = processes(|table| table.ttl(LONG).renew_before(LONG));
+    let memory = onceflight::DedupTable::<u8, u8>::builder().completed_ttl(LONG);
+    let memory = memory.renew_before(LONG).build();
+    for _ in 0..2 {
+        one.begin("k").lead().complete(onceflight::Response::new(200, b"old")).unwrap();
+        memory.run(&1, || 1).unwrap();
+    }
+    assert_eq!(count(), 0);
+    one.begin("k").lead().cancel().unwrap();
+    drop(memory.begin(&1));
+    assert_eq!(count(), 2);
+}

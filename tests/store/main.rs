@@ -19,6 +19,7 @@ mod news;
 mod operators;
 mod retention;
 mod settles;
+mod stale;
 
 // Some of it is for stores that a build of few features hasn't got.
 #[cfg_attr(not(feature = "stores"), allow(dead_code))]

@@ -24,6 +24,7 @@ mod polled;
 mod regressions;
 mod run;
 mod run_async;
+mod stale;
 mod states;
 mod stats;
 mod support;

@@ -94,7 +94,8 @@ impl MemoryBackend {
             Follow::Later => clock::after(clock::span(parsed.timeout)),
             Follow::No | Follow::Blocking => NEVER,
         };
-        let ask = MemoryAsk { terms, fingerprint: parsed.fingerprint, follow, deadline };
+        let (fingerprint, staleness) = (parsed.fingerprint, parsed.staleness(config));
+        let ask = MemoryAsk { terms, fingerprint, staleness, follow, deadline };
         Ok(match self.table.begin(query, &ask, waker.as_ref())? {
             MemoryBegun::Lead(granted) => Next::Have(Arrived::Lead(granted)),
             MemoryBegun::Replayed(response) => Next::Have(Arrived::Replayed(response)),

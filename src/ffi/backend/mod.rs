@@ -19,7 +19,7 @@ use crate::Stats;
 use crate::error::Error;
 use crate::idempotency::internal::{ClaimAttempt, PendingBegin};
 use crate::response::Response;
-use crate::table::internal::{Arrived, BytesQuery, LeadRef, Waker};
+use crate::table::internal::{Arrived, BytesQuery, LeadRef, TableConfig, Waker};
 
 #[allow(clippy::large_enum_variant)] // it is boxed
 pub(super) enum Table {
@@ -37,6 +37,7 @@ pub(super) struct Details {
 impl Table {
     /// `None`: a table in memory.
     pub fn open(url: Option<&str>, options: &onceflight_options) -> Result<Self, CallFailure> {
+        options.apply_to(TableConfig::default()).check()?;
         match url {
             None => Ok(Self::Memory(MemoryBackend::new(options))),
             Some(url) => Ok(Self::Store(Durable::open(url, options)?)),

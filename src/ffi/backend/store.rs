@@ -6,7 +6,7 @@ use crate::clock::ending;
 use crate::error::Error;
 use crate::ffi::options::{Lengths, onceflight_options};
 use crate::ffi::request::Parsed;
-use crate::idempotency::internal::{Asking, StoreTable};
+use crate::idempotency::internal::{Asking, Renewal, StoreTable};
 use crate::store::RecordKey;
 use crate::table::OnLeaseExpired;
 use crate::table::internal::TableConfig;
@@ -35,12 +35,14 @@ impl Durable {
             Some(name) => (name.record(scope)?, Some(name.former(scope)?)),
             None => (RecordKey::new(scope, parsed.key)?, None),
         };
+        let staleness = parsed.staleness(config).unwrap_or(config.staleness);
         Ok(Asking {
             key: Arc::new(key),
             fingerprint: parsed.fingerprint.map(Into::into),
             timeout: parsed.timeout,
             lease: ending(parsed.lease.unwrap_or(config.lease)),
             ttl: parsed.ttl.unwrap_or(config.ttl),
+            renewal: Renewal::of(staleness, config.on_lease_expired == OnLeaseExpired::Hold)?,
             recover: parsed.recover,
             at_most_once: config.on_lease_expired == OnLeaseExpired::Hold,
             former,

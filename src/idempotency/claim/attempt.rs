@@ -43,6 +43,8 @@ pub(crate) struct ClaimAttempt {
     flight: Box<[u8]>,
     hash: u64,
     deadline: Moment,
+    /// The timeout and the deadline of a caller that takes stale results, while it asks without waiting.
+    patience: Option<(Duration, Moment)>,
     /// From when on its wait is logged.
     long_from: Moment,
     /// The last question about its key that was sent before this caller came. Answers to that one and to earlier ones aren't for it: the
@@ -78,11 +80,18 @@ enum ClaimState {
 }
 
 impl ClaimAttempt {
-    pub fn new(shared: &Arc<StoreTable>, asking: Asking, waker: Option<Arc<dyn Waker>>) -> Self {
+    pub fn new(
+        shared: &Arc<StoreTable>,
+        mut asking: Asking,
+        waker: Option<Arc<dyn Waker>>,
+    ) -> Self {
+        let asks_first = asking.renewal.is_some() && !asking.timeout.is_zero();
+        let timeout = asks_first.then(|| std::mem::take(&mut asking.timeout));
         let flight = asking.flight();
         Self {
             hash: shared.hasher.hash(&flight),
             deadline: clock::after(clock::span(asking.timeout)),
+            patience: timeout.map(|timeout| (timeout, from_now(timeout))),
             long_from: from_now(shared.config.log_wait_after),
             before: shared.callers.last_question(&asking.key),
             awaited: None,
@@ -184,7 +193,17 @@ impl ClaimAttempt {
                 self.is_idle = true;
                 None
             }
-            ClaimStep::Done(outcome) => Some(outcome),
+            ClaimStep::Done(outcome) => {
+                match (self.shared.or_stale(&self.asking, outcome), self.patience.take()) {
+                    // Others lead, and there is no stale result.
+                    (Err(error), Some(patience)) if error.kind() == ErrorKind::Timeout => {
+                        (self.asking.timeout, self.deadline) = patience;
+                        self.state = ClaimState::Joining;
+                        None
+                    }
+                    (outcome, _) => Some(outcome),
+                }
+            }
         }
     }
 
@@ -223,7 +242,7 @@ impl ClaimAttempt {
         };
         let terms = Terms { thread: self.asking.thread, ..self.shared.callers.flights.defaults };
         let deadline = if follow == Follow::Later { self.deadline } else { NEVER };
-        MemoryAsk { terms, fingerprint: None, follow, deadline }
+        MemoryAsk { terms, fingerprint: None, staleness: None, follow, deadline }
     }
 
     /// Reads the record without claiming the key: for a caller that doesn't wait while others are busy with the key, and for one that can't

@@ -42,6 +42,7 @@ pub(crate) struct HeldLead {
     pub flight: Option<u64>,
     pub lease: Option<Duration>,
     pub ttl: Duration,
+    pub renewal: Option<Arc<crate::idempotency::stale::Renewal>>,
     /// Until when the lease lasts for certain, by this process's clock.
     pub lease_until: Moment,
     /// Until when a heartbeat renews it; in the past for none.
@@ -516,6 +517,7 @@ impl HeldLead {
             flight: Some(flight),
             lease: asking.lease,
             ttl: asking.ttl,
+            renewal: asking.renewal.clone(),
             lease_until: NEVER,
             beats_until: 0,
             // Of a claim that was sent twice, a store may say so though it isn't true.

@@ -10,6 +10,7 @@ use super::{A_TRY, HeldLeads, up};
 use crate::clock::{self, NEVER, ending};
 use crate::error::{Error, ErrorKind};
 use crate::idempotency::callers::{DatedAnswer, FlightAnswer, Led, Question};
+use crate::idempotency::stale;
 use crate::signals::survive;
 use crate::store::{Record, RecordKey, Release, Response, Settled, Store};
 use crate::table::OnCancel;
@@ -179,6 +180,9 @@ impl HeldLeads {
             |_| false,
             |store, lead, deadline| {
                 self.check_response_len(response)?;
+                let of = (&*lead.key, lead.fingerprint.as_deref(), lead.held);
+                let renewal = lead.renewal.as_ref();
+                let ttl = renewal.map_or(ttl, |it| it.complete(store, of, response, ttl, deadline));
                 store.complete(&lead.key, lead.held, response, ttl, deadline)
             },
         )?;
@@ -502,7 +506,8 @@ impl HeldLeads {
             }
         }
         self.book.forget(key, self.callers.question(key));
-        Ok(forgotten || was_unrecorded)
+        let was_stale = self.store.evict(&stale::key_of(key), self.deadline())?;
+        Ok(forgotten || was_unrecorded || was_stale)
     }
 
     /// Drops the record, and what of it is led here.
@@ -513,6 +518,7 @@ impl HeldLeads {
             self.callers.pass_on(flight);
         }
         self.store.evict(&failure::key_of(key), self.deadline())?;
+        self.store.evict(&stale::key_of(key), self.deadline())?;
         Ok(evicted)
     }
 }

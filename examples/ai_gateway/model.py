@@ -1,0 +1,30 @@
+"""In place of a model: it repeats the question word by word, and says which answer this is."""
+
+import asyncio
+import itertools
+import json
+from typing import Any, AsyncIterator, Dict
+
+from fastapi import FastAPI
+from fastapi.responses import StreamingResponse
+
+app = FastAPI()
+numbers = itertools.count(1)
+
+
+async def think() -> None:
+    await asyncio.sleep(0.5)
+
+
+@app.post("/v1/chat/completions")
+async def chat(asked: Dict[str, Any]) -> StreamingResponse:
+    head = {"id": f"answer-{next(numbers)}", "object": "chat.completion.chunk", "created": 0, "model": asked["model"]}
+
+    async def words() -> AsyncIterator[str]:
+        for word in asked["messages"][-1]["content"].split():
+            choice = {"index": 0, "delta": {"content": f"{word} "}}
+            yield f"data: {json.dumps({**head, 'choices': [choice]})}\n\n"
+            await think()
+        yield "data: [DONE]\n\n"
+
+    return StreamingResponse(words(), media_type="text/event-stream")

@@ -1,0 +1,32 @@
+"""A dashboard that never waits for its slow query, after the first time. All workers share the query.
+
+gunicorn --workers 4 dashboard:app
+"""
+
+import os
+import time
+from datetime import datetime
+from typing import Any, Dict
+
+from flask import Flask
+
+from onceflight import Table, dedupe
+
+app = Flask(__name__)
+table = Table(os.environ.get("DASHBOARD_STORE", "sqlite:dashboard.db"))
+FRESH_FOR = float(os.environ.get("DASHBOARD_FRESH_FOR", "10"))
+
+
+def query(region: str) -> int:
+    time.sleep(3)  # in place of a database
+    return 1000 * len(region)
+
+
+@dedupe(table, key=lambda region: region, ttl=FRESH_FOR, stale_for=24 * 3600)
+def sales(region: str) -> Dict[str, Any]:
+    return {"region": region, "sales": query(region), "as of": datetime.now().isoformat(timespec="seconds")}
+
+
+@app.get("/sales/<region>")
+def page(region: str) -> Dict[str, Any]:
+    return sales(region)

@@ -1,0 +1,212 @@
+"""The HTTP clients: several readers of one stream, and old responses while new ones are fetched."""
+
+import queue
+import socket
+import sys
+import threading
+import time
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from itertools import product
+from unittest import mock
+
+import anyio
+import httpx
+import requests
+from client_rules import OurAsyncHttpx, OurHttpx, OurRequests
+from http_clients import PATIENCE, Case
+
+import onceflight.httpx
+import onceflight.requests
+from onceflight._client_answers import Flight
+from onceflight.client import Coalesce
+
+EVENTS, LINES = "text/event-stream", "application/x-ndjson"
+HEAD = b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n"
+LONG = 3600
+
+
+def until(is_so):
+    end = time.monotonic() + PATIENCE
+    while not is_so():
+        assert time.monotonic() < end
+        time.sleep(0.001)
+
+
+class Threads(Case, unittest.TestCase):
+    def openers(self, **options):
+        """For each client: what opens a response, and returns it with an iterator of its body."""
+        client = onceflight.httpx.Client(coalesce=Coalesce(**options), trust_env=False)
+        session = onceflight.requests.Session(Coalesce(**options))
+        session.trust_env = False
+
+        def by_httpx(method, url=self.server.url, timeout=PATIENCE, **named):
+            timeout = httpx.Timeout(PATIENCE, read=timeout)
+            response = client.send(client.build_request(method, url, timeout=timeout, **named), stream=True)
+            return response, response.iter_raw()
+
+        def by_requests(method, url=self.server.url, timeout=PATIENCE, **named):
+            response = session.request(method, url, stream=True, timeout=(PATIENCE, timeout), **named)
+            return response, response.iter_content(None)
+
+        by_httpx.table, by_requests.table = client.coalesce.table, session.get_adapter("http://").coalesce.table
+        with client, session:
+            yield from (by_httpx, by_requests)
+
+    def stream(self, kind=EVENTS):
+        pieces = queue.Queue()
+        self.server.answer(200, pieces, content_type=kind)
+        self.server.asked.clear()
+        return pieces
+
+    def test_a_second_caller_gets_what_is_there_and_reads_along(self):
+        for method, kind in product(("GET", "POST"), (EVENTS, LINES)):
+            for ask in self.openers():
+                with self.subTest(method=method, kind=kind, ask=ask):
+                    pieces = self.stream(kind)
+                    response, first = ask(method)
+                    pieces.put(b"Tea")
+                    self.assertEqual(next(first), b"Tea")
+                    (head, second), (_, slow) = ask(method), ask(method)
+                    self.assertEqual((next(second), head.headers["content-type"]), (b"Tea", kind))
+                    response.close()
+                    pieces.put(b" is ready")
+                    self.assertEqual(next(second), b" is ready")
+                    pieces.put(b"")
+                    self.assertEqual((list(second), b"".join(slow)), ([], b"Tea is ready"))
+                    self.assertEqual(len(self.server.asked), 1)
+
+    def test_callers_that_wait_for_the_head_read_along(self):
+        for ask in self.openers():
+            with ThreadPoolExecutor(3) as pool:
+                asked = [pool.submit(ask, "POST") for _ in range(3)]
+                until(lambda ask=ask: ask.table.stats().waiting == 2)
+                pieces = self.stream()
+                pieces.put(b"Tea")
+                self.assertEqual([next(each.result()[1]) for each in asked], [b"Tea"] * 3)
+                pieces.put(b"")
+
+    def test_with_a_key_it_is_finished_and_kept(self):
+        for ask in self.openers(ttl=LONG):
+            pieces, named = self.stream(), {"Idempotency-Key": "7"}
+            ask("POST", headers=named)[0].close()
+            pieces.put(b"Tea")
+            pieces.put(b"")
+            until(lambda ask=ask: ask.table.stats().completed == 1)
+            self.assertEqual((b"".join(ask("POST", headers=named)[1]), len(self.server.asked)), (b"Tea", 1))
+
+    def test_each_reader_has_its_own_timeout_and_the_last_one_closes_the_connection(self):
+        goes_on = Flight.goes_on  # the head is in time, however slow the machine is
+        patched = mock.patch.object(Flight, "goes_on", lambda it, until: not it.is_over or goes_on(it, until))
+        patched.start()
+        self.addCleanup(patched.stop)
+        for ask in self.openers():
+            with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(2) as pool:
+                url = f"http://127.0.0.1:{listener.getsockname()[1]}"
+                hasty = pool.submit(ask, "POST", url, timeout=0.05)
+                with listener.accept()[0] as connection:
+                    connection.settimeout(PATIENCE)
+                    connection.sendall(HEAD)
+                    response, patient = ask("POST", url)
+                    with self.assertRaises((httpx.ReadTimeout, requests.RequestException)):
+                        next(hasty.result()[1])
+                    connection.sendall(b"3\r\nTea\r\n")
+                    self.assertEqual(next(patient), b"Tea")
+                    response.close()
+                    while connection.recv(1000):
+                        pass
+
+    def test_a_stream_that_breaks_off_is_an_error_for_all(self):
+        for ask in self.openers(ttl=LONG):
+            self.server.answer(200, b"Tea", content_type=EVENTS, content_length="10", connection="close")
+            for _, body in [ask("POST"), ask("POST")]:
+                self.assertRaises((httpx.TransportError, requests.RequestException), list, body)
+            self.assertEqual(ask.table.stats().completed, 0)
+
+    def test_a_mock_is_read_on_its_callers_thread_until_another_caller_comes(self):
+        def events():
+            while True:
+                yield threading.current_thread().name.encode()
+
+        fake = httpx.MockTransport(lambda _: httpx.Response(200, headers={"content-type": EVENTS}, content=events()))
+        with onceflight.httpx.Client(transport=fake) as client, client.stream("GET", self.server.url) as one:
+            first = one.iter_raw()
+            self.assertEqual(next(first), b"MainThread")
+            with client.stream("GET", self.server.url) as other:
+                second = other.iter_raw()
+                self.assertEqual([next(second), next(second)], [b"MainThread", b"onceflight-stream"])
+            self.assertEqual(next(first), b"onceflight-stream")
+
+    def test_a_download_is_each_callers_own(self):
+        for ask in self.openers():
+            both = [self.stream("application/zip") for _ in range(2)]
+            bodies = [ask("GET")[1] for _ in both]
+            for pieces, piece in product(both, (b"zip", b"")):
+                pieces.put(piece)
+            self.assertEqual(([b"".join(body) for body in bodies], len(self.server.asked)), ([b"zip"] * 2, 2))
+
+
+class Tasks(Case, unittest.TestCase):
+    def test_tasks_read_along_though_the_first_is_cancelled(self):
+        async def main(pieces):
+            async with onceflight.httpx.AsyncClient(trust_env=False, timeout=PATIENCE) as client:
+                async with client.stream("POST", self.server.url) as one:
+                    first = one.aiter_raw()
+                    pieces.put(b"Tea")
+                    await first.__anext__()
+                    other = await client.send(client.build_request("POST", self.server.url), stream=True)
+                    with anyio.move_on_after(0.01):
+                        await first.__anext__()
+                pieces.put(b" is ready")
+                pieces.put(b"")
+                return await other.aread()
+
+        for backend in ("asyncio", "trio"):
+            self.server.answer(200, pieces := queue.Queue(), content_type=EVENTS)
+            self.assertEqual(anyio.run(main, pieces, backend=backend), b"Tea is ready")
+        self.assertEqual(len(self.server.asked), 2)
+
+
+class Stale(Case):
+    def test_reads_get_the_old_response_during_a_renewal_and_after_its_failure(self):
+        ended = threading.Semaphore(0)
+        client = self.client(ttl=LONG, renew_before=LONG, on_event=lambda it: it.kind == "led" and ended.release())
+        self.server.answer(200, b"old")
+        client.send("GET", self.server.url)
+        ended.acquire()
+        with self.assertLogs("onceflight") as log:
+            for count, status in ((2, 503), (3, 200)):
+                self.assertEqual([client.send("GET", self.server.url).content for _ in range(3)], [b"old"] * 3)
+                self.assertEqual(len(self.server.wait_for(count)), count)
+                self.server.answer(status, b"new")
+                self.assertTrue(ended.acquire(timeout=PATIENCE))
+            until(lambda: log.output)
+        self.assertIn("status 503", log.output[0])
+        self.server.answer(200, b"newer")
+        self.assertEqual(client.send("GET", self.server.url).content, b"new")
+        self.assertTrue(ended.acquire(timeout=PATIENCE))
+
+    def test_a_write_is_never_renewed(self):
+        client = self.client(ttl=LONG, renew_before=LONG)
+        self.server.answer(201, b"paid")
+        self.assertEqual([client.send("POST", self.server.url).content for _ in range(2)], [b"paid"] * 2)
+        self.assertEqual(self.stats_of(client).leads, 1)
+
+    def stats_of(self, client):
+        return (self.coalesce_of(client) if isinstance(client, OurRequests) else client.client.coalesce).table.stats()
+
+
+class StaleOverHttpx(Stale, unittest.TestCase):
+    kind = OurHttpx
+
+
+class StaleOverAsyncHttpx(Stale, unittest.TestCase):
+    kind = OurAsyncHttpx
+
+
+class StaleOverRequests(Stale, unittest.TestCase):
+    kind = OurRequests
+
+
+if __name__ == "__main__":
+    unittest.main(argv=[sys.argv[0], *sys.argv[1:]])

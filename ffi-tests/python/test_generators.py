@@ -1,0 +1,179 @@
+"""``@dedupe`` on generators: several readers of one stream."""
+
+import asyncio
+import itertools
+import queue
+import threading
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+
+from stores import Sqlite
+from support import PATIENCE, onceflight, until
+
+Table, dedupe = onceflight.Table, onceflight.dedupe
+LONG = 3600
+
+
+class Model:
+    """Says the words that the test gives it, until None."""
+
+    def __init__(self, *words):
+        self.words, self.calls, self.has_ended = queue.Queue(), 0, threading.Event()
+        self.say(*words)
+
+    def say(self, *words):
+        for word in words:
+            self.words.put(word)
+
+    def __call__(self, prompt):
+        self.calls += 1
+        try:
+            while (word := self.words.get(timeout=PATIENCE)) is not None:
+                if isinstance(word, Exception):
+                    raise word
+                yield word
+        finally:
+            self.has_ended.set()
+
+
+def chat(table, model, **terms):
+    return dedupe(table, key=str, scope="chat", **terms)(model)
+
+
+class Threads(Sqlite, unittest.TestCase):
+    def test_a_second_caller_gets_what_is_there_and_reads_along(self):
+        for table in (Table(), self.table()):
+            ask = chat(table, model := Model("Tea"))
+            first, second, slow = ask("tea?"), ask("tea?"), ask("tea?")
+            self.assertEqual([next(each) for each in (first, second, slow)], ["Tea"] * 3)
+            first.close()
+            model.say("is", "ready", None)
+            self.assertEqual((list(second), list(slow), model.calls), (["is", "ready"], ["is", "ready"], 1))
+
+    def test_work_that_is_not_kept_ends_with_its_last_reader(self):
+        for table in (Table(), self.table(completed_ttl=0)):
+            ask = chat(table, model := Model("Tea"))
+            self.assertEqual(next(ask("tea?")), "Tea")
+            self.assertTrue(model.has_ended.wait(PATIENCE))
+            model.say("Coffee", None)
+            self.assertEqual((list(ask("tea?")), model.calls), (["Coffee"], 2))
+
+    def test_work_that_is_kept_is_finished(self):
+        memory = Table(completed_ttl=LONG)
+        for one, other in ((memory, memory), (self.table(), self.table())):
+            model = Model("Tea")
+            self.assertEqual(next(chat(one, model)("tea?")), "Tea")
+            model.say("is ready", None)
+            ask = chat(other, model)
+            self.assertEqual(([list(ask("tea?")) for _ in range(2)], model.calls), ([["Tea", "is ready"]] * 2, 1))
+            model.say("Anew", None)
+            self.assertEqual(list(ask.renew("tea?")), ["Anew"])
+
+    def test_all_readers_get_the_error_after_the_items_and_it_is_not_kept(self):
+        ask = chat(Table(completed_ttl=LONG), model := Model("Tea"))
+        readers = [ask("tea?"), ask("tea?")]
+        self.assertEqual([next(each) for each in readers], ["Tea"] * 2)
+        model.say(OSError("overloaded"), "Coffee", None)
+        for reader in readers:
+            self.assertRaisesRegex(OSError, "overloaded", next, reader)
+        self.assertEqual(list(ask("tea?")), ["Coffee"])
+
+    def test_an_endless_stream_takes_bounded_memory(self):
+        @dedupe(Table(completed_ttl=LONG, max_response_len=1000), key=str)
+        def count(name):
+            yield from itertools.count()
+
+        fast = count("k")
+        self.assertEqual(list(itertools.islice(fast, 500)), list(range(500)))
+        self.assertEqual((next(count("k")), next(fast)), (0, 500))
+
+    def test_a_reader_that_is_too_far_behind_is_told(self):
+        ask = chat(Table(max_response_len=1000), Model(*["word"] * 100, None))
+        fast, slow = ask("k"), ask("k")
+        next(fast), next(slow)
+        self.assertEqual(len(list(fast)), 99)
+        self.assertRaisesRegex(onceflight.TooLarge, "behind", next, slow)
+
+    def test_a_stale_list_comes_at_once(self):
+        table = Table(completed_ttl=LONG, renew_before=LONG)
+        ask = chat(table, model := Model("old", None))
+        self.assertEqual([list(ask("k")) for _ in range(3)], [["old"]] * 3)
+        model.say("new", None, "new", None)
+        until(lambda: table.stats().in_flight == 0 and model.calls == 2, "the renewal")
+        self.assertEqual(list(ask("k")), ["new"])
+
+    def test_terms_of_a_call_count(self):
+        model = Model([1])
+        ask = dedupe(Table(), key=lambda _: "k", fingerprint=str, timeout=0.01, copy=True, scope="chat")(model)
+        first, second = ask("tea"), ask("tea")
+        next(first).append(2)
+        self.assertEqual(next(second), [1])
+        self.assertRaises(onceflight.Mismatch, next, ask("coffee"))
+        self.assertRaises(onceflight.Timeout, next, second)
+        model.say(None)
+        self.assertEqual(list(first), [])
+
+    def test_a_generator_that_reads_itself_is_refused(self):
+        @dedupe(Table(), key=str)
+        def again(name):
+            yield from again(name)
+
+        self.assertRaises(onceflight.WouldDeadlock, list, again("k"))
+
+
+class Tasks(unittest.IsolatedAsyncioTestCase):
+    async def asyncSetUp(self):
+        self.words, self.calls, self.has_ended = asyncio.Queue(), 0, asyncio.Event()
+
+    def chat(self, table):
+        @dedupe(table, key=str)
+        async def ask(prompt):
+            self.calls += 1
+            try:
+                while (word := await self.words.get()) is not None:
+                    yield word
+            finally:
+                self.has_ended.set()
+
+        return ask
+
+    async def test_readers_of_any_loop_read_along_though_the_first_is_cancelled(self):
+        ask, has_begun = self.chat(Table()), threading.Event()
+
+        async def read():
+            return [has_begun.set() or word async for word in ask("tea?")]
+
+        first = ask("tea?")
+        self.words.put_nowait("Tea")
+        self.assertEqual(await first.__anext__(), "Tea")
+        with ThreadPoolExecutor(1) as pool:
+            other = asyncio.wrap_future(pool.submit(asyncio.run, read()))
+            await asyncio.to_thread(has_begun.wait, PATIENCE)
+            with self.assertRaises(asyncio.TimeoutError):
+                await asyncio.wait_for(first.__anext__(), 0.01)
+            for word in ("is ready", None):
+                self.words.put_nowait(word)
+            self.assertEqual((await other, self.calls), (["Tea", "is ready"], 1))
+
+    async def test_silent_work_is_cancelled_with_its_last_reader(self):
+        table = Table()
+        reading = asyncio.ensure_future(self.chat(table)("tea?").__anext__())
+        while not self.calls:
+            await asyncio.sleep(0)
+        reading.cancel()
+        await asyncio.wait_for(self.has_ended.wait(), PATIENCE)
+
+    async def test_work_that_is_kept_is_finished(self):
+        ask = self.chat(Table(completed_ttl=LONG))
+        first = ask("tea?")
+        self.words.put_nowait("Tea")
+        await first.__anext__()
+        await first.aclose()
+        for word in ("is ready", None):
+            self.words.put_nowait(word)
+        await asyncio.wait_for(self.has_ended.wait(), PATIENCE)
+        self.assertEqual(([word async for word in ask("tea?")], self.calls), (["Tea", "is ready"], 1))
+
+
+if __name__ == "__main__":
+    unittest.main()

@@ -1,0 +1,306 @@
+"""Old results while new ones are made; results that aren't valid any more; tables that travel; one caller at a time."""
+
+import asyncio
+import ctypes
+import json
+import multiprocessing
+import os
+import pickle
+import queue
+import tempfile
+import threading
+import unittest
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from pathlib import Path
+
+from capi import E_INVALID, E_NULL, LEAD, OK, REPLAYED, a_table, api, read, request
+from stores import Sqlite, on_every_store
+from support import PATIENCE, onceflight, python, until, until_waiting
+
+Table, dedupe = onceflight.Table, onceflight.dedupe
+LONG = 3600
+STALE = {"ttl": 0.001, "stale_for": LONG}
+
+
+class Query:
+    """Returns or raises what the test gives it, once the test does."""
+
+    def __init__(self, *answers):
+        self.answers, self.calls = queue.Queue(), 0
+        for answer in answers:
+            self.answers.put(answer)
+
+    def __call__(self, *_):
+        self.calls += 1
+        answer = self.answers.get(timeout=PATIENCE)
+        if isinstance(answer, Exception):
+            raise answer
+        return answer
+
+
+def renewals_end():
+    for thread in threading.enumerate():
+        if thread.name == "onceflight-renew":
+            thread.join(PATIENCE)
+
+
+class InMemory:
+    def table(self, **options):
+        if not hasattr(self, "only"):
+            self.only = Table(**options)
+        return self.only
+
+    def key(self):
+        return os.urandom(8).hex()
+
+
+class Cases:
+    """Over a store, each ``table()`` stands for another process."""
+
+    def test_nobody_waits_and_one_renews(self):
+        tables, key, query = [self.table(), self.table()], self.key(), Query("old")
+        loads = [dedupe(table, key=str, scope="sales", **STALE)(query) for table in tables]
+        loads[0](key)
+        until(lambda: loads[0](key) == "old" and query.calls == 2, "the renewal")
+        with ThreadPoolExecutor(4) as pool:
+            self.assertEqual(set(pool.map(lambda number: loads[number % 2](key), range(20))), {"old"})
+        self.assertEqual(query.calls, 2)
+        query.answers.put("new")
+        renewals_end()
+        self.assertEqual(loads[1](key), "new")
+        query.answers.put("newer")
+        renewals_end()
+
+    def test_a_failed_renewal_is_logged_and_the_old_result_stays(self):
+        table, key = self.table(completed_ttl=LONG, renew_before=LONG), self.key()
+        query = Query("old", OSError("no database"), OSError("no database"), "new", "newer")
+        table.run(key, query)
+        for _ in range(2):
+            with self.assertLogs("onceflight") as log:
+                self.assertEqual(table.run(key, query), "old")
+                renewals_end()
+            self.assertRegex("".join(log.output), f"{key}.*no database")
+        for had in ("old", "new"):
+            self.assertEqual(table.run(key, query), had)
+            renewals_end()
+
+    def test_a_task_renews(self):
+        table, key, calls = self.table(), self.key(), []
+
+        async def main():
+            gate = asyncio.Event()
+
+            @dedupe(table, key=str, scope="sales", ttl=LONG, renew_before=LONG)
+            async def load(key):
+                calls.append(key)
+                if len(calls) > 1:
+                    await gate.wait()
+                return len(calls)
+
+            await load(key)
+            self.assertEqual(await asyncio.gather(*(load(key) for _ in range(10))), [1] * 10)
+            gate.set()
+            await asyncio.gather(*onceflight._stale._tasks)
+            self.assertEqual((len(calls), await load(key)), (2, 2))
+            await asyncio.gather(*onceflight._stale._tasks)
+
+        asyncio.run(main())
+
+    def test_forget_drops_the_old_result(self):
+        key = self.key()
+        load = dedupe(self.table(), key=str, scope="sales", **STALE)(Query(1, 2, 3))
+        load(key)
+        load.forget(key)
+        self.assertEqual((load(key), load.renew(key)), (2, 3))
+
+    def test_a_lead_has_the_response_that_it_renews(self):
+        table, key, terms = self.table(), self.key(), {"ttl": LONG, "renew_before": LONG}
+        with table.begin(key, **terms) as lead:
+            self.assertIsNone(lead.stale())
+            lead.complete(b"old")
+        with table.begin(key, **terms) as lead:
+            self.assertEqual((lead.stale().data, table.begin(key, **terms).data), (b"old", b"old"))
+
+    def test_a_file_that_is_gone_is_made_once_more(self):
+        """Catches a late caller that drops the new result, which is the same path."""
+        tables, key, made = [self.table(), self.table()], self.key(), []
+        folder = tempfile.TemporaryDirectory()
+        self.addCleanup(folder.cleanup)
+        path, has_looked, is_made = Path(folder.name, "report"), threading.Event(), threading.Event()
+
+        def make():
+            made.append(path.touch())
+            return str(path)
+
+        def slowly(found):
+            exists = os.path.exists(found)
+            has_looked.set()
+            is_made.wait(PATIENCE)
+            return exists
+
+        for _ in range(2):
+            tables[0].run(key, make, ttl=LONG, valid=os.path.exists)
+        self.assertEqual(len(made), 1)
+        path.unlink()
+        with ThreadPoolExecutor(1) as pool:
+            late = pool.submit(tables[1].run, key, make, ttl=LONG, valid=slowly)
+            has_looked.wait(PATIENCE)
+            tables[0].run(key, make, ttl=LONG, valid=os.path.exists)
+            is_made.set()
+            self.assertEqual((late.result(), len(made)), (str(path), 2))
+        path.unlink()
+        asyncio.run(tables[1].aio.run(key, make, ttl=LONG, valid=os.path.exists))
+        self.assertEqual(len(made), 3)
+
+    def test_nobody_gets_a_stale_result_that_is_not_valid(self):
+        table, key, query = self.table(), self.key(), Query(1, 2)
+        terms = {"ttl": LONG, "renew_before": LONG}
+        table.run(key, query, **terms)
+        self.assertEqual(table.run(key, query, valid=lambda number: number > 1, **terms), 2)
+        self.assertEqual(table.run(key, query, **terms), 2)  # and renews it
+        with ThreadPoolExecutor(1) as pool:
+            waits = pool.submit(table.run, key, query, valid=lambda number: number > 2, **terms)
+            until_waiting(table, 1)
+            query.answers.put(3)
+            self.assertEqual((waits.result(), query.calls), (3, 3))
+        renewals_end()
+
+    def test_one_at_a_time(self):
+        tables, key, inside, seen = [self.table(), self.table()], self.key(), [], []
+        tables[0].run(key, str, ttl=LONG)  # a result under the same key makes no difference
+
+        def command(number):
+            with tables[number % 2].one_at_a_time(key):
+                inside.append(number)
+                with self.assertRaises(onceflight.WouldDeadlock), tables[number % 2].one_at_a_time(key):
+                    pass
+                seen.append(len(inside))
+                inside.pop()
+
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(command, range(12)))
+        self.assertEqual(seen, [1] * 12)
+        with self.assertRaises(KeyError), tables[0].one_at_a_time(key):
+            with ThreadPoolExecutor(1) as pool:
+                entering = pool.submit(tables[1].one_at_a_time(key, timeout=0).__enter__)
+                self.assertIsInstance(entering.exception(), onceflight.Timeout)
+            raise KeyError
+        with tables[1].one_at_a_time(key, timeout=0):
+            pass
+
+    def test_tasks_enter_one_at_a_time_in_their_order(self):
+        table, key, steps = self.table(), self.key(), []
+
+        async def command(number):
+            async with table.aio.one_at_a_time(key):
+                steps.append(number)
+                await asyncio.sleep(0)
+                steps.append(number)
+
+        async def main():
+            tasks = []
+            async with table.aio.one_at_a_time(key):
+                for number in range(4):
+                    tasks.append(asyncio.ensure_future(command(number)))
+                    while table.stats().waiting <= number:
+                        await asyncio.sleep(0.001)
+            await asyncio.gather(*tasks)
+
+        asyncio.run(main())
+        self.assertEqual(steps, [0, 0, 1, 1, 2, 2, 3, 3])
+
+
+class Memory(InMemory, Cases, unittest.TestCase):
+    def test_what_makes_no_sense_is_refused_with_the_reason(self):
+        for call, why in (
+            (lambda: Table(at_most_once=True, stale_for=60), "repeats the work"),
+            (lambda: dedupe(Table(at_most_once=True), key=str, **STALE)(str), "repeats the work"),
+            (lambda: dedupe(Table(), key=str, stale_for=60)(str), "pass a ttl"),
+            (lambda: Table(stale_for=60).run("k", str), "pass a ttl"),
+            (lambda: Table().run("k", str, ttl=60, stale_for=-1), "stale_for=-1"),
+        ):
+            with self.subTest(why), self.assertRaisesRegex(onceflight.InvalidArgument, why):
+                call()
+        self.assertRaisesRegex(TypeError, "plain function", Table().run, "k", str, valid=asyncio.sleep)
+
+
+def count_in_worker(table, key, path):
+    def work():
+        with open(path, "a") as file:
+            file.write("x")
+        return (1, 2)
+
+    return table.run(key, work), id(table), os.getpid()
+
+
+@on_every_store
+class Stores(Sqlite, Cases, unittest.TestCase):
+    def test_a_table_travels_to_a_pool_of_processes(self):
+        table, key = self.table(serializer=json, completed_ttl=LONG), self.key()
+        with tempfile.NamedTemporaryFile() as calls:
+            with ProcessPoolExecutor(2, multiprocessing.get_context("spawn")) as pool:
+                had = list(pool.map(count_in_worker, [table] * 6, [key] * 6, [calls.name] * 6))
+            self.assertEqual(([result for result, *_ in had], calls.read()), ([[1, 2]] * 6, b"x"))
+        self.assertEqual(len({tuple(where) for _, *where in had}), len({process for *_, process in had}))
+
+    def test_the_old_result_outlasts_a_process_that_is_killed_while_it_renews(self):
+        table, key = self.table(lease=1, completed_ttl=LONG, renew_before=LONG), self.key()
+        table.run(key, lambda: "old")
+        program = (
+            "import pickle, sys; table = pickle.loads(bytes.fromhex(sys.argv[1]));"
+            "print(table.run(sys.argv[2], sys.stdin.read))"
+        )
+        with python("-c", program, pickle.dumps(table).hex(), key, stdin=-1) as child:
+            self.assertEqual(child.stdout.readline(), "old\n")
+            child.kill()
+        had = set()
+        until(lambda: had.add(table.run(key, lambda: "new")) or "new" in had, "another renewal")
+        self.assertEqual(had, {"old", "new"})
+        renewals_end()
+
+
+class Travel(Sqlite, unittest.TestCase):
+    def test_a_relative_path_and_the_options_go_along(self):
+        program = (
+            "import os, pickle, sys, onceflight; os.chdir(os.path.dirname(sys.argv[1]));"
+            "print(pickle.dumps(onceflight.Table('sqlite:a table.db', at_most_once=True)).hex())"
+        )
+        with python("-c", program, self.path) as child:
+            with pickle.loads(bytes.fromhex(child.stdout.read())) as table:
+                self.assertRaises(ZeroDivisionError, table.run, "k", lambda: 1 / 0)
+        self.assertRaises(onceflight.Unknown, self.table(at_most_once=True).run, "k", str)
+
+    def test_a_store_that_is_away_fails_the_call_and_not_the_unpickling(self):
+        table = self.table()
+        packed = pickle.dumps(table).replace(b"/a table.db", b"/a/table.db")
+        self.assertRaises(onceflight.OnceflightError, pickle.loads(packed).run, "k", str)
+
+
+class InC(unittest.TestCase):
+    def begin(self, table, asking):
+        lead, response = ctypes.c_uint64(), ctypes.c_void_p()
+        code = api.begin_request(table, ctypes.byref(asking), ctypes.byref(lead), ctypes.byref(response))
+        api.response_free(response)
+        return code, lead.value
+
+    def test_a_request_of_an_earlier_header_has_the_tables_staleness(self):
+        asking, old = request(b"k", timeout_ms=0), ctypes.c_void_p()
+        asking.struct_size = type(asking).stale_for_ms.offset
+        with a_table(completed_ttl_ms=1000 * LONG, renew_before_ms=1000 * LONG) as table:
+            self.assertEqual(api.complete(table, self.begin(table, asking)[1], 200, b"old", 3), OK)
+            code, lead = self.begin(table, asking)
+            self.assertEqual((code, api.stale(table, lead, ctypes.byref(old))), (LEAD, OK))
+            self.assertEqual((read(old), self.begin(table, asking)[0]), ((200, b"old"), REPLAYED))
+            api.response_free(old)
+            self.assertEqual((api.stale(table, lead, None), api.stale(None, lead, ctypes.byref(old))), (E_NULL,) * 2)
+
+    def test_at_most_once_refuses_it(self):
+        options = api.options_new()
+        self.addCleanup(api.options_free, options)
+        api.options_set_at_most_once(options, 1)
+        api.options_set_stale_for_ms(options, 1)
+        self.assertEqual(api.table_new(options, ctypes.byref(ctypes.c_void_p())), E_INVALID)
+
+
+if __name__ == "__main__":
+    unittest.main()

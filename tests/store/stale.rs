@@ -1,0 +1,149 @@
+//! Old results while new ones are made: tables of two processes, over each store.
+
+use std::sync::mpsc::channel;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use onceflight::asynchronous::StoreBegin;
+use onceflight::idempotency::{Begin, Builder, Lead};
+use onceflight::{Error, ErrorKind, IdempotencyTable, Response, Role};
+
+use crate::harness::*;
+
+suite!(
+    one_process_renews_and_all_others_get_the_old_result,
+    the_old_result_outlasts_every_failed_renewal,
+    a_stale_result_ends,
+    forget_drops_the_old_result_and_the_renewal,
+    other_programs_and_other_payloads_never_get_a_stale_result,
+    of_a_crowd_one_renews_and_nobody_waits,
+);
+
+fn builder(world: &World) -> Builder {
+    IdempotencyTable::builder().scope(&world.scope).store_timeout(PATIENCE)
+}
+
+/// A process whose results are stale as soon as they are made.
+fn process(world: &World) -> IdempotencyTable {
+    builder(world).ttl(LONG).renew_before(LONG).over(world.another().0).unwrap()
+}
+
+fn number(value: i32) -> Response {
+    Response::new(value, b"sales")
+}
+
+#[track_caller]
+fn lead(begun: Result<Begin<'_>, Error>) -> Lead<'_> {
+    match begun {
+        Ok(Begin::Lead(lead)) => lead,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[track_caller]
+fn replayed(begun: Result<Begin<'_>, Error>) -> i32 {
+    match begun {
+        Ok(Begin::Replayed(response)) => response.status(),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn waits(begun: Result<Begin<'_>, Error>) -> bool {
+    begun.is_err_and(|error| error.kind() == ErrorKind::Timeout)
+}
+
+fn until(what: &str, is_so: impl Fn() -> bool) {
+    let start = Instant::now();
+    while !is_so() {
+        assert!(start.elapsed() < PATIENCE, "{what}");
+        thread::sleep(Duration::from_millis(5));
+    }
+}
+
+fn one_process_renews_and_all_others_get_the_old_result(world: &World) {
+    let table = || builder(world).ttl(Duration::from_millis(1)).stale_for(LONG);
+    let [one, other] = [(); 2].map(|()| table().over(world.another().0).unwrap());
+    one.run("k", || number(1)).unwrap();
+    until("its ttl ends", || one.look_up("k").unwrap().is_none());
+    let renewal = lead(other.begin("k"));
+    assert_eq!(renewal.stale(), Some(number(1)));
+    for table in [&one, &other] {
+        assert_eq!(replayed(table.begin("k")), 1);
+        let in_a_task = pollster::block_on(table.request("k").begin_async());
+        assert!(matches!(in_a_task, Ok(StoreBegin::Replayed(old)) if old == number(1)));
+    }
+    renewal.complete_for(number(2), LONG).unwrap();
+    assert_eq!(replayed(one.begin("k")), 2);
+}
+
+fn the_old_result_outlasts_every_failed_renewal(world: &World) {
+    let (one, other) = (process(world), process(world));
+    one.run("k", || number(1)).unwrap();
+    let renew = || {
+        let renewal = lead(one.begin("k"));
+        assert_eq!((renewal.stale(), replayed(other.begin("k"))), (Some(number(1)), 1));
+        renewal
+    };
+    renew().cancel().unwrap();
+    renew().complete_for(number(500), Duration::ZERO).unwrap();
+    renew().abandon().unwrap();
+    renew().complete(number(2)).unwrap();
+    assert_eq!(lead(other.begin("k")).stale(), Some(number(2)));
+}
+
+fn a_stale_result_ends(world: &World) {
+    let (table, brief) = (process(world), Duration::from_millis(50));
+    table.request("k").ttl(brief).stale_for(brief).run(|| number(1)).unwrap();
+    let renewal = lead(table.begin("k"));
+    until("the copy ends", || waits(table.begin_timeout("k", Duration::ZERO)));
+    thread::scope(|scope| {
+        let follower = scope.spawn(|| table.run("k", || unreachable!()).unwrap());
+        until("it waits", || table.stats().waiting == 1);
+        renewal.complete(number(2)).unwrap();
+        assert_eq!(follower.join().unwrap().value, number(2));
+    });
+}
+
+/// Catches an old price that comes back as the stale one. The process that forgets knows nothing of `stale_for`.
+fn forget_drops_the_old_result_and_the_renewal(world: &World) {
+    let (table, plain) = (process(world), builder(world).over(world.another().0).unwrap());
+    table.run("k", || number(1)).unwrap();
+    let renewal = lead(table.begin("k"));
+    plain.forget("k").unwrap();
+    assert!(waits(table.begin_timeout("k", Duration::ZERO)));
+    renewal.complete(number(2)).unwrap();
+    let next = lead(table.begin("k"));
+    assert_eq!(next.stale(), None);
+    next.complete(number(3)).unwrap();
+    plain.evict("k").unwrap();
+    assert_eq!(lead(table.begin("k")).stale(), None);
+}
+
+fn other_programs_and_other_payloads_never_get_a_stale_result(world: &World) {
+    let (table, plain) = (process(world), builder(world).over(world.another().0).unwrap());
+    table.request("k").fingerprint("tea").run(|| number(1)).unwrap();
+    assert!(plain.look_up("k").unwrap().is_none());
+    let coffee = || table.request("k").fingerprint("coffee").timeout(Duration::ZERO).begin();
+    let renewal = lead(coffee());
+    assert!(renewal.stale().is_none() && waits(coffee()));
+    renewal.cancel().unwrap();
+    let renewal = lead(table.request("k").fingerprint("tea").begin());
+    assert!(waits(plain.request("k").fingerprint("tea").timeout(Duration::ZERO).begin()));
+    renewal.complete_for(number(2), 2 * LONG).unwrap();
+    assert_eq!(replayed(plain.request("k").fingerprint("tea").begin()), 2);
+    assert!(builder(world).stale_for(LONG).at_most_once().over(world.another().0).is_err());
+}
+
+fn of_a_crowd_one_renews_and_nobody_waits(world: &World) {
+    let tables = [process(world), process(world)];
+    tables[0].run("k", || number(1)).unwrap();
+    let gates = at_once(8, |caller| {
+        let (go, gate) = channel();
+        let work = move || number(gate.recv().unwrap());
+        let outcome = tables[caller % 2].request("k").ttl(2 * LONG).run_detached(work).unwrap();
+        assert_eq!((outcome.value, outcome.role), (number(1), Role::Replayed));
+        go
+    });
+    assert_eq!(gates.iter().filter(|go| go.send(2).is_ok()).count(), 1);
+    until("the renewal", || tables[0].run("k", || unreachable!()).unwrap().value == number(2));
+}

@@ -1,0 +1,143 @@
+//! Old values while new ones are made.
+
+use std::sync::mpsc::channel;
+use std::time::Duration;
+
+use onceflight::{Begin, DedupTable, ErrorKind, Outcome, Role};
+
+use crate::support::*;
+
+const AT_ONCE: Duration = Duration::from_nanos(1);
+
+/// One whose value is stale after its ttl, and one whose value is stale before.
+fn stale_tables() -> [Table; 2] {
+    let builder = Table::builder;
+    let tables = [
+        builder().completed_ttl(AT_ONCE).stale_for(LONG).build(),
+        builder().completed_ttl(LONG).renew_before(LONG).build(),
+    ];
+    for table in &tables {
+        table.run("k", || 1).unwrap();
+    }
+    pass(AT_ONCE);
+    tables
+}
+
+#[test]
+fn one_caller_renews_and_the_others_get_the_old_value() {
+    for table in stale_tables() {
+        let lead = table.begin("k").lead();
+        assert_eq!((lead.stale(), table.begin("k").replayed()), (Some(1), 1));
+        assert_eq!(table.begin_timeout("k", Duration::ZERO).replayed(), 1);
+        lead.complete_for(2, 2 * LONG).unwrap();
+        assert_eq!(table.begin("k").replayed(), 2);
+        let stats = table.stats();
+        assert_eq!((stats.completed, stats.in_flight, stats.timeouts), (1, 0, 0));
+    }
+}
+
+#[test]
+fn the_old_value_outlasts_every_failed_renewal() {
+    for table in stale_tables() {
+        let renew = || {
+            let lead = table.begin("k").lead();
+            assert_eq!((lead.stale(), table.begin("k").replayed()), (Some(1), 1));
+            lead
+        };
+        renew().cancel().unwrap();
+        renew().decline().unwrap();
+        renew().complete_for(2, Duration::ZERO).unwrap();
+        drop(renew());
+        renew().complete(3).unwrap();
+        assert_eq!((table.begin("k").lead().stale(), table.stats().completed), (Some(3), 1));
+    }
+}
+
+#[test]
+fn a_stale_value_ends_though_its_renewal_goes_on() {
+    let table = Table::builder().completed_ttl(AT_ONCE).stale_for(SHORT).build();
+    table.run("k", || 1).unwrap();
+    pass(AT_ONCE);
+    let lead = table.begin("k").lead();
+    pass(2 * SHORT);
+    assert_eq!(lead.stale(), None);
+    assert_eq!(kind(table.begin_timeout("k", Duration::ZERO)), ErrorKind::Timeout);
+    wait_until("its room is free", || table.stats().completed == 0);
+}
+
+#[test]
+fn forget_drops_the_old_value_and_the_renewal() {
+    for table in stale_tables() {
+        let lead = table.begin("k").lead();
+        assert_eq!(table.forget("k"), Ok(true));
+        lead.complete(2).unwrap();
+        assert_eq!((table.begin("k").lead().stale(), table.stats().completed), (None, 0));
+    }
+    for table in stale_tables() {
+        assert_eq!((table.forget("k"), table.forget("k")), (Ok(true), Ok(false)));
+    }
+}
+
+#[test]
+fn only_requests_that_ask_for_it_get_a_stale_value() {
+    let table = Table::new();
+    let asking = || table.request("k").ttl(AT_ONCE).stale_for(LONG);
+    asking().run(|| 1).unwrap();
+    pass(AT_ONCE);
+    let plain = table.request("k").ttl(LONG).begin().lead();
+    assert_eq!((plain.stale(), asking().begin().replayed()), (None, 1));
+    assert_eq!(kind(table.begin_timeout("k", Duration::ZERO)), ErrorKind::Timeout);
+    plain.complete(2).unwrap();
+    assert_eq!((asking().begin().replayed(), table.stats().completed), (2, 1));
+}
+
+#[test]
+fn another_payload_never_gets_the_value() {
+    let table = Table::builder().stale_for(LONG).build();
+    let asking = |payload: &'static str| table.request("k").fingerprint(payload.as_bytes());
+    asking("tea").ttl(AT_ONCE).run(|| 1).unwrap();
+    pass(AT_ONCE);
+    let lead = asking("coffee").ttl(LONG).begin().lead();
+    assert_eq!(lead.stale(), None);
+    assert_eq!(kind(asking("coffee").timeout(Duration::ZERO).begin()), ErrorKind::Timeout);
+    lead.complete(2).unwrap();
+    assert_eq!(kind(asking("tea").begin()), ErrorKind::Mismatch);
+}
+
+#[test]
+fn the_caller_that_renews_need_not_wait() {
+    for table in stale_tables() {
+        let (go, gate) = channel();
+        let outcome = table.request("k").run_detached(move || gate.recv().unwrap());
+        assert_eq!(outcome, Ok(Outcome { value: 1, role: Role::Replayed }));
+        assert_eq!(table.request("k").run_detached(|| unreachable!()).unwrap().value, 1);
+        go.send(2).unwrap();
+        wait_until("the renewal", || table.stats().in_flight == 0);
+        assert_eq!(table.begin("k").lead().stale(), Some(2));
+    }
+}
+
+#[cfg(feature = "tokio")]
+#[test]
+fn a_task_of_tokio_renews() {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
+    for table in stale_tables() {
+        let (go, gate) = channel();
+        let outcome = runtime.block_on(table.run_async("k", async move { gate.recv().unwrap() }));
+        assert_eq!(outcome, Ok(Outcome { value: 1, role: Role::Replayed }));
+        go.send(2).unwrap();
+        wait_until("the renewal", || table.stats().in_flight == 0);
+        let without_runtime = pollster::block_on(table.run_async("k", async { 3 }));
+        assert_eq!(without_runtime, Ok(Outcome { value: 3, role: Role::Led }));
+    }
+}
+
+#[test]
+fn at_most_once_refuses_it() {
+    let table = Table::builder().at_most_once().build();
+    let refused = table.request("k").stale_for(LONG).begin().unwrap_err();
+    assert!(refused.kind() == ErrorKind::Invalid && refused.to_string().contains("at_most_once"));
+    assert!(matches!(table.begin("k"), Ok(Begin::Lead(_))));
+    let build = || drop(DedupTable::<u8, u8>::builder().at_most_once().stale_for(LONG).build());
+    assert!(std::panic::catch_unwind(build).is_err());
+}
