@@ -23,7 +23,8 @@
 
 /* The initial values of structs. */
 #define ONCEFLIGHT_REQUEST_INIT \
-    { sizeof(onceflight_request), NULL, 0, NULL, 0, ONCEFLIGHT_FOREVER, ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT, 0, NULL }
+    { sizeof(onceflight_request), NULL, 0, NULL, 0, ONCEFLIGHT_FOREVER, ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT, 0, NULL, \
+      ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT }
 #define ONCEFLIGHT_EVENT_INIT { sizeof(onceflight_event), 0, 0, 0, NULL }
 #define ONCEFLIGHT_STATS_INIT { sizeof(onceflight_stats), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0 }
 #define ONCEFLIGHT_LEAD_INFO_INIT { sizeof(onceflight_lead_info), 0, 0, NULL }
@@ -36,12 +37,12 @@
       NULL, NULL, 0 }
 #define ONCEFLIGHT_HTTP_REQUEST_INIT \
     { sizeof(onceflight_http_request), NULL, NULL, 0, NULL, 0, NULL, 0, NULL, 0, NULL, 0, NULL, 0, 0, \
-      NULL, 0, NULL, NULL, 0, NULL, 0, NULL, 0, 0, NULL, 0, NULL, 0, 0 }
+      NULL, 0, NULL, NULL, 0, NULL, 0, NULL, 0, 0, NULL, 0, NULL, 0, 0, 0 }
 #define ONCEFLIGHT_HTTP_ANSWER_INIT { sizeof(onceflight_http_answer), 0, 0, NULL, 0, NULL, 0, NULL, 0, 0 }
 #define ONCEFLIGHT_HTTP_DEFAULTS_INIT { sizeof(onceflight_http_defaults), 0, 0, 0, 0 }
 #define ONCEFLIGHT_HTTP_VERDICT_INIT { sizeof(onceflight_http_verdict), 0, NULL, 0, 0, { 0 } }
 #define ONCEFLIGHT_HTTP_NAME_INIT \
-    { sizeof(onceflight_http_name), 0, 0, 0, { 0 }, { 0 }, { 0 }, 0, { 0 }, 0, 0, { { 0 } }, { 0 }, 0, { 0 } }
+    { sizeof(onceflight_http_name), 0, 0, 0, { 0 }, { 0 }, { 0 }, 0, { 0 }, 0, 0, { { 0 } }, { 0 }, 0, { 0 }, 0, { 0 } }
 
 // The call succeeded.
 #define ONCEFLIGHT_OK 0
@@ -322,7 +323,7 @@ typedef struct onceflight_http_name {
     uint8_t key[288];
     // The length of name, in bytes.
     size_t name_len;
-    // The record's name, as onceflight inspect and evict take it: the digits, the client's key, and the host.
+    // The record's name, as onceflight inspect and evict take it: the digits, the client's key, and the host. See also operation.
     uint8_t name[544];
     // 1: it is the name of release 0.1. For the library.
     uint32_t is_old;
@@ -334,8 +335,12 @@ typedef struct onceflight_http_name {
     uint8_t first_fingerprint[16];
     // The length of operation, in bytes. 0: the key belongs to its caller.
     size_t operation_len;
-    // If the key is unique: the name without a caller.
+    // If the key is unique: the record's name, which has no caller in it.
     uint8_t operation[544];
+    // The length of marked_fingerprint, in bytes.
+    size_t marked_len;
+    // If the key is unique: fingerprint, and who may read the response. For the library.
+    uint8_t marked_fingerprint[40];
 } onceflight_http_name;
 
 // A request to begin; start from ONCEFLIGHT_REQUEST_INIT. The library reads it only during the call.
@@ -361,6 +366,10 @@ typedef struct onceflight_request {
     uint32_t flags;
     // What onceflight_http_identify has written, in place of key and fingerprint. NULL: it is no HTTP request.
     const struct onceflight_http_name *http_name;
+    // See onceflight_options_set_stale_for_ms. ONCEFLIGHT_DEFAULT: the table's.
+    uint64_t stale_for_ms;
+    // See onceflight_options_set_renew_before_ms. ONCEFLIGHT_DEFAULT: the table's.
+    uint64_t renew_before_ms;
 } onceflight_request;
 
 // What onceflight_lead_details tells of a lead; start from ONCEFLIGHT_LEAD_INFO_INIT.
@@ -487,7 +496,7 @@ typedef struct onceflight_http_request {
     const uint8_t *key;
     // In bytes.
     size_t key_len;
-    // Who calls. The same key of another caller is another key. Pass an identity that was verified, or the
+    // Who calls. Only the same caller gets a kept response. Pass an identity that was verified, or the
     // header Authorization. Never pass what a client only claims.
     const uint8_t *principal;
     // In bytes.
@@ -542,6 +551,9 @@ typedef struct onceflight_http_request {
     // 1: it has the header Onceflight-Attempt, so a onceflight proxy sent it. Then answers tell the proxy what became of
     // the key.
     uint64_t is_from_proxy;
+    // 1: principal is a user whom the server has verified. Then another such user has an operation of their own with the
+    // same unique key.
+    uint64_t is_verified;
 } onceflight_http_request;
 
 // What an application has answered; start from ONCEFLIGHT_HTTP_ANSWER_INIT. The library reads it only during
@@ -941,6 +953,21 @@ int32_t onceflight_forget_response(const struct onceflight_table *table,
                                    const uint8_t *key,
                                    size_t key_len,
                                    const struct onceflight_response *response);
+
+// How long after its ttl a response is stale. The first caller that finds it so leads, and renews it. All
+// others get it at once, as ONCEFLIGHT_REPLAYED. If that lead ends without a response to keep, the old one
+// stays. A response with a ttl of 0 is never kept. Default: 0. A table with at_most_once refuses it.
+int32_t onceflight_options_set_stale_for_ms(struct onceflight_options *options, uint64_t value);
+
+// How long before the end of its ttl a response is stale: see onceflight_options_set_stale_for_ms. Default: 0.
+int32_t onceflight_options_set_renew_before_ms(struct onceflight_options *options,
+                                               uint64_t value);
+
+// Returns the stale response that a lead renews, to be freed; or NULL. So the leader, too, can answer at once,
+// and leave the lead to another thread. It never blocks.
+int32_t onceflight_stale(const struct onceflight_table *table,
+                         onceflight_lead lead,
+                         struct onceflight_response **response);
 
 // Returns counters since the table was made, and its state now. Over a store they are those of this process.
 // completed, completed_bytes and evictions are 0 there, because the store keeps the responses.

@@ -1,7 +1,7 @@
 """The server under test of tests/http/conformance: one that does what the C header says, and no more."""
 
 import contextlib
-from ctypes import addressof, byref, c_char_p, c_size_t, c_uint32, c_uint64, c_void_p, sizeof
+from ctypes import addressof, byref, c_char, c_char_p, c_size_t, c_uint32, c_uint64, c_void_p, sizeof
 
 import wsgi_target
 
@@ -23,6 +23,15 @@ class Options(capi.HttpOptions):
 
 class Request(capi.HttpRequest):
     _fields_ = (("origin", c_char_p), ("origin_len", c_size_t), ("is_from_proxy", c_uint64))
+
+
+class Name(capi.HttpName):
+    _fields_ = (
+        ("operation_len", c_size_t),
+        ("operation", c_char * 544),
+        ("marked_len", c_size_t),
+        ("marked_fingerprint", c_char * 40),
+    )
 
 
 def open_table():
@@ -99,7 +108,7 @@ def answer(environ, body):
         headers = [pair for pair in headers if pair[0].lower() != "onceflight-keep"]
         return status, headers + [("Onceflight-Keep", heard)] * bool(heard), content
 
-    asked, name, lead = describe(environ, body), capi.HttpName(sizeof(capi.HttpName)), c_uint64()
+    asked, name, lead = describe(environ, body), Name(sizeof(Name)), c_uint64()
     with response() as out, response() as kept:
         checked = api.http_check_for(rules, 0, byref(asked), None, byref(out))
         if checked == capi.BYPASS:

@@ -34,7 +34,9 @@ class Shop(BaseHTTPRequestHandler):
             self.answer(422, form("This card was declined"))
         elif self.server.says == "reused":
             self.answer(422, "This form was sent before", **{"Onceflight-Problem": "key-reused"})
-        elif self.server.says == "paid" and self.path == "/orders":
+        elif self.server.says == "carried out" and len(set(self.server.keys)) == 1:
+            self.answer(409, "This was carried out", **{"Onceflight-Problem": "carried-out"})
+        elif self.server.says in ("paid", "carried out") and self.path == "/orders":
             self.answer(303, "", Location="/thanks")
         # Otherwise the answer is lost.
 
@@ -88,6 +90,11 @@ class Customers(unittest.TestCase):
         )
         keys = self.pay("reused", "asked 1")
         self.assertEqual(len(keys | self.pay("reused", "asked 3")), 2, "a new key only after a yes")
+
+    def test_what_was_carried_out_can_be_sent_as_a_new_order(self):
+        self.browser.open(f"http://127.0.0.1:{self.shop.server_port}/", "Form 1")
+        self.browser.run("confirm = question => question.includes('carried out')")
+        self.assertEqual(len(self.pay("carried out", "Thank you")), 2)
 
 
 if __name__ == "__main__":

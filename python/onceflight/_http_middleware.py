@@ -7,11 +7,13 @@ responses: scope, fingerprint and record are the library's to make.
 from __future__ import annotations
 
 import itertools
+import json
 import logging
 import math
 import os
 import uuid
 import warnings
+from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum
 from functools import partial
@@ -36,7 +38,7 @@ DISABLED = "Idempotency-Keys are disabled: every request is executed, a retry to
 
 WARNING = (
     "the Idempotency-Key %s came with one payload under two credentials, and was executed for each. If that is one"
-    " caller, choose a principal that stays the same from a request to its retry"
+    " caller, send a UUID as the key, or choose a principal that stays the same from a request to its retry"
 )
 
 MAX_RESPONSE = 16 << 20  # the table's default
@@ -134,6 +136,12 @@ def known_as(user: str, credentials: bytes) -> bytes:
     return VERIFIED + user.encode("utf-8", "surrogateescape")
 
 
+def verified(user: Union[str, int, None]) -> bytes:
+    """What a ``principal`` of your own returns for a user whom it has verified, or for a guest (None). Then another
+    user has an operation of their own with the same UUID."""
+    return known_as("" if user is None else str(user), b"")
+
+
 def whole_body(asked: Any, body: bytes) -> bytes:
     return body
 
@@ -182,6 +190,7 @@ class Middleware(Generic[App, Asked]):
         login_pages: Optional[Iterable[str]] = None,
         replay_all: bool = False,
         old_names: bool = False,
+        unique_keys: bool = False,
         page: Optional[Page] = None,
         document: Optional[Document] = None,
         **table: Any,
@@ -213,6 +222,7 @@ class Middleware(Generic[App, Asked]):
             login_pages = _checks.pages("login_pages", login_pages, "/members/enter")
         replay_all = _checks.flag("replay_all", replay_all)
         old_names = _checks.flag("old_names", old_names)
+        unique_keys = _checks.flag("unique_keys", unique_keys)
         if page is not None and not isinstance(page, str):
             _checks.function("page", page, "lambda problem: problem.title")
         if document is not None:
@@ -252,6 +262,7 @@ class Middleware(Generic[App, Asked]):
             page=page,
             document=document,
             ignore_fields=ignore_fields,
+            unique_keys=unique_keys,
         )
         self._make_rules()  # likewise
 
@@ -288,7 +299,14 @@ class Middleware(Generic[App, Asked]):
         ``onceflight inspect --store URL --scope "" --key NAME``. The path is without its percent-encoding.
 
         ``user`` is the user whom the server or the framework has authenticated, by name or number. Other callers are
-        known by their ``principal``, the ``Authorization`` header. ``Table.forget`` needs the ``host``, too."""
+        known by their ``principal``, the ``Authorization`` header. ``Table.forget`` needs the ``host``, too. The
+        name of a unique key has no caller in it."""
+        quoted = latin(json.dumps(key))  # for printable ASCII, as RFC 8941 quotes it
+        asked = to_request(method, key=quoted, path=to_key(path), host=latin(host))
+        asked.is_verified = True  # so that it counts for no warning
+        with suppress(Refused):
+            if operation := self._rules.identify(asked).operation:
+                return operation.decode()
         if user is not None:
             principal = known_as(self._known(user), b"")
         scope = b"scope", principal, method, path
@@ -335,8 +353,9 @@ class Middleware(Generic[App, Asked]):
             content_type=latin(field("content-type") or "") if whole else None,
             payload=body if whole else to_key(self._payload(asked, body)),
         )
+        request.is_verified = is_verified
         keyed = self._rules.identify(request)
-        if keyed.is_from_another and not is_verified:  # another user is another caller
+        if keyed.is_from_another:
             self._log.warning(WARNING, keyed.key)
         return keyed
 

@@ -130,7 +130,7 @@ class Keyed(NamedTuple):
 
     @property
     def name(self) -> bytes:
-        """The record's name with the caller in it."""
+        """The name with the caller in it. It is the record's, unless the key is unique."""
         return bytes(self.record)[_NAME : _NAME + self.record.name_len]
 
     @property

@@ -59,6 +59,8 @@ class HttpName(ctypes.Structure):
         ("first_fingerprint", c_ubyte * 16),
         ("operation_len", c_size_t),
         ("operation", c_ubyte * 544),
+        ("marked_len", c_size_t),
+        ("marked_fingerprint", c_ubyte * 40),
     ]
 
 
@@ -181,6 +183,7 @@ class HttpRequest(ctypes.Structure):
         ("origin", c_char_p),
         ("origin_len", c_size_t),
         ("is_from_proxy", c_uint64),
+        ("is_verified", c_uint64),
     ]
 
 

@@ -38,7 +38,7 @@ from urllib.parse import unquote_to_bytes
 
 from . import _cors, _django
 from ._asgi_response import App, Client, Collector, Message, Receive, Scope, Send, changed, head, header_of, tell
-from ._http_middleware import EXECUTION, Execution, Keep, LeadKeeper, Middleware, Requirement, known_as
+from ._http_middleware import EXECUTION, Execution, Keep, LeadKeeper, Middleware, Requirement, known_as, verified
 from ._http_rules import INCOMPLETE, NOT_EXECUTED, Answer, Keyed, Refused, key_of
 from ._pages import Problem
 from ._request import make_http_request
@@ -46,7 +46,9 @@ from .errors import NothingHappened, OnceflightError, StoreFailed, Timeout
 from .outcome import Begun, Lead
 from .table import Table
 
-__all__ = ["EXECUTION", "Execution", "Idempotency", "Keep", "Problem", "Requirement", "authorization", "django_user", "user"]
+__all__ = [
+    "EXECUTION", "Execution", "Idempotency", "Keep", "Problem", "Requirement", "authorization", "django_user", "user", "verified",
+]  # fmt: skip
 
 T = TypeVar("T")
 

@@ -26,7 +26,7 @@ from typing import Any, Callable, Iterable, Iterator, Optional, Union
 from wsgiref.util import FileWrapper
 
 from . import _cors, _django
-from ._http_middleware import EXECUTION, Execution, Keep, LeadKeeper, Middleware, Requirement, known_as
+from ._http_middleware import EXECUTION, Execution, Keep, LeadKeeper, Middleware, Requirement, known_as, verified
 from ._http_rules import INCOMPLETE, LENGTH_REQUIRED, NOT_EXECUTED, Answer, Keyed, Refused, key_of
 from ._pages import Problem
 from ._request import make_http_request
@@ -35,7 +35,9 @@ from .errors import NothingHappened, OnceflightError, StoreFailed
 
 HEADERS_ASKED = "HTTP_ACCESS_CONTROL_REQUEST_HEADERS"
 
-__all__ = ["EXECUTION", "Execution", "Idempotency", "Keep", "Problem", "Requirement", "authorization", "django_user", "user"]
+__all__ = [
+    "EXECUTION", "Execution", "Idempotency", "Keep", "Problem", "Requirement", "authorization", "django_user", "user", "verified",
+]  # fmt: skip
 
 
 def authorization(environ: Environ) -> bytes:
@@ -65,7 +67,8 @@ class Idempotency(Middleware[App, Environ]):
     |-|-|
     | ``require(method, path)`` | required of POST and PATCH; a key on PUT and DELETE is honoured |
     | ``strict_keys``: refuses keys without quotes, as the draft standard has them (RFC 8941) | no |
-    | ``principal(environ)``: who calls; another has other keys | ``user``: whom the server has verified, or else ``authorization``, the header |
+    | ``principal(environ)``: who calls; no other caller gets the response | ``user``: whom the server has verified, or else ``authorization``, the header |
+    | ``unique_keys``: all keys are random, so each is executed once whoever calls | only UUIDs are |
     | ``payload(environ, body)``: what says "the same payload", beside the query | what the body means |
     | ``aliases``: hosts that are one service; ``"*"`` is any | each host has its own keys |
     | ``at_most_once``: what may have been executed is never repeated, as money wants it | no |

@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 use std::ffi::c_char;
+use std::marker::PhantomData;
+use std::ptr::NonNull;
 use std::sync::Arc;
 
 use super::code::{CallFailure, ONCEFLIGHT_OK};
@@ -11,10 +13,10 @@ use super::request::{OutFields, Versioned, read};
 use super::response::onceflight_response;
 use crate::error::Error;
 use crate::fingerprint::Fingerprint;
-use crate::http::internal::ReceivedRequest;
+use crate::http::internal::{HttpRecords, ReceivedRequest};
 use crate::http::reply::Recipient;
 use crate::http::{Problem, key};
-use crate::idempotency::internal::Former;
+use crate::idempotency::internal::{Former, UniqueKey};
 use crate::store::RecordKey;
 
 /// An HTTP request with its body; start from ONCEFLIGHT_HTTP_REQUEST_INIT. The library reads it only during
@@ -30,7 +32,7 @@ pub struct onceflight_http_request {
     pub key: *const u8,
     /// In bytes.
     pub key_len: usize,
-    /// Who calls. The same key of another caller is another key. Pass an identity that was verified, or the
+    /// Who calls. Only the same caller gets a kept response. Pass an identity that was verified, or the
     /// header Authorization. Never pass what a client only claims.
     pub principal: *const u8,
     /// In bytes.
@@ -85,6 +87,9 @@ pub struct onceflight_http_request {
     /// 1: it has the header Onceflight-Attempt, so a onceflight proxy sent it. Then answers tell the proxy what became of
     /// the key.
     pub is_from_proxy: u64,
+    /// 1: principal is a user whom the server has verified. Then another such user has an operation of their own with the
+    /// same unique key.
+    pub is_verified: u64,
 }
 
 // SAFETY: repr(C), struct_size first, integers and raw pointers only.
@@ -118,7 +123,7 @@ pub struct onceflight_http_name {
     pub key: [u8; 288],
     /// The length of name, in bytes.
     pub name_len: usize,
-    /// The record's name, as onceflight inspect and evict take it: the digits, the client's key, and the host.
+    /// The record's name, as onceflight inspect and evict take it: the digits, the client's key, and the host. See also operation.
     pub name: [u8; 544],
     /// 1: it is the name of release 0.1. For the library.
     pub is_old: u32,
@@ -130,8 +135,12 @@ pub struct onceflight_http_name {
     pub first_fingerprint: [u8; 16],
     /// The length of operation, in bytes. 0: the key belongs to its caller.
     pub operation_len: usize,
-    /// If the key is unique: the name without a caller.
+    /// If the key is unique: the record's name, which has no caller in it.
     pub operation: [u8; 544],
+    /// The length of marked_fingerprint, in bytes.
+    pub marked_len: usize,
+    /// If the key is unique: fingerprint, and who may read the response. For the library.
+    pub marked_fingerprint: [u8; 40],
 }
 
 const _: () = assert!(LONGEST_NAME <= 544);
@@ -204,6 +213,7 @@ impl HttpRequest<'_> {
                 path_is_decoded: it.path_is_decoded != 0,
                 query: some(it.query, it.query_len, "query")?,
                 principal: some(it.principal, it.principal_len, "principal")?.unwrap_or_default(),
+                is_verified: it.is_verified != 0,
                 caller: None,
                 cookies: Cow::Borrowed(
                     some(it.cookie, it.cookie_len, "cookie")?.unwrap_or_default(),
@@ -240,7 +250,10 @@ impl onceflight_http {
         let named = rules.name(&key, asked);
         let fields =
             [key.as_bytes(), asked.method.as_bytes(), asked.path, named.fingerprint.as_bytes()];
-        name.is_from_another = self.callers.differ(&rules.secret, fields, &named.scope).into();
+        let operation = rules.operation(&key, asked, &named);
+        let may_repeat = operation.is_none() && !asked.is_verified;
+        name.is_from_another =
+            (may_repeat && self.callers.differ(&rules.secret, fields, &named.scope)).into();
         name.fingerprint = *named.fingerprint.as_bytes();
         let [earlier, first] = rules.former_fingerprints(asked);
         // There are two places, and the latest releases count most.
@@ -262,7 +275,9 @@ impl onceflight_http {
         };
         name.key_len = put(&mut name.key, &scope, &key);
         name.name_len = put(&mut name.name, &named.scope, &named.key);
-        if let Some(operation) = rules.operation(&key, asked, &named) {
+        if let Some(operation) = operation {
+            name.marked_len = operation.fingerprint.len();
+            name.marked_fingerprint[..name.marked_len].copy_from_slice(&operation.fingerprint);
             name.operation_len = put(&mut name.operation, &operation.scope, &operation.key);
         }
         for principal in [Some(asked.principal), *former_principal].into_iter().flatten() {
@@ -281,50 +296,97 @@ fn put(name: &mut [u8], scope: &Fingerprint, key: &str) -> usize {
     text.len()
 }
 
-/// What a begin reads of a name.
+/// What a begin reads of a name. It is no reference, since the struct of an earlier header is shorter.
 #[derive(Clone, Copy)]
-pub(super) struct HttpName<'a>(&'a onceflight_http_name);
+pub(super) struct HttpName<'a>(NonNull<onceflight_http_name>, PhantomData<&'a ()>);
+
+/// A field of a name.
+macro_rules! field {
+    ($name:expr, $field:ident) => {
+        // SAFETY: `read` has checked the size for the fields before `operation_len`, and `is_unique` does for the others.
+        unsafe { &(*$name.0.as_ptr()).$field }
+    };
+}
 
 impl<'a> HttpName<'a> {
     /// # Safety
     /// `name` is NULL, or was written by `onceflight_http_identify`, and lives as long as the result.
     pub unsafe fn read(name: *const onceflight_http_name) -> Result<Option<Self>, CallFailure> {
-        // SAFETY: the caller's promise.
-        let Some(name) = (unsafe { name.as_ref() }) else { return Ok(None) };
-        let is_whole =
-            name.struct_size >= std::mem::offset_of!(onceflight_http_name, operation_len);
-        if !is_whole || !(DIGITS..=name.name.len()).contains(&name.name_len) {
+        let Some(name) = NonNull::new(name.cast_mut()) else { return Ok(None) };
+        let name = Self(name, PhantomData);
+        let fits = |len: &usize| (DIGITS..=544).contains(len);
+        let is_whole = *field!(name, struct_size)
+            >= std::mem::offset_of!(onceflight_http_name, operation_len)
+            && fits(field!(name, name_len))
+            && (!name.is_unique()
+                || fits(field!(name, operation_len)) && *field!(name, marked_len) <= 40);
+        if !is_whole {
             return Err(CallFailure::invalid(
                 "http_name wasn't written by onceflight_http_identify",
             ));
         }
-        Ok(Some(Self(name)))
+        Ok(Some(name))
+    }
+
+    /// Whether the key names its operation. For a program with an earlier header, none does.
+    pub fn is_unique(self) -> bool {
+        *field!(self, struct_size) >= size_of::<onceflight_http_name>()
+            && *field!(self, operation_len) > 0
     }
 
     /// As a table in memory has it.
     pub fn text(self) -> &'a [u8] {
-        &self.0.name[..self.0.name_len]
-    }
-
-    pub fn fingerprint(self) -> &'a [u8] {
-        &self.0.fingerprint
-    }
-
-    /// As a store has it. A table with a scope of its own keeps that.
-    pub fn record(self, table_scope: &[u8]) -> Result<RecordKey, Error> {
-        let is_common = table_scope.is_empty() && self.0.is_old == 0;
-        let scope = digits(self.text()).filter(|_| is_common);
-        match scope {
-            Some(scope) => RecordKey::new(scope, &self.text()[DIGITS..]),
-            None => RecordKey::new(table_scope, self.text()),
+        if self.is_unique() {
+            &field!(self, operation)[..*field!(self, operation_len)]
+        } else {
+            self.own_text()
         }
     }
 
+    /// The same with the caller.
+    pub fn own_text(self) -> &'a [u8] {
+        &field!(self, name)[..*field!(self, name_len)]
+    }
+
+    pub fn fingerprint(self) -> &'a [u8] {
+        if self.is_unique() {
+            &field!(self, marked_fingerprint)[..*field!(self, marked_len)]
+        } else {
+            self.payload()
+        }
+    }
+
+    /// The fingerprint without the caller's mark.
+    pub fn payload(self) -> &'a [u8] {
+        field!(self, fingerprint)
+    }
+
+    /// As a store has it.
+    pub fn record(self, table_scope: &[u8]) -> Result<RecordKey, Error> {
+        self.in_store(self.text(), table_scope)
+    }
+
+    /// A table with a scope of its own keeps that.
+    fn in_store(self, text: &[u8], table_scope: &[u8]) -> Result<RecordKey, Error> {
+        let is_common = table_scope.is_empty() && *field!(self, is_old) == 0;
+        match digits(text).filter(|_| is_common) {
+            Some(scope) => RecordKey::new(scope, &text[DIGITS..]),
+            None => RecordKey::new(table_scope, text),
+        }
+    }
+
+    pub fn unique(self, table_scope: &[u8]) -> Result<Option<UniqueKey>, Error> {
+        if !self.is_unique() {
+            return Ok(None);
+        }
+        let own = self.in_store(self.own_text(), table_scope)?;
+        Ok(Some(UniqueKey { own: Some(Arc::new(own)), format: &HttpRecords }))
+    }
+
     pub fn former(self, table_scope: &[u8]) -> Result<Arc<Former>, Error> {
-        let Self(name) = self;
-        let key = &name.key[DIGITS.min(name.key_len)..name.key_len.min(name.key.len())];
-        let scopes =
-            &name.former_scopes[..name.former_scopes.len().min(name.former_count as usize)];
+        let (key, len) = (field!(self, key), *field!(self, key_len));
+        let key = &key[DIGITS.min(len)..len.min(key.len())];
+        let scopes = field!(self, former_scopes).iter().take(*field!(self, former_count) as usize);
         let mut names = Vec::new();
         for &scope in scopes {
             let scope = Fingerprint::from(scope).to_string();
@@ -332,7 +394,7 @@ impl<'a> HttpName<'a> {
         }
         let today = self.record(table_scope)?;
         names.retain(|name| *name != today);
-        let fingerprints = [name.earlier_fingerprint, name.first_fingerprint];
+        let fingerprints = [field!(self, earlier_fingerprint), field!(self, first_fingerprint)];
         Ok(Arc::new(Former {
             earlier: Vec::new(),
             names,

@@ -28,6 +28,8 @@ pub(crate) struct ReceivedRequest<'a> {
     pub path_is_decoded: bool,
     pub query: Option<&'a [u8]>,
     pub principal: &'a [u8],
+    /// Whether the server has verified it.
+    pub is_verified: bool,
     /// See [`Caller`].
     pub caller: Option<&'a Caller>,
     pub cookies: Cow<'a, [u8]>,
@@ -45,16 +47,18 @@ pub struct Caller {
     pub(super) name: String,
     /// Its key may have been sent under these names before. Empty: by nobody in particular.
     pub(super) earlier: Vec<String>,
+    /// The hash of the cookies that say who it is.
+    pub(super) value: [u8; 16],
 }
 
 impl Caller {
     /// By 16 bytes each. Zeros stand for nobody in particular.
-    pub fn new(id: &[u8; 16], earlier: &[[u8; 16]]) -> Self {
+    pub fn new(value: [u8; 16], id: &[u8; 16], earlier: &[[u8; 16]]) -> Self {
         let name = |id: &[u8; 16]| match u128::from_be_bytes(*id) {
             0 => String::new(),
             id => format!("{id:032x}"),
         };
-        Self { name: name(id), earlier: earlier.iter().map(name).collect() }
+        Self { name: name(id), earlier: earlier.iter().map(name).collect(), value }
     }
 }
 
@@ -145,6 +149,7 @@ impl Rules {
             path_is_decoded: false,
             query: uri.query().map(str::as_bytes),
             principal: &principal(headers),
+            is_verified: self.is_verified,
             caller: request.extensions().get(),
             cookies: cookies_of(headers),
             content_type: match chosen {

@@ -17,7 +17,8 @@ use crate::idempotency::IdempotencyTable;
 /// |-|-|
 /// | [`require`](Self::require) | POST and PATCH must have a key, PUT and DELETE may have one |
 /// | [`strict_keys`](Self::strict_keys) | off: a key may have quotes or not |
-/// | [`principal`](Self::principal) | the header `Authorization` |
+/// | [`principal`](Self::principal), [`verified_principal`](Self::verified_principal) | the header `Authorization` |
+/// | [`unique_keys`](Self::unique_keys) | no: only a UUID of version 4 or 7 names its operation |
 /// | [`aliases`](Self::aliases) | none: each host is a service of its own, except for `www.` |
 /// | [`payload`](Self::payload) | what the body means, and the query |
 /// | [`ignore_fields`](Self::ignore_fields) | tokens against forgery and robots, in forms |
@@ -92,13 +93,49 @@ impl Builder {
         self.strict_keys(!lenient)
     }
 
-    /// Returns who calls. The same key of another caller is another key. Use a name that the server has verified, and that a
-    /// retry doesn't change: not a token that is renewed.
+    /// Returns who calls: credentials, or nothing for a guest. Only a retry with the same ones gets the response. With others,
+    /// a unique key gets [`CarriedOut`](super::Problem::CarriedOut), and any other key is executed again.
     pub fn principal(
         mut self,
         principal: impl Fn(&HeaderMap) -> Vec<u8> + Send + Sync + 'static,
     ) -> Self {
         self.rules.principal = Box::new(principal);
+        self.rules.is_verified = false;
+        self
+    }
+
+    /// Does what [`principal`](Self::principal) does, for a user whom the server has verified. Then another user has an
+    /// operation of their own with the same unique key. Never return a token, or what a client only claims: after a change of
+    /// that, a retry would be executed again.
+    ///
+    /// ```
+    /// use onceflight::http::Idempotency;
+    ///
+    /// // A layer in front has checked the token, and has replaced this header.
+    /// let rules = Idempotency::builder().verified_principal(|headers| {
+    ///     headers.get("x-user").map(|user| user.as_bytes().to_vec()).unwrap_or_default()
+    /// });
+    /// ```
+    pub fn verified_principal(
+        mut self,
+        user: impl Fn(&HeaderMap) -> Vec<u8> + Send + Sync + 'static,
+    ) -> Self {
+        self.rules.principal = Box::new(user);
+        self.rules.is_verified = true;
+        self
+    }
+
+    /// Says that all keys are random. Then each names its operation, whoever calls, as a UUID of version 4 or 7 always does.
+    /// Don't set it if two clients may send the same key, such as `order-7` or a hash of the order: only one would be executed.
+    pub fn unique_keys(mut self, unique: bool) -> Self {
+        self.rules.unique_keys = unique;
+        self
+    }
+
+    /// The principal of a caller without credentials, if that isn't empty. For our proxy.
+    #[doc(hidden)]
+    pub fn nobody(mut self, principal: Vec<u8>) -> Self {
+        self.rules.nobody = principal;
         self
     }
 

@@ -1,4 +1,4 @@
-//! Notices when one request arrives under two credentials. The same key and payload of two callers are two
+//! Notices when one request arrives under two credentials, with a key that isn't unique. The same key and payload of two callers are two
 //! operations, and both are executed; but mostly it is one caller, whose token was renewed or whose signature
 //! differs, and then a retry has executed the work again.
 

@@ -42,7 +42,7 @@ mod same;
 mod settle;
 pub(crate) mod settlement;
 mod transaction;
-mod unique;
+pub(crate) mod unique;
 pub(crate) mod verdict;
 
 #[cfg(feature = "capi")]
@@ -51,6 +51,7 @@ pub(crate) mod internal {
     pub(crate) use super::asked::ReceivedRequest;
     pub(crate) use super::callers::LatestCallers;
     pub(crate) use super::policy::Rules;
+    pub(crate) use super::unique::HttpRecords;
 }
 
 use std::fmt;
@@ -66,7 +67,7 @@ pub use problem::Problem;
 use crate::asynchronous::StoreBegin;
 use crate::error::{Error, ErrorKind};
 use crate::fingerprint::Fingerprint;
-use crate::idempotency::internal::Former;
+use crate::idempotency::internal::{Former, UniqueKey};
 use crate::idempotency::{self, Begin, IdempotencyTable};
 use crate::store::RecordKey;
 #[cfg(feature = "tower")]
@@ -75,6 +76,7 @@ use asked::{ReceivedRequest, Remembered};
 use callers::LatestCallers;
 use name::NamedRequest;
 use policy::Rules;
+use unique::{HttpRecords, OperationName};
 
 /// Executes requests with the same `Idempotency-Key` once.
 ///
@@ -139,6 +141,10 @@ pub struct Keyed {
     /// The client's key, without quotes.
     pub key: String,
     named: NamedRequest,
+    /// `None`: the key belongs to its caller.
+    operation: Option<OperationName>,
+    /// Whether a record may be under the name with the caller, though the key is unique.
+    needs_own: bool,
     /// What release 0.1 may have called it.
     former: Option<Arc<Former>>,
     pub(crate) asked: Remembered,
@@ -151,14 +157,17 @@ impl Keyed {
     /// executed.
     pub fn warning(&self) -> Option<Error> {
         let text = "an Idempotency-Key came with one payload under two credentials, so both requests are executed; if they \
-                    are from one caller, choose a principal that a retry doesn't change";
+                    are from one caller, send a UUID as the key, or choose a principal that a retry doesn't change";
         self.is_from_another.then(|| Error::new(ErrorKind::Invalid, text))
     }
 
     /// What its record is called.
     #[cfg(feature = "tower")]
     pub(crate) fn record(&self) -> Result<RecordKey, Error> {
-        RecordKey::new(self.named.scope, &self.named.key)
+        match &self.operation {
+            Some(operation) => RecordKey::new(operation.scope, &operation.key),
+            None => RecordKey::new(self.named.scope, &self.named.key),
+        }
     }
 }
 
@@ -286,16 +295,23 @@ impl Idempotency {
             let named = self.rules.name(&key, asked);
             let (method, fingerprint) = (asked.method.as_bytes(), named.fingerprint);
             let fields = [key.as_bytes(), method, asked.path, fingerprint.as_bytes()];
-            let is_from_another = self.callers.differ(&self.rules.secret, fields, &named.scope);
-            let former = if self.table.may_have_former() {
+            let operation = self.rules.operation(&key, asked, &named);
+            let is_from_another = operation.is_none()
+                && !asked.is_verified
+                && self.callers.differ(&self.rules.secret, fields, &named.scope);
+            let may_have_former = self.table.may_have_former();
+            let needs_own = may_have_former || asked.is_verified;
+            let former = if may_have_former {
                 Some(self.former(&key, request.headers(), asked, &named))
+            } else if operation.is_some() {
+                None
             } else {
                 let earlier = self.rules.earlier(&key, asked, &named);
                 let any = !earlier.is_empty();
                 any.then(|| Arc::new(Former { earlier, ..Former::default() }))
             };
             let asked = self.rules.remember(asked);
-            Keyed { key, named, former, asked, is_from_another }
+            Keyed { key, named, operation, needs_own, former, asked, is_from_another }
         })
     }
 
@@ -329,17 +345,29 @@ impl Idempotency {
 
     /// The table's request for a key, if you need more options than [`begin`](Self::begin) has.
     pub fn request<'t, 'r>(&'t self, keyed: &'r Keyed) -> idempotency::Request<'t, 'r> {
-        let request = self
-            .table
-            .request(&keyed.named.key)
-            .scope(keyed.named.scope.as_bytes())
-            .fingerprint(keyed.named.fingerprint.as_bytes())
-            .former(keyed.former.clone())
-            .timeout(self.rules.wait);
+        let NamedRequest { scope, key, .. } = &keyed.named;
+        let request = match &keyed.operation {
+            Some(OperationName { scope: for_all, key: name, fingerprint: marked }) => {
+                let own = keyed.needs_own.then(|| RecordKey::new(scope, key).ok()).flatten();
+                let unique = UniqueKey { own: own.map(Arc::new), format: &HttpRecords };
+                self.table
+                    .request(name)
+                    .scope(for_all.as_bytes())
+                    .fingerprint(marked)
+                    .unique(unique)
+            }
+            None => self
+                .table
+                .request(key)
+                .scope(scope.as_bytes())
+                .fingerprint(keyed.named.fingerprint.as_bytes()),
+        };
+        let request = request.former(keyed.former.clone()).timeout(self.rules.wait);
         if self.rules.at_most_once { request.at_most_once() } else { request }
     }
 
-    /// For operators: the scope in the store of a caller's keys, for this method and path.
+    /// For operators: the scope in the store of a caller's keys, for this method and path. Unique keys are in the scope of a
+    /// request without credentials.
     pub fn scope_of<B>(&self, request: &Request<B>) -> Fingerprint {
         let path = request.uri().path();
         self.rules.asked(request, path, None, |asked| self.rules.name("", asked).scope)
@@ -361,8 +389,12 @@ impl Idempotency {
         self.rules.asked(request, request.uri().path(), None, |asked| {
             let named = self.rules.name(key, asked);
             let former = self.former(key, request.headers(), asked, &named);
-            let today = RecordKey::new(named.scope, named.key);
-            today.into_iter().chain(former.names.iter().cloned()).collect()
+            let operation = self.rules.operation(key, asked, &named).map(|it| (it.scope, it.key));
+            let today = operation.into_iter().chain([(named.scope, named.key)]);
+            let today = today.filter_map(|(scope, key)| RecordKey::new(scope, key).ok());
+            let mut all: Vec<_> = today.chain(former.names.iter().cloned()).collect();
+            all.dedup();
+            all
         })
     }
 

@@ -103,6 +103,8 @@ pub(crate) struct Rules {
     pub principal: Box<Principal>,
     /// What release 0.1 of this server took for it, if that differs.
     pub former_principal: Option<Box<Principal>>,
+    /// The server has verified the principal.
+    pub is_verified: bool,
     /// The principal of a caller without credentials.
     pub nobody: Vec<u8>,
     /// All keys are random, so each names its operation.
@@ -188,6 +190,7 @@ impl Default for Rules {
             requires_calls: false,
             principal: Box::new(authorization),
             former_principal: None,
+            is_verified: false,
             nobody: Vec::new(),
             unique_keys: false,
             payload: None,

@@ -2,7 +2,7 @@
 //!
 //! | bytes | what |
 //! |-|-|
-//! | 1 | the format: 1; 0 if the response was too large to keep or broke off, and nothing follows |
+//! | 1 | the format: 1; 0 if the response was too large to keep or broke off, and nothing follows; 2 if it is sealed for another reader |
 //! | 2 | how many headers there are |
 //! | 2, n, 4, n | each: the name's length, the name, the value's length, the value |
 //! | the rest | the body |
@@ -13,6 +13,8 @@
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
 use super::problem::Problem;
+use super::unique::COPY;
+use crate::idempotency::internal::SEALED;
 
 const FORMAT: u8 = 1;
 const WITHOUT_BODY: u8 = 0;
@@ -52,12 +54,20 @@ pub(crate) struct Stored<'a> {
     pub body: &'a [u8],
 }
 
+impl Stored<'_> {
+    /// Whether it was stored only for earlier releases: see `idempotency/claim/copy.rs`.
+    pub fn is_copy(&self) -> bool {
+        self.fields.first() == Some(&COPY)
+    }
+}
+
 pub(crate) fn read(status: i32, data: &[u8]) -> Result<Stored<'_>, Problem> {
     let status = u16::try_from(status).ok().and_then(|code| StatusCode::from_u16(code).ok());
     let status = status.ok_or(Problem::RecordCorrupt)?;
     let (fields, body) = match data {
         NOT_KEPT => return Err(Problem::ResponseNotKept(status)),
         [FORMAT, rest @ ..] => parse(rest).ok_or(Problem::RecordCorrupt)?,
+        _ if data.starts_with(SEALED) => return Err(Problem::CarriedOut),
         _ => return Err(Problem::RecordCorrupt),
     };
     Ok(Stored { status, fields, body })

@@ -13,7 +13,7 @@ use super::{Problem, cookies, grpc, verdict};
 use crate::fingerprint::Fingerprint;
 
 /// What marks a response that was given before.
-const REPLAYED: &str = "Idempotent-Replayed";
+pub(super) const REPLAYED: &str = "Idempotent-Replayed";
 
 /// Names a refusal's problem, for scripts that get a page.
 const PROBLEM: &str = "Onceflight-Problem";
@@ -68,6 +68,8 @@ impl Rules {
             Ok(stored) if find(&stored.fields, verdict::HEADER).is_some() => {
                 return self.refusal(to, &Problem::OutcomeUnknown);
             }
+            // A copy has no mark of its reader.
+            Ok(stored) if stored.is_copy() => return self.refusal(to, &Problem::CarriedOut),
             Ok(stored) => stored,
             Err(problem) => return self.refusal(to, &problem),
         };

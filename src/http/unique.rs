@@ -6,23 +6,41 @@
 //! | any other | these and the caller: see `name.rs` |
 //!
 //! So an operation has the name that a caller without credentials has always had for its key.
+//!
+//! | a caller has | its answer is for |
+//! |-|-|
+//! | a principal | the same principal; behind our proxy, with the same cookie that says who is logged in |
+//! | only cookies | the same cookies, except for those of analytics |
+//! | neither | every caller with neither |
+//!
+//! `idempotency/claim/unique.rs` says what all others get.
 
+use super::answer::find;
 use super::asked::ReceivedRequest;
 use super::name::NamedRequest;
 use super::policy::Rules;
+use super::reply::REPLAYED;
+use super::{Problem, cookies, record, verdict};
 use crate::fingerprint::Fingerprint;
+use crate::idempotency::internal::{ReaderMark, ResponseFormat};
+use crate::response::Response;
+
+/// The first field of a copy. Earlier releases replace it when they replay.
+pub(super) const COPY: record::HeaderField<'static> = (REPLAYED.as_bytes(), b"copy");
 
 /// What an operation's record is called.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OperationName {
     pub scope: Fingerprint,
     pub key: String,
+    /// That of the payload, and the mark of the caller that may read the answer.
+    pub fingerprint: Vec<u8>,
 }
 
 impl Rules {
     /// Whether a key names its operation.
     pub fn is_unique(&self, key: &str) -> bool {
-        !self.old_names && (self.unique_keys || is_random_uuid(key))
+        !self.old_names && (self.unique_keys || is_random_uuid(key.as_bytes()))
     }
 
     /// `None`: the key belongs to its caller. `own`: its name with the caller.
@@ -38,24 +56,74 @@ impl Rules {
         } else {
             self.scope(&self.nobody, asked.method, &asked.decoded_path())
         };
+        let mark = self.reader(asked);
+        let fingerprint = [&own.fingerprint.as_bytes()[..], mark.as_ref().map_or(&[][..], |it| it)];
+        Some(OperationName {
+            scope,
+            key: self.operation_key(key, host),
+            fingerprint: fingerprint.concat(),
+        })
+    }
+
+    fn operation_key(&self, key: &str, host: &[u8]) -> String {
         let mut name = self.key_at(key, host, "");
-        if is_random_uuid(key) {
+        if is_random_uuid(key.as_bytes()) {
             name[..key.len()].make_ascii_lowercase();
         }
-        Some(OperationName { scope, key: name })
+        name
+    }
+
+    /// `None`: the caller has no credentials.
+    fn reader(&self, asked: &ReceivedRequest<'_>) -> Option<ReaderMark> {
+        let has_principal = asked.principal != self.nobody;
+        let cookies = match asked.caller {
+            Some(caller) => Some(caller.value),
+            None if has_principal => None,
+            None => Some(*cookies::client(&self.secret, &asked.cookies)?.as_bytes()),
+        };
+        let fields: [&[u8]; 3] =
+            [b"reader", asked.principal, cookies.as_ref().map_or(&[], |it| it)];
+        let mut mark = [u8::from(asked.is_verified && has_principal); _];
+        mark[1..].copy_from_slice(Fingerprint::keyed(&self.secret, fields).as_bytes());
+        Some(mark)
+    }
+}
+
+/// The responses of `record.rs`.
+pub(crate) struct HttpRecords;
+
+impl ResponseFormat for HttpRecords {
+    fn copy(&self, response: &Response) -> Response {
+        let Ok(stored) = record::read(response.status(), response.data()) else {
+            // Only a whole response has a place for the mark.
+            let (problem, kind) =
+                (Problem::RecordCorrupt, (&b"content-type"[..], &b"text/plain"[..]));
+            return Response::new(409, &record::write([COPY, kind], problem.detail().as_bytes()));
+        };
+        let fields = [COPY].into_iter().chain(stored.fields);
+        Response::new(response.status(), &record::write(fields, stored.body))
+    }
+
+    fn is_copy(&self, response: &Response) -> bool {
+        record::read(response.status(), response.data()).is_ok_and(|it| it.is_copy())
+    }
+
+    fn is_undecided(&self, response: &Response) -> bool {
+        let stored = record::read(response.status(), response.data());
+        stored.is_ok_and(|it| find(&it.fields, verdict::HEADER).is_some())
     }
 }
 
 /// Whether it is a UUID of version 4 or 7, with its dashes. Without them, a hash of an order could look like one. Versions 3 and
 /// 5 are such hashes.
-fn is_random_uuid(key: &str) -> bool {
+pub fn is_random_uuid(key: &[u8]) -> bool {
     let fits = |(at, byte): (usize, u8)| match at {
         8 | 13 | 18 | 23 => byte == b'-',
         14 => matches!(byte, b'4' | b'7'),
         19 => matches!(byte, b'8' | b'9' | b'a' | b'b' | b'A' | b'B'),
         _ => byte.is_ascii_hexdigit(),
     };
-    key.len() == 36 && key.bytes().enumerate().all(fits)
+    key.len() == 36 && key.iter().copied().enumerate().all(fits)
 }
 
 #[cfg(test)]

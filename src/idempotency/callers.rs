@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use super::claim::unique::UniqueKey;
 use crate::error::{Error, ErrorKind};
 use crate::store::{RecordKey, Response};
 use crate::table::internal::{
@@ -35,6 +36,8 @@ pub(crate) struct Asking {
     pub former: Option<Arc<Former>>,
     /// Whether `key` is known to be the record's name.
     pub is_found: bool,
+    /// `None`: the key belongs to its caller.
+    pub unique: Option<UniqueKey>,
     /// The thread that will settle; or the mark of the caller's thread, if another one asks for it; or 0.
     pub thread: u32,
 }

@@ -50,6 +50,8 @@ use table::StoreTable;
 pub(crate) mod internal {
     //! What the C ABI and asynchronous callers build on.
     pub(crate) use super::callers::{Asking, Begun, Former, Led};
+    #[cfg(feature = "http")]
+    pub(crate) use super::claim::unique::*;
     pub(crate) use super::claim::{ClaimAttempt, PendingBegin};
     pub(crate) use super::request::publish;
     pub(crate) use super::stale::Renewal;

@@ -1,12 +1,16 @@
 //! What a request's record is called now, for an operator. Whoever is told so waits for it, so a quarter of a second has to do.
 
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use super::callers::Asking;
+use super::claim::unique::{Met, meet};
 use super::pool::{Lane, OnAlarm, PoolAlarm};
 use super::request::Request;
+use super::table::{StoreTable, binds};
 use crate::asynchronous::{Giver, slot};
 use crate::clock;
+use crate::error::Error;
 use crate::store::RecordKey;
 use crate::sync::Mutex;
 
@@ -21,6 +25,25 @@ impl OnAlarm for NameAsker {
     }
 }
 
+impl StoreTable {
+    /// The record of a unique key is its operation's, unless that is free or another user's.
+    fn find_unique_name(&self, asking: &mut Asking, deadline: Instant) -> Result<(), Error> {
+        let mine = asking.fingerprint.clone().unwrap_or_default();
+        let is_meant = self.store.read(&asking.key, deadline)?.is_some_and(|record| {
+            let stored = record.fingerprint.as_deref().unwrap_or_default();
+            binds(&record) && meet(&mine, stored) != Met::AnotherUser
+        });
+        match asking.unique.as_ref().and_then(|unique| unique.own.clone()) {
+            Some(own) if !is_meant => {
+                asking.go_to(own);
+                asking.is_found = false;
+                self.find_former_name(asking, deadline)
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
 impl Request<'_, '_> {
     /// Threads of the table ask the store. `None`: it doesn't answer in time, or they are all busy.
     pub(crate) fn record(&self) -> impl Future<Output = Option<RecordKey>> + Send + use<> {
@@ -32,7 +55,10 @@ impl Request<'_, '_> {
         let is_in_memory = shared.is_in_memory();
         let look = move || {
             let Ok(mut asking) = asking else { return };
-            let found = shared.find_former_name(&mut asking, until);
+            let found = match asking.unique {
+                Some(_) => shared.find_unique_name(&mut asking, until),
+                None => shared.find_former_name(&mut asking, until),
+            };
             let giver = asker.0.lock().take();
             if let (Ok(()), Some(giver)) = (found, giver) {
                 giver.give(RecordKey::clone(&asking.key));

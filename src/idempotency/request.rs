@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::callers::{Asking, Begun, Former};
 use super::claim::ClaimAttempt;
+use super::claim::unique::UniqueKey;
 use super::lead::{Lead, Refused};
 use super::stale::Renewal;
 use super::table::StoreTable;
@@ -76,6 +77,7 @@ pub struct Request<'t, 'r> {
     recover: bool,
     at_most_once: bool,
     former: Option<Arc<Former>>,
+    unique: Option<UniqueKey>,
     same_thread: bool,
 }
 
@@ -93,6 +95,7 @@ impl<'t, 'r> Request<'t, 'r> {
             recover: false,
             at_most_once: shared.config.on_lease_expired == OnLeaseExpired::Hold,
             former: None,
+            unique: None,
             same_thread: false,
         }
     }
@@ -148,6 +151,13 @@ impl<'t, 'r> Request<'t, 'r> {
     /// What earlier releases may have called its record.
     pub(crate) fn former(mut self, former: Option<Arc<Former>>) -> Self {
         self.former = former;
+        self
+    }
+
+    /// Its key names an operation, and its fingerprint has its caller's mark.
+    #[cfg(feature = "http")]
+    pub(crate) fn unique(mut self, unique: UniqueKey) -> Self {
+        self.unique = Some(unique);
         self
     }
 
@@ -218,7 +228,8 @@ impl<'t, 'r> Request<'t, 'r> {
             recover: self.recover,
             at_most_once: self.at_most_once,
             former: self.former.clone(),
-            is_found: false,
+            is_found: self.unique.is_some(), // only its leader looks under other names
+            unique: self.unique.clone(),
             thread: if self.same_thread { thread::serial() } else { 0 },
         })
     }

@@ -148,6 +148,9 @@ impl StoreTable {
             }
             after = last;
         }
+        // The record of a unique key has no customer in its name. Those of its copies have.
+        let is_copy = |it: &RecordKey| super::claim::is_copy_of(&*self.store, it, &found, until);
+        let found: Vec<_> = found.iter().filter(|it| !is_copy(it)).cloned().collect();
         match &found[..] {
             [] => Ok(exact),
             [record] => Ok(record.clone()),
@@ -358,7 +361,7 @@ impl StoreTable {
 }
 
 /// What a cancelled attempt has left binds nobody, unless there is a checkpoint.
-fn binds(record: &Record) -> bool {
+pub(super) fn binds(record: &Record) -> bool {
     record.state != RecordState::Released || record.checkpoint.is_some()
 }
 

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::callers::{Begun, FlightAnswer, NOT_FROM_STORE, kept, remembered};
+use super::claim::unique::LeadDuties;
 use super::claim::{ClaimAttempt, ClaimTurn, Turned};
 use super::request::Request;
 use super::table::StoreTable;
@@ -99,6 +100,7 @@ struct Inside<'t> {
     held: Held,
     ttl: Duration,
     taken_over: bool,
+    duties: LeadDuties,
 }
 
 impl BeginIn<'_> {
@@ -144,12 +146,7 @@ impl<'t> Request<'t, '_> {
         }
         turn.waits_for_others(long_from); // for as long as another transaction holds the key
         // No mark that somebody waits: it would be inside the transaction, where nobody sees it.
-        let mut claimed = tx.claim(store, &asking.key, &turn.claim(&asking, false))?;
-        if matches!(claimed, Claimed::Mismatch)
-            && shared.find_former_fingerprint(&mut asking, deadline)?
-        {
-            claimed = tx.claim(store, &asking.key, &turn.claim(&asking, false))?;
-        }
+        let (claimed, duties) = shared.claim_inside((tx, store), &mut asking, &turn)?;
         match claimed {
             Claimed::Lead(grant) => {
                 shared.count_lead(grant.attempt, grant.taken_over);
@@ -157,7 +154,7 @@ impl<'t> Request<'t, '_> {
                 let held = Held { token: turn.token, epoch: grant.epoch };
                 let (key, ttl) = (asking.key, asking.ttl);
                 let taken_over = grant.taken_over;
-                let claimed = Box::new(Inside { shared, turn, key, held, ttl, taken_over });
+                let claimed = Box::new(Inside { shared, turn, key, held, ttl, taken_over, duties });
                 let (attempt, checkpoint) = (grant.attempt, grant.checkpoint);
                 Ok(BeginIn::Lead(LeadIn { claimed, attempt, checkpoint }))
             }
@@ -226,13 +223,14 @@ impl<'t> LeadIn<'t> {
         tx: &mut T,
         response: Response,
     ) -> Result<Uncommitted<'t>, RefusedIn<'t>> {
-        let Inside { shared, key, held, ttl, taken_over, .. } = &*self.claimed;
+        let Inside { shared, key, held, ttl, taken_over, duties, .. } = &*self.claimed;
         let release = if *taken_over {
             Release::Abandon
         } else {
             Release::Cancel { successor: false, keep: remembered(*ttl) }
         };
-        let released = the_store::<T>(shared).and_then(|it| tx.release(it, key, *held, release));
+        let released = the_store::<T>(shared)
+            .and_then(|it| duties.release_in((tx, it), (key, *held), release));
         match released {
             Ok(_) => Ok(Uncommitted { claimed: self.claimed, response, is_free: true }),
             Err(error) => Err(RefusedIn { error, response, lead: Some(self) }),
@@ -240,9 +238,9 @@ impl<'t> LeadIn<'t> {
     }
 
     fn write<T: Transaction>(&self, tx: &mut T, response: &Response) -> Result<Settled, Error> {
-        let Inside { shared, key, held, ttl, .. } = &*self.claimed;
+        let Inside { shared, key, held, ttl, duties, .. } = &*self.claimed;
         shared.check_response_len(response)?;
-        tx.complete(the_store::<T>(shared)?, key, *held, response, *ttl)
+        duties.complete_in((tx, the_store::<T>(shared)?), (key, *held), response, *ttl)
     }
 }
 
@@ -284,7 +282,7 @@ impl Uncommitted<'_> {
     /// caller with the key finds out. [`Store`](ErrorKind::Store): the store can't be asked. Begin again with the same key.
     pub fn commit<T: Transaction>(self, tx: T) -> Result<(), Error> {
         let Self { claimed, response, is_free } = self;
-        let Inside { shared, mut turn, key, held, ttl, .. } = *claimed;
+        let Inside { shared, mut turn, key, held, ttl, duties, .. } = *claimed;
         turn.wait_for(held.epoch);
         let asked = shared.callers.question(&key);
         if let Err(error) = tx.commit() {
@@ -293,8 +291,9 @@ impl Uncommitted<'_> {
             }
             // Sent again outside the transaction, a completion that was committed is done, and one that
             // wasn't has no record to complete.
-            let again = shared
-                .persist(|store, deadline| store.complete(&key, held, &response, ttl, deadline))?;
+            let again = shared.persist(|store, deadline| {
+                store.complete(&key, held, &duties.sealed(&response), ttl, deadline)
+            })?;
             if again == Settled::Stale {
                 return Err(error);
             }

@@ -73,6 +73,7 @@ pub mod internal {
     pub use super::preflight::{grant, preflight};
     pub use crate::http::Caller;
     pub use crate::http::defaults::Defaults;
+    pub use crate::http::unique::is_random_uuid;
     use crate::http::verdict;
 
     /// What a backend says of the key itself counts more than its status.

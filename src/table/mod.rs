@@ -28,6 +28,8 @@ mod deadlock;
 mod entry;
 mod flight;
 mod follower;
+#[cfg(feature = "capi")]
+mod hand_over;
 #[allow(clippy::unnecessary_box_returns)]
 mod index;
 mod lead;

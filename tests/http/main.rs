@@ -14,6 +14,7 @@
 //! | `checkpoints` | what an execution leaves for the next one |
 //! | `handlers` | what a handler finds, and may do with its request |
 //! | `transactions`, `postgres` | a handler's rows and its request's record in one transaction |
+//! | `unique` | a UUID that several callers send |
 //! | `operators` | what an operator can do with the record of a request |
 //! | `payments` | the example, killed in the midst of things |
 //!
@@ -36,6 +37,7 @@ mod postgres;
 mod support;
 #[cfg(feature = "sqlite")]
 mod transactions;
+mod unique;
 
 #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis", feature = "memcached"))]
 use std::env;

@@ -263,3 +263,19 @@ fn a_transaction_that_has_the_file_to_itself_pays() {
     request.headers_mut().insert("host", "shop.example".parse().unwrap());
     assert_eq!(bank.idempotency.handle_in(request, tx, |_, _| answer(201)).status(), 201);
 }
+
+#[test]
+fn a_unique_key_pays_once_whoever_calls() {
+    use crate::unique::{KEY, order, outcome};
+
+    let bank = Bank::new("unique", Idempotency::builder());
+    let told = [("expired", 401), ("declined", 402), ("ada", 201), ("renewed", 201), ("ada", 201)]
+        .map(|(caller, status)| outcome(&bank.pay(order(KEY, caller), "ada", status)));
+    assert_eq!(told, ["executed", "executed", "executed", "carried-out", "replayed"]);
+    assert_eq!(bank.paid(), 2, "the row of the refusal, and the payment");
+    // For earlier releases, in the same commit.
+    let name = &bank.idempotency.records_of(KEY, &order(KEY, "ada"))[1];
+    let soon = std::time::Instant::now() + Duration::from_secs(60);
+    let copy = bank.idempotency.table().store().read(name, soon).unwrap();
+    assert_eq!(copy.and_then(|it| it.response).map(|it| it.status()), Some(201));
+}

@@ -1,5 +1,7 @@
 //! Whose key it is, where people are known by cookies.
 
+mod unique;
+
 use std::collections::BTreeMap;
 
 use hyper::{Request, StatusCode};
@@ -541,4 +543,23 @@ fn a_late_answer_brings_no_earlier_badge_back() {
     let late = send(Request::get(proxy.url("/slow")), [&before, "seen=slow"]);
     ada.keep(&late);
     assert_eq!(ada.order(&proxy, "2", ""), "replayed");
+}
+
+/// Two pages were asked for without cookies, and the slow one is answered after the order.
+#[test]
+fn a_slow_answer_of_the_first_visit_repeats_no_order() {
+    let backend = shop();
+    for flags in [&[][..], &BY_SID] {
+        for late in ["sid=b", "lang=de"] {
+            let proxy = Proxy::before(&backend, flags);
+            order(&proxy, "0", ["", ""]);
+            let mut ada = Browser::default();
+            ada.visit(&proxy, "/", "sid=a");
+            assert_eq!(ada.order(&proxy, "1", ""), "led");
+            ada.keep(&send(Request::get(proxy.url("/slow")), ["", late]));
+            assert_eq!(ada.order(&proxy, "1", ""), "replayed", "{late} {flags:?}");
+            ada.visit(&proxy, "/logout", "sid=next");
+            assert_eq!(ada.order(&proxy, "1", ""), "led", "somebody else may sit there");
+        }
+    }
 }

@@ -1,6 +1,8 @@
 //! The released version and today's at work on one store at the same time, as while servers are upgraded one by one:
 //! nothing is executed twice, and each has the other's responses.
 
+mod on_proxies;
+
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};

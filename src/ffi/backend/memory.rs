@@ -96,7 +96,16 @@ impl MemoryBackend {
         };
         let (fingerprint, staleness) = (parsed.fingerprint, parsed.staleness(config));
         let ask = MemoryAsk { terms, fingerprint, staleness, follow, deadline };
-        Ok(match self.table.begin(query, &ask, waker.as_ref())? {
+        let begun = match self.table.begin(query, &ask, waker.as_ref()) {
+            Ok(begun) => begun,
+            Err(error) => match parsed.http.filter(|name| name.is_unique()) {
+                Some(name) if error.kind() == crate::ErrorKind::Mismatch => {
+                    return self.begin_as_another(name, parsed, waker);
+                }
+                _ => return Err(error.into()),
+            },
+        };
+        Ok(match begun {
             MemoryBegun::Lead(granted) => Next::Have(Arrived::Lead(granted)),
             MemoryBegun::Replayed(response) => Next::Have(Arrived::Replayed(response)),
             MemoryBegun::Follow(joined) => Next::Wait(Waiter::new(joined, query.hash, &ask, waker)),

@@ -2,6 +2,7 @@
 
 mod memory;
 mod store;
+mod unique;
 mod verbs;
 mod wait;
 

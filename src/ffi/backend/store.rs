@@ -36,6 +36,7 @@ impl Durable {
             None => (RecordKey::new(scope, parsed.key)?, None),
         };
         let staleness = parsed.staleness(config).unwrap_or(config.staleness);
+        let unique = parsed.http.map(|name| name.unique(scope)).transpose()?.flatten();
         Ok(Asking {
             key: Arc::new(key),
             fingerprint: parsed.fingerprint.map(Into::into),
@@ -46,7 +47,8 @@ impl Durable {
             recover: parsed.recover,
             at_most_once: config.on_lease_expired == OnLeaseExpired::Hold,
             former,
-            is_found: false,
+            is_found: unique.is_some(),
+            unique,
             thread: if parsed.same_thread { thread::serial() } else { 0 },
         })
     }

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::turn::{ClaimTurn, LockedLook};
+use super::unique::{LeadDuties, Met, Reviewed, give_back, meet};
 use crate::clock::{self, Moment, NEVER, from_now};
 use crate::error::{Error, ErrorKind};
 use crate::idempotency::callers::{
@@ -27,7 +28,7 @@ use crate::idempotency::callers::{
 };
 use crate::idempotency::table::StoreTable;
 use crate::runtime;
-use crate::store::{Claimed, RecordKey, RecordState, Token};
+use crate::store::{Claim, Claimed, RecordKey, RecordState, Token};
 use crate::table::internal::{
     Arrived, BytesKey, BytesQuery, Follow, Granted, MemoryAsk, MemoryBegun, SharedValue, Terms,
     Waiter, Waker,
@@ -37,6 +38,8 @@ use crate::table::internal::{
 pub(crate) struct ClaimAttempt {
     shared: Arc<StoreTable>,
     asking: Asking,
+    /// What it has asked for before it went to the record of an earlier release.
+    left: Option<Box<Asking>>,
     /// The key by which questions to the store are numbered. (`asking.key` may become an earlier name of the record.)
     numbered_by: Arc<RecordKey>,
     /// What its flight is known by: scope, key and fingerprint in one string of bytes.
@@ -99,6 +102,7 @@ impl ClaimAttempt {
             shared: Arc::clone(shared),
             numbered_by: Arc::clone(&asking.key),
             asking,
+            left: None,
             flight,
             waker,
             state: ClaimState::Joining,
@@ -254,7 +258,11 @@ impl ClaimAttempt {
         };
         let binds = record.state != RecordState::Released || record.checkpoint.is_some();
         if binds && record.fingerprint.as_deref() != asking.fingerprint.as_deref() {
-            return Err(ErrorKind::Mismatch.into());
+            // Only a claim finds out what a unique key's record means for another caller.
+            let [mine, stored] = [asking.fingerprint.as_deref(), record.fingerprint.as_deref()]
+                .map(Option::unwrap_or_default);
+            let is_own = asking.unique.is_none() || meet(mine, stored) == Met::Own;
+            return Err(if is_own { ErrorKind::Mismatch } else { ErrorKind::Timeout }.into());
         }
         let lost =
             record.state == RecordState::InProgress && record.lease_left == Some(Duration::ZERO);
@@ -347,13 +355,26 @@ impl ClaimAttempt {
         let claim = turn.claim(asking, may_wait);
         let claimed = shared.store.claim(&asking.key, &claim, limit);
         shared.health.note(&claimed);
+        let (claimed, duties) = match claimed.and_then(|it| self.review(&claim, it, limit)) {
+            Ok(Review::Stands(claimed, duties)) => (Ok(claimed), duties),
+            Ok(Review::Again) => return (ClaimState::Claiming(turn), ClaimStep::Go),
+            Ok(Review::Moves { to, left }) => {
+                (self.asking, self.left) = (*to, left);
+                // They were of the other record.
+                (turn.awaited, turn.watcher) = (None, None);
+                return (ClaimState::Claiming(turn), ClaimStep::Go);
+            }
+            Err(error) => (Err(error), LeadDuties::default()),
+        };
         turn.is_locked = false;
         if claimed.is_ok() {
             turn.away_since = None;
         }
         match claimed {
             Ok(Claimed::Lead(grant)) => {
-                let Some(led) = shared.lead(place, asking, (turn.token, turn.flight), grant, sent)
+                let granted = (grant, duties);
+                let Some(led) =
+                    shared.lead(place, asking, (turn.token, turn.flight), granted, sent)
                 else {
                     shared.tidy.give_back_now(asking, turn.token, sent, time_limit(&turn));
                     return done(Err(ErrorKind::Closed.into()));
@@ -388,24 +409,58 @@ impl ClaimAttempt {
                 }
             }
             Ok(Claimed::Unknown) => fail(shared, turn, asked, ErrorKind::Unknown.into()),
-            Err(error) => {
-                // Another connection's open transaction holds the key, and the store has waited for it.
-                let is_locked = error.kind() == ErrorKind::Timeout;
-                let is_closed = shared.book.lock().closed;
-                let is_late = !may_wait || clock::passed(self.deadline);
-                if is_locked && !is_closed && !is_late {
-                    // Others need the connection meanwhile, and the thread.
-                    turn.is_locked = true;
-                    return (ClaimState::Watching(turn, from_now(PAUSE)), pause);
-                }
-                // It may have been granted all the same, to nobody.
-                shared.tidy.give_back_claim(asking, turn.token, sent);
-                match is_locked {
-                    true if is_closed => done(Err(ErrorKind::Closed.into())),
-                    true => done(Err(ErrorKind::Timeout.into())),
-                    false => self.wait_out(turn, sent, error),
-                }
-            }
+            Err(error) => self.not_claimed(turn, sent, error),
+        }
+    }
+
+    /// What the store's answer means, if the key is unique.
+    fn review(&self, claim: &Claim<'_>, claimed: Claimed, limit: Instant) -> Result<Review, Error> {
+        let (asking, mut place) = (&self.asking, (&*self.shared.store, limit));
+        // The earlier release has given the request up. It is executed under the name that all callers find.
+        if let (Some(left), Claimed::Lead(grant)) = (&self.left, &claimed)
+            && left.can_lead_instead(asking, grant)
+        {
+            give_back(&mut place, asking, claim, grant)?;
+            return Ok(Review::Moves { to: left.clone(), left: None });
+        }
+        let moves = |name, left| {
+            let mut to = Box::new(asking.clone());
+            to.go_to(name);
+            Review::Moves { to, left }
+        };
+        Ok(match self.shared.review(&mut place, asking, (claim, claimed), limit)? {
+            Reviewed::Claimed(claimed, duties) => Review::Stands(claimed, duties),
+            Reviewed::Again => Review::Again,
+            Reviewed::Elsewhere(name) => moves(name, None),
+            Reviewed::Earlier(name) => moves(name, Some(Box::new(asking.clone()))),
+        })
+    }
+
+    /// A claim that was sent then has failed.
+    fn not_claimed(
+        &self,
+        mut turn: ClaimTurn,
+        sent: Moment,
+        error: Error,
+    ) -> (ClaimState, ClaimStep) {
+        let (shared, asking) = (&self.shared, &self.asking);
+        let may_wait = !asking.timeout.is_zero();
+        let pause = if self.blocks() { ClaimStep::Go } else { ClaimStep::Wait };
+        // Another connection's open transaction holds the key, and the store has waited for it.
+        let is_locked = error.kind() == ErrorKind::Timeout;
+        let is_closed = shared.book.lock().closed;
+        let is_late = !may_wait || clock::passed(self.deadline);
+        if is_locked && !is_closed && !is_late {
+            // Others need the connection meanwhile, and the thread.
+            turn.is_locked = true;
+            return (ClaimState::Watching(turn, from_now(PAUSE)), pause);
+        }
+        // It may have been granted all the same, to nobody.
+        shared.tidy.give_back_claim(asking, turn.token, sent);
+        match is_locked {
+            true if is_closed => done(Err(ErrorKind::Closed.into())),
+            true => done(Err(ErrorKind::Timeout.into())),
+            false => self.wait_out(turn, sent, error),
         }
     }
 
@@ -491,6 +546,16 @@ const A_LOOK: Duration = Duration::from_millis(250);
 
 /// How long a caller waits before it asks again for a key that another connection's transaction holds.
 const PAUSE: Duration = Duration::from_millis(50);
+
+enum Review {
+    Stands(Claimed, LeadDuties),
+    Again,
+    /// The caller asks for another record.
+    Moves {
+        to: Box<Asking>,
+        left: Option<Box<Asking>>,
+    },
+}
 
 enum ClaimStep {
     Go,

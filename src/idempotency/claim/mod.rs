@@ -5,14 +5,20 @@
 //! | `attempt.rs` | the way, as a table of states: join a flight here, follow it, ask the store, watch another process's lead |
 //! | `turn.rs` | the right to ask the store for a flight, and to answer its followers |
 //! | `pending.rs` | the same for callers that don't block: the table's threads take the steps |
+//! | `inside.rs` | the claim inside a caller's transaction |
+//! | `unique.rs`, `copy.rs` | a key that names its operation: who reads its response, and what earlier releases find of it |
 //!
 //! If the store lets a caller lead, its lead gets a place in the book of `held/`, and this folder has nothing more to do with it.
 
 mod attempt;
+mod copy;
+mod inside;
 mod pending;
 mod turn;
+pub(crate) mod unique;
 
 pub(crate) use attempt::ClaimAttempt;
 pub(super) use attempt::Turned;
+pub(super) use copy::is_copy_of;
 pub(crate) use pending::PendingBegin;
 pub(super) use turn::ClaimTurn;

@@ -23,6 +23,7 @@ use std::time::Duration;
 use crate::clock::{self, FOREVER, Moment, NEVER, from_now};
 use crate::error::{Error, ErrorKind};
 use crate::idempotency::callers::{Asking, Question, remembered};
+use crate::idempotency::claim::unique::LeadDuties;
 use crate::idempotency::pool::PoolAlarm;
 use crate::store::{Grant, Held, RecordId, RecordKey, Response, Token};
 use crate::sync::{Mutex, MutexGuard};
@@ -34,6 +35,7 @@ pub(crate) struct HeldLead {
     pub key: Arc<RecordKey>,
     pub fingerprint: Option<Arc<[u8]>>,
     pub held: Held,
+    pub duties: LeadDuties,
     pub attempt: u32,
     pub checkpoint: Option<Arc<[u8]>>,
     /// What its leader says went wrong.
@@ -511,6 +513,7 @@ impl HeldLead {
             key: Arc::clone(&asking.key),
             fingerprint: asking.fingerprint.clone(),
             held: Held { token, epoch: grant.epoch },
+            duties: LeadDuties::default(),
             attempt: grant.attempt,
             checkpoint: grant.checkpoint.map(Arc::from),
             failure: None,

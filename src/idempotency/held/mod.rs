@@ -21,6 +21,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use super::callers::{Asking, Begun, Led, LocalCallers};
+use super::claim::unique::LeadDuties;
 use super::pool::{Lane, OnAlarm, PoolAlarm, WorkPool};
 use crate::clock::{self, Moment};
 use crate::error::{Error, ErrorKind};
@@ -155,10 +156,11 @@ impl HeldLeads {
         place: LeadPlace<'_>,
         asking: &Asking,
         (token, flight): (Token, u64),
-        grant: Grant,
+        (grant, duties): (Grant, LeadDuties),
         sent: Moment,
     ) -> Option<Led> {
-        let lead = HeldLead::new(asking, token, flight, grant);
+        let mut lead = HeldLead::new(asking, token, flight, grant);
+        lead.duties = duties;
         let (fence, attempt, taken_over) = (lead.held.epoch, lead.attempt, lead.taken_over);
         let checkpoint = lead.checkpoint.clone();
         let max_lead = self.config.heartbeat.then_some(self.config.max_lead);

@@ -183,7 +183,7 @@ impl HeldLeads {
                 let of = (&*lead.key, lead.fingerprint.as_deref(), lead.held);
                 let renewal = lead.renewal.as_ref();
                 let ttl = renewal.map_or(ttl, |it| it.complete(store, of, response, ttl, deadline));
-                store.complete(&lead.key, lead.held, response, ttl, deadline)
+                lead.duties.complete(store, (&lead.key, lead.held), response, ttl, deadline)
             },
         )?;
         self.tidy.count_completion(ttl);
@@ -228,7 +228,7 @@ impl HeldLeads {
                 } else {
                     Release::Cancel { successor, keep }
                 };
-                store.release(&lead.key, lead.held, release, deadline)
+                lead.duties.release(store, (&lead.key, lead.held), release, deadline)
             },
         )
     }
@@ -274,7 +274,9 @@ impl HeldLeads {
             let is_lost = |lead: &HeldLead| lead.phase.result().is_none();
             self.end(number, is_lost, |store, lead, deadline| match lead.phase.result() {
                 Some(_) => self.record_result(lead, deadline),
-                None => store.release(&lead.key, lead.held, Release::Abandon, deadline),
+                None => {
+                    lead.duties.release(store, (&lead.key, lead.held), Release::Abandon, deadline)
+                }
             })?
         } else {
             self.release_after(number, promotes)?

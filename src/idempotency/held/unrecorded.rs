@@ -56,8 +56,9 @@ impl HeldLeads {
     ) -> Result<Settled, Error> {
         let Some(result) = lead.phase.result() else { return Ok(Settled::Stale) };
         let ttl = result.ttl_left();
-        let complete =
-            |response| self.store.complete(&lead.key, lead.held, response, ttl, deadline);
+        let complete = |response| {
+            lead.duties.complete(&*self.store, (&lead.key, lead.held), response, ttl, deadline)
+        };
         match complete(&result.response) {
             Err(error) if error.kind() == ErrorKind::TooLarge => {
                 complete(&Response::unkept(result.response.status()))

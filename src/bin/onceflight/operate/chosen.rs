@@ -41,6 +41,7 @@ impl Chosen {
         let (mut store, mut file, mut scope, mut key, mut max) = (None, None, None, None, None);
         let (mut target, mut method, mut principal) = (None, Method::POST, Vec::new());
         let (mut response, mut unknown, mut aliases) = (false, false, Vec::new());
+        let mut unique_keys = false;
         while let Some(argument) = arguments.next()? {
             match argument {
                 Long("store") => store = Some(arguments.value()?.string()?),
@@ -50,6 +51,7 @@ impl Chosen {
                 Long("method") => method = arguments.value()?.parse()?,
                 Long("principal") => principal = arguments.value()?.string()?.into_bytes(),
                 Long("alias") => aliases.push(arguments.value()?.string()?),
+                Long("unique-keys") => unique_keys = true,
                 Long("scope") => scope = Some(arguments.value()?.string()?.into_bytes()),
                 Long("max") => max = Some(arguments.value()?.parse()?),
                 Long("response") => response = true,
@@ -98,7 +100,13 @@ impl Chosen {
                 let mut request = Request::new(());
                 *request.method_mut() = method;
                 *request.uri_mut() = target;
-                let asked = AskedRequest::new(&store, request, &principal, &aliases, secret()?)?;
+                let asked = AskedRequest::new(
+                    &store,
+                    request,
+                    &principal,
+                    (&aliases, unique_keys),
+                    secret()?,
+                )?;
                 Some(RecordPlace::Asked(asked.into()))
             }
             None => scope.map(RecordPlace::Scope),
@@ -129,7 +137,7 @@ impl Chosen {
             for (scope, key) in place.hostless(&key) {
                 if !found.iter().any(|name| name.scope() == scope) {
                     let table = super::table(&self.store, &scope)?;
-                    let name = table.find(key)?;
+                    let name = table.find(&key)?;
                     found.extend(table.look_up(name.key())?.map(|record| record.key));
                 }
             }

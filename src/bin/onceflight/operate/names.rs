@@ -30,23 +30,24 @@ pub struct AskedRequest {
 }
 
 impl AskedRequest {
-    /// `aliases`: those of the proxy.
+    /// `aliases` and `unique_keys`: as the proxy has them.
     pub fn new(
         store: &Arc<dyn Store>,
         request: Request<()>,
         caller: &[u8],
-        aliases: &[String],
+        (aliases, unique_keys): (&[String], bool),
         secret: [u8; 16],
     ) -> Result<Self, Error> {
         let former = former_principal(request.uri(), caller);
-        let rules = |principal: Vec<u8>, former: Vec<u8>| {
+        let rules = |principal: Vec<u8>, former: Vec<u8>, nobody: Vec<u8>| {
             let rules = Idempotency::builder().secret(secret).aliases(aliases);
+            let rules = rules.nobody(nobody).unique_keys(unique_keys);
             let rules = rules.principal(move |_: &HeaderMap| principal.clone());
             let rules = rules.former_principal(move |_| former.clone());
             Ok::<_, Error>(rules.over(IdempotencyTable::over(Arc::clone(store))?))
         };
-        let proxy = rules(scope::principal(caller), former)?;
-        Ok(Self { request, rules: [proxy, rules(caller.into(), caller.into())?] })
+        let proxy = rules(scope::principal(caller), former, scope::principal(b""))?;
+        Ok(Self { request, rules: [proxy, rules(caller.into(), caller.into(), Vec::new())?] })
     }
 
     /// What the host adds to a key.
@@ -92,12 +93,24 @@ impl RecordPlace {
     }
 
     /// If no host was said: the scopes in which tables find a key at whatever host, and what they call it.
-    pub fn hostless<'k>(&self, key: &'k [u8]) -> Vec<([u8; 16], &'k [u8])> {
+    pub fn hostless(&self, key: &[u8]) -> Vec<([u8; 16], Vec<u8>)> {
         match self {
-            Self::Scope(scope) if scope.is_empty() => split(key).into_iter().collect(),
+            Self::Scope(scope) if scope.is_empty() => {
+                split(key).map(|(scope, key)| (scope, key.to_vec())).into_iter().collect()
+            }
             Self::Asked(asked) if asked.request.uri().authority().is_none() => {
-                let scopes = asked.rules.iter().map(|rules| rules.scope_of(&asked.request));
-                scopes.map(|scope| (*scope.as_bytes(), key)).collect()
+                let text = String::from_utf8_lossy(key);
+                let mut all = Vec::new();
+                for rules in &asked.rules {
+                    // That of a unique key is another one.
+                    let first = rules.records_of(&text, &asked.request).swap_remove(0);
+                    let own = (*rules.scope_of(&asked.request).as_bytes(), key.to_vec());
+                    let first = first.scope().try_into().map(|scope| (scope, first.key().to_vec()));
+                    let first =
+                        first.ok().filter(|it| it.1.eq_ignore_ascii_case(key) && *it != own);
+                    all.extend(first.into_iter().chain([own]));
+                }
+                all
             }
             _ => Vec::new(),
         }
@@ -271,7 +284,7 @@ mod tests {
         assert_eq!(place.names(b"order 7").unwrap().len(), 1);
         assert_eq!(
             place.hostless(&name[..33]),
-            [(*names[1].scope().first_chunk().unwrap(), &b"7"[..])]
+            [(*names[1].scope().first_chunk().unwrap(), b"7".to_vec())]
         );
     }
 }

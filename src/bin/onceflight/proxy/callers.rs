@@ -1,54 +1,25 @@
-//! Whose key it is, by the cookies: the same key of another customer is another key.
+//! Who has sent a key, by the cookies.
 //!
-//! A client's *value* is that of the cookie that says who is logged in (`--caller-cookie`), or of all cookies that aren't of analytics. Sites
-//! replace values at any time, and many visitors may have the same, such as `lang=de`. So where keys are used, a client gets a *badge* of the
-//! proxy, beside the site's first cookie. It is a cookie, too, and with `--caller-cookie` it lasts as long as that. The site never sees it.
-//!
-//! | a request has | its key belongs to |
-//! |-|-|
-//! | no value | nobody in particular: it is known by the key alone |
-//! | a value, and a badge | the badge |
-//! | a value alone | the value. For ten minutes, the client also finds what it has sent with the ones before |
-//!
-//! | an answer | the badge |
-//! |-|-|
-//! | gives or replaces a value | stays. A new one also finds what was sent just before |
-//! | does so on a page where people log in or out | is another one, which finds nothing: somebody else may sit there |
-//! | takes the value away | goes, too |
-//! | may be kept by a cache for others | isn't in it |
-//!
-//! A badge can't be guessed. So Bob never gets Ada's receipt, and Ada's retry is found after a restart, and by another proxy with the same store.
+//! A client's *value* is that of the cookie that says who is logged in (`--caller-cookie`), or of all cookies that aren't of analytics.
+//! Only a retry with the same value gets the answer to a unique key. Any other key belongs to its client, and `badge.rs` says who that is.
+
+mod badge;
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::{Duration, SystemTime};
 
-use http::header::{CACHE_CONTROL, COOKIE, LOCATION, SET_COOKIE};
+use http::header::COOKIE;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri};
-use onceflight::layers::internal::{Caller, list};
+use onceflight::Fingerprint;
+use onceflight::layers::internal::{Caller, is_random_uuid};
 use onceflight::layers::{CoalesceLayer, Identity};
-use onceflight::{DedupTable, Fingerprint, Role};
+
+pub use badge::Badge;
 
 use super::headers::is_https;
+use super::options::ProxyOptions;
+use super::route::key_of;
 use crate::server::Client;
-
-/// The cookie with the badge. Behind it stands the name of `--caller-cookie`, since others at the same host may have another one.
-const BADGE: &str = "onceflight";
-
-/// For so long, a client without a badge finds what it has sent with the values before.
-const LATELY: Duration = Duration::from_secs(600);
-
-/// Browsers keep no cookie for longer. One of the site's may last as long, and without values a badge doesn't count.
-const LONGEST: u32 = 400 * 24 * 60 * 60;
-
-/// Of so many values. Each is a question to the store.
-const EARLIER: usize = 8;
-
-/// Parts of the paths of login forms. A client that only gets the form keeps its badge.
-const FORMS: &str = "login signin signon";
-
-/// Parts of paths, or whole ones, where a GET logs people in or out. The client gets a new badge there, and a retry of its last order is
-/// executed again. So `/payment/callback` isn't one.
-const DOORS: &str = "logout oauth oauth2 signout sso /auth";
+use badge::{Badges, Owner, is_badge};
 
 /// The hash of a client's value, or what its keys are called by.
 type Id = [u8; 16];
@@ -56,28 +27,17 @@ type Id = [u8; 16];
 /// Of whoever has no value.
 const NOBODY: Id = [0; 16];
 
-/// Whose keys they are.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Owner {
-    id: Id,
-    /// By which it may have sent keys before.
-    earlier: Vec<Id>,
-}
-
 pub struct Callers {
     /// A `*` at its end stands for anything. `None`: all that count.
     cookie: Option<String>,
     /// Says who calls, too.
     header: HeaderName,
     secret: [u8; 16],
-    forms: Vec<String>,
-    doors: Vec<String>,
-    /// How long keys are kept.
-    ttl: Duration,
-    /// Of clients without a badge: the ids before a value.
-    lately: DedupTable<Id, Vec<Id>>,
-    /// Whether keys are used. Otherwise nobody needs a badge.
-    has_keys: AtomicBool,
+    /// Whether all keys name their operations, or none does. `None`: UUIDs do.
+    unique_keys: Option<bool>,
+    /// Whether proxies of an earlier release may have the same records.
+    is_stored: bool,
+    badges: Badges,
     was_told: AtomicBool,
 }
 
@@ -91,99 +51,19 @@ pub struct SeenRequest {
     badges: Option<HeaderValue>,
 }
 
-/// The cookie's value is 32 hexadecimal digits, 8 and, at first, 32 and 8 more.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Badge {
-    /// Only its client knows it.
-    secret: u128,
-    /// Begins the hash of the value that it was given beside. With `--caller-cookie`, it counts beside no other one: somebody may have logged
-    /// in without the proxy.
-    beside: u32,
-    /// The value with which the client may have sent a key before, and until when that counts, in seconds since 1970.
-    earlier: Option<(Id, u32)>,
-}
-
-impl Badge {
-    /// Takes all out of the cookies, which are for the site.
-    pub fn take(headers: &mut HeaderMap) -> Option<HeaderValue> {
-        let cookies = headers.get(COOKIE)?;
-        let all = cookies.as_bytes().split(|&byte| byte == b';').map(<[u8]>::trim_ascii);
-        let is_badge = |it: &&[u8]| is_badge(pair(it).0);
-        all.clone().find(is_badge)?;
-        let (badges, others): (Vec<_>, Vec<_>) = all.partition(is_badge);
-        let badges = HeaderValue::from_bytes(&badges.join(&b"; "[..])).ok();
-        match HeaderValue::from_bytes(&others.join(&b"; "[..])) {
-            Ok(others) if !others.is_empty() => headers.insert(COOKIE, others),
-            _ => headers.remove(COOKIE),
-        };
-        badges
-    }
-
-    fn read(text: &str) -> Option<Self> {
-        let digits = |from: usize| u128::from_str_radix(text.get(from..from + 32)?, 16).ok();
-        let few = |from: usize| u32::from_str_radix(text.get(from..from + 8)?, 16).ok();
-        let earlier = match text.len() {
-            40 => None,
-            80 => Some((digits(40)?.to_be_bytes(), few(72)?)),
-            _ => return None,
-        };
-        Some(Self { secret: digits(0)?, beside: few(32)?, earlier })
-    }
-
-    fn write(&self) -> String {
-        let earlier =
-            self.earlier.map(|(id, until)| format!("{:032x}{until:08x}", u128::from_be_bytes(id)));
-        format!("{:032x}{:08x}{}", self.secret, self.beside, earlier.unwrap_or_default())
-    }
-
-    /// A new one.
-    fn draw(earlier: Option<(Id, u32)>) -> Option<Self> {
-        let mut secret = [0; 16];
-        getrandom::fill(&mut secret).ok()?;
-        Some(Self { secret: u128::from_be_bytes(secret), beside: 0, earlier })
-    }
-}
-
-/// Whether it is the name of such a cookie, whichever proxy gave it.
-fn is_badge(name: &[u8]) -> bool {
-    name.strip_prefix(BADGE.as_bytes()).is_some_and(|rest| rest.is_empty() || rest[0] == b'-')
-}
-
-/// Since 1970.
-fn now() -> u32 {
-    let passed = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u32::try_from(passed.as_secs()).unwrap_or(u32::MAX)
-}
-
-/// Whether a cache may give this answer to others, with its cookies.
-fn is_public(answer: &HeaderMap) -> bool {
-    let said = list(answer, &CACHE_CONTROL);
-    let has = |names: &[&str]| {
-        let mut all = said.iter().map(|it| it.split_once('=').unwrap_or((it, "")));
-        all.any(|(name, value)| names.contains(&name.trim()) && value.trim() != "0")
-    };
-    has(&["public", "s-maxage", "max-age"]) && !has(&["private", "no-store", "no-cache"])
-}
-
 impl Callers {
-    pub fn new(
-        cookie: Option<String>,
-        header: HeaderName,
-        login_pages: Option<&[String]>,
-        secret: [u8; 16],
-        ttl: Duration,
-        is_stored: bool,
-    ) -> Self {
-        let own = login_pages.unwrap_or_default().iter().map(String::as_str);
+    pub fn new(options: &ProxyOptions, secret: [u8; 16]) -> Self {
         Self {
-            cookie,
-            header,
+            cookie: options.caller_cookie.clone(),
+            header: options.scope_header.clone(),
             secret,
-            forms: FORMS.split(' ').chain(own).map(door).collect(),
-            doors: DOORS.split(' ').map(door).collect(),
-            lately: DedupTable::builder().completed_ttl(LATELY).max_completed(1 << 18).build(),
-            ttl,
-            has_keys: AtomicBool::new(is_stored),
+            unique_keys: if options.old_names {
+                Some(false)
+            } else {
+                options.unique_keys.then_some(true)
+            },
+            is_stored: options.store.as_ref().is_some_and(|url| url != "memory:"),
+            badges: Badges::new(options),
             was_told: AtomicBool::new(false),
         }
     }
@@ -203,190 +83,34 @@ impl Callers {
         }
         let (cookies, is_https) = (headers.get(COOKIE).cloned(), is_https(headers, client));
         if is_keyed {
-            self.has_keys.store(true, Relaxed);
+            let is_unique = self.is_unique(headers);
             let value = self.value(&pairs(cookies.as_ref()), &rules.identity_now());
-            self.advise(cookies.as_ref(), value, rules);
+            if !is_unique {
+                self.badges.are_needed.store(true, Relaxed);
+                self.advise(cookies.as_ref(), value, rules);
+            }
             if value != NOBODY {
-                let owner = self.owner(value, self.badge(badges.as_ref(), value).as_ref());
-                request.extensions_mut().insert(Caller::new(&owner.id, &owner.earlier));
+                // Earlier releases have named a unique key's record by its owner, too.
+                let owner = if is_unique && !self.is_stored {
+                    Owner::default()
+                } else {
+                    self.owner(value, badges.as_ref())
+                };
+                request.extensions_mut().insert(Caller::new(value, &owner.id, &owner.earlier));
             }
         }
         let (target, writes) = (request.uri().clone(), !request.method().is_safe());
         Some(SeenRequest { cookies, target, writes, is_keyed, is_https, badges })
     }
 
-    fn owner(&self, value: Id, badge: Option<&Badge>) -> Owner {
-        if value == NOBODY {
-            return Owner { id: NOBODY, earlier: Vec::new() };
-        }
-        if let Some(badge) = badge {
-            let earlier = badge.earlier.filter(|(_, until)| *until > now());
-            return Owner {
-                id: self.name(badge.secret.to_be_bytes()),
-                earlier: earlier.into_iter().map(|it| self.name(it.0)).collect(),
-            };
-        }
-        // From now on, it is known that somebody has it.
-        let earlier = self.lately.run(&value, Vec::new).map(|known| known.value);
-        Owner { id: self.name(value), earlier: earlier.unwrap_or_default() }
-    }
-
-    /// Logs contain the names of records. Their readers mustn't be able to make a badge from one.
-    fn name(&self, known: Id) -> Id {
-        match known {
-            NOBODY => NOBODY,
-            known => *Fingerprint::keyed(&self.secret, [&b"client"[..], &known]).as_bytes(),
-        }
-    }
-
-    /// The client's badge, if it has one that counts beside this value.
-    fn badge(&self, badges: Option<&HeaderValue>, value: Id) -> Option<Badge> {
-        let badges = pairs(badges.filter(|_| value != NOBODY));
-        badges.into_iter().find_map(|(name, text)| {
-            let badge = Badge::read(str::from_utf8(text).ok()?)?;
-            let is_own = match &self.cookie {
-                // Whatever it is called: builds before this one named all alike.
-                Some(_) => badge.beside == begin(value),
-                None => name == BADGE.as_bytes(),
-            };
-            is_own.then_some(badge)
+    /// Whether the request's key names its operation.
+    fn is_unique(&self, headers: &HeaderMap) -> bool {
+        self.unique_keys.unwrap_or_else(|| {
+            let key = key_of(headers).map(HeaderValue::as_bytes).unwrap_or_default().trim_ascii();
+            is_random_uuid(
+                key.strip_prefix(b"\"").and_then(|it| it.strip_suffix(b"\"")).unwrap_or(key),
+            )
         })
-    }
-
-    /// Before an answer is sent: if it changes the client's value, it gives the client a badge.
-    pub fn answer(
-        &self,
-        seen: Option<&SeenRequest>,
-        answer: &mut HeaderMap,
-        rules: &CoalesceLayer,
-    ) {
-        let Some(seen) = seen.filter(|_| answer.contains_key(SET_COOKIE)) else { return };
-        let mut cookies = pairs(seen.cookies.as_ref());
-        let rules = rules.identity_now();
-        let before = self.value(&cookies, &rules);
-        let (mut given, mut taken) = (None, None);
-        for set in answer.get_all(SET_COOKIE) {
-            let (name, value) =
-                pair(set.as_bytes().split(|&byte| byte == b';').next().unwrap_or_default());
-            let at = cookies.iter().position(|(known, _)| *known == name);
-            let counts = self.counts(name, &rules);
-            match (at, clears(set)) {
-                (Some(at), true) => {
-                    cookies.remove(at);
-                    taken = taken.or(Some(set).filter(|_| counts));
-                }
-                (None, true) => {}
-                (at, false) => {
-                    match at {
-                        Some(at) => cookies[at].1 = value,
-                        None => cookies.push((name, value)),
-                    }
-                    given = given.or(Some(set).filter(|_| counts));
-                }
-            }
-        }
-        let after = self.value(&cookies, &rules);
-        let badge = self.badge(seen.badges.as_ref(), before);
-        let owner = self.owner(before, badge.as_ref());
-        let is_door = after != before && self.is_door(seen, answer.contains_key(LOCATION));
-        // Without `--caller-cookie` the client keeps it, and a late answer mustn't bring it back after a login.
-        let follows = badge.is_some() && self.cookie.is_some();
-        let cookie = match (given, taken) {
-            (Some(site), _) if is_door => self.cookie(Badge::draw(None), after, site, seen),
-            (Some(site), _) if follows => self.cookie(badge.clone(), after, site, seen),
-            (Some(site), _) if badge.is_none() && after != before => {
-                self.cookie(self.first(before, seen), after, site, seen)
-            }
-            (None, Some(site)) if after == NOBODY || is_door => {
-                self.cookie(None, after, site, seen)
-            }
-            _ => None,
-        };
-        if badge.is_none() && taken.is_none() && after != before {
-            self.follow(after, if is_door { None } else { Some(owner) });
-        }
-        let is_used = seen.badges.is_some() || self.has_keys.load(Relaxed);
-        // A cache that keeps it gives the session away, too.
-        if let Some(cookie) = cookie.filter(|_| is_used && (follows || !is_public(answer))) {
-            answer.append(SET_COOKIE, cookie);
-        }
-    }
-
-    /// Gives a client its badge, beside a cookie of the site. With `--caller-cookie` it goes wherever that goes, and lasts as long. `None`: it
-    /// is cleared.
-    fn cookie(
-        &self,
-        badge: Option<Badge>,
-        value: Id,
-        site: &HeaderValue,
-        seen: &SeenRequest,
-    ) -> Option<HeaderValue> {
-        let lasts = if badge.is_none() { 0 } else { LONGEST };
-        let text = badge.map(|badge| Badge { beside: begin(value), ..badge }.write());
-        let text = text.unwrap_or_default();
-        let (cookie, others) = match &self.cookie {
-            Some(name) => (
-                format!("{BADGE}-{}={text}; HttpOnly", name.trim_end_matches('*')),
-                &["httponly"][..],
-            ),
-            None => (
-                format!("{BADGE}={text}; Path=/; HttpOnly; Max-Age={lasts}"),
-                &["httponly", "path", "domain", "expires", "max-age"][..],
-            ),
-        };
-        let mut cookie = cookie.into_bytes();
-        for part in site.as_bytes().split(|&byte| byte == b';').skip(1) {
-            let (name, value) = pair(part);
-            if name.eq_ignore_ascii_case(b"samesite") && value.eq_ignore_ascii_case(b"strict") {
-                // A customer who comes back from the bank has to have it.
-                cookie.extend_from_slice(b"; SameSite=Lax");
-            } else if !others.iter().any(|it| name.eq_ignore_ascii_case(it.as_bytes())) {
-                cookie.push(b';');
-                cookie.extend_from_slice(part);
-            }
-        }
-        let has = |wanted: &[u8]| {
-            let mut parts = site.as_bytes().split(|&byte| byte == b';').skip(1);
-            parts.any(|part| pair(part).0.eq_ignore_ascii_case(wanted))
-        };
-        if !has(b"samesite") {
-            cookie.extend_from_slice(b"; SameSite=Lax");
-        }
-        if seen.is_https && !has(b"secure") {
-            cookie.extend_from_slice(b"; Secure");
-        }
-        HeaderValue::from_bytes(&cookie).ok()
-    }
-
-    /// The first badge of a client. Several answers may be on their way to one that had its cookie before the proxy came, and each gives it the
-    /// same badge. A short value, such as `guest`, may be that of many.
-    fn first(&self, value: Id, seen: &SeenRequest) -> Option<Badge> {
-        let is_session = |(name, value): &(&[u8], &[u8])| {
-            self.cookie.as_ref().is_some_and(|it| is_named(name, it)) && value.len() >= 16
-        };
-        let is_session = pairs(seen.cookies.as_ref()).iter().any(is_session);
-        let lasts = if seen.is_keyed || is_session { self.ttl } else { LATELY };
-        let until = now().saturating_add(lasts.as_secs().try_into().unwrap_or(u32::MAX));
-        let earlier = Some((value, until));
-        if !is_session {
-            return Badge::draw(earlier);
-        }
-        let secret = Fingerprint::keyed(&self.secret, [&b"first badge"[..], &value]);
-        Some(Badge { secret: u128::from_be_bytes(*secret.as_bytes()), beside: 0, earlier })
-    }
-
-    /// A client without a badge has this value now. If several have it, it finds only what all of them would.
-    fn follow(&self, after: Id, owner: Option<Owner>) {
-        let earlier = owner.map(|owner| [&[owner.id], &*owner.earlier].concat());
-        let mut earlier = earlier.unwrap_or_default();
-        earlier.truncate(EARLIER);
-        let known = self.lately.run(&after, || earlier.clone());
-        let Some(known) = known.ok().filter(|it| it.role != Role::Led) else { return };
-        let both: Vec<_> = known.value.iter().filter(|id| earlier.contains(id)).copied().collect();
-        if both != known.value {
-            let _ = self.lately.forget(&after);
-            let _ = self.lately.run(&after, || both);
-        }
     }
 
     /// Whether cookies say who calls. Without an option, a header that does is enough.
@@ -410,35 +134,6 @@ impl Callers {
         counted.sort_unstable();
         let fields = [&b"value"[..], &counted.join(&b';')];
         *Fingerprint::keyed(&self.secret, fields).as_bytes()
-    }
-
-    /// Whether people log in or out by this request.
-    fn is_door(&self, seen: &SeenRequest, redirects: bool) -> bool {
-        let path = seen.target.path();
-        let parts: Vec<_> = path.split('/').map(door).filter(|part| !part.is_empty()).collect();
-        let words: Vec<_> = path.split(['/', '-', '_', '.']).map(str::to_ascii_lowercase).collect();
-        let is_one = |door: &String| match door.strip_prefix('/') {
-            Some(_) => path.trim_end_matches('/') == door.trim_end_matches('/'),
-            None => parts.contains(door) || words.contains(door),
-        };
-        let is_version =
-            |part: &str| part.strip_prefix('v').is_some_and(|it| it.parse::<u8>().is_ok());
-        // Two letters are a language.
-        let leads = |part: &&str| {
-            ["api", "users", "account", "admin"].contains(part)
-                || part.len() == 2
-                || is_version(part)
-        };
-        let page: Vec<_> = parts.iter().map(String::as_str).skip_while(leads).collect();
-        let is_named = match page[..] {
-            // `GET /sessions` may be talks at a conference, and who books one has a key. `/apple-pay/session` is a payment's.
-            ["session" | "sessions"] => seen.writes && !seen.is_keyed,
-            // Where another site sends its users back: `/auth/google/callback`.
-            ["auth", ref rest @ ..] => rest.contains(&"callback"),
-            _ => false,
-        };
-        let enters = seen.writes || redirects;
-        is_named || self.doors.iter().any(is_one) || enters && self.forms.iter().any(is_one)
     }
 
     /// Says once what to set.
@@ -475,19 +170,6 @@ pub fn is_named(name: &[u8], cookie: &str) -> bool {
     }
 }
 
-/// The first 32 bits.
-fn begin(id: Id) -> u32 {
-    u32::from_be_bytes([id[0], id[1], id[2], id[3]])
-}
-
-/// One spelling for a part of a path: `Log-in.php` is `login`. A whole path stays as it is.
-fn door(page: &str) -> String {
-    if page.starts_with('/') {
-        return page.to_owned();
-    }
-    page.split('.').next().unwrap_or_default().replace(['-', '_'], "").to_ascii_lowercase()
-}
-
 /// The cookies of a request.
 fn pairs(cookies: Option<&HeaderValue>) -> Vec<(&[u8], &[u8])> {
     let all = cookies.map(HeaderValue::as_bytes).unwrap_or_default();
@@ -498,43 +180,4 @@ fn pairs(cookies: Option<&HeaderValue>) -> Vec<(&[u8], &[u8])> {
 fn pair(cookie: &[u8]) -> (&[u8], &[u8]) {
     let mut parts = cookie.splitn(2, |&byte| byte == b'=').map(<[u8]>::trim_ascii);
     (parts.next().unwrap_or_default(), parts.next().unwrap_or_default())
-}
-
-/// Whether a `Set-Cookie` has the client forget its cookie.
-fn clears(set: &HeaderValue) -> bool {
-    let mut parts = set.as_bytes().split(|&byte| byte == b';').map(pair);
-    let is_empty = parts.next().is_none_or(|(_, value)| [&b""[..], b"\"\""].contains(&value));
-    let (mut max_age, mut expires) = (None, None);
-    for (name, value) in parts {
-        let value = str::from_utf8(value).unwrap_or_default();
-        if name.eq_ignore_ascii_case(b"max-age") {
-            max_age = value.parse::<i64>().ok();
-        } else if name.eq_ignore_ascii_case(b"expires") {
-            expires = httpdate::parse_http_date(&value.replace('-', " ")).ok();
-        }
-    }
-    let is_over = match max_age {
-        Some(seconds) => seconds <= 0,
-        None => expires.is_some_and(|at| at <= SystemTime::now()),
-    };
-    is_empty || is_over
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_cookie_is_cleared_by_its_value_or_its_time() {
-        for (set, is_cleared) in [
-            ("sid=a; Path=/", false),
-            ("sid=a; Max-Age=60; Expires=Thu, 01 Jan 1970 00:00:00 GMT", false),
-            ("sid=; Path=/", true),
-            ("sid=\"\"", true),
-            ("sid=deleted; max-age=0", true),
-            ("sid=deleted; expires=Thu, 01-Jan-1970 00:00:00 GMT", true),
-        ] {
-            assert_eq!(clears(&HeaderValue::from_static(set)), is_cleared, "{set}");
-        }
-    }
 }

@@ -1,0 +1,80 @@
+"""A UUID at Python's middleware, in memory and over a store. The conformance suite has what all servers do."""
+
+from __future__ import annotations
+
+import io
+import tempfile
+import unittest
+from collections.abc import Iterator
+from typing import Any
+from urllib.parse import urlencode
+
+from onceflight._anew import FORM, anew_form
+from onceflight._http_rules import to_request
+from onceflight.wsgi import Idempotency, verified
+
+KEY = "6f1c0a52-93be-4d07-a1c4-0e5b7d28f936"
+
+
+def shop(environ: dict[str, Any], start_response: Any) -> list[bytes]:
+    start_response(environ["answer"], [])
+    return [b"receipt"]
+
+
+def order(server: Idempotency, answer: str = "201 Created", key: str = KEY, **more: str) -> str:
+    """``executed``, ``replayed``, or the name of the problem."""
+    environ = {"REQUEST_METHOD": "POST", "PATH_INFO": "/pay", "HTTP_HOST": "shop.example", "HTTP_IDEMPOTENCY_KEY": key}
+    environ.update({"CONTENT_LENGTH": "0", "wsgi.url_scheme": "http", "answer": answer, **more})
+    said: dict[str, str] = {}
+
+    def start_response(status: str, headers: list[tuple[str, str]], *_: object) -> Any:
+        said.update(headers)
+
+    list(server({**environ, "wsgi.input": io.BytesIO()}, start_response))
+    return said.get("Onceflight-Problem", "replayed" if "Idempotent-Replayed" in said else "executed")
+
+
+class UniqueKeys(unittest.TestCase):
+    def servers(self, **options: Any) -> Iterator[Idempotency]:
+        with tempfile.TemporaryDirectory() as directory:
+            for url in "memory:", f"sqlite:{directory}/keys.db":
+                server = Idempotency(shop, url, **options)
+                yield server
+                server.table.close()
+
+    def test_only_another_verified_user_has_an_order_of_their_own(self) -> None:
+        for options in {}, {"principal": lambda environ: verified(environ["REMOTE_USER"] or None)}:
+            for server in self.servers(**options):
+                told = [order(server, REMOTE_USER=user) for user in ("ada", "bob", "", "ada", "bob")]
+                self.assertEqual(told, ["executed", "executed", "carried-out", "replayed", "replayed"])
+
+    def test_what_may_be_repeated_is_the_next_callers(self) -> None:
+        for server in self.servers():
+            order(server, "500 Internal Server Error", HTTP_AUTHORIZATION="old")
+            told = [order(server, HTTP_AUTHORIZATION=token) for token in ("new", "new", "old")]
+            self.assertEqual(told, ["executed", "replayed", "carried-out"])
+
+    def test_what_may_have_happened_is_held_for_all(self) -> None:
+        for server in self.servers(at_most_once=True):
+            order(server, "500 Internal Server Error", HTTP_AUTHORIZATION="old")
+            told = [order(server, HTTP_AUTHORIZATION=token) for token in ("new", "old")]
+            self.assertEqual(told, ["outcome-unknown"] * 2)
+
+    def test_an_operator_frees_a_key_by_its_name(self) -> None:
+        for server in self.servers(unique_keys=True):
+            told = [order(server, key="k7", HTTP_AUTHORIZATION=token) for token in ("old", "new")]
+            self.assertEqual(told, ["executed", "carried-out"])
+            server.table.forget(server.name_of("k7", "/pay", host="shop.example"))
+            self.assertEqual(order(server, key="k7", HTTP_AUTHORIZATION="old"), "executed")
+
+    def test_the_button_has_the_fields_and_a_new_key(self) -> None:
+        body = urlencode({"note": '"><b>', "token": "old", "idempotency_key": KEY}).encode()
+        form = anew_form(to_request("POST", content_type=FORM, payload=body), '<input name="token" value="new">')
+        self.assertIn('name="note" value="&quot;&gt;&lt;b&gt;"', form)
+        self.assertRegex(form, 'name="idempotency_key" value="[-0-9a-f]{36}"')
+        self.assertNotRegex(form, f'{KEY}|"old"')
+        self.assertEqual(anew_form(to_request("POST", content_type=b"application/json", payload=b"{}")), "")
+
+
+if __name__ == "__main__":
+    unittest.main()

@@ -1,0 +1,48 @@
+"""A UUID names its operation. Who calls only decides who reads the answer."""
+
+from __future__ import annotations
+
+import uuid
+
+from case import Case
+
+from client import Reply
+
+ADA, RENEWED = ("Authorization", "Bearer ada-1"), ("Authorization", "Bearer ada-2")
+
+
+class Unique(Case):
+    def setUp(self) -> None:
+        super().setUp()
+        self.key = str(uuid.uuid4())
+
+    def order(self, *headers: tuple[str, str], body: bytes = b"payload") -> Reply:
+        reply: Reply = self.post(headers=headers, body=body)
+        return reply
+
+    def test_an_order_is_executed_once_whatever_has_changed(self) -> None:
+        first = self.order(ADA)
+        for headers in [RENEWED], [], [("Cookie", "sid=ada")]:
+            for body in b"payload", b"another":
+                self.problem(self.order(*headers, body=body), 409, "carried-out")
+        self.replays(self.order(ADA, ("Cookie", "balancer=2")), first)
+        self.replays(self.post(key=self.key.upper(), headers=[ADA]), first)
+        self.problem(self.order(ADA, body=b"another"), 422, "key-reused")
+        self.executed(1)
+
+    def test_an_answer_is_for_the_cookies_that_ordered(self) -> None:
+        first = self.order(("Cookie", "sid=ada; _ga=1"))
+        self.replays(self.order(("Cookie", "_ga=2; sid=ada")), first)
+        for headers in [("Cookie", "sid=next")], []:
+            self.problem(self.order(*headers), 409, "carried-out")
+        self.executed(1)
+
+    def test_of_many_callers_at_once_one_has_the_answer(self) -> None:
+        replies = self.at_once(8, lambda number: self.order(("Authorization", f"Bearer {number}")))
+        self.assertEqual(sorted(reply.status for reply in replies), [201, *[409] * 7])
+        self.executed(1)
+
+    def test_a_hash_of_an_order_belongs_to_its_caller(self) -> None:
+        self.key = str(uuid.uuid5(uuid.NAMESPACE_URL, self.path))
+        self.told(self.order(ADA), body=b"execution 1")
+        self.told(self.order(RENEWED), body=b"execution 2")

@@ -1,0 +1,139 @@
+//! The proxy of d6d4f8b beside today's, over one store. It knows a UUID only together with its caller.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::{self, Child, Command, Stdio};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::{Duration, SystemTime};
+use std::{env, thread};
+
+use crate::languages::run;
+use crate::stored::{Directory, server};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+struct Proxy {
+    process: Child,
+    address: String,
+}
+
+impl Proxy {
+    /// It answers 409 at once while another one executes the order.
+    fn start(program: &Path, backend: &str, store: &str) -> Self {
+        let mut command = Command::new(program);
+        command.args(["proxy", "--listen", "127.0.0.1:0", "--backend", backend, "--store", store]);
+        command.args(["--wait-ms", "0"]).stdout(Stdio::piped());
+        let mut process = command.spawn().expect("a process");
+        let mut line = String::new();
+        BufReader::new(process.stdout.as_mut().expect("piped")).read_line(&mut line).unwrap();
+        let address = line.split_whitespace().last().expect("an address");
+        Self { address: address.trim_start_matches("http://").into(), process }
+    }
+
+    /// The status, and how the answer came about.
+    fn order(&self, key: &str, (name, value): (&str, &str)) -> String {
+        let request = ureq::post(format!("http://{}/orders", self.address));
+        let request = request.config().http_status_as_error(false).proxy(None).build();
+        let request = request.header("host", "shop.example").header("idempotency-key", key);
+        let reply = request.header(name, value).send_empty().expect("an answer");
+        let role = reply.headers()["x-onceflight"].to_str().unwrap();
+        format!("{} {role}", reply.status().as_u16())
+    }
+}
+
+impl Drop for Proxy {
+    fn drop(&mut self) {
+        let _ = self.process.kill().and_then(|()| self.process.wait());
+    }
+}
+
+/// Its URL, and for each request what takes the status to answer with.
+fn shop() -> (String, Receiver<Sender<u16>>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (url, (arrive, orders)) = (format!("http://{}", listener.local_addr().unwrap()), channel());
+    thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            if lines.take_while(|line| !line.is_empty()).count() > 0 {
+                let (answer, status) = channel();
+                let _ = arrive.send(answer);
+                // An execution that nobody expects shows by this status.
+                let status = status.recv_timeout(PATIENCE).unwrap_or(418);
+                let _ = write!(
+                    stream,
+                    "HTTP/1.1 {status} \r\nconnection: close\r\ncontent-length: 0\r\n\r\n"
+                );
+            }
+        }
+    });
+    (url, orders)
+}
+
+fn side_by_side(store: &str) {
+    let build = ["--of", "d6d4f8b", "build", "--locked", "--all-features", "--bin", "onceflight"];
+    run("tests/released/old.sh", &build);
+    let today = Path::new(env!("CARGO_BIN_EXE_onceflight"));
+    let tests = env::current_exe().expect("this program");
+    let target = tests.ancestors().nth(3).expect("target/debug/deps");
+    let (backend, orders) = shop();
+    let start = |program: &Path| Proxy::start(program, &backend, store);
+    let old = start(&target.join("released-d6d4f8b/target/debug/onceflight"));
+    let new = start(today);
+
+    let began = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() & 0xffff_ffff;
+    let mut keys = (0..).map(|nth| format!("{began:08x}-{nth:04}-4d07-a1c4-{:012}", process::id()));
+    for caller in [("authorization", "Bearer ada"), ("cookie", "sid=ada"), ("accept", "*/*")] {
+        for (first, second) in [(&old, &new), (&new, &old)] {
+            let key = keys.next().unwrap();
+            // The card is declined at one, and the next card is sent to the other.
+            for (at, beside, status) in [(second, first, 402), (first, second, 201)] {
+                thread::scope(|scope| {
+                    let told = scope.spawn(|| at.order(&key, caller));
+                    let answer = orders.recv_timeout(PATIENCE).expect("an execution");
+                    assert_eq!(beside.order(&key, caller), "409 refused", "{caller:?}");
+                    answer.send(status).unwrap();
+                    assert_eq!(told.join().unwrap(), format!("{status} led"));
+                });
+            }
+            for at in [second, first] {
+                assert_eq!(at.order(&key, caller), "201 replayed", "{caller:?}");
+            }
+        }
+    }
+
+    // Today's dies in the midst of an order, and the operator steps back.
+    let (key, caller) = (keys.next().unwrap(), ("cookie", "sid=ada"));
+    let mut client = std::net::TcpStream::connect(&new.address).unwrap();
+    let head = format!("host: shop.example\r\ncookie: sid=ada\r\nidempotency-key: {key}");
+    write!(client, "POST /orders HTTP/1.1\r\n{head}\r\ncontent-length: 0\r\n\r\n").unwrap();
+    let _unanswered = orders.recv_timeout(PATIENCE).expect("an execution");
+    drop(new);
+    assert_eq!(old.order(&key, caller), "409 refused");
+}
+
+#[test]
+fn sqlite() {
+    let directory = Directory::new("proxies");
+    side_by_side(&format!("sqlite:{}", directory.0.join("keys.db").display()));
+}
+
+#[test]
+fn postgres() {
+    side_by_side(&server("POSTGRES"));
+}
+
+#[test]
+fn mysql() {
+    side_by_side(&server("MYSQL"));
+}
+
+#[test]
+fn redis() {
+    side_by_side(&server("REDIS"));
+}
+
+#[test]
+fn memcached() {
+    side_by_side(&server("MEMCACHED"));
+}
