@@ -3,6 +3,7 @@
 import asyncio
 import os
 import socket
+import sqlite3
 import subprocess
 import sys
 import tempfile
@@ -10,6 +11,7 @@ import threading
 import unittest
 import uuid
 import warnings
+from contextlib import closing, suppress
 from typing import Annotated
 
 import flask_cases
@@ -20,7 +22,7 @@ from fastapi import BackgroundTasks, Depends, FastAPI, File, Form, HTTPException
 from fastapi.responses import HTMLResponse, RedirectResponse, StreamingResponse
 from fastapi.testclient import TestClient
 from pydantic import BaseModel
-from sqlalchemy import create_engine, func, select, text
+from sqlalchemy import create_engine, event, func, select, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 from sqlalchemy.pool import NullPool, StaticPool
@@ -481,6 +483,67 @@ class Sessions(Case):
 
         self.client = TestClient(app)
         self.assertEqual(([answer.json() for answer in self.twice()], self.orders()), (["ordered"] * 2, ["tea"]))
+
+    def test_an_answer_isnt_kept_if_a_dependency_cant_commit(self):
+        def get_session(how: str):
+            with Session(self.engine) as session:
+                session.add(Order(what=how))
+                session.flush()
+                yield session
+                event.listen(session, "before_commit", lambda _: 1 / 0)
+                with suppress(ZeroDivisionError if how == "quiet" else ()):
+                    session.commit()
+
+        @self.app.post("/{how}")
+        @once
+        def order(session: Annotated[Session, Depends(get_session)]):
+            return "ordered"
+
+        for how in "loud", "quiet":
+            self.assertEqual(self.twice(f"/{how}")[1].headers["Onceflight-Problem"], "outcome-unknown")
+
+    def test_a_mail_that_fails_undoes_no_order(self):
+        for only_database in False, True:
+
+            @self.app.post(f"/{only_database}")
+            @once(only_database=only_database)
+            def order(session: Annotated[Session, Depends(self.get_session)], tasks: BackgroundTasks):
+                session.add(self.charge())
+                session.commit()
+                tasks.add_task(lambda: 1 / 0)
+                return session.scalar(text("SELECT 'ordered'"))
+
+            self.assertEqual([answer.json() for answer in self.twice(f"/{only_database}")], ["ordered"] * 2)
+        self.assertEqual(self.orders(), ["tea"] * 2)
+
+    def test_a_dependency_keeps_the_lock_of_sqlite(self):
+        def is_locked():
+            with closing(sqlite3.connect(self.engine.url.database, timeout=0)) as other:
+                try:
+                    return not other.execute("BEGIN IMMEDIATE")
+                except sqlite3.OperationalError:
+                    return True
+
+        def lock(session: Annotated[Session, Depends(self.get_session)]):
+            session.execute(text("BEGIN IMMEDIATE"))
+
+        @self.app.post("/", dependencies=[Depends(lock)])
+        @once
+        def order(session: Annotated[Session, Depends(self.get_session)]):
+            self.charge()
+            return is_locked()
+
+        self.assertEqual([answer.json() for answer in self.twice()], [True, True])
+
+        others = ["INSERT INTO orders (what) VALUES ('in between')"]
+
+        @event.listens_for(self.engine, "after_cursor_execute")
+        def overtake(connection, cursor, sql, *_):
+            if sql == "COMMIT" and others:
+                with closing(sqlite3.connect(self.engine.url.database)) as other, other:
+                    other.execute(others.pop())
+
+        self.assertEqual(([answer.status_code for answer in self.twice()], len(self.charged)), ([503, 200], 2))
 
     def test_in_memory_and_with_a_pool_of_one(self):
         in_memory = create_engine("sqlite://", poolclass=StaticPool, connect_args={"check_same_thread": False})

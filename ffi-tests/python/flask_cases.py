@@ -34,6 +34,7 @@ import support  # noqa: F401 # finds the package
 from capi import Thread, until
 
 HTML = "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"
+DATABASE = {"only_database": True}
 FORM_TYPE = "application/x-www-form-urlencoded"
 FORM = """<form method="post">{{ idempotency_key() }}{{ idempotency_key() }}{{ form and form.hidden_tag() }}</form>
 {{ form and form.email.errors }}"""
@@ -206,6 +207,21 @@ class Requests(Case):
             self.add()
             return request.files["file"].read()
 
+        def final():
+            how = request.endpoint.split()[1]
+            if how == "closes":
+                self.db.session.close()
+            if how == "past":
+                self.db.session.add(self.Order(what=how))
+                self.db.session.flush()
+                self.db.session.connection().commit()
+            else:
+                self.add(how)
+            raise NothingHappened if how in ("plain", "stays") else ValueError
+
+        for how, terms in {"plain": {}, "stays": {"atomic": False}, "closes": DATABASE, "past": DATABASE}.items():
+            app.post(f"/final/{how}", endpoint=f"final {how}")(once(**terms)(final))
+
         @app.post("/drawing")
         @once
         def drawing():
@@ -337,6 +353,31 @@ class Requests(Case):
         ]
         self.assertEqual([answer.status_code for answer in answers], [200, 200, 409, 409], "a key may be from a log")
         self.assertEqual(len(self.orders()), 1)
+
+    def test_what_a_user_has_ordered_by_a_guests_form_isnt_the_next_guests(self):
+        key = re.search(r'name="idempotency_key" value="(.+?)"', self.client.get("/form").text)[1]
+        self.client.get("/login/ada")
+        self.assertEqual([self.post("/", key).status_code for _ in range(2)], [200, 200])
+        self.client.get("/logout")
+        self.assertEqual(self.post("/", key).headers["Onceflight-Problem"], "carried-out")
+
+    def test_rows_that_are_final_are_never_written_twice(self):
+        for how, statuses, rows in (
+            ("plain", [503, 409], 1),
+            ("stays", [503, 503], 2),
+            ("closes", [500, 500], 0),
+            ("past", [500, 409], 1),
+        ):
+            with self.subTest(how):
+                self.assertEqual([answer.status_code for answer in self.twice(f"/final/{how}")], statuses)
+                self.assertEqual(self.orders().count(how), rows)
+
+    def test_only_a_test_drops_keys_with_its_tables(self):
+        self.post()
+        with self.app.app_context(), mock.patch.dict(os.environ):
+            os.environ.pop("PYTEST_CURRENT_TEST", None)
+            Thread(self.db.metadata.drop_all, self.db.engine).result()
+        self.assertIn("Idempotent-Replayed", self.post().headers)
 
     def test_a_uuid_is_one_order_unless_another_user_sends_it(self):
         key = str(uuid.uuid4())

@@ -10,7 +10,7 @@ from capi import LIBRARY, PATIENCE, ROOT
 
 SUITE = ROOT / "tests" / "http" / "conformance"
 # Not how a server reads requests: that is the server's.
-CASES = "answers checkpoints keys origins outcomes pages payloads progress store streams".split()
+CASES = "answers checkpoints keys origins outcomes pages payloads progress unique store streams".split()
 
 
 @unittest.skipUnless(SUITE.exists(), "the suite isn't in this tree")

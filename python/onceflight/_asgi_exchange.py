@@ -105,7 +105,12 @@ class Exchange:
     async def receive(self) -> Message:
         """A stream doesn't hear that its client has left, so it is finished."""
         message = await self._receive()
-        if message["type"] != "http.disconnect" or self._at_work is None or not self._has_returned or not running_loop():
+        if (
+            message["type"] != "http.disconnect"
+            or self._at_work is None
+            or not self._has_returned
+            or not running_loop()
+        ):
             return message
         self._at_work.client.leave(is_closed=False)
         return await self._at_work.client.disconnect()
@@ -125,7 +130,7 @@ class Exchange:
             return
         view.expects_answer()
         self._late = answer
-        if not it.collector.has_sent and running_loop():
+        if not it.collector.has_sent and not view.holds_commits and running_loop():
             self._hurry = asyncio.ensure_future(self._tell_early(it, answer.telling(verdict.told)))
 
     async def end(self) -> None:

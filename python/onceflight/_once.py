@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import logging
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Dict, Iterable, NamedTuple, Optional, Union
 
 from . import _checks, _native
@@ -56,6 +56,10 @@ NO_USER = (
     " retry doesn't get it, and unless its key is a UUID, it is executed again. Name the user: in FastAPI by"
     " @once(user=...), in Flask by Idempotency(app, user=...)"
 )
+HAS_COMMITTED = (
+    "%s has committed rows, and raised NothingHappened. Its key is held, or a retry would write them again."
+    " @once(atomic=True) rolls them back; with atomic=False they stay, and the key is free"
+)
 TWINS = "%s and %s have one name. Give each its own by @once(name=...), so that its keys outlast any change"
 
 log = logging.getLogger("onceflight")
@@ -69,6 +73,8 @@ class Caller(NamedTuple):
     principal: bytes
     label: str
     """For staff."""
+    user: str = ""
+    """Who is logged in, where the principal is the guest who was shown the form."""
     may_read: bool = True
     """False: only its key says who it is, and a key may come from a log."""
 
@@ -83,7 +89,7 @@ def caller_of(
     """The guest who was shown the form with this key; or the user; or the session of a guest; or the header
     ``Authorization`` of a client that has neither. ``guest``: the one whom the session names."""
     if shown_to := guest_of(key, guest):
-        return caller_of(session=shown_to)._replace(may_read=bool(guest))
+        return caller_of(session=shown_to)._replace(user="" if user is None else str(user), may_read=bool(guest))
     if user is not None:
         return Caller(VERIFIED + f"user {user}".encode(), f"user {user}")
     if session:
@@ -115,8 +121,10 @@ class Asked:
     """HTML that a form needs which sends it anew. None: there is no such form."""
     only_waits: bool = False
     """It comes from that form: it asks for the answer, and the work isn't to be done."""
+    owner: str = ""
+    """Who may read the answer, where the record's name doesn't say it."""
     has_committed: bool = False
-    """Its rows are final, and its answer is still coming."""
+    """Rows of it are final, and no rollback undoes them."""
 
     @property
     def is_of_route(self) -> bool:
@@ -214,11 +222,17 @@ class Once:
         if route is not None:
             form = "" if hidden is None else waiting_form(hidden)
             name, signpost = Name(ROUTES, route.text.encode()), self._signpost(route, path)
-            return Asked(name, request, caller, note, signpost, only_database, form=form, only_waits=only_waits)
+            asked = Asked(name, request, caller, note, signpost, only_database, form=form, only_waits=only_waits)
+            return replace(asked, owner=caller.owner)
         if caller.label == CLIENT and not self._has_warned:
             self._has_warned = True
             log.warning(NO_USER, method, path)
         keyed, signpost = self.rules.identify(request), None
+        owner = caller_of(user=caller.user).owner if caller.user else ""
+        if keyed.is_unique and not caller.principal:  # whose cookies may be a login that nobody has told us of
+            owner = bytes(keyed.record.marked_fingerprint)[
+                len(keyed.record.fingerprint) : keyed.record.marked_len
+            ].hex()
         if keyed.is_unique or is_of_guest(keyed.key):
             operation = keyed.operation or f"{keyed.key}\n{method} {path}".encode(errors="replace")
             user = caller.owner.encode() if caller.label.startswith("user ") else b""
@@ -229,7 +243,7 @@ class Once:
         name = Name(REQUESTS, keyed.name + f"\n{note}".encode("utf-8", "replace"), payload)
         former = bytes(keyed.record.earlier_fingerprint) if waits is None else None
         hidden = None if body.has_files or only_waits else hidden or ""
-        return Asked(name, request, caller, note, signpost, only_database, former, form, hidden, only_waits)
+        return Asked(name, request, caller, note, signpost, only_database, former, form, hidden, only_waits, owner)
 
     def _signpost(self, route: Route, path: str) -> Optional[Signpost]:
         """By which a view finds its keys after it has moved. Two views of one name have different paths."""
@@ -254,8 +268,11 @@ class Once:
         has raised."""
         signs |= AT_MOST_ONCE | (ONLY_DATABASE if asked.only_database else 0) | (0 if error is None else HAS_FAILED)
         answer = answer or Answer(500, [], b"")
-        headers = [*answer.headers, (OWNER, asked.caller.owner)] if asked.is_of_route else answer.headers
+        headers = [*answer.headers, (OWNER, asked.owner)] if asked.owner else answer.headers
         is_undone = isinstance(error, (NothingHappened, Lost)) and not asked.has_committed
+        if isinstance(error, NothingHappened) and asked.has_committed:
+            log.warning(HAS_COMMITTED, asked.note)
+            headers = [(SAYS, "unknown")]
         answer = answer._replace(headers=[(SAYS, "no")] if is_undone else headers)
         is_whole = is_whole and len(answer.body) <= self.max_response
         verdict = self.rules.judge(asked.request, answer, is_whole, USUAL, signs)
@@ -271,13 +288,14 @@ class Once:
         return self.rules.refuse(reason, asked.request, asked.form if reason == IN_PROGRESS else "", words)
 
     def replay(self, asked: Asked, kept: Kept) -> Answer:
-        if not asked.is_of_route and (kept.is_by_signpost or not asked.caller.may_read):
-            form = "" if asked.hidden is None else anew_form(asked.request, asked.hidden)
-            return self.rules.refuse(CARRIED_OUT, asked.request, form)
         answer = self.rules.replay_stored(asked.request, kept.status, kept.data)
         owners = [value for name, value in answer.headers if name.lower() == OWNER.lower()]
-        if owners and (owners != [asked.caller.owner] or not asked.caller.may_read):
-            return self.refuse(NotKept.code, asked)  # done, and what it came to is another caller's
+        is_anothers = bool(owners) and owners != [asked.owner]
+        if asked.is_of_route and is_anothers:
+            return self.refuse(NotKept.code, asked)
+        if not asked.is_of_route and (is_anothers or kept.is_by_signpost or not asked.caller.may_read):
+            form = "" if asked.hidden is None else anew_form(asked.request, asked.hidden)
+            return self.rules.refuse(CARRIED_OUT, asked.request, form)
         return answer._replace(headers=[pair for pair in answer.headers if pair[0].lower() != OWNER.lower()])
 
 

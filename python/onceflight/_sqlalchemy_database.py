@@ -9,11 +9,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import sqlite3
 from concurrent.futures import wait
-from contextlib import closing, contextmanager, nullcontext
+from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import lru_cache
 from threading import Lock
+from traceback import walk_stack
 from typing import Any, Callable, Iterator, Optional, TypeVar, Union
 from weakref import WeakKeyDictionary, finalize
 
@@ -62,6 +64,23 @@ def holds_sqlite(connection: Connection) -> bool:
         return False
     driver: Any = connection.connection.driver_connection
     return bool(driver.in_transaction)
+
+
+def has_sqlites_lock(connection: Connection) -> bool:
+    """Whether it is the file's writer. Python doesn't tell, so another connection tries to be, and then this one."""
+    file = file_of(connection)
+    if not file or not holds_sqlite(connection):
+        return False
+    with closing(sqlite3.connect(file, timeout=0, isolation_level=None)) as other:
+        with suppress(sqlite3.OperationalError):
+            other.execute("BEGIN IMMEDIATE")
+            return False
+    try:
+        version = connection.exec_driver_sql("PRAGMA user_version").scalar_one()
+        connection.exec_driver_sql(f"PRAGMA user_version = {version:d}")
+    except DBAPIError:  # it is somebody else
+        return False
+    return True
 
 
 def is_away(error: BaseException) -> bool:
@@ -148,6 +167,8 @@ class SqlalchemyDatabase:
         self.bind, self._loop = bind, loop if bind.dialect.is_async else None
         self._spare = None if isinstance(bind, Connection) else _spare_of(bind)
         self._has_tables = False
+        self.locked: Optional[Connection] = None
+        """The view's, while it has SQLite's lock: no other one could write."""
 
     @property
     def file(self) -> Optional[str]:
@@ -168,11 +189,13 @@ class SqlalchemyDatabase:
 
     def apart(self, steps: Callable[[], Steps[T]], *, needs_transaction: bool = False) -> T:
         def once() -> T:
+            if self.locked is not None:
+                return self._run_locked(self.locked, steps)
             with self._connect() as connection:
                 return self._run(connection, steps, needs_transaction)
 
         try:
-            if self._spare is None:
+            if self._spare is None or self.locked is not None:
                 return self.call(once)
             with self._spare.turn():
                 try:
@@ -212,6 +235,16 @@ class SqlalchemyDatabase:
             spare.has_tables = True
         with _connect(bind, spare.pool) as connection:
             yield connection
+
+    def _run_locked(self, connection: Connection, steps: Callable[[], Steps[T]]) -> T:
+        assert self._spare is not None, "it isn't a test's"
+        if not self._spare.has_tables:
+            run(Records("sqlite").tables(), on(connection))
+            self._spare.file = file_of(connection)
+        result = run(steps(), on(connection))
+        connection.exec_driver_sql("COMMIT")
+        connection.exec_driver_sql("BEGIN IMMEDIATE")
+        return result
 
     def _run(self, connection: Connection, steps: Callable[[], Steps[T]], needs_transaction: bool) -> T:
         is_ours, dialect = connection is not self.bind, connection.dialect.name
@@ -292,11 +325,17 @@ def make_tables(connection: Connection) -> None:
 
 @event.listens_for(MetaData, "after_drop")
 def _drop_keys(metadata: MetaData, connection: Any, *, tables: Any = (), **_: Any) -> None:
-    """Tests call ``drop_all``. If no table of the application is left, there are no orders that keys could guard."""
-    if tables and isinstance(connection, Connection) and connection.engine.pool in _spares:
+    """A test calls ``drop_all``, and leaves no table of the application. So there are no orders that keys could guard."""
+    if tables and isinstance(connection, Connection) and connection.engine.pool in _spares and _is_in_test():
         left = set(inspect(connection).get_table_names()) - {"alembic_version"}
         if "onceflight_records" in left and all(name.startswith("onceflight_") for name in left):
             run(Records(connection.dialect.name).empty(), on(connection))
+
+
+def _is_in_test() -> bool:
+    """A shop at work may drop tables, too, and have its orders in another schema."""
+    modules = (frame.f_globals.get("__name__", "") for frame, _ in walk_stack(None))
+    return "PYTEST_CURRENT_TEST" in os.environ or any(name in ("unittest.case", "unittest.suite") for name in modules)
 
 
 def _take_over_log(engine: Engine) -> None:

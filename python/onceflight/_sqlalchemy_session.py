@@ -6,15 +6,23 @@ the view's commits also wait for its answer: each one only moves a savepoint.
 
 from __future__ import annotations
 
-from contextlib import closing, suppress
+from contextlib import suppress
 from typing import Any, Callable, List, Optional, Tuple
 
 from sqlalchemy import Connection, ReleaseSavepointClause, RollbackToSavepointClause, SavepointClause, event
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin
 
-from ._once import BUSY, Asked, Once
-from ._sqlalchemy_database import MYSQL, SqlalchemyDatabase, commits_by_itself, holds_sqlite, is_away, on
+from ._once import BUSY, Asked, Lost, Once
+from ._sqlalchemy_database import (
+    MYSQL,
+    SqlalchemyDatabase,
+    commits_by_itself,
+    has_sqlites_lock,
+    holds_sqlite,
+    is_away,
+    on,
+)
 from ._terms import Terms
 from ._work import Work, is_conflict
 
@@ -38,14 +46,16 @@ class SessionWork(Work):
                 " be together with atomic=False"
             )
         super().__init__(once, asked, database)
-        self.database, self._session, self._holds = database, session, bool(terms.atomic or terms.only_database)
+        self.database, self.terms, self._session = database, terms, session
+        self._version: Optional[int] = None  # of SQLite's file, while the view's dependencies had its lock
 
     def claim(self) -> None:
-        if self._session is not None and self.database.bind.dialect.name == "sqlite":
-            self.database.call(self._make_way)
-        super().claim()
+        if self._session is None or self.database.bind.dialect.name != "sqlite":
+            super().claim()
+        else:
+            self._claim_on_sqlite()
         if self._session is not None and self._lead is not None:
-            self.transaction = view = ViewSession(self, self._session, self._holds)
+            self.transaction = view = ViewSession(self, self._session)
             try:
                 self.database.call(view.start)
             except BaseException as error:
@@ -56,33 +66,76 @@ class SessionWork(Work):
                     raise
                 self.refusal = self.refuse(BUSY)
 
+    def _claim_on_sqlite(self) -> None:
+        """It has one writer, and the key has to be safe before the view begins. So what came before commits.
+
+        A lock that dependencies had is taken again at once. If somebody has written in between, what they have checked
+        may not hold any more, and the request is refused."""
+        database = self.database
+        database.call(self._make_way)
+        try:
+            super().claim()
+        finally:
+            locked, database.locked = database.locked, None
+        if locked is not None and self._lead is None:  # the leader needs it
+            database.call(lambda: _begin_anew(locked))
+        elif self._version is not None and self._lead is not None:
+            if locked is None or database.call(lambda: _version_of(locked)) != self._version:
+                database.call(self._make_way_for_us)
+                self.fail(Lost())
+                self.refusal = self.refuse(BUSY)
+
     def _make_way(self) -> None:
-        """SQLite has one writer, and the key has to be safe before the view begins. So what came before commits."""
+        connection = self._connection()
+        if connection is not None and has_sqlites_lock(connection):
+            self.database.locked = connection
+            self._version = _version_of(connection) if self._version is None else self._version
+        elif connection is not None:
+            _begin_anew(connection)
+
+    def _make_way_for_us(self) -> None:
+        if (connection := self._connection()) is not None:
+            _begin_anew(connection)
+
+    def _connection(self) -> Optional[Connection]:
         session, bind = self._session, self.database.bind
-        if session is not None and session.in_transaction() and not isinstance(bind, Connection):
-            connection = session.connection(bind_arguments={"bind": bind})
-            if holds_sqlite(connection):
-                with closing(connection.connection.cursor()) as cursor:
-                    cursor.execute("COMMIT")
-                    cursor.execute("BEGIN")
+        if session is None or not session.in_transaction() or isinstance(bind, Connection):
+            return None
+        return session.connection(bind_arguments={"bind": bind})
+
+
+def _begin_anew(connection: Connection) -> None:
+    """Without any lock."""
+    if holds_sqlite(connection):
+        connection.exec_driver_sql("COMMIT")
+        connection.exec_driver_sql("BEGIN")
+
+
+def _version_of(connection: Connection) -> int:
+    """It changes when another connection commits."""
+    return int(connection.exec_driver_sql("PRAGMA data_version").scalar_one())
 
 
 class ViewSession:
     """It is the `Transaction` of its work."""
 
-    is_undone = False
     is_committing = False
     """A commit has begun that the answer has waited for."""
+    is_undone = False
+    """That commit has failed."""
 
-    def __init__(self, work: SessionWork, session: Session, holds: bool) -> None:
+    def __init__(self, work: SessionWork, session: Session) -> None:
+        holds = bool(work.terms.atomic or work.terms.only_database)
         self._work, self._session, self._bind, self._holds = work, session, work.database.bind, holds
         transaction = session.get_transaction()
         # In a dependency's ``with session.begin()``, nobody commits before the answer.
-        self._is_begun = transaction is not None and transaction.origin is not SessionTransactionOrigin.AUTOBEGIN
-        self._held = HeldCommits(session, self._connect) if holds and not self._is_begun else None
+        is_begun = transaction is not None and transaction.origin is not SessionTransactionOrigin.AUTOBEGIN
+        self._held = HeldCommits(session, self._connect) if holds and not is_begun else None
         self._connection: Optional[Connection] = None
         self._listeners: List[Tuple[Any, str, Callable[..., None]]] = []
         self._has_changes = self._has_committed = False
+        self._has_only_read = True  # since its last commit, as far as statements show it
+        self._is_marked = self._is_done = self._has_ever_committed = False
 
     def start(self) -> None:
         session = self._session
@@ -102,12 +155,22 @@ class ViewSession:
     @property
     def awaits_commit(self) -> bool:
         """Whether the key has to wait until the session has committed or was closed."""
-        session = self._session
-        if self._has_changes or session.new or session.dirty or session.deleted:
+        if self._has_changes_left:
             return True
-        if self._connection is None or self._held is not None and self._held.has_commits:
+        if self._connection is None or self.holds_commits:
             return False
-        return self._is_begun or self._connection is self._bind or holds_sqlite(self._connection)
+        # A view that hasn't committed may leave that to a dependency, also for what a function has written.
+        return not self._has_ever_committed or self._connection is self._bind or holds_sqlite(self._connection)
+
+    @property
+    def _has_changes_left(self) -> bool:
+        session = self._session
+        return not self._has_only_read or bool(session.new or session.dirty or session.deleted)
+
+    @property
+    def holds_commits(self) -> bool:
+        """What the view has committed can still be undone."""
+        return self._held is not None and self._held.has_commits
 
     def expects_answer(self) -> None:
         """The answer is known, so the next commit is final."""
@@ -119,7 +182,7 @@ class ViewSession:
 
     def _end(self, undoes: bool, goes_on: bool) -> None:
         try:
-            if goes_on and self.awaits_commit:
+            if goes_on and self._has_changes_left:
                 self.expects_answer()
             elif self._held is not None:
                 held, self._held = self._held, None
@@ -142,32 +205,53 @@ class ViewSession:
         if connection.engine is self._bind.engine:
             self._connection = connection
             self._listen(connection, "after_cursor_execute", self._has_executed)
+            self._listen(connection, "commit", self._commits)
 
     def _has_executed(self, connection: Connection, cursor: Any, sql: str, values: Any, context: Any, *_: Any) -> None:
-        """A text may do anything."""
+        """A text may do anything. One that only returns rows is no reason to keep an answer waiting."""
         statement = getattr(getattr(context, "compiled", None), "statement", None)
-        is_harmless = getattr(statement, "is_select", False) or isinstance(statement, SAVEPOINTS)
-        self._has_changes = self._has_changes or not is_harmless
+        if getattr(statement, "is_select", False) or isinstance(statement, SAVEPOINTS) or self._is_marked:
+            return
+        self._has_changes = True
+        if cursor.description is None or "RETURNING" in sql.upper():
+            self._has_only_read = False
+            if self._holds and commits_by_itself(connection):
+                self._work.is_final()
+
+    def _commits(self, connection: Connection) -> None:
+        if self._has_changes and self._holds and not self._is_marked:  # past the session
+            self._work.is_final()
 
     def _mark(self, session: Session) -> None:
         if session.in_nested_transaction():
             return
         self.is_committing = self._work.has_answer
         session.flush()
-        is_held = self._holds and self._connection is not None and not commits_by_itself(self._connection)
-        if self._has_changes or is_held:
+        connection = self._connection
+        is_held = self._holds and connection is not None and not commits_by_itself(connection)
+        if self._has_changes or is_held or self.is_committing and connection is not None:
+            self._is_marked = True
             self._work.mark(on(self._connect()))
 
     def _is_committed(self, session: Session) -> None:
-        if not session.in_nested_transaction():
-            self._keep(stays=True)
+        if session.in_nested_transaction():
+            return
+        # Only a view that says ``atomic=False`` knows that its rows stay when it raises NothingHappened.
+        if not self._has_only_read and not self._holds and self._work.terms.atomic is None:
+            self._work.is_final()
+        self._is_marked, self._is_done = False, self.is_committing
+        self._keep(stays=True)
 
     def _keep(self, stays: bool) -> None:
-        self._has_committed, self._has_changes = self._has_committed or stays and self._has_changes, False
+        self._has_committed = self._has_committed or stays and self._has_changes
+        self._has_ever_committed = self._has_ever_committed or stays
+        self._has_changes, self._has_only_read = False, True
 
     def _has_ended(self, session: Session, transaction: SessionTransaction) -> None:
         if transaction.parent is None:
-            self._connection, self._has_changes, self._is_begun = None, False, False
+            self.is_undone = self.is_committing and not self._is_done
+            self._connection, self._is_marked = None, False
+            self._keep(stays=False)
 
 
 class HeldCommits:
@@ -179,7 +263,7 @@ class HeldCommits:
     def __init__(self, session: Session, connect: Callable[..., Connection]) -> None:
         self._session, self._connect = session, connect
         self._savepoint: Optional[SessionTransaction] = None
-        self._is_closed = False
+        self._is_closed = self._autocommits = False
 
     @property
     def has_commits(self) -> bool:
@@ -200,6 +284,7 @@ class HeldCommits:
     def _leave_autocommit(self) -> None:
         connection = self._connect()
         if commits_by_itself(connection):
+            self._autocommits = True
             self._quietly(self._own["commit"])
             self._connect(isolation_level=connection.default_isolation_level)
 
@@ -233,6 +318,9 @@ class HeldCommits:
     def close(self) -> None:
         if self._savepoint is None:
             self._own["close"]()
+            if self._autocommits and not self.is_due:  # the view may go on with it
+                self._is_closed = True
+                self._leave_autocommit()
         else:
             self._session.expunge_all()
             self.rollback()

@@ -11,6 +11,7 @@ import logging
 import os
 import time
 import weakref
+from contextlib import suppress
 from dataclasses import replace
 from threading import Lock
 from typing import Callable, Iterator, Optional, Protocol, TypeVar
@@ -109,7 +110,7 @@ class Work:
         self._lead: Optional[Lead] = None
         self._life: Optional[_Life] = None
         self._turn = Lock()  # between a claim in a thread, and a request that is cancelled
-        self._has_left = self._has_entered = self._has_mark = False
+        self._has_left = self._has_entered = self._has_mark = self._lacks_mark = False
         self._answer: Optional[Answer] = None
         self._is_whole, self._signs = True, 0
 
@@ -227,6 +228,11 @@ class Work:
         if not run(self.once.records.mark(self._lead, verdict, self.once.ttl(self.asked)), execute):
             raise Lost(f"{self.what} took too long: another request has taken over, or staff have decided")
 
+    def is_final(self) -> None:
+        """Rows have committed that no failure undoes. So from now on, a failure holds the key."""
+        self._lacks_mark = self._lacks_mark or self.asked.only_database and not self._has_mark
+        self.asked = replace(self.asked, only_database=False, has_committed=True)
+
     @property
     def has_answer(self) -> bool:
         return self._answer is not None
@@ -243,7 +249,7 @@ class Work:
             return self.settle(head, is_whole=False)
         self._answer = None  # no commit may store half of it
         self._end(undoes=False, goes_on=True)
-        self.asked = replace(self.asked, only_database=False, has_committed=True)
+        self.is_final()
         return head.telling(verdict.told)
 
     def go_on(self) -> None:
@@ -296,7 +302,7 @@ class Work:
         if lead is None or self._life is None:
             return
         life, records, ttl, has_mark = self._life, self.once.records, self.once.ttl(self.asked), self._has_mark
-        log = self._database.log
+        log, lacks_mark = self._database.log, self._lacks_mark
         self.is_unknown = verdict.keep == MAY_HAVE_HAPPENED and (
             self.asked.has_committed or not self.asked.only_database
         )
@@ -304,7 +310,9 @@ class Work:
             log.error("%s: it isn't known whether this took effect", self.what)
 
         def steps() -> Steps[bool]:
-            return records.settle(lead, verdict, ttl, has_mark=has_mark)
+            if lacks_mark and verdict.keep == MAY_HAVE_HAPPENED:  # else its work would count as undone
+                yield from records.mark(lead)
+            return (yield from records.settle(lead, verdict, ttl, has_mark=has_mark))
 
         try:
             if not (apart or self._database.apart)(steps) and verdict.keep != NOTHING_HAPPENED and not has_mark:
@@ -314,6 +322,14 @@ class Work:
             _owe(self._database, steps, 0, life.end)
         else:
             life.end()
+            if verdict.keep == MAY_HAVE_HAPPENED and has_mark:
+                self._recover(lead)
+
+    def _recover(self, lead: Lead) -> None:
+        """The next request would do it, unless an earlier release gets that one, which knows no marks."""
+        with suppress(Exception):
+            silent = Silent(lead.id, lead.epoch)
+            self._database.apart(lambda: self.once.records.recover(silent), needs_transaction=True)
 
     @property
     def what(self) -> str:
