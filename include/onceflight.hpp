@@ -393,6 +393,7 @@ public:
     Options &max_lead(Duration time) { return set(onceflight_options_set_max_lead_ms, time); }
     Options &store_timeout(Duration time) { return set(onceflight_options_set_store_timeout_ms, time); }
     Options &open_timeout(Duration time) { return set(onceflight_options_set_open_timeout_ms, time); }
+    Options &open_late(bool on = true) { return set(onceflight_options_set_open_late, on ? 1 : 0); }
     Options &offer(Duration time) { return set(onceflight_options_set_offer_ms, time); }
     Options &log_wait_after(Duration time) { return set(onceflight_options_set_log_wait_after_ms, time); }
     Options &max_in_flight(std::uint64_t keys) { return set(onceflight_options_set_max_in_flight, keys); }

@@ -171,6 +171,7 @@ SOAK = {
     "ONCEFLIGHT_SCHEDULES": 100_000,  # schedules a model
     "ONCEFLIGHT_STRESS": 1800,  # seconds of stress on a table, and as many on one over a store
     "ONCEFLIGHT_KILLS": 10_000,  # workers killed on each store
+    "ONCEFLIGHT_FAULTS": 1000,  # faults in each store's history
     "ONCEFLIGHT_JOBS": 1000,  # jobs whose leaders, followers and store are killed
     "ONCEFLIGHT_STOPS": 200,  # servers stopped under load, and replaced
     "ONCEFLIGHT_RECORDS": 1_000_000,  # records in each store, one store at a time
@@ -216,7 +217,8 @@ def soak() -> Lane:
             CARGO_PROFILE_RELEASE_DEBUG_ASSERTIONS="true",  # the book of leads checks itself
         ),
         step("sessions", f"{release} --test session -- --nocapture random::", "ONCEFLIGHT_SEQUENCES"),
-        step("crash", f"{crash} --skip many::", "ONCEFLIGHT_KILLS"),
+        step("crash", f"{crash} --skip many:: --skip histories::", "ONCEFLIGHT_KILLS"),
+        step("histories", f"{crash} histories::", "ONCEFLIGHT_FAULTS"),
         step("jobs", f"{release} --all-features --test run -- --nocapture kills::", "ONCEFLIGHT_JOBS"),
         step("stops", f"{release} --all-features --test layers -- --nocapture shop::", "ONCEFLIGHT_STOPS"),
         step("records", f"{crash} --test-threads 1 many::", "ONCEFLIGHT_RECORDS"),
@@ -298,7 +300,7 @@ NIGHTLY: Sequence[Stage] = [
             Step("git", GIT),
         ],
         [
-            Step("rust", f"{TESTS} --all-features --profile nightly"),
+            Step("rust", f"{TESTS} --all-features --profile nightly", {"ONCEFLIGHT_FAULTS": "150"}),
             Step("page", "python3 tests/proxy/page.py $TARGET/debug/onceflight"),
             Step("machines", "tests/run/machines.sh $TARGET/debug/onceflight", need=ROOT_ONLY),
             Step("servers", "scripts/servers_test.sh"),

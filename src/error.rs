@@ -151,6 +151,9 @@ pub struct Error {
 /// The status of an error that says that there is no server, or not yet.
 #[cfg(feature = "store")]
 const AWAY: i32 = 1;
+/// The same if a server takes no more connections.
+#[cfg(feature = "store")]
+const FULL: i32 = 2;
 
 impl Error {
     pub(crate) fn new(kind: ErrorKind, detail: impl Into<Cow<'static, str>>) -> Self {
@@ -171,7 +174,18 @@ impl Error {
 
     #[cfg(feature = "store")]
     pub(crate) fn is_away(&self) -> bool {
-        self.kind == ErrorKind::Store && self.status == AWAY
+        self.kind == ErrorKind::Store && matches!(self.status, AWAY | FULL)
+    }
+
+    /// The same if a server takes no more connections: it may have room in a moment.
+    #[cfg(any(feature = "servers", all(test, feature = "sqlite")))]
+    pub(crate) fn full(detail: impl Into<Cow<'static, str>>) -> Self {
+        Self { status: FULL, ..Self::store(detail) }
+    }
+
+    #[cfg(feature = "store")]
+    pub(crate) fn is_full(&self) -> bool {
+        self.kind == ErrorKind::Store && self.status == FULL
     }
 
     /// The work was done, with that status, but its response wasn't kept.

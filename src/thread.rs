@@ -9,6 +9,8 @@
 //!
 //! A lead may outlive its thread, so it names that by a [`serial`] number, which is never given again.
 
+pub(crate) mod ordinary;
+
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::num::NonZero;

@@ -294,15 +294,10 @@ mod service {
             AlarmKind::Transition => "onceflight-timer",
             AlarmKind::Reaping => "onceflight-reap",
         };
-        #[cfg(test)]
-        if signals::refused::check(name).is_err() {
-            return false;
-        }
         if matches!(book.kind, AlarmKind::Reaping) && !AWAITED.swap(true, Ordering::Relaxed) {
             exit::first(at_exit);
         }
-        let thread = std::thread::Builder::new().name(name.into());
-        signals::blocked(|| thread.spawn(move || serve(&book))).is_ok()
+        signals::spawn(name, move || serve(&book)).is_ok()
     }
 
     fn serve(book: &Arc<Book>) {

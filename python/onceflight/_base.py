@@ -38,6 +38,8 @@ class Base:
     _objects: Objects
     _checks_store = True
     """Whether it connects once as it is made."""
+    _starts_by = 0.0
+    """Until when the first call waits for a store that is still starting."""
 
     def __init__(
         self,
@@ -64,8 +66,12 @@ class Base:
         if self._durable:
             # A server that imports its application first forks its workers then: a file that is open can't be opened
             # by them, and there must be no threads yet.
+            # A server that is away is left to the first call, unless the program has said how long to wait for it.
+            is_late = settings["open_timeout_ms"] is None
+            if is_late:
+                self._starts_by = monotonic() + (settings["store_timeout_ms"] or 5000) / 1000
             if self._checks_store:
-                self._connect().close()
+                self._connect(open_late=int(is_late)).close()
         else:
             self._open()
         _tables.add(self)
@@ -154,7 +160,7 @@ class Base:
             if when > asked:  # while this one waited: it needn't find out for itself
                 raise error_for(code, why)
             try:
-                core = self._connect(waits=False)
+                core = self._connect(open_timeout_ms=int(min(max(self._starts_by - monotonic(), 0), 1e9) * 1000))
             except OnceflightError as error:
                 self._failed = monotonic(), error.code, str(error)
                 raise
@@ -165,9 +171,8 @@ class Base:
             self._spares = opened.spares
             return opened
 
-    def _connect(self, waits: bool = True) -> Core:
-        """``waits``: for a store that is still starting."""
-        settings = self._settings if waits else {**self._settings, "open_timeout_ms": 0}
+    def _connect(self, **more: int) -> Core:
+        settings = {**self._settings, **more}
         options = lib.options_new()
         try:
             for name, value in settings.items():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import logging
 import os
 import threading
@@ -18,10 +19,21 @@ def listen() -> None:
     if logger.hasHandlers():
         thread = threading.Thread(target=_hand_on, name="onceflight-log", daemon=True)
         if _listeners.setdefault(os.getpid(), thread) is thread:
+            _hand_on_what_is_there()  # the library keeps events from this call on
             try:
                 thread.start()
             except RuntimeError:  # no more threads, or Python is ending: the next table tries again
                 del _listeners[os.getpid()]
+
+
+@atexit.register
+def _hand_on_what_is_there() -> None:
+    """A short program may end before the thread has run."""
+    while os.getpid() in _listeners:
+        code, text = told(lib.log_next, 0)
+        if code < 0:
+            return
+        logger.warning("%s", text)
 
 
 def _hand_on() -> None:

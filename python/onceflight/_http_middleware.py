@@ -25,7 +25,7 @@ from ._cors import Cors
 from ._http_rules import AT_MOST_ONCE, HAS_BEGUN, MIDDLEWARE, USUAL, Answer, Keyed, Refused, Rules, latin, to_request
 from ._keys import to_key
 from ._pages import Document, Page
-from ._native import BYPASS
+from ._native import BYPASS, in_memory
 from .errors import InvalidArgument, OnceflightError, Overloaded
 from .fingerprint import fingerprint
 from .outcome import Begun, Lead, Response
@@ -230,7 +230,8 @@ class Middleware(Generic[App, Asked]):
         if _checks.flag("disabled", disabled):
             warnings.warn(DISABLED, stacklevel=3)
         most = table.get("max_response_len")
-        table.setdefault("completed_ttl", MIDDLEWARE.keep)  # in memory too; and so below
+        if in_memory(url):  # as over a store, and so below
+            table.setdefault("completed_ttl", MIDDLEWARE.keep)
         table.setdefault("heartbeat", True)
         table.setdefault("open_timeout", 0)  # pages without a key need the thread meanwhile
         Unopened("memory:", **table)  # tells of a wrong option now, not at the first request

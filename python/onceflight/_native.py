@@ -239,7 +239,7 @@ class OutSlice(ctypes.Structure):
 _OPTIONS = (
     "completed_ttl_ms", "lease_ms", "heartbeat", "max_lead_ms", "max_in_flight", "max_waiters",
     "max_completed", "max_completed_bytes", "max_key_len", "max_response_len", "on_cancel",
-    "on_lease_expired", "offer_ms", "store_timeout_ms", "open_timeout_ms", "log_wait_after_ms",
+    "on_lease_expired", "offer_ms", "store_timeout_ms", "open_timeout_ms", "log_wait_after_ms", "open_late",
 )  # fmt: skip
 
 _BYTES = [c_char_p, c_size_t]

@@ -79,12 +79,12 @@ class Table(Operators):
 
     | option | |
     |-|-|
-    | ``completed_ttl`` | how long a result is kept. Default: 0, so only callers that already wait get it; over a store a day |
+    | ``completed_ttl`` | how long a result is kept. Default: 0, so only callers that already wait get it; over a store a day, and with ``at_most_once`` for good |
     | ``stale_for``, ``renew_before`` | how long after and before the end of its ttl a result is stale: see ``run``. Default: 0 |
     | ``lease`` | how long a leader may take before another caller takes over. Default: forever; over a store 30 s |
     | ``heartbeat`` | renews leases while the process lives. Default: only over a store |
-    | ``store_timeout`` | how long a call waits for the store. Default: 5 s |
-    | ``open_timeout`` | how long this call waits for a store that is still starting. Default: 5 s |
+    | ``store_timeout`` | how long the store may be silent. Default: 5 s |
+    | ``open_timeout`` | how long this call waits for a store that is away, before it fails. Default: it leaves that to the first call |
     | ``at_most_once`` | whether work that may have happened is never repeated, as money wants it: callers get Unknown until somebody has decided |
     | ``serializer`` | how ``run`` writes results into a store: anything with ``dumps`` and ``loads``, such as ``json``. ``pickle`` runs whatever the store holds, so use it only if nobody else can write there |
 

@@ -89,7 +89,7 @@ class Idempotency(Middleware[App, Environ]):
     | ``old_names``: for as long as processes of release 0.1.0 serve the same store | no |
     | ``disabled``: for tests that want no keys | no |
 
-    What remains is given to the ``Table``: ``completed_ttl`` (a day), ``lease``, ``max_response_len``,
+    What remains is given to the ``Table``: ``completed_ttl`` (a day; with ``at_most_once`` in a store for good), ``lease``, ``max_response_len``,
     ``store_timeout``, ... What fails at the store is logged as ``onceflight.wsgi``.
 
     With ``disabled=True`` every request is executed, no store is opened, nothing is kept, and no key is

@@ -55,6 +55,10 @@ impl onceflight_options {
         }
         config
     }
+
+    pub(super) fn opens_late(&self) -> bool {
+        self.0.get("open_late") == Some(&1)
+    }
 }
 
 /// Changes one option, whose name and value are as C has them.
@@ -69,7 +73,7 @@ fn apply(config: &mut TableConfig, name: &str, value: u64) -> Result<(), CallFai
     };
     let hold = |hold| if hold { OnLeaseExpired::Hold } else { OnLeaseExpired::TakeOver };
     match name {
-        "completed_ttl_ms" => config.ttl = duration(value),
+        "completed_ttl_ms" => (config.ttl, config.is_ttl_set) = (duration(value), true),
         "stale_for_ms" => config.staleness.stale_for = span(duration(value)),
         "renew_before_ms" => config.staleness.renew_before = span(duration(value)),
         "lease_ms" => config.lease = some_time(value)?,
@@ -79,6 +83,7 @@ fn apply(config: &mut TableConfig, name: &str, value: u64) -> Result<(), CallFai
         "log_wait_after_ms" => config.log_wait_after = some_time(value)?,
         "store_timeout_ms" => config.store_timeout = some_time(value)?,
         "open_timeout_ms" => config.open_timeout = Some(duration(value)),
+        "open_late" => _ = choose("1 or 0")?, // see `opens_late`
         "max_in_flight" if value == 0 => {
             return Err(CallFailure::invalid(
                 "with a limit of 0 every call would fail; pass ONCEFLIGHT_FOREVER for no limit",
@@ -167,7 +172,7 @@ pub unsafe extern "C" fn onceflight_options_set(
 }
 
 /// How long a response is kept after its completion. Default: 0, so only callers that already wait get it;
-/// over a store 24 hours.
+/// over a store 24 hours, and with at_most_once for good.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_completed_ttl_ms(
     options: *mut onceflight_options,
@@ -229,7 +234,7 @@ pub unsafe extern "C" fn onceflight_options_set_offer_ms(
     unsafe { set(options, "offer_ms", value) }
 }
 
-/// How long a store may take to answer, also when it is opened. A settle is retried for as long. Default:
+/// How long a store may be silent, also when it is opened. A settle is retried for as long. Default:
 /// 5000. No effect on a table in memory.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_store_timeout_ms(
@@ -249,6 +254,17 @@ pub unsafe extern "C" fn onceflight_options_set_open_timeout_ms(
 ) -> i32 {
     // SAFETY: the caller's pointer, as `set` wants it.
     unsafe { set(options, "open_timeout_ms", value) }
+}
+
+/// 1: onceflight_table_open succeeds though no server answers, and doesn't wait for one that is starting. Calls
+/// return ONCEFLIGHT_E_STORE until it answers. A wrong URL, or a server that refuses, is still an error. Default: 0.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn onceflight_options_set_open_late(
+    options: *mut onceflight_options,
+    value: u64,
+) -> i32 {
+    // SAFETY: the caller's pointer, as `set` wants it.
+    unsafe { set(options, "open_late", value) }
 }
 
 /// How many keys may be in flight at once. Default: 1048576.
@@ -334,8 +350,8 @@ pub unsafe extern "C" fn onceflight_options_set_on_lease_expired(
 
 /// 1: work that may have happened is never repeated, as money wants it. After a leader was lost, callers get
 /// ONCEFLIGHT_E_UNKNOWN until somebody has decided: the leader completes after all, a request with
-/// ONCEFLIGHT_RECOVER does, or the key is forgotten or evicted. Such a key has no ttl. This is another name
-/// for on_lease_expired with ONCEFLIGHT_HOLD.
+/// ONCEFLIGHT_RECOVER does, or the key is forgotten or evicted. Such a key has no ttl. Over a store, responses
+/// are kept for good, unless completed_ttl_ms is set. This is another name for on_lease_expired with ONCEFLIGHT_HOLD.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_at_most_once(
     options: *mut onceflight_options,

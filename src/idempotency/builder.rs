@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::IdempotencyTable;
 use super::table::StoreTable;
 use crate::error::{Error, ErrorKind};
-use crate::store::{self, RecordKey, Store};
+use crate::store::{RecordKey, Store};
 use crate::table::internal::{TableConfig, config_options, stale_options};
 use crate::table::{OnCancel, OnLeaseExpired};
 
@@ -15,7 +15,7 @@ use crate::table::{OnCancel, OnLeaseExpired};
 /// | option | default |
 /// |-|-|
 /// | [`scope`](Self::scope) | empty |
-/// | [`ttl`](Self::ttl) | 24 hours |
+/// | [`ttl`](Self::ttl) | 24 hours; with [`at_most_once`](Self::at_most_once) for good |
 /// | [`stale_for`](Self::stale_for), [`renew_before`](Self::renew_before) | 0 |
 /// | [`lease`](Self::lease) | 30 s |
 /// | [`heartbeat`](Self::heartbeat), [`max_lead`](Self::max_lead) | on, no limit |
@@ -62,10 +62,13 @@ impl Builder {
         self
     }
 
-    config_options! {
-        /// How long a response is kept.
-        ttl(ttl: Duration) = ttl;
+    /// How long a response is kept.
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        (self.config.ttl, self.config.is_ttl_set) = (ttl, true);
+        self
+    }
 
+    config_options! {
         /// How long a silent leader is safe from being replaced. With `Duration::MAX`, a crash leaves the key in progress until an
         /// operator evicts it.
         lease(lease: Duration) = lease;
@@ -77,7 +80,7 @@ impl Builder {
         /// first one is still working.
         max_lead(max: Duration) = max_lead;
 
-        /// How long the store may take for an answer, also while it is opened. A settle is sent again for this time.
+        /// How long the store may be silent, also while it is opened. A long transfer isn't silence. A settle is sent again for this time.
         store_timeout(timeout: Duration) = store_timeout;
 
         /// After how long a wait is logged, with its leader. With `Duration::MAX` none is.
@@ -121,12 +124,12 @@ impl Builder {
     /// Never repeats work that may have happened: for payments, orders and whatever else costs money. After a leader was
     /// lost, or has abandoned its key, callers get [`Unknown`](ErrorKind::Unknown) until somebody has decided: the old leader
     /// completes after all, a request with [`recover`](super::Request::recover) does, or the key is evicted. Such a key
-    /// has no ttl, so the store keeps it until then. This is `on_lease_expired(OnLeaseExpired::Hold)`.
+    /// has no ttl, so the store keeps it until then. Responses are kept for good, unless you set a [`ttl`](Self::ttl). This is `on_lease_expired(OnLeaseExpired::Hold)`.
     pub fn at_most_once(self) -> Self {
         self.on_lease_expired(OnLeaseExpired::Hold)
     }
 
-    /// A table over the store with that URL; see [`store::open`].
+    /// A table over the store with that URL; see [`store::open`](crate::store::open). Tables of one process with the same URL share their connections.
     pub fn open(self, url: &str) -> Result<IdempotencyTable, Error> {
         let Self { config } = self.checked()?;
         Ok(IdempotencyTable { shared: StoreTable::open(url, config)? })
@@ -136,9 +139,8 @@ impl Builder {
     /// answers, calls return [`Store`](ErrorKind::Store) errors, and nothing is executed. For requests in [your own
     /// transaction](super::Request::claim_in) use [`open`](Self::open).
     pub fn open_late(self, url: &str) -> Result<IdempotencyTable, Error> {
-        let checked = self.checked()?;
-        let store = store::open_late(url, checked.config.store_timeout)?;
-        checked.over(store)
+        let Self { config } = self.checked()?;
+        Ok(IdempotencyTable { shared: StoreTable::open_late(url, config)? })
     }
 
     /// A table over that store.

@@ -96,7 +96,7 @@ pub(crate) enum Begun {
 /// would be. Where responses aren't kept, its fingerprint, attempt and checkpoint still are.
 pub(crate) fn remembered(ttl: Duration) -> Duration {
     const NOTHING_KEPT: Duration = Duration::from_secs(60);
-    if ttl.is_zero() { NOTHING_KEPT } else { ttl }
+    if ttl.is_zero() { NOTHING_KEPT } else { super::held::for_good::without_response(ttl) }
 }
 
 /// What the callers of this process share: one of them asks the store, the others follow it.

@@ -22,7 +22,7 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use crate::clock::{self, Moment, NEVER};
+use crate::clock::{self, Moment, NEVER, Span};
 use crate::error::{Error, ErrorKind};
 use crate::signals::{self, survive};
 use crate::sync::{Condvar, Mutex};
@@ -140,6 +140,10 @@ struct PoolPage {
     /// Started, and not yet in `workers`.
     starting: usize,
     has_alarm_thread: bool,
+    /// When that thread means to look at the schedule next.
+    wakes_at: Option<Moment>,
+    /// When the last standstill of this process ended, and how long it was at least.
+    stood_still: (Moment, Span),
     /// All threads, from before their start until they hold nothing any more.
     present: usize,
     closed: bool,
@@ -160,7 +164,11 @@ struct PoolWork(Option<u64>, PoolAct);
 const REST: Duration = Duration::from_secs(10);
 
 /// The time of a wait stands still while the machine sleeps. So late at most after that does an alarm ring.
-const AFTER_SLEEP: Duration = Duration::from_secs(5);
+const AFTER_SLEEP: Duration = Duration::from_secs(1);
+
+/// An alarm thread that is later than this has stood still. For ten seconds, no shorter standstill takes the place of that one.
+const LATE: Span = 250_000_000;
+const LATELY: Span = 10_000_000_000;
 
 impl WorkPool {
     /// Has a thread do that, as soon as its lane has a place.
@@ -227,6 +235,16 @@ impl WorkPool {
         self.0.thread(&mut self.0.page.lock(), name, act)
     }
 
+    /// When this process woke up, if it has lately stood still for so long: the machine slept, or the process was stopped.
+    pub fn stood_still_for(&self, time: Duration) -> Option<Moment> {
+        let mut page = self.0.page.lock();
+        if page.note_standstill() {
+            self.0.alarms_changed.notify_one();
+        }
+        let (woke, length) = page.stood_still;
+        (length > clock::span(time) && clock::before(woke + LATELY)).then_some(woke)
+    }
+
     /// Threads go once there is nothing left to do.
     pub fn close(&self) {
         self.0.page.lock().closed = true;
@@ -244,6 +262,19 @@ impl WorkPool {
 }
 
 impl PoolPage {
+    /// Whether the alarm thread is late. Any thread may be the first to run after a standstill.
+    fn note_standstill(&mut self) -> bool {
+        let now = clock::now();
+        let Some(due) = self.wakes_at.take_if(|due| now.saturating_sub(*due) > LATE) else {
+            return false;
+        };
+        let (woke, length) = self.stood_still;
+        if now - due > length || now > woke + LATELY {
+            self.stood_still = (now, now - due);
+        }
+        true
+    }
+
     fn push(&mut self, lane: Lane, work: PoolWork) {
         self.unsettled += usize::from(lane == Lane::Settle);
         self.lanes.entry(lane).or_default().waiting.push_back(work);
@@ -322,7 +353,7 @@ impl PoolBook {
         if !page.has_alarm_thread {
             let book = Arc::clone(self);
             self.thread(page, "onceflight-times", move || book.ring_alarms())?;
-            page.has_alarm_thread = true;
+            (page.has_alarm_thread, page.wakes_at) = (true, Some(clock::now()));
         }
         Ok(())
     }
@@ -357,6 +388,8 @@ impl PoolBook {
     fn ring_alarms(&self) {
         let mut page = self.page.lock();
         loop {
+            page.note_standstill();
+            page.wakes_at = Some(clock::now());
             let first = page.alarms.first_key_value().map(|(key, _)| *key);
             if let Some(key) = first.filter(|(at, _)| clock::passed(*at)) {
                 let whom = page.alarms.remove(&key).and_then(|whom| whom.upgrade());
@@ -365,11 +398,13 @@ impl PoolBook {
                 let _ = survive(|| whom.map(OnAlarm::ring));
                 page = self.page.lock();
             } else if page.closed && first.is_none() {
-                page.has_alarm_thread = false;
+                (page.has_alarm_thread, page.wakes_at) = (false, None);
                 return;
             } else {
                 let slice = clock::after(clock::span(AFTER_SLEEP));
-                page = self.alarms_changed.wait(page, first.map_or(NEVER, |(at, _)| at.min(slice)));
+                let until = first.map_or(slice, |(at, _)| at.min(slice));
+                page.wakes_at = Some(until);
+                page = self.alarms_changed.wait(page, until);
             }
         }
     }

@@ -223,7 +223,7 @@ impl<'t, 'r> Request<'t, 'r> {
             fingerprint: self.fingerprint.map(Into::into),
             timeout: self.timeout,
             lease: ending(self.lease.unwrap_or(config.lease)),
-            ttl: self.ttl.unwrap_or(config.ttl),
+            ttl: self.ttl.unwrap_or(self.shared.ttl(self.at_most_once)),
             renewal: Renewal::of(self.staleness, self.at_most_once)?,
             recover: self.recover,
             at_most_once: self.at_most_once,

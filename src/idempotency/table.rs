@@ -7,6 +7,8 @@
 //! | `held` | what this process leads, and when that needs care |
 //! | `watch` | who is to look again because another process settled something |
 
+mod sharing;
+
 use std::collections::HashMap;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -15,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use super::callers::Asking;
 use super::held::HeldLeads;
+use super::pool::WorkPool;
 use super::watch::RecordWatch;
 use super::work::WorkByKey;
 use crate::clock;
@@ -82,12 +85,23 @@ const LONGEST: Duration = Duration::from_secs(31 * 24 * 3600);
 
 impl StoreTable {
     pub fn new(store: Arc<dyn Store>, config: TableConfig) -> Arc<Self> {
+        Self::at(None, store, config)
+    }
+
+    /// Over a store that was opened by that URL, or over the one that other tables have for it.
+    fn at(url: Option<&str>, store: Arc<dyn Store>, config: TableConfig) -> Arc<Self> {
         let file = use_file(&*store);
         let slice = Duration::from_millis(if file.is_some() { 20 } else { 250 });
-        let timeout = config.store_timeout;
-        let held = HeldLeads::new(Arc::clone(&store), config);
+        let (timeout, pool) = (config.store_timeout, WorkPool::default());
+        let watch = match url.filter(|url| file.is_none() && *url != "memory:") {
+            Some(url) => {
+                sharing::share(url, RecordWatch::new(store, timeout, slice, WorkPool::default()))
+            }
+            None => RecordWatch::new(store, timeout, slice, pool.clone()),
+        };
+        let held = HeldLeads::new(watch.store(), config, pool);
         Arc::new(Self {
-            watch: RecordWatch::new(store, timeout, slice, held.pool.clone()),
+            watch,
             held,
             hasher: RandomState::new(),
             pending: Mutex::new(Some(HashMap::new())),
@@ -102,8 +116,19 @@ impl StoreTable {
     /// A table over the store with that URL, which may still be starting.
     pub fn open(url: &str, config: TableConfig) -> Result<Arc<Self>, Error> {
         let wait = config.open_timeout.unwrap_or(config.store_timeout);
-        let store = store::open_within(url, Some(config.store_timeout), wait)?;
-        Ok(Self::new(store, config))
+        let store =
+            store::open_within(url, Some(config.store_timeout), wait, || sharing::store(url))?;
+        Ok(Self::at(Some(url), store, config))
+    }
+
+    /// The same without a wait. If no server answers, the first call that reaches one opens the store.
+    pub fn open_late(url: &str, config: TableConfig) -> Result<Arc<Self>, Error> {
+        match store::open_within(url, Some(config.store_timeout), Duration::ZERO, || {
+            sharing::store(url)
+        }) {
+            Err(error) if error.is_away() => Ok(Self::new(store::open_late(url, &error), config)),
+            opened => Ok(Self::at(Some(url), opened?, config)),
+        }
     }
 
     pub fn config(&self) -> &TableConfig {

@@ -8,6 +8,8 @@
 //! | listening | is woken at once: it looks, and misses nothing from then on | it fails, or the table is closed |
 //! | deaf | is woken at once, and looks by itself now and then | it listens again. It tries while there are watchers |
 //!
+//! Tables that share a store share its listener, too. It ends with the last of them.
+//!
 //! A minute after the last watcher has gone, the subscription ends.
 //!
 //! Who is woken looks at the record again. News may be late, or about another record, and are never the answer itself. So a caller
@@ -16,6 +18,7 @@
 //! Lock order: the book of watchers → an ear, which is what a watcher shares with the listener. A waker is called with neither held.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -37,7 +40,12 @@ const OFTEN: Duration = Duration::from_millis(200);
 /// How long a subscription is kept that nobody needs: it may take up a connection.
 const IDLE: Duration = Duration::from_secs(60);
 
-pub(crate) struct RecordWatch(Arc<WatchBook>);
+/// One table's part in a listener, and whether that table is closed.
+pub(crate) struct RecordWatch(Arc<WatchBook>, Arc<AtomicBool>);
+
+/// A listener that another table may join.
+#[derive(Clone)]
+pub(crate) struct WeakWatch(Weak<WatchBook>);
 
 struct WatchBook {
     state: Mutex<WatchState>,
@@ -56,6 +64,9 @@ struct WatchBook {
 struct WatchState {
     ears: HashMap<RecordId, Vec<Weak<WatchEar>>>,
     phase: ListenerPhase,
+    /// How many tables have joined the first one, less those that are closed.
+    others: usize,
+    /// Whether all tables are.
     closed: bool,
 }
 
@@ -70,6 +81,8 @@ enum ListenerPhase {
 
 /// What a watcher shares with the listener.
 struct WatchEar {
+    /// That of its table's [`RecordWatch`].
+    closed: Arc<AtomicBool>,
     heard: Mutex<bool>,
     /// When this process has forgotten the key.
     forgotten: Mutex<Option<Question>>,
@@ -104,7 +117,16 @@ impl RecordWatch {
         pool: WorkPool,
     ) -> Self {
         let (state, wanted) = (Mutex::default(), Condvar::default());
-        Self(Arc::new(WatchBook { state, wanted, store, store_timeout, slice, idle: IDLE, pool }))
+        let book = WatchBook { state, wanted, store, store_timeout, slice, idle: IDLE, pool };
+        Self(Arc::new(book), Arc::default())
+    }
+
+    pub fn store(&self) -> Arc<dyn Store> {
+        Arc::clone(&self.0.store)
+    }
+
+    pub fn downgrade(&self) -> WeakWatch {
+        WeakWatch(Arc::downgrade(&self.0))
     }
 
     /// Begins to watch a record. The watcher hears as soon as nothing can be missed any more.
@@ -115,7 +137,7 @@ impl RecordWatch {
     ) -> Result<RecordWatcher, Error> {
         let book = &self.0;
         let mut state = book.state.lock();
-        if state.closed {
+        if self.1.load(Ordering::Relaxed) {
             return Err(ErrorKind::Closed.into());
         }
         if state.phase == ListenerPhase::Off {
@@ -128,7 +150,7 @@ impl RecordWatch {
         }
         let heard = Mutex::new(state.phase != ListenerPhase::Starting);
         let (forgotten, bell) = Default::default();
-        let ear = Arc::new(WatchEar { heard, forgotten, bell, waker });
+        let ear = Arc::new(WatchEar { closed: Arc::clone(&self.1), heard, forgotten, bell, waker });
         state.ears.entry(id).or_default().push(Arc::downgrade(&ear));
         drop(state);
         book.wanted.notify_one();
@@ -137,16 +159,45 @@ impl RecordWatch {
 
     /// This process has forgotten the key of that record: callers that begin from now on don't get what was waited for before.
     pub fn forget(&self, id: RecordId, at: Question) {
-        for ear in self.0.ears(id) {
+        // Each table numbers its own questions.
+        for ear in self.0.ears(id).iter().filter(|ear| Arc::ptr_eq(&ear.closed, &self.1)) {
             *ear.forgotten.lock() = Some(at);
         }
     }
 
-    /// Ends the listener, and has every watcher look.
+    /// Has every watcher look. The last table ends the listener.
     pub fn close(&self) {
-        self.0.state.lock().closed = true;
+        let mut state = self.0.state.lock();
+        if self.1.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        state.closed = state.others == 0;
+        state.others = state.others.saturating_sub(1);
+        drop(state);
         self.0.wanted.notify_one();
         self.0.tell_all();
+    }
+}
+
+impl WeakWatch {
+    pub fn is_alive(&self) -> bool {
+        self.0.strong_count() > 0
+    }
+
+    pub fn store(&self) -> Option<Arc<dyn Store>> {
+        Some(Arc::clone(&self.0.upgrade()?.store))
+    }
+
+    /// `None`: all its tables are closed.
+    pub fn join(&self) -> Option<RecordWatch> {
+        let book = self.0.upgrade()?;
+        let mut state = book.state.lock();
+        if state.closed {
+            return None;
+        }
+        state.others += 1;
+        drop(state);
+        Some(RecordWatch(book, Arc::default()))
     }
 }
 
@@ -186,7 +237,7 @@ impl RecordWatcher {
 
     /// Whether the table was closed.
     pub fn closed(&self) -> bool {
-        self.book.state.lock().closed
+        self.ear.closed.load(Ordering::Relaxed)
     }
 }
 

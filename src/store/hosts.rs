@@ -33,6 +33,9 @@ pub(super) fn first_of<T, C>(
 /// its standby. So there is no server yet.
 pub(super) fn none_of(earlier: Option<Error>, last: Error) -> Error {
     match earlier {
+        // That one is there, and may have room in a moment.
+        Some(earlier) if earlier.is_full() => earlier,
+        Some(_) if last.is_full() => last,
         Some(earlier) if earlier.is_away() != last.is_away() => {
             Error::away(format!("{earlier}. Another server: {last}"))
         }

@@ -15,15 +15,10 @@ pub(crate) struct LateStore {
     opened: OnceLock<Arc<dyn Store>>,
 }
 
-/// The store of a URL; one that opens later if no server answers within `timeout`.
-pub(crate) fn open(url: &str, timeout: Duration) -> Result<Arc<dyn Store>, Error> {
-    match url::open_within(url, Some(timeout), Duration::ZERO) {
-        Err(error) if error.is_away() => {
-            log::warn!("the store isn't there yet, and is opened when it answers: {error}");
-            Ok(Arc::new(LateStore { url: url.into(), opened: OnceLock::new() }))
-        }
-        opened => opened,
-    }
+/// The store of a URL whose server is `away`.
+pub(crate) fn open(url: &str, away: &Error) -> Arc<dyn Store> {
+    log::warn!(target: "onceflight", "the store isn't there yet, and is opened when it answers: {away}");
+    Arc::new(LateStore { url: url.into(), opened: OnceLock::new() })
 }
 
 impl LateStore {
@@ -31,7 +26,7 @@ impl LateStore {
         if self.opened.get().is_none() {
             let left = deadline.saturating_duration_since(Instant::now());
             // Others may do the same. All but one are closed again.
-            let opened = url::open_within(&self.url, Some(left), Duration::ZERO)?;
+            let opened = url::open_within(&self.url, Some(left), Duration::ZERO, || None)?;
             let _ = self.opened.set(opened);
         }
         Ok(&**self.opened.get().expect("it was set"))

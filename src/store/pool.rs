@@ -6,8 +6,9 @@
 //! | free | the start; the return of one while nobody waits |
 //! | taken, with a connection that lay idle or a new one | `get` |
 //! | handed on to whoever has waited longest | the return of one while somebody waits |
+//! | shut, until the first in line tries it again | a server that is full; the end of a turn |
 //!
-//! Invariants: there are `max` places, free or taken, and a connection lies idle only if its place is
+//! Invariants: there are `max` places, free, taken or shut, and a connection lies idle only if its place is
 //! free or was handed on a moment ago. While somebody waits no place is free, so nobody overtakes.
 //! Whoever isn't in line any more has been handed a place. Nothing is opened or closed under the lock.
 //!
@@ -17,6 +18,10 @@
 //! answer, as if the server were slow. So a connection that was used before is doubted: it has a second to say
 //! something, and the rest of the time is a new one's.
 //!
+//! A full server is no failure: callers share the connections that there are. And other processes need one, too. So a connection that
+//! took one of the server's last places has a *turn*, and is closed after it. These places go round among all processes. While the
+//! line of a full server moves, the time that a caller stands in it doesn't count.
+//!
 //! A table's purges use a connection about as often as an idle one is closed. So they count as no use: else an idle process would
 //! keep one for ever.
 //!
@@ -24,15 +29,18 @@
 //! another thread may have held the lock.
 
 use std::collections::VecDeque;
+use std::hash::{BuildHasher, RandomState};
 use std::mem;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use crate::clock::{self, Moment, NEVER};
+#[cfg(feature = "servers")]
+use super::stream::put_off;
+use crate::clock::{self, Moment, NEVER, from_now};
 use crate::error::{Error, ErrorKind};
 use crate::fork;
-use crate::sync::{Condvar, Mutex};
+use crate::sync::{Condvar, Mutex, MutexGuard};
 use crate::timer::{Alarm, AlarmKind, Alarmed, Timer};
 
 /// How many connections a store has at most, if nothing else is said.
@@ -40,6 +48,13 @@ pub(crate) const MAX_CONNECTIONS: usize = 16;
 
 /// How long a connection is kept at least after a use that doesn't count: the next purge may come at once.
 const BRIEFLY: Duration = Duration::from_secs(1);
+
+/// A turn lasts so long, or four times as long as its connection took to open.
+const TURN: Duration = Duration::from_millis(250);
+
+/// How long a full server is left alone by a pool that has connections; and by one that has none, up to three times as long.
+const SELDOM: Duration = Duration::from_secs(1);
+const SOON: Duration = Duration::from_millis(20);
 
 /// What is lent.
 pub(crate) trait Lent: Send + 'static {
@@ -54,6 +69,25 @@ pub(crate) trait Lent: Send + 'static {
     fn lasts(&self) -> bool {
         true
     }
+
+    /// How many more connections the server had room for when this one was opened. `None`: it doesn't tell.
+    fn room(&self) -> Option<i64> {
+        None
+    }
+}
+
+/// Whether it took one of the server's last eight places.
+fn is_scarce(connection: &impl Lent) -> bool {
+    connection.room().is_some_and(|room| room < 8)
+}
+
+/// A connection that is kept for news, if the server can spare it. Without one, callers look for themselves.
+#[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
+pub(crate) fn spare<C: Lent>(connection: C) -> Result<C, Error> {
+    if is_scarce(&connection) {
+        return Err(Error::full("the server has no connection to spare for notifications"));
+    }
+    Ok(connection)
 }
 
 /// Opens a connection until a deadline.
@@ -68,17 +102,32 @@ pub(crate) struct Pool<C: Lent> {
 }
 
 struct State<C> {
+    max: usize,
     free: usize,
-    /// Each with the moment from which it has been idle for too long. The one used last is used next, so what a burst
-    /// needed grows old in front.
-    idle: Vec<(Moment, C)>,
+    shut: usize,
+    /// When the first in line may try a place that is shut.
+    try_at: Moment,
+    /// What the server said when it was full, and until when it counts as full.
+    refusal: Option<(Error, Moment)>,
+    /// When a caller in line last got a connection while places were shut.
+    moved_at: Moment,
+    /// The one used last is used next, so what a burst needed grows old in front.
+    idle: Vec<Idle<C>>,
     /// Those who wait, the first in front.
     line: VecDeque<Arc<Condvar>>,
     timer: Arc<Timer>,
     /// For alarms: this state, with its lock.
     this: Weak<dyn Alarmed>,
-    /// Whether there is one: for the first that is idle, or for one that was.
-    alarm: bool,
+    /// When the next one rings: for the first that is idle, or for one that was.
+    alarm_at: Moment,
+}
+
+struct Idle<C> {
+    connection: C,
+    /// When it is closed.
+    until: Moment,
+    /// When its turn ends, if it has one.
+    turn_ends: Moment,
 }
 
 /// Why a call over a connection has no result.
@@ -105,12 +154,17 @@ impl<C: Lent> Pool<C> {
     ) -> Self {
         let state = Arc::new_cyclic(|this: &Weak<Mutex<State<C>>>| {
             Mutex::new(State {
+                max: max.max(1),
                 free: max.max(1),
+                shut: 0,
+                try_at: 0,
+                refusal: None,
+                moved_at: 0,
                 idle: Vec::new(),
                 line: VecDeque::new(),
                 timer: Timer::shared(AlarmKind::Reaping),
                 this: Weak::<Mutex<State<C>>>::clone(this),
-                alarm: false,
+                alarm_at: NEVER,
             })
         });
         Self { state, open: Box::new(open), generation: fork::enrol() }
@@ -118,24 +172,21 @@ impl<C: Lent> Pool<C> {
 
     /// Changes how many there may be. Nobody has one now, or there would be another borrow.
     pub(crate) fn set_max(&mut self, max: usize) {
-        self.state.lock().free = max.max(1);
+        let mut state = self.state.lock();
+        (state.max, state.free, state.shut) = (max.max(1), max.max(1), 0);
     }
 
     /// A connection for this thread alone, as soon as there is one.
     ///
     /// # Errors
-    /// [`Store`](ErrorKind::Store): all were in use until `deadline`, or a new one can't be opened.
+    /// [`Store`](ErrorKind::Store): all were in use, or the server was full, until `deadline`; or a new one can't be opened.
     /// [`Forked`](ErrorKind::Forked).
     pub(crate) fn get(&self, deadline: Instant) -> Result<Pooled<'_, C>, Error> {
         self.check_fork()?;
+        let idle = Self::take_place(self.state.lock(), deadline, false)?;
         // From here on the place is given back whatever happens.
-        let (until, connection) = self.take_place(deadline)?.unzip();
-        let until = until.unwrap_or(0);
-        let mut pooled = Pooled { pool: self, connection, until, counts: true };
-        match &mut pooled.connection {
-            Some(used) => used.doubt(),
-            none => *none = Some((self.open)(deadline)?),
-        }
+        let mut pooled = Pooled::new(self);
+        pooled.fill(idle, deadline)?;
         Ok(pooled)
     }
 
@@ -174,11 +225,14 @@ impl<C: Lent> Pool<C> {
         match act(&mut connection) {
             Ok(done) => return Ok(done),
             Err(ConnectionFailure::Refused(error)) => return Err(error),
-            Err(ConnectionFailure::Broken(error)) if Instant::now() >= deadline => {
+            Err(ConnectionFailure::Broken(error)) if Instant::now() >= put_off(deadline) => {
                 connection.broken();
                 return Err(error);
             }
-            Err(ConnectionFailure::Broken(_)) => connection.replace(deadline)?,
+            Err(ConnectionFailure::Broken(_)) => {
+                drop(connection.connection.take());
+                connection.fill(None, deadline)?;
+            }
         }
         act(&mut connection).map_err(|failure| {
             if matches!(failure, ConnectionFailure::Broken(_)) {
@@ -188,29 +242,46 @@ impl<C: Lent> Pool<C> {
         })
     }
 
-    /// Waits for a place, and takes an idle connection with it if there is one.
-    fn take_place(&self, deadline: Instant) -> Result<Option<(Moment, C)>, Error> {
-        let mut state = self.state.lock();
+    /// Waits for a place, and takes an idle connection with it if there is one. `has_waited`: it had a place, which was shut.
+    fn take_place(
+        mut state: MutexGuard<'_, State<C>>,
+        deadline: Instant,
+        has_waited: bool,
+    ) -> Result<Option<Idle<C>>, Error> {
         if state.free > 0 {
             state.free -= 1;
             return Ok(state.idle.pop());
         }
-        let until = clock::after(clock::span(deadline.saturating_duration_since(Instant::now())));
+        let deadline = put_off(deadline);
+        let (begun, patience) = (clock::now(), deadline.saturating_duration_since(Instant::now()));
         let bell = Arc::new(Condvar::default());
-        state.line.push_back(Arc::clone(&bell));
-        loop {
-            state = bell.wait(state, until);
-            match state.line.iter().position(|other| Arc::ptr_eq(other, &bell)) {
-                None => return Ok(state.idle.pop()),
-                Some(place) if clock::passed(until) => {
-                    state.line.remove(place);
-                    return Err(Error::store(
+        let place = if has_waited { 0 } else { state.line.len() };
+        state.line.insert(place, Arc::clone(&bell));
+        while let Some(place) = state.line.iter().position(|other| Arc::ptr_eq(other, &bell)) {
+            let until = begun.max(state.moved_at).saturating_add(clock::span(patience));
+            let try_at = if place == 0 && state.shut > 0 { state.try_at } else { NEVER };
+            if clock::passed(until) {
+                state.line.remove(place);
+                state.wake_first();
+                return Err(match &state.refusal {
+                    Some((error, _)) if state.shut > 0 => error.clone(),
+                    _ => Error::store(
                         "all connections to the store were in use until the deadline; allow more with ?max_connections= in its URL, or allow more time",
-                    ));
-                }
-                Some(_) => {}
+                    ),
+                });
+            } else if clock::passed(try_at) {
+                (state.shut, state.try_at) = (state.shut - 1, from_now(SELDOM));
+                state.line.pop_front();
+            } else {
+                state = bell.wait(state, until.min(try_at));
             }
         }
+        state.wake_first();
+        #[cfg(feature = "servers")]
+        if state.moved_at > begun {
+            super::stream::put_off_until(deadline, Instant::now() + patience);
+        }
+        Ok(state.idle.pop())
     }
 
     /// Closes those that nobody uses. The next to come opens another.
@@ -222,15 +293,26 @@ impl<C: Lent> Pool<C> {
     /// One that is open already, to be lent first. Its minute begins with the next that comes back: a process that has only
     /// opened a store may fork yet, and had better have no threads.
     pub(crate) fn keep(&self, connection: C) {
-        self.state.lock().keep(connection, idle_until::<C>());
+        // No thread would end its turn.
+        if !is_scarce(&connection) {
+            self.state.lock().keep(Idle { connection, until: idle_until::<C>(), turn_ends: NEVER });
+        }
     }
 
-    /// With the moment from which the connection has been idle for too long.
-    fn give_back(&self, connection: Option<C>, until: Moment) {
+    fn give_back(&self, idle: Option<Idle<C>>) {
         let mut state = self.state.lock();
-        if let Some(connection) = connection {
-            state.keep(connection, until);
+        if let Some(mut idle) = idle {
+            // A server that doesn't tell its room, such as a pooler, is known to be full only by its refusal.
+            let is_full = state.refusal.as_ref().is_some_and(|(_, until)| !clock::passed(*until));
+            if is_full && idle.connection.room().is_none() {
+                idle.turn_ends = idle.turn_ends.min(from_now(TURN));
+            }
+            idle.until = idle.until.min(idle.turn_ends);
+            state.keep(idle);
             state.set_alarm();
+            if state.shut > 0 && !state.line.is_empty() {
+                state.moved_at = clock::now();
+            }
         }
         match state.line.pop_front() {
             Some(next) => next.notify_one(),
@@ -254,19 +336,40 @@ impl<C: Lent> Pool<C> {
 impl<C> State<C> {
     /// So that the first is closed in time.
     fn set_alarm(&mut self) {
-        match self.idle.first() {
-            Some((until, _)) if !self.alarm && *until != NEVER => {
-                self.timer.set(*until, Weak::clone(&self.this), Alarm::Expiry);
-                self.alarm = true;
-            }
-            _ => {}
+        if let Some(first) = self.idle.first().filter(|first| first.until < self.alarm_at) {
+            self.timer.set(first.until, Weak::clone(&self.this), Alarm::Expiry);
+            self.alarm_at = first.until;
         }
     }
 
-    fn keep(&mut self, connection: C, until: Moment) {
-        let place = self.idle.partition_point(|(other, _)| *other <= until);
-        self.idle.insert(place, (until, connection));
+    fn keep(&mut self, idle: Idle<C>) {
+        let place = self.idle.partition_point(|other| other.until <= idle.until);
+        self.idle.insert(place, idle);
     }
+
+    /// Shuts a place that was taken, and the free ones that have no connection.
+    fn shut(&mut self) {
+        let empty = self.free.saturating_sub(self.idle.len());
+        self.free -= empty;
+        self.shut += empty + 1;
+        // At random, or the same process would always be the first to find room.
+        let soon = SOON + SOON * u32::from(RandomState::new().hash_one(()).to_le_bytes()[0]) / 128;
+        self.try_at = from_now(if self.shut == self.max { soon } else { SELDOM });
+        self.wake_first();
+    }
+
+    /// The first in line watches the time for the places that are shut.
+    fn wake_first(&self) {
+        if let Some(first) = self.line.front().filter(|_| self.shut > 0) {
+            first.notify_one();
+        }
+    }
+}
+
+/// A file has no line to a server.
+#[cfg(not(feature = "servers"))]
+fn put_off(deadline: Instant) -> Instant {
+    deadline
 }
 
 /// For one that is idle from now on.
@@ -279,9 +382,11 @@ impl<C: Lent> Alarmed for Mutex<State<C>> {
     fn ring(&self, _: Alarm) {
         let mut state = self.lock();
         let now = clock::now();
-        let old = state.idle.partition_point(|(until, _)| *until <= now);
+        let old = state.idle.partition_point(|idle| idle.until <= now);
         let old: Vec<_> = state.idle.drain(..old).collect();
-        state.alarm = false;
+        if state.alarm_at <= now {
+            state.alarm_at = NEVER;
+        }
         state.set_alarm();
         drop(state);
         drop(old);
@@ -303,11 +408,19 @@ pub(crate) struct Pooled<'a, C: Lent> {
     connection: Option<C>,
     /// Until when it might have been idle, had it not been lent. 0: it is new.
     until: Moment,
+    turn_ends: Moment,
     /// Whether this is a use that keeps it open.
     counts: bool,
+    /// False while it waits for another place, since the server was full.
+    has_place: bool,
 }
 
-impl<C: Lent> Pooled<'_, C> {
+impl<'a, C: Lent> Pooled<'a, C> {
+    /// A place that was taken, without a connection yet.
+    fn new(pool: &'a Pool<C>) -> Self {
+        Self { pool, connection: None, until: 0, turn_ends: NEVER, counts: true, has_place: true }
+    }
+
     /// Gives back the place alone: the connection is closed.
     pub(crate) fn broken(mut self) {
         drop(self.connection.take());
@@ -321,12 +434,41 @@ impl<C: Lent> Pooled<'_, C> {
         }
     }
 
-    /// Closes the connection and opens another in its place.
-    fn replace(&mut self, deadline: Instant) -> Result<(), Error> {
-        drop(self.connection.take());
-        self.connection = Some((self.pool.open)(deadline)?);
-        self.until = 0;
-        Ok(())
+    /// Takes the connection that lay idle, or opens one. While the server is full, it waits for either.
+    fn fill(&mut self, mut idle: Option<Idle<C>>, deadline: Instant) -> Result<(), Error> {
+        loop {
+            if let Some(Idle { connection, until, turn_ends }) = idle {
+                (self.until, self.turn_ends) = (until, turn_ends);
+                self.connection.insert(connection).doubt();
+                return Ok(());
+            }
+            let begun = Instant::now();
+            match (self.pool.open)(put_off(deadline)) {
+                Ok(new) => {
+                    let has_turn = is_scarce(&new);
+                    let turn = TURN.max(4 * begun.elapsed());
+                    (self.until, self.turn_ends) =
+                        (0, if has_turn { from_now(turn) } else { NEVER });
+                    self.connection = Some(new);
+                    if !has_turn {
+                        // The server may have room for one more.
+                        let mut state = self.pool.state.lock();
+                        state.try_at = 0;
+                        state.wake_first();
+                    }
+                    return Ok(());
+                }
+                Err(error) if error.is_full() => {
+                    let mut state = self.pool.state.lock();
+                    state.refusal = Some((error, from_now(SELDOM)));
+                    state.shut();
+                    self.has_place = false;
+                    idle = Pool::take_place(state, deadline, true)?;
+                    self.has_place = true;
+                }
+                Err(error) => return Err(error),
+            }
+        }
     }
 }
 
@@ -354,196 +496,18 @@ impl<C: Lent> Drop for Pooled<'_, C> {
         if std::thread::panicking() || self.connection.as_ref().is_some_and(|it| !it.lasts()) {
             drop(self.connection.take());
         }
-        self.pool.give_back(self.connection.take(), self.idle_until());
+        if self.connection.is_some() && clock::passed(self.turn_ends) {
+            // The pause that follows is the other processes' chance.
+            drop(self.connection.take());
+            self.pool.state.lock().shut();
+        } else if self.has_place {
+            let (until, turn_ends) = (self.idle_until(), self.turn_ends);
+            let idle =
+                self.connection.take().map(|connection| Idle { connection, until, turn_ends });
+            self.pool.give_back(idle);
+        }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use std::panic::{AssertUnwindSafe, catch_unwind};
-    use std::sync::atomic::{AtomicUsize, Ordering};
-    use std::sync::mpsc;
-    use std::thread;
-    use std::time::Duration;
-
-    use super::*;
-
-    impl Lent for usize {}
-
-    impl Lent for Arc<AtomicUsize> {
-        /// Counts.
-        fn doubt(&mut self) {
-            self.fetch_add(1, Ordering::Relaxed);
-        }
-    }
-
-    /// Connections numbered in the order of their opening.
-    fn numbered(max: usize) -> Pool<usize> {
-        let opened = AtomicUsize::new(0);
-        Pool::new(max, move |_| Ok(opened.fetch_add(1, Ordering::Relaxed)))
-    }
-
-    fn soon() -> Instant {
-        Instant::now() + Duration::from_secs(60)
-    }
-
-    fn wait_for_line<C: Lent>(pool: &Pool<C>, len: usize) {
-        while pool.state.lock().line.len() != len {
-            thread::yield_now();
-        }
-    }
-
-    #[test]
-    fn opens_only_what_is_needed_at_once() {
-        let pool = numbered(2);
-        for _ in 0..3 {
-            assert_eq!(*pool.get(soon()).unwrap(), 0);
-        }
-        let first = pool.get(soon()).unwrap();
-        assert_eq!(*pool.get(soon()).unwrap(), 1);
-        drop(first);
-    }
-
-    #[test]
-    fn serves_in_the_order_of_asking() {
-        let pool = numbered(1);
-        let held = pool.get(soon()).unwrap();
-        let (served, order) = mpsc::channel();
-        thread::scope(|scope| {
-            for number in 0..5 {
-                let (pool, served) = (&pool, served.clone());
-                scope.spawn(move || {
-                    let _connection = pool.get(soon()).unwrap();
-                    served.send(number).unwrap();
-                });
-                wait_for_line(pool, number + 1);
-            }
-            drop(held);
-        });
-        assert_eq!(order.try_iter().collect::<Vec<_>>(), [0, 1, 2, 3, 4]);
-    }
-
-    #[test]
-    fn who_gives_up_waiting_loses_no_place() {
-        let pool = numbered(1);
-        let held = pool.get(soon()).unwrap();
-        let error = pool.get(Instant::now()).err().unwrap();
-        assert_eq!(error.kind(), ErrorKind::Store);
-        assert!(pool.state.lock().line.is_empty());
-        drop(held);
-        assert_eq!(*pool.get(Instant::now()).unwrap(), 0);
-    }
-
-    #[test]
-    fn a_broken_one_is_replaced_and_asked_once_more() {
-        let pool = numbered(1);
-        let mut asked = Vec::new();
-        let mut ask = |fails: usize| {
-            pool.with(soon(), |connection| {
-                asked.push(*connection);
-                if *connection < fails {
-                    Err(ConnectionFailure::Broken(Error::store("lost")))
-                } else {
-                    Ok(*connection)
-                }
-            })
-        };
-        assert_eq!(ask(1), Ok(1));
-        assert_eq!(ask(9), Err(Error::store("lost")));
-        assert_eq!(ask(0), Ok(3));
-        assert_eq!(asked, [0, 1, 1, 2, 3]);
-    }
-
-    #[test]
-    fn what_was_used_before_is_doubted() {
-        let pool = Pool::new(1, |_| Ok(Arc::new(AtomicUsize::new(0))));
-        let doubts = |connection: &mut Arc<AtomicUsize>| Ok(connection.load(Ordering::Relaxed));
-        assert_eq!(pool.with(soon(), doubts), Ok(0));
-        assert_eq!(pool.with(soon(), doubts), Ok(1));
-        let mut all = Vec::new();
-        let lost: Result<(), _> = pool.with(soon(), |connection| {
-            all.push(connection.load(Ordering::Relaxed));
-            Err(ConnectionFailure::Broken(Error::store("lost")))
-        });
-        assert_eq!(lost, Err(Error::store("lost")));
-        assert_eq!(all, [2, 0], "the second was new");
-    }
-
-    #[test]
-    fn what_a_burst_needed_is_closed_once_it_is_old() {
-        let pool = numbered(3);
-        let burst = [(); 3].map(|()| pool.get(soon()).unwrap());
-        drop(burst);
-        let idle = || pool.state.lock().idle.iter().map(|(_, number)| *number).collect::<Vec<_>>();
-        assert_eq!(idle(), [0, 1, 2]);
-        let age = |count: usize| {
-            for (until, _) in &mut pool.state.lock().idle[..count] {
-                *until = clock::now();
-            }
-        };
-        age(2);
-        pool.state.ring(Alarm::Expiry);
-        assert_eq!(idle(), [2]);
-        assert!(pool.state.lock().alarm, "the last has its time, too");
-        age(1);
-        pool.state.ring(Alarm::Expiry);
-        assert!(idle().is_empty() && !pool.state.lock().alarm);
-        assert_eq!(*pool.get(soon()).unwrap(), 3);
-    }
-
-    /// Catches an idle process that keeps a connection because its purges use it again and again.
-    #[test]
-    fn a_use_that_does_not_count_keeps_no_connection_open() {
-        let pool = numbered(1);
-        let until = || pool.state.lock().idle[0].0;
-        assert_eq!(pool.with(soon(), |number| Ok(*number)), Ok(0));
-        let later = until() + clock::span(Duration::from_secs(3600));
-        pool.state.lock().idle[0].0 = later;
-        assert_eq!(pool.with_uncounted(soon(), |number| Ok(*number)), Ok(0));
-        assert_eq!(until(), later);
-        pool.close_idle();
-        assert_eq!(pool.with_uncounted(soon(), |number| Ok(*number)), Ok(1));
-        assert!(until() <= clock::after(clock::span(BRIEFLY)));
-    }
-
-    #[test]
-    fn a_refusal_keeps_the_connection() {
-        let pool = numbered(1);
-        let refused: Result<(), _> =
-            pool.with(soon(), |_| Err(ConnectionFailure::Refused(Error::store("no"))));
-        assert_eq!(refused, Err(Error::store("no")));
-        assert_eq!(*pool.get(soon()).unwrap(), 0);
-    }
-
-    #[test]
-    fn failures_to_open_and_panics_give_their_place_back() {
-        let failing = AtomicUsize::new(0);
-        let pool = Pool::new(1, move |_| match failing.fetch_add(1, Ordering::Relaxed) {
-            0 => Err(Error::store("refused")),
-            1 => panic!("while opening"),
-            number => Ok(number),
-        });
-        assert!(pool.get(soon()).is_err());
-        assert!(catch_unwind(AssertUnwindSafe(|| pool.get(soon()).map(drop))).is_err());
-        let panicked = catch_unwind(AssertUnwindSafe(|| {
-            let _held = pool.get(soon()).unwrap();
-            panic!("in the middle");
-        }));
-        assert!(panicked.is_err());
-        assert_eq!(*pool.get(Instant::now()).unwrap(), 3, "the one in use was thrown away");
-    }
-
-    #[test]
-    fn a_child_of_a_fork_neither_uses_nor_closes() {
-        let connection = Arc::new(AtomicUsize::new(0));
-        let watched = Arc::downgrade(&connection);
-        let mut pool = Pool::new(2, move |_| Ok(Arc::clone(&connection)));
-        drop(pool.get(soon()).unwrap());
-        pool.generation += 1; // as it looks from a child
-        assert_eq!(pool.get(soon()).err().unwrap().kind(), ErrorKind::Forked);
-        let held = Pooled { pool: &pool, connection: watched.upgrade(), until: 0, counts: true };
-        drop(held);
-        drop(pool);
-        assert_eq!(watched.strong_count(), 2, "one lay idle, one was on loan");
-    }
-}
+mod tests;

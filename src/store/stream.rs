@@ -1,12 +1,13 @@
-//! A connection whose calls end at a deadline, however many reads and writes they take; under TLS, if that is wanted.
+//! A connection whose calls end at a deadline, unless a transfer goes on (`flow.rs`); under TLS, if that is wanted.
 //!
 //! The system bounds each read and each write by itself, and to tell it by how much is a system call more.
-//! So it is told a second, once, and asked again until the deadline; only when less is left it is told that.
+//! So it is told a moment, once, and asked again until the deadline; only when less is left it is told that.
 //!
 //! Firewalls forget connections without a word. So one that has served before and is silent for a second is given up
 //! while there is time to ask again over a new one, and idle ones show the firewall now and then that they live.
 
 mod dial;
+mod flow;
 mod secure;
 
 use std::io::{self, ErrorKind, Read, Write};
@@ -17,10 +18,13 @@ use std::time::{Duration, Instant};
 
 use socket2::SockRef;
 
+#[cfg(feature = "postgres")]
+pub(super) use self::flow::SystemSocket;
+pub(super) use self::flow::{Flow, LOOK, put_off, put_off_until};
 pub(super) use self::secure::{Parameters, Tls};
 use crate::fork;
 
-/// For how long at most a read or write blocks in one go.
+/// How long a connection that served before may be silent, unless its store says more.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 pub(super) struct Stream(Layer);
@@ -35,15 +39,21 @@ enum Layer {
 struct Socket {
     /// Counted, so that the child of a fork can leave it open: it keeps a count for ever.
     tcp: Arc<TcpStream>,
-    /// Until when the call must have ended that it was opened for.
+    /// The deadline of the call that it was opened for.
     first: Instant,
-    deadline: Instant,
+    flow: Flow,
     /// Whether silence is usual.
     listens: bool,
     /// How long one that served before may be silent.
     silence: Duration,
     /// Whether anything has come yet.
     heard: bool,
+    /// Whether TLS has failed in a read. A server refuses a client's certificate only then.
+    #[cfg_attr(
+        not(feature = "redis"),
+        allow(dead_code, reason = "only its parser hides the error")
+    )]
+    is_refused: bool,
     /// What the system was told last, of reads and of writes.
     told: [Option<Duration>; 2],
     generation: u64,
@@ -61,10 +71,11 @@ impl Stream {
         let socket = Socket {
             tcp: Arc::new(dial::connect(addresses, deadline)?),
             first: deadline,
-            deadline,
+            flow: Flow::new(deadline),
             listens: false,
             silence: PATIENCE,
             heard: false,
+            is_refused: false,
             told: [None; 2],
             generation: fork::enrol(),
         };
@@ -76,7 +87,7 @@ impl Stream {
 
     /// From now on, until when every call must have ended.
     pub fn end_by(&mut self, deadline: Instant) {
-        self.socket().deadline = deadline;
+        self.socket().flow.end_by(deadline);
     }
 
     /// The call that it was opened for has until then.
@@ -86,8 +97,9 @@ impl Stream {
 
     /// When this call is over for its caller if the server stays silent from now on.
     pub fn given_up_at(&mut self) -> Instant {
-        let Socket { first, deadline, silence, .. } = *self.socket();
-        if first == deadline { deadline } else { deadline.min(Instant::now() + silence) }
+        let socket = self.socket();
+        let until = socket.flow.until();
+        if socket.is_doubted() { until.min(Instant::now() + socket.silence) } else { until }
     }
 
     /// Lets the server be silent for longer than a second, since it may wait for something itself.
@@ -114,6 +126,12 @@ impl Stream {
         matches!(&self.0, Layer::Plain(socket) if !socket.heard)
     }
 
+    /// Whether the last read has failed because of TLS, for parsers that don't pass the error on.
+    #[cfg(feature = "redis")]
+    pub fn is_refused(&mut self) -> bool {
+        self.socket().is_refused
+    }
+
     fn socket(&mut self) -> &mut Socket {
         match &mut self.0 {
             Layer::Plain(socket) => socket,
@@ -128,7 +146,11 @@ impl Read for Stream {
         match &mut self.0 {
             Layer::Plain(socket) => socket.read(buffer),
             #[cfg(feature = "tls")]
-            Layer::Secure(secure) => secure.read(buffer).map_err(secure::explained),
+            Layer::Secure(secure) => {
+                secure.read(buffer).map_err(secure::explained).inspect_err(|error| {
+                    secure.sock.is_refused = error.kind() == ErrorKind::Unsupported;
+                })
+            }
         }
     }
 }
@@ -152,14 +174,20 @@ impl Write for Stream {
 }
 
 impl Socket {
+    /// Whether a firewall may have forgotten it.
+    fn is_doubted(&self) -> bool {
+        self.first != self.flow.deadline() && !self.flow.has_flowed()
+    }
+
     fn until_deadline(
         &mut self,
         what: usize,
         tell: fn(&TcpStream, Option<Duration>) -> io::Result<()>,
         mut act: impl FnMut(&TcpStream) -> io::Result<usize>,
     ) -> io::Result<usize> {
+        let begun = Instant::now();
         loop {
-            let patience = Some(left(self.deadline)?.min(self.silence));
+            let patience = Some(left(self.flow.until())?.min(LOOK));
             if self.told[what] != patience {
                 tell(&self.tcp, patience)?;
                 self.told[what] = patience;
@@ -167,8 +195,9 @@ impl Socket {
             match act(&self.tcp) {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if is_short(error.kind()) => {
-                    left(self.deadline)?;
-                    if self.first != self.deadline && !self.listens {
+                    self.flow.look(&*self.tcp);
+                    left(self.flow.until())?;
+                    if begun.elapsed() >= self.silence && self.is_doubted() && !self.listens {
                         // What the system still holds isn't sent any more: the call will be made anew.
                         let _ = SockRef::from(&*self.tcp).set_linger(Some(Duration::ZERO));
                         let why = "it has been silent for too long";
@@ -197,15 +226,20 @@ fn is_short(kind: ErrorKind) -> bool {
 impl Read for Socket {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read =
-            self.until_deadline(0, TcpStream::set_read_timeout, |mut socket| socket.read(buffer));
-        self.heard |= matches!(read, Ok(1..));
-        read
+            self.until_deadline(0, TcpStream::set_read_timeout, |mut socket| socket.read(buffer))?;
+        self.heard |= read > 0;
+        self.flow.arrived(read);
+        Ok(read)
     }
 }
 
 impl Write for Socket {
     fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
-        self.until_deadline(1, TcpStream::set_write_timeout, |mut socket| socket.write(buffer))
+        let written = self
+            .until_deadline(1, TcpStream::set_write_timeout, |mut socket| socket.write(buffer))?;
+        self.flow.wrote(written);
+        self.flow.look(&*self.tcp);
+        Ok(written)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -53,19 +53,28 @@ const STORES: &[(&[&str], &str, Option<Open>)] = &[
 /// # Ok::<(), onceflight::Error>(())
 /// ```
 pub fn open(url: &str) -> Result<Arc<dyn Store>, Error> {
-    open_within(url, None, Duration::ZERO)
+    open_within(url, None, Duration::ZERO, || None)
 }
 
-/// [`open`] for a table that has a `store_timeout`. A store that is still starting is waited for.
+/// [`open`] for a table that has a `store_timeout`. A store that is still starting is waited for, and so is a server that is full,
+/// unless there is one `already`.
 pub(crate) fn open_within(
     url: &str,
     timeout: Option<Duration>,
     wait: Duration,
+    already: impl Fn() -> Option<Arc<dyn Store>>,
 ) -> Result<Arc<dyn Store>, Error> {
     const PAUSE: Duration = Duration::from_millis(100);
     let until = clock::instant_after(wait);
+    let full_until = clock::instant_after(timeout.unwrap_or(Duration::from_secs(5)));
     loop {
         match open_now(url, timeout) {
+            Err(error) if error.is_full() && Instant::now() + PAUSE < full_until => {
+                if let Some(store) = already() {
+                    return Ok(store);
+                }
+                thread::sleep(PAUSE / 3);
+            }
             Err(error) if error.is_away() && Instant::now() + PAUSE < until => thread::sleep(PAUSE),
             opened => {
                 #[cfg(feature = "memcached")]

@@ -46,6 +46,8 @@ pub(crate) use stale_options;
 pub(crate) struct TableConfig {
     /// How long a response is kept.
     pub ttl: Duration,
+    /// Whether the program has set that. If not, `at_most_once` keeps a response in a store for good.
+    pub is_ttl_set: bool,
     pub staleness: Staleness,
     pub lease: Duration,
     pub heartbeat: bool,
@@ -74,6 +76,7 @@ impl Default for TableConfig {
     fn default() -> Self {
         Self {
             ttl: Duration::ZERO,
+            is_ttl_set: false,
             staleness: Staleness::default(),
             lease: FOREVER,
             heartbeat: false,

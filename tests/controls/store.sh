@@ -100,7 +100,8 @@ broken lease-by-the-wall-clock-redis crash clocks::redis::no_lease_ends_by_the_w
     $redis/lua/claim.lua 's/local now = .*/local now = tonumber(string.sub(ARGV[4], 1, 16))/' $redis/mod.rs \
     's/(fn claim\(.*?\{\n)/$1let wall = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap().as_micros().to_string();\n/s; s/lasts\.as_bytes\(\), &asks/$&, &[wall.as_bytes(), TILL].concat()/'
 broken lease-by-the-wall-clock-memcached crash clocks::memcached::a_lead_of_another_year_keeps_others_out \
-    $memcached/item.rs 's/const RELATIVE: i32 = .*;/const RELATIVE: i32 = 0;/; s/RELATIVE\.\. => 0,//'
+    $memcached/item.rs 's/const RELATIVE: i32 = .*;/const RELATIVE: i32 = 0;/; s/RELATIVE\.\. => 0,//' \
+    $memcached/wall.rs 's/> APART/> NEVER - APART/'
 broken fence-drawn-side-by-side-postgres store claims::postgres::leads_that_come_and_go_are_never_two \
     $postgres/sql/schema-2.sql \
     's/is_watched boolean;/$& drawn bigint;/; s/locked := pg_advisory_xact_lock\(.*?;$/drawn := nextval({epochs}); PERFORM pg_sleep(random() * 0.005);/m; s/nextval\(\{epochs\}\), 1, false/drawn, 1, false/'
@@ -128,7 +129,7 @@ broken checkpoint-forgotten store settles::sqlite::a_checkpoint_reaches_the_succ
 broken settle-undone-by-its-news-postgres store postgres_server::a_notification_that_fails_undoes_nothing \
     $postgres/connection.rs 's/Some\(untold\) if tells/Some(untold) if !tells/'
 broken settle-lost-on-a-forgotten-connection store deadlines::postgres::a_connection_that_a_firewall_forgot_costs_a_moment \
-    src/store/pool.rs 's/Some\(used\) => used\.doubt\(\)/Some(_) => {}/'
+    src/store/pool.rs 's/(self\.connection\.insert\(connection\))\.doubt\(\)/let _ = $1/'
 broken fence-begins-anew-on-a-replica-postgres store postgres_server::epochs_outlive_a_switch_to_a_replica \
     $postgres/fences.rs 's/if known <= drawn && !is_new/if true/'
 
@@ -198,6 +199,13 @@ broken waits-in-groups layers asynchronous::all_hear_of_a_store_that_hangs_in_th
 broken slept-heartbeat-late crash slept::sqlite::a_lead_is_renewed_soon src/idempotency/pool.rs 's/at\.min\(slice\)/at/' \
     src/idempotency/held/tidy.rs 's/FIRST_PURGE: Duration = Duration::from_secs\(5\)/FIRST_PURGE: Duration = Duration::from_secs(5000)/'
 broken slept-response-replayed crash slept::sqlite::no_response_outlives_its_time src/clock.rs 's/now\(\)\.saturating_sub\(awake\)/0/'
+
+broken slept-leader-replaced crash slept::sqlite::a_leader_that_has_slept_too_keeps_its_lead src/idempotency/held/standstill.rs \
+    's/lease \/ 4/lease * 4/'
+broken transfer-is-silence store slow_lines::redis::a_transfer_may_take_longer_than_its_call_has src/store/stream/flow.rs \
+    's/PIECE: usize = 4 << 10/PIECE: usize = 4 << 20/'
+broken released-before-the-replica store redis_replicas::a_key_is_given_back_only_once_the_replica_knows $redis/lua/again.lua \
+    's/if REPLICATED/if false/'
 
 rule late-checkpoint late::%::a_late_checkpoint_replaces_no_later_one
 at redis lua/checkpoint.lua 's/if number < /if false and number < /'

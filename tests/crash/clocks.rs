@@ -182,7 +182,7 @@ fn retention_goes_by_one_clock(place: &Place) {
         assert_eq!(elsewhen(place, seconds, Task::Purge), Said::Purged);
     }
     let later = elsewhen(place, 2 * 3600, begin("k"));
-    if ["sqlite", "memcached"].contains(&place.store) {
+    if place.store == "sqlite" {
         assert!(matches!(later, Said::Leads { attempt: 1, .. }), "{later:?}");
     } else {
         assert_eq!(elsewhen(place, 10 * YEAR, Task::Purge), Said::Purged);

@@ -143,7 +143,9 @@ impl Place {
 
 /// Runs a case on a store, and fails if it hangs.
 pub fn run(store: &'static str, test: &'static str, case: fn(&Place)) {
-    let amounts = amount("ONCEFLIGHT_KILLS", 0) + amount("ONCEFLIGHT_RECORDS", 0);
+    let amounts = amount("ONCEFLIGHT_KILLS", 0)
+        + amount("ONCEFLIGHT_RECORDS", 0)
+        + 5 * amount("ONCEFLIGHT_FAULTS", 0);
     let time = 5 * PATIENCE + Duration::from_secs(amounts as u64);
     within(time, move || case(&Place::new(store, test)));
 }

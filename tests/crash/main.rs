@@ -14,11 +14,13 @@
 //! | `files` | a full disk, a lock, a file gone, replaced, garbled: an error each, and nothing lost |
 //! | `server_disk` | the server's disk is full: the same |
 //! | `corrupt` | records are written to by others: never an answer, nor a lead |
+//! | `histories` | kills, stops, partitions, failovers and clocks together, at random |
 //! | `many` | very many records: listed and purged while others claim |
 //!
 //! | variable | says | |
 //! |-|-|-|
 //! | `ONCEFLIGHT_KILLS` | how many workers are killed, in each test that does | 40 |
+//! | `ONCEFLIGHT_FAULTS` | how many faults a history has | 20 |
 //! | `ONCEFLIGHT_RECORDS` | how many records are many | 1000 |
 //! | `ONCEFLIGHT_SEED` | what random choices are drawn from | another each time, and printed |
 //!
@@ -37,6 +39,8 @@ mod files;
 #[path = "../support/grace.rs"]
 mod grace;
 mod harness;
+#[cfg(feature = "stores")]
+mod histories;
 mod kills;
 mod leaders;
 mod ledger;
@@ -44,6 +48,10 @@ mod many;
 mod mortal;
 #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis", feature = "memcached"))]
 mod outages;
+#[cfg(feature = "stores")]
+#[path = "../store/proxy.rs"]
+#[allow(dead_code, reason = "shared")]
+mod proxy;
 #[cfg(any(feature = "postgres", feature = "mysql", feature = "redis", feature = "memcached"))]
 #[cfg_attr(not(feature = "stores"), allow(dead_code))] // not every store has every case
 mod server_clocks;

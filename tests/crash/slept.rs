@@ -7,13 +7,18 @@ use std::env;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use onceflight::{DedupTable, Role};
+use onceflight::{DedupTable, ErrorKind, Role};
 
 use crate::harness::{Found, Place, eventually, on_sqlite, response};
 use crate::wall_clock::WallClock;
 use crate::worker::{self, Worker};
 
-on_sqlite!(no_response_outlives_its_time, a_lead_is_renewed_soon);
+on_sqlite!(
+    no_response_outlives_its_time,
+    a_lead_is_renewed_soon,
+    a_leader_that_has_slept_too_keeps_its_lead,
+    a_leader_that_stays_silent_is_replaced
+);
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -61,4 +66,34 @@ fn a_lead_is_renewed_soon(place: &Place) {
     eventually("a heartbeat", || left().filter(|left| *left > 2 * HOUR));
     assert!(awake.elapsed() < Duration::from_secs(50), "{:?}", awake.elapsed());
     lead.cancel().unwrap();
+}
+
+/// Catches a job that runs twice because a caller is quicker than the heartbeat when the machine wakes up.
+fn a_leader_that_has_slept_too_keeps_its_lead(place: &Place) {
+    if worker::task::<()>().is_none() {
+        let (worker, _clock) = under_sleep(place);
+        return worker.succeed();
+    }
+    let [leader, other] = [(); 2].map(|()| place.table(|table| table.lease(HOUR)));
+    let lead = leader.begin("k").lead();
+    let look = || other.begin_timeout("k", Duration::ZERO).map(drop).map_err(|error| error.kind());
+    assert_eq!(look(), Err(ErrorKind::Timeout));
+    worker::say(());
+    worker::told();
+    assert_eq!(look(), Err(ErrorKind::Timeout));
+    lead.complete(response("done")).unwrap();
+}
+
+fn a_leader_that_stays_silent_is_replaced(place: &Place) {
+    if worker::task::<()>().is_none() {
+        let (worker, _clock) = under_sleep(place);
+        return worker.succeed();
+    }
+    let [silent, other] =
+        [false, true].map(|on| place.table(|table| table.lease(HOUR).heartbeat(on)));
+    let _lost = silent.begin("k").lead();
+    other.begin("another").lead().cancel().unwrap();
+    worker::say(());
+    worker::told();
+    assert_eq!(other.begin_timeout("k", Duration::ZERO).lead().attempt(), 2);
 }

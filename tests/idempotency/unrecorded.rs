@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use onceflight::idempotency::Builder;
-use onceflight::{ErrorKind, Role};
+use onceflight::{ErrorKind, Response, Role};
 
 use crate::flaky::Gate;
 use crate::support::*;
@@ -162,4 +162,19 @@ fn it_can_be_forgotten() {
     execute_in_vain(&one, "k");
     assert!(one.forget("k").unwrap());
     assert_eq!(1, one.begin("k").lead().attempt());
+}
+
+/// Catches a lease that ends while a large response is sent again over a slow line.
+#[test]
+fn its_lease_is_renewed_while_it_is_sent_again() {
+    let [one] = processes(|table| hasty(table).lease(SHORT * 10));
+    one.wire.every(Verb::Complete, Fault::Fail);
+    let large = one.run("k", || Response::new(1, &vec![0; 16 << 20])).unwrap();
+    assert_eq!(Role::Unrecorded, large.role);
+    let gate = one.wire.hold_next(Verb::Complete);
+    gate.wait_arrived(1);
+    let tries = one.wire.ended(Verb::Complete);
+    one.wire.wait_ended(Verb::Renew, one.wire.ended(Verb::Renew) + 2);
+    assert_eq!(tries, one.wire.ended(Verb::Complete), "it is still being sent");
+    gate.open();
 }

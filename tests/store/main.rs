@@ -12,6 +12,7 @@
 mod bytes;
 mod claims;
 mod fingerprints;
+mod for_good;
 mod forgets;
 mod idempotent;
 mod leases;
@@ -22,6 +23,8 @@ mod settles;
 mod stale;
 
 // Some of it is for stores that a build of few features hasn't got.
+#[cfg(feature = "stores")]
+mod crowded;
 #[cfg_attr(not(feature = "stores"), allow(dead_code))]
 mod deadlines;
 #[path = "../idempotency/flaky.rs"]
@@ -37,6 +40,8 @@ mod late;
 mod processes;
 #[cfg_attr(not(feature = "stores"), allow(dead_code))]
 mod proxy;
+#[cfg(feature = "stores")]
+mod slow_lines;
 
 /// What `flaky` takes from its own tests.
 mod support {
@@ -73,6 +78,8 @@ mod postgres_tls;
 mod postgres_transaction;
 #[cfg(feature = "redis")]
 mod redis_records;
+#[cfg(feature = "redis")]
+mod redis_replicas;
 #[cfg(feature = "redis")]
 mod redis_sentinel;
 #[cfg(feature = "redis")]

@@ -1,10 +1,11 @@
 //! A server that can be frozen or cut off while the others' goes on: what stands in between.
 
 use std::hash::{BuildHasher, RandomState};
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
+use std::time::Duration;
 
 /// Passes connections on to one server.
 pub struct Proxy {
@@ -40,13 +41,26 @@ struct Inner {
     /// Refuses what is new, too.
     closed: bool,
     streams: Vec<TcpStream>,
+    /// Where new connections go.
+    server: String,
+    /// How many clients are connected.
+    connections: usize,
+    /// `Some`: bytes pass slowly, and so many more of them are taken meanwhile.
+    slow: Option<usize>,
 }
 
 impl Proxy {
+    /// How many bytes of a slow line pass in a second.
+    pub const SLOW: usize = 160 << 10;
+
     fn before(server: String) -> Self {
         let listener = listen();
+        // A network holds little. Loopback would take megabytes at once.
+        #[cfg(feature = "servers")]
+        socket2::SockRef::from(&listener).set_recv_buffer_size(32 << 10).expect("a socket");
         let address = listener.local_addr().expect("its address");
         let state = Arc::<State>::default();
+        state.inner.lock().expect("the state").server = server;
         let shared = Arc::clone(&state);
         thread::spawn(move || {
             // Ends with the process, or with the proxy: `drop` calls once more.
@@ -54,6 +68,7 @@ impl Proxy {
                 if shared.inner.lock().expect("the state").closed {
                     return;
                 }
+                let server = shared.inner.lock().expect("the state").server.clone();
                 let Ok(server) = TcpStream::connect(&*server) else { continue };
                 shared.carry(&client, &server, Way::There);
                 shared.carry(&server, &client, Way::Back);
@@ -80,6 +95,26 @@ impl Proxy {
     pub fn freeze(&self) {
         let mut inner = self.state.inner.lock().expect("the state");
         (inner.frozen, inner.mute) = (true, true);
+    }
+
+    /// Bytes pass slowly from now on. The sender can tell how many have: little room for them is on the way.
+    pub fn slow_down(&self) {
+        self.state.inner.lock().expect("the state").slow = Some(0);
+    }
+
+    /// The same, but all that is sent is taken at once.
+    pub fn slow_down_as_a_tunnel(&self) {
+        self.state.inner.lock().expect("the state").slow = Some(4 << 20);
+    }
+
+    /// New connections go to another server.
+    #[allow(dead_code, reason = "for tests/crash")]
+    pub fn lead_to(&self, server: &str) {
+        self.state.inner.lock().expect("the state").server = server.into();
+    }
+
+    pub fn connections(&self) -> usize {
+        self.state.inner.lock().expect("the state").connections
     }
 
     /// The server gets what it is sent, and nobody gets its answers.
@@ -170,10 +205,11 @@ impl State {
         let mut inner = self.inner.lock().expect("the state");
         let number = inner.streams.len();
         inner.streams.push(clone(&from));
+        inner.connections += usize::from(matches!(way, Way::There));
         drop(inner);
         let state = Arc::clone(self);
         thread::spawn(move || {
-            let mut buffer = vec![0; 65_536];
+            let mut buffer = vec![0; 32 << 10];
             while let Ok(len @ 1..) = from.read(&mut buffer)
                 && buffer[..len] != FAREWELL
             {
@@ -197,14 +233,21 @@ impl State {
                 };
                 let mut inner = state.thawed.wait_while(inner, held_up).expect("the state");
                 inner.held_up -= u64::from(is_forgotten);
+                let slow = inner.slow;
                 drop(inner);
-                if to.write_all(&buffer[..len]).is_err() {
+                let passed = match slow {
+                    Some(room) => pass_slowly(&buffer[..len], room, &from, &to),
+                    None => to.write_all(&buffer[..len]),
+                };
+                if passed.is_err() {
                     break;
                 }
                 if matches!(way, Way::There) {
                     state.inner.lock().expect("the state").asked += 1;
                 }
             }
+            state.inner.lock().expect("the state").connections -=
+                usize::from(matches!(way, Way::There));
             // What was delivered late is answered, though nobody listens any more.
             let _ = to.shutdown(match way {
                 Way::There => Shutdown::Write,
@@ -212,4 +255,19 @@ impl State {
             });
         });
     }
+}
+
+/// Passes on these bytes, and what follows them at once. It takes up to `room` of them ahead.
+fn pass_slowly(first: &[u8], room: usize, from: &TcpStream, mut to: &TcpStream) -> io::Result<()> {
+    let mut taken = first.to_vec();
+    if first.len() > 8 << 10 && room > first.len() {
+        from.set_read_timeout(Some(Duration::from_millis(50)))?;
+        let _ = from.take(room as u64).read_to_end(&mut taken); // it ends with a timeout
+        from.set_read_timeout(None)?;
+    }
+    for piece in taken.chunks(8 << 10) {
+        thread::sleep(Duration::from_micros((piece.len() * 1_000_000 / Proxy::SLOW) as u64));
+        to.write_all(piece)?;
+    }
+    Ok(())
 }

@@ -25,7 +25,8 @@ impl Durable {
         if url.starts_with("sqlite:") {
             crate::ffi::file_locks::install();
         }
-        Ok(Self { shared: StoreTable::open(url, config)?, lengths })
+        let open = if options.opens_late() { StoreTable::open_late } else { StoreTable::open };
+        Ok(Self { shared: open(url, config)?, lengths })
     }
 
     pub fn asking(&self, parsed: &Parsed<'_>) -> Result<Asking, Error> {
@@ -37,15 +38,16 @@ impl Durable {
         };
         let staleness = parsed.staleness(config).unwrap_or(config.staleness);
         let unique = parsed.http.map(|name| name.unique(scope)).transpose()?.flatten();
+        let at_most_once = config.on_lease_expired == OnLeaseExpired::Hold;
         Ok(Asking {
             key: Arc::new(key),
             fingerprint: parsed.fingerprint.map(Into::into),
             timeout: parsed.timeout,
             lease: ending(parsed.lease.unwrap_or(config.lease)),
-            ttl: parsed.ttl.unwrap_or(config.ttl),
-            renewal: Renewal::of(staleness, config.on_lease_expired == OnLeaseExpired::Hold)?,
+            ttl: parsed.ttl.unwrap_or(self.shared.ttl(at_most_once)),
+            renewal: Renewal::of(staleness, at_most_once)?,
             recover: parsed.recover,
-            at_most_once: config.on_lease_expired == OnLeaseExpired::Hold,
+            at_most_once,
             former,
             is_found: unique.is_some(),
             unique,

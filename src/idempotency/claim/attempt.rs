@@ -310,6 +310,7 @@ impl ClaimAttempt {
     }
 
     fn claim(&mut self, mut turn: ClaimTurn) -> (ClaimState, ClaimStep) {
+        self.shared.give_leader_time(&self.asking, turn.awaited.is_some());
         let first_limit = self.store_deadline(turn.watcher.is_some());
         let first_sent = clock::now();
         if let Err(error) = self.shared.find_former_name(&mut self.asking, first_limit) {
@@ -355,6 +356,7 @@ impl ClaimAttempt {
         let claim = turn.claim(asking, may_wait);
         let claimed = shared.store.claim(&asking.key, &claim, limit);
         shared.health.note(&claimed);
+        shared.log_old_key(asking, &claimed);
         let (claimed, duties) = match claimed.and_then(|it| self.review(&claim, it, limit)) {
             Ok(Review::Stands(claimed, duties)) => (Ok(claimed), duties),
             Ok(Review::Again) => return (ClaimState::Claiming(turn), ClaimStep::Go),

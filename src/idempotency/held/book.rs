@@ -375,8 +375,8 @@ impl LeadBook {
         let again_at = from_now(AGAIN * (1 << refusals.min(5)));
         lead.phase = LeadPhase::Unrecorded { result, refusals: refusals + 1, again_at };
         (lead.settling, lead.unsure) = (false, true);
-        let (before, lease) = (lead.care_at, clock::span(lead.lease.unwrap_or_default()));
-        lead.care_at = lead.next_care(lead.lease_until.saturating_sub(lease));
+        let before = lead.care_at;
+        lead.care_at = lead.next_beat();
         let at = lead.care_at;
         state.due.remove(&(before, number));
         self.schedule(state, at, number);
@@ -417,7 +417,7 @@ impl LeadBook {
         let mut state = self.lock();
         let Some(lead) = state.leads.get_mut(&number) else { return };
         let before = lead.care_at;
-        let at = when(lead).min(lead.phase.due());
+        let at = when(lead).min(lead.due());
         lead.care_at = at;
         state.due.remove(&(before, number));
         self.schedule(state, at, number);
@@ -546,14 +546,24 @@ impl HeldLead {
 
     /// Whether the table is to settle it now.
     pub fn is_due(&self) -> bool {
-        clock::passed(self.phase.due())
+        clock::passed(self.due())
+    }
+
+    /// When the table settles it. While a settle is under way, only its heart needs care.
+    fn due(&self) -> Moment {
+        if self.settling { NEVER } else { self.phase.due() }
+    }
+
+    /// When it needs care, counted from its last renewal.
+    pub fn next_beat(&self) -> Moment {
+        self.next_care(self.lease_until.saturating_sub(clock::span(self.lease.unwrap_or_default())))
     }
 
     /// A quarter of the lease from `from` on if its heart beats; the end of the lease if not.
     fn next_care(&self, from: Moment) -> Moment {
-        let Some(lease) = self.lease else { return self.phase.due() };
+        let Some(lease) = self.lease else { return self.due() };
         let next = from.saturating_add(clock::span((lease / 4).max(LEAST_BEAT)));
         let beat = if next < self.beats_until { next } else { self.lease_until };
-        beat.min(self.phase.due())
+        beat.min(self.due())
     }
 }

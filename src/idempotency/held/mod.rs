@@ -8,11 +8,15 @@
 //! | `unrecorded.rs` | responses that the store hasn't taken |
 //! | `tidy.rs` | purges, and claims and leads that nobody holds any more |
 //! | `failure.rs` | why an attempt failed |
+//! | `standstill.rs` | time for other leaders after this process has stood still |
+//! | `for_good.rs` | the ttl of `at_most_once` |
 
 mod book;
 mod failure;
+pub(super) mod for_good;
 mod renew;
 mod settle;
+mod standstill;
 mod tidy;
 mod unrecorded;
 
@@ -30,6 +34,7 @@ use crate::store::health::StoreHealth;
 use crate::store::{Grant, Store, Token};
 use crate::table::internal::TableConfig;
 use book::{HeldLead, LeadBook, LeadPlace};
+use for_good::AgeLooks;
 use tidy::Tidy;
 
 pub(crate) struct HeldLeads {
@@ -43,6 +48,7 @@ pub(crate) struct HeldLeads {
     is_started: AtomicBool,
     pub(super) tally: TableTally,
     pub(super) health: Arc<StoreHealth>,
+    age_looks: AgeLooks,
     generation: u64,
 }
 
@@ -68,8 +74,8 @@ pub(super) fn up(counter: &AtomicU64) {
 const A_TRY: Duration = Duration::from_millis(250);
 
 impl HeldLeads {
-    pub fn new(store: Arc<dyn Store>, config: TableConfig) -> Arc<Self> {
-        let (health, pool) = (Arc::default(), WorkPool::default());
+    pub fn new(store: Arc<dyn Store>, config: TableConfig, pool: WorkPool) -> Arc<Self> {
+        let health = Arc::default();
         Arc::new_cyclic(|me: &Weak<Self>| Self {
             callers: LocalCallers::new(&config),
             book: LeadBook::new(PoolAlarm::new(&pool, Weak::clone(me) as Weak<dyn OnAlarm>)),
@@ -79,6 +85,7 @@ impl HeldLeads {
             is_started: AtomicBool::new(false),
             tally: TableTally::default(),
             health,
+            age_looks: AgeLooks::default(),
             generation: fork::enrol(),
             pool,
         })

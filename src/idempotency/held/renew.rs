@@ -31,10 +31,13 @@ impl HeldLeads {
     fn look_after(&self, number: u64) {
         let Some(lead) = self.book.get(number) else { return };
         if lead.is_due() {
-            return self.clear_up(number, self.last_deadline());
+            return self.send_again(number);
         }
         let overdue = clock::passed(lead.lease_until);
-        if overdue {
+        // After a standstill, the heartbeat comes first.
+        let is_spared =
+            || !clock::passed(lead.beats_until) && self.spares_until(lead.lease).is_some();
+        if overdue && !is_spared() {
             self.hand_on(number);
             if lead.flight.is_some() && clock::now() < lead.beats_until {
                 log::warn!(target: "onceflight", "a lease has ended, because no heartbeat reached the store; another process may do the same work");

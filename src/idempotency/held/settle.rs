@@ -332,11 +332,27 @@ impl HeldLeads {
         }
     }
 
-    /// The same for one that its caller has dropped before, or keeps for too long.
+    /// The same for one that its caller has dropped before, or can't settle any more.
     pub(crate) fn clear_up(&self, number: u64, deadline: Instant) {
         if let Ok(lead) = self.book.take(number, true) {
             self.settle_left(number, &lead, deadline);
         }
+    }
+
+    /// The same when its time has come. A large response gets longer with each try: a tunnel or a pooler may take it at once, and
+    /// pass it on slowly. Its heart beats meanwhile.
+    pub(super) fn send_again(&self, number: u64) {
+        let Ok(lead) = self.book.take(number, true) else { return };
+        self.book.care(number, |lead| lead.next_beat());
+        let longer = match &lead.phase {
+            LeadPhase::Unrecorded { result, refusals, .. } => {
+                // Two seconds for each megabyte at first, and two minutes at last.
+                let micros = (result.response.data().len() as u64) << (*refusals).min(7);
+                Duration::from_micros(micros)
+            }
+            _ => Duration::ZERO,
+        };
+        self.settle_left(number, &lead, self.last_deadline() + longer);
     }
 
     fn settle_left(&self, number: u64, lead: &HeldLead, deadline: Instant) {

@@ -26,6 +26,8 @@ const MANY: u64 = 1000;
 const AFTER_EXPIRY: Duration = Duration::from_secs(3);
 /// How long a remainder waits that the store didn't take.
 const AGAIN: Duration = Duration::from_secs(1);
+/// How long the first try takes at most while the store fails.
+const FIRST_TRY: Duration = Duration::from_millis(300);
 /// More claims than that of a server are left to their leases; or, with `at_most_once`, to an operator. For leads there is always room: no
 /// server grants more of them while it is away.
 const MOST: usize = 4096;
@@ -36,6 +38,8 @@ struct Remainder {
     end: LeadEnd,
     /// From when on there is nothing to do any more: the key is as if the store had been told.
     until: Moment,
+    /// Those that weren't come first. A primary whose replicas are away takes each at once, but confirms none.
+    was_tried: bool,
 }
 
 /// Those of one of the store's servers: while it is away, they hold up no others.
@@ -221,7 +225,8 @@ impl Tidy {
             remainders.at = clock::now();
         }
         if remainders.queue.len() < most {
-            remainders.queue.push_back(Remainder { key, end, until });
+            let place = remainders.queue.partition_point(|it| !it.was_tried);
+            remainders.queue.insert(place, Remainder { key, end, until, was_tried: false });
         }
         let is_closed = state.closed;
         drop(state);
@@ -306,10 +311,16 @@ impl TidyState {
             // The server is away: what is left ends with its leases.
             remainders.queue.clear();
         } else {
-            remainders.queue.push_back(remainder);
+            remainders.queue.push_back(Remainder { was_tried: true, ..remainder });
             remainders.queue.retain(|it| !clock::passed(it.until));
             remainders.at = from_now(if self.closed { Duration::ZERO } else { AGAIN });
         }
+    }
+
+    /// The server has answered with an error. The remainders that it hasn't seen yet get no pause for that.
+    fn unconfirmed(&mut self, server: u64, remainder: Remainder) {
+        let queue = &mut self.remainders.entry(server).or_default().queue;
+        queue.push_back(Remainder { was_tried: true, ..remainder });
     }
 
     /// A purge has come. The next one does so after `pause`, or when it was asked for; not before `rest`.
@@ -339,8 +350,19 @@ impl Tidy {
                     return self.alarm.ring_by(at);
                 }
                 TidyStep::Remainder(server, remainder) => {
-                    if !survive(|| self.tell(&remainder)).unwrap_or(false) {
-                        self.state.lock().refused(server, remainder, is_last_try);
+                    let told = survive(|| self.tell(&remainder));
+                    let mut state = self.state.lock();
+                    let has_new =
+                        |it: &Remainders| it.queue.front().is_some_and(|next| !next.was_tried);
+                    match told {
+                        Some(Ok(())) => {}
+                        Some(Err(error))
+                            if !error.is_away()
+                                && state.remainders.get(&server).is_some_and(has_new) =>
+                        {
+                            state.unconfirmed(server, remainder);
+                        }
+                        _ => state.refused(server, remainder, is_last_try),
                     }
                 }
                 TidyStep::KeepUp => {
@@ -348,6 +370,7 @@ impl Tidy {
                     self.state.lock().keep_up_at = pause.map_or(NEVER, from_now);
                 }
                 TidyStep::Purge => {
+                    super::standstill::wait_before_purge(&self.pool);
                     let began = clock::now();
                     let dropped = survive(|| self.store.purge(BATCH, self.deadline()));
                     let took = Duration::from_nanos(clock::now() - began);
@@ -378,10 +401,12 @@ impl Tidy {
         clock::instant_after(self.store_timeout)
     }
 
-    fn tell(&self, remainder: &Remainder) -> bool {
-        let done = remainder.end.tell(&*self.store, &remainder.key, self.deadline());
+    fn tell(&self, remainder: &Remainder) -> Result<(), Error> {
+        let is_hasty = !remainder.was_tried && self.health.is_away_for(Duration::ZERO);
+        let time = if is_hasty { self.store_timeout.min(FIRST_TRY) } else { self.store_timeout };
+        let done = remainder.end.tell(&*self.store, &remainder.key, clock::instant_after(time));
         self.health.note(&done);
-        done.is_ok()
+        done
     }
 
     /// Counts a record that was completed. Where many expire soon, a purge comes when they have, however little there was to
@@ -513,6 +538,6 @@ mod tests {
 
     fn remainder(until: Moment) -> Remainder {
         let key = Arc::new(RecordKey::new("", "k").unwrap());
-        Remainder { key, end: LeadEnd::Withdrawn(Token::NOBODY), until }
+        Remainder { key, end: LeadEnd::Withdrawn(Token::NOBODY), until, was_tried: false }
     }
 }

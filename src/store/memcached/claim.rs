@@ -12,7 +12,7 @@ pub(super) fn decide(
 ) -> Turn<Claimed> {
     let Some(seeing) = seeing else { return grant(key, claim, 0, None) };
     let is_expired = seeing.is_expired();
-    let Seeing { item, unchanged } = seeing;
+    let Seeing { item, unchanged, .. } = seeing;
     let Some(state) = item.state else { return grant(key, claim, item.held.epoch, None) };
     let standing = Standing {
         state,

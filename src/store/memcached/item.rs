@@ -80,14 +80,14 @@ pub(super) enum Flaw {
 impl<'a> Item<'a> {
     /// An epoch, and that there is nothing else. It stays for a while, so that a claim which was sent twice, and comes late, finds
     /// the place taken.
-    pub fn gone(key: &'a RecordKey, held: Held) -> Self {
+    pub fn gone(key: &'a RecordKey, held: Held, now: wall::Time) -> Self {
         Self {
             state: None,
             held,
             attempt: 0,
             lease: 0,
             keep: 0,
-            expires: wall::after(A_WHILE),
+            expires: wall::after(now, A_WHILE),
             status: 0,
             beat: 0,
             watched: false,
@@ -121,25 +121,27 @@ impl<'a> Item<'a> {
     }
 
     /// When the server may drop what is written now, in memcached's terms.
-    pub fn exptime(&self) -> i32 {
+    pub fn exptime(&self, now: wall::Time) -> i32 {
         match self.state {
-            // Never by this process's wall clock: one that is behind would have a lead dropped at once.
-            Some(RecordState::InProgress) => match exptime(self.lease.saturating_add(self.keep)) {
-                RELATIVE.. => 0,
-                seconds => seconds,
-            },
-            _ => exptime(wall::until(self.expires)),
+            // Never by a wall clock: one that is behind would have a lead dropped at once.
+            Some(RecordState::InProgress) => {
+                match exptime(self.lease.saturating_add(self.keep), now) {
+                    RELATIVE.. => 0,
+                    seconds => seconds,
+                }
+            }
+            _ => exptime(wall::until(now, self.expires), now),
         }
     }
 
     /// Whether it counts as gone, if a record in progress has stood unchanged for so long.
-    pub fn is_expired(&self, unchanged: Span) -> bool {
+    pub fn is_expired(&self, unchanged: Span, now: wall::Time) -> bool {
         match self.state {
             Some(RecordState::InProgress) => {
                 let lasts = self.lease.saturating_add(self.keep);
                 lasts != ENDLESS && unchanged >= lasts
             }
-            _ => wall::passed(self.expires),
+            _ => wall::until(now, self.expires) == 0,
         }
     }
 
@@ -152,10 +154,10 @@ impl<'a> Item<'a> {
         left(self.lease, unchanged).filter(|_| self.state == Some(RecordState::InProgress))
     }
 
-    pub fn expires_in(&self, unchanged: Span) -> Option<Duration> {
+    pub fn expires_in(&self, unchanged: Span, now: wall::Time) -> Option<Duration> {
         match self.state {
             Some(RecordState::InProgress) => left(self.lease.saturating_add(self.keep), unchanged),
-            _ => left(wall::until(self.expires), 0),
+            _ => left(wall::until(now, self.expires), 0),
         }
     }
 
@@ -221,17 +223,14 @@ impl<'a> Item<'a> {
 
 /// When the server may drop what must last so long, in memcached's terms: seconds from now, the seconds
 /// since 1970 if that is more than 30 days, or 0 for never.
-fn exptime(lasts: Span) -> i32 {
+fn exptime(lasts: Span, now: wall::Time) -> i32 {
     if lasts == ENDLESS {
         return 0;
     }
     // Followers may still ask for what has expired; and the server counts whole seconds.
     let seconds = Duration::from_nanos(lasts).as_secs() + grace().as_secs() + 2;
-    let at = if seconds < RELATIVE.unsigned_abs().into() {
-        seconds
-    } else {
-        wall::now() / 1_000_000 + seconds
-    };
+    let at =
+        if seconds < RELATIVE.unsigned_abs().into() { seconds } else { now / 1_000_000 + seconds };
     i32::try_from(at).unwrap_or(0)
 }
 
@@ -327,7 +326,7 @@ mod tests {
         let (held, large) = (some().held, vec![0xff; 70_000]);
         let items = [
             some(),
-            Item::gone(&key, held),
+            Item::gone(&key, held, wall::now()),
             Item { state: Some(RecordState::InProgress), body: None, fingerprint: None, ..some() },
             Item {
                 state: Some(RecordState::Released),
@@ -417,6 +416,7 @@ mod tests {
     fn the_server_keeps_an_item_longer_than_it_is_wanted() {
         const SECOND: Span = 1_000_000_000;
         const DAY: Span = 24 * 3600 * SECOND;
+        let exptime = |lasts| exptime(lasts, wall::now());
         assert_eq!(exptime(ENDLESS), 0);
         assert_eq!(exptime(0), 12);
         assert_eq!(exptime(3 * SECOND / 2), 13);
@@ -425,7 +425,9 @@ mod tests {
         assert!(late > wall::now() / 1_000_000 + 31 * 24 * 3600);
         assert_eq!(exptime(100 * 365 * DAY), 0);
         assert_eq!(exptime(ENDLESS - 1), 0);
-        let lead = |keep| Item { state: Some(RecordState::InProgress), keep, ..some() }.exptime();
+        let lead = |keep| {
+            Item { state: Some(RecordState::InProgress), keep, ..some() }.exptime(wall::now())
+        };
         assert_eq!(lead(3 * SECOND), 15);
         assert_eq!(lead(31 * DAY), 0, "a lead's item goes by no wall clock");
     }

@@ -41,6 +41,7 @@ use self::leads::{KnownLead, Leads};
 use self::news::Watch;
 use self::seen::{SeenRecords, Version};
 use self::servers::MemcachedServers;
+use self::wall::Time;
 use self::wire::FoundItem;
 use super::pool::ConnectionFailure;
 use super::rules::judge_settle;
@@ -62,9 +63,7 @@ use crate::error::{Error, ErrorKind};
 ///   while its lead still works. Have memory enough, and watch the server's `evictions`.
 /// - **Epochs are as good as clocks**: the greater of the last one + 1 and the microseconds since 1970.
 ///   They go back if an item vanished and the clock was put back.
-/// - **Retention goes by wall clocks**, those of whoever completes and whoever asks; and by the
-///   server's, which drops an item some seconds after it expired. Beyond 30 days memcached knows only
-///   absolute times.
+/// - **Retention goes by the server's clock**, to within three seconds: a client whose own clock agrees uses that.
 /// - **A lease is waited for by each observer**: it has passed when the lead has said nothing for so
 ///   long by the observer's own monotonic clock. So a takeover comes up to one lease later
 ///   than elsewhere, but no process's clock is compared with another's, and setting one, the server's
@@ -144,7 +143,7 @@ impl MemcachedStore {
         key: &RecordKey,
         deadline: Instant,
         mut first: First,
-        decide: impl Fn(Result<Option<Seeing<'_>>, Error>) -> Result<Turn<T>, Error>,
+        decide: impl Fn(Result<Option<Seeing<'_>>, Error>, Time) -> Result<Turn<T>, Error>,
     ) -> Result<T, Error> {
         let name = format!("onceflight:{}", key.id());
         self.servers.of_record(key.id()).with(deadline, |connection| {
@@ -154,16 +153,21 @@ impl MemcachedStore {
                 First::Vacant => (Some(clock::now()), None),
                 _ => (Some(clock::now()), connection.get(&name)?),
             };
-            loop {
+            for round in 1.. {
+                if round > ROUNDS && Instant::now() >= deadline {
+                    break;
+                }
+                let now = connection.now()?;
                 let seeing = match &found {
-                    Some(found) => self.see(key, found, asked).map(Some),
+                    Some(found) => self.see(key, found, asked, now).map(Some),
                     None => Ok(None),
                 };
-                let write = match decide(seeing).map_err(ConnectionFailure::Refused)? {
+                let write = match decide(seeing, now).map_err(ConnectionFailure::Refused)? {
                     Turn::Answer(answer) => return Ok(answer),
                     Turn::Write(write) => write,
                 };
-                let Write { value, exptime, held, only_lives, answer } = write;
+                let Write { value, held, only_lives, answer } = write;
+                let exptime = Item::own(&value).map_or(0, |item| item.exptime(now));
                 let since = clock::now();
                 let put = connection.put(&name, &value, exptime, found.as_ref());
                 if let (true, Err(ConnectionFailure::Refused(error)), Some(found)) =
@@ -187,6 +191,8 @@ impl MemcachedStore {
                 }
                 (asked, found) = (Some(since), there);
             }
+            let why = "the record changed each time that it was sent to memcached; on a slow line, use a longer lease";
+            Err(ConnectionFailure::Refused(Error::store(why)))
         })
     }
 
@@ -196,6 +202,7 @@ impl MemcachedStore {
         key: &RecordKey,
         found: &'a FoundItem,
         asked: Option<Moment>,
+        now: Time,
     ) -> Result<Seeing<'a>, Error> {
         let decode = if asked.is_some() { Item::decode } else { Item::own };
         let item = decode(&found.value).map_err(|flaw| unreadable(key.id(), flaw))?;
@@ -214,7 +221,7 @@ impl MemcachedStore {
                 0
             }
         };
-        Ok(Seeing { item, unchanged })
+        Ok(Seeing { item, unchanged, now })
     }
 
     /// Changes the record of a lead that is still that key's. What has reached its goal by an earlier
@@ -225,15 +232,15 @@ impl MemcachedStore {
         held: Held,
         goal: RecordState,
         deadline: Instant,
-        change: impl Fn(Item<'_>) -> Turn<Settled>,
+        change: impl Fn(Item<'_>, Time) -> Turn<Settled>,
     ) -> Result<Settled, Error> {
         self.servers.check_fork()?;
         let first = self.leads.take(held).map_or(First::Look, First::Led);
-        let settled = self.turn(key, deadline, first, |seeing| {
+        let settled = self.turn(key, deadline, first, |seeing, now| {
             let item = seeing?.map(|seeing| seeing.item);
             let found = item.as_ref().and_then(|item| Some((item.held, item.state?)));
             Ok(match (judge_settle(held, goal, found), item) {
-                (None, Some(item)) => change(item),
+                (None, Some(item)) => change(item, now),
                 (settled, _) => Turn::Answer(settled.unwrap_or(Settled::Stale)),
             })
         })?;
@@ -247,6 +254,9 @@ impl MemcachedStore {
 
 /// So long opening waits for all servers.
 const OPENING: Duration = Duration::from_secs(1);
+
+/// A transfer puts the deadline off. So many of them a turn may make after its deadline has passed.
+const ROUNDS: u32 = 3;
 
 /// What a turn begins with.
 enum First {
@@ -263,6 +273,7 @@ struct Seeing<'a> {
     item: Item<'a>,
     /// For how long it has surely been so, if it is in progress.
     unchanged: Span,
+    now: Time,
 }
 
 impl Seeing<'_> {
@@ -271,7 +282,7 @@ impl Seeing<'_> {
     }
 
     fn is_expired(&self) -> bool {
-        self.item.is_expired(self.unchanged)
+        self.item.is_expired(self.unchanged, self.now)
     }
 }
 
@@ -284,7 +295,6 @@ enum Turn<T> {
 /// A record to be written, and what to answer once it is.
 struct Write<T> {
     value: Vec<u8>,
-    exptime: i32,
     /// Whose it is then.
     held: Held,
     /// Whether all that is new is that its lead lives.
@@ -294,8 +304,7 @@ struct Write<T> {
 
 impl<T> Turn<T> {
     fn write(item: &Item<'_>, answer: T) -> Self {
-        let (value, exptime, held) = (item.encode(), item.exptime(), item.held);
-        Self::Write(Write { value, exptime, held, only_lives: false, answer })
+        Self::Write(Write { value: item.encode(), held: item.held, only_lives: false, answer })
     }
 }
 
@@ -322,7 +331,7 @@ impl Store for MemcachedStore {
         // Who follows knows that there is something.
         let first = if claim.following.is_some() { First::Look } else { First::Vacant };
         let claimed =
-            self.turn(key, deadline, first, |seeing| Ok(claim::decide(key, claim, seeing?)))?;
+            self.turn(key, deadline, first, |seeing, _| Ok(claim::decide(key, claim, seeing?)))?;
         if matches!(claimed, Claimed::InProgress { .. }) && claim.watch && claim.following.is_none()
         {
             self.watch.begin();
@@ -337,7 +346,7 @@ impl Store for MemcachedStore {
         lease: Option<Duration>,
         deadline: Instant,
     ) -> Result<Settled, Error> {
-        self.settle(key, held, RecordState::InProgress, deadline, |item| {
+        self.settle(key, held, RecordState::InProgress, deadline, |item, _| {
             let only_lives = item.lease == span(lease);
             let item = Item { lease: span(lease), beat: item.beat.wrapping_add(1), ..item };
             match Turn::write(&item, Settled::Done) {
@@ -354,7 +363,7 @@ impl Store for MemcachedStore {
         data: &[u8],
         deadline: Instant,
     ) -> Result<Settled, Error> {
-        self.settle(key, held, RecordState::InProgress, deadline, |item| {
+        self.settle(key, held, RecordState::InProgress, deadline, |item, _| {
             let item = Item { checkpoint: Some(data), beat: item.beat.wrapping_add(1), ..item };
             Turn::write(&item, Settled::Done)
         })
@@ -368,11 +377,11 @@ impl Store for MemcachedStore {
         ttl: Duration,
         deadline: Instant,
     ) -> Result<Settled, Error> {
-        self.settle(key, held, RecordState::Completed, deadline, |item| {
+        self.settle(key, held, RecordState::Completed, deadline, |item, now| {
             let ttl = if item.is_forgotten() { Duration::ZERO } else { ttl };
             let item = Item {
                 state: Some(RecordState::Completed),
-                expires: wall::after(ttl),
+                expires: wall::after(now, ttl),
                 status: response.status(),
                 body: Some(response.data()),
                 checkpoint: None,
@@ -390,26 +399,26 @@ impl Store for MemcachedStore {
         release: Release,
         deadline: Instant,
     ) -> Result<Settled, Error> {
-        self.settle(key, held, RecordState::Released, deadline, |item| {
+        self.settle(key, held, RecordState::Released, deadline, |item, now| {
             let stays = item.watched || item.checkpoint.is_some();
             let item = Item { watched: false, ..item };
             let item = match release {
                 Release::Abandon => item.abandoned(),
                 Release::Cancel { successor, keep } if successor || stays => {
-                    let expires = wall::after(keep);
+                    let expires = wall::after(now, keep);
                     Item { state: Some(RecordState::Released), expires, ..item }
                 }
-                Release::Cancel { .. } => Item::gone(key, item.held),
+                Release::Cancel { .. } => Item::gone(key, item.held, now),
             };
             Turn::write(&item, Settled::Done)
         })
     }
 
     fn withdraw(&self, key: &RecordKey, token: Token, deadline: Instant) -> Result<(), Error> {
-        let lead = self.turn(key, deadline, First::Look, |seeing| {
+        let lead = self.turn(key, deadline, First::Look, |seeing, now| {
             let Some(Seeing { item, .. }) = seeing? else {
                 // The claim may still be on its way, to a server that has been frozen: its `add` then fails.
-                return Ok(Turn::write(&Item::gone(key, Held { token, epoch: 0 }), None));
+                return Ok(Turn::write(&Item::gone(key, Held { token, epoch: 0 }, now), None));
             };
             Ok(match item.state {
                 _ if item.held.token == token => Turn::Answer(Some((item.attempt, item.held))),
@@ -422,7 +431,7 @@ impl Store for MemcachedStore {
             None => Settled::Done,
             Some((..=1, held)) => self.release(key, held, Release::of_withdrawn(1), deadline)?,
             Some((attempt, held)) => {
-                self.settle(key, held, RecordState::Released, deadline, |item| {
+                self.settle(key, held, RecordState::Released, deadline, |item, _| {
                     Turn::write(&Item { attempt: attempt - 1, ..item.abandoned() }, Settled::Done)
                 })?
             }
@@ -431,22 +440,22 @@ impl Store for MemcachedStore {
     }
 
     fn forget(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error> {
-        self.turn(key, deadline, First::Look, |seeing| {
+        self.turn(key, deadline, First::Look, |seeing, now| {
             let Some(seeing) = seeing?.filter(Seeing::exists) else {
                 return Ok(Turn::Answer(false));
             };
             Ok(match seeing.item.state {
                 Some(RecordState::InProgress) if seeing.item.is_forgotten() => Turn::Answer(false),
                 Some(RecordState::InProgress) => Turn::write(&seeing.item.forgotten(), false),
-                _ => Turn::write(&Item::gone(key, seeing.item.held), !seeing.is_expired()),
+                _ => Turn::write(&Item::gone(key, seeing.item.held, now), !seeing.is_expired()),
             })
         })
     }
 
     fn read(&self, key: &RecordKey, deadline: Instant) -> Result<Option<Record>, Error> {
-        self.turn(key, deadline, First::Look, |seeing| {
+        self.turn(key, deadline, First::Look, |seeing, now| {
             let live = seeing?.filter(|seeing| !seeing.is_expired());
-            Ok(Turn::Answer(live.and_then(|Seeing { item, unchanged }| {
+            Ok(Turn::Answer(live.and_then(|Seeing { item, unchanged, .. }| {
                 Some(Record {
                     key: key.clone(),
                     state: item.state?,
@@ -454,7 +463,7 @@ impl Store for MemcachedStore {
                     epoch: item.held.epoch,
                     attempt: item.attempt,
                     lease_left: item.lease_left(unchanged),
-                    expires_in: item.expires_in(unchanged),
+                    expires_in: item.expires_in(unchanged, now),
                     response: item.response(),
                     checkpoint: item.checkpoint.map(Into::into),
                 })
@@ -480,12 +489,13 @@ impl Store for MemcachedStore {
 
     /// Whatever stands there, readable or not.
     fn evict(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error> {
-        self.turn(key, deadline, First::Look, |seeing| {
+        self.turn(key, deadline, First::Look, |seeing, now| {
             let held = match seeing {
                 Ok(seeing) => seeing.filter(Seeing::exists).map(|seeing| seeing.item.held),
                 Err(_) => Some(Held { token: Token::NOBODY, epoch: wall::now() }),
             };
-            Ok(held.map_or(Turn::Answer(false), |held| Turn::write(&Item::gone(key, held), true)))
+            Ok(held
+                .map_or(Turn::Answer(false), |held| Turn::write(&Item::gone(key, held, now), true)))
         })
     }
 

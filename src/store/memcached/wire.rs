@@ -9,11 +9,13 @@
 //! too large for the server, whatever its mode: a record in progress would vanish. `add` and `cas` leave
 //! it. (`ms` could tell the number of the version that it wrote; `gets`, sent with the `add`, does too.)
 
+use std::collections::HashMap;
 use std::fmt::Arguments;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Instant;
 
+use super::wall::{ServerClock, Time};
 use crate::clock::{self, Moment};
 use crate::error::{Error, ErrorKind};
 use crate::store::pool::{ConnectionFailure, Lent};
@@ -37,6 +39,8 @@ pub(super) struct MemcachedConnection {
     answer: Vec<u8>,
     /// From when on it has surely been to one and the same process.
     pub opened: Moment,
+    clock: ServerClock,
+    room: Option<i64>,
 }
 
 /// What is stored under a key, and the number of that version.
@@ -45,7 +49,11 @@ pub(super) struct FoundItem {
     pub cas: u64,
 }
 
-impl Lent for MemcachedConnection {}
+impl Lent for MemcachedConnection {
+    fn room(&self) -> Option<i64> {
+        self.room
+    }
+}
 
 impl MemcachedConnection {
     /// Connects to `server`, a host and a port.
@@ -76,7 +84,43 @@ impl MemcachedConnection {
         let stream = stream.map_err(|error| failed(server, &error))?;
         let (line, opened) = (BufReader::new(stream), clock::now());
         let (command, answer) = Default::default();
-        Ok(Self { server: server.into(), line, command, answer, opened })
+        let clock = ServerClock::new(None);
+        let mut this =
+            Self { server: server.into(), line, command, answer, opened, clock, room: None };
+        this.read_stats().map_err(ConnectionFailure::into_error)?;
+        Ok(this)
+    }
+
+    /// Asks what time it is there, and how many more connections the server takes.
+    fn read_stats(&mut self) -> Result<(), ConnectionFailure> {
+        self.send(format_args!("stats\r\n"), &[], format_args!(""))?;
+        let mut stats = HashMap::new();
+        while let Some(stat) = self.read_line()?.strip_prefix("STAT ") {
+            let (name, value) = stat.split_once(' ').unwrap_or_default();
+            stats.extend(value.parse::<u32>().ok().map(|value| (name.to_owned(), value)));
+        }
+        if self.answer.ends_with(b"Too many open connections") {
+            let text = format!(
+                "memcached at {} takes no more connections; raise its limit with -c",
+                self.server
+            );
+            return Err(ConnectionFailure::Broken(Error::full(text)));
+        }
+        self.clock = ServerClock::new(stats.get("time").copied().map(u64::from));
+        let count = |name| stats.get(name).copied().map(i64::from);
+        // Its limit is one of files. It has more of them for itself than it tells.
+        let own = count("reserved_fds").unwrap_or(0) + 16;
+        let clients = count("max_connections").zip(count("curr_connections"));
+        self.room = clients.map(|(most, used)| most - used - own);
+        Ok(())
+    }
+
+    /// The time by which this server's records are kept.
+    pub fn now(&mut self) -> Result<Time, ConnectionFailure> {
+        if self.clock.is_old() {
+            self.read_stats()?;
+        }
+        Ok(self.clock.now())
     }
 
     /// From now on, until when every call must have ended.
@@ -381,6 +425,9 @@ fn failed(server: &str, error: &io::Error) -> Error {
         }
         io::ErrorKind::ConnectionRefused => {
             format!("memcached at {server} can't be reached: {error}; check whether it is running")
+        }
+        io::ErrorKind::Unsupported => {
+            return Error::store(format!("memcached at {server} can't be used: {error}"));
         }
         _ => format!("memcached at {server}: {error}"),
     };

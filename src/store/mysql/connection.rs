@@ -37,9 +37,16 @@ const SETUP: &str = "SET autocommit = 1, sql_mode = 'STRICT_ALL_TABLES', innodb_
     SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED";
 
 /// What the server is: a name and a value in each row. A server leaves out what it doesn't know.
-const WHO: &str = "SHOW VARIABLES WHERE variable_name IN ('read_only', 'innodb_read_only', 'max_allowed_packet', 'wsrep_on', 'log_bin', 'binlog_format');
-    SHOW GLOBAL STATUS LIKE 'Slaves_running';
+const WHO: &str = "SHOW VARIABLES WHERE variable_name IN ('read_only', 'innodb_read_only', 'max_allowed_packet', 'wsrep_on', 'log_bin', 'binlog_format',
+        'max_connections', 'max_user_connections');
+    SHOW GLOBAL STATUS WHERE variable_name IN ('Slaves_running', 'Threads_connected');
     SELECT connection_id(), {now}";
+
+/// How many connections this user has. Every user sees its own.
+const OWN_CONNECTIONS: &str = "SELECT count(*) FROM information_schema.processlist WHERE user = substring_index(user(), '@', 1)";
+
+/// The errors by which a server refuses a login because it has as many connections as it allows: in all, or of this user.
+const FULL: [u16; 3] = [1040, 1203, 1226];
 
 /// In a Galera cluster, each node is asked for what the others have committed.
 const UP_TO_DATE: &str = "SET wsrep_sync_wait = 7";
@@ -65,9 +72,14 @@ pub(super) struct MysqlConnection {
     pub patient: bool,
     /// The server's clock in microseconds, and when it had been read.
     clock: (Instant, i64),
+    room: Option<i64>,
 }
 
-impl Lent for MysqlConnection {}
+impl Lent for MysqlConnection {
+    fn room(&self) -> Option<i64> {
+        self.room
+    }
+}
 
 impl Drop for MysqlConnection {
     fn drop(&mut self) {
@@ -112,14 +124,22 @@ impl MysqlConnection {
         address: &MysqlAddress,
         deadline: Instant,
     ) -> Result<Self, ConnectionFailure> {
-        let lost = |silence| ConnectionFailure::from(fault::explain(&server.name, silence));
+        let lost = |silence| {
+            let is_full = matches!(&silence, MysqlSilence::Refused(error) if FULL.contains(&error.error_code()));
+            match ConnectionFailure::from(fault::explain(&server.name, silence)) {
+                said if is_full => {
+                    ConnectionFailure::Broken(Error::full(said.into_error().to_string()))
+                }
+                said => said,
+            }
+        };
         let place = (&*address.host, address.port);
         let stream = Stream::connect(&address.host, place, None, deadline);
         let stream = stream.map_err(|error| lost(MysqlSilence::Lost(error)))?;
         let (wire, greeting) = log_in(stream, &server.settings, address).map_err(lost)?;
         let (server, clock) = (Arc::clone(server), (Instant::now(), 0));
         let prepared = [None; MysqlStatement::COUNT];
-        let mut connection = Self { server, wire, prepared, patient: true, clock };
+        let mut connection = Self { server, wire, prepared, patient: true, clock, room: None };
         connection.greet(&greeting, deadline)?;
         Ok(connection)
     }
@@ -143,12 +163,13 @@ impl MysqlConnection {
         }
         let endless = if greeting.is_mariadb { "max_statement_time" } else { "max_execution_time" };
         let reply = self.ask(&format!("{SETUP}; SET {endless} = 0; {}", fill(WHO)), deadline)?;
-        let [variables, replication, who] = &reply.results[..] else {
+        let [variables, status, who] = &reply.results[..] else {
             return refuse(self, " gives answers that make no sense");
         };
         let variable = |name: &str| {
             let row = variables
                 .iter()
+                .chain(status)
                 .find(|row| text(row, 0).is_some_and(|it| it.eq_ignore_ascii_case(name)));
             row.and_then(|row| text(row, 1)).unwrap_or_default()
         };
@@ -157,9 +178,8 @@ impl MysqlConnection {
             return refuse(self, &format!(" takes no writes{READ_ONLY}"));
         }
         // MariaDB tells every user how many servers it replicates from, and MySQL only some users.
-        let sources: u64 =
-            replication.first().and_then(|row| text(row, 1)?.parse().ok()).unwrap_or(0);
-        if sources > 0 && !self.server.settings.allow_replica {
+        let count = |name| variable(name).parse::<i64>().ok();
+        if count("Slaves_running") > Some(0) && !self.server.settings.allow_replica {
             return refuse(
                 self,
                 " is a replica: it lags behind, and work would run twice. Name the primary, and set read_only=ON on all replicas. If all claims go to \
@@ -186,7 +206,22 @@ impl MysqlConnection {
         if is_on("wsrep_on") {
             self.ask(UP_TO_DATE, deadline)?;
         }
+        let in_all = count("max_connections").zip(count("Threads_connected"));
+        let own = match count("max_user_connections").filter(|most| *most > 0) {
+            Some(most) => Some((most, self.own_connections(deadline)?.unwrap_or(most))),
+            None => None,
+        };
+        self.room = in_all.into_iter().chain(own).map(|(most, used)| most - used).min();
         Ok(())
+    }
+
+    /// `None`: the server doesn't tell.
+    fn own_connections(&mut self, deadline: Instant) -> Result<Option<i64>, ConnectionFailure> {
+        match self.ask(OWN_CONNECTIONS, deadline) {
+            Ok(reply) => Ok(reply.results.iter().flatten().find_map(|row| number(row, 0))),
+            Err(ConnectionFailure::Refused(_)) => Ok(None),
+            Err(broken) => Err(broken),
+        }
     }
 
     /// The server's name, for texts.

@@ -12,7 +12,7 @@ use super::connection::{MysqlConnection, MysqlServer, number};
 use crate::clock::{self, Moment, Span};
 use crate::error::{Error, ErrorKind};
 use crate::fork;
-use crate::store::pool::ConnectionFailure;
+use crate::store::pool::{ConnectionFailure, spare};
 use crate::store::{Heard, News, RecordId};
 use crate::sync::{Condvar, Mutex};
 
@@ -63,6 +63,11 @@ impl MysqlWaits {
     pub(super) fn begin(&self, id: RecordId, epoch: u64) {
         let until = clock::after(clock::span(A_WHILE));
         let mut state = self.state.lock();
+        if state.open.len() == state.open.capacity() {
+            // A full server has no listener, which would end these waits.
+            let old = clock::now().saturating_sub(clock::span(A_WHILE));
+            state.open.retain(|_, (_, until)| *until > old);
+        }
         let before = state.open.insert(id, (epoch, until));
         if before.is_none_or(|(known, _)| known != epoch) {
             state.begun = clock::now();
@@ -89,7 +94,7 @@ impl MysqlListener {
         deadline: Instant,
     ) -> Result<Self, Error> {
         let generation = fork::enrol();
-        let connection = Some(MysqlConnection::open(server, deadline)?);
+        let connection = Some(spare(MysqlConnection::open(server, deadline)?)?);
         let told = waits.state.lock().count;
         Ok(Self { connection, waits: Arc::clone(waits), told, looked: (0, 0), generation })
     }

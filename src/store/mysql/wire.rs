@@ -130,7 +130,8 @@ impl MysqlWire {
         }
         if self.packet.first() == Some(&ERROR) {
             // Before the login, the server doesn't know yet how this side reads an error: a state may be missing.
-            let flags = CapabilityFlags::CLIENT_PROTOCOL_41;
+            let mut flags = CapabilityFlags::empty();
+            flags.set(CapabilityFlags::CLIENT_PROTOCOL_41, self.packet.get(3) == Some(&b'#'));
             let error = ParseBuf(&self.packet).parse::<ErrPacket<'_>>(flags)?;
             self.waits = false;
             return Err(MysqlSilence::Refused(error.server_error().clone().into_owned()));

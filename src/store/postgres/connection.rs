@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::FutureExt;
-use futures_util::future::join;
+use futures_util::future::join3;
 use tokio_postgres::types::Type;
-use tokio_postgres::{Client, Config, Row, Statement};
+use tokio_postgres::{Client, Config, Row, SimpleQueryMessage, Statement};
 
 use super::dial::{PostgresAddress, PostgresHost, in_turn, places};
 use super::fault::{self, PostgresFault};
@@ -45,6 +45,15 @@ const SETUP: &str = "SET default_transaction_isolation TO 'read committed';
 /// Postgres 14, and on Windows, servers don't know this; then the lease and `withdraw` must do.
 const SETUP_IF_KNOWN: &str = "SET client_connection_check_interval TO '1s'";
 
+/// How many more connections the server takes from this role to this database. Every role may count the connections of all.
+const ROOM: &str = "SELECT least(
+        current_setting('max_connections')::integer - current_setting('superuser_reserved_connections')::integer
+            - coalesce(current_setting('reserved_connections', true)::integer, 0) - count(*),
+        nullif(min(r.rolconnlimit), -1) - count(*) FILTER (WHERE a.usesysid = r.oid),
+        nullif(min(d.datconnlimit), -1) - count(*) FILTER (WHERE a.datid = d.oid))
+    FROM pg_stat_get_activity(NULL) a, pg_roles r, pg_database d
+    WHERE a.datid IS NOT NULL AND r.rolname = session_user AND d.datname = current_database()";
+
 /// A server, and how to get there.
 pub(super) struct PostgresServer {
     pub(super) config: Config,
@@ -69,6 +78,7 @@ pub(super) struct Connection {
     pub(super) patient: bool,
     /// The server's clock, and when it had been read.
     clock: (Instant, SystemTime),
+    room: Option<i64>,
 }
 
 /// How long a look at the server's clock is relied on: no two clocks are equally fast.
@@ -90,6 +100,10 @@ enum Sent<'a> {
 impl Lent for Connection {
     fn doubt(&mut self) {
         self.line.doubted = true;
+    }
+
+    fn room(&self) -> Option<i64> {
+        self.room
     }
 }
 
@@ -137,7 +151,8 @@ impl Connection {
             match Self::to(server, place, address, until).map_err(ConnectionFailure::into_error) {
                 Ok(connection) => return Ok(connection),
                 // Where nobody listens, nothing is learnt about the server.
-                Err(_) if failed.as_ref().is_some_and(|error: &Error| !error.is_away()) => {}
+                Err(_)
+                    if failed.as_ref().is_some_and(|it: &Error| !it.is_away() || it.is_full()) => {}
                 Err(error) => failed = Some(error),
             }
         }
@@ -153,7 +168,8 @@ impl Connection {
         let (client, line) = Line::open(server, place, address, deadline)?;
         let server = Arc::clone(server);
         let clock = (Instant::now(), SystemTime::now());
-        let mut connection = Self { server, client, prepared: None, line, patient: true, clock };
+        let mut connection =
+            Self { server, client, prepared: None, line, patient: true, clock, room: None };
         let has_session = connection.greet(deadline)?;
         connection.server.pooled.store(!has_session, Ordering::Relaxed);
         if has_session {
@@ -166,8 +182,17 @@ impl Connection {
     fn set_up(&mut self, deadline: Instant) -> Result<(), ConnectionFailure> {
         let Self { server, client, line, .. } = self;
         // In one round trip.
-        let all = join(client.batch_execute(SETUP), client.batch_execute(SETUP_IF_KNOWN));
-        line.finish(&server.name, all.map(|(set_up, _)| set_up), deadline)
+        let all = join3(
+            client.simple_query(ROOM),
+            client.batch_execute(SETUP),
+            client.batch_execute(SETUP_IF_KNOWN),
+        );
+        let all = all.map(|(room, set_up, _)| set_up.map(|()| room.unwrap_or_default()));
+        self.room = line.finish(&server.name, all, deadline)?.iter().find_map(|said| match said {
+            SimpleQueryMessage::Row(row) => row.get(0)?.parse().ok(),
+            _ => None,
+        });
+        Ok(())
     }
 
     /// Whether it is the same session of the server's from one transaction to the next. Fails if the URL wants another

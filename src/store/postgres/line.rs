@@ -9,13 +9,13 @@
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use std::{io, mem};
 
 use futures_util::FutureExt;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_postgres::error::{DbError, SqlState};
 use tokio_postgres::{AsyncMessage, CancelToken, Client};
 
 use super::connection::PostgresServer;
@@ -23,9 +23,12 @@ use super::dial::{PostgresAddress, PostgresHost};
 use super::executor::Executor;
 use super::fault::{self, PostgresFault};
 use super::security::{PLAIN, is_about_tls};
+use super::wire::Moved;
 use super::{passfile, pooler};
 use crate::error::Error;
 use crate::store::pool::ConnectionFailure;
+use crate::store::stream::{LOOK, put_off};
+use crate::sync::Mutex;
 
 /// After so long, a connection that has served before is taken for one that a firewall forgot.
 const SILENCE: Duration = Duration::from_secs(1);
@@ -53,8 +56,7 @@ pub(super) struct Line {
     executor: Executor,
     /// Payloads of notifications that nobody took yet.
     heard: Vec<String>,
-    /// Set whenever something comes.
-    moved: Arc<AtomicBool>,
+    moved: Arc<Mutex<Moved>>,
     /// Whether the server may be silent for no longer than [`SILENCE`].
     pub(super) doubted: bool,
 }
@@ -92,6 +94,11 @@ impl Line {
                     let (driver, heard) = (Some(driver), Vec::new());
                     return Ok((client, Self { driver, executor, heard, moved, doubted: false }));
                 }
+                Err(error) if error.as_db_error().is_some_and(is_full) => {
+                    let said = ConnectionFailure::from(fault::explain(name, &error)).into_error();
+                    let full = ConnectionFailure::Broken(Error::full(said.to_string()));
+                    return Err(PostgresFault::Failed(full));
+                }
                 Err(error) if number + 1 < modes.len() && is_about_tls(&error) => {}
                 Err(error) => return Err(fault::explain(name, &error)),
             }
@@ -106,10 +113,11 @@ impl Line {
 
     /// When this side gives up what it sends now, if the server stays silent.
     pub(super) fn given_up_at(&self, deadline: Instant) -> Instant {
-        if self.doubted { deadline.min(Instant::now() + SILENCE) } else { deadline }
+        let until = put_off(deadline);
+        if self.doubted { until.min(Instant::now() + SILENCE) } else { until }
     }
 
-    /// Drives until `work` is done, or until `deadline`.
+    /// Drives until `work` is done, or until `deadline` while no transfer goes on.
     pub(super) fn drive<T>(
         &mut self,
         server: &str,
@@ -126,11 +134,19 @@ impl Line {
                 Poll::Pending => ended.map_or_else(|end| Poll::Ready(Err(end)), |()| Poll::Pending),
             }
         }));
-        moved.store(false, Ordering::Relaxed);
+        moved.lock().flow.end_by(deadline);
+        let begun = Instant::now();
+        let given_up_at = || {
+            let Moved { flow, heard } = &*moved.lock();
+            if *doubted && !flow.has_flowed() {
+                flow.until().min(begun.max(*heard) + SILENCE)
+            } else {
+                flow.until()
+            }
+        };
         let done = loop {
-            let until = if *doubted { deadline.min(Instant::now() + SILENCE) } else { deadline };
-            let done = executor.run(both.as_mut(), until);
-            if done.is_some() || until == deadline || !moved.swap(false, Ordering::Relaxed) {
+            let done = executor.run(both.as_mut(), given_up_at().min(Instant::now() + LOOK));
+            if done.is_some() || Instant::now() >= given_up_at() {
                 break done;
             }
         };
@@ -167,6 +183,12 @@ impl Line {
         };
         Err(ConnectionFailure::from(fault).into_error())
     }
+}
+
+/// Whether the server takes no more connections. `PgBouncer` has no code of its own for that.
+fn is_full(said: &DbError) -> bool {
+    *said.code() == SqlState::TOO_MANY_CONNECTIONS
+        || said.message().starts_with("no more connections allowed")
 }
 
 /// Moves what can be moved now. An error: it has ended, and why if that is known.

@@ -11,7 +11,7 @@ use std::time::Instant;
 use super::connection::{Connection, PostgresServer};
 use crate::error::{Error, ErrorKind};
 use crate::fork;
-use crate::store::pool::ConnectionFailure;
+use crate::store::pool::{ConnectionFailure, spare};
 use crate::store::{Heard, News};
 
 pub(super) struct PostgresListener {
@@ -30,7 +30,7 @@ impl PostgresListener {
         let connection = if server.is_pooled() {
             None // as far as the last connection could tell
         } else {
-            Some(Connection::open(server, deadline)?).filter(|_| !server.is_pooled())
+            Some(spare(Connection::open(server, deadline)?)?).filter(|_| !server.is_pooled())
         };
         let Some(mut connection) = connection else {
             let text = format!("{} is behind a pooler, which passes no notifications", server.name);

@@ -3,34 +3,43 @@
 use std::io::{self, ErrorKind, Read, Write};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
+use std::time::Instant;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use crate::store::stream::{Flow, SystemSocket};
+use crate::sync::Mutex;
 
 /// How much is read at once: room for it is cleared before.
 const PIECE: usize = 64 << 10;
 
 /// One that doesn't block.
-pub(super) trait AsyncSocket: Read + Write + Send {}
+pub(super) trait AsyncSocket: Read + Write + Send + SystemSocket {}
 
-impl<T: Read + Write + Send> AsyncSocket for T {}
+impl<T: Read + Write + Send + SystemSocket> AsyncSocket for T {}
 
 /// It wakes nobody: who waits for it is woken by the [executor](super::executor).
 pub(super) struct Wire {
     socket: Box<dyn AsyncSocket>,
-    /// Whether it had no room for more. What is written after that has the other end's word for what went before.
-    full: bool,
-    moved: Arc<AtomicBool>,
+    moved: Arc<Mutex<Moved>>,
+}
+
+/// What the socket, which the driver owns, shares with the caller that waits.
+pub(super) struct Moved {
+    pub(super) flow: Flow,
+    /// When something came last.
+    pub(super) heard: Instant,
 }
 
 impl Wire {
     pub(super) fn new(socket: impl AsyncSocket + 'static) -> Self {
-        Self { socket: Box::new(socket), full: false, moved: Arc::default() }
+        let now = Instant::now();
+        let moved = Moved { flow: Flow::new(now), heard: now };
+        Self { socket: Box::new(socket), moved: Arc::new(Mutex::new(moved)) }
     }
 
-    /// Set whenever something comes from the other end.
-    pub(super) fn moved(&self) -> Arc<AtomicBool> {
+    pub(super) fn moved(&self) -> Arc<Mutex<Moved>> {
         Arc::clone(&self.moved)
     }
 }
@@ -53,9 +62,15 @@ impl AsyncRead for Wire {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let room = buffer.initialize_unfilled_to(buffer.remaining().min(PIECE));
-        let read = std::task::ready!(ready(|| self.socket.read(room)))?;
+        let Poll::Ready(read) = ready(|| self.socket.read(room))? else {
+            // The driver tries to read whenever it is polled, also while it writes.
+            self.moved.lock().flow.look(&*self.socket);
+            return Poll::Pending;
+        };
         buffer.advance(read);
-        self.moved.store(true, Ordering::Relaxed);
+        let mut moved = self.moved.lock();
+        moved.flow.arrived(read);
+        moved.heard = Instant::now();
         Poll::Ready(Ok(()))
     }
 }
@@ -66,12 +81,9 @@ impl AsyncWrite for Wire {
         _: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let written = ready(|| self.socket.write(bytes));
-        if self.full && written.is_ready() {
-            self.moved.store(true, Ordering::Relaxed);
-        }
-        self.full = written.is_pending();
-        written
+        let written = std::task::ready!(ready(|| self.socket.write(bytes)))?;
+        self.moved.lock().flow.wrote(written);
+        Poll::Ready(Ok(written))
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -7,7 +7,7 @@
 //!
 //! After an error nobody knows what is on its way: the connection is of no use any more.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Write};
 use std::time::{Duration, Instant};
 
 use redis::{Cmd, InfoDict, Parser, RedisConnectionInfo, RedisResult, ServerError, Value};
@@ -27,6 +27,7 @@ pub(super) struct RedisConnection {
     parser: Parser,
     /// The server's clock in microseconds since 1970, and when it had been read.
     clock: Option<(Instant, u64)>,
+    room: Option<i64>,
 }
 
 /// The digits at the end of a command that counts for a while only: until when, by the server's clock.
@@ -35,7 +36,11 @@ pub(super) const TILL: &[u8; 16] = b"9999999999999999";
 /// How long a look at the server's clock is relied on: no two clocks are equally fast.
 const CLOCK_FOR: Duration = Duration::from_secs(600);
 
-impl Lent for RedisConnection {}
+impl Lent for RedisConnection {
+    fn room(&self) -> Option<i64> {
+        self.room
+    }
+}
 
 impl RedisConnection {
     /// Connects, logs in, and looks at whom it has before it.
@@ -52,7 +57,7 @@ impl RedisConnection {
                 .map_err(|refusal| no_database(address, settings, &refusal))?;
         }
         match this.ask(address, &redis::cmd("INFO"), deadline)? {
-            Ok(info) => check(address, settings, &info)?,
+            Ok(info) => this.room = check(address, settings, &info)?,
             // Some services forbid it; then there is nothing to check by.
             Err(refusal) if refusal.code() == "NOPERM" || is_unknown(&refusal) => {}
             Err(refusal) => return Err(refused(address, &refusal)),
@@ -73,8 +78,14 @@ impl RedisConnection {
                 stream: BufReader::new(stream),
                 parser: Parser::new(),
                 clock: None,
+                room: None,
             })
-            .map_err(|error| Error::away(format!("Redis at {address} can't be reached: {error}")))
+            .map_err(|error| match error.kind() {
+                ErrorKind::Unsupported => {
+                    Error::store(format!("Redis at {address} can't be used: {error}"))
+                }
+                _ => Error::away(format!("Redis at {address} can't be reached: {error}")),
+            })
     }
 
     /// As whom the URL says, if it says so.
@@ -106,7 +117,10 @@ impl RedisConnection {
         command: &Cmd,
         deadline: Instant,
     ) -> Result<RedisReply, Error> {
-        self.call(&command.get_packed_command(), deadline).map_err(|error| {
+        let reply = self.call(&command.get_packed_command(), deadline).map_err(|error| {
+            if self.stream.get_mut().is_refused() {
+                return Error::store(format!("Redis at {address} can't be used: {error}"));
+            }
             if error.is_connection_dropped() && self.stream.get_ref().may_want_tls() {
                 // A container's port may be open before the server is there.
                 return Error::away(format!(
@@ -115,7 +129,18 @@ impl RedisConnection {
                 ));
             }
             lost(address, &error)
-        })
+        })?;
+        match reply {
+            // A full server says so at once, whatever it is asked.
+            Err(refusal)
+                if refusal.details().is_some_and(|it| it.starts_with("max number of clients")) =>
+            {
+                Err(Error::full(format!(
+                    "Redis at {address} takes no more connections; raise maxclients there"
+                )))
+            }
+            reply => Ok(reply),
+        }
     }
 
     /// From now on it is silent until there is news.
@@ -190,8 +215,12 @@ impl RedisConnection {
     }
 }
 
-/// The server's word on itself: whether records are safe with it.
-fn check(address: &RedisAddress, settings: &RedisSettings, info: &Value) -> Result<(), Error> {
+/// The server's word on itself: whether records are safe with it. Returns how many more connections it takes, if it tells.
+fn check(
+    address: &RedisAddress,
+    settings: &RedisSettings,
+    info: &Value,
+) -> Result<Option<i64>, Error> {
     let info: InfoDict = redis::from_redis_value_ref(info).map_err(|_| {
         Error::store(format!("the server at {address} isn't Redis; check the address in the URL"))
     })?;
@@ -222,10 +251,12 @@ fn check(address: &RedisAddress, settings: &RedisSettings, info: &Value) -> Resu
         }
         _ => {}
     }
+    let clients = info.get::<i64>("maxclients").zip(info.get::<i64>("connected_clients"));
+    let room = clients.map(|(most, used)| most.saturating_sub(used));
     let policy = text("maxmemory_policy");
     let unlimited = info.get::<u64>("maxmemory") == Some(0);
     if unlimited || policy == "noeviction" || settings.allow_eviction {
-        return Ok(());
+        return Ok(room);
     }
     if !policy.is_empty() {
         return no(format!(
@@ -239,7 +270,7 @@ fn check(address: &RedisAddress, settings: &RedisSettings, info: &Value) -> Resu
                    database's eviction policy is `noeviction`. Check that policy, then add ?eviction=allow"
             .into());
     }
-    Ok(())
+    Ok(room)
 }
 
 /// The connection is lost; or no answer came in time, which costs the connection too.

@@ -95,6 +95,10 @@ use crate::fork;
 const OPENING: Duration = Duration::from_secs(5);
 /// Some 70 years, in microseconds: sums must stay below 2^53, where the scripts' numbers are exact.
 const AGES: u128 = 1 << 51;
+/// Some 1,100 years, in milliseconds: the same for how long a record is kept.
+const LONGEST_KEPT: u128 = 1 << 45;
+/// So many bytes of an argument are much more than a script has.
+const LARGE: usize = 64 << 10;
 /// The longest value that a server takes is 512 MiB (`proto-max-bulk-len`).
 const MAX_BYTES: usize = 512 << 20;
 
@@ -142,7 +146,7 @@ impl RedisStore {
     /// With TLS, these are `rediss://…` and `rediss-cluster://…`.
     ///
     /// Parameters may follow a question mark: `prefix=NAME`, what names of keys begin with
-    /// (`onceflight`); `replicas=COUNT`, how many replicas claims and completions wait for; `eviction=allow`, to use a
+    /// (`onceflight`); `replicas=COUNT`, how many replicas every change but a heartbeat waits for; `eviction=allow`, to use a
     /// server that drops records when its memory is full; `active-replica=allow`, to use a `KeyDB` that is one;
     /// `sslrootcert=FILE`, `sslcert=FILE`, `sslkey=FILE`, `sslmode=MODE`, as in libpq.
     ///
@@ -226,6 +230,10 @@ impl RedisStore {
                 deadline,
             )
         };
+        // On a slow line, a server that lacks the script would cost a second transfer.
+        if args.iter().any(|arg| arg.len() > LARGE) {
+            return call(&script.by_text(keys, args));
+        }
         let reply = call(&script.by_hash(keys, args))?;
         if reply.as_ref().is_err_and(|refusal| refusal.code() == "NOSCRIPT") {
             return call(&script.by_text(keys, args));
@@ -425,7 +433,7 @@ impl fmt::Debug for RedisStore {
 /// For how many milliseconds the server keeps what expires so soon. Rounded down: nothing is replayed
 /// past its ttl.
 fn lasts(time: Duration) -> String {
-    (time.as_millis().min(AGES / 1000) + grace().as_millis()).to_string()
+    (time.as_millis().min(LONGEST_KEPT) + grace().as_millis()).to_string()
 }
 
 /// The same for a lead. Rounded up, and one more for the millisecond that has begun on the server's clock: it

@@ -13,7 +13,7 @@ use super::servers::RedisServers;
 use super::url::RedisAddress;
 use crate::error::{Error, ErrorKind};
 use crate::fork;
-use crate::store::{Heard, News};
+use crate::store::{Heard, News, pool};
 
 /// So long a connection may be silent, and then so long it may take to answer.
 const SILENCE: Duration = Duration::from_secs(5);
@@ -37,7 +37,7 @@ impl RedisListener {
     ) -> Result<Self, Error> {
         servers.any(deadline, |server, deadline| {
             let address = server.address.clone();
-            let mut connection = server.connect(deadline)?;
+            let mut connection = server.connect(deadline).and_then(pool::spare)?;
             let _confirmation = connection
                 .call(&redis::cmd("SUBSCRIBE").arg(channel).get_packed_command(), deadline)
                 .map_err(|error| lost(&address, &error))?

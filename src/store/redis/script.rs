@@ -51,6 +51,11 @@ impl Scripts {
         let (fresh, claim) = (include_str!("lua/fresh.lua"), include_str!("lua/claim.lua"));
         let apart = include_str!("lua/apart.lua");
         let verb = |verb: &str| Script::new([&*constants, record, verb].concat(), 1);
+        let again = include_str!("lua/again.lua");
+        let vital = |record: &str, verb: &str| Script {
+            vital: true,
+            ..Script::new([&*constants, record, again, verb].concat(), 1)
+        };
         Self {
             claim: Script {
                 vital: true,
@@ -63,11 +68,11 @@ impl Scripts {
                 ..Script::new([&*constants, record, apart, fresh, claim].concat(), 1)
             },
             renew: Script { timed: true, ..verb(include_str!("lua/renew.lua")) },
-            checkpoint: verb(include_str!("lua/checkpoint.lua")),
+            checkpoint: vital(record, include_str!("lua/checkpoint.lua")),
             complete: Script { vital: true, ..verb(include_str!("lua/complete.lua")) },
-            release: verb(include_str!("lua/release.lua")),
-            forget: verb(include_str!("lua/forget.lua")),
-            evict: Script::new([&constants, include_str!("lua/evict.lua")].concat(), 1),
+            release: vital(record, include_str!("lua/release.lua")),
+            forget: vital(record, include_str!("lua/forget.lua")),
+            evict: vital("", include_str!("lua/evict.lua")),
             read: verb(include_str!("lua/read.lua")),
         }
     }

@@ -130,11 +130,12 @@ impl fmt::Debug for Tls {
     }
 }
 
-/// The same error, with the cause and the way out for its text.
+/// The same error, with the cause and the way out for its text. Its kind is `Unsupported` if TLS has failed: then a server is there, and
+/// waiting for it doesn't help.
 #[cfg(feature = "tls")]
 pub(super) fn explained(error: io::Error) -> io::Error {
     match tls::explain(&error) {
-        Some(why) => io::Error::new(error.kind(), why),
+        Some(why) => io::Error::new(io::ErrorKind::Unsupported, why),
         None => error,
     }
 }

@@ -316,7 +316,6 @@ impl Files {
 /// What becomes of requests with a key.
 fn keys(options: &ProxyOptions) -> Result<Idempotency, Failed> {
     let table = IdempotencyTable::builder()
-        .ttl(options.ttl)
         .lease(options.lease)
         .max_in_flight(options.max_in_flight)
         .max_response_len(options.max_body)
@@ -325,7 +324,11 @@ fn keys(options: &ProxyOptions) -> Result<Idempotency, Failed> {
         } else {
             OnLeaseExpired::Hold
         });
-    let table = if let Some(url) = options.store.as_ref().filter(|url| *url != "memory:") {
+    let url = options.store.as_ref().filter(|url| *url != "memory:");
+    // Memory that is full refuses new keys, so there they have to expire.
+    let is_for_good = options.at_most_once && !options.is_ttl_set && url.is_some();
+    let table = if is_for_good { table } else { table.ttl(options.ttl) };
+    let table = if let Some(url) = url {
         table.open_late(url)?
     } else {
         log::info!("without --store, keys are remembered in memory, until this process ends");

@@ -96,8 +96,13 @@ pub fn for_turn(slot: &Slot, options: &Options) -> Result<Turn, Refusal> {
             }
             Err(Trouble::Store(error)) => caller.wait_out(&error)?,
         };
+        let before = std::time::SystemTime::now(); // it goes on while the machine sleeps
         if let Some(code) = caller.watch(after(pause))? {
             return Ok(Turn::Ended(code));
+        }
+        if before.elapsed().is_ok_and(|took| took > pause.saturating_add(options.lease / 4)) {
+            // The leader may have stood still, too. That is as an outage.
+            caller.back_since = Some(Instant::now());
         }
     }
 }

@@ -1,0 +1,257 @@
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+use super::*;
+
+impl Lent for usize {}
+
+impl Lent for Arc<AtomicUsize> {
+    /// Counts.
+    fn doubt(&mut self) {
+        self.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// Connections numbered in the order of their opening.
+fn numbered(max: usize) -> Pool<usize> {
+    let opened = AtomicUsize::new(0);
+    Pool::new(max, move |_| Ok(opened.fetch_add(1, Ordering::Relaxed)))
+}
+
+fn soon() -> Instant {
+    Instant::now() + Duration::from_secs(60)
+}
+
+fn wait_for_line<C: Lent>(pool: &Pool<C>, len: usize) {
+    while pool.state.lock().line.len() != len {
+        thread::yield_now();
+    }
+}
+
+#[test]
+fn opens_only_what_is_needed_at_once() {
+    let pool = numbered(2);
+    for _ in 0..3 {
+        assert_eq!(*pool.get(soon()).unwrap(), 0);
+    }
+    let first = pool.get(soon()).unwrap();
+    assert_eq!(*pool.get(soon()).unwrap(), 1);
+    drop(first);
+}
+
+#[test]
+fn serves_in_the_order_of_asking() {
+    let pool = numbered(1);
+    let held = pool.get(soon()).unwrap();
+    let (served, order) = mpsc::channel();
+    thread::scope(|scope| {
+        for number in 0..5 {
+            let (pool, served) = (&pool, served.clone());
+            scope.spawn(move || {
+                let _connection = pool.get(soon()).unwrap();
+                served.send(number).unwrap();
+            });
+            wait_for_line(pool, number + 1);
+        }
+        drop(held);
+    });
+    assert_eq!(order.try_iter().collect::<Vec<_>>(), [0, 1, 2, 3, 4]);
+}
+
+#[test]
+fn who_gives_up_waiting_loses_no_place() {
+    let pool = numbered(1);
+    let held = pool.get(soon()).unwrap();
+    let error = pool.get(Instant::now()).err().unwrap();
+    assert_eq!(error.kind(), ErrorKind::Store);
+    assert!(pool.state.lock().line.is_empty());
+    drop(held);
+    assert_eq!(*pool.get(Instant::now()).unwrap(), 0);
+}
+
+#[test]
+fn a_broken_one_is_replaced_and_asked_once_more() {
+    let pool = numbered(1);
+    let mut asked = Vec::new();
+    let mut ask = |fails: usize| {
+        pool.with(soon(), |connection| {
+            asked.push(*connection);
+            if *connection < fails {
+                Err(ConnectionFailure::Broken(Error::store("lost")))
+            } else {
+                Ok(*connection)
+            }
+        })
+    };
+    assert_eq!(ask(1), Ok(1));
+    assert_eq!(ask(9), Err(Error::store("lost")));
+    assert_eq!(ask(0), Ok(3));
+    assert_eq!(asked, [0, 1, 1, 2, 3]);
+}
+
+#[test]
+fn what_was_used_before_is_doubted() {
+    let pool = Pool::new(1, |_| Ok(Arc::new(AtomicUsize::new(0))));
+    let doubts = |connection: &mut Arc<AtomicUsize>| Ok(connection.load(Ordering::Relaxed));
+    assert_eq!(pool.with(soon(), doubts), Ok(0));
+    assert_eq!(pool.with(soon(), doubts), Ok(1));
+    let mut all = Vec::new();
+    let lost: Result<(), _> = pool.with(soon(), |connection| {
+        all.push(connection.load(Ordering::Relaxed));
+        Err(ConnectionFailure::Broken(Error::store("lost")))
+    });
+    assert_eq!(lost, Err(Error::store("lost")));
+    assert_eq!(all, [2, 0], "the second was new");
+}
+
+#[test]
+fn what_a_burst_needed_is_closed_once_it_is_old() {
+    let pool = numbered(3);
+    let burst = [(); 3].map(|()| pool.get(soon()).unwrap());
+    drop(burst);
+    let idle = || pool.state.lock().idle.iter().map(|idle| idle.connection).collect::<Vec<_>>();
+    assert_eq!(idle(), [0, 1, 2]);
+    let age = |count: usize| {
+        let mut state = pool.state.lock();
+        state.alarm_at = clock::now();
+        for idle in &mut state.idle[..count] {
+            idle.until = clock::now();
+        }
+    };
+    age(2);
+    pool.state.ring(Alarm::Expiry);
+    assert_eq!(idle(), [2]);
+    assert_ne!(pool.state.lock().alarm_at, NEVER, "the last has its time, too");
+    age(1);
+    pool.state.ring(Alarm::Expiry);
+    assert!(idle().is_empty() && pool.state.lock().alarm_at == NEVER);
+    assert_eq!(*pool.get(soon()).unwrap(), 3);
+}
+
+/// Catches an idle process that keeps a connection because its purges use it again and again.
+#[test]
+fn a_use_that_does_not_count_keeps_no_connection_open() {
+    let pool = numbered(1);
+    let until = || pool.state.lock().idle[0].until;
+    assert_eq!(pool.with(soon(), |number| Ok(*number)), Ok(0));
+    let later = until() + clock::span(Duration::from_secs(3600));
+    pool.state.lock().idle[0].until = later;
+    assert_eq!(pool.with_uncounted(soon(), |number| Ok(*number)), Ok(0));
+    assert_eq!(until(), later);
+    pool.close_idle();
+    assert_eq!(pool.with_uncounted(soon(), |number| Ok(*number)), Ok(1));
+    assert!(until() <= clock::after(clock::span(BRIEFLY)));
+}
+
+#[test]
+fn a_refusal_keeps_the_connection() {
+    let pool = numbered(1);
+    let refused: Result<(), _> =
+        pool.with(soon(), |_| Err(ConnectionFailure::Refused(Error::store("no"))));
+    assert_eq!(refused, Err(Error::store("no")));
+    assert_eq!(*pool.get(soon()).unwrap(), 0);
+}
+
+#[test]
+fn failures_to_open_and_panics_give_their_place_back() {
+    let failing = AtomicUsize::new(0);
+    let pool = Pool::new(1, move |_| match failing.fetch_add(1, Ordering::Relaxed) {
+        0 => Err(Error::store("refused")),
+        1 => panic!("while opening"),
+        number => Ok(number),
+    });
+    assert!(pool.get(soon()).is_err());
+    assert!(catch_unwind(AssertUnwindSafe(|| pool.get(soon()).map(drop))).is_err());
+    let panicked = catch_unwind(AssertUnwindSafe(|| {
+        let _held = pool.get(soon()).unwrap();
+        panic!("in the middle");
+    }));
+    assert!(panicked.is_err());
+    assert_eq!(*pool.get(Instant::now()).unwrap(), 3, "the one in use was thrown away");
+}
+
+#[test]
+fn a_child_of_a_fork_neither_uses_nor_closes() {
+    let connection = Arc::new(AtomicUsize::new(0));
+    let watched = Arc::downgrade(&connection);
+    let mut pool = Pool::new(2, move |_| Ok(Arc::clone(&connection)));
+    drop(pool.get(soon()).unwrap());
+    pool.generation += 1; // as it looks from a child
+    assert_eq!(pool.get(soon()).err().unwrap().kind(), ErrorKind::Forked);
+    let mut held = Pooled::new(&pool);
+    held.connection = watched.upgrade();
+    drop(held);
+    drop(pool);
+    assert_eq!(watched.strong_count(), 2, "one lay idle, one was on loan");
+}
+
+/// A server that has `places` places left, and tells so.
+struct Place(Arc<AtomicUsize>, i64);
+
+impl Lent for Place {
+    fn room(&self) -> Option<i64> {
+        Some(self.1)
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+fn limited(places: &Arc<AtomicUsize>) -> Pool<Place> {
+    let places = Arc::clone(places);
+    Pool::new(16, move |_| {
+        let taken =
+            places.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1));
+        let before = taken.map_err(|_| Error::full("it is full"))?;
+        Ok(Place(Arc::clone(&places), i64::try_from(before).unwrap() - 1))
+    })
+}
+
+#[test]
+fn a_caller_that_the_server_refuses_gets_the_next_connection_that_comes_back() {
+    let pool = limited(&Arc::new(AtomicUsize::new(1)));
+    let held = pool.get(soon()).unwrap();
+    assert_eq!(pool.get(Instant::now()).err(), Some(Error::full("it is full")));
+    thread::scope(|scope| {
+        let waiting = [(); 3].map(|()| scope.spawn(|| pool.get(soon()).map(drop)));
+        while pool.state.lock().line.is_empty() {
+            thread::yield_now();
+        }
+        drop(held);
+        waiting.into_iter().for_each(|caller| caller.join().unwrap().unwrap());
+    });
+    let state = pool.state.lock();
+    assert_eq!(state.free + state.shut, 16, "no place is lost");
+}
+
+/// Catches a process that gets no connection while another one, idle or busy, keeps the last one.
+#[test]
+fn the_last_place_of_a_server_goes_round() {
+    let places = Arc::new(AtomicUsize::new(1));
+    let (first, second) = (limited(&places), limited(&places));
+    drop(first.get(soon()).unwrap());
+    drop(second.get(soon()).unwrap());
+    thread::scope(|scope| {
+        let waiting = scope.spawn(|| first.get(soon()).map(drop));
+        while !waiting.is_finished() {
+            drop(second.get(soon()).unwrap());
+        }
+        waiting.join().unwrap().unwrap();
+    });
+}
+
+#[test]
+fn all_places_open_again_once_the_server_has_room() {
+    let places = Arc::new(AtomicUsize::new(0));
+    let pool = limited(&places);
+    assert!(pool.get(Instant::now()).is_err());
+    places.store(100, Ordering::Relaxed);
+    let all = [(); 16].map(|()| pool.get(soon()).unwrap());
+    assert!(all.iter().all(|it| it.turn_ends == NEVER));
+}

@@ -1,0 +1,141 @@
+//! Servers that take few connections: callers, tables and applications share them.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use onceflight::idempotency::{Begin, Builder};
+use onceflight::store::{self, Response};
+use onceflight::{IdempotencyTable, Role};
+
+use crate::harness::*;
+use crate::proxy::Proxy;
+
+suite!(proxied: tables_of_one_url_share_their_connections);
+
+fn patient() -> Builder {
+    IdempotencyTable::builder().store_timeout(PATIENCE / 4)
+}
+
+/// A table that shares nothing with others.
+fn application(url: &str) -> IdempotencyTable {
+    let store = eventually("a store", || store::open(url).ok());
+    patient().over(store).expect("a table")
+}
+
+fn order(table: &IdempotencyTable) {
+    let outcome = table.run(unique(), || Response::new(201, b"taken")).expect("an order");
+    assert_eq!(outcome.role, Role::Led);
+}
+
+/// `follower` waits for a lead of `leader`, and gets its response.
+fn follow(leader: &IdempotencyTable, follower: &IdempotencyTable) {
+    let key = unique();
+    let Ok(Begin::Lead(lead)) = leader.begin(&key) else { panic!("the key is new") };
+    thread::scope(|scope| {
+        let waiting = scope.spawn(|| follower.run(&key, || panic!("another leads")));
+        // Some looks later, a listener has had its chance to take a connection.
+        for _ in 0..5 {
+            order(follower);
+        }
+        lead.complete(Response::new(201, b"shared")).expect("a connection");
+        assert_eq!(waiting.join().expect("no panic").expect("a response").value.data(), b"shared");
+    });
+}
+
+fn all_work(url: &str) {
+    let shop = application(url);
+    at_once(30, |_| order(&shop));
+    // The first one is busy, and each of the others is idle after its orders.
+    let is_over = AtomicBool::new(false);
+    let others = thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_over.load(Ordering::Relaxed) {
+                order(&shop);
+            }
+        });
+        let others = scope.spawn(|| {
+            at_once(9, |_| {
+                let other = application(url);
+                at_once(3, |_| order(&other));
+                other
+            })
+        });
+        let others = others.join();
+        is_over.store(true, Ordering::Relaxed);
+        others.expect("all orders are taken")
+    });
+    follow(&shop, &others[0]);
+    at_once(30, |_| patient().open(url).inspect(order).expect("a tenant's table"));
+}
+
+#[cfg(feature = "postgres")]
+#[test]
+fn a_postgres_role_with_few_connections() {
+    let url = World::new(&POSTGRES).url;
+    let mut admin = ::postgres::Client::connect(&url, ::postgres::NoTls).expect("the server");
+    for most in [1, 5] {
+        let role = unique().replace('-', "_");
+        let made = format!(
+            "CREATE ROLE {role} LOGIN CONNECTION LIMIT {most}; CREATE SCHEMA AUTHORIZATION {role}"
+        );
+        admin.batch_execute(&made).expect("a role");
+        all_work(&format!("postgres://{role}@{}", url.split_once('@').expect("a user").1));
+    }
+}
+
+#[cfg(feature = "mysql")]
+#[test]
+fn a_mysql_user_with_few_connections() {
+    use ::mysql::prelude::Queryable;
+
+    let url = World::new(&MYSQL).url;
+    let mut admin = ::mysql::Conn::new(&*url).expect("the server");
+    let server = url.split(['@', '/']).nth(3).expect("a server");
+    for most in [1, 5] {
+        let user = format!("few{most}_{}", std::process::id());
+        let made = format!(
+            "CREATE DATABASE {user}; CREATE USER {user}@'%' WITH MAX_USER_CONNECTIONS {most}; GRANT ALL ON {user}.* TO {user}@'%'"
+        );
+        admin.query_drop(made).expect("a user");
+        all_work(&format!("mysql://{user}@{server}/{user}"));
+    }
+}
+
+#[cfg(feature = "mysql")]
+#[test]
+fn a_mysql_server_with_few_connections() {
+    let fewest = std::ffi::OsStr::new("--max-connections=10");
+    all_work(&crate::servers::Servers::start("mysql", &[("MARIADB_OPTIONS", fewest)]).url);
+}
+
+#[cfg(feature = "redis")]
+#[test]
+fn a_redis_with_few_connections() {
+    for most in ["1", "5"] {
+        all_work(&crate::redis_servers::Server::start(&["--maxclients", most]).url());
+    }
+}
+
+#[cfg(feature = "memcached")]
+#[test]
+fn a_memcached_with_few_connections() {
+    let server = crate::memcached_servers::Server::start_with(&["-t", "1", "-c", "20"]);
+    all_work(&format!("memcached://127.0.0.1:{}", server.port));
+}
+
+fn tables_of_one_url_share_their_connections(world: &World) {
+    let (proxies, url) = Proxy::before_all(&world.url);
+    let url = format!("{url}{}max_connections=2", if url.contains('?') { '&' } else { '?' });
+    let leader = application(&url);
+    let mut tenants: Vec<_> = (0..20).map(|_| patient().open(&url).expect("a table")).collect();
+    at_once(tenants.len(), |tenant| follow(&leader, &tenants[tenant]));
+    // Two of the leader's, two of the tenants', and their listener. Otherwise idle ones would stay for a minute.
+    let few = std::time::Instant::now() + PATIENCE / 4;
+    while proxies.iter().any(|proxy| proxy.connections() > 5) {
+        assert!(std::time::Instant::now() < few, "each table has its own");
+        thread::yield_now();
+    }
+    // The first one has started the listener.
+    tenants.remove(0).close();
+    follow(&leader, &tenants[0]);
+}
