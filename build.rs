@@ -56,7 +56,7 @@ fn capi() {
 
 #[cfg(feature = "capi")]
 fn declarations(root: &str, config: cbindgen::Config) -> cbindgen::Bindings {
-    const FILES: [&str; 23] = [
+    const FILES: &[&str] = &[
         "code",
         "options",
         "response",
@@ -71,6 +71,7 @@ fn declarations(root: &str, config: cbindgen::Config) -> cbindgen::Bindings {
         "turn",
         "queue",
         "settle_async",
+        "many",
         "key",
         "http",
         "http_request",

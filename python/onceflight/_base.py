@@ -40,6 +40,7 @@ class Base:
     """Whether it connects once as it is made."""
     _starts_by = 0.0
     """Until when the first call waits for a store that is still starting."""
+    _scope = b""
 
     def __init__(
         self,
@@ -178,6 +179,7 @@ class Base:
             for name, value in settings.items():
                 if value is not None:
                     check(getattr(lib, f"options_set_{name}")(options, value))
+            check(lib.options_set_scope(options, self._scope, len(self._scope)))
             return Core(self._url, options)
         finally:
             lib.options_free(options)

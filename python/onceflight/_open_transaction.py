@@ -29,6 +29,7 @@ class Watch:
     def __init__(self, connections: List[Any]) -> None:
         self._connections = connections
         self._written: List[Any] = []
+        self._runs, self._has_warned = 1, False
         for connection in connections:
             connection.execute_wrappers.append(self)
 
@@ -38,8 +39,9 @@ class Watch:
         return execute(sql, params, many, context)
 
     def close(self) -> None:
+        self._runs -= 1
         for connection in self._connections:
-            if self in connection.execute_wrappers:
+            if not self._runs and self in connection.execute_wrappers:
                 connection.execute_wrappers.remove(self)
 
     def fault(self, url: str) -> Optional[str]:
@@ -48,7 +50,8 @@ class Watch:
         open_ones = [connection for connection in self._written if connection.in_atomic_block]
         if any(_is_of(connection, url) for connection in open_ones):
             return f"the work was done, and its result isn't kept, because it {ADVICE}"
-        if open_ones:
+        if open_ones and not self._has_warned:
+            self._has_warned = True
             log.warning("the work of a run %s", ADVICE)
         return None
 
@@ -61,6 +64,11 @@ def watch() -> Optional[Watch]:
     used = getattr(db.connections, "_connections", None)
     found = [getattr(used, alias) for alias in db.connections if hasattr(used, alias)]
     found = [connection for connection in found if _is_open(connection)]
+    # The runs of run_many share one: Django nests a call for each wrapper.
+    for last in found[0].execute_wrappers[-1:] if found else ():
+        if isinstance(last, Watch) and last._connections == found and not last._written:
+            last._runs += 1
+            return last
     return Watch(found) if found else None
 
 

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import ctypes
 import json
 from datetime import datetime, timedelta, timezone
-from typing import Any, List, NamedTuple, Optional
+from typing import Any, List, NamedTuple, Optional, Union
 
 from . import _checks
 from ._base import Base, is_child
@@ -16,7 +17,7 @@ class Record(NamedTuple):
 
     key: bytes
     scope: bytes
-    """Keeps the keys of programs apart that share a store. Those of Python's tables have none."""
+    """Keeps the keys of tenants or programs apart that share a store."""
     state: str
     """``in progress``, ``lost``, ``completed``, ``cancelled``, or ``unknown`` if somebody has to decide."""
     attempt: int
@@ -59,15 +60,36 @@ class Operators(Base):
         """Drops a record, even one in progress: its leader gets ``Stale``, and the next caller leads. Returns whether
         there was one.
         """
-        scope, name = (key.scope, key.key) if isinstance(key, Record) else (b"", self._name(key))
+        scope, name = (key.scope, key.key) if isinstance(key, Record) else (self._scope, self._name(key))
         while True:
             code: int = lib.evict(self._core.pointer, scope, len(scope), name, len(name))
             if not is_child(code):
                 return check(code) == 1
 
+    def list_scope(self, scope: Union[str, bytes], max: Optional[int] = None) -> List[Record]:
+        """Returns all records of any scope, or the first ``max``, without ``last_failure``."""
+        name = to_scope(scope)
+        most = ctypes.c_size_t(-1).value if max is None else _checks.whole("max", max, 100)
+        return self._records("list_scope", name, len(name), most)
+
+    def evict_scope(self, scope: Union[str, bytes]) -> int:
+        """Evicts all records of a scope, and returns how many. Keys that are begun meanwhile may stay."""
+        name, count = to_scope(scope), ctypes.c_uint64()
+        while True:
+            code: int = lib.evict_scope(self._core.pointer, name, len(name), ctypes.byref(count))
+            if not is_child(code):
+                check(code)
+                return count.value
+
     def _records(self, call: str, *arguments: Any) -> List[Record]:
         with _Records(self, call, *arguments) as found:
             return [_record(told) for told in json.loads(found.read()[1])]
+
+
+def to_scope(scope: object) -> bytes:
+    if not isinstance(scope, (str, bytes)):
+        raise TypeError(f"a scope can't be {scope!r}: pass a str, such as the name or the id of a tenant")
+    return scope.encode() if isinstance(scope, str) else scope
 
 
 def _record(told: Any) -> Record:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, AsyncContextManager, Awaitable, Callable,
 from . import _fork, _native, typed_json
 from ._aside import aside
 from ._callee import check_async_function, finished, is_time_limit
+from ._many import AsyncMany
 from ._native import LEAD, check
 from ._objects import Outcome
 from ._one_at_a_time import one_at_a_time_async
@@ -29,7 +30,7 @@ T = TypeVar("T")
 DEEP = 16  # runs within runs that a task remembers: each refresh may start the next
 
 
-class AsyncTable:
+class AsyncTable(AsyncMany):
     """``table.aio``: the same keys and outcomes, awaited. Works with any number of event loops."""
 
     def __init__(self, table: Table) -> None:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Callable, ContextManager, NamedTuple, Opt
 from . import _checks, _native, _travel, typed_json
 from ._base import is_child
 from ._callee import ONCE, check_function, is_coroutine_function, is_time_limit
+from ._many import Many
 from ._names import KEY_LEN
 from ._native import (
     E_TIMEOUT,
@@ -33,7 +34,7 @@ from ._native import (
 )
 from ._objects import Outcome
 from ._one_at_a_time import one_at_a_time
-from ._operators import Operators
+from ._operators import Operators, to_scope
 from ._request import make_request
 from ._run import CALL, Begin, Drop, Raised, Renew, Reply, Steps, call, steps
 from ._stale import FRESH, renew_on_thread, without_ttl
@@ -73,7 +74,7 @@ class Stats(NamedTuple):
     completed_bytes: int
 
 
-class Table(Operators):
+class Table(Many, Operators):
     """Runs identical calls once, in memory or over a store that processes share: ``sqlite:PATH``, ``postgres://…``,
     ``mysql://…``, ``redis://…``, ``redis-cluster://…``, ``memcached://…``. Threads, event loops and keys can share a table.
 
@@ -86,6 +87,7 @@ class Table(Operators):
     | ``store_timeout`` | how long the store may be silent. Default: 5 s |
     | ``open_timeout`` | how long this call waits for a store that is away, before it fails. Default: it leaves that to the first call |
     | ``at_most_once`` | whether work that may have happened is never repeated, as money wants it: callers get Unknown until somebody has decided |
+    | ``scope`` | keeps equal keys apart in a store, such as those of two tenants. Default: none |
     | ``serializer`` | how ``run`` writes results into a store: anything with ``dumps`` and ``loads``, such as ``json``. ``pickle`` runs whatever the store holds, so use it only if nobody else can write there |
 
     Times are seconds. docs/configuration.md has the other options. What happens outside of any call, such as a store
@@ -120,8 +122,10 @@ class Table(Operators):
         open_timeout: Optional[float] = None,
         stale_for: Optional[float] = None,
         renew_before: Optional[float] = None,
+        scope: str | bytes = "",
     ) -> None:
         given = {name: value for name, value in locals().items() if name in _OPTIONS and value is not None}
+        self._scope = to_scope(scope)
         if not isinstance(url, str):
             _checks.url("url", url)
         on_lease_expired = _checks.at_most_once(at_most_once, on_lease_expired)

@@ -124,6 +124,7 @@ const fn c_str(text: &'static str) -> &'static CStr {
 }
 
 /// Why a call failed: its code, and the detail for `onceflight_last_error`.
+#[derive(Clone)]
 pub(super) struct CallFailure {
     code: i32,
     detail: Cow<'static, str>,

@@ -7,6 +7,7 @@
 //! |-|-|
 //! | `table`, `begin`, `lead`, `settle`, `stale`, `stored`, `stats` | the calls of a table, on threads that may block |
 //! | `queue`, `settle_async` | the same for event loops |
+//! | `many` | many keys in one call |
 //! | `sessions` | the sessions of a replicated state machine |
 //! | `http`, `http_request`, `http_answer`, `http_reply` | the rules for `Idempotency-Key` |
 //! | `key`, `sql`, `events` | keys and fingerprints, SQL statements, the log |
@@ -33,6 +34,7 @@ mod http_reply;
 mod http_request;
 mod key;
 mod lead;
+mod many;
 mod operate;
 mod options;
 mod out;
@@ -58,6 +60,7 @@ pub use code::*;
 pub use events::*;
 pub use key::*;
 pub use lead::*;
+pub use many::*;
 pub use operate::*;
 pub use options::*;
 pub use queue::*;

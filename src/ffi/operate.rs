@@ -18,7 +18,7 @@ use crate::response::Response;
 use crate::store::{Record, RecordKey, RecordState, Undecided};
 
 /// For operators: drops the record of a key, even one in progress. Its leader gets ONCEFLIGHT_E_STALE from then on, and the next caller
-/// leads. Returns 1 if there was a record, and else 0. scope: as onceflight_undecided tells it; none for keys of tables in C.
+/// leads. Returns 1 if there was a record, and else 0. scope: as onceflight_undecided tells it, or as it was set.
 /// ONCEFLIGHT_E_UNSUPPORTED: the table is in memory. Call onceflight_forget there.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_evict(
@@ -66,6 +66,43 @@ pub unsafe extern "C" fn onceflight_inspect(
             Ok(record.iter().map(|record| told(record, failure.as_ref())).collect())
         })
     }
+}
+
+/// For operators: tells of at most max records of a scope, as onceflight_inspect does of the table's own.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn onceflight_list_scope(
+    table: *const onceflight_table,
+    scope: *const u8,
+    scope_len: usize,
+    max: usize,
+    records: *mut *mut onceflight_response,
+) -> i32 {
+    // SAFETY: the same contract.
+    unsafe {
+        tell(table, records, |shared| {
+            let found = shared.list_scope(bytes(scope, scope_len, "scope")?, max)?;
+            Ok(found.iter().map(|record| told(record, None)).collect())
+        })
+    }
+}
+
+/// For operators: does onceflight_evict for all records of a scope. *count is how many. Keys that are begun meanwhile may stay. After
+/// ONCEFLIGHT_E_STORE, call it again. ONCEFLIGHT_E_UNSUPPORTED: the table is in memory, or its store can't list records.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn onceflight_evict_scope(
+    table: *const onceflight_table,
+    scope: *const u8,
+    scope_len: usize,
+    count: *mut u64,
+) -> i32 {
+    entry(|| {
+        // SAFETY: the caller's pointers, for this call.
+        let (out, table, scope) = unsafe {
+            (Out::reset(count, 0, "count")?, table_ref(table)?, bytes(scope, scope_len, "scope")?)
+        };
+        out.put(stored(&table.verbs())?.evict_scope(scope)? as u64);
+        Ok(ONCEFLIGHT_OK)
+    })
 }
 
 /// For operators: at most max keys that wait for a decision: an attempt may have taken effect, and with ONCEFLIGHT_HOLD nobody leads before

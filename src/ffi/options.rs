@@ -5,7 +5,7 @@ use std::ffi::c_char;
 use std::time::Duration;
 
 use super::code::{CallFailure, ONCEFLIGHT_OK, entry};
-use super::key::text;
+use super::key::{bytes, text};
 use crate::clock::{FOREVER, span};
 use crate::table::internal::TableConfig;
 use crate::{OnCancel, OnLeaseExpired};
@@ -27,7 +27,7 @@ pub const ONCEFLIGHT_HOLD: u64 = 1;
 
 /// The options of a table. One thread at a time may use them. Free them once the table is made.
 #[derive(Clone, Default)]
-pub struct onceflight_options(BTreeMap<String, u64>);
+pub struct onceflight_options(BTreeMap<String, u64>, Box<[u8]>);
 
 /// The limits that the C ABI checks itself, before it reads the bytes.
 #[derive(Clone, Copy)]
@@ -53,7 +53,7 @@ impl onceflight_options {
         for (name, &value) in &self.0 {
             let _ = apply(&mut config, name, value); // it was accepted before
         }
-        config
+        TableConfig { scope: self.1.clone(), ..config }
     }
 
     pub(super) fn opens_late(&self) -> bool {
@@ -135,6 +135,23 @@ pub unsafe extern "C" fn onceflight_options_free(options: *mut onceflight_option
         // SAFETY: it came from `onceflight_options_new`, and the caller gives it up.
         drop(unsafe { Box::from_raw(options) });
     }
+}
+
+/// Keeps equal keys apart in a store, such as those of two tenants: in two scopes they are two keys. At most 1024 bytes, which are
+/// copied. By default the scope is empty.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn onceflight_options_set_scope(
+    options: *mut onceflight_options,
+    scope: *const u8,
+    len: usize,
+) -> i32 {
+    entry(|| {
+        // SAFETY: the caller's bytes; and NULL, or options that no other thread uses.
+        let (scope, options) = unsafe { (bytes(scope, len, "scope")?, options.as_mut()) };
+        crate::store::RecordKey::new(scope, [])?;
+        options.ok_or_else(|| CallFailure::null("options"))?.1 = scope.into();
+        Ok(ONCEFLIGHT_OK)
+    })
 }
 
 /// Sets one option.

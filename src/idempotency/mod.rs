@@ -13,20 +13,22 @@
 //! | `watch.rs` | news of what other processes have settled | the store |
 //! | `pool.rs` | threads, and the schedule that says when | work and alarms, nothing of tables |
 //!
-//! The other files are the public interface: `request.rs`, `lead.rs`, `transaction.rs`, `builder.rs`, this file. No file knows one that
-//! stands above it here.
+//! The other files are the public interface: `request.rs`, `lead.rs`, `many.rs`, `tenants.rs`, `transaction.rs`, `builder.rs`, this file.
+//! No file knows one that stands above it here.
 
 mod builder;
 mod callers;
 mod claim;
 mod held;
 mod lead;
+mod many;
 #[cfg(feature = "tower")]
 mod name;
 mod pool;
 mod request;
 mod stale;
 mod table;
+mod tenants;
 mod transaction;
 mod watch;
 mod work;
@@ -52,7 +54,7 @@ pub(crate) mod internal {
     pub(crate) use super::callers::{Asking, Begun, Former, Led};
     #[cfg(feature = "http")]
     pub(crate) use super::claim::unique::*;
-    pub(crate) use super::claim::{ClaimAttempt, PendingBegin};
+    pub(crate) use super::claim::{ClaimAttempt, ClaimBatch, PendingBegin};
     pub(crate) use super::request::publish;
     pub(crate) use super::stale::Renewal;
     pub(crate) use super::table::StoreTable;

@@ -18,14 +18,19 @@ use crate::store::{Claim, Claimed, Held, RecordKey, Response, Store, Token};
 use crate::sync::Mutex;
 use crate::table::internal::{Age, Staleness, log_failed_renewal};
 
-/// The scope of the copies. The key of each is the id of the record that it belongs to.
+/// How the scopes of the copies begin. The key of each is the id of the record that it belongs to.
 const SCOPE: &[u8] = b"\0onceflight: stale";
 
 /// The lease of the claims that are made here. Each is settled within a few calls.
 const BRIEF: Duration = Duration::from_secs(60);
 
 pub(super) fn key_of(key: &RecordKey) -> RecordKey {
-    RecordKey::new(SCOPE, key.id().0).expect("the scope is short")
+    RecordKey::new(scope_of(key.scope()), key.id().0).expect("the scope is short")
+}
+
+/// Each scope has one for its copies, so that they can be dropped with it.
+pub(super) fn scope_of(scope: &[u8]) -> Vec<u8> {
+    [SCOPE, crate::Fingerprint::of([scope]).as_bytes()].concat()
 }
 
 /// What a caller that takes stale results has, and then its lead.

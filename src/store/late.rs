@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use super::{
-    Claim, Claimed, Held, News, Record, RecordId, RecordKey, Release, Response, Settled, Store,
-    Token, Undecided, url,
+    Claim, Claimed, Completion, Held, News, Record, RecordId, RecordKey, Release, Response,
+    Settled, Store, Token, Undecided, url,
 };
 use crate::error::Error;
 
@@ -67,6 +67,27 @@ impl Store for LateStore {
         at: Instant,
     ) -> Result<Settled, Error> {
         self.get(at)?.complete(key, held, response, ttl, at)
+    }
+
+    fn claim_many(
+        &self,
+        claims: &[(&RecordKey, Claim<'_>)],
+        at: Instant,
+    ) -> Result<Vec<Option<Claimed>>, Error> {
+        self.get(at)?.claim_many(claims, at)
+    }
+
+    fn renew_many(
+        &self,
+        leads: &[(&RecordKey, Held)],
+        lease: Option<Duration>,
+        at: Instant,
+    ) -> Result<Vec<bool>, Error> {
+        self.get(at)?.renew_many(leads, lease, at)
+    }
+
+    fn complete_many(&self, all: &[Completion<'_>], at: Instant) -> Result<Vec<bool>, Error> {
+        self.get(at)?.complete_many(all, at)
     }
 
     fn release(

@@ -46,6 +46,7 @@ pub(crate) mod health;
 #[cfg(feature = "servers")]
 mod hosts;
 mod late;
+pub(crate) mod many;
 #[cfg(feature = "memcached")]
 mod memcached;
 mod memory;
@@ -76,6 +77,7 @@ use std::time::{Duration, Instant};
 
 pub use crate::response::Response;
 pub(crate) use late::open as open_late;
+pub use many::Completion;
 #[cfg(feature = "memcached")]
 pub use memcached::MemcachedStore;
 pub use memory::MemoryStore;
@@ -173,6 +175,37 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
         ttl: Duration,
         deadline: Instant,
     ) -> Result<Settled, Error>;
+
+    /// [`claim`](Self::claim) for many different keys, in one round trip or one transaction. Returns an answer for each, in their order.
+    ///
+    /// A store needn't do any of it, and by default does nothing. For each key without an answer, and after an error that has left time, the
+    /// table calls `claim` with the same token.
+    fn claim_many(
+        &self,
+        _claims: &[(&RecordKey, Claim<'_>)],
+        _deadline: Instant,
+    ) -> Result<Vec<Option<Claimed>>, Error> {
+        Ok(Vec::new())
+    }
+
+    /// The same for [`renew`](Self::renew). Returns for each key whether it is done. For all others, the table calls `renew`.
+    fn renew_many(
+        &self,
+        _leads: &[(&RecordKey, Held)],
+        _lease: Option<Duration>,
+        _deadline: Instant,
+    ) -> Result<Vec<bool>, Error> {
+        Ok(Vec::new())
+    }
+
+    /// The same for [`complete`](Self::complete).
+    fn complete_many(
+        &self,
+        _completions: &[Completion<'_>],
+        _deadline: Instant,
+    ) -> Result<Vec<bool>, Error> {
+        Ok(Vec::new())
+    }
 
     /// Ends a lead without a response. If the record is gone, that counts as done.
     fn release(

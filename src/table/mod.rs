@@ -36,6 +36,7 @@ mod lead;
 mod long_waits;
 #[allow(clippy::unnecessary_box_returns)]
 mod maintenance;
+pub(crate) mod many;
 mod marks;
 mod policy;
 mod request;

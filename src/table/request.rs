@@ -1,5 +1,7 @@
 //! One request with terms of its own.
 
+mod many;
+
 use std::borrow::Borrow;
 use std::hash::{BuildHasher, Hash};
 use std::time::Duration;

@@ -37,5 +37,6 @@ mod process;
 mod random;
 mod raw;
 mod server;
+mod tenants;
 mod tls;
 mod visitors;

@@ -16,11 +16,13 @@ mod for_good;
 mod forgets;
 mod idempotent;
 mod leases;
+mod many;
 mod news;
 mod operators;
 mod retention;
 mod settles;
 mod stale;
+mod tenants;
 
 // Some of it is for stores that a build of few features hasn't got.
 #[cfg(feature = "stores")]

@@ -17,6 +17,7 @@ suite!(
     forget_drops_the_old_result_and_the_renewal,
     other_programs_and_other_payloads_never_get_a_stale_result,
     of_a_crowd_one_renews_and_nobody_waits,
+    a_tenants_old_results_go_with_its_keys,
 );
 
 fn builder(world: &World) -> Builder {
@@ -146,4 +147,15 @@ fn of_a_crowd_one_renews_and_nobody_waits(world: &World) {
     });
     assert_eq!(gates.iter().filter(|go| go.send(2).is_ok()).count(), 1);
     until("the renewal", || tables[0].run("k", || unreachable!()).unwrap().value == number(2));
+}
+
+fn a_tenants_old_results_go_with_its_keys(world: &World) {
+    let table = builder(world).ttl(Duration::from_millis(1)).stale_for(LONG);
+    let table = table.over(world.another().0).unwrap();
+    table.run("k", || number(1)).unwrap();
+    until("its ttl ends", || table.look_up("k").unwrap().is_none());
+    match table.evict_scope(&world.scope) {
+        Err(error) => assert_eq!(error.kind(), ErrorKind::Unsupported),
+        Ok(_) => assert_eq!(lead(table.begin("k")).stale(), None),
+    }
 }

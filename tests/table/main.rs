@@ -18,6 +18,7 @@ mod leases;
 mod limits;
 mod line;
 mod long_waits;
+mod many;
 #[path = "../support/polled.rs"]
 #[allow(dead_code, reason = "shared")]
 mod polled;

@@ -16,6 +16,8 @@
 //! A caller that blocks waits in `following` and `watching`. For one that doesn't, threads of the table take the steps, and come back
 //! when a waker is called (`pending.rs`).
 
+pub(super) mod many;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -26,6 +28,7 @@ use crate::error::{Error, ErrorKind};
 use crate::idempotency::callers::{
     Asking, Begun, DatedAnswer, FlightAnswer, NOT_FROM_STORE, Question, kept,
 };
+use crate::idempotency::held::LeadPlace;
 use crate::idempotency::table::StoreTable;
 use crate::runtime;
 use crate::store::{Claim, Claimed, RecordKey, RecordState, Token};
@@ -316,7 +319,7 @@ impl ClaimAttempt {
         if let Err(error) = self.shared.find_former_name(&mut self.asking, first_limit) {
             return self.wait_out(turn, first_sent, error);
         }
-        let (shared, asking) = (&self.shared, &self.asking);
+        let (shared, asking) = (&Arc::clone(&self.shared), &self.asking);
         let may_wait = !asking.timeout.is_zero();
         let pause = if self.blocks() { ClaimStep::Go } else { ClaimStep::Wait };
         let look = turn.is_locked.then(|| LockedLook::begin(&shared.locked_looks));
@@ -368,6 +371,20 @@ impl ClaimAttempt {
             }
             Err(error) => (Err(error), LeadDuties::default()),
         };
+        self.take_answer(turn, place, (asked, sent), claimed, duties)
+    }
+
+    /// Goes on with the store's answer to a claim that has that number, and was sent then.
+    fn take_answer(
+        &mut self,
+        mut turn: ClaimTurn,
+        place: LeadPlace<'_>,
+        (asked, sent): (Question, Moment),
+        claimed: Result<Claimed, Error>,
+        duties: LeadDuties,
+    ) -> (ClaimState, ClaimStep) {
+        let (shared, asking) = (&self.shared, &self.asking);
+        let time_limit = |turn: &ClaimTurn| self.store_deadline(turn.watcher.is_some());
         turn.is_locked = false;
         if claimed.is_ok() {
             turn.away_since = None;

@@ -19,6 +19,7 @@ pub(crate) mod unique;
 
 pub(crate) use attempt::ClaimAttempt;
 pub(super) use attempt::Turned;
+pub(crate) use attempt::many::ClaimBatch;
 pub(super) use copy::is_copy_of;
 pub(crate) use pending::PendingBegin;
 pub(super) use turn::ClaimTurn;

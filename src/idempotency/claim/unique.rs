@@ -86,6 +86,12 @@ pub(crate) struct LeadDuties {
     pub(super) copy: Option<Arc<RecordCopy>>,
 }
 
+impl LeadDuties {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.seal.is_none() && self.copy.is_none()
+    }
+}
+
 /// A record with another fingerprint, as a caller meets it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Met {

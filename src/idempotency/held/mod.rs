@@ -14,6 +14,7 @@
 mod book;
 mod failure;
 pub(super) mod for_good;
+mod many;
 mod renew;
 mod settle;
 mod standstill;
@@ -33,7 +34,8 @@ use crate::fork;
 use crate::store::health::StoreHealth;
 use crate::store::{Grant, Store, Token};
 use crate::table::internal::TableConfig;
-use book::{HeldLead, LeadBook, LeadPlace};
+pub(super) use book::LeadPlace;
+use book::{HeldLead, LeadBook};
 use for_good::AgeLooks;
 use tidy::Tidy;
 
@@ -216,7 +218,7 @@ impl HeldLeads {
 /// A lead needs care: see `renew.rs`.
 impl OnAlarm for HeldLeads {
     fn ring(self: Arc<Self>) {
-        for (number, key) in self.book.take_due() {
+        for (number, key) in self.renew_together(self.book.take_due()) {
             let me = Arc::clone(&self);
             self.pool.run(Lane::Renew(self.store.server_of(&key)), move || me.care_for(number));
         }

@@ -20,7 +20,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 impl HeldLeads {
     /// Until when leaders with such a lease are given time. `None`: this process hasn't stood still for long, or not lately.
-    pub(super) fn spares_until(&self, lease: Option<Duration>) -> Option<Moment> {
+    pub(crate) fn spares_until(&self, lease: Option<Duration>) -> Option<Moment> {
         let lease = lease?;
         let woke = self.pool.stood_still_for(lease / 4)?;
         Some(woke + clock::span(MOST.min(lease / 2))).filter(|until| !clock::passed(*until))

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use self::news::MemoryListener;
-use self::state::{MemoryRecords, MemoryRow, after, left};
+use self::state::{MemoryRecords, MemoryRow, RowId, after, left};
 use super::rules::{ClaimVerdict, judge_claim, judge_settle};
 use super::{
     Claim, Claimed, Grant, Held, News, Record, RecordId, RecordKey, RecordState, Release, Response,
@@ -88,20 +88,21 @@ impl MemoryStore {
         held: Held,
         goal: RecordState,
         len: usize,
-        change: impl FnOnce(&mut MemoryRecords, RecordId, bool),
+        change: impl FnOnce(&mut MemoryRecords, RowId, bool),
     ) -> Result<Settled, Error> {
+        let id = RowId::of(key);
         self.with(|state| {
-            let found = state.rows.get(&key.id()).map(|row| (row.held, row.state));
+            let found = state.rows.get(&id).map(|row| (row.held, row.state));
             if let Some(settled) = judge_settle(held, goal, found) {
                 return Ok(settled);
             }
             state.make_room(len)?;
             // An expired one may have made room.
-            let Some(row) = state.rows.get_mut(&key.id()) else { return Ok(Settled::Stale) };
+            let Some(row) = state.rows.get_mut(&id) else { return Ok(Settled::Stale) };
             let watched = std::mem::take(&mut row.watched);
-            change(state, key.id(), watched);
+            change(state, id, watched);
             if watched {
-                state.tell(key.id());
+                state.tell(id);
                 self.shared.settled.notify_all();
             }
             Ok(Settled::Done)
@@ -118,7 +119,7 @@ impl Default for MemoryStore {
 impl Store for MemoryStore {
     fn claim(&self, key: &RecordKey, claim: &Claim<'_>, _: Instant) -> Result<Claimed, Error> {
         self.with(|state| {
-            let Some(row) = state.rows.get_mut(&key.id()) else {
+            let Some(row) = state.rows.get_mut(&RowId::of(key)) else {
                 state.check_room()?;
                 return Ok(state.grant(key, claim, false));
             };
@@ -211,7 +212,7 @@ impl Store for MemoryStore {
 
     fn withdraw(&self, key: &RecordKey, token: Token, at: Instant) -> Result<(), Error> {
         let row = |state: &mut MemoryRecords| {
-            state.rows.get(&key.id()).map(|row| (row.attempt, row.held))
+            state.rows.get(&RowId::of(key)).map(|row| (row.attempt, row.held))
         };
         let _ = match self.with(row)?.filter(|(_, held)| held.token == token) {
             None => Settled::Done,
@@ -229,18 +230,18 @@ impl Store for MemoryStore {
     }
 
     fn forget(&self, key: &RecordKey, _: Instant) -> Result<bool, Error> {
-        self.with(|state| match state.rows.get_mut(&key.id()) {
+        self.with(|state| match state.rows.get_mut(&RowId::of(key)) {
             Some(row) if row.state == RecordState::InProgress => {
                 row.forgotten = true;
                 Ok(false)
             }
-            _ => Ok(state.remove(key.id()).is_some_and(|row| !row.is_expired())),
+            _ => Ok(state.remove(RowId::of(key)).is_some_and(|row| !row.is_expired())),
         })?
     }
 
     fn read(&self, key: &RecordKey, _: Instant) -> Result<Option<Record>, Error> {
         self.with(|state| {
-            let Some(row) = state.rows.get(&key.id()) else { return Ok(None) };
+            let Some(row) = state.rows.get(&RowId::of(key)) else { return Ok(None) };
             key.check(row.key.scope(), row.key.key())?;
             Ok((!row.is_expired()).then(|| row.record(true)))
         })?
@@ -254,8 +255,10 @@ impl Store for MemoryStore {
         _: Instant,
     ) -> Result<Vec<Record>, Error> {
         self.with(|state| {
-            let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-            let rows = state.rows.range((from, Bound::Unbounded));
+            let [first, last] = [0, 255].map(|byte| RowId::new(scope, RecordId([byte; 16])));
+            let after = after.map(|id| Bound::Excluded(RowId::new(scope, id)));
+            let rows =
+                state.rows.range((after.unwrap_or(Bound::Included(first)), Bound::Included(last)));
             let rows = rows.filter(|(_, row)| row.key.scope() == scope && !row.is_expired());
             rows.take(max).map(|(_, row)| row.record(false)).collect()
         })
@@ -267,9 +270,9 @@ impl Store for MemoryStore {
 
     fn evict(&self, key: &RecordKey, _: Instant) -> Result<bool, Error> {
         self.with(|state| {
-            let Some(row) = state.remove(key.id()) else { return false };
+            let Some(row) = state.remove(RowId::of(key)) else { return false };
             if row.watched {
-                state.tell(key.id());
+                state.tell(RowId::of(key));
                 self.shared.settled.notify_all();
             }
             true

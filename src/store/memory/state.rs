@@ -15,9 +15,9 @@ use crate::store::{
 
 #[derive(Debug, Default)]
 pub(super) struct MemoryRecords {
-    pub rows: BTreeMap<RecordId, MemoryRow>,
+    pub rows: BTreeMap<RowId, MemoryRow>,
     /// When records expire. An entry may be out of date, and then its record expires later.
-    pub expiries: BinaryHeap<Reverse<(Moment, RecordId)>>,
+    pub expiries: BinaryHeap<Reverse<(Moment, RowId)>>,
     /// What all records take, and what they may take.
     pub bytes: usize,
     max_bytes: Option<usize>,
@@ -28,6 +28,25 @@ pub(super) struct MemoryRecords {
     /// remembers how far it has read.
     pub news: VecDeque<RecordId>,
     pub news_from: u64,
+}
+
+/// Where a row stands. The rows of a scope stand side by side, so a list of them reads no others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RowId {
+    /// A hash. Scopes that have the same one only make each other's lists slower.
+    scope: u64,
+    record: RecordId,
+}
+
+impl RowId {
+    pub fn new(scope: &[u8], record: RecordId) -> Self {
+        let mix = |hash: u64, byte: &u8| hash.wrapping_mul(0x0100_0000_01b3) ^ u64::from(*byte);
+        Self { scope: scope.iter().fold(scope.len() as u64, mix), record }
+    }
+
+    pub fn of(key: &RecordKey) -> Self {
+        Self::new(key.scope(), key.id())
+    }
 }
 
 /// What a record takes besides its data.
@@ -136,21 +155,21 @@ impl MemoryRecords {
         Self { max_bytes: Some(max_bytes), ..Self::default() }
     }
 
-    pub fn tell(&mut self, id: RecordId) {
-        self.news.push_back(id);
+    pub fn tell(&mut self, id: RowId) {
+        self.news.push_back(id.record);
         if self.news.len() > NEWS_KEPT {
             self.news.pop_front();
             self.news_from += 1;
         }
     }
 
-    pub fn remove(&mut self, id: RecordId) -> Option<MemoryRow> {
+    pub fn remove(&mut self, id: RowId) -> Option<MemoryRow> {
         let row = self.rows.remove(&id)?;
         self.bytes -= row.size();
         Some(row)
     }
 
-    pub fn change(&mut self, id: RecordId, change: impl FnOnce(&mut MemoryRow)) {
+    pub fn change(&mut self, id: RowId, change: impl FnOnce(&mut MemoryRow)) {
         let Some(row) = self.rows.get_mut(&id) else { return };
         let (size, before) = (row.size(), row.expires);
         change(row);
@@ -168,16 +187,17 @@ impl MemoryRecords {
         held: Held,
         change: impl FnOnce(&mut MemoryRow),
     ) -> Settled {
-        match self.rows.get(&key.id()) {
+        let id = RowId::of(key);
+        match self.rows.get(&id) {
             Some(row) if row.held == held && row.state == RecordState::InProgress => {
-                self.change(key.id(), change);
+                self.change(id, change);
                 Settled::Done
             }
             _ => Settled::Stale,
         }
     }
 
-    fn expires(&mut self, id: RecordId, at: Moment) {
+    fn expires(&mut self, id: RowId, at: Moment) {
         if at == NEVER {
             return;
         }
@@ -250,9 +270,10 @@ impl MemoryRecords {
 
     /// Makes a claim lead. `succeeds`: it goes on with what the flight before has left. Anything else is forgotten.
     pub fn grant(&mut self, key: &RecordKey, claim: &Claim<'_>, succeeds: bool) -> Claimed {
+        let id = RowId::of(key);
         self.last_epoch += 1;
         let held = Held { token: claim.token, epoch: self.last_epoch };
-        let before = self.remove(key.id()).filter(|_| succeeds);
+        let before = self.remove(id).filter(|_| succeeds);
         let lost = before.as_ref().is_some_and(|row| row.state == RecordState::InProgress);
         let attempt = before.as_ref().map_or(1, |row| row.attempt.saturating_add(1));
         let checkpoint = before.and_then(|row| row.checkpoint);
@@ -273,8 +294,8 @@ impl MemoryRecords {
         row.lease(claim.lease);
         let expires = row.expires;
         self.bytes += row.size();
-        self.rows.insert(key.id(), row);
-        self.expires(key.id(), expires);
+        self.rows.insert(id, row);
+        self.expires(id, expires);
         Claimed::Lead(Grant { epoch: held.epoch, attempt, checkpoint, taken_over: lost })
     }
 }

@@ -40,7 +40,7 @@ fn responses_never_take_more_than_they_may() {
     let store = MemoryStore::bounded(most);
     let held = |name| match claim(&store, name).unwrap() {
         Claimed::Lead(grant) => {
-            let row = store.with(|state| state.rows[&key(name).id()].held).unwrap();
+            let row = store.with(|state| state.rows[&RowId::of(&key(name))].held).unwrap();
             assert_eq!(grant.epoch, row.epoch);
             row
         }
@@ -79,7 +79,7 @@ fn one_large_response_keeps_no_others_out() {
     let large = Response::new(200, &vec![b'x'; 200_000]);
     let complete = |held| store.complete(&key(0), held, &large, LONG, Instant::now());
     let lead = || match claim(&store, 0) {
-        Ok(Claimed::Lead(_)) => store.with(|state| state.rows[&key(0).id()].held).unwrap(),
+        Ok(Claimed::Lead(_)) => store.with(|state| state.rows[&RowId::of(&key(0))].held).unwrap(),
         other => panic!("the key is new: {other:?}"),
     };
     let held = lead();

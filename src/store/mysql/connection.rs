@@ -1,5 +1,7 @@
 //! One connection: its settings, and the statements over it. `wire` moves the packets.
 
+mod many;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;

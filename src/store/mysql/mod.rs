@@ -26,6 +26,7 @@ mod connection;
 mod fault;
 mod fences;
 mod login;
+mod many;
 mod news;
 mod row;
 mod schema;
@@ -226,6 +227,8 @@ impl fmt::Debug for MysqlStore {
 }
 
 impl Store for MysqlStore {
+    super::many::takes_many!();
+
     fn claim(
         &self,
         key: &RecordKey,

@@ -1,5 +1,7 @@
 //! One connection: its settings, and the statements over it. `line` moves the bytes.
 
+mod many;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

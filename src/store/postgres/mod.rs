@@ -52,6 +52,7 @@ mod executor;
 mod fault;
 mod fences;
 mod line;
+mod many;
 mod news;
 mod parameters;
 mod passfile;
@@ -118,6 +119,7 @@ const MAX_BYTES: usize = 512 << 20;
 pub struct PostgresStore {
     server: Arc<PostgresServer>,
     texts: Texts,
+    many: many::ManyTexts,
     fences: Arc<Fences>,
     channel: String,
     pool: Pool<Connection>,
@@ -162,7 +164,8 @@ impl PostgresStore {
         pool.keep(connection);
         let (texts, channel) = (Texts::new(&schema), schema.channel());
         let (search, size) = (PlaceSearch::default(), schema.fill(undecided::SIZE));
-        Ok(Self { server, texts, fences, channel, pool, search, size })
+        let many = many::ManyTexts::new(&schema);
+        Ok(Self { server, texts, many, fences, channel, pool, search, size })
     }
 
     /// Limits the connections (16 by default, at least one). They are opened when they are needed. If all are in use, calls
@@ -308,6 +311,8 @@ fn host(host: &Host) -> String {
 }
 
 impl Store for PostgresStore {
+    super::many::takes_many!();
+
     fn claim(
         &self,
         key: &RecordKey,

@@ -59,6 +59,7 @@
 
 mod connection;
 mod layout;
+mod many;
 mod news;
 mod reply;
 mod scan;
@@ -181,6 +182,7 @@ impl RedisStore {
         let channel = format!("{}:{}:settled", settings.prefix, settings.login.db());
         let servers = RedisServers::new(settings, max_connections);
         let scripts = Scripts::new(&channel, servers.settings().replicas > 0);
+        let scripts = scripts.with_index(servers.settings());
         Self { servers, scripts, channel, walks: Walks::default(), generation: fork::enrol() }
     }
 
@@ -277,6 +279,8 @@ impl RedisStore {
 }
 
 impl Store for RedisStore {
+    super::many::takes_many!();
+
     fn claim(
         &self,
         key: &RecordKey,

@@ -15,6 +15,7 @@ use redis::{Value, from_redis_value};
 use super::RedisStore;
 use super::connection::refused;
 use super::layout::{self, HEAD};
+use super::script::tenants;
 use super::server::{Ask, RedisServer};
 use crate::error::{Error, ErrorKind};
 use crate::store::rules::{UNDECIDED, is_undecided};
@@ -195,6 +196,10 @@ impl Walk {
         cursor: u64,
         deadline: Instant,
     ) -> Result<u64, Error> {
+        let settings = store.servers.settings();
+        if let (Wanted::Scopes(scopes), true) = (&self.wanted, settings.has_index) {
+            return tenants::step((settings, server), scopes, cursor, &mut self.ids, deadline);
+        }
         let mut scan = redis::cmd("SCAN");
         let pattern = format!("{}:{{??}}:*", store.servers.settings().prefix);
         scan.arg(cursor).arg("MATCH").arg(pattern).arg("COUNT").arg(STEP);

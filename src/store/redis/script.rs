@@ -1,5 +1,7 @@
 //! The verbs, as scripts that the server runs: each is one atomic step there.
 
+pub(super) mod tenants;
+
 use redis::Script as Hashed;
 
 use super::layout::{FORMAT, HEAD};

@@ -1,5 +1,7 @@
 //! One server: the connections to it, and what it says of itself and others.
 
+mod many;
+
 use std::io;
 use std::ops::RangeInclusive;
 use std::sync::Arc;

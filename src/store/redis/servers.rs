@@ -198,7 +198,11 @@ impl RedisServers {
         Arc::clone(server.or_insert_with(new))
     }
 
-    fn owner(&self, partition: u8, deadline: Instant) -> Result<Arc<RedisServer>, Error> {
+    pub(super) fn owner(
+        &self,
+        partition: u8,
+        deadline: Instant,
+    ) -> Result<Arc<RedisServer>, Error> {
         let known = |map: &Map| map.owners.get(usize::from(partition)).cloned();
         {
             let map = self.map.lock();

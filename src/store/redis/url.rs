@@ -10,6 +10,7 @@
 //! | `sentinel_username=USER`, `sentinel_password=PASSWORD` | of the sentinels, if they have others than the primary |
 //! | `replicas=COUNT` | claims and completions wait until so many replicas have them |
 //! | `prefix=NAME` | what names of keys begin with; `onceflight` |
+//! | `scopes=index` | keep an index of the records of each scope |
 //! | `eviction=allow` | use a server that may drop records when its memory is full |
 //! | `active-replica=allow` | use a KeyDB that takes writes which another server takes, too |
 //! | `max_connections=COUNT` | how many connections there are to each server at most; 16 |
@@ -35,6 +36,7 @@ pub(super) struct RedisSettings {
     pub sentinel_login: Option<RedisConnectionInfo>,
     pub prefix: String,
     pub replicas: u32,
+    pub has_index: bool,
     pub allow_eviction: bool,
     pub allow_active_replica: bool,
     pub max_connections: usize,
@@ -93,7 +95,7 @@ impl RedisSettings {
         let urls = urls.ok_or_else(|| invalid("the hosts can't be read"))?;
 
         let mut prefix = "onceflight".to_owned();
-        let mut replicas = 0;
+        let (mut replicas, mut has_index) = (0, false);
         let (mut allow_eviction, mut allow_active_replica) = (false, false);
         let mut max_connections = MAX_CONNECTIONS;
         let mut tls = Parameters::default();
@@ -117,6 +119,10 @@ impl RedisSettings {
                     max_connections =
                         value.parse().map_err(|_| invalid("`max_connections` must be a number"))?;
                 }
+                ("scopes", "index") if topology == Topology::Cluster => {
+                    return Err(invalid("a cluster can't have `scopes=index`; leave it out"));
+                }
+                ("scopes", "index") => has_index = true,
                 ("eviction", "allow") => allow_eviction = true,
                 ("active-replica", "allow") => allow_active_replica = true,
                 (name, value) if tls.take(name, value) => {}
@@ -154,6 +160,7 @@ impl RedisSettings {
             sentinel_login,
             prefix,
             replicas,
+            has_index,
             allow_eviction,
             allow_active_replica,
             max_connections,

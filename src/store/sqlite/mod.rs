@@ -50,6 +50,7 @@ mod connection;
 mod fault;
 mod file;
 mod group_commit;
+mod many;
 #[cfg(unix)]
 mod names;
 mod news;
@@ -323,6 +324,8 @@ impl SqliteStore {
 }
 
 impl Store for SqliteStore {
+    super::many::takes_many!();
+
     fn claim(
         &self,
         key: &RecordKey,

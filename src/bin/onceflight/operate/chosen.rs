@@ -14,12 +14,14 @@ use super::names::{self, AskedRequest, RecordPlace};
 use crate::command::{self, Failed, secret};
 use crate::run::place;
 
+#[allow(clippy::struct_excessive_bools)] // flags of a command line
 pub struct Chosen {
     pub store: Arc<dyn Store>,
     place: Option<RecordPlace>,
     pub key: Option<String>,
     pub response: bool,
     pub unknown: bool,
+    pub all: bool,
     /// Whether the jobs of `run` are meant.
     pub is_of_jobs: bool,
     pub max: Option<usize>,
@@ -42,6 +44,7 @@ impl Chosen {
         let (mut target, mut method, mut principal) = (None, Method::POST, Vec::new());
         let (mut response, mut unknown, mut aliases) = (false, false, Vec::new());
         let mut unique_keys = false;
+        let mut all = false;
         while let Some(argument) = arguments.next()? {
             match argument {
                 Long("store") => store = Some(arguments.value()?.string()?),
@@ -56,11 +59,15 @@ impl Chosen {
                 Long("max") => max = Some(arguments.value()?.parse()?),
                 Long("response") => response = true,
                 Long("unknown") if *purpose == Use::Inspect => unknown = true,
+                Long("all") if *purpose == Use::Evict => all = true,
                 Long("help") | Short('h') => return Err(Failed::Help(include_str!("help.txt"))),
                 _ => return Err(argument.unexpected().into()),
             }
         }
         let is_named = target.is_some() || scope.is_some();
+        if all && (scope.is_none() || target.is_some() || key.is_some()) {
+            return Err(Failed::Usage("--all drops a whole scope; give it --scope alone".into()));
+        }
         let store = command::store(store.as_ref(), file.as_ref())?;
         // Where nobody is named, a key is that of a job, and the store may be the one that jobs have by default.
         let is_of_jobs = !is_named && (key.is_some() || store.is_none())
@@ -111,7 +118,7 @@ impl Chosen {
             }
             None => scope.map(RecordPlace::Scope),
         };
-        Ok(Self { store, place, key, response, unknown, is_of_jobs, max })
+        Ok(Self { store, place, key, response, unknown, all, is_of_jobs, max })
     }
 
     pub fn place(&self) -> Result<&RecordPlace, Failed> {

@@ -162,9 +162,21 @@ fn all(
 /// Drops the records of a key: a proxy's, and that of the server behind it if they share the store.
 pub fn evict(arguments: lexopt::Parser) -> Result<ExitCode, Failed> {
     let chosen = Chosen::parse(arguments, &Use::Evict)?;
+    if chosen.all {
+        let (table, mut count) = (table(&chosen.store, b"")?, 0);
+        for (number, scope) in chosen.place()?.scopes().iter().enumerate() {
+            // Only a scope that isn't text is printed with escapes. Any other would be another tenant's.
+            if number > 0 && str::from_utf8(scope).is_ok_and(|it| !it.contains(char::is_control)) {
+                continue;
+            }
+            count += table.evict_scope(scope)?;
+        }
+        writeln!(io::stdout(), "{count} evicted")?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let is_there = |key: &RecordKey| Ok(chosen.store.read(key, soon())?.is_some());
     let Some(keys) = chosen.records(is_there)? else {
-        return Err(Failed::Usage("--key is missing".into()));
+        return Err(Failed::Usage("--key is missing, or --all for a whole scope".into()));
     };
     let mut is_dropped = false;
     for key in &keys {

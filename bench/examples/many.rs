@@ -1,0 +1,107 @@
+//! What many keys cost, in the stores whose URLs are given: 1,000 new events by `run_many` beside one by `run`, and a tenant's keys
+//! among few and among many of another. The stores keep these keys for an hour.
+
+use std::time::{Duration, Instant, SystemTime};
+
+use onceflight::{ErrorKind, IdempotencyTable, Response, Role};
+
+const EVENTS: usize = 1000;
+const ROUNDS: usize = 15;
+/// The keys of the tenant.
+const OWN: usize = 100;
+
+fn main() {
+    let mut arguments = std::env::args().skip(1);
+    let others = arguments.next().and_then(|count| count.parse::<usize>().ok());
+    let others = others.expect("usage: many KEYS_OF_OTHERS URL...");
+    for url in arguments {
+        let builder = IdempotencyTable::builder().ttl(Duration::from_secs(3600));
+        let table = builder.store_timeout(Duration::from_secs(60)).open(&url).expect("a store");
+        let since = SystemTime::UNIX_EPOCH.elapsed().expect("after 1970");
+        let mut bench = Bench { table, next: since.as_nanos() };
+        println!("{}", url.split(':').next().unwrap_or_default());
+        bench.tenant();
+        bench.events();
+        for _ in 0..others / EVENTS {
+            bench.fill("others", EVENTS);
+        }
+        println!("  after {others} more keys of others");
+        bench.tenant();
+    }
+}
+
+struct Bench {
+    table: IdempotencyTable,
+    next: u128,
+}
+
+impl Bench {
+    fn key(&mut self) -> String {
+        self.next += 1;
+        self.next.to_string()
+    }
+
+    /// Returns how long the call takes, in milliseconds.
+    fn fill(&mut self, scope: &str, count: usize) -> f64 {
+        let keys: Vec<_> = (0..count).map(|_| self.key()).collect();
+        let requests = keys.iter().map(|key| self.table.request(key).scope(scope));
+        let work = |missing: &[usize]| Ok::<_, ()>(missing.iter().map(|_| result()).collect());
+        let (outcomes, took) = timed(|| self.table.try_run_many(requests, work).expect("results"));
+        assert!(outcomes.into_iter().all(|it| it.expect("a result").role == Role::Led));
+        took
+    }
+
+    /// In rounds, so that both see the same machine.
+    fn events(&mut self) {
+        let (mut ones, mut batches) = (Vec::new(), Vec::new());
+        for _ in 0..ROUNDS {
+            for _ in 0..50 {
+                let key = self.key();
+                let request = self.table.request(&key).scope("others");
+                ones.push(timed(|| request.run(result).expect("a result")).1);
+            }
+            batches.push(self.fill("others", EVENTS));
+        }
+        let (one, batch) = (median(ones), median(batches));
+        println!(
+            "  one event {one:.3} ms, {EVENTS} events {batch:.1} ms: {:.1} times",
+            batch / one
+        );
+    }
+
+    fn tenant(&mut self) {
+        let (mut lists, mut drops) = (Vec::new(), Vec::new());
+        for _ in 0..3 {
+            let scope = self.key();
+            self.fill(&scope, OWN);
+            let (listed, took) = timed(|| self.table.list_scope(&scope, usize::MAX));
+            if listed.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unsupported) {
+                return;
+            }
+            assert_eq!(listed.expect("a list").len(), OWN);
+            lists.push(took);
+            let (dropped, took) = timed(|| self.table.evict_scope(&scope));
+            assert_eq!(dropped, Ok(OWN));
+            drops.push(took);
+        }
+        println!(
+            "  {OWN} keys: listed in {:.1} ms, dropped in {:.1} ms",
+            median(lists),
+            median(drops)
+        );
+    }
+}
+
+fn result() -> Response {
+    Response::new(200, &[7; 64])
+}
+
+fn timed<T>(call: impl FnOnce() -> T) -> (T, f64) {
+    let begun = Instant::now();
+    (call(), begun.elapsed().as_secs_f64() * 1000.0)
+}
+
+fn median(mut times: Vec<f64>) -> f64 {
+    times.sort_by(f64::total_cmp);
+    times[times.len() / 2]
+}

@@ -1,0 +1,145 @@
+"""Batches and scopes, through the C ABI alone."""
+
+from __future__ import annotations
+
+import json
+import tempfile
+import unittest
+from ctypes import byref, c_int32, c_size_t, c_uint64, c_void_p
+from typing import Any
+
+from capi import (
+    CODES,
+    FOREVER,
+    LEAD,
+    OK,
+    PENDING,
+    REPLAYED,
+    SHARED,
+    Outcome,
+    Request,
+    Slice,
+    api,
+    begin,
+    complete,
+    in_child,
+    read,
+    request,
+)
+
+
+class Batch:
+    def __init__(self, table: c_void_p, *keys: bytes) -> None:
+        self.pointer, self.places = c_void_p(), (c_size_t * len(keys))()
+        requests = (Request * len(keys))(*(request(key) for key in keys))
+        assert api.batch_new(table, requests, len(keys), byref(self.pointer)) == OK
+
+    def next(self, timeout_ms: int = FOREVER) -> tuple[int, list[int]]:
+        count = c_size_t(7)
+        return api.batch_next(self.pointer, timeout_ms, self.places, byref(count)), self.places[: count.value]
+
+    def complete(self, places: list[int], *results: bytes) -> int:
+        count = len(places)
+        slices = (Slice * count)(*((data, len(data)) for data in results))
+        statuses = (c_int32 * count)(*[201] * count)
+        return int(api.batch_complete(self.pointer, (c_size_t * count)(*places), statuses, slices, count))
+
+    def outcome(self, place: int) -> Outcome:
+        lead, response = c_uint64(7), c_void_p(7)
+        return Outcome(api.batch_outcome(self.pointer, place, byref(lead), byref(response)), lead.value, response.value)
+
+
+class InMemory(unittest.TestCase):
+    def url(self) -> bytes:
+        return b"memory:"
+
+    def table(self, url: bytes | None = None, scope: bytes = b"") -> c_void_p:
+        options, table = api.options_new(), c_void_p()
+        for name, value in (
+            (b"completed_ttl_ms", 3_600_000),
+            (b"max_response_len", 8),
+            (b"max_key_len", 8),
+            (b"at_most_once", 1),
+        ):
+            self.assertEqual(api.options_set(options, name, value), OK)
+        self.assertEqual(api.options_set_scope(options, b"x" * 1025, 1025), CODES["E_TOO_LARGE"])
+        self.assertEqual(api.options_set_scope(options, scope, len(scope)), OK)
+        self.assertEqual(api.table_open(url or self.url(), options, byref(table)), OK)
+        api.options_free(options)
+        self.addCleanup(api.table_free, table)
+        return table
+
+    def batch(self, table: c_void_p, *keys: bytes) -> Batch:
+        batch = Batch(table, *keys)
+        self.addCleanup(api.batch_free, batch.pointer)
+        return batch
+
+    def test_each_request_gets_its_outcome(self) -> None:
+        table = self.table()
+        complete(table, begin(table, b"done").lead, b"old")
+        busy = begin(table, b"busy").lead
+        batch = self.batch(table, b"new", b"done", b"busy", b"new", b"large", b"left out", b"much too long")
+        self.assertEqual(batch.outcome(0).code, PENDING)
+        self.assertEqual(batch.next(), (LEAD, [0, 4, 5]))
+        self.assertEqual(api.checkpoint(table, batch.outcome(0).lead, b"half", 4), OK)
+        for wrong in [0, 0], [0, 1], [0, 3], [0, 99]:
+            self.assertEqual(batch.complete(wrong, b"", b""), CODES["E_INVALID"])
+        self.assertEqual(batch.complete([4, 0], b"much too long", b"made"), CODES["E_TOO_LARGE"])
+        self.assertEqual((batch.next(1), batch.places[0]), ((PENDING, []), 2))
+        complete(table, busy, b"late")
+        self.assertEqual(batch.next(), (OK, []))
+        found = [(each.code, each.data) for each in map(batch.outcome, range(8))]
+        self.assertEqual(found[:4], [(OK, b"made"), (REPLAYED, b"old"), (SHARED, b"late"), (SHARED, b"made")])
+        errors = "E_TOO_LARGE", "E_CANCELLED", "E_TOO_LARGE", "E_INVALID"
+        self.assertEqual(found[4:], [(CODES[name], None) for name in errors])
+        self.assertEqual(begin(table, b"new").status, 201)
+        self.assertEqual(begin(table, b"large").code, CODES["E_NOT_KEPT"])
+        self.assertEqual(begin(table, b"left out").code, CODES["E_UNKNOWN"])
+
+    def test_a_batch_that_is_freed_holds_only_keys_that_it_has_named(self) -> None:
+        table = self.table()
+        named, unseen = Batch(table, b"named"), Batch(table, b"unseen")
+        self.assertEqual(named.next(), (LEAD, [0]))
+        self.assertEqual(
+            in_child(lambda: (named.next()[0], api.batch_free(named.pointer))), f"({CODES['E_FORKED']}, None)"
+        )
+        api.batch_free(named.pointer)
+        api.batch_free(unseen.pointer)
+        self.assertEqual([begin(table, key).code for key in (b"named", b"unseen")], [CODES["E_UNKNOWN"], LEAD])
+
+    def test_what_is_null_is_refused(self) -> None:
+        table, out, count = self.table(), c_void_p(), c_size_t()
+        batch = self.batch(table, b"key")
+        codes = [
+            api.batch_new(table, None, 1, byref(out)),
+            api.batch_next(None, 0, batch.places, byref(count)),
+            api.batch_next(batch.pointer, 0, None, byref(count)),
+            api.batch_complete(batch.pointer, batch.places, None, None, 1),
+            api.batch_outcome(batch.pointer, 0, None, byref(out)),
+        ]
+        self.assertEqual(codes, [CODES["E_NULL"]] * 5)
+        self.assertEqual(self.batch(table).next(), (OK, []))
+        api.batch_free(None)
+
+
+class OverAStore(InMemory):
+    def url(self) -> bytes:
+        directory = tempfile.TemporaryDirectory()
+        self.addCleanup(directory.cleanup)
+        return f"sqlite:{directory.name}/keys.db".encode()
+
+    def test_the_keys_of_a_scope_are_listed_and_dropped(self) -> None:
+        url, count = self.url(), c_uint64()
+        ada, bob = self.table(url, b"ada"), self.table(url, b"bob")
+        for table in ada, bob:
+            self.assertEqual(complete(table, begin(table, b"order 7").lead), OK)
+
+        def listed(scope: bytes) -> Any:
+            records = c_void_p()
+            self.assertEqual(api.list_scope(bob, scope, len(scope), 9, byref(records)), OK)
+            self.addCleanup(api.response_free, records)
+            return [bytes.fromhex(record["key"]) for record in json.loads(read(records)[1])]
+
+        self.assertEqual(listed(b"ada"), [b"order 7"])
+        self.assertEqual((api.evict_scope(bob, b"ada", 3, byref(count)), count.value), (OK, 1))
+        self.assertEqual([listed(b"ada"), listed(b"bob")], [[], [b"order 7"]])

@@ -1,0 +1,257 @@
+"""Many keys in one call, and all keys of one scope, in Python."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import threading
+import unittest
+import uuid
+from typing import Any, Callable
+
+import wsgi_servers
+
+from stores import PATIENCE, Sqlite, Thread, on_every_store
+from support import onceflight, python
+
+
+def doubled(keys: list[str]) -> list[str]:
+    return [key * 2 for key in keys]
+
+
+def never(keys: list[str]) -> list[str]:
+    raise AssertionError(f"the work was done for {keys}")
+
+
+class Cases:
+    """What holds in memory and over a store."""
+
+    def open(self, **options: Any) -> onceflight.Table:
+        raise NotImplementedError
+
+    def test_each_key_gets_what_run_would(self: Any) -> None:
+        table, calls = self.open(completed_ttl=3600), []
+        table.run("done", lambda: {"sum": 7})
+        table.run("paid", lambda: "3 teas", fingerprint="3 teas")
+
+        def work(keys: list[Any]) -> list[Any]:
+            calls.append(keys)
+            return [[key] for key in keys]
+
+        keys = ["new", "done", 7, "new", "paid", "last"]
+        self.assertRaises(onceflight.Mismatch, table.run_many, keys, work)
+        *found, mismatch, last = table.run_many(keys, never, return_exceptions=True)
+        self.assertEqual([*found, last], [["new"], {"sum": 7}, [7], ["new"], ["last"]])
+        self.assertIsInstance(mismatch, onceflight.Mismatch)
+        self.assertEqual(calls, [["new", 7, "last"]])
+        self.assertEqual(table.run_many(["paid"], never, fingerprints=["3 teas"]), ["3 teas"])
+        self.assertEqual(table.run("last", lambda: "again"), ["last"])
+        self.assertEqual(table.run_many(iter("ab"), lambda keys: {"b": 2, "a": 1}), [1, 2])
+        self.assertEqual(table.run_many([], never), [])
+        one, other = table.run_many(["new", "new"], never, copy=True)
+        self.assertIsNot(one, other)
+        self.assertEqual((table.stats().in_flight, table.stats().stale), (0, 0))
+
+    def test_wrong_results_are_refused_and_not_kept(self: Any) -> None:
+        table = self.open(completed_ttl=3600)
+        wrong: list[tuple[Any, type[Exception], str]] = [
+            ([1], ValueError, "1 results for 2 keys"),
+            ({"a": 1}, ValueError, "no result for the key 'b'"),
+            (None, TypeError, "one result for each key"),
+            ("xy", TypeError, "one result for each key"),
+        ]
+        for made, kind, text in wrong:
+            self.assertRaisesRegex(kind, text, table.run_many, ["a", "b"], lambda _, made=made: made)
+        self.assertEqual(table.run_many(["a", "b"], doubled), ["aa", "bb"])
+        self.assertRaisesRegex(TypeError, "list of keys", table.run_many, "ab", doubled)
+        self.assertRaisesRegex(ValueError, "1 fingerprints", table.run_many, ["a", "b"], doubled, fingerprints=["x"])
+
+    def test_at_most_once_holds_keys_whose_work_may_have_happened(self: Any) -> None:
+        table = self.open(at_most_once=True)
+
+        def raises(kind: type[BaseException]) -> Callable[[list[str]], list[str]]:
+            def work(keys: list[str]) -> list[str]:
+                raise kind("no answer from the bank")
+
+            return work
+
+        for kind in (RuntimeError, KeyboardInterrupt):
+            keys = [f"{kind.__name__} {number}" for number in range(3)]
+            self.assertRaises(kind, table.run_many, keys, raises(kind))
+            held = table.run_many(keys, never, return_exceptions=True)
+            self.assertEqual([type(each) for each in held], [onceflight.Unknown] * 3)
+        self.assertRaises(onceflight.NothingHappened, table.run_many, ["a", "b"], raises(onceflight.NothingHappened))
+        self.assertEqual(table.run_many(["a", "b"], doubled), ["aa", "bb"])
+
+    def test_a_batch_works_before_it_waits_and_misses_nothing(self: Any) -> None:
+        table, calls = self.open(completed_ttl=0), []
+        leads, go_on = threading.Event(), threading.Event()
+
+        def slow(keys: list[str]) -> list[str]:
+            leads.set()
+            assert go_on.wait(PATIENCE)
+            return doubled(keys)
+
+        other = Thread(table.run_many, ["a", "b"], slow)
+        self.assertTrue(leads.wait(PATIENCE))
+        given_up = table.begin("c")
+
+        def work(keys: list[str]) -> list[str]:
+            calls.append(keys)
+            if keys == ["d"]:
+                go_on.set()
+                other.result()
+                given_up.cancel()
+            return doubled(keys)
+
+        self.assertEqual(table.run_many(["b", "c", "d", "a"], work), ["bb", "cc", "dd", "aa"])
+        self.assertEqual(calls, [["d"], ["c"]])
+
+    def test_a_wait_ends(self: Any) -> None:
+        table = self.open()
+        with table.begin("busy"):
+            for timeout in (0, 0.12):
+                late, own = table.run_many(["busy", "own"], doubled, timeout=timeout, return_exceptions=True)
+                self.assertEqual((type(late), own), (onceflight.Timeout, "ownown"))
+        with self.assertRaises(onceflight.WouldDeadlock):
+            table.run_many(["a", "b"], lambda keys: table.run_many(keys, never))
+
+    def test_tasks_that_overlap_do_each_key_once(self: Any) -> None:
+        table, done = self.open(completed_ttl=3600), []
+        keys = [str(number) for number in range(60)]
+
+        async def work(missing: list[str]) -> list[str]:
+            done.extend(missing)
+            await asyncio.sleep(0)
+            return doubled(missing)
+
+        async def main() -> list[list[str]]:
+            return await asyncio.gather(*(table.aio.run_many(part, work) for part in parts))
+
+        parts = [keys[:40], keys[:19:-1], keys[::3]]
+        self.assertEqual(asyncio.run(main()), [doubled(part) for part in parts])
+        self.assertCountEqual(done, keys)
+
+    def test_a_task_that_is_cancelled_leaves_its_keys_to_others(self: Any) -> None:
+        table = self.open()
+
+        async def main() -> None:
+            works = asyncio.Event()
+
+            async def endless(keys: list[str]) -> None:
+                works.set()
+                await asyncio.Event().wait()
+
+            task = asyncio.ensure_future(table.aio.run_many(["a", "b"], endless))
+            await works.wait()
+            task.cancel()
+            await asyncio.wait([task])
+
+        asyncio.run(main())
+        self.assertEqual(table.run_many(["a", "b"], doubled, timeout=PATIENCE), ["aa", "bb"])
+
+
+class InMemory(Cases, unittest.TestCase):
+    def open(self, **options: Any) -> onceflight.Table:
+        return onceflight.Table(**options)
+
+
+@on_every_store
+class OverAStore(Cases, Sqlite, unittest.TestCase):
+    def open(self, **options: Any) -> onceflight.Table:
+        table: onceflight.Table = self.table(**{"scope": uuid.uuid4().hex, "store_timeout": PATIENCE, **options})
+        return table
+
+    def test_a_result_that_is_too_large_is_its_leaders_alone(self) -> None:
+        table = self.open(max_response_len=300)
+        with self.assertWarnsRegex(Warning, "max_response_len"):
+            self.assertEqual(table.run_many(["a", "b" * 200], doubled), ["aa", "b" * 400])
+        small, large = table.run_many(["a", "b" * 200], never, return_exceptions=True)
+        self.assertEqual((small, type(large)), ("aa", onceflight.NotKept))
+
+    def test_outdated_results_are_made_anew_together(self) -> None:
+        table, calls = self.open(), []
+
+        class Newer:
+            dumps = staticmethod(json.dumps)
+
+            @staticmethod
+            def loads(data: bytes) -> Any:
+                if b"old" in data:
+                    raise onceflight.typed_json.Outdated("its class has changed")
+                return json.loads(data)
+
+        def work(keys: list[str]) -> list[str]:
+            calls.append(keys)
+            return doubled(keys)
+
+        table.run_many("a b c".split(), lambda _: ["old", "kept", "old"])
+        with self.assertLogs("onceflight"):
+            self.assertEqual(table.run_many("a b c".split(), work, serializer=Newer), ["aa", "kept", "cc"])
+        self.assertEqual(calls, [["a", "c"]])
+
+    def test_a_lead_that_was_evicted_is_stale_and_has_its_value(self) -> None:
+        table = self.open()
+        stale, kept = table.run_many(
+            ["a", "b"], lambda keys: table.evict("a") and doubled(keys), return_exceptions=True
+        )
+        self.assertEqual((type(stale), stale.value, kept), (onceflight.Stale, "aa", "bb"))
+
+    def test_the_keys_of_a_tenant_are_listed_and_dropped(self) -> None:
+        ada, bob = uuid.uuid4().hex, uuid.uuid4().hex
+        table = self.open(scope=ada)
+        self.assertEqual(table.run_many(["a", "b"], doubled), ["aa", "bb"])
+        self.assertEqual(self.open(scope=bob).run("a", lambda: "his own"), "his own")
+        self.assertRaisesRegex(TypeError, "scope", table.evict_scope, None)
+        if self.url.startswith("memcached"):
+            self.assertRaises(onceflight.Unsupported, table.evict_scope, ada)
+            return
+        self.assertCountEqual([record.key for record in table.list_scope(ada)], [b"a", b"b"])
+        self.assertEqual([len(table.records()), len(table.list_scope(ada, 1))], [2, 1])
+        self.assertEqual(table.evict_scope(ada), 2)
+        self.assertEqual([len(table.list_scope(scope)) for scope in (ada, bob)], [0, 1])
+
+
+class WhileTheStoreIsAway(Sqlite, unittest.TestCase):
+    def test_results_are_saved_once_it_is_back(self) -> None:
+        table, lockers = self.table(store_timeout=0.5, at_most_once=True), []
+        keys = [str(number) for number in range(200)]
+
+        def work(missing: list[str]) -> list[str]:
+            lockers.append(self.locked())
+            return doubled(missing)
+
+        unsaved = table.run_many(keys, work, return_exceptions=True)
+        self.assertEqual({type(each) for each in unsaved}, {onceflight.Unrecorded})
+        self.assertEqual([each.value for each in unsaved], doubled(keys))
+        lockers[0].stdin.close()
+        lockers[0].stdin = None  # or communicate would flush it
+        self.assertEqual(self.table(store_timeout=PATIENCE).run_many(keys, never, timeout=PATIENCE), doubled(keys))
+
+
+IN_DJANGO = """
+import logging, sys
+import django
+from django.conf import settings
+from onceflight import Table
+
+settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}})
+django.setup()
+logging.basicConfig(format="%(message).17s", stream=sys.stdout)
+from django.db import connection, transaction
+
+def work(keys):
+    connection.cursor().execute("INSERT INTO orders VALUES (7)")
+    return keys
+
+connection.cursor().execute("CREATE TABLE orders (number INTEGER)")
+with transaction.atomic():
+    print(len(Table(sys.argv[1], store_timeout=60).run_many(range(1000), work)), connection.execute_wrappers)
+"""
+
+
+@unittest.skipUnless(wsgi_servers.python(), "no Django")
+class InATransaction(Sqlite, unittest.TestCase):
+    def test_many_keys_warn_once_and_nest_no_calls(self) -> None:
+        with python("-c", IN_DJANGO, self.url, program=wsgi_servers.python()) as child:
+            self.assertEqual(child.communicate(timeout=PATIENCE), ("the work of a run\n1000 []\n", ""))

@@ -1,0 +1,429 @@
+//! Many keys in one call. `table/many.rs` says how a batch goes.
+
+use std::mem::{self, align_of};
+use std::ptr;
+use std::sync::Arc;
+
+use super::backend::{Next, Table};
+use super::code::{
+    CallFailure, ONCEFLIGHT_BYPASS, ONCEFLIGHT_E_CANCELLED, ONCEFLIGHT_E_TOO_LARGE,
+    ONCEFLIGHT_LEAD, ONCEFLIGHT_OK, ONCEFLIGHT_PENDING, ONCEFLIGHT_REPLAYED, ONCEFLIGHT_SHARED,
+    entry,
+};
+use super::key::{bytes, onceflight_slice};
+use super::out::Out;
+use super::request::{Parsed, Versioned, onceflight_request, parse, read, timeout};
+use super::response::{into_handle, onceflight_response};
+use super::table::{onceflight_lead, onceflight_table, table_ref};
+use crate::clock::{self, Moment};
+use crate::error::Error;
+use crate::idempotency::internal::{Begun, ClaimBatch, StoreTable};
+use crate::response::Response;
+use crate::table::internal::{Arrived, BytesKey, Completion, LeadRef, MemoryTable, Settle, Waker};
+use crate::table::many::{Followers, Following, firsts};
+
+/// Many requests that are claimed and completed together. One thread at a time may use it.
+pub struct onceflight_batch {
+    source: BatchSource,
+    /// For each request, the place of the first one with its key and fingerprint.
+    firsts: Vec<usize>,
+    states: Vec<KeyState>,
+    /// The places that need the work, and that the caller hasn't got yet.
+    unseen: Vec<usize>,
+    /// Those that it has got last, with their leads.
+    given: Vec<(usize, Option<u64>)>,
+    max_response_len: usize,
+}
+
+enum BatchSource {
+    Memory(Arc<MemoryTable<BytesKey, Response>>, Followers<BytesKey, Response>),
+    Store(Arc<StoreTable>, ClaimBatch),
+}
+
+enum KeyState {
+    Pending,
+    /// It needs the work. Without a lead, the leader has declined.
+    Missing(Option<u64>),
+    Done(i32, Response),
+    Failed(CallFailure),
+}
+
+/// Makes a batch of count requests. Then call onceflight_batch_next, do the work for the requests that it names, and call
+/// onceflight_batch_complete, until next returns ONCEFLIGHT_OK. Requests with the same key and fingerprint count as one.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn onceflight_batch_new(
+    table: *const onceflight_table,
+    requests: *const onceflight_request,
+    count: usize,
+    batch: *mut *mut onceflight_batch,
+) -> i32 {
+    entry(|| {
+        // SAFETY: the caller's pointers, for this call.
+        let (out, table) =
+            unsafe { (Out::reset(batch, ptr::null_mut(), "batch")?, table_ref(table)?) };
+        table.check_fork()?;
+        let mut step = 0;
+        if count > 0 {
+            // SAFETY: NULL, or the first of the caller's requests.
+            let first = unsafe { read(requests, onceflight_request::zeroed(), "requests") }?;
+            // In some languages the size is without the padding at the end.
+            step = first.struct_size.next_multiple_of(align_of::<onceflight_request>());
+        }
+        // SAFETY: the caller has `count` requests, in an array of its own header's struct.
+        let request = |at: usize| unsafe { parse(requests.byte_add(at * step), table.lengths()) };
+        let made = onceflight_batch::new(table, (0..count).map(request).collect());
+        out.put(Box::into_raw(Box::new(made)));
+        Ok(ONCEFLIGHT_OK)
+    })
+}
+
+/// Goes on until there is work, or all requests have an outcome. It waits for other callers for timeout_ms at most; each request also has
+/// its own timeout. First it abandons the leads of the last call that aren't settled, so it never waits while it leads. places has room for
+/// as many numbers as the batch has requests.
+///
+/// ONCEFLIGHT_LEAD: do the work for the *count requests whose places, counted from 0, are in places. ONCEFLIGHT_OK: all have an outcome.
+/// ONCEFLIGHT_PENDING: it still waits for the request places[0]; call again.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn onceflight_batch_next(
+    batch: *mut onceflight_batch,
+    timeout_ms: u64,
+    places: *mut usize,
+    count: *mut usize,
+) -> i32 {
+    entry(|| {
+        // SAFETY: the caller's pointers, for this call. No other thread uses the batch.
+        let (out, batch) = unsafe { (Out::reset(count, 0, "count")?, batch.as_mut()) };
+        let batch = batch.ok_or_else(|| CallFailure::null("batch"))?;
+        if places.is_null() && !batch.states.is_empty() {
+            return Err(CallFailure::null("places"));
+        }
+        let (code, found) = batch.next(clock::from_now(timeout(timeout_ms)))?;
+        for (at, place) in found.iter().enumerate() {
+            // SAFETY: no place is there twice, so there is room.
+            unsafe { places.add(at).write(*place) };
+        }
+        out.put(if code == ONCEFLIGHT_LEAD { found.len() } else { 0 });
+        Ok(code)
+    })
+}
+
+/// Completes count requests that the last onceflight_batch_next has named: places[i] with statuses[i] and results[i]. statuses may be NULL,
+/// for 0. The bytes are copied.
+///
+/// Returns the first error that onceflight_complete would for one of them; the others are completed. After ONCEFLIGHT_E_TOO_LARGE and
+/// ONCEFLIGHT_E_STORE you may go on: the batch remembers that the work was done. ONCEFLIGHT_E_INVALID: a place needs no work, or is there
+/// twice, and none was completed.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn onceflight_batch_complete(
+    batch: *mut onceflight_batch,
+    places: *const usize,
+    statuses: *const i32,
+    results: *const onceflight_slice,
+    count: usize,
+) -> i32 {
+    entry(|| {
+        // SAFETY: the caller's batch, which no other thread uses.
+        let batch = unsafe { batch.as_mut() }.ok_or_else(|| CallFailure::null("batch"))?;
+        batch.check_fork()?;
+        if count > 0 && (places.is_null() || results.is_null()) {
+            return Err(CallFailure::null(if places.is_null() { "places" } else { "results" }));
+        }
+        let mut all = Vec::new();
+        for at in 0..count {
+            // SAFETY: not NULL, and the caller has `count` of each.
+            let (place, result) = unsafe { (places.add(at).read(), &*results.add(at)) };
+            // SAFETY: likewise.
+            let status = if statuses.is_null() { 0 } else { unsafe { statuses.add(at).read() } };
+            // The length is checked before the bytes are read, since it may be wrong.
+            let response = if result.len > batch.max_response_len {
+                Response::unkept(status)
+            } else {
+                // SAFETY: the caller's bytes, for this call.
+                Response::new(status, unsafe { bytes(result.data, result.len, "a result") }?)
+            };
+            all.push((place, response));
+        }
+        batch.complete(&all)?;
+        Ok(ONCEFLIGHT_OK)
+    })
+}
+
+/// Returns what has become of one request: an error as from onceflight_begin or onceflight_complete, or one of these.
+///
+/// ONCEFLIGHT_OK: you have completed it with *response. ONCEFLIGHT_SHARED, ONCEFLIGHT_REPLAYED: another caller has. Free the response.
+/// ONCEFLIGHT_LEAD: it needs the work. *lead is for a fence or a checkpoint, or to settle it in another way. ONCEFLIGHT_BYPASS: it needs the
+/// work, and has no lead. ONCEFLIGHT_PENDING: it has no outcome yet. ONCEFLIGHT_E_CANCELLED may also mean that you gave no result for it.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn onceflight_batch_outcome(
+    batch: *const onceflight_batch,
+    place: usize,
+    lead: *mut onceflight_lead,
+    response: *mut *mut onceflight_response,
+) -> i32 {
+    entry(|| {
+        // SAFETY: the caller's pointers, for this call.
+        let (lead, response, batch) = unsafe {
+            (
+                Out::reset(lead, 0, "lead"),
+                Out::reset(response, ptr::null_mut(), "response"),
+                batch.as_ref(),
+            )
+        };
+        let (lead, response) = (lead?, response?);
+        let batch = batch.ok_or_else(|| CallFailure::null("batch"))?;
+        let first = *batch.firsts.get(place).ok_or_else(|| {
+            CallFailure::invalid(format!(
+                "the batch has {} requests, so none at {place}",
+                batch.firsts.len()
+            ))
+        })?;
+        match &batch.states[first] {
+            KeyState::Missing(_) if batch.unseen.contains(&first) => Ok(ONCEFLIGHT_PENDING),
+            KeyState::Missing(Some(number)) if first == place => {
+                lead.put(*number);
+                Ok(ONCEFLIGHT_LEAD)
+            }
+            KeyState::Missing(None) if first == place => Ok(ONCEFLIGHT_BYPASS),
+            KeyState::Pending | KeyState::Missing(_) => Ok(ONCEFLIGHT_PENDING),
+            KeyState::Done(code, found) => {
+                response.put(into_handle(found.clone()));
+                Ok(if first != place && *code == ONCEFLIGHT_OK { ONCEFLIGHT_SHARED } else { *code })
+            }
+            KeyState::Failed(failure) => Err(failure.clone()),
+        }
+    })
+}
+
+/// Abandons the leads of a batch that aren't settled, and frees it.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn onceflight_batch_free(batch: *mut onceflight_batch) {
+    entry(|| {
+        if !batch.is_null() {
+            // SAFETY: it came from `onceflight_batch_new`, and the caller gives it up.
+            let mut batch = unsafe { Box::from_raw(batch) };
+            if batch.check_fork().is_ok() {
+                batch.close();
+            } else {
+                mem::forget(batch); // the parent's locks may be held for ever here
+            }
+        }
+        Ok(ONCEFLIGHT_OK)
+    });
+}
+
+/// A batch looks at its followers when its caller comes back.
+struct NoWaker;
+
+impl Waker for NoWaker {
+    fn wake(&self) {}
+}
+
+impl onceflight_batch {
+    fn new(table: &Table, requests: Vec<Result<Parsed<'_>, CallFailure>>) -> Self {
+        let firsts = firsts(requests.iter().enumerate().map(|(at, request)| {
+            request.as_ref().map(|it| (it.key, it.fingerprint)).map_err(|_| at)
+        }));
+        let mut states: Vec<_> = firsts.iter().map(|_| KeyState::Pending).collect();
+        let (mut following, mut askings) = (Vec::new(), Vec::new());
+        let waker: Arc<dyn Waker> = Arc::new(NoWaker);
+        for (place, request) in
+            requests.into_iter().enumerate().filter(|(at, _)| firsts[*at] == *at)
+        {
+            let begun = request.and_then(|request| match table {
+                Table::Store(table) => {
+                    askings.push((place, table.asking(&request)?));
+                    Ok(KeyState::Pending)
+                }
+                Table::Memory(memory) => {
+                    let (query, deadline) =
+                        (memory.query(request.key), clock::from_now(request.timeout));
+                    Ok(match memory.begin(query, &request, Some(Arc::clone(&waker)))? {
+                        Next::Have(arrived) => arrived.into(),
+                        Next::Wait(waiter) => {
+                            following.push(Following { place, hash: query.hash, deadline, waiter });
+                            KeyState::Pending
+                        }
+                        Next::Attempt(_) => unreachable!("in memory"),
+                    })
+                }
+            });
+            states[place] = begun.unwrap_or_else(KeyState::Failed);
+        }
+        let source = match table {
+            Table::Memory(it) => {
+                BatchSource::Memory(Arc::clone(&it.table), Followers::new(following))
+            }
+            Table::Store(it) => {
+                BatchSource::Store(Arc::clone(&it.shared), ClaimBatch::new(&it.shared, askings))
+            }
+        };
+        let unseen =
+            (0..states.len()).filter(|at| matches!(states[*at], KeyState::Missing(_))).collect();
+        let max_response_len = table.lengths().response;
+        Self { source, firsts, states, unseen, given: Vec::new(), max_response_len }
+    }
+
+    fn check_fork(&self) -> Result<(), Error> {
+        match &self.source {
+            BatchSource::Memory(table, _) => table.check_fork(),
+            BatchSource::Store(shared, _) => shared.check_fork(),
+        }
+    }
+
+    /// Returns the code, and the places that go with it.
+    fn next(&mut self, until: Moment) -> Result<(i32, Vec<usize>), Error> {
+        self.check_fork()?;
+        self.abandon();
+        let mut is_late = false;
+        while self.unseen.is_empty() {
+            let awaited = match &self.source {
+                BatchSource::Memory(_, followers) => followers.awaited(),
+                BatchSource::Store(_, claims) => claims.awaited(),
+            };
+            match awaited {
+                None => return Ok((ONCEFLIGHT_OK, Vec::new())),
+                Some(place) if is_late => return Ok((ONCEFLIGHT_PENDING, vec![place])),
+                Some(_) => {}
+            }
+            let round: Vec<_> = match &mut self.source {
+                BatchSource::Memory(_, it) => it.next(until).into_iter().map(state).collect(),
+                BatchSource::Store(_, it) => it.next(until).into_iter().map(state).collect(),
+            };
+            for (place, state) in round {
+                self.unseen.extend(matches!(state, KeyState::Missing(_)).then_some(place));
+                self.states[place] = state;
+            }
+            is_late = clock::passed(until);
+        }
+        let mut places = mem::take(&mut self.unseen);
+        places.sort_unstable();
+        self.given = places.iter().map(|place| (*place, self.lead(*place))).collect();
+        Ok((ONCEFLIGHT_LEAD, places))
+    }
+
+    fn lead(&self, place: usize) -> Option<u64> {
+        if let KeyState::Missing(lead) = self.states[place] { lead } else { None }
+    }
+
+    fn complete(&mut self, all: &[(usize, Response)]) -> Result<(), CallFailure> {
+        let once = firsts(all.iter().map(|(place, _)| place));
+        for (at, (place, _)) in all.iter().enumerate() {
+            let is_given = self.given.binary_search_by_key(place, |it| it.0).is_ok();
+            if once[at] != at || !is_given || !matches!(self.states[*place], KeyState::Missing(_)) {
+                return Err(CallFailure::invalid(format!(
+                    "request {place} needs no result; pass each place once that onceflight_batch_next has named"
+                )));
+            }
+        }
+        // Those that are too large stay unsettled for now: the caller may find a shorter response.
+        let with_leads = all.iter().filter_map(|(place, it)| Some((self.lead(*place)?, it)));
+        let mut saved =
+            self.save(&with_leads.filter(|(_, it)| it.is_kept()).collect::<Vec<_>>()).into_iter();
+        let mut first = Ok(());
+        for (place, response) in all {
+            let result = match self.lead(*place) {
+                lead if !response.is_kept() => Err(self.too_large(lead, response)),
+                Some(_) => saved.next().unwrap_or(Ok(())).map_err(CallFailure::from),
+                None => Ok(()),
+            };
+            self.states[*place] = match &result {
+                Ok(()) => KeyState::Done(ONCEFLIGHT_OK, response.clone()),
+                Err(failure) => KeyState::Failed(failure.clone()),
+            };
+            first = first.and(result);
+        }
+        first
+    }
+
+    fn save(&self, all: &[(u64, &Response)]) -> Vec<Result<(), Error>> {
+        match &self.source {
+            BatchSource::Store(shared, _) => shared.complete_many(all),
+            BatchSource::Memory(table, _) => {
+                all.iter().map(|(lead, it)| complete(table, *lead, Some((*it).clone()))).collect()
+            }
+        }
+    }
+
+    /// Remembers that the work was done.
+    fn too_large(&self, lead: Option<u64>, unkept: &Response) -> CallFailure {
+        let noted = lead.map_or(Ok(()), |lead| match &self.source {
+            BatchSource::Store(shared, _) => shared.finish(lead, unkept.clone(), None),
+            BatchSource::Memory(table, _) => complete(table, lead, None),
+        });
+        let most = self.max_response_len;
+        let detail = format!(
+            "a result has more bytes than max_response_len, {most}; use a shorter one, or raise the limit"
+        );
+        noted.map_or_else(CallFailure::from, |()| CallFailure::new(ONCEFLIGHT_E_TOO_LARGE, detail))
+    }
+
+    /// Ends the leads that the caller has got, and hasn't settled.
+    fn abandon(&mut self) {
+        let mut leads = Vec::new();
+        for (place, lead) in mem::take(&mut self.given) {
+            leads.extend(lead);
+            if matches!(self.states[place], KeyState::Missing(_)) {
+                let detail = "the caller gave no result for this request";
+                self.states[place] =
+                    KeyState::Failed(CallFailure::new(ONCEFLIGHT_E_CANCELLED, detail));
+            }
+        }
+        match &self.source {
+            BatchSource::Store(shared, _) => shared.give_up_many(leads),
+            BatchSource::Memory(table, _) => settle(table, leads, || Settle::Abandon),
+        }
+    }
+
+    fn close(&mut self) {
+        self.abandon();
+        // Only a table in memory has leads before the first round. Nobody has worked for them.
+        if let BatchSource::Memory(table, _) = &self.source {
+            settle(table, self.unseen.iter().filter_map(|it| self.lead(*it)), || Settle::Cancel);
+        }
+    }
+}
+
+fn complete(
+    table: &MemoryTable<BytesKey, Response>,
+    lead: u64,
+    response: Option<Response>,
+) -> Result<(), Error> {
+    let completion = Completion { response, weight: 0, keep: true, ttl: None };
+    table.complete(LeadRef::numbered(lead), completion).map(drop).map_err(|(error, _)| error)
+}
+
+fn settle(
+    table: &MemoryTable<BytesKey, Response>,
+    leads: impl IntoIterator<Item = u64>,
+    how: impl Fn() -> Settle<Response>,
+) {
+    for lead in leads.into_iter().map(LeadRef::numbered).filter(|lead| table.has_lead(*lead)) {
+        let _ = table.settle(lead, how()); // it may have been replaced meanwhile
+    }
+}
+
+fn state<T: Into<KeyState>>((place, outcome): (usize, Result<T, Error>)) -> (usize, KeyState) {
+    (place, outcome.map_or_else(|error| KeyState::Failed(error.into()), Into::into))
+}
+
+impl From<Arrived<Response>> for KeyState {
+    fn from(arrived: Arrived<Response>) -> Self {
+        match arrived {
+            Arrived::Lead(granted) => Self::Missing(Some(granted.id.get())),
+            Arrived::Shared(response) => Self::Done(ONCEFLIGHT_SHARED, response),
+            Arrived::Replayed(response) => Self::Done(ONCEFLIGHT_REPLAYED, response),
+            Arrived::Bypass => Self::Missing(None),
+        }
+    }
+}
+
+impl From<Begun> for KeyState {
+    fn from(begun: Begun) -> Self {
+        match begun {
+            Begun::Lead(led) => Self::Missing(Some(led.number)),
+            Begun::Shared(response) => Self::Done(ONCEFLIGHT_SHARED, response),
+            Begun::Replayed(response) => Self::Done(ONCEFLIGHT_REPLAYED, response),
+            Begun::Bypass => Self::Missing(None),
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! `run_many` of a table over a store. `table/many.rs` says how it goes.
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::mem;
+use std::sync::Arc;
+
+use super::callers::Begun;
+use super::claim::ClaimBatch;
+use super::table::StoreTable;
+use super::{IdempotencyTable, Request};
+use crate::clock::NEVER;
+use crate::error::{Error, ErrorKind};
+use crate::store::Response;
+use crate::table::many::{self, Batch, Round};
+use crate::table::{Outcome, Role};
+
+impl IdempotencyTable {
+    /// [`run`](Self::run) for many keys. It claims them together, calls `work` with those that it leads, and stores their responses
+    /// together. Then it waits for the keys that others lead. It returns what `run` would for each key, in the order of `keys`.
+    ///
+    /// `work` returns one response for each key that it gets. Otherwise these keys are abandoned, as after a panic, and get
+    /// [`Invalid`](ErrorKind::Invalid). It gets no key twice. It is called again with keys whose leaders have given up.
+    ///
+    /// ```
+    /// use onceflight::store::MemoryStore;
+    /// use onceflight::{IdempotencyTable, Response, Role};
+    /// use std::sync::Arc;
+    ///
+    /// let table = IdempotencyTable::over(Arc::new(MemoryStore::new()))?;
+    /// table.run("event 1", || Response::new(200, b"booked"))?;
+    /// let outcomes = table.run_many(["event 1", "event 2"], |missing| {
+    ///     assert_eq!(missing, ["event 2"]);
+    ///     vec![Response::new(200, b"booked")]
+    /// });
+    /// let outcomes = outcomes.into_iter().collect::<Result<Vec<_>, _>>()?;
+    /// assert_eq!([outcomes[0].role, outcomes[1].role], [Role::Replayed, Role::Led]);
+    /// # Ok::<(), onceflight::Error>(())
+    /// ```
+    pub fn run_many<'k, Q: AsRef<[u8]> + ?Sized + 'k>(
+        &self,
+        keys: impl IntoIterator<Item = &'k Q>,
+        mut work: impl FnMut(&[&'k Q]) -> Vec<Response>,
+    ) -> Vec<Result<Outcome<Response>, Error>> {
+        let keys: Vec<_> = keys.into_iter().collect();
+        let Ok(outcomes) = self.try_run_many(keys.iter().map(|key| self.request(*key)), |places| {
+            Ok::<_, Infallible>(work(&places.iter().map(|at| keys[*at]).collect::<Vec<_>>()))
+        });
+        outcomes
+    }
+
+    /// [`run_many`](Self::run_many) for [requests](Self::request) with their own scopes, fingerprints and terms, and for work that may
+    /// fail. `work` gets the places of the missing requests, counted from 0.
+    ///
+    /// # Errors
+    /// That of `work`. Its keys are abandoned, and the call waits for no others.
+    pub fn try_run_many<'t, 'r, E>(
+        &'t self,
+        requests: impl IntoIterator<Item = Request<'t, 'r>>,
+        work: impl FnMut(&[usize]) -> Result<Vec<Response>, E>,
+    ) -> Result<Vec<Result<Outcome<Response>, Error>>, E> {
+        let shared = &self.shared;
+        let asking = |request: Request<'t, 'r>| {
+            if !Arc::ptr_eq(request.shared(), shared) {
+                return Err(many::of_another_table());
+            }
+            request.same_thread().asking()
+        };
+        let all: Vec<_> = requests.into_iter().map(asking).collect();
+        let flights = all.iter().enumerate().map(|(at, it)| {
+            it.as_ref().map(|it| (it.key.scope(), it.key.key(), &it.fingerprint)).map_err(|_| at)
+        });
+        let firsts = many::firsts(flights);
+        let (mut open, mut refused) = (Vec::new(), Vec::new());
+        for (place, asking) in all.into_iter().enumerate().filter(|(at, _)| firsts[*at] == *at) {
+            match asking {
+                Ok(asking) => open.push((place, asking)),
+                Err(error) => refused.push((place, Err(error))),
+            }
+        }
+        let (claims, leads) = (ClaimBatch::new(shared, open), HashMap::new());
+        many::run(StoreBatch { shared, claims, refused, leads }, &firsts, work)
+    }
+}
+
+struct StoreBatch<'t> {
+    shared: &'t StoreTable,
+    claims: ClaimBatch,
+    refused: Round<Option<Outcome<Response>>>,
+    /// Their numbers, by place.
+    leads: HashMap<usize, u64>,
+}
+
+impl Batch for StoreBatch<'_> {
+    type Value = Response;
+
+    fn next(&mut self) -> Option<Round<Option<Outcome<Response>>>> {
+        if !self.refused.is_empty() {
+            return Some(mem::take(&mut self.refused));
+        }
+        self.claims.awaited()?;
+        let round = self.claims.next(NEVER).into_iter().map(|(place, begun)| {
+            let outcome = begun.map(|begun| match begun {
+                Begun::Lead(led) => {
+                    self.leads.insert(place, led.number);
+                    None
+                }
+                Begun::Shared(value) => Some(Outcome { value, role: Role::Shared }),
+                Begun::Replayed(value) => Some(Outcome { value, role: Role::Replayed }),
+                Begun::Bypass => None,
+            });
+            (place, outcome)
+        });
+        Some(round.collect())
+    }
+
+    fn publish(&mut self, places: &[usize], values: &[Response]) -> Vec<Role> {
+        let mut roles = vec![Role::Bypassed; places.len()];
+        let led = places.iter().enumerate().filter_map(|(at, it)| Some((at, *self.leads.get(it)?)));
+        let mut left: Vec<_> = led.map(|(at, number)| (at, number, values[at].clone())).collect();
+        // Of a response that is too large, the store learns that there was one.
+        for role in [Role::Led, Role::NotKept] {
+            let all: Vec<_> = left.iter().map(|(_, number, value)| (*number, value)).collect();
+            let results = self.shared.complete_many(&all);
+            for ((at, number, value), result) in mem::take(&mut left).into_iter().zip(results) {
+                roles[at] = match result {
+                    Ok(()) => role,
+                    Err(_) if !self.shared.is_live(number) => Role::Overtaken,
+                    Err(error) => {
+                        if error.kind() == ErrorKind::TooLarge {
+                            left.push((at, number, Response::unkept(value.status())));
+                        }
+                        Role::Unrecorded
+                    }
+                };
+            }
+        }
+        self.abandon();
+        roles
+    }
+
+    /// The table goes on sending responses that the store hasn't taken.
+    fn abandon(&mut self) {
+        self.shared.give_up_many(self.leads.drain().map(|(_, number)| number));
+    }
+}
+
+impl Drop for StoreBatch<'_> {
+    fn drop(&mut self) {
+        self.abandon();
+    }
+}

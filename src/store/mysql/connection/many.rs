@@ -1,0 +1,47 @@
+//! Sends the statements for many keys as one transaction, in one text.
+
+use std::time::Instant;
+
+use super::{CLOCK_FOR, MysqlConnection};
+use crate::store::mysql::fault;
+use crate::store::mysql::schema::fill;
+use crate::store::mysql::wire::{MysqlReply, MysqlSilence};
+use crate::store::pool::ConnectionFailure;
+
+/// Fails, by a subquery with two rows, if the caller has given up. It also fails long before a record with a later epoch could have come and
+/// been purged, and on a server that is read-only, which stops no user with `SUPER` by itself.
+const GUARD: &str = "SELECT (SELECT 1 UNION ALL SELECT 2 FROM DUAL
+    WHERE {now} >= least({till}, @onceflight_began + {grace} / 2) OR concat(@@global.read_only) NOT IN ('0', 'OFF'));";
+
+impl MysqlConnection {
+    /// Commits `changes`, and then runs `question`. `is_timed`: only if this side still waits once all their rows are locked. The commit is
+    /// in the same text, so a process that is paused holds no rows.
+    pub(in crate::store::mysql) fn change_many(
+        &mut self,
+        changes: &str,
+        question: &str,
+        is_timed: bool,
+        deadline: Instant,
+    ) -> Result<MysqlReply, ConnectionFailure> {
+        if self.clock.0.elapsed() > CLOCK_FOR {
+            self.read_clock(deadline)?;
+        }
+        self.wire.end_by(deadline);
+        let (read, clock) = self.clock;
+        let left = self.wire.stream().given_up_at().saturating_duration_since(read);
+        let till = clock.saturating_add(i64::try_from(left.as_micros()).unwrap_or(i64::MAX));
+        let guard = if is_timed {
+            fill(&GUARD.replace("{till}", &till.to_string()))
+        } else {
+            String::new()
+        };
+        let begin = fill("SET @onceflight_began = {now}; START TRANSACTION;");
+        let reply = self.wire.query(&format!("{begin} {changes}; {guard} COMMIT; {question}"));
+        let explain = |silence| ConnectionFailure::from(fault::explain(&self.server.name, silence));
+        if matches!(reply, Err(MysqlSilence::Refused(_))) {
+            let ended = self.wire.query("ROLLBACK");
+            ended.map_err(|silence| ConnectionFailure::Broken(explain(silence).into_error()))?;
+        }
+        reply.map_err(explain)
+    }
+}

@@ -1,0 +1,213 @@
+//! Many keys in one transaction. The server has no arrays, so the values stand in the text, as numbers and hexadecimal digits.
+//!
+//! A claim reads first, in a round trip of its own. So a replay locks nothing, and draws no epochs.
+
+use std::collections::HashMap;
+use std::fmt::Write;
+use std::str::FromStr;
+use std::time::{Duration, Instant};
+
+use mysql::{Row, Value};
+
+use super::MysqlStore;
+use super::schema::fill;
+use super::wire::MysqlReply;
+use crate::error::Error;
+use crate::store::many::FoundRow;
+use crate::store::rules::Standing;
+use crate::store::sql::{SqlParam, SqlParams, verbs};
+use crate::store::{
+    Claim, Claimed, Completion, Held, MysqlStatement, RecordId, RecordKey, RecordState, Token,
+};
+
+/// What a claim is judged by. `found` counts these columns.
+const READ: &str = "SELECT id, state, token, epoch, scope, `key`, fingerprint, checkpoint IS NOT NULL, expires_at <= {now},
+    nullif(lease_until, {never}) - {now}, attempt, status, body FROM onceflight_records WHERE id IN ";
+
+/// The first of the same columns.
+const LOOK: &str = "SELECT id, state, token, epoch FROM onceflight_records WHERE id IN ";
+
+const INSERT: &str = "INSERT INTO onceflight_records
+    (id, scope, `key`, fingerprint, state, token, attempt, taken_over, lease_until, keep, expires_at, watched, created_at) VALUES ";
+
+const NEW_ROW: &str = "(?, ?, ?, ?, 1, ?, 1, false, coalesce(@onceflight_began + ?, {never}), ?,
+    coalesce(@onceflight_began + ? + ?, {never}), false, utc_timestamp(6))";
+
+pub(super) fn claim(
+    store: &MysqlStore,
+    claims: &[(&RecordKey, Claim<'_>)],
+    deadline: Instant,
+) -> Result<Vec<Option<Claimed>>, Error> {
+    let known = store.fences.highest();
+    let read = fill(READ) + &ids(claims.iter().map(|(key, _)| *key));
+    let before = store.pool.with(deadline, |connection| connection.ask(&read, deadline))?;
+    let mut rows = by_id(before);
+    let new: Vec<_> = claims.iter().filter(|(key, _)| !rows.contains_key(&key.id())).collect();
+    if !new.is_empty() {
+        let (mut insert, new_row) = (INSERT.to_owned(), fill(NEW_ROW));
+        for (key, claim) in &new {
+            let (id, lease, keep) = (key.id().0, claim.lease.into(), claim.keep.into());
+            let (scope, name, print) =
+                (key.scope().into(), key.key().into(), claim.fingerprint.into());
+            let token = (&claim.token.0).into();
+            let values = [(&id).into(), scope, name, print, token, lease, keep, lease, keep];
+            write_with(&mut insert, &new_row, &values);
+            insert.push(',');
+        }
+        insert.pop();
+        insert.push_str(" ON DUPLICATE KEY UPDATE id = id"); // another claim has been quicker
+        let read = fill(READ) + &ids(new.iter().map(|(key, _)| *key));
+        rows.extend(change(store, &insert, &read, true, deadline)?);
+    }
+    let answer = |(key, claim): &(&RecordKey, Claim<'_>)| {
+        let answer = found(key, rows.get(&key.id())?)?.answer(claim)?;
+        match &answer {
+            // The counter has gone back. The single claim gives the lead a higher fence.
+            Claimed::Lead(grant) if grant.epoch < known => return None,
+            Claimed::Lead(grant) => store.fences.note(grant.epoch),
+            _ => {}
+        }
+        Some(answer)
+    };
+    Ok(claims.iter().map(answer).collect())
+}
+
+pub(super) fn renew(
+    store: &MysqlStore,
+    leads: &[(&RecordKey, Held)],
+    lease: Option<Duration>,
+    deadline: Instant,
+) -> Result<Vec<bool>, Error> {
+    let params = |_| vec![("lease", lease.into())];
+    settle(store, leads, MysqlStatement::Renew, params, RecordState::InProgress, deadline)
+}
+
+pub(super) fn complete(
+    store: &MysqlStore,
+    all: &[Completion<'_>],
+    deadline: Instant,
+) -> Result<Vec<bool>, Error> {
+    let leads: Vec<_> = all.iter().map(|it| (it.key, it.held)).collect();
+    let params = |at: usize| {
+        let Completion { response, ttl, .. } = all[at];
+        vec![
+            ("status", response.status().into()),
+            ("body", response.data().into()),
+            ("ttl", ttl.into()),
+        ]
+    };
+    settle(store, &leads, MysqlStatement::Complete, params, RecordState::Completed, deadline)
+}
+
+/// Runs the statement of a single call for each lead. Returns which records are in the state `goal` then, and still these leads'.
+fn settle<'a>(
+    store: &MysqlStore,
+    leads: &[(&RecordKey, Held)],
+    statement: MysqlStatement,
+    params: impl Fn(usize) -> Vec<(&'static str, SqlParam<'a>)>,
+    goal: RecordState,
+    deadline: Instant,
+) -> Result<Vec<bool>, Error> {
+    let mut changes = String::new();
+    for (at, (key, held)) in leads.iter().enumerate() {
+        let id = key.id();
+        let params: &SqlParams<'_> = &[&verbs::lead(&id, held)[..], &params(at)].concat();
+        let values = store.texts.in_order(statement, params);
+        write_with(&mut changes, store.texts.own(statement), &values);
+        changes.push(';');
+    }
+    changes.pop();
+    let look = LOOK.to_owned() + &ids(leads.iter().map(|(key, _)| *key));
+    let rows = change(store, &changes, &look, statement.is_timed(), deadline)?;
+    let is_done = |(key, held): &(&RecordKey, Held)| {
+        rows.get(&key.id()).and_then(holder) == Some((*held, goal))
+    };
+    Ok(leads.iter().map(is_done).collect())
+}
+
+/// Returns the rows of `question`, or none if the text doesn't fit into a packet.
+fn change(
+    store: &MysqlStore,
+    changes: &str,
+    question: &str,
+    is_timed: bool,
+    deadline: Instant,
+) -> Result<HashMap<RecordId, Row>, Error> {
+    if changes.len() + question.len() > store.server.most() {
+        return Ok(HashMap::new());
+    }
+    let reply =
+        store.pool.with(deadline, |it| it.change_many(changes, question, is_timed, deadline));
+    reply.map(by_id)
+}
+
+/// Appends a statement, with a value in place of each question mark.
+fn write_with(text: &mut String, statement: &str, values: &[SqlParam<'_>]) {
+    let mut values = values.iter();
+    for part in statement.split('?') {
+        text.push_str(part);
+        match values.next() {
+            None => {}
+            Some(SqlParam::Null) => text.push_str("NULL"),
+            Some(SqlParam::Int(number)) => drop(write!(text, "{number}")), // a String takes all
+            Some(SqlParam::Bytes(bytes)) => {
+                let halves = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+                text.push_str("x'");
+                text.extend(halves.map(|half| char::from(b"0123456789abcdef"[usize::from(half)])));
+                text.push('\'');
+            }
+        }
+    }
+}
+
+fn ids<'a>(keys: impl Iterator<Item = &'a RecordKey>) -> String {
+    let ids: Vec<_> = keys.map(|key| format!("x'{}'", key.id())).collect();
+    format!("({})", ids.join(","))
+}
+
+/// The rows of the last statement.
+fn by_id(mut reply: MysqlReply) -> HashMap<RecordId, Row> {
+    let rows = reply.results.pop().into_iter().flatten();
+    rows.filter_map(|row| Some((RecordId(bytes(&row, 0)?.try_into().ok()?), row))).collect()
+}
+
+/// `None`: the record is gone, or damaged.
+fn holder(row: &Row) -> Option<(Held, RecordState)> {
+    let state = match number(row, 1)? {
+        1_u8 => RecordState::InProgress,
+        2 => RecordState::Completed,
+        3 => RecordState::Released,
+        _ => return None,
+    };
+    Some((Held { token: Token(bytes(row, 2)?.try_into().ok()?), epoch: number(row, 3)? }, state))
+}
+
+/// `None`: as for `holder`, or it is another key's record. The single claim knows what to do.
+fn found<'a>(key: &RecordKey, row: &'a Row) -> Option<FoundRow<'a>> {
+    let (held, state) = holder(row)?;
+    key.check(bytes(row, 4)?, bytes(row, 5)?).ok()?;
+    let left = number::<i64>(row, 9).map(|micros| micros.try_into().unwrap_or(0));
+    Some(FoundRow {
+        standing: Standing {
+            state,
+            held,
+            fingerprint: bytes(row, 6),
+            has_checkpoint: number::<u8>(row, 7)? == 1,
+            is_expired: number::<u8>(row, 8)? == 1,
+            is_live: state == RecordState::InProgress && left != Some(0),
+        },
+        attempt: number(row, 10)?,
+        lease_left: left.map(Duration::from_micros),
+        status: number(row, 11),
+        body: bytes(row, 12),
+    })
+}
+
+fn bytes(row: &Row, column: usize) -> Option<&[u8]> {
+    if let Value::Bytes(bytes) = row.as_ref(column)? { Some(bytes) } else { None }
+}
+
+/// In the answer to a text, numbers are digits.
+fn number<T: FromStr>(row: &Row, column: usize) -> Option<T> {
+    str::from_utf8(bytes(row, column)?).ok()?.parse().ok()
+}

@@ -1,0 +1,211 @@
+//! Many keys in one statement, one round trip and one transaction: `sql/many.sql`.
+//!
+//! The server gives a connection one core, and the time of these statements is that of their rows. So a large call goes in two halves at
+//! once, over two connections.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+use std::{panic, thread};
+
+use tokio_postgres::Row;
+use tokio_postgres::types::{FromSql, ToSql, Type};
+
+use super::PostgresStore;
+use super::schema::Schema;
+use crate::error::Error;
+use crate::store::many::{FoundRow, first_lead};
+use crate::store::rules::Standing;
+use crate::store::sql::SqlParam;
+use crate::store::{Claim, Claimed, Completion, Held, RecordKey, RecordState, Token};
+
+/// A call with more keys goes in halves.
+const HALF: usize = 500;
+
+pub(super) struct ManyTexts {
+    claim: String,
+    renew: String,
+    complete: String,
+}
+
+impl ManyTexts {
+    pub fn new(schema: &Schema) -> Self {
+        let named = |name: &str| {
+            let mut texts = include_str!("sql/many.sql").split("-- name: ");
+            schema.fill(texts.find_map(|text| text.strip_prefix(name)).expect("it is in the file"))
+        };
+        Self { claim: named("claim"), renew: named("renew"), complete: named("complete") }
+    }
+}
+
+pub(super) fn claim(
+    store: &PostgresStore,
+    claims: &[(&RecordKey, Claim<'_>)],
+    deadline: Instant,
+) -> Result<Vec<Option<Claimed>>, Error> {
+    in_halves(claims, |claims| claim_half(store, claims, deadline))
+}
+
+fn claim_half(
+    store: &PostgresStore,
+    claims: &[(&RecordKey, Claim<'_>)],
+    deadline: Instant,
+) -> Result<Vec<Option<Claimed>>, Error> {
+    let ids: Vec<_> = claims.iter().map(|(key, _)| key.id().0).collect();
+    let known = store.fences.highest();
+    let arrays = [
+        array(&ids, Type::BYTEA_ARRAY, Into::into),
+        array(claims, Type::BYTEA_ARRAY, |(key, _)| key.scope().into()),
+        array(claims, Type::BYTEA_ARRAY, |(key, _)| key.key().into()),
+        array(claims, Type::BYTEA_ARRAY, |(_, claim)| claim.fingerprint.into()),
+        array(claims, Type::BYTEA_ARRAY, |(_, claim)| (&claim.token.0).into()),
+        array(claims, Type::INT8_ARRAY, |(_, claim)| claim.lease.into()),
+        array(claims, Type::INT8_ARRAY, |(_, claim)| claim.keep.into()),
+    ];
+    let mut answers = vec![None; claims.len()];
+    for row in query(store, &store.many.claim, &arrays, None, deadline)? {
+        if let Some(at) = column(&row, "place").and_then(index).filter(|at| *at < claims.len()) {
+            answers[at] = found(&row).and_then(|found| found.answer(&claims[at].1));
+            continue;
+        }
+        let made = column::<&[u8]>(&row, "body").unwrap_or_default().chunks_exact(24);
+        let epochs: HashMap<_, _> = made.map(|made| made.split_at(16)).collect();
+        for (answer, id) in answers.iter_mut().zip(&ids) {
+            if let Some(epoch) = epochs.get(&id[..]).and_then(|epoch| epoch.first_chunk()) {
+                *answer = Some(first_lead(u64::from_be_bytes(*epoch)));
+            }
+        }
+    }
+    for answer in &mut answers {
+        match answer {
+            // The sequence has gone back. The single claim gives the lead a higher fence.
+            Some(Claimed::Lead(grant)) if grant.epoch < known => *answer = None,
+            Some(Claimed::Lead(grant)) => store.fences.note(grant.epoch),
+            _ => {}
+        }
+    }
+    Ok(answers)
+}
+
+pub(super) fn renew(
+    store: &PostgresStore,
+    leads: &[(&RecordKey, Held)],
+    lease: Option<Duration>,
+    deadline: Instant,
+) -> Result<Vec<bool>, Error> {
+    let ids: Vec<_> = leads.iter().map(|(key, _)| key.id().0).collect();
+    let arrays = [
+        array(&ids, Type::BYTEA_ARRAY, Into::into),
+        array(leads, Type::BYTEA_ARRAY, |(_, held)| (&held.token.0).into()),
+        array(leads, Type::INT8_ARRAY, |(_, held)| held.epoch.into()),
+    ];
+    let rows = query(store, &store.many.renew, &arrays, Some(lease.into()), deadline)?;
+    Ok(changed(&rows, leads.len()))
+}
+
+pub(super) fn complete(
+    store: &PostgresStore,
+    all: &[Completion<'_>],
+    deadline: Instant,
+) -> Result<Vec<bool>, Error> {
+    in_halves(all, |all| complete_half(store, all, deadline))
+}
+
+fn complete_half(
+    store: &PostgresStore,
+    all: &[Completion<'_>],
+    deadline: Instant,
+) -> Result<Vec<bool>, Error> {
+    let ids: Vec<_> = all.iter().map(|it| it.key.id().0).collect();
+    let arrays = [
+        array(&ids, Type::BYTEA_ARRAY, Into::into),
+        array(all, Type::BYTEA_ARRAY, |it| (&it.held.token.0).into()),
+        array(all, Type::INT8_ARRAY, |it| it.held.epoch.into()),
+        array(all, Type::INT4_ARRAY, |it| it.response.status().into()),
+        array(all, Type::BYTEA_ARRAY, |it| it.response.data().into()),
+        array(all, Type::INT8_ARRAY, |it| it.ttl.into()),
+    ];
+    Ok(changed(&query(store, &store.many.complete, &arrays, None, deadline)?, all.len()))
+}
+
+fn in_halves<T: Sync, A: Send>(
+    all: &[T],
+    ask: impl Fn(&[T]) -> Result<Vec<A>, Error> + Sync,
+) -> Result<Vec<A>, Error> {
+    if all.len() <= HALF {
+        return ask(all);
+    }
+    let (one, other) = all.split_at(all.len() / 2);
+    thread::scope(|scope| {
+        let helper = thread::Builder::new().name("onceflight-many".into());
+        let helper = helper.spawn_scoped(scope, || ask(other));
+        let mut answers = ask(one)?;
+        answers.extend(match helper {
+            Ok(helper) => helper.join().unwrap_or_else(|panic| panic::resume_unwind(panic))?,
+            Err(_) => ask(other)?,
+        });
+        Ok(answers)
+    })
+}
+
+type Array<'a> = (Vec<SqlParam<'a>>, Type);
+
+fn array<'a, T>(items: &'a [T], kind: Type, param: impl Fn(&'a T) -> SqlParam<'a>) -> Array<'a> {
+    (items.iter().map(param).collect(), kind)
+}
+
+fn query(
+    store: &PostgresStore,
+    text: &str,
+    arrays: &[Array<'_>],
+    number: Option<SqlParam<'_>>,
+    deadline: Instant,
+) -> Result<Vec<Row>, Error> {
+    let mut params: Vec<(&(dyn ToSql + Sync), Type)> = Vec::new();
+    params.extend(arrays.iter().map(|(items, kind)| (items as _, kind.clone())));
+    params.extend(number.as_ref().map(|number| (number as _, Type::INT8)));
+    store.pool.with(deadline, |connection| connection.query_many(text, &params, deadline))
+}
+
+/// For each of `count` keys, whether the statement has changed its row.
+fn changed(rows: &[Row], count: usize) -> Vec<bool> {
+    let mut changed = vec![false; count];
+    let places = rows.first().and_then(|row| column::<Vec<i64>>(row, "places"));
+    for at in places.into_iter().flatten().filter_map(index).filter(|at| *at < count) {
+        changed[at] = true;
+    }
+    changed
+}
+
+/// `None`: the row is damaged. The single claim says how.
+fn found(row: &Row) -> Option<FoundRow<'_>> {
+    let state = match column::<i16>(row, "state")? {
+        1 => RecordState::InProgress,
+        2 => RecordState::Completed,
+        3 => RecordState::Released,
+        _ => return None,
+    };
+    let token = Token(column::<&[u8]>(row, "token")?.try_into().ok()?);
+    let left: f64 = column(row, "lease_left")?;
+    Some(FoundRow {
+        standing: Standing {
+            state,
+            held: Held { token, epoch: column::<i64>(row, "epoch")?.try_into().ok()? },
+            fingerprint: column(row, "fingerprint"),
+            has_checkpoint: column(row, "has_checkpoint")?,
+            is_expired: column(row, "is_expired")?,
+            is_live: state == RecordState::InProgress && left > 0.0,
+        },
+        attempt: column::<i32>(row, "attempt")?.try_into().ok()?,
+        lease_left: Duration::try_from_secs_f64(left.max(0.0)).ok(),
+        status: column(row, "status"),
+        body: column(row, "body"),
+    })
+}
+
+fn column<'a, T: FromSql<'a>>(row: &'a Row, name: &str) -> Option<T> {
+    row.try_get::<_, Option<T>>(name).ok()?
+}
+
+fn index(place: i64) -> Option<usize> {
+    usize::try_from(place).ok()?.checked_sub(1)
+}

@@ -1,0 +1,78 @@
+-- The statements for many keys. Each array has one item for each key, and `place` counts them from 1. The last parameter says until when
+-- the caller waits: a claim or a renewal that was held up on its way changes nothing.
+
+-- name: claim
+-- Inserts the keys that have no row, and returns the rows of the others. A key that another transaction is claiming gets no answer. So this
+-- waits for no key while it holds others.
+--
+-- $1 ids  $2 scopes  $3 keys  $4 fingerprints  $5 tokens  $6 leases  $7 keeps: as in `claim.sql`
+WITH asked AS MATERIALIZED (
+    SELECT my.*, r.scope = my_scope AND r.key = my_key AS is_same_key,
+        r.state, r.token, r.epoch, r.attempt, r.fingerprint, r.checkpoint IS NOT NULL AS has_checkpoint,
+        r.lease_until, r.expires_at, r.status, r.body
+    FROM unnest($1::bytea[], $2::bytea[], $3::bytea[], $4::bytea[], $5::bytea[], $6::bigint[], $7::bigint[])
+        WITH ORDINALITY AS my (my_id, my_scope, my_key, my_fingerprint, my_token, lease, keep_for, place)
+    LEFT JOIN {schema}.onceflight_records AS r ON r.id = my_id
+    WHERE statement_timestamp() < $8::timestamptz
+), made AS (
+    INSERT INTO {schema}.onceflight_records (
+        id, scope, key, fingerprint, state, token, epoch, attempt, taken_over, lease_until, keep, expires_at, watched, created_at)
+    SELECT my_id, my_scope, my_key, my_fingerprint, 1, my_token, nextval({epochs}), 1, false,
+        coalesce(clock_timestamp() + lease * interval '1 us', 'infinity'), keep_for * interval '1 us',
+        coalesce(clock_timestamp() + (lease + keep_for) * interval '1 us', 'infinity'), false, clock_timestamp()
+    FROM asked
+    WHERE CASE
+        WHEN state IS NOT NULL THEN false
+        -- All sessions share the server's room for locks, by default some thousands. So eight of these statements insert at once at most.
+        WHEN coalesce(
+            (SELECT true FROM generate_series(0, 7) AS seat WHERE pg_try_advisory_xact_lock(x'6f6e6365'::integer, seat) LIMIT 1),
+            (SELECT pg_advisory_xact_lock(x'6f6e6365'::integer, floor(random() * 8)::integer) IS NOT NULL))
+        -- The lock of a single claim. The epoch is drawn under it.
+        THEN pg_try_advisory_xact_lock(('x' || encode(substr(my_id, 1, 8), 'hex'))::bit(64)::bigint)
+    END
+    ON CONFLICT (id) DO NOTHING
+    RETURNING id, epoch
+)
+-- The ids and epochs of the new rows come in one piece, and not as a thousand rows of NULLs.
+SELECT NULL::bigint AS place, string_agg(id || int8send(epoch), '') AS body, NULL::smallint AS state, NULL::bytea AS token,
+    NULL::bigint AS epoch, NULL::integer AS attempt, NULL::bytea AS fingerprint, NULL::boolean AS has_checkpoint,
+    NULL::boolean AS is_expired, NULL::double precision AS lease_left, NULL::integer AS status
+FROM made
+UNION ALL
+SELECT place, body, state, token, epoch, attempt, fingerprint, has_checkpoint, expires_at <= clock_timestamp(),
+    (extract(epoch FROM lease_until) - extract(epoch FROM clock_timestamp()))::double precision, status
+FROM asked WHERE is_same_key
+
+-- name: renew
+-- Leaves out the rows that another transaction holds. So it never waits for a completion of the same keys, which may wait for it.
+--
+-- $1 ids  $2 tokens  $3 epochs  $4 the lease of all: as in `renew.sql`
+WITH renewed AS (
+    UPDATE {schema}.onceflight_records
+    SET lease_until = coalesce(clock_timestamp() + $4::bigint * interval '1 us', 'infinity'),
+        expires_at = coalesce(clock_timestamp() + $4::bigint * interval '1 us' + keep, 'infinity')
+    FROM (
+        SELECT my_id, place
+        FROM unnest($1::bytea[], $2::bytea[], $3::bigint[]) WITH ORDINALITY AS my (my_id, my_token, my_epoch, place)
+        JOIN {schema}.onceflight_records AS r ON r.id = my_id AND r.token = my_token AND r.epoch = my_epoch AND r.state = 1
+        WHERE statement_timestamp() < $5::timestamptz
+        FOR NO KEY UPDATE OF r SKIP LOCKED
+    ) AS free
+    WHERE id = my_id
+    RETURNING place
+)
+SELECT array_agg(place) AS places FROM renewed
+
+-- name: complete
+-- $1 ids  $2 tokens  $3 epochs  $4 statuses  $5 bodies  $6 ttls: as in `complete.sql`
+WITH saved AS (
+    UPDATE {schema}.onceflight_records
+    SET state = 2, status = my_status, body = my_body, checkpoint = NULL,
+        expires_at = coalesce(clock_timestamp() + CASE WHEN status < 0 THEN 0 ELSE ttl END * interval '1 us', 'infinity'),
+        watched = {tell} IS NOT NULL
+    FROM unnest($1::bytea[], $2::bytea[], $3::bigint[], $4::integer[], $5::bytea[], $6::bigint[])
+        WITH ORDINALITY AS my (my_id, my_token, my_epoch, my_status, my_body, ttl, place)
+    WHERE id = my_id AND token = my_token AND epoch = my_epoch AND state = 1
+    RETURNING place
+)
+SELECT array_agg(place) AS places FROM saved

@@ -1,0 +1,142 @@
+//! Many keys in one call: what all tables share of it.
+//!
+//! A *batch* is the requests of one call. It goes in rounds. The first round begins all requests, and waits for nobody. Each later round
+//! waits for one request, and then takes the outcomes that the others have by then. The caller works for the leads of a round, and settles
+//! them before the next one.
+//!
+//! So a batch never waits while it leads. A lead may be on offer to it while it waits. But all batches wait for their keys in the same
+//! order, so such a key comes after the one that it waits for, and no circle closes.
+
+use std::collections::HashMap;
+use std::hash::Hash;
+
+use super::begin::Arrived;
+use super::entry::{StoredKey, StoredResponse};
+use super::follower::Waiter;
+use super::settle::LeadRef;
+use super::table::MemoryTable;
+use super::{Outcome, Role};
+use crate::clock::Moment;
+use crate::error::{Error, ErrorKind};
+
+/// Some requests of a batch, by their places, and their outcomes.
+pub(crate) type Round<T> = Vec<(usize, Result<T, Error>)>;
+
+/// What `run_many` returns: for each key what `run` would.
+pub(crate) type Outcomes<V> = Vec<Result<Outcome<V>, Error>>;
+
+/// A batch as `run_many` sees it. It owns its leads, and abandons them if it is dropped.
+pub(crate) trait Batch {
+    type Value: Clone;
+
+    /// The next round, unless all requests have an outcome. A request without a value needs the work.
+    fn next(&mut self) -> Option<Round<Option<Outcome<Self::Value>>>>;
+
+    /// Settles the leads of the round.
+    fn publish(&mut self, places: &[usize], values: &[Self::Value]) -> Vec<Role>;
+
+    fn abandon(&mut self);
+}
+
+/// For each request, the place of the first one that is equal to it. Only that one is begun.
+pub(crate) fn firsts<T: Hash + Eq>(requests: impl Iterator<Item = T>) -> Vec<usize> {
+    let mut seen = HashMap::with_capacity(requests.size_hint().0);
+    requests.enumerate().map(|(place, request)| *seen.entry(request).or_insert(place)).collect()
+}
+
+/// Takes a batch to its end.
+pub(crate) fn run<B: Batch, E>(
+    mut batch: B,
+    firsts: &[usize],
+    mut work: impl FnMut(&[usize]) -> Result<Vec<B::Value>, E>,
+) -> Result<Outcomes<B::Value>, E> {
+    let mut outcomes: Vec<_> = firsts.iter().map(|_| None).collect();
+    while let Some(round) = batch.next() {
+        let mut missing = Vec::new();
+        for (place, outcome) in round {
+            outcomes[place] = outcome.map_err(Error::for_rust).transpose();
+            missing.extend(outcomes[place].is_none().then_some(place));
+        }
+        if missing.is_empty() {
+            continue;
+        }
+        missing.sort_unstable();
+        let values = work(&missing)?;
+        if values.len() == missing.len() {
+            let roles = batch.publish(&missing, &values);
+            for ((place, value), role) in missing.into_iter().zip(values).zip(roles) {
+                outcomes[place] = Some(Ok(Outcome { value, role }));
+            }
+        } else {
+            batch.abandon();
+            let (got, wanted) = (values.len(), missing.len());
+            let detail = format!(
+                "the work returned {got} results for {wanted} keys, so none is kept; return one for each key, in their order"
+            );
+            for place in missing {
+                outcomes[place] = Some(Err(Error::new(ErrorKind::Invalid, detail.clone())));
+            }
+        }
+    }
+    for (place, &first) in firsts.iter().enumerate().filter(|(place, first)| place != *first) {
+        let same = outcomes[first].clone();
+        outcomes[place] = same;
+        if let Some(Ok(Outcome { role: role @ Role::Led, .. })) = &mut outcomes[place] {
+            *role = Role::Shared;
+        }
+    }
+    Ok(outcomes.into_iter().map(|it| it.expect("each request was in a round")).collect())
+}
+
+/// For a request that was made by another table than the one that runs it.
+pub(crate) fn of_another_table() -> Error {
+    Error::new(ErrorKind::Invalid, "this request is another table's; make it by this table")
+}
+
+impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
+    /// Whether a lead is still to be settled. Unlike a settle, this counts no stale lead.
+    pub fn has_lead(&self, lead: LeadRef) -> bool {
+        self.find_lead(lead).is_some()
+    }
+}
+
+/// The requests of a batch that follow other callers of a table in memory. They keep their places in the queues while the batch works, so
+/// they get results that aren't kept.
+pub(crate) struct Followers<K: StoredKey, R: StoredResponse>(Vec<Following<K, R>>);
+
+pub(crate) struct Following<K: StoredKey, R: StoredResponse> {
+    pub place: usize,
+    pub hash: u64,
+    pub deadline: Moment,
+    pub waiter: Waiter<K, R>,
+}
+
+impl<K: StoredKey, R: StoredResponse> Followers<K, R> {
+    pub fn new(mut all: Vec<Following<K, R>>) -> Self {
+        all.sort_unstable_by_key(|it| it.hash);
+        Self(all)
+    }
+
+    /// The place of the request that the next round waits for.
+    pub fn awaited(&self) -> Option<usize> {
+        self.0.first().map(|it| it.place)
+    }
+
+    /// The next round. It is empty if nothing has come until `until`.
+    pub fn next(&mut self, until: Moment) -> Round<Arrived<R>> {
+        let Some(Following { place, deadline, waiter, .. }) = self.0.first_mut() else {
+            return Vec::new();
+        };
+        let leaves = *deadline <= until;
+        let arrived = waiter.wait(until.min(*deadline), leaves);
+        let is_late = arrived.as_ref().is_err_and(|error| error.kind() == ErrorKind::Timeout);
+        if is_late && !leaves && !waiter.has_timed_out() {
+            return Vec::new();
+        }
+        let mut round = vec![(*place, arrived)];
+        self.0.remove(0);
+        self.0
+            .retain_mut(|it| it.waiter.poll().map(|found| round.push((it.place, found))).is_none());
+        round
+    }
+}

@@ -1,0 +1,154 @@
+//! `run_many` of the table in memory. `../many.rs` says how it goes.
+
+use std::borrow::Borrow;
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::hash::{BuildHasher, Hash};
+
+use super::{Request, publish};
+use crate::clock::{self, NEVER};
+use crate::error::Error;
+use crate::table::begin::{Arrived, Follow, MemoryAsk, MemoryBegun};
+use crate::table::follower::Waiter;
+use crate::table::many::{self, Batch, Followers, Following, Round};
+use crate::table::shared::SharedValue;
+use crate::table::values::TypedKey;
+use crate::table::{Begin, DedupTable, Key, Lead, Outcome, Role, Value};
+use crate::thread;
+
+impl<K, V, S> DedupTable<K, V, S>
+where
+    K: Hash + Key,
+    V: Clone + Value,
+    S: BuildHasher,
+{
+    /// [`run`](Self::run) for many keys. It calls `work` with the keys that nobody else has a value for or is working on. Then it waits for
+    /// the others. It returns what `run` would for each key, in the order of `keys`.
+    ///
+    /// `work` returns one value for each key that it gets. Otherwise these keys are abandoned, as after a panic, and get
+    /// [`Invalid`](crate::ErrorKind::Invalid). It gets no key twice. It is called again with keys whose leaders have given up.
+    ///
+    /// ```
+    /// use onceflight::DedupTable;
+    ///
+    /// let table: DedupTable<String, usize> = DedupTable::new();
+    /// let lengths = table.run_many(["tea", "coffee", "tea"], |missing| missing.iter().map(|text| text.len()).collect());
+    /// let lengths: Result<Vec<_>, _> = lengths.into_iter().map(|it| it.map(|it| it.value)).collect();
+    /// assert_eq!(lengths?, [3, 6, 3]);
+    /// # Ok::<(), onceflight::Error>(())
+    /// ```
+    pub fn run_many<'k, Q>(
+        &self,
+        keys: impl IntoIterator<Item = &'k Q>,
+        mut work: impl FnMut(&[&'k Q]) -> Vec<V>,
+    ) -> Vec<Result<Outcome<V>, Error>>
+    where
+        K: Borrow<Q>,
+        Q: Hash + Eq + ToOwned + ?Sized + 'k,
+        Q::Owned: Into<K>,
+    {
+        let keys: Vec<_> = keys.into_iter().collect();
+        let Ok(outcomes) = self.try_run_many(keys.iter().map(|key| self.request(*key)), |places| {
+            Ok::<_, Infallible>(work(&places.iter().map(|at| keys[*at]).collect::<Vec<_>>()))
+        });
+        outcomes
+    }
+
+    /// [`run_many`](Self::run_many) for [requests](Self::request) with their own terms, and for work that may fail. `work` gets the places of
+    /// the missing requests, counted from 0.
+    ///
+    /// # Errors
+    /// That of `work`. Its keys are abandoned, and the call waits for no others.
+    pub fn try_run_many<'t, 'r, Q, E>(
+        &'t self,
+        requests: impl IntoIterator<Item = Request<'t, 'r, K, V, S, Q>>,
+        work: impl FnMut(&[usize]) -> Result<Vec<V>, E>,
+    ) -> Result<Vec<Result<Outcome<V>, Error>>, E>
+    where
+        K: Borrow<Q>,
+        Q: Hash + Eq + ToOwned + ?Sized + 'r,
+        Q::Owned: Into<K>,
+    {
+        let requests: Vec<_> = requests.into_iter().collect();
+        let is_own = |request: &Request<'t, 'r, K, V, S, Q>| std::ptr::eq(request.table, self);
+        let firsts = many::firsts(requests.iter().map(|it| (is_own(it), it.key, it.fingerprint)));
+        let (mut begun, mut following, mut hashes) = (Vec::new(), Vec::new(), HashMap::new());
+        for (place, request) in
+            requests.into_iter().enumerate().filter(|(at, _)| firsts[*at] == *at)
+        {
+            if !is_own(&request) {
+                begun.push((place, Err(many::of_another_table())));
+                continue;
+            }
+            let (query, deadline) = (self.query(request.key), clock::from_now(request.timeout));
+            let follow = if request.timeout.is_zero() { Follow::No } else { Follow::Later };
+            let ask = MemoryAsk { deadline, ..request.same_thread().ask(follow) };
+            let arrived = match self.table.begin(query, &ask, None) {
+                Ok(MemoryBegun::Lead(granted)) => Ok(Arrived::Lead(granted)),
+                Ok(MemoryBegun::Replayed(value)) => Ok(Arrived::Replayed(value.into_value())),
+                Ok(MemoryBegun::Follow(joined)) => {
+                    let waiter = Waiter::new(joined, query.hash, &ask, None);
+                    following.push(Following { place, hash: query.hash, deadline, waiter });
+                    hashes.insert(place, query.hash);
+                    continue;
+                }
+                Err(error) => Err(error),
+            };
+            begun.push((place, arrived.map(|it| self.begun(query.hash, ask.terms.thread, it))));
+        }
+        let (followers, leads) = (Followers::new(following), HashMap::new());
+        many::run(MemoryBatch { table: self, begun, followers, hashes, leads }, &firsts, work)
+    }
+}
+
+struct MemoryBatch<'t, K: Key, V: Value, S> {
+    table: &'t DedupTable<K, V, S>,
+    /// The round that comes next.
+    begun: Round<Begin<'t, K, V>>,
+    followers: Followers<TypedKey<K>, SharedValue<V>>,
+    /// Of the followers' keys, by place.
+    hashes: HashMap<usize, u64>,
+    leads: HashMap<usize, Lead<'t, K, V>>,
+}
+
+impl<K: Key, V: Clone + Value, S> Batch for MemoryBatch<'_, K, V, S> {
+    type Value = V;
+
+    fn next(&mut self) -> Option<Round<Option<Outcome<V>>>> {
+        if self.begun.is_empty() {
+            self.followers.awaited()?;
+            let mut round = self.followers.next(NEVER);
+            // Each lead has an owner before a value is cloned, which may panic.
+            round.sort_by_key(|(_, arrived)| !matches!(arrived, Ok(Arrived::Lead(_))));
+            for (place, arrived) in round {
+                let (hash, thread) = (self.hashes[&place], thread::serial());
+                let begun = arrived.map(|it| self.table.begun(hash, thread, it.with_value()));
+                self.begun.push((place, begun));
+            }
+        }
+        let round = self.begun.drain(..).map(|(place, begun)| {
+            let outcome = begun.map(|begun| match begun {
+                Begin::Lead(lead) => {
+                    self.leads.insert(place, lead);
+                    None
+                }
+                Begin::Shared(value) => Some(Outcome { value, role: Role::Shared }),
+                Begin::Replayed(value) => Some(Outcome { value, role: Role::Replayed }),
+                Begin::Bypass => None,
+            });
+            (place, outcome)
+        });
+        Some(round.collect())
+    }
+
+    fn publish(&mut self, places: &[usize], values: &[V]) -> Vec<Role> {
+        let role = |(place, value): (&usize, &V)| {
+            self.leads.remove(place).map_or(Role::Bypassed, |lead| publish(lead, value.clone()))
+        };
+        places.iter().zip(values).map(role).collect()
+    }
+
+    fn abandon(&mut self) {
+        self.leads.clear();
+    }
+}

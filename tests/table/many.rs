@@ -1,0 +1,132 @@
+//! Many keys in one call.
+
+use std::convert::Infallible;
+use std::hash::{BuildHasherDefault, Hasher};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+use onceflight::{Begin, DedupTable, Error, ErrorKind, Lead, OnLeaseExpired, Outcome, Role};
+
+type Table = DedupTable<u32, u32>;
+
+fn doubled(keys: &[&u32]) -> Vec<u32> {
+    keys.iter().map(|key| 2 * **key).collect()
+}
+
+fn told(outcomes: Vec<Result<Outcome<u32>, Error>>) -> Vec<Result<(u32, Role), ErrorKind>> {
+    outcomes
+        .into_iter()
+        .map(|it| it.map(|it| (it.value, it.role)).map_err(|it| it.kind()))
+        .collect()
+}
+
+fn lead(table: &Table, key: u32) -> Lead<'_, u32, u32> {
+    let Ok(Begin::Lead(lead)) = table.begin(&key) else { panic!("{key} is vacant") };
+    lead
+}
+
+#[test]
+fn each_key_gets_what_run_would() {
+    let (table, other) = (Table::builder().completed_ttl(Duration::MAX).build(), Table::new());
+    table.run(&2, || 20).unwrap();
+    let _busy = [lead(&table, 3), lead(&table, 4)];
+    let requests = [
+        table.request(&1),
+        table.request(&2),
+        table.request(&1),
+        table.request(&1).fingerprint(b"another payload"),
+        table.request(&3).timeout(Duration::ZERO),
+        table.request(&4).timeout(Duration::from_millis(1)),
+        other.request(&1),
+    ];
+    let Ok(outcomes) = table.try_run_many(requests, |places| {
+        assert_eq!(places, [0]);
+        Ok::<_, Infallible>(vec![10])
+    });
+    let values = [(10, Role::Led), (20, Role::Replayed), (10, Role::Shared)].map(Ok);
+    let errors = [ErrorKind::Mismatch, ErrorKind::Timeout, ErrorKind::Timeout, ErrorKind::Invalid];
+    assert_eq!(told(outcomes), [&values[..], &errors.map(Err)].concat());
+}
+
+/// The table keeps nothing, so the batch has to be in the queues before it works.
+#[test]
+fn a_batch_works_before_it_waits_and_misses_nothing() {
+    let table = Table::new();
+    let (mut others, mut calls) = (Some([1, 2, 3].map(|key| lead(&table, key))), Vec::new());
+    let outcomes = table.run_many(&[1, 2, 3, 4], |missing| {
+        calls.push(doubled(missing));
+        if let Some([completes, cancels, declines]) = others.take() {
+            completes.complete(10).unwrap();
+            cancels.cancel().unwrap();
+            declines.decline().unwrap();
+        }
+        doubled(missing)
+    });
+    assert_eq!(calls, [&[8][..], &[4, 6]]);
+    let expected = [(10, Role::Shared), (4, Role::Led), (6, Role::Bypassed), (8, Role::Led)];
+    assert_eq!(told(outcomes), expected.map(Ok));
+}
+
+/// Batches wait for their keys in one order, whichever they were given. Otherwise each of two could wait for a lead that is on offer to the
+/// other.
+#[test]
+fn a_batch_waits_for_its_keys_in_the_order_of_their_hashes() {
+    let table = DedupTable::builder().hasher(BuildHasherDefault::<Plain>::default()).build();
+    for keys in [[1, 2], [2, 1]] {
+        let [one, _two] = [1, 2].map(|key| table.begin(&key).unwrap());
+        let (tell, told) = mpsc::channel();
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                let work = |at: &[usize]| Err::<Vec<u32>, _>(keys[at[0]]);
+                tell.send(table.try_run_many(keys.iter().map(|key| table.request(key)), work))
+            });
+            while table.stats().waiting < 2 {
+                thread::yield_now();
+            }
+            drop::<Begin<'_, u32, u32>>(one);
+            let first = told.recv_timeout(Duration::from_secs(60));
+            if first.is_err() {
+                table.close();
+            }
+            assert_eq!(first, Ok(Err(1)));
+        });
+    }
+}
+
+/// A number is its own hash.
+#[derive(Default)]
+struct Plain(u64);
+
+impl Hasher for Plain {
+    fn finish(&self) -> u64 {
+        self.0
+    }
+
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = bytes.iter().copied().map(u64::from).sum();
+    }
+}
+
+#[test]
+fn work_that_fails_abandons_its_keys() {
+    let table = Table::builder().on_lease_expired(OnLeaseExpired::Hold).build();
+    assert!(
+        catch_unwind(AssertUnwindSafe(|| table.run_many(&[1], |_| panic!("on purpose")))).is_err()
+    );
+    assert_eq!(told(table.run_many(&[2], |_| vec![1, 2])), [Err(ErrorKind::Invalid)]);
+    assert_eq!(table.try_run_many([table.request(&3)], |_| Err("no line")), Err("no line"));
+    assert_eq!(told(table.run_many(&[1, 2, 3], doubled)), [Err(ErrorKind::Unknown); 3]);
+}
+
+#[test]
+fn work_that_needs_its_own_key_is_refused() {
+    let table = Table::new();
+    let outcomes = table.run_many(&[1], |missing| {
+        let within = told(table.run_many(&[1, 2], doubled));
+        assert_eq!(within, [Err(ErrorKind::WouldDeadlock), Ok((4, Role::Led))]);
+        doubled(missing)
+    });
+    assert_eq!(told(outcomes), [Ok((2, Role::Led))]);
+}
