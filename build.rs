@@ -79,6 +79,7 @@ fn declarations(root: &str, config: cbindgen::Config) -> cbindgen::Bindings {
         "http_reply",
         "sessions/mod",
         "sql",
+        "steps",
         "operate",
         "events",
     ];

@@ -251,6 +251,18 @@
 // from 1 has to register first.
 #define ONCEFLIGHT_SEQUENTIAL UINT64_MAX
 
+// The type of SQL's NULL.
+#define ONCEFLIGHT_SQL_NULL 0
+
+// The type of an integer. True is 1, and false is 0.
+#define ONCEFLIGHT_SQL_INTEGER 1
+
+// The type of bytes. A text counts as its bytes.
+#define ONCEFLIGHT_SQL_BYTES 2
+
+// Many requests that are claimed and completed together. One thread at a time may use it.
+typedef struct onceflight_batch onceflight_batch;
+
 // The rules for Idempotency-Key, with a server's choices. docs/http.md explains them. Thread-safe; works in
 // the child of a fork, too.
 typedef struct onceflight_http onceflight_http;
@@ -278,6 +290,11 @@ typedef struct onceflight_rows onceflight_rows;
 // client and nonce are any bytes, 255 at most. You may call all functions from any thread, and
 // onceflight_sessions_free last. In the child of a fork, the inherited table returns ONCEFLIGHT_E_FORKED.
 typedef struct onceflight_sessions onceflight_sessions;
+
+// Steps say which query comes next, and what its rows mean. You run the queries on your own connection, so the
+// record of a key and your rows commit together. The library does no I/O for them. One thread at a time may use
+// them.
+typedef struct onceflight_steps onceflight_steps;
 
 // A table of keys and responses. You may call its functions from any thread. Only onceflight_table_free has
 // to wait until all other calls have returned or are blocked. In the child of a fork, the inherited table
@@ -638,6 +655,20 @@ typedef struct onceflight_session_stats {
     uint64_t now_ms;
 } onceflight_session_stats;
 
+// A parameter of a query, or a result. Its pointers are valid until the next onceflight_steps_next.
+typedef struct onceflight_value {
+    // Without the colon.
+    const char *name;
+    // ONCEFLIGHT_SQL_NULL, ONCEFLIGHT_SQL_INTEGER or ONCEFLIGHT_SQL_BYTES.
+    int32_t kind;
+    // The integer.
+    int64_t number;
+    // The bytes. Never NULL.
+    const uint8_t *data;
+    // How many bytes there are.
+    size_t len;
+} onceflight_value;
+
 #ifdef __cplusplus
 extern "C" {
 #endif // __cplusplus
@@ -666,12 +697,18 @@ struct onceflight_options *onceflight_options_new(void);
 // Frees options. Tables that were made from them keep their settings.
 void onceflight_options_free(struct onceflight_options *options);
 
+// Keeps equal keys apart in a store, such as those of two tenants: in two scopes they are two keys. At most 1024 bytes, which are
+// copied. By default the scope is empty.
+int32_t onceflight_options_set_scope(struct onceflight_options *options,
+                                     const uint8_t *scope,
+                                     size_t len);
+
 // Sets the option of that name: "lease_ms" is what onceflight_options_set_lease_ms sets. For languages in
 // which each function has to be declared.
 int32_t onceflight_options_set(struct onceflight_options *options, const char *name, uint64_t value);
 
 // How long a response is kept after its completion. Default: 0, so only callers that already wait get it;
-// over a store 24 hours.
+// over a store 24 hours, and with at_most_once for good.
 int32_t onceflight_options_set_completed_ttl_ms(struct onceflight_options *options, uint64_t value);
 
 // How long a leader may take before another caller may take over. Default: ONCEFLIGHT_FOREVER; over a store
@@ -692,7 +729,7 @@ int32_t onceflight_options_set_max_lead_ms(struct onceflight_options *options, u
 // How long an ONCEFLIGHT_LEAD may stay unread on a queue before the next follower gets it. Default: 5000.
 int32_t onceflight_options_set_offer_ms(struct onceflight_options *options, uint64_t value);
 
-// How long a store may take to answer, also when it is opened. A settle is retried for as long. Default:
+// How long a store may be silent, also when it is opened. A settle is retried for as long. Default:
 // 5000. No effect on a table in memory.
 int32_t onceflight_options_set_store_timeout_ms(struct onceflight_options *options, uint64_t value);
 
@@ -700,6 +737,11 @@ int32_t onceflight_options_set_store_timeout_ms(struct onceflight_options *optio
 // No effect on a table in memory.
 int32_t onceflight_options_set_open_timeout_ms(struct onceflight_options *options,
                                                uint64_t value);
+
+// 1: onceflight_table_open succeeds though no server answers, and doesn't wait for one that is starting. Calls
+// return ONCEFLIGHT_E_STORE until it answers. A wrong URL, or a server that refuses, is still an error. Default: 0.
+int32_t onceflight_options_set_open_late(struct onceflight_options *options,
+                                         uint64_t value);
 
 // How many keys may be in flight at once. Default: 1048576.
 int32_t onceflight_options_set_max_in_flight(struct onceflight_options *options, uint64_t value);
@@ -728,9 +770,10 @@ int32_t onceflight_options_set_on_lease_expired(struct onceflight_options *optio
 
 // 1: work that may have happened is never repeated, as money wants it. After a leader was lost, callers get
 // ONCEFLIGHT_E_UNKNOWN until somebody has decided: the leader completes after all, a request with
-// ONCEFLIGHT_RECOVER does, or the key is forgotten or evicted. Such a key has no ttl. This is another name
-// for on_lease_expired with ONCEFLIGHT_HOLD.
-int32_t onceflight_options_set_at_most_once(struct onceflight_options *options, uint64_t value);
+// ONCEFLIGHT_RECOVER does, or the key is forgotten or evicted. Such a key has no ttl. Over a store, responses
+// are kept for good, unless completed_ttl_ms is set. This is another name for on_lease_expired with ONCEFLIGHT_HOLD.
+int32_t onceflight_options_set_at_most_once(struct onceflight_options *options,
+                                            uint64_t value);
 
 // Returns the status that the leader gave. 0 for NULL.
 int32_t onceflight_response_status(const struct onceflight_response *response);
@@ -1067,6 +1110,49 @@ int32_t onceflight_abandon_async(const struct onceflight_table *table,
                                  onceflight_lead lead,
                                  const struct onceflight_queue *queue,
                                  uint64_t tag);
+
+// Makes a batch of count requests. Then call onceflight_batch_next, do the work for the requests that it names, and call
+// onceflight_batch_complete, until next returns ONCEFLIGHT_OK. Requests with the same key and fingerprint count as one.
+int32_t onceflight_batch_new(const struct onceflight_table *table,
+                             const struct onceflight_request *requests,
+                             size_t count,
+                             struct onceflight_batch **batch);
+
+// Goes on until there is work, or all requests have an outcome. It waits for other callers for timeout_ms at most; each request also has
+// its own timeout. First it abandons the leads of the last call that aren't settled, so it never waits while it leads. places has room for
+// as many numbers as the batch has requests.
+//
+// ONCEFLIGHT_LEAD: do the work for the *count requests whose places, counted from 0, are in places. ONCEFLIGHT_OK: all have an outcome.
+// ONCEFLIGHT_PENDING: it still waits for the request places[0]; call again.
+int32_t onceflight_batch_next(struct onceflight_batch *batch,
+                              uint64_t timeout_ms,
+                              size_t *places,
+                              size_t *count);
+
+// Completes count requests that the last onceflight_batch_next has named: places[i] with statuses[i] and results[i]. statuses may be NULL,
+// for 0. The bytes are copied.
+//
+// Returns the first error that onceflight_complete would for one of them; the others are completed. After ONCEFLIGHT_E_TOO_LARGE and
+// ONCEFLIGHT_E_STORE you may go on: the batch remembers that the work was done. ONCEFLIGHT_E_INVALID: a place needs no work, or is there
+// twice, and none was completed.
+int32_t onceflight_batch_complete(struct onceflight_batch *batch,
+                                  const size_t *places,
+                                  const int32_t *statuses,
+                                  const struct onceflight_slice *results,
+                                  size_t count);
+
+// Returns what has become of one request: an error as from onceflight_begin or onceflight_complete, or one of these.
+//
+// ONCEFLIGHT_OK: you have completed it with *response. ONCEFLIGHT_SHARED, ONCEFLIGHT_REPLAYED: another caller has. Free the response.
+// ONCEFLIGHT_LEAD: it needs the work. *lead is for a fence or a checkpoint, or to settle it in another way. ONCEFLIGHT_BYPASS: it needs the
+// work, and has no lead. ONCEFLIGHT_PENDING: it has no outcome yet. ONCEFLIGHT_E_CANCELLED may also mean that you gave no result for it.
+int32_t onceflight_batch_outcome(const struct onceflight_batch *batch,
+                                 size_t place,
+                                 onceflight_lead *lead,
+                                 struct onceflight_response **response);
+
+// Abandons the leads of a batch that aren't settled, and frees it.
+void onceflight_batch_free(struct onceflight_batch *batch);
 
 // Makes a key of 16 bytes from an HTTP request: its method, its URL, the headers that matter, and its body.
 // Each header is one slice with the whole line, "Name: value". Upper and lower case in names don't matter,
@@ -1496,8 +1582,65 @@ int32_t onceflight_sql(const char *url,
                        char *buffer,
                        size_t *size);
 
+// Makes the steps of a verb. database is "sqlite", "postgres" or "mysql"; "postgresql", "pgsql" and "mariadb" work
+// too. Put the arguments, then call onceflight_steps_next until it doesn't return ONCEFLIGHT_PENDING.
+// ONCEFLIGHT_E_INVALID: there is no such verb. ONCEFLIGHT_E_UNSUPPORTED: this build lacks the database.
+//
+// "tables" makes what is missing of the tables. Run it in a migration.
+//
+// "claim" is the first thing in your transaction. Other transactions with the same key wait for its end. It takes
+// the bytes "key", and if you like "scope" and "fingerprint". Its result "outcome" is one of these:
+//
+//   "lead"         do the work in this transaction, then run "settle"; or roll back, and the key is free
+//   "completed"    the work was done: the results "status" and "body" are its response
+//   "mismatch"     the key is in use with another fingerprint
+//   "in progress"  a table or a framework leads the key outside of a transaction
+//   "silent"       such a lead was lost, or a claim was committed without "settle": the work may have taken effect
+//
+// "settle" takes all results of the claim, but with "outcome" set to "completed", and the response: "body", and if
+// you like "status" and "ttl". Without a ttl, the response is kept for good. Roll back unless the result "done" is 1.
+//
+// "purge" drops some of the records that have expired. Run it now and then.
+//
+// The other verbs and arguments serve the Python package, and may change.
+int32_t onceflight_steps_new(const char *database,
+                             const char *verb,
+                             struct onceflight_steps **steps);
+
+// Gives the steps a value, of the type kind: number, or len bytes at data. Before the first onceflight_steps_next it
+// is the argument name. Later it is the next column of the rows that the query has returned, row by row, and name may
+// be NULL. A number in a row may be given as its digits.
+int32_t onceflight_steps_put(struct onceflight_steps *steps,
+                             const char *name,
+                             int32_t kind,
+                             int64_t number,
+                             const uint8_t *data,
+                             size_t len);
+
+// Goes on to the next query. count is how many rows the last one has returned, or else how many it has changed; at
+// first it is 0. If the query has failed, pass -1 and go on: the steps release what they hold, and return an error.
+//
+// ONCEFLIGHT_PENDING: run onceflight_steps_sql with the parameters of onceflight_steps_get, and put its rows.
+// ONCEFLIGHT_OK: the steps have ended, and onceflight_steps_get has the results. ONCEFLIGHT_E_INVALID: an argument
+// is missing or unknown. ONCEFLIGHT_E_STORE: a query has failed, or a record is damaged; roll back.
+int32_t onceflight_steps_next(struct onceflight_steps *steps,
+                              int64_t count);
+
+// Returns the text of the query, which is valid until the next onceflight_steps_next. NULL: there is none.
+// Parameters are written :name, and each stands once. Bind bytes as binary data, not as text.
+const char *onceflight_steps_sql(const struct onceflight_steps *steps);
+
+// Writes parameter number index of the query into *value, counted from 0 in the order of the text. After the end of
+// the steps, it writes a result. Returns 1, or 0 if there aren't so many.
+int32_t onceflight_steps_get(const struct onceflight_steps *steps,
+                             size_t index,
+                             struct onceflight_value *value);
+
+// Frees the steps, whether they have ended or not.
+void onceflight_steps_free(struct onceflight_steps *steps);
+
 // For operators: drops the record of a key, even one in progress. Its leader gets ONCEFLIGHT_E_STALE from then on, and the next caller
-// leads. Returns 1 if there was a record, and else 0. scope: as onceflight_undecided tells it; none for keys of tables in C.
+// leads. Returns 1 if there was a record, and else 0. scope: as onceflight_undecided tells it, or as it was set.
 // ONCEFLIGHT_E_UNSUPPORTED: the table is in memory. Call onceflight_forget there.
 int32_t onceflight_evict(const struct onceflight_table *table,
                          const uint8_t *scope,
@@ -1514,6 +1657,20 @@ int32_t onceflight_inspect(const struct onceflight_table *table,
                            size_t key_len,
                            size_t max,
                            struct onceflight_response **records);
+
+// For operators: tells of at most max records of a scope, as onceflight_inspect does of the table's own.
+int32_t onceflight_list_scope(const struct onceflight_table *table,
+                              const uint8_t *scope,
+                              size_t scope_len,
+                              size_t max,
+                              struct onceflight_response **records);
+
+// For operators: does onceflight_evict for all records of a scope. *count is how many. Keys that are begun meanwhile may stay. After
+// ONCEFLIGHT_E_STORE, call it again. ONCEFLIGHT_E_UNSUPPORTED: the table is in memory, or its store can't list records.
+int32_t onceflight_evict_scope(const struct onceflight_table *table,
+                               const uint8_t *scope,
+                               size_t scope_len,
+                               uint64_t *count);
 
 // For operators: at most max keys that wait for a decision: an attempt may have taken effect, and with ONCEFLIGHT_HOLD nobody leads before
 // somebody has looked. If the work wasn't done, call onceflight_evict. The bytes of *records are those of onceflight_inspect. "state" is

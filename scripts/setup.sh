@@ -31,6 +31,7 @@ if [[ $suite == nightly ]]; then
     programs chromium node=nodejs npm go=golang-go ruby javac=default-jdk-headless php=php-cli mcs=mono-mcs mono=mono-runtime luajit \
         musl-gcc=musl-tools aarch64-linux-gnu-g++=g++-aarch64-linux-gnu qemu-aarch64=qemu-user qemu-aarch64-static=qemu-user-static \
         debootstrap dpkg-architecture=dpkg-dev ip=iproute2 systemd-analyze=systemd cron
+    for driver in sqlite3:sqlite mysql:mysql pgsql:pgsql; do need "php-${driver%:*}" php --ri "pdo_${driver#*:}"; done
     need libjna-java test -e /usr/share/java/jna.jar
     need golang-golang-x-sync-dev test -d /usr/share/gocode/src/golang.org/x/sync
 fi

@@ -1020,7 +1020,7 @@ class Forms(Case):
     def test_after_a_declined_card_that_is_noted_another_one_is_taken(self):
         self.client.post("/flash/7", data={"card": "visa"})
         with self.app.app_context(), self.db.engine.begin() as connection:
-            connection.exec_driver_sql("UPDATE onceflight_records SET expires = expires - 11000")
+            connection.exec_driver_sql("UPDATE onceflight_records SET expires = expires - 11000, lease_until = NULL")
         self.client.post("/flash/7", data={"card": "other"})
         self.assertEqual(self.orders(), ["visa", "other"])
 

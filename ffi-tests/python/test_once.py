@@ -8,6 +8,8 @@ import threading
 import unittest
 from unittest import mock
 
+from test_servers import HERE, Place
+
 from onceflight import NothingHappened, _leases, _staff, _work, sql
 from onceflight._bodies import of_bytes
 from onceflight._http_rules import Answer
@@ -160,11 +162,17 @@ class Steps(Sqlite, unittest.TestCase):
 
     def test_what_has_expired_is_dropped_by_the_way(self):
         """By chance, since some servers draw only odd epochs, or none that end in 0."""
-        self.once.keep_for = -60
         for key in ("k1", "k2"):
             with mock.patch("os.urandom", return_value=bytes(15) + b"1"):
                 self.begin(key=key).settle(Answer(200, [], b"paid"))
+            self.execute("UPDATE onceflight_records SET expires = 1, lease_until = NULL", {})
         self.assertEqual(self.execute("SELECT count(*) FROM onceflight_records", {}), [(1,)])
+
+    def test_setting_the_clock_forgets_no_answer(self):
+        self.begin().settle(Answer(200, [], b"paid"))
+        self.execute("UPDATE onceflight_records SET expires = 1", {})
+        self.apart(self.once.records.purge)
+        self.assertEqual(self.begin().refusal.body, b"paid")
 
     def test_an_answer_that_mysql_refuses_costs_no_order(self):
         asked, body = self.begin().asked, bytes(10 << 20)
@@ -194,7 +202,13 @@ class Steps(Sqlite, unittest.TestCase):
         with self.assertRaisesRegex(onceflight.InvalidArgument, "this database is oracle"):
             Once("oracle")
         with self.assertRaisesRegex(onceflight.StoreFailed, "needs SQLite 3.37 or newer"):
-            run(Once("sqlite").records.tables(), lambda *_: [("3.34.1",)])
+            run(Once("sqlite").records.tables(), lambda *_: [("3.34.1", 0, 0)])
+
+
+class InEachDatabase(Place):
+    def test_cases(self):
+        process = self.start("python", str(HERE / "records_cases.py"))
+        self.assertEqual(process.wait(), 0, (self.folder / "said").read_text())
 
 
 if __name__ == "__main__":

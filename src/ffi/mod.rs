@@ -10,7 +10,7 @@
 //! | `many` | many keys in one call |
 //! | `sessions` | the sessions of a replicated state machine |
 //! | `http`, `http_request`, `http_answer`, `http_reply` | the rules for `Idempotency-Key` |
-//! | `key`, `sql`, `events` | keys and fingerprints, SQL statements, the log |
+//! | `key`, `sql`, `steps`, `events` | keys and fingerprints, SQL statements and steps, the log |
 //! | `operate` | what operators do with records |
 //! | `backend` | a table in memory and one over a store, behind the same functions |
 //! | `code`, `out`, `request`, `response`, `options` | what all of them share: errors, out-parameters, structs, responses, options |
@@ -47,6 +47,7 @@ mod settle_async;
 mod sql;
 mod stale;
 mod stats;
+mod steps;
 mod stored;
 mod table;
 mod turn;
@@ -72,6 +73,7 @@ pub use settle_async::*;
 pub use sql::*;
 pub use stale::*;
 pub use stats::*;
+pub use steps::*;
 pub use stored::*;
 pub use table::*;
 pub use turn::*;

@@ -117,10 +117,11 @@ pub unsafe extern "C" fn onceflight_undecided(
     // SAFETY: the same contract.
     unsafe {
         tell(table, records, |shared| {
-            let told = |Undecided { key, attempt, since, last_failure }: &Undecided| {
+            let told = |Undecided { key, attempt, since, last_failure, note }: &Undecided| {
                 json!({
                     "scope": digits(key.scope()), "key": digits(key.key()), "state": "unknown",
                     "attempt": attempt, "since": since.as_ref().map(Duration::as_secs_f64), "failure": last_failure,
+                    "note": note,
                 })
             };
             Ok(shared.undecided(max)?.iter().map(told).collect())

@@ -60,7 +60,6 @@ mod record;
 #[cfg(feature = "redis")]
 mod redis;
 mod rules;
-#[cfg(any(feature = "mysql", feature = "postgres"))]
 mod sql;
 #[cfg(feature = "sqlite")]
 pub(crate) mod sqlite;
@@ -96,6 +95,8 @@ pub use redis::RedisStore;
 pub use sql::SqlStatement as MysqlStatement;
 #[cfg(feature = "postgres")]
 pub use sql::SqlStatement as PostgresStatement;
+#[cfg(feature = "capi")]
+pub(crate) use sql::caller::{NamedValues, SqlValue, Step, Steps};
 #[cfg(all(feature = "sqlite", feature = "capi"))]
 pub(crate) use sqlite::TABLES as SQLITE_TABLES;
 #[cfg(feature = "sqlite")]

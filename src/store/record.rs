@@ -263,11 +263,13 @@ pub struct Undecided {
     pub since: Option<Duration>,
     /// Why that attempt failed, if its leader stored a text. A store leaves it out.
     pub last_failure: Option<String>,
+    /// Which request it was, and whose, if a view with `@once` has led it.
+    pub note: Option<String>,
 }
 
 impl Undecided {
     /// As a store tells of it.
     pub const fn new(key: RecordKey, attempt: u32, since: Option<Duration>) -> Self {
-        Self { key, attempt, since, last_failure: None }
+        Self { key, attempt, since, last_failure: None, note: None }
     }
 }

@@ -1,8 +1,6 @@
 //! Who leads, and what a settle comes to: the rules that all stores keep.
 //!
-//! Stores in Rust call them. Redis, Postgres, MySQL and SQLite decide about a claim themselves, in one step, and say the same in their own
-//! languages: `redis/lua/claim.lua`, `postgres/sql/schema-2.sql`, `mysql/sql/look_in_claim.sql` and `sqlite/statements.rs` keep the order of
-//! [`judge_claim`].
+//! Every store calls them, except Redis: `redis/lua/claim.lua` decides on the server, in the order of [`judge_claim`].
 
 use super::{Claim, Held, RecordState, Response, Settled, Token};
 

@@ -44,40 +44,40 @@ at redis lua/fresh.lua 's/asks = unpack\(ARGV\)/asks, vacant = unpack(ARGV)/; s/
     mod.rs 's/(fn claim\(.*?\{\n)/$1let vacant = self.read_id(key.id(), false, deadline)?.is_none();\nstd::thread::sleep(Duration::from_millis(1));\n/s; s/lasts\.as_bytes\(\), &asks/$&, &[flag(vacant), TILL].concat()/'
 
 rule claim-writes-over-another claims::%::of_many_claims_one_leads
-at postgres sql/schema-2.sql 's/ON CONFLICT \(id\) DO NOTHING/ON CONFLICT (id) DO UPDATE SET token = excluded.token, epoch = excluded.epoch/'
+at postgres sql/insert.sql 's/ON CONFLICT \(id\) DO NOTHING/ON CONFLICT (id) DO UPDATE SET token = excluded.token, epoch = excluded.epoch/'
 at memcached wire.rs 's/"add \{key\}/"set {key}/'
 
 rule claim-takes-what-it-did-not-judge claims::%::of_many_claims_on_an_expired_record_one_leads
-at postgres sql/schema-2.sql \
-    's/ AND r\.epoch = answer\.epoch AND r\.state = found_state\s+AND r\.lease_until = found_lease AND r\.expires_at = found_expiry//'
+at postgres sql/replace.sql 's/AND epoch = \$10::bigint.*?= \$13::boolean//s'
+at mysql sql/replace.sql 's/IF\(epoch = :epoch.*?:is_expired,/IF(true,/s'
 at memcached wire.rs \
     's/"cas \{key\} 0 \{exptime\} \{len\} \{cas\}/"set {key} 0 {exptime} {len}/; s/Some\(FoundItem \{ cas, \.\. \}\)/Some(FoundItem { cas: _, .. })/'
 
 rule lease-ignored claims::%::a_live_lead_keeps_others_out
-at sqlite statements.rs "s/WHEN live THEN 'in progress'//"
+at sqlite ../rules.rs 's/if found\.is_live/if false/'
 at memory ../rules.rs 's/if found\.is_live/if false/'
-at postgres sql/schema-2.sql 's/r\.state = 1 AND r\.lease_until > clock_timestamp\(\) THEN/false THEN/'
+at postgres ../rules.rs 's/if found\.is_live/if false/'
 at redis lua/claim.lua 's/ends < 0 or ends > now/ends < 0/'
 at memcached item.rs 's/unchanged < self\.lease/false/'
 
 rule resend-leads-anew idempotent::%::a_claim_sent_again_gets_its_lead
-at sqlite statements.rs "s/WHEN state = 1 AND token = :token THEN 'held'/WHEN :token IS NULL THEN 'held'/"
+at sqlite ../rules.rs 's/held\.token == claim\.token/false/'
 at memory ../rules.rs 's/held\.token == claim\.token/false/'
-at postgres sql/schema-2.sql "s/WHEN r\.state = 1 AND r\.token = my_token THEN 'granted'//"
+at postgres ../rules.rs 's/held\.token == claim\.token/false/'
 at redis lua/claim.lua 's/sub\(held, 9\) == token/false/'
 at memcached ../rules.rs 's/held\.token == claim\.token/false/'
 
 rule fence-goes-back retention::%::epochs_never_go_back
 at sqlite schema.sql 's/KEY AUTOINCREMENT/KEY/'
 at memory state.rs 's/self\.last_epoch \+= 1;/self.last_epoch = self.rows.get(&key.id()).map_or(1, |row| row.held.epoch + 1);/'
-at postgres sql/schema-2.sql 's/nextval\(\{epochs\}\), 1, false/1, 1, false/; s/epoch = nextval\(\{epochs\}\)/epoch = r.epoch + 1/'
+at postgres sql/insert.sql 's/nextval\(\{epochs\}\), 1, false/1, 1, false/' sql/replace.sql 's/epoch = nextval\(\{epochs\}\)/epoch = epoch + 1/'
 at redis lua/fresh.lua 's/epoch = now/epoch = 1/; s/if last >= epoch then/if false then/' \
     lua/claim.lua 's/math\.max\(now, epoch \+ 1\)/epoch + 1/; s/if last >= epoch then/if false then/'
 
 rule payload-unchecked fingerprints::%::another_payload_is_refused_once_completed
-at sqlite statements.rs 's/fingerprint IS :fingerprint AS same/(fingerprint IS :fingerprint OR 1) AS same/'
+at sqlite ../rules.rs 's/found\.fingerprint == claim\.fingerprint/true/'
 at memory ../rules.rs 's/found\.fingerprint == claim\.fingerprint/true/'
-at postgres sql/schema-2.sql 's/r\.state = 2 AND r\.fingerprint IS NOT DISTINCT FROM my_fingerprint/r.state = 2/'
+at postgres ../rules.rs 's/found\.fingerprint == claim\.fingerprint/true/'
 at redis lua/claim.lua 's/== sub\(first, HEAD \+ length \+ 1\)/$& or true/'
 at memcached ../rules.rs 's/found\.fingerprint == claim\.fingerprint/true/'
 
@@ -85,6 +85,7 @@ sqlite=src/store/sqlite
 postgres=src/store/postgres
 redis=src/store/redis
 memcached=src/store/memcached
+by_the_wall='s/\(self\.boot != \[0; 16\]\)/false/'
 
 broken settle-writes-over-another-memcached store settles::memcached::a_completion_and_a_cancel_are_never_both \
     $memcached/wire.rs \
@@ -94,7 +95,8 @@ broken dropped-tables-are-made-anew store sqlite_file::a_file_whose_tables_were_
 broken lease-of-another-container store sqlite_file::a_lease_of_the_same_boot_by_another_id_lasts \
     $sqlite/statements.rs 's/\s+OR abs\(.*? \/ 2000000//s'
 broken lease-by-the-wall-clock crash clocks::sqlite::no_lease_ends_by_the_wall_clock $sqlite/statements.rs \
-    's/expires <= :wall AND NOT ", live!\(\), "\)"/expires <= :wall)"/'
+    's/ <= :wall, 0\) AND NOT ", live!\(\), "\)"/ <= :wall, 0))"/' $sqlite/times.rs "$by_the_wall"
+broken retention-by-the-wall-clock store sqlite_clock::a_clock_that_is_set_ahead_forgets_nothing $sqlite/times.rs "$by_the_wall"
 broken lease-by-the-wall-clock-redis crash clocks::redis::no_lease_ends_by_the_wall_clock $redis/lua/fresh.lua \
     's/local now = .*/local now = tonumber(string.sub(ARGV[4], 1, 16))/' \
     $redis/lua/claim.lua 's/local now = .*/local now = tonumber(string.sub(ARGV[4], 1, 16))/' $redis/mod.rs \
@@ -103,8 +105,8 @@ broken lease-by-the-wall-clock-memcached crash clocks::memcached::a_lead_of_anot
     $memcached/item.rs 's/const RELATIVE: i32 = .*;/const RELATIVE: i32 = 0;/; s/RELATIVE\.\. => 0,//' \
     $memcached/wall.rs 's/> APART/> NEVER - APART/'
 broken fence-drawn-side-by-side-postgres store claims::postgres::leads_that_come_and_go_are_never_two \
-    $postgres/sql/schema-2.sql \
-    's/is_watched boolean;/$& drawn bigint;/; s/locked := pg_advisory_xact_lock\(.*?;$/drawn := nextval({epochs}); PERFORM pg_sleep(random() * 0.005);/m; s/nextval\(\{epochs\}\), 1, false/drawn, 1, false/'
+    $postgres/sql/insert.sql \
+    's/ELSE \{lock\}/ELSE true/; s/nextval\(\{epochs\}\)/(SELECT drawn FROM (SELECT $& AS drawn, pg_sleep(random() * 0.005)) AS early)/'
 broken fence-without-the-counter-redis store redis_records::epochs_grow_whatever_became_of_their_counter \
     $redis/lua/claim.lua 's/if last >= epoch then/if false then/'
 broken fence-without-the-counter-redis-fresh store redis_records::epochs_of_a_fresh_record_go_by_the_counter_too \
@@ -118,7 +120,7 @@ broken fence-of-the-clock-alone-memcached crash clocks::memcached::a_lease_ends_
 broken fence-without-the-clock-memcached store memcached_servers::a_restarted_server_is_asked_again \
     $memcached/claim.rs 's/\.max\(wall::now\(\)\)//'
 broken completed-is-led-again crash leaders::sqlite::killed_leaders_are_succeeded $sqlite/statements.rs \
-    "s/WHEN state = 2 AND same AND .*? THEN 'completed'/WHEN state = 2 AND abs(random() % 4) = 0 THEN 'vacant'\n\$&/s"
+    's/" AS is_expired/" OR state = 2 AND abs(random() % 4) = 0 AS is_expired/'
 broken attempt-forgotten crash attempts::sqlite::a_lost_attempt_stays_known src/idempotency/held/settle.rs \
     's/if lead\.taken_over/if false/'
 broken attempt-forgotten-after-a-lost-answer store idempotent::redis::a_takeover_sent_again_gets_its_lead \
@@ -160,7 +162,7 @@ broken file-replaced-unnoticed crash files::sqlite::the_file_is_replaced $sqlite
 broken file-open-after-its-table store sqlite_processes::a_dropped_table_has_closed_its_file src/idempotency/pool.rs \
     's/page\.present > 0/page.present > 99/' src/idempotency/table.rs 's/\{ 20 \} else/{ 2000 } else/'
 broken purge-of-what-is-in-progress crash clocks::sqlite::no_lease_ends_by_the_wall_clock $sqlite/statements.rs \
-    's/(expires <= :before) AND NOT ",\s*live!\(\),\s*"/$1 AND :boot IS NOT NULL AND :now IS NOT NULL AND :wall IS NOT NULL/g'
+    's/( <= :before) AND NOT ",\s*live!\(\),\s*"/$1 AND :now IS NOT NULL AND :wall IS NOT NULL/g' $sqlite/times.rs "$by_the_wall"
 broken transaction-in-two-parts crash transactions::sqlite::killed_anywhere $sqlite/transaction.rs \
     's/(\w+)(\.complete_in\(self)/self.execute_batch("COMMIT; BEGIN IMMEDIATE").map_err(|error| Error::store(error.to_string()))?;\n$1$2/'
 broken answer-believed crash transactions::sqlite::lost_answers src/idempotency/transaction.rs \
@@ -182,7 +184,7 @@ broken waits-for-others-tasks layers asynchronous::a_completion_waits_for_no_cal
 broken settle-out-of-order layers asynchronous::what_is_called_for_a_lead_is_done_in_order src/idempotency/pool.rs \
     's/lead\.and_then/lead.filter(|_| false).and_then/'
 broken waits-with-the-connection store postgres_transaction::who_waits_for_a_transaction_leaves_the_connection_to_others \
-    $postgres/connection.rs 's/PostgresStatement::Claim if self\.patient => A_CLAIM,//'
+    $postgres/connection.rs 's/_ if self\.patient && statement\.is_of_a_claim\(\) => A_CLAIM,//'
 broken lease-taken-after-a-lock store sqlite_file::who_has_waited_for_the_file_leaves_the_leader_time_to_renew \
     $sqlite/times.rs 's/if self\.waited > MOMENT/if false/'
 broken silence-is-a-leader layers asynchronous::a_short_wait_for_others_leaves_the_store_its_time src/idempotency/claim/pending.rs \
@@ -213,10 +215,13 @@ at postgres sql/checkpoint.sql 's/CASE WHEN greatest\(status, ~status\) > \$5::i
 
 rule late-claim late::%::a_late_claim_leads_for_nobody
 at redis lua/fresh.lua 's/if now >= /if false and now >= /'
-at postgres sql/claim.sql 's/statement_timestamp\(\) < \$11::timestamptz/\$11::timestamptz IS NOT NULL/'
+at postgres sql/insert.sql 's/statement_timestamp\(\) >= \$10::timestamptz/\$10::timestamptz IS NULL/'
+
+broken late-after-a-lock-mysql store mysql_transaction::a_claim_that_gets_its_lock_after_its_caller_has_gone_leaves_nothing \
+    src/store/mysql/sql/may_lead.sql 's/sysdate\(6\)/now(6)/'
 
 rule forgotten-on-its-way forgets::%::a_response_that_was_forgotten_on_its_way_is_not_kept
-at sqlite statements.rs 's/iif\(watched > 1/iif(watched > 9/'
+at sqlite statements.rs 's/iif\(watched > 1/iif(watched > 9/g'
 at memory mod.rs 's/if row\.forgotten/if false/'
 at postgres sql/complete.sql 's/WHEN status < 0/WHEN false/'
 at redis lua/complete.lua 's/if status < 0/if false/'

@@ -167,8 +167,7 @@ fn a_lease_ends_whatever_the_wall_clock_says(place: &Place) {
     }
 }
 
-/// As documented, a server's own, or each process's wall clock: set forward, that forgets responses so
-/// much earlier; set back, later.
+/// The clock of a process may be set without any effect on a response.
 fn retention_goes_by_one_clock(place: &Place) {
     if is_worker(place) {
         return;
@@ -182,10 +181,6 @@ fn retention_goes_by_one_clock(place: &Place) {
         assert_eq!(elsewhen(place, seconds, Task::Purge), Said::Purged);
     }
     let later = elsewhen(place, 2 * 3600, begin("k"));
-    if place.store == "sqlite" {
-        assert!(matches!(later, Said::Leads { attempt: 1, .. }), "{later:?}");
-    } else {
-        assert_eq!(elsewhen(place, 10 * YEAR, Task::Purge), Said::Purged);
-        assert_eq!([later, elsewhen(place, 10 * YEAR, begin("k"))], [replayed(), replayed()]);
-    }
+    assert_eq!(elsewhen(place, 10 * YEAR, Task::Purge), Said::Purged);
+    assert_eq!([later, elsewhen(place, 10 * YEAR, begin("k"))], [replayed(), replayed()]);
 }

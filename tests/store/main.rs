@@ -71,6 +71,8 @@ mod mysql_tls;
 #[cfg(feature = "mysql")]
 mod mysql_transaction;
 #[cfg(feature = "postgres")]
+mod postgres_company;
+#[cfg(feature = "postgres")]
 mod postgres_pooler;
 #[cfg(feature = "postgres")]
 mod postgres_server;
@@ -93,6 +95,10 @@ mod redis_wire;
 #[cfg(all(feature = "memcached", feature = "redis", feature = "tls"))]
 mod tls;
 
+#[cfg(any(feature = "mysql", feature = "postgres"))]
+mod sql_claims;
+#[cfg(all(feature = "sqlite", target_os = "linux"))]
+mod sqlite_clock;
 #[cfg(feature = "sqlite")]
 mod sqlite_file;
 #[cfg(all(feature = "sqlite", unix))]

@@ -10,8 +10,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use mysql::prelude::Queryable;
-use mysql::{Conn, Opts};
-use onceflight::store::{Claim, Claimed, MysqlStore, RecordKey, Release, Response, Settled, Store};
+use mysql::{Conn, Opts, params};
+use onceflight::store::{
+    Claim, Claimed, MysqlStatement, MysqlStore, RecordKey, Release, Response, Settled, Store,
+};
 use onceflight::{Error, ErrorKind, IdempotencyTable};
 
 use crate::harness::*;
@@ -136,6 +138,81 @@ fn an_older_procedure_is_replaced() {
     database.run("DROP PROCEDURE onceflight_claim");
     database.run("CREATE PROCEDURE onceflight_claim() SELECT 'old'");
     lead(&database.open(), &key());
+    assert_eq!(claim_by_procedure(&database), "in progress");
+}
+
+/// The verdict of the statement that programs run themselves.
+fn claim_by_procedure(database: &Database) -> String {
+    let (key, claim) = (key(), claim());
+    let params = params! {
+        "id" => key.id().0, "scope" => key.scope(), "key" => key.key(), "fingerprint" => claim.fingerprint, "token" => claim.token.0,
+        "lease" => None::<i64>, "keep" => None::<i64>, "take_over" => true, "watch" => false, "following" => None::<i64>,
+    };
+    let row = database.connect().exec_first(MysqlStore::sql(MysqlStatement::Claim), params);
+    row.expect("no error").and_then(|row: mysql::Row| row.get(0)).expect("a verdict")
+}
+
+#[test]
+fn a_lead_of_the_procedure_keeps_the_store_out() {
+    let database = Database::new();
+    let store = database.open();
+    assert_eq!(claim_by_procedure(&database), "granted");
+    in_progress(store.claim(&key(), &claim(), soon()).expect("a claim"));
+}
+
+/// Catches a server that takes a sum with NULL for a floating-point number, which has no room for "never".
+#[test]
+fn a_lead_without_an_end_takes_over() {
+    let database = Database::new();
+    let store = database.open();
+    for _ in 0..2 {
+        let endless = Claim { lease: None, keep: None, ..claim() };
+        let held = led(&endless, store.claim(&key(), &endless, soon()).expect("a claim")).held;
+        let record = store.read(&key(), soon()).expect("an answer").expect("a record");
+        assert_eq!((record.lease_left, record.expires_in), (None, None));
+        assert_eq!(store.release(&key(), held, Release::Abandon, soon()), Ok(Settled::Done));
+    }
+}
+
+/// Catches a table in which every claim leads: each of its inserts succeeds.
+#[test]
+fn a_table_without_its_primary_key_is_an_error() {
+    let database = Database::new();
+    let store = database.open();
+    lead(&store, &key());
+    database.run("ALTER TABLE onceflight_records DROP PRIMARY KEY");
+    let error = store.claim(&key(), &claim(), soon()).expect_err("nothing keeps a second lead out");
+    assert!(error.to_string().contains("lacks its primary key"), "{error}");
+}
+
+/// Such a server is of another make, and nobody knows whether its epochs grow.
+#[test]
+fn a_server_without_stored_procedures_is_refused_with_that_reason() {
+    let database = Database::new();
+    let address = url("").split_once('@').expect("a user").1.trim_end_matches('/').to_owned();
+    let listener = listen();
+    let url = url(&database.name)
+        .replace(&address, &listener.local_addr().expect("its address").to_string());
+    // What passes here has a word that the server doesn't know.
+    thread::spawn(move || {
+        let (mut client, _) = listener.accept().expect("a client");
+        let mut server = TcpStream::connect(&address).expect("the server");
+        let (mut from, mut to) =
+            (server.try_clone().expect("a socket"), client.try_clone().expect("a socket"));
+        thread::spawn(move || std::io::copy(&mut from, &mut to));
+        let mut head = [0; 4];
+        while client.read_exact(&mut head).is_ok() {
+            let mut packet = vec![0; usize::from(head[0]) + 256 * usize::from(head[1])];
+            client.read_exact(&mut packet).expect("a packet");
+            if packet[1..].starts_with(b"CREATE PROCEDURE") {
+                packet[8] = b'X';
+            }
+            server.write_all(&[&head[..], &packet].concat()).expect("the server");
+        }
+    });
+    let error =
+        MysqlStore::open(&format!("{url}?sslmode=disable")).expect_err("it makes no procedure");
+    assert!(error.to_string().contains("can't make a stored procedure"), "{error}");
 }
 
 #[test]
@@ -225,6 +302,7 @@ fn the_settings_of_the_server_do_not_matter() {
 fn a_replica_is_refused() {
     let server = Servers::start("mysql", &[]);
     let store = MysqlStore::open(&server.url).expect("a store");
+    lead(&store, &RecordKey::new("scope", "before").expect("a short scope"));
     connect(&server.url).query_drop("SET GLOBAL read_only = 1").expect("a setting");
     // It stops no user with SUPER, such as this one.
     store.claim(&key(), &claim(), soon()).expect_err("another server is the primary now");
@@ -295,7 +373,7 @@ fn a_table_of_any_size_is_searched_for_what_waits() {
     database.run(
         "RENAME TABLE onceflight_records TO many;
         CREATE VIEW onceflight_records AS SELECT id, scope, `key`, attempt, sleep(0.005) + state AS state, keep, lease_until, status, body,
-            expires_at FROM many",
+            checkpoint, expires_at FROM many",
     );
     let found = eventually("an answer", || {
         store.undecided(9, Instant::now() + Duration::from_millis(500)).ok()
@@ -449,7 +527,7 @@ fn errors_say_what_to_do_and_no_password() {
     fails(&format!("{user}:s3cret"), &database.name, "this user needs");
     fails("root", "nowhere", "create the database");
     database.run(&format!(
-        "GRANT SELECT, INSERT, UPDATE, DELETE, EXECUTE ON {}.* TO '{user}'@'%'",
+        "GRANT SELECT, INSERT, UPDATE, DELETE ON {}.* TO '{user}'@'%'",
         database.name
     ));
     fails(&format!("{user}:s3cret"), &database.name, "CREATE ROUTINE");

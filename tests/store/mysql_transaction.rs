@@ -4,7 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use mysql::prelude::Queryable;
-use mysql::{Conn, Transaction, TxOpts};
+use mysql::{Conn, Row, Transaction, TxOpts};
 use onceflight::ErrorKind;
 use onceflight::store::{Claim, Claimed, MysqlStore, RecordKey, Response, Settled, Store};
 
@@ -40,23 +40,30 @@ impl Shop {
     }
 
     /// Waits until so many sessions are held up by others.
-    fn until_some_wait(&self, sessions: u64) {
-        self.until_some_run("AND time > 0", sessions);
+    fn until_some_wait(&self, sessions: usize) {
+        self.until_some_run(1, sessions);
     }
 
     /// Waits until no session does anything.
     fn until_all_rest(&self) {
-        self.until_some_run("", 0);
+        self.until_some_run(0, 0);
     }
 
-    fn until_some_run(&self, which: &str, sessions: u64) {
+    fn until_some_run(&self, seconds: u64, sessions: usize) {
         let mut sql = self.database.connect();
-        let running = format!(
-            "SELECT count(*) FROM information_schema.processlist
-                WHERE db = database() AND id <> connection_id() AND command <> 'Sleep' {which}"
-        );
+        let me = u64::from(sql.connection_id());
+        // MySQL's `information_schema.processlist` fails while a statement with binary data runs.
+        let runs = |row: &Row| {
+            let text = |column| row.get::<Option<String>, _>(column).flatten().unwrap_or_default();
+            let number = |column| row.get::<u64, _>(column).expect("a number");
+            text("db") == self.database.name
+                && number("Id") != me
+                && text("Command") != "Sleep"
+                && number("Time") >= seconds
+        };
         eventually("so many sessions that run", || {
-            sql.query_first::<u64, _>(&running).expect("a row").filter(|count| *count == sessions)
+            let rows: Vec<Row> = sql.query("SHOW PROCESSLIST").expect("rows");
+            (rows.into_iter().filter(runs).count() == sessions).then_some(())
         });
     }
 }
@@ -165,7 +172,7 @@ fn each_of_many_leads(shop: &Shop) {
                 })
             })
             .collect();
-        shop.until_some_run("AND time > 3", 5);
+        shop.until_some_run(4, 5);
         tx.rollback().expect("a rollback");
         for other in others {
             let claimed = other.join().expect("no panic");
@@ -229,9 +236,26 @@ fn who_waited_sees_the_rows_that_the_response_speaks_of() {
 #[test]
 fn a_claim_that_gets_its_lock_after_its_caller_has_gone_leaves_nothing() {
     let shop = Shop::new();
+    late_claim_leaves_nothing(&shop);
+    // The same over a record that is there, and counts as gone.
+    let first = claim();
+    let held = led(&first, shop.store.claim(&key(), &first, soon()).expect("a claim")).held;
+    assert_eq!(shop.store.release(&key(), held, CANCEL, soon()), Ok(Settled::Done));
+    let mut sql = shop.database.connect();
+    let mut tx = begin(&mut sql);
+    // This lock lets the claim read, and holds up its write.
+    tx.query_drop("SELECT * FROM onceflight_records LOCK IN SHARE MODE").expect("a lock");
+    gives_up_before_the_end_of(&shop, tx);
+}
+
+fn late_claim_leaves_nothing(shop: &Shop) {
     let mut sql = shop.database.connect();
     let mut tx = begin(&mut sql);
     shop.order(&mut tx, &claim());
+    gives_up_before_the_end_of(shop, tx);
+}
+
+fn gives_up_before_the_end_of(shop: &Shop, tx: Transaction<'_>) {
     let deadline = Instant::now() + Duration::from_millis(600);
     thread::scope(|scope| {
         let late = scope.spawn(|| shop.store.claim(&key(), &claim(), deadline));

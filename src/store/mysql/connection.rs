@@ -246,7 +246,8 @@ impl MysqlConnection {
             self.read_clock(deadline)?;
         }
         let reply = self.in_time(texts, statement, params, deadline)?;
-        if reply.changed > 0 || reply.results.first().is_some_and(|rows| !rows.is_empty()) {
+        // A late claim fails, and the next connection reads the clock.
+        if reply.changed > 0 || statement.is_of_a_claim() {
             return Ok(reply);
         }
         // Somebody may have set the server's clock.
@@ -287,7 +288,7 @@ impl MysqlConnection {
         deadline: Instant,
     ) -> Result<MysqlReply, ConnectionFailure> {
         let most = match statement {
-            MysqlStatement::Claim if self.patient => A_CLAIM,
+            _ if self.patient && statement.is_of_a_claim() => A_CLAIM,
             _ if self.patient => Duration::MAX,
             _ => A_LOOK,
         };
@@ -321,12 +322,7 @@ impl MysqlConnection {
             Some(number) => *number,
             none => *none.insert(wire.prepare(texts.own(statement)).map_err(lost)?),
         };
-        let reply = wire.execute(number, params);
-        if statement == MysqlStatement::Claim && matches!(reply, Err(MysqlSilence::Refused(_))) {
-            // The procedure may have left its transaction open, and with it its locks.
-            wire.query("ROLLBACK").map_err(lost)?;
-        }
-        reply.map_err(lost)
+        wire.execute(number, params).map_err(lost)
     }
 
     /// What comes of a text that is seldom needed, which may have several statements. Somebody may have locked the table.

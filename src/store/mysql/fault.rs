@@ -54,7 +54,14 @@ pub(super) fn explain(server: &str, silence: MysqlSilence) -> MysqlFault {
 /// The numbers are those that the manuals of MySQL and MariaDB list.
 pub(super) fn refused(server: &str, error: &ServerError<'_>) -> MysqlFault {
     let code = error.error_code();
-    let text = format!("{server}: {}{}", error.message_str(), advice(code));
+    let text = if code == 1690 {
+        // A number is out of range: so `sql/may_lead.sql` refuses a claim.
+        format!(
+            "{server} had no time left for this claim, or takes no writes; try again, and check its read_only"
+        )
+    } else {
+        format!("{server}: {}{}", error.message_str(), advice(code))
+    };
     match code {
         // A deadlock; in Galera and Group Replication, also a commit that another node's goes before.
         1213 | 3101 => MysqlFault::Yielded(Error::store(text)),
@@ -63,8 +70,8 @@ pub(super) fn refused(server: &str, error: &ServerError<'_>) -> MysqlFault {
         }
         // A node that doesn't belong to its cluster yet.
         1047 => MysqlFault::Failed(ConnectionFailure::Broken(Error::away(text))),
-        // It stops, or has ended this connection; it was set to read-only.
-        1040 | 1053 | 1226 | 1152..=1161 | 1203 | 1290 | 1792 | 1836 | 1927 | 4031 => {
+        // It stops, or has ended this connection; it was set to read-only; a claim was late.
+        1040 | 1053 | 1226 | 1152..=1161 | 1203 | 1290 | 1690 | 1792 | 1836 | 1927 | 4031 => {
             MysqlFault::Failed(ConnectionFailure::Broken(Error::store(text)))
         }
         _ => MysqlFault::Failed(ConnectionFailure::Refused(Error::store(text))),
@@ -76,13 +83,11 @@ fn advice(code: u16) -> &'static str {
         1040 | 1203 | 1226 => {
             "; raise max_connections there, or allow each store fewer with ?max_connections=4 in its URL"
         }
-        1044 | 1142 | 1227 | 1370 | 1410 => {
-            "; this user needs SELECT, INSERT, UPDATE, DELETE and EXECUTE on the database, and the first one to open the store, also after an upgrade, CREATE, INDEX, CREATE ROUTINE and ALTER ROUTINE, too"
-        }
+        1044 | 1142 | 1227 | 1370 | 1410 => RIGHTS,
         1045 | 1698 => "; check user and password in the URL",
         1049 => "; create the database, or name another one in the URL",
-        1146 | 1305 => {
-            "; the tables or their procedure were dropped; open the store again, and it makes them or says why not"
+        1146 => {
+            "; the tables were dropped; open the store again, and it makes them or says why not"
         }
         1021 | 1030 | 1114 => "; make room there, and try again",
         1205 | 1317 | 1969 | 3024 | 3572 => "; another transaction holds this key; try again",
@@ -94,6 +99,13 @@ fn advice(code: u16) -> &'static str {
         1665 => "; set binlog_format to ROW or MIXED there",
         _ => "",
     }
+}
+
+const RIGHTS: &str = "; this user needs SELECT, INSERT, UPDATE and DELETE on the database, and the first one to open the store CREATE, INDEX and CREATE ROUTINE, too";
+
+/// Whether the server has refused a statement because the user may not run it.
+pub(super) fn lacks_rights(error: &Error) -> bool {
+    error.to_string().contains(RIGHTS)
 }
 
 /// Of a server that takes no writes.

@@ -5,16 +5,18 @@
 //!
 //! | from | to | by |
 //! |-|-|-|
-//! | none, or free to be claimed | in progress | `onceflight_claim`, a procedure in the database (`sql/procedure-1.sql`) |
+//! | none | in progress | `sql/insert.sql` |
+//! | free to be claimed | in progress | `sql/replace.sql`, after the record was read and judged |
 //! | in progress | completed, released, gone | `UPDATE … WHERE id, token, epoch, state = 1` |
 //! | any | gone | `forget`, `evict` |
 //! | gone or expired for a while | none | `purge` |
 //!
-//! 1. A replay, and any other refusal, is one read: no lock, no write. (But for the first that waits for a lead, which marks it.)
+//! 1. A replay, and any other refusal, is an insert that changes nothing, and a read. The first caller that waits for a lead marks it.
 //! 2. An epoch is the row's `AUTO_INCREMENT`, which the server draws without waiting for other transactions. A claim draws it a moment
 //!    before it writes the row. So nothing but `purge` deletes rows, seconds after their end: else another's record could come and go in
 //!    that moment, with a higher epoch.
-//! 3. The record that a claim replaces is still the one that it judged: epoch, state, lease and expiry are compared as it writes.
+//! 3. The record that a claim replaces is still the one that it judged: epoch, state, and whether lease and record have ended are compared
+//!    as it writes.
 //! 4. All times are the server's clock, in microseconds since 1970, in every time zone.
 //!
 //! Durability is the server's: what was answered survives a crash if `innodb_flush_log_at_trx_commit` is 1, and a failover if the replica
@@ -23,6 +25,8 @@
 //! A response has to fit into a packet (`max_allowed_packet`), and in MySQL into a tenth of `innodb_redo_log_capacity`.
 
 mod connection;
+#[cfg(feature = "capi")]
+pub(super) mod dialect;
 mod fault;
 mod fences;
 mod login;
@@ -49,6 +53,8 @@ pub(crate) use self::schema::tables;
 use self::statements::MysqlTexts;
 use self::wire::MysqlReply;
 use super::pool::{ConnectionFailure, Pool};
+use super::sql::claim::ClaimOrder;
+use super::sql::steps::SqlReply;
 use super::sql::{self, PlaceSearch, SqlParams, SqlRow, SqlRun, verbs};
 use super::{
     Claim, Claimed, Held, MysqlStatement, News, Record, RecordId, RecordKey, RecordState, Release,
@@ -142,18 +148,19 @@ impl MysqlStore {
         statements::public(statement)
     }
 
-    /// Claims by `run`. A lead's fence is above all that were known before. `None`: the time was up when the claim arrived.
+    /// Claims by `run`. A lead's fence is above all that were known before.
     fn claim_by(
         &self,
         run: &mut impl SqlRun,
         key: &RecordKey,
         claim: &Claim<'_>,
+        order: ClaimOrder,
         deadline: Instant,
-    ) -> Result<Option<Claimed>, Error> {
+    ) -> Result<Claimed, Error> {
         loop {
             let known = self.fences.highest();
-            let mut claimed = verbs::claim(run, key, claim)?;
-            let Some(Claimed::Lead(grant)) = &mut claimed else { return Ok(claimed) };
+            let mut claimed = verbs::claim(run, key, claim, order)?;
+            let Claimed::Lead(grant) = &mut claimed else { return Ok(claimed) };
             if grant.epoch < known {
                 let low = grant.epoch;
                 let higher = |connection: &mut MysqlConnection| {
@@ -217,6 +224,16 @@ impl SqlRun for Until<'_> {
     fn count(&mut self, statement: MysqlStatement, params: &SqlParams<'_>) -> Result<u64, Error> {
         Ok(self.run(statement, params)?.changed)
     }
+
+    fn reply(
+        &mut self,
+        statement: MysqlStatement,
+        params: &SqlParams<'_>,
+    ) -> Result<SqlReply<Row>, Error> {
+        let MysqlReply { results, changed, drawn } = self.run(statement, params)?;
+        let rows = results.into_iter().next();
+        Ok(rows.map_or(SqlReply { rows: Vec::new(), count: changed, drawn }, Into::into))
+    }
 }
 
 impl fmt::Debug for MysqlStore {
@@ -236,23 +253,13 @@ impl Store for MysqlStore {
         deadline: Instant,
     ) -> Result<Claimed, Error> {
         let mut run = Until { looks_once: !claim.watch, ..self.until(deadline) };
-        loop {
-            match self.claim_by(&mut run, key, claim, deadline)? {
-                Some(claimed) => {
-                    if let Claimed::InProgress { epoch, .. } = claimed
-                        && claim.watch
-                    {
-                        self.waits.begin(key.id(), epoch);
-                    }
-                    return Ok(claimed);
-                }
-                None if Instant::now() < deadline => {}
-                None => {
-                    let text = format!("{} had no time left for this claim", self.server.name);
-                    return Err(Error::store(text));
-                }
-            }
+        let claimed = self.claim_by(&mut run, key, claim, ClaimOrder::of(claim), deadline)?;
+        if let Claimed::InProgress { epoch, .. } = claimed
+            && claim.watch
+        {
+            self.waits.begin(key.id(), epoch);
         }
+        Ok(claimed)
     }
 
     fn renew(

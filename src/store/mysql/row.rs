@@ -6,7 +6,20 @@ use mysql::{Row, Value};
 
 use crate::error::Error;
 use crate::store::RecordId;
-use crate::store::sql::{SqlRow, corrupt};
+use crate::store::sql::steps::SqlCells;
+use crate::store::sql::{SqlParam, SqlRow, corrupt};
+
+impl SqlCells for Row {
+    fn cell(&self, at: usize) -> Option<SqlParam<'_>> {
+        match self.as_ref(at)? {
+            Value::NULL => Some(SqlParam::Null),
+            Value::Bytes(bytes) => Some(SqlParam::Bytes(bytes)),
+            Value::Int(number) => Some(SqlParam::Int(*number)),
+            Value::UInt(number) => i64::try_from(*number).ok().map(SqlParam::Int),
+            _ => None,
+        }
+    }
+}
 
 impl SqlRow for Row {
     fn some_bytes(&self, column: &str, id: RecordId) -> Result<Option<&[u8]>, Error> {

@@ -5,13 +5,14 @@
 //! | this version | it is used; no more rights are needed than to use it |
 //! | none | it is made. Each step may be made by several processes at once, since the server has no transactions for tables |
 //! | an older text of the procedure | it is replaced |
+//! | no procedure, and the user may not make or see it | the tables are used: the procedure is for programs that run the statement `claim` |
 //! | a newer one | an error: this program is too old for it |
 //! | the procedure without the records | an error: a migration has dropped them |
 
 use std::time::Instant;
 
-use super::OPENING;
 use super::connection::{MysqlConnection, number};
+use super::{OPENING, fault};
 use crate::error::Error;
 use crate::store::grace::grace;
 use crate::store::pool::ConnectionFailure;
@@ -19,15 +20,15 @@ use crate::store::pool::ConnectionFailure;
 const VERSION: i64 = 1;
 
 /// Of the procedure's text, which stands in its comment. Each change of the text needs a higher one.
-const REVISION: i64 = 5;
+pub(super) const REVISION: i64 = 5;
 
 const TABLES: &str = include_str!("sql/schema-1.sql");
 const PROCEDURE: &str = include_str!("sql/procedure-1.sql");
 
 /// The server's clock in microseconds. The same in every time zone.
-const NOW: &str = "timestampdiff(MICROSECOND, '1970-01-01', utc_timestamp(6))";
+pub(super) const NOW: &str = "timestampdiff(MICROSECOND, '1970-01-01', utc_timestamp(6))";
 /// A time that never comes.
-const NEVER: &str = "9223372036854775807";
+pub(super) const NEVER: &str = "9223372036854775807";
 
 /// The procedure is looked for first: it is made last.
 const PARTS: &str = "
@@ -36,8 +37,12 @@ const PARTS: &str = "
     SELECT count(*) FROM information_schema.tables WHERE table_schema = database() AND table_name = 'onceflight_schema'";
 
 /// A text with what is the same in all of them.
+///
+/// `{may_lead}` is 1, or an error that undoes the statement: the claim's caller waited until `:till` only, or the server is read-only.
+/// That setting stops no users with SUPER, and after a switchover they would lead here and at the new primary.
 pub(super) fn fill(template: &str) -> String {
     template
+        .replace("{may_lead}", include_str!("sql/may_lead.sql").trim_end())
         .replace("{look}", include_str!("sql/look_in_claim.sql").trim_end())
         .replace("{revision}", &REVISION.to_string())
         .replace("{now}", NOW)
@@ -92,19 +97,29 @@ pub(super) fn prepare(
     let script = tables();
     let (tables, procedure) =
         script.split_at(script.find("CREATE PROCEDURE").unwrap_or(script.len()));
-    connection.ask(tables, deadline)?;
-    if is_old {
-        connection.ask("DROP PROCEDURE IF EXISTS onceflight_claim", deadline)?;
+    if !(has_records && has_version) {
+        connection.ask(tables, deadline)?;
     }
-    let made = connection.ask(procedure, deadline);
-    match made {
-        // Another process may have been quicker.
-        Err(ConnectionFailure::Refused(_))
-            if parts(connection, deadline)?.procedure >= Some(REVISION) =>
-        {
+    let drop = if is_old { "DROP PROCEDURE IF EXISTS onceflight_claim; " } else { "" };
+    match connection.ask(&format!("{drop}{procedure}"), deadline) {
+        Err(ConnectionFailure::Refused(error)) if fault::lacks_rights(&error) => {
+            if !has_records {
+                log::warn!(
+                    "without its procedure, the store won't notice if a migration drops its table: {error}"
+                );
+            }
             Ok(())
         }
-        made => made.map(drop),
+        Err(ConnectionFailure::Refused(error)) => {
+            // Another process may have been quicker.
+            if parts(connection, deadline)?.procedure >= Some(REVISION) {
+                return Ok(());
+            }
+            Err(ConnectionFailure::Refused(Error::store(format!(
+                "{error}; this server can't make a stored procedure, and onceflight needs one that can: MySQL 8.0 or MariaDB 10.6"
+            ))))
+        }
+        made => made.map(|_| ()),
     }
 }
 

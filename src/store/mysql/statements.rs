@@ -7,7 +7,19 @@ use crate::store::sql::{SqlParam, SqlParams, sql_text};
 /// The text for programs, which wait for as long as they like, in transactions of their own.
 pub(super) fn public(statement: MysqlStatement) -> String {
     let till = if statement == MysqlStatement::Claim { "0" } else { "NULL" };
-    fill(sql_text!(statement)).replace(":till", till)
+    text(statement).replace(":till", till)
+}
+
+fn text(statement: MysqlStatement) -> String {
+    // The newest servers have no md5.
+    const QUEUE: &str = "concat('onceflight ', crc32(database()), hex(:id))";
+    fill(&match statement {
+        // Transactions that replay a response don't wait for each other.
+        MysqlStatement::FindLocked => format!("{} LOCK IN SHARE MODE", sql_text!(statement)),
+        MysqlStatement::Queue => include_str!("sql/queue.sql").replace("{queue}", QUEUE),
+        MysqlStatement::Unqueue => format!("SELECT RELEASE_LOCK({QUEUE})"),
+        _ => sql_text!(statement).to_owned(),
+    })
 }
 
 /// One statement as the server gets it.
@@ -22,7 +34,7 @@ pub(super) struct MysqlTexts([MysqlText; MysqlStatement::COUNT]);
 
 impl MysqlTexts {
     pub(super) fn new() -> Self {
-        Self(MysqlStatement::ALL.map(|statement| MysqlText::of(&fill(sql_text!(statement)))))
+        Self(MysqlStatement::ALL.map(|statement| MysqlText::of(&text(statement))))
     }
 
     pub(super) fn own(&self, statement: MysqlStatement) -> &str {

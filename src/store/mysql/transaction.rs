@@ -18,6 +18,8 @@ use super::{MORE, MysqlStore, OPENING, fault};
 use crate::clock;
 use crate::error::{Error, ErrorKind};
 use crate::store::pool::ConnectionFailure;
+use crate::store::sql::claim::ClaimOrder;
+use crate::store::sql::steps::SqlReply;
 use crate::store::sql::{SqlParam, SqlParams, SqlRun, verbs};
 use crate::store::{Claim, Claimed, Held, MysqlStatement, RecordKey, Release, Response, Settled};
 
@@ -44,8 +46,8 @@ impl MysqlStore {
         claim: &Claim<'_>,
     ) -> Result<Claimed, Error> {
         let claim = Claim { watch: false, ..*claim };
-        self.claim_by(&mut self.within(tx), key, &claim, clock::instant_after(OPENING))?
-            .ok_or_else(|| Error::store("the procedure onceflight_claim returned nothing; drop it, and open the store again"))
+        let deadline = clock::instant_after(OPENING);
+        self.claim_by(&mut self.within(tx), key, &claim, ClaimOrder::InLine, deadline)
     }
 
     /// Completes a lead as part of a transaction.
@@ -93,11 +95,10 @@ impl MysqlWithin<'_, '_, '_> {
         &mut self,
         statement: MysqlStatement,
         params: &SqlParams<'_>,
-    ) -> Result<(Vec<Row>, u64), Error> {
+    ) -> Result<SqlReply<Row>, Error> {
         self.store.pool.check_fork()?;
         let texts = &self.store.texts;
-        let params = [params, &[("till", SqlParam::Int(0))]].concat();
-        let params = texts.in_order(statement, &params).into_iter().map(|param| match param {
+        let params = texts.in_order(statement, params).into_iter().map(|param| match param {
             SqlParam::Null => Value::NULL,
             SqlParam::Int(number) => Value::Int(number),
             SqlParam::Bytes(bytes) => Value::Bytes(bytes.to_vec()),
@@ -106,11 +107,12 @@ impl MysqlWithin<'_, '_, '_> {
         let params = if params.is_empty() { Params::Empty } else { Params::Positional(params) };
         let failed = |error| explain(&self.store.server.name, error);
         let mut result = self.tx.exec_iter(texts.own(statement), params).map_err(failed)?;
+        let (count, drawn) = (result.affected_rows(), result.last_insert_id());
         let rows = match result.iter() {
             Some(rows) => rows.collect::<Result<Vec<_>, _>>().map_err(failed)?,
             None => Vec::new(),
         };
-        Ok((rows, result.affected_rows()))
+        Ok(if rows.is_empty() { SqlReply { rows, count, drawn } } else { rows.into() })
     }
 }
 
@@ -127,11 +129,19 @@ impl SqlRun for MysqlWithin<'_, '_, '_> {
         statement: MysqlStatement,
         params: &SqlParams<'_>,
     ) -> Result<Vec<Row>, Error> {
-        Ok(self.run(statement, params)?.0)
+        Ok(self.run(statement, params)?.rows)
     }
 
     fn count(&mut self, statement: MysqlStatement, params: &SqlParams<'_>) -> Result<u64, Error> {
-        Ok(self.run(statement, params)?.1)
+        Ok(self.run(statement, params)?.count)
+    }
+
+    fn reply(
+        &mut self,
+        statement: MysqlStatement,
+        params: &SqlParams<'_>,
+    ) -> Result<SqlReply<Row>, Error> {
+        self.run(statement, params)
     }
 }
 

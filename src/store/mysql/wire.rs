@@ -40,6 +40,8 @@ type MysqlAnswer<T> = Result<T, MysqlSilence>;
 pub(super) struct MysqlReply {
     pub results: Vec<Vec<Row>>,
     pub changed: u64,
+    /// The `AUTO_INCREMENT` of the first row that it inserted.
+    pub drawn: Option<u64>,
 }
 
 pub(super) struct MysqlWire {
@@ -191,6 +193,7 @@ impl MysqlWire {
                     ParseBuf(packet).parse::<OkPacketDeserializer<'_, CommonOkPacket>>(flags)?;
                 let ok = ok.into_inner();
                 reply.changed = ok.affected_rows();
+                reply.drawn = ok.last_insert_id();
                 ok.status_flags()
             } else {
                 let count = packet.first().map_or(0, |count| usize::from(*count)); // none of ours has 251 columns

@@ -324,7 +324,7 @@ impl Connection {
         deadline: Instant,
     ) -> Result<T, ConnectionFailure> {
         let most = match statement {
-            PostgresStatement::Claim if self.patient => A_CLAIM,
+            _ if self.patient && statement.is_of_a_claim() => A_CLAIM,
             _ if self.patient => Duration::MAX,
             _ => A_LOOK,
         };

@@ -90,11 +90,16 @@ fn breaks(said: &DbError) -> bool {
         || *said.code() == SqlState::READ_ONLY_SQL_TRANSACTION
 }
 
+const READ_ONLY: &str = "; this server is a standby, or set to read-only; name the primary, or all servers and target_session_attrs=read-write";
+
+/// Whether the server has refused a statement because it takes no writes.
+pub(super) fn is_read_only(error: &Error) -> bool {
+    error.to_string().contains(READ_ONLY)
+}
+
 fn advice(code: &SqlState) -> &'static str {
     match *code {
-        SqlState::READ_ONLY_SQL_TRANSACTION => {
-            "; this server is a standby, or set to read-only; name the primary, or all servers and target_session_attrs=read-write"
-        }
+        SqlState::READ_ONLY_SQL_TRANSACTION => READ_ONLY,
         SqlState::UNDEFINED_TABLE
         | SqlState::UNDEFINED_OBJECT
         | SqlState::UNDEFINED_FUNCTION

@@ -34,8 +34,7 @@ const CATCH_UP: &str = "
     WHERE last > {drawn} OR {drawn} = 0; COMMIT";
 
 /// The last epoch of the sequence, as a role may see it that may only draw. 0: nobody has drawn one.
-const DRAWN: &str = "coalesce((SELECT last_value FROM pg_sequences
-    WHERE format('%I.%I', schemaname, sequencename) = {epochs}), 0)";
+const DRAWN: &str = "coalesce(pg_sequence_last_value(CAST({epochs} AS regclass)), 0)";
 
 pub(super) struct Fences {
     look: String,

@@ -22,20 +22,21 @@
 //!
 //! | from | to | by |
 //! |-|-|-|
-//! | none, or free to be claimed | in progress | `onceflight_claim`, a function in the schema (`sql/schema-2.sql`) |
+//! | none | in progress | `sql/insert.sql`, which returns the record if there is one |
+//! | free to be claimed | in progress | `sql/replace.sql`, after that record was judged |
 //! | in progress | completed | `UPDATE … WHERE id, token, epoch, state = 1`, with a `pg_notify` if it is watched |
 //! | in progress | released, or none | the same, or a `DELETE` |
 //! | any | none | `forget`, `evict`, `purge` |
 //!
-//! 1. A replay, and any other refusal, is one read: no lock, no write, no WAL. (But for the first that
+//! 1. A replay, and any other refusal, is one statement that only reads: no lock of a row, no WAL. (But for the first that
 //!    waits for a lead, which marks it.)
 //! 2. A claim of a free key holds an advisory lock of that key, which no other claim of the key can have
 //!    before this one is committed. The epoch is drawn under it, so a key's epochs are in the order of its
 //!    leads, over evictions and purges too. The sequence isn't owned by the table, so truncating that
 //!    doesn't set it back.
 //!    Logical replication leaves it behind; `fences.rs` sets it ahead again.
-//! 3. The record that a claim replaces is still the one that it judged: epoch, state, lease and expiry
-//!    stand in the `WHERE` of the write.
+//! 3. The record that a claim replaces is still the one that it judged: its epoch, its state, and whether
+//!    lease and record have ended stand in the `WHERE` of the write.
 //! 4. All times are the server's `clock_timestamp()`, for it has no other clock to ask. If somebody sets
 //!    that, leases and responses end so much sooner or later. Where a lease ends too soon another may take
 //!    over; who led is stale then. Epochs go by no clock.
@@ -48,6 +49,8 @@
 
 mod connection;
 mod dial;
+#[cfg(feature = "capi")]
+pub(super) mod dialect;
 mod executor;
 mod fault;
 mod fences;
@@ -69,6 +72,7 @@ mod wire;
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use tokio_postgres::Row;
@@ -86,6 +90,7 @@ use self::statements::Texts;
 #[cfg(feature = "capi")]
 pub(crate) use self::statements::unqualified;
 use super::pool::{ConnectionFailure, Pool};
+use super::sql::claim::ClaimOrder;
 use super::sql::{self, PlaceSearch, SqlFound, SqlParams, SqlRun, verbs};
 use super::{
     Claim, Claimed, Held, News, PostgresStatement, Record, RecordId, RecordKey, RecordState,
@@ -127,6 +132,8 @@ pub struct PostgresStore {
     search: PlaceSearch<i64>,
     /// Asks how many pages there are.
     size: String,
+    /// Such a server refuses `Insert` even for a key that has a record. So claims read first until one of them leads.
+    is_read_only: AtomicBool,
 }
 
 impl PostgresStore {
@@ -165,7 +172,17 @@ impl PostgresStore {
         let (texts, channel) = (Texts::new(&schema), schema.channel());
         let (search, size) = (PlaceSearch::default(), schema.fill(undecided::SIZE));
         let many = many::ManyTexts::new(&schema);
-        Ok(Self { server, texts, many, fences, channel, pool, search, size })
+        Ok(Self {
+            server,
+            texts,
+            many,
+            fences,
+            channel,
+            pool,
+            search,
+            size,
+            is_read_only: AtomicBool::new(false),
+        })
     }
 
     /// Limits the connections (16 by default, at least one). They are opened when they are needed. If all are in use, calls
@@ -195,13 +212,12 @@ impl PostgresStore {
         run: &mut impl SqlRun,
         key: &RecordKey,
         claim: &Claim<'_>,
+        order: ClaimOrder,
         deadline: Instant,
     ) -> Result<Claimed, Error> {
         loop {
             let known = self.fences.highest();
-            let mut claimed = verbs::claim(run, key, claim)?.ok_or_else(|| {
-                Error::store("the function onceflight_claim returned nothing; somebody has replaced it, so drop it and open the store again")
-            })?;
+            let mut claimed = verbs::claim(run, key, claim, order)?;
             let Claimed::Lead(grant) = &mut claimed else { return Ok(claimed) };
             if grant.epoch < known {
                 let keep = |connection: &mut Connection| self.fences.keep(connection, deadline);
@@ -321,7 +337,17 @@ impl Store for PostgresStore {
     ) -> Result<Claimed, Error> {
         let looks_once = !claim.watch;
         let mut run = Until { looks_once, ..self.until(deadline) };
-        self.claim_by(&mut run, key, claim, deadline)
+        if !self.is_read_only.load(Ordering::Relaxed) {
+            match self.claim_by(&mut run, key, claim, ClaimOrder::of(claim), deadline) {
+                Err(error) if fault::is_read_only(&error) => {
+                    self.is_read_only.store(true, Ordering::Relaxed);
+                }
+                claimed => return claimed,
+            }
+        }
+        let claimed = self.claim_by(&mut run, key, claim, ClaimOrder::FindFirst, deadline)?;
+        self.is_read_only.store(!matches!(claimed, Claimed::Lead(_)), Ordering::Relaxed);
+        Ok(claimed)
     }
 
     fn renew(

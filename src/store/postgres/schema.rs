@@ -21,9 +21,10 @@ use crate::store::pool::ConnectionFailure;
 /// What makes each version of the one before it, from none on. Whatever is there already stays, or is made again.
 const STEPS: &[&str] = &[include_str!("sql/schema-1.sql"), include_str!("sql/schema-2.sql")];
 
-/// What notes the version.
+/// What notes the version. A publication for all tables refuses a DELETE from one that has neither a key nor a replica identity.
 const NOTE: &str = "
 CREATE TABLE IF NOT EXISTS {schema}.onceflight_schema (version integer NOT NULL);
+ALTER TABLE {schema}.onceflight_schema REPLICA IDENTITY FULL;
 DELETE FROM {schema}.onceflight_schema;
 INSERT INTO {schema}.onceflight_schema VALUES ({version});
 ";
@@ -50,13 +51,33 @@ const PARTS: &str = "
         EXISTS (SELECT FROM pg_class WHERE relnamespace = {oid} AND relname = 'onceflight_epochs' AND relkind = 'S'
             AND CASE WHEN has_sequence_privilege(pg_class.oid, 'USAGE, SELECT') THEN pg_sequence_last_value(pg_class.oid) IS NULL END)";
 
+/// Puts in what several texts have.
+///
+/// `{lock}` is true once the transaction alone may draw an epoch for the key `$1`. The function `onceflight_claim` locks a number that
+/// is the same in all schemas. Sharing that lock keeps out programs that claim by the function. The exclusive lock is of one schema, so
+/// tenants with equal keys don't wait for each other.
+fn with_parts(template: &str) -> String {
+    const NUMBER: &str =
+        "CAST(CAST('x' || encode(substr($1::bytea, 1, 8), 'hex') AS bit(64)) AS bigint)";
+    template
+        .replace("{found}", include_str!("sql/found.sql").trim_end())
+        .replace("{lock}", include_str!("sql/lock.sql").trim_end())
+        .replace("{number}", NUMBER)
+}
+
 /// Fills a text for a connection that finds the tables by its own `search_path`, whichever schema they are in.
 #[cfg(feature = "capi")]
 pub(super) fn fill_unqualified(template: &str) -> String {
     // Without a colon, which begins a parameter's name for some drivers.
     const TELL: &str = "CASE WHEN watched THEN CAST(pg_notify('onceflight_' ||
         (SELECT relnamespace FROM pg_class WHERE oid = to_regclass('onceflight_records')), encode(id, 'hex')) AS text) END";
-    template
+    // The work may change the `search_path` before it settles.
+    const PLACE: &str = ",
+        (pg_identify_object_as_address(CAST('pg_class' AS regclass), CAST('onceflight_records' AS regclass), 0)).object_names[1] AS place";
+    with_parts(template)
+        .replace("{place}", PLACE)
+        .replace("{signpost}", include_str!("sql/signpost.sql").trim_end())
+        .replace("{is_posted}", ", (SELECT count(*) FROM posted) AS is_posted")
         .replace("{tell}", TELL)
         .replace("{epochs}", "'onceflight_epochs'")
         .replace("{grace}", &format!("{} s", grace().as_secs()))
@@ -118,7 +139,11 @@ impl Schema {
             "CASE WHEN watched THEN pg_notify('{}', encode(id, 'hex'))::text END",
             self.channel()
         );
-        template
+        with_parts(template)
+            // These are for the steps that a caller runs.
+            .replace("{place}", "")
+            .replace("{signpost}", "")
+            .replace("{is_posted}", "")
             .replace("{tell}", &tell)
             .replace("{epochs}", &self.epochs)
             .replace("{grace}", &format!("{} s", grace().as_secs()))

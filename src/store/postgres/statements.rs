@@ -9,8 +9,8 @@ use crate::store::PostgresStatement;
 use crate::store::sql::sql_text;
 
 use PostgresStatement::{
-    Abandon, Checkpoint, Claim, Complete, Evict, Fence, Forget, List, Look, Purge, Read, Release,
-    Renew, Undecided, Withdraw,
+    Abandon, Checkpoint, Claim, Complete, Evict, Fence, Find, FindLocked, Forget, Insert, List,
+    Look, Purge, Queue, Read, Release, Renew, Replace, Undecided, Unqueue, Watch, Withdraw,
 };
 
 /// Of $1, $2, ... The store's own texts have one more at the end than those that programs get.
@@ -18,15 +18,23 @@ pub(super) const fn types(statement: PostgresStatement) -> &'static [Type] {
     const BYTES: Type = Type::BYTEA;
     const BIG: Type = Type::INT8;
     const TIME: Type = Type::TIMESTAMPTZ;
+    const BOOL: Type = Type::BOOL;
     match statement {
-        Claim => &[BYTES, BYTES, BYTES, BYTES, BYTES, BIG, BIG, Type::BOOL, Type::BOOL, BIG, TIME],
+        Find | FindLocked => &[BYTES, BYTES, BYTES, BYTES, BOOL],
+        Insert => &[BYTES, BYTES, BYTES, BYTES, BOOL, BYTES, BIG, BIG, BYTES, TIME],
+        Replace => &[
+            BYTES, BYTES, BYTES, BYTES, BOOL, BYTES, BIG, BIG, BYTES, BIG, BIG, BOOL, BOOL, BOOL,
+            TIME,
+        ],
+        Queue | Unqueue => &[],
+        Claim => &[BYTES, BYTES, BYTES, BYTES, BYTES, BIG, BIG, BOOL, BOOL, BIG],
         Complete => &[BYTES, BYTES, BIG, Type::INT4, BYTES, BIG],
-        Release => &[BYTES, BYTES, BIG, Type::BOOL, BIG],
+        Release => &[BYTES, BYTES, BIG, BOOL, BIG],
         Abandon | Fence | List | Withdraw => &[BYTES, BYTES, BIG],
         Renew => &[BYTES, BYTES, BIG, BIG, TIME],
         Checkpoint => &[BYTES, BYTES, BIG, BYTES, Type::INT4],
         Look | Read => &[BYTES],
-        Evict => &[BYTES, BIG],
+        Evict | Watch => &[BYTES, BIG],
         Forget => &[BYTES, BYTES, BYTES, BIG],
         Purge => &[BIG],
         Undecided => &[Type::TEXT, Type::TEXT, BIG],

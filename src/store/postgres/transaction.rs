@@ -20,6 +20,7 @@ use super::{MAX_BYTES, OPENING, PostgresStore, fault, pooler};
 use crate::clock;
 use crate::error::Error;
 use crate::store::pool::ConnectionFailure;
+use crate::store::sql::claim::ClaimOrder;
 use crate::store::sql::{SqlParams, SqlRun, verbs};
 use crate::store::{
     Claim, Claimed, Held, PostgresStatement, RecordKey, Release, Response, Settled,
@@ -31,7 +32,7 @@ impl PostgresStore {
     /// Claims `key` as part of a transaction: others see the claim, and may go on, once it is committed or
     /// rolled back. `claim.watch` is ignored: who waits within a transaction would hold up the lead.
     ///
-    /// The server keeps a lock for each key claimed until the transaction ends. It has room for some
+    /// The server keeps two locks for each key claimed until the transaction ends. It has room for some
     /// thousands of them (`max_locks_per_transaction`).
     ///
     /// # Errors
@@ -45,7 +46,13 @@ impl PostgresStore {
         claim: &Claim<'_>,
     ) -> Result<Claimed, Error> {
         let claim = Claim { watch: false, ..*claim };
-        self.claim_by(&mut self.within(tx), key, &claim, clock::instant_after(OPENING))
+        self.claim_by(
+            &mut self.within(tx),
+            key,
+            &claim,
+            ClaimOrder::of(&claim),
+            clock::instant_after(OPENING),
+        )
     }
 
     /// Completes a lead as part of a transaction, and tells those who wait once it is committed.

@@ -9,6 +9,7 @@ use tokio_postgres::types::{FromSql, IsNull, ToSql, Type, to_sql_checked};
 
 use crate::error::Error;
 use crate::store::RecordId;
+use crate::store::sql::steps::SqlCells;
 use crate::store::sql::{SqlParam, SqlParams, SqlRow, corrupt};
 
 /// As the driver takes them.
@@ -65,6 +66,16 @@ impl<'a> FromSql<'a> for Number {
 
     fn accepts(kind: &Type) -> bool {
         matches!(*kind, Type::BOOL | Type::INT2 | Type::INT4 | Type::INT8)
+    }
+}
+
+impl SqlCells for Row {
+    fn cell(&self, at: usize) -> Option<SqlParam<'_>> {
+        Some(if Bytes::accepts(self.columns().get(at)?.type_()) {
+            self.try_get::<_, Option<Bytes<'_>>>(at).ok()?.map(|Bytes(bytes)| bytes).into()
+        } else {
+            self.try_get::<_, Option<Number>>(at).ok()?.map(|Number(number)| number).into()
+        })
     }
 }
 

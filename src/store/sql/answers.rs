@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use crate::error::Error;
-use crate::store::{
-    Claimed, Grant, Held, Record, RecordId, RecordKey, RecordState, Response, Token, Undecided,
-};
+use crate::store::{Held, Record, RecordId, RecordKey, RecordState, Response, Token, Undecided};
 
 /// A row of an answer. `None`: NULL. Any other column than is asked for is [`corrupt`].
 pub(in crate::store) trait SqlRow {
@@ -25,33 +23,6 @@ fn bytes<'a>(row: &'a impl SqlRow, column: &str, id: RecordId) -> Result<&'a [u8
 fn number<T: TryFrom<i64>>(row: &impl SqlRow, column: &str, id: RecordId) -> Result<T, Error> {
     let number = row.some_number(column, id)?.and_then(|number| T::try_from(number).ok());
     number.ok_or_else(|| corrupt(id))
-}
-
-/// What became of a claim.
-pub(super) fn claimed(key: &RecordKey, row: &impl SqlRow) -> Result<Claimed, Error> {
-    let id = key.id();
-    Ok(match bytes(row, "verdict", id)? {
-        b"granted" => Claimed::Lead(Grant {
-            epoch: epoch(row, id)?,
-            attempt: number(row, "attempt", id)?,
-            checkpoint: row.some_bytes("checkpoint", id)?.map(Into::into),
-            taken_over: number::<i64>(row, "taken_over", id)? != 0,
-        }),
-        b"completed" => Claimed::Completed(response(row, id)?),
-        b"in progress" => {
-            let is_forgotten = row.some_number("status", id)?.is_some_and(|status| status < 0);
-            // A forgotten lead's successor is whom those follow who come now.
-            let epoch = epoch(row, id)? + u64::from(is_forgotten);
-            Claimed::InProgress { epoch, lease_left: row.left("lease_left", id)? }
-        }
-        b"mismatch" => Claimed::Mismatch,
-        b"unknown" => Claimed::Unknown,
-        b"foreign" => {
-            key.check(bytes(row, "scope", id)?, bytes(row, "key", id)?)?;
-            return Err(corrupt(id));
-        }
-        _ => return Err(corrupt(id)),
-    })
 }
 
 /// Who leads a record.
@@ -111,7 +82,18 @@ pub(super) fn record(row: &impl SqlRow) -> Result<Option<Record>, Error> {
 /// One that waits for a decision.
 pub(in crate::store) fn undecided(row: &impl SqlRow) -> Result<Undecided, Error> {
     let (id, key) = key(row)?;
-    Ok(Undecided::new(key, number(row, "attempt", id)?, row.left("since", id)?))
+    let note = note(&key, row.some_bytes("checkpoint", id)?);
+    Ok(Undecided {
+        note,
+        ..Undecided::new(key, number(row, "attempt", id)?, row.left("since", id)?)
+    })
+}
+
+/// What a lead of `@once` has noted for staff: its checkpoint after the first byte. See `caller/leads.rs`.
+pub(in crate::store) fn note(key: &RecordKey, checkpoint: Option<&[u8]>) -> Option<String> {
+    let has_notes = matches!(key.scope(), b"onceflight: requests" | b"onceflight: routes");
+    let note = checkpoint?.get(1..).filter(|note| has_notes && !note.is_empty())?;
+    Some(String::from_utf8_lossy(note).into())
 }
 
 fn key(row: &impl SqlRow) -> Result<(RecordId, RecordKey), Error> {

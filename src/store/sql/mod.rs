@@ -1,16 +1,30 @@
-//! What the stores in Postgres and MySQL share: what they do, by statements that have the same names and columns.
+//! What the stores in SQL share. All three claim by `claim.rs`. Postgres and MySQL do the rest by statements that have the same names
+//! and columns, too.
 //!
 //! Each store has its own texts of the statements, in a folder `sql`, and runs them in its own way: over a connection of its pool, or within
 //! the caller's transaction.
 
+#![cfg_attr(
+    not(all(feature = "mysql", feature = "postgres")),
+    allow(unused_imports, unused_macros)
+)]
+
 mod answers;
+#[cfg(feature = "capi")]
+pub(super) mod caller;
+pub(super) mod claim;
+#[cfg(feature = "servers")]
 mod search;
+pub(super) mod steps;
+#[cfg(feature = "servers")]
 pub(super) mod verbs;
 
 use std::time::Duration;
 
-pub(super) use self::answers::{SqlFound, SqlRow, corrupt, epoch, looked, undecided};
+pub(super) use self::answers::{SqlFound, SqlRow, corrupt, epoch, looked, note, undecided};
+#[cfg(feature = "servers")]
 pub(super) use self::search::PlaceSearch;
+use self::steps::{SqlCells, SqlReply};
 use crate::error::Error;
 
 /// What the store says to the server. The texts (from the store's `sql`) are for programs that run them over a connection of their own,
@@ -48,23 +62,44 @@ pub enum SqlStatement {
     Fence,
     /// The records that wait for a decision, in a part of the table.
     Undecided,
+    // The store's own claim, whose steps are in `claim.rs`. These texts may change with any version.
+    #[doc(hidden)]
+    Find,
+    #[doc(hidden)]
+    Insert,
+    #[doc(hidden)]
+    Replace,
+    #[doc(hidden)]
+    Watch,
+    // Only MySQL has these, for claims in a caller's transaction.
+    #[doc(hidden)]
+    FindLocked,
+    #[doc(hidden)]
+    Queue,
+    #[doc(hidden)]
+    Unqueue,
 }
 
 use SqlStatement::{
-    Abandon, Checkpoint, Claim, Complete, Evict, Fence, Forget, List, Look, Purge, Read, Release,
-    Renew, Undecided, Withdraw,
+    Abandon, Checkpoint, Claim, Complete, Evict, Fence, Find, FindLocked, Forget, Insert, List,
+    Look, Purge, Queue, Read, Release, Renew, Replace, Undecided, Unqueue, Watch, Withdraw,
 };
 
 impl SqlStatement {
-    pub(super) const ALL: [Self; 15] = [
+    pub(super) const ALL: [Self; 22] = [
         Claim, Complete, Release, Abandon, Renew, Checkpoint, Look, Forget, Evict, Purge, Read,
-        List, Withdraw, Fence, Undecided,
+        List, Withdraw, Fence, Undecided, Find, Insert, Replace, Watch, FindLocked, Queue, Unqueue,
     ];
     pub(super) const COUNT: usize = Self::ALL.len();
 
     /// Whether it counts for a while only, and its parameter `till` says until when.
     pub(super) const fn is_timed(self) -> bool {
-        matches!(self, Claim | Renew)
+        matches!(self, Insert | Replace | Renew)
+    }
+
+    /// Whether a claim sends it.
+    pub(super) const fn is_of_a_claim(self) -> bool {
+        matches!(self, Find | Insert | Replace | Watch)
     }
 }
 
@@ -88,6 +123,11 @@ macro_rules! sql_text {
             It::Withdraw => include_str!("sql/withdraw.sql"),
             It::Fence => include_str!("sql/fence.sql"),
             It::Undecided => include_str!("sql/undecided.sql"),
+            It::Find | It::FindLocked => include_str!("sql/find.sql"),
+            It::Insert => include_str!("sql/insert.sql"),
+            It::Replace => include_str!("sql/replace.sql"),
+            It::Watch => include_str!("sql/watch.sql"),
+            It::Queue | It::Unqueue => "",
         }
     }};
 }
@@ -95,7 +135,7 @@ pub(super) use sql_text;
 
 /// Runs a statement with its parameters.
 pub(super) trait SqlRun {
-    type Row: SqlRow;
+    type Row: SqlRow + SqlCells;
 
     /// What a program can do that wants to store more in one piece.
     const MORE: &'static str = "";
@@ -111,6 +151,15 @@ pub(super) trait SqlRun {
 
     /// How many rows it changed.
     fn count(&mut self, statement: SqlStatement, params: &SqlParams<'_>) -> Result<u64, Error>;
+
+    /// Its rows, and whatever else the server tells.
+    fn reply(
+        &mut self,
+        statement: SqlStatement,
+        params: &SqlParams<'_>,
+    ) -> Result<SqlReply<Self::Row>, Error> {
+        self.rows(statement, params).map(Into::into)
+    }
 }
 
 /// By their names. Where the text has numbers instead, they count in this order.

@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use super::SqlStatement::{
-    self, Abandon, Checkpoint, Claim as ClaimStatement, Complete, Evict, List, Look, Read,
-    Release as ReleaseStatement, Renew,
+    self, Abandon, Checkpoint, Complete, Evict, List, Look, Read, Release as ReleaseStatement,
+    Renew,
 };
 use super::answers::{self, SqlFound};
+use super::claim::{ClaimOrder, SqlClaim};
+use super::steps::{Blocking, finish};
 use super::{SqlParam, SqlParams, SqlRow, SqlRun};
 use crate::error::{Error, ErrorKind};
 use crate::store::checkpoints::next_checkpoint;
@@ -15,31 +17,17 @@ use crate::store::{
     Claim, Claimed, Held, Record, RecordId, RecordKey, RecordState, Release, Response, Settled,
 };
 
-/// `None`: the time was up when the claim arrived.
 pub(in crate::store) fn claim(
     run: &mut impl SqlRun,
     key: &RecordKey,
     claim: &Claim<'_>,
-) -> Result<Option<Claimed>, Error> {
+    order: ClaimOrder,
+) -> Result<Claimed, Error> {
     fits(run, "key", key.key().len())?;
     let whole = key.key().len() + claim.fingerprint.map_or(0, <[u8]>::len);
     fits(run, "key with its fingerprint", whole)?;
-    let rows = run.rows(
-        ClaimStatement,
-        &[
-            ("id", (&key.id().0).into()),
-            ("scope", key.scope().into()),
-            ("key", key.key().into()),
-            ("fingerprint", claim.fingerprint.into()),
-            ("token", (&claim.token.0).into()),
-            ("lease", claim.lease.into()),
-            ("keep", claim.keep.into()),
-            ("take_over", claim.take_over.into()),
-            ("watch", claim.watch.into()),
-            ("following", claim.following.into()),
-        ],
-    )?;
-    rows.first().map(|row| answers::claimed(key, row)).transpose()
+    let asked = SqlClaim { key, claim, checkpoint: None };
+    Ok(finish(super::claim::claim(&mut Blocking(run), asked, order))?.0)
 }
 
 pub(in crate::store) fn renew(

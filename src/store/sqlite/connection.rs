@@ -81,7 +81,7 @@ impl Db {
         let busy = move |tries| wait(tries, until.load(Ordering::Relaxed));
         self.connection.busy_handler(Some(busy))?;
         let connection = self.connection();
-        connection.set_prepared_statement_cache_capacity(32);
+        connection.set_prepared_statement_cache_capacity(48);
         if self.place.to_read {
             return schema::check(connection);
         }

@@ -10,7 +10,7 @@
 //! | `token` | 16 bytes | whose claim it is |
 //! | `attempt` | integer | 1 for the first lead of a flight |
 //! | `boot` | 16 bytes | an id of the boot that `lease_until` counts from; zeros on other systems than Linux. Containers may each have one: see `live!` |
-//! | `lease_until` | integer or NULL | in progress: nanoseconds since that boot. A lease of another boot has passed; NULL: it never does |
+//! | `lease_until` | integer or NULL | in progress: nanoseconds since that boot. A lease of another boot has passed; NULL: it never does. Otherwise `expires` by that clock: see `expires!` |
 //! | `keep` | integer or NULL | milliseconds that a lost lead is remembered past its lease; 2^53 or NULL: for ever |
 //! | `expires` | integer or NULL | milliseconds since 1970, from when the record counts as gone; from 2^53 on, or NULL: never. In progress: the end of the lease, and `keep` |
 //! | `watched` | 0 to 3 | the sum of 1 if somebody waits elsewhere, and 2 if the key was forgotten while in progress |
@@ -41,12 +41,14 @@
 //!
 //! *Clocks.* Leases count on the clock of the boot, which nobody sets. (Elsewhere than on Linux it may
 //! stand still while the machine sleeps, and boots aren't told apart: after one, evict what is in
-//! progress. Where there is no such clock, as on Windows, it is the wall clock.) Retention outlives a
-//! boot, so it is the wall clock's: set forward, responses are forgotten that much earlier, set back,
-//! later. No lease is touched by that. Processes that share a file share the machine's clock: none of
+//! progress. Where there is no such clock, as on Windows, it is the wall clock.) On Linux, retention
+//! counts on that clock, too. Only records of an earlier boot go by the wall clock, and a purge corrects
+//! their dates after it was set. Processes that share a file share the machine's clock: none of
 //! them may run in a time namespace of its own.
 
 mod connection;
+#[cfg(feature = "capi")]
+pub(super) mod dialect;
 mod fault;
 mod file;
 mod group_commit;

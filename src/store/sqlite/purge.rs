@@ -6,6 +6,8 @@
 //! | lost leads | reading all records, without the write lock | the same |
 //! | settled and expired, very many, in a file that has little else | counting | all at once: see [`Sweep`] |
 //!
+//! The search for lost leads also corrects `expires` where the wall clock was set since the record was written.
+//!
 //! Each record stands in three indexes, two of them in random order. So where there are very many, dropping one changes some pages of its
 //! own, and everybody waits for the lock meanwhile. To empty the table takes SQLite a moment.
 
@@ -13,7 +15,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use rusqlite::config::DbConfig;
-use rusqlite::{OptionalExtension, named_params};
+use rusqlite::{CachedStatement, OptionalExtension, named_params};
 
 use super::fault::SqliteFault;
 use super::times;
@@ -103,6 +105,9 @@ impl SqliteStore {
         loop {
             let after = *self.file.looked_at.lock();
             let (mut lost, next) = self.read(deadline, |verbs| verbs.lost_leads(after))?;
+            if self.read(deadline, |verbs| verbs.has_misdated(after))? {
+                self.write(deadline, move |verbs| verbs.redate(after))?;
+            }
             lost.truncate(max - dropped);
             if !lost.is_empty() {
                 dropped += self.write(deadline, move |verbs| verbs.drop_lost_leads(&lost))?;
@@ -132,8 +137,13 @@ impl RecordVerbs<'_> {
 
     fn drop_settled(&self, max: usize) -> Result<usize, SqliteFault> {
         let soon = self.times.wall - times::millis(brief()).unwrap_or(0);
-        let parameters =
-            named_params! {":max": number(max), ":before": self.before(), ":soon": soon};
+        let parameters = named_params! {
+            ":max": number(max),
+            ":before": self.before(),
+            ":soon": soon,
+            ":boot": self.times.boot,
+            ":booted": self.times.booted(),
+        };
         Ok(self.db.prepare_cached(sql::DROP_SETTLED)?.execute(parameters)?)
     }
 
@@ -149,11 +159,30 @@ impl RecordVerbs<'_> {
             ":most": LOOKED_THROUGH,
             ":before": self.before(),
             ":boot": self.times.boot,
+            ":booted": self.times.booted(),
             ":now": self.times.uptime,
             ":wall": self.times.wall,
         };
         let lost = statement.query_map(parameters, |row| row.get(0))?.collect::<Result<_, _>>()?;
         Ok((lost, next.optional()?.unwrap_or(0)))
+    }
+
+    /// Whether the wall clock was set since one of the next records after that epoch was written.
+    fn has_misdated(&self, after: i64) -> Result<bool, SqliteFault> {
+        Ok(self.next_records(sql::MISDATED, after)?.raw_query().next()?.is_some())
+    }
+
+    fn redate(&self, after: i64) -> Result<usize, SqliteFault> {
+        Ok(self.next_records(sql::REDATE, after)?.raw_execute()?)
+    }
+
+    fn next_records(&self, text: &str, after: i64) -> Result<CachedStatement<'_>, SqliteFault> {
+        let mut statement = self.db.prepare_cached(text)?;
+        statement.raw_bind_parameter(":after", after)?;
+        statement.raw_bind_parameter(":most", LOOKED_THROUGH)?;
+        statement.raw_bind_parameter(":boot", self.times.boot)?;
+        statement.raw_bind_parameter(":booted", self.times.booted())?;
+        Ok(statement)
     }
 
     fn drop_lost_leads(&self, lost: &[i64]) -> Result<usize, SqliteFault> {
@@ -164,6 +193,7 @@ impl RecordVerbs<'_> {
                 ":epoch": epoch,
                 ":before": self.before(),
                 ":boot": self.times.boot,
+                ":booted": self.times.booted(),
                 ":now": self.times.uptime,
                 ":wall": self.times.wall,
             })?;
@@ -191,7 +221,13 @@ impl Sweep {
         }
         let last = db.query_row(sql::LAST_EPOCH, [], |row| row.get(0))?;
         let mut statement = db.prepare(sql::KEPT)?;
-        let kept = named_params! {":before": before, ":last": last, ":most": number(KEPT)};
+        let kept = named_params! {
+            ":before": before,
+            ":last": last,
+            ":most": number(KEPT),
+            ":boot": verbs.times.boot,
+            ":booted": verbs.times.booted(),
+        };
         let kept: Vec<i64> =
             statement.query_map(kept, |row| row.get(0))?.collect::<Result<_, _>>()?;
         Ok((kept.len() < KEPT).then_some(Self { kept, last }))

@@ -4,10 +4,12 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use rusqlite::types::FromSql;
+use rusqlite::types::{FromSql, ValueRef};
 
 use super::times::{self, Times};
 use crate::error::Error;
+use crate::store::sql::steps::SqlCells;
+use crate::store::sql::{SqlParam, note};
 use crate::store::{Held, Record, RecordId, RecordKey, RecordState, Response, Token, Undecided};
 
 /// A record that was read, still in the hands of SQLite.
@@ -19,8 +21,6 @@ pub(super) struct RecordRow<'r> {
     pub(super) attempt: u32,
     lease_until: Option<i64>,
     expires: Option<i64>,
-    /// 1: somebody waits; 2: it was forgotten while in progress.
-    watched: u8,
 }
 
 /// Where the columns stand in every statement that gives records.
@@ -35,16 +35,15 @@ mod column {
     pub const BOOT: usize = 7;
     pub const LEASE_UNTIL: usize = 8;
     pub const EXPIRES: usize = 9;
-    pub const WATCHED: usize = 10;
     pub const STATUS: usize = 11;
     pub const CHECKPOINT: usize = 12;
     pub const BODY: usize = 13;
-    /// What a statement has beyond them: a verdict, an id.
+    /// What a statement has beyond them: an id.
     pub const LAST: usize = 14;
 }
 
 impl<'r> RecordRow<'r> {
-    /// A row of `LOOK` or `READ`.
+    /// A row of `READ`.
     pub(super) fn of(row: &'r rusqlite::Row<'r>, key: &RecordKey) -> Result<Self, Error> {
         let row = Self::parse(row, key.id())?;
         key.check(row.bytes(column::SCOPE)?, row.bytes(column::KEY)?)?;
@@ -70,27 +69,10 @@ impl<'r> RecordRow<'r> {
             attempt: get(row, id, column::ATTEMPT)?,
             lease_until: get(row, id, column::LEASE_UNTIL)?,
             expires: get(row, id, column::EXPIRES)?,
-            watched: get(row, id, column::WATCHED)?,
         };
         get::<[u8; 16]>(row, id, column::TOKEN)?;
         get::<[u8; 16]>(row, id, column::BOOT)?;
         Ok(parsed)
-    }
-
-    pub(super) fn is_watched(&self) -> bool {
-        self.watched & 1 != 0
-    }
-
-    pub(super) fn is_forgotten(&self) -> bool {
-        self.watched & 2 != 0
-    }
-
-    pub(super) fn verdict(&self) -> Result<&'r str, Error> {
-        self.columns
-            .get_ref(column::LAST)
-            .ok()
-            .and_then(|verdict| verdict.as_str().ok())
-            .ok_or_else(|| self.corrupt("no verdict"))
     }
 
     /// What was completed.
@@ -153,13 +135,28 @@ impl<'r> RecordRow<'r> {
     }
 }
 
+impl SqlCells for rusqlite::Row<'_> {
+    fn cell(&self, at: usize) -> Option<SqlParam<'_>> {
+        match self.get_ref(at).ok()? {
+            ValueRef::Null => Some(SqlParam::Null),
+            ValueRef::Integer(number) => Some(SqlParam::Int(number)),
+            ValueRef::Blob(bytes) => Some(SqlParam::Bytes(bytes)),
+            ValueRef::Real(_) | ValueRef::Text(_) => None,
+        }
+    }
+}
+
 /// A row of `UNDECIDED`.
 pub(super) fn undecided(row: &rusqlite::Row<'_>) -> Result<Undecided, Error> {
     let id =
         RecordId(row.get(0).map_err(|error| Error::store(format!("a record has no id: {error}")))?);
     let key = RecordKey::new(get::<Vec<u8>>(row, id, 1)?, get::<Vec<u8>>(row, id, 2)?)?;
     let since = get::<Option<i64>>(row, id, 4)?.map(|millis| u64::try_from(millis).unwrap_or(0));
-    Ok(Undecided::new(key, get(row, id, 3)?, since.map(Duration::from_millis)))
+    let note = note(&key, get::<Option<Vec<u8>>>(row, id, 5)?.as_deref());
+    Ok(Undecided {
+        note,
+        ..Undecided::new(key, get(row, id, 3)?, since.map(Duration::from_millis))
+    })
 }
 
 /// Which lead a row of `HOLDER` is of.

@@ -7,7 +7,9 @@ macro_rules! columns {
         concat!(
             "epoch, scope, key, fingerprint, state, token, attempt, boot, iif(",
             live!(),
-            ", lease_until, 0) AS lease_until, expires, watched, status, checkpoint, "
+            ", lease_until, 0) AS lease_until, ",
+            expires!(),
+            " AS expires, watched, status, checkpoint, "
         )
     };
 }
@@ -24,12 +26,29 @@ macro_rules! live {
     };
 }
 
+/// From when the record counts as gone, by the wall clock as it is set now.
+///
+/// A record of this boot has that time by the clock of the boot, too, and nobody sets that clock. `lease_until` has it in nanoseconds: for a
+/// settled record the end itself, and else the end of the lease, negative if the lead was given up. `:booted` is the wall clock's time of
+/// the boot. It is NULL where boots aren't told apart. Records without such a time go by `expires`.
+macro_rules! expires {
+    () => {
+        "ifnull(iif(boot = :boot AND expires < 1 << 53,
+            :booted + abs(nullif(lease_until, 0) / 1000000) + iif(state = 1, keep, 0), NULL), expires)"
+    };
+}
+
 /// The record counts as gone. Never while its lease lasts: no step of the wall clock ends one.
 macro_rules! expired {
     () => {
-        concat!("(expires IS NOT NULL AND expires <= :wall AND NOT ", live!(), ")")
+        concat!("(ifnull(", expires!(), " <= :wall, 0) AND NOT ", live!(), ")")
     };
 }
+
+#[cfg(feature = "capi")]
+pub(super) const IS_LIVE: &str = live!();
+#[cfg(feature = "capi")]
+pub(super) const IS_EXPIRED: &str = expired!();
 
 /// This lead's, and not settled.
 macro_rules! held {
@@ -120,10 +139,23 @@ pub(super) const COPY_BACK: &str = "PRAGMA wal_checkpoint(PASSIVE)";
 /// Changes nothing, and takes the write lock.
 pub(super) const LOCK: &str = "UPDATE onceflight_meta SET value = value WHERE 0";
 
-pub(super) const LOOK: &str = concat!(
-    "SELECT ",
-    columns!(),
-    "body, CASE
+/// The record that a claim is judged by, in the columns that `sql/claim.rs` reads. No column says whether the lead before was lost, so
+/// every successor counts as one that took over.
+pub(super) const FIND: &str = concat!(
+    "SELECT state, epoch, attempt, attempt > 1 AS taken_over, iif(length(boot) = 16, token, NULL) AS token,
+        scope = :scope AND key = :key AS is_same_key, fingerprint, iif(",
+    live!(),
+    ", (lease_until - :now + 999) / 1000, 0) AS lease_left, ",
+    expired!(),
+    " AS is_expired, watched & 1 AS is_watched, watched & 2 AS is_forgotten,
+        checkpoint IS NOT NULL AS has_checkpoint, checkpoint, status, body
+    FROM onceflight_records WHERE id = :id"
+);
+
+/// For programs that run it themselves. It decides in the order of `rules::judge_claim`.
+const LOOK: &str = concat!(
+    "SELECT epoch, scope, key, fingerprint, state, token, attempt, boot, iif(live, lease_until, 0) AS lease_until, expires, watched, status,
+        checkpoint, body, CASE
         WHEN state = 1 AND token = :token THEN 'held'
         WHEN state = 2 AND same AND (NOT expired OR ifnull(epoch >= :following, 0)) THEN 'completed'
         WHEN expired THEN 'vacant'
@@ -134,8 +166,8 @@ pub(super) const LOOK: &str = concat!(
         ELSE 'succeed' END AS verdict
     FROM (SELECT *, fingerprint IS :fingerprint AS same, ",
     live!(),
-    " AS live, ",
-    expired!(),
+    " AS live, ifnull(expires <= :wall, 0) AND NOT ",
+    live!(),
     " AS expired FROM onceflight_records WHERE id = :id)"
 );
 
@@ -161,7 +193,15 @@ pub(super) const RENEW: &str = concat!(
 pub(super) const CHECKPOINT: &str =
     concat!("UPDATE onceflight_records SET checkpoint = :data WHERE ", held!());
 
-pub(super) const COMPLETE: &str = concat!(
+/// `:until` is `:expires` by the clock of the boot.
+pub(super) const SETTLE: &str = concat!(
+    "UPDATE onceflight_records SET state = 2, status = :status, body = :body, checkpoint = NULL, boot = :boot,
+        lease_until = iif(watched > 1, :now, :until), expires = iif(watched > 1, :wall, :expires), watched = 0 WHERE ",
+    held!()
+);
+
+/// The same for programs that run it themselves: the response is kept by the wall clock alone.
+const COMPLETE: &str = concat!(
     "UPDATE onceflight_records SET state = 2, status = :status, body = :body, checkpoint = NULL,
         lease_until = NULL, expires = iif(watched > 1, strftime('%s', 'now') * 1000, :expires), watched = 0 WHERE ",
     held!()
@@ -170,13 +210,19 @@ pub(super) const COMPLETE: &str = concat!(
 /// The lease is over, whichever clock one asks. The token goes: a renewal that was under way must not revive the lead.
 macro_rules! over {
     () => {
-        "token = zeroblob(16), lease_until = 0, watched = 0,
-            expires = CAST(round((julianday('now') - 2440587.5) * 86400000) AS INTEGER) + keep"
+        "token = zeroblob(16), boot = :boot, lease_until = -:now, watched = 0, expires = :wall + keep"
     };
 }
 
-pub(super) const ABANDON: &str =
+pub(super) const GIVE_UP: &str =
     concat!("UPDATE onceflight_records SET ", over!(), " WHERE ", held!());
+
+/// The same for programs that run it themselves.
+const ABANDON: &str = concat!(
+    "UPDATE onceflight_records SET token = zeroblob(16), lease_until = 0, watched = 0,
+        expires = CAST(round((julianday('now') - 2440587.5) * 86400000) AS INTEGER) + keep WHERE ",
+    held!()
+);
 
 /// The same for a claim that no caller knows of: the next lead has its attempt.
 pub(super) const WITHDRAW: &str =
@@ -184,7 +230,7 @@ pub(super) const WITHDRAW: &str =
 
 /// Cancels where something stays for a successor.
 pub(super) const HAND_ON: &str = concat!(
-    "UPDATE onceflight_records SET state = 3, lease_until = NULL, expires = :expires, watched = 0 WHERE ",
+    "UPDATE onceflight_records SET state = 3, boot = :boot, lease_until = :until, expires = :expires, watched = 0 WHERE ",
     held!(),
     " AND (:successor OR watched & 1 OR checkpoint IS NOT NULL)"
 );
@@ -197,8 +243,11 @@ pub(super) const HOLDER: &str = "SELECT token, epoch, state FROM onceflight_reco
 pub(super) const CLAIMED: &str =
     "SELECT epoch, attempt FROM onceflight_records WHERE id = :id AND token = :token";
 
-pub(super) const FORGET: &str = "DELETE FROM onceflight_records WHERE id = :id AND state <> 1
-    RETURNING NOT (expires IS NOT NULL AND expires <= :wall)";
+pub(super) const FORGET: &str = concat!(
+    "DELETE FROM onceflight_records WHERE id = :id AND state <> 1 RETURNING ifnull(",
+    expires!(),
+    " > :wall, 1)"
+);
 
 /// Of that id alone: the way out for one that is corrupt.
 pub(super) const EVICT: &str = "DELETE FROM onceflight_records WHERE id = :id";
@@ -221,8 +270,8 @@ pub(super) const LIST: &str = concat!(
 
 /// What waits for a decision: leads that were lost and are remembered for ever, and responses of `onceflight::http` that say so.
 pub(super) const UNDECIDED: &str = concat!(
-    "SELECT id, scope, key, attempt, iif(state = 1, :wall - (expires - keep), NULL) FROM onceflight_records
-    WHERE state = 1 AND ifnull(keep, 1 << 53) >= 1 << 53 AND NOT ",
+    "SELECT id, scope, key, attempt, iif(state = 1, :wall - (expires - keep), NULL), substr(checkpoint, 1, 2000)
+    FROM onceflight_records     WHERE state = 1 AND ifnull(keep, 1 << 53) >= 1 << 53 AND NOT ",
     live!(),
     " OR status = 409 AND instr(body, CAST('onceflight-keep' AS BLOB)) AND NOT ",
     expired!(),
@@ -235,21 +284,48 @@ pub(super) const PURGE: &str = "DELETE FROM onceflight_records WHERE epoch IN
 
 /// The same for a table's own purge. Records that somebody in another process may still ask for are among the news: they
 /// stay until `:before`, all others until `:soon`.
-pub(super) const DROP_SETTLED: &str = "DELETE FROM onceflight_records WHERE epoch IN
-    (SELECT epoch FROM onceflight_records WHERE state <> 1 AND expires <= :soon
-        AND (expires <= :before OR id NOT IN (SELECT id FROM onceflight_news)) LIMIT :max)";
+pub(super) const DROP_SETTLED: &str = concat!(
+    "DELETE FROM onceflight_records WHERE epoch IN (SELECT epoch FROM onceflight_records WHERE state <> 1 AND expires <= :soon AND ",
+    expires!(),
+    " <= iif(id IN (SELECT id FROM onceflight_news), :before, :soon) LIMIT :max)"
+);
+
+/// Records that were written before the wall clock was set: of the next `:most` after `:after`.
+macro_rules! misdated {
+    () => {
+        concat!(
+            "SELECT epoch FROM (SELECT * FROM onceflight_records WHERE epoch > :after ORDER BY epoch LIMIT :most) WHERE abs(expires - ",
+            expires!(),
+            ") > 10000"
+        )
+    };
+}
+
+pub(super) const MISDATED: &str = misdated!();
+
+/// Gives them the time that the wall clock has now: after the next boot, there is no other.
+pub(super) const REDATE: &str = concat!(
+    "UPDATE onceflight_records SET expires = ",
+    expires!(),
+    " WHERE epoch IN (",
+    misdated!(),
+    ")"
+);
 
 /// The same of lost leads, which stand in no index: of the next `:most` records after `:after`.
 pub(super) const LOST_LEADS: &str = concat!(
-    "SELECT epoch FROM (SELECT * FROM onceflight_records WHERE epoch > :after ORDER BY epoch LIMIT :most)
-    WHERE expires <= :before AND NOT ",
+    "SELECT epoch FROM (SELECT * FROM onceflight_records WHERE epoch > :after ORDER BY epoch LIMIT :most) WHERE ",
+    expires!(),
+    " <= :before AND NOT ",
     live!(),
     " AND state = 1"
 );
 
 /// One of them, unless it has changed meanwhile.
 pub(super) const PURGE_LEAD: &str = concat!(
-    "DELETE FROM onceflight_records WHERE epoch = :epoch AND expires <= :before AND NOT ",
+    "DELETE FROM onceflight_records WHERE epoch = :epoch AND ",
+    expires!(),
+    " <= :before AND NOT ",
     live!(),
     " AND state = 1"
 );
@@ -267,8 +343,11 @@ pub(super) const TIED: &str = "SELECT 1 FROM sqlite_schema WHERE type = 'trigger
 pub(super) const LAST_EPOCH: &str = "SELECT ifnull(max(epoch), 0) FROM onceflight_records";
 
 /// What [`PURGE`] would leave of the records up to `:last`.
-pub(super) const KEPT: &str = "SELECT epoch FROM onceflight_records
-    WHERE epoch <= :last AND (state = 1 OR expires IS NULL OR expires > :before) LIMIT :most";
+pub(super) const KEPT: &str = concat!(
+    "SELECT epoch FROM onceflight_records WHERE epoch <= :last AND (state = 1 OR ifnull(",
+    expires!(),
+    " > :before, 1)) LIMIT :most"
+);
 
 /// Where a sweep puts what stays.
 pub(super) const MAKE_ASIDE: &str = "DROP TABLE IF EXISTS temp.onceflight_aside;

@@ -163,7 +163,7 @@ fn what_nobody_waits_for_is_dropped_soon() {
         assert_eq!(settled, Ok(Settled::Done));
     }
     let purge_after = |seconds: u32| {
-        let expire = "UPDATE onceflight_records SET expires = (strftime('%s', 'now') - ?1) * 1000";
+        let expire = "UPDATE onceflight_records SET lease_until = NULL, expires = (strftime('%s', 'now') - ?1) * 1000";
         let db = store.file.writer.connection(soon());
         db.connection().execute(expire, [seconds]).unwrap();
         drop(db);

@@ -43,10 +43,15 @@ impl Times {
         if self.waited > MOMENT { self.waited.saturating_add(lease) } else { 0 }
     }
 
-    /// When a lease that begins now ends, on the clock of leases.
+    /// When a lease that begins now ends, or another span, on the clock of the boot.
     pub(super) fn lease_until(&self, lease: Option<Duration>) -> Option<i64> {
         let nanos = i64::try_from(lease?.as_nanos()).ok()?;
         self.uptime.checked_add(nanos)
+    }
+
+    /// When the machine was booted, by the wall clock as it is set now. `None`: boots aren't told apart.
+    pub(super) fn booted(&self) -> Option<i64> {
+        (self.boot != [0; 16]).then_some(self.wall - self.uptime / 1_000_000)
     }
 
     /// `span` from now on the wall clock. Fractions are cut off: nothing is kept for longer than it may.

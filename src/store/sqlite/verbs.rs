@@ -15,6 +15,7 @@ use super::row::{self, RecordRow};
 use super::statements as sql;
 use super::times::{self, Times};
 use crate::store::rules::judge_settle;
+use crate::store::sql::claim::{Found, Next};
 use crate::store::{
     Claim, Claimed, Grant, Held, Record, RecordId, RecordKey, RecordState, Release, Response,
     Settled, Token, Undecided,
@@ -84,47 +85,34 @@ impl RecordVerbs<'_> {
     /// What a claim would be answered.
     pub(super) fn look(&self, key: &RecordKey, claim: &Claim<'_>) -> Result<Look, SqliteFault> {
         let late = self.times.delay_of_heartbeats(claim.lease);
-        let mut statement = self.db.prepare_cached(sql::LOOK)?;
+        let mut statement = self.db.prepare_cached(sql::FIND)?;
         let mut rows = statement.query(named_params! {
             ":id": key.id().0,
-            ":token": claim.token.0,
-            ":fingerprint": claim.fingerprint,
-            ":following": claim.following.map(sqlite_epoch),
-            ":take_over": claim.take_over,
+            ":scope": key.scope(),
+            ":key": key.key(),
             ":boot": self.times.boot,
-            ":now": (self.times.uptime - late).max(0), // an abandoned lead has a lease until 0
+            ":booted": self.times.booted(),
+            ":now": (self.times.uptime - late).max(0), // an abandoned lead has a lease until 0 at most
             ":wall": self.times.wall,
         })?;
         let Some(row) = rows.next()? else { return Ok(Look::Vacant(Succession::NONE)) };
-        let row = RecordRow::of(row, key)?;
-        let in_progress = |lease_left| {
-            // A forgotten lead's successor is whom those follow who come now.
-            let epoch = row.epoch + u64::from(row.is_forgotten());
-            let claimed = Claimed::InProgress { epoch, lease_left };
-            if claim.watch && !row.is_watched() {
-                Look::Mark(claimed)
-            } else {
-                Look::Answer(claimed)
+        let found = Found::of(row, key.id())?;
+        // A heartbeat that was late comes by then.
+        let patient = |claimed| match claimed {
+            Claimed::InProgress { epoch, .. } if late > 0 => {
+                Claimed::InProgress { epoch, lease_left: claim.lease.map(|lease| lease / 4) }
             }
+            claimed => claimed,
         };
-        Ok(match row.verdict()? {
-            "held" => {
-                let grant = Grant::again(row.epoch, row.attempt, row.checkpoint()?);
-                Look::Answer(Claimed::Lead(grant))
-            }
-            "completed" => Look::Answer(Claimed::Completed(row.response()?)),
-            "mismatch" => Look::Answer(Claimed::Mismatch),
-            "unknown" => Look::Answer(Claimed::Unknown),
-            // A heartbeat that was late comes by then.
-            "in progress" if late > 0 => in_progress(claim.lease.map(|lease| lease / 4)),
-            "in progress" => in_progress(row.lease_left(&self.times)),
-            "vacant" => Look::Vacant(Succession::NONE),
-            "succeed" => Look::Vacant(Succession {
-                attempt: row.attempt.saturating_add(1),
-                checkpoint: row.checkpoint()?,
-                lost: row.state == RecordState::InProgress,
+        Ok(match found.judge(claim)? {
+            Next::Answer(claimed) => Look::Answer(patient(claimed)),
+            Next::Watch(claimed) => Look::Mark(patient(claimed)),
+            Next::Replace { succeeds: false } => Look::Vacant(Succession::NONE),
+            Next::Replace { succeeds: true } => Look::Vacant(Succession {
+                attempt: found.attempt.saturating_add(1),
+                checkpoint: found.checkpoint()?,
+                lost: found.standing.state == RecordState::InProgress,
             }),
-            other => return Err(row.corrupt(other).into()),
         })
     }
 
@@ -195,12 +183,16 @@ impl RecordVerbs<'_> {
         response: &Response,
         ttl: Duration,
     ) -> Result<Settled, SqliteFault> {
-        let changed = self.db.prepare_cached(sql::COMPLETE)?.execute(named_params! {
+        let changed = self.db.prepare_cached(sql::SETTLE)?.execute(named_params! {
             ":id": key.id().0,
             ":token": held.token.0,
             ":epoch": sqlite_epoch(held.epoch),
             ":status": response.status(),
             ":body": response.data(),
+            ":boot": self.times.boot,
+            ":now": self.times.uptime,
+            ":wall": self.times.wall,
+            ":until": self.times.lease_until(Some(ttl)),
             ":expires": self.times.wall_after(Some(ttl)),
         })?;
         if changed == 1 { Ok(Settled::Done) } else { self.again(key, held, RecordState::Completed) }
@@ -214,13 +206,16 @@ impl RecordVerbs<'_> {
     ) -> Result<Settled, SqliteFault> {
         let (id, token, epoch) = (key.id().0, held.token.0, sqlite_epoch(held.epoch));
         let changed = match release {
-            Release::Abandon => self.db.prepare_cached(sql::ABANDON)?.execute(named_params! {
+            Release::Abandon => self.db.prepare_cached(sql::GIVE_UP)?.execute(named_params! {
                 ":id": id, ":token": token, ":epoch": epoch,
+                ":boot": self.times.boot, ":now": self.times.uptime, ":wall": self.times.wall,
             })?,
             Release::Cancel { successor, keep } => {
                 let handed_on = self.db.prepare_cached(sql::HAND_ON)?.execute(named_params! {
                     ":id": id, ":token": token, ":epoch": epoch,
                     ":successor": successor,
+                    ":boot": self.times.boot,
+                    ":until": self.times.lease_until(Some(keep)),
                     ":expires": self.times.wall_after(Some(keep)),
                 })?;
                 if handed_on == 1 {
@@ -265,6 +260,7 @@ impl RecordVerbs<'_> {
             if attempt > 1 {
                 self.db.prepare_cached(sql::WITHDRAW)?.execute(named_params! {
                     ":id": key.id().0, ":token": token.0, ":epoch": epoch,
+                    ":boot": self.times.boot, ":now": self.times.uptime, ":wall": self.times.wall,
                 })?;
             } else {
                 let _ = self.release(key, held, Release::of_withdrawn(attempt))?;
@@ -278,7 +274,12 @@ impl RecordVerbs<'_> {
         if self.db.prepare_cached(sql::FORGET_LEAD)?.execute(id)? == 1 {
             return Ok(false);
         }
-        let parameters = named_params! {":id": key.id().0, ":wall": self.times.wall};
+        let parameters = named_params! {
+            ":id": key.id().0,
+            ":boot": self.times.boot,
+            ":booted": self.times.booted(),
+            ":wall": self.times.wall,
+        };
         let lasted = self.db.prepare_cached(sql::FORGET)?.query_row(parameters, |row| row.get(0));
         Ok(lasted.optional()?.unwrap_or(false))
     }
@@ -294,6 +295,7 @@ impl RecordVerbs<'_> {
         let mut rows = statement.query(named_params! {
             ":id": key.id().0,
             ":boot": self.times.boot,
+            ":booted": self.times.booted(),
             ":now": self.times.uptime,
             ":wall": self.times.wall,
         })?;
@@ -308,6 +310,7 @@ impl RecordVerbs<'_> {
         let mut rows = statement.query(named_params! {
             ":max": i64::try_from(max).unwrap_or(i64::MAX),
             ":boot": self.times.boot,
+            ":booted": self.times.booted(),
             ":now": self.times.uptime,
             ":wall": self.times.wall,
         })?;
@@ -331,6 +334,7 @@ impl RecordVerbs<'_> {
             ":after": after.as_ref().map_or(&[][..], |id| &id.0),
             ":max": i64::try_from(max).unwrap_or(i64::MAX),
             ":boot": self.times.boot,
+            ":booted": self.times.booted(),
             ":now": self.times.uptime,
             ":wall": self.times.wall,
         })?;

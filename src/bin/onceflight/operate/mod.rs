@@ -102,11 +102,11 @@ fn list_unknown(chosen: &Chosen, out: &mut impl Write) -> Result<ExitCode, Faile
         found.truncate(max);
         eprintln!("there are more than these {max}: see --max");
     }
-    for Undecided { key, attempt, since, last_failure, .. } in &found {
+    for Undecided { key, attempt, since, last_failure, note, .. } in &found {
         let since = since.and_then(|since| SystemTime::now().checked_sub(since));
         let since =
             since.map(|since| format!("since {}, ", humantime::format_rfc3339_seconds(since)));
-        let why = last_failure.as_deref().unwrap_or("its process said nothing");
+        let why = note.as_deref().or(last_failure.as_deref()).unwrap_or("its process said nothing");
         writeln!(
             out,
             "{}\t{}attempt {attempt}\t{}",

@@ -1,6 +1,6 @@
 -- The records of all scopes that wait for a decision, and whose ids are from :from to :to: leads that were lost and are remembered for
 -- ever, and responses of onceflight::http that say so.
-SELECT id, scope, `key`, attempt, IF(state = 1, {now} - lease_until, NULL) AS since
+SELECT id, scope, `key`, attempt, IF(state = 1, {now} - lease_until, NULL) AS since, substr(checkpoint, 1, 2000) AS checkpoint
 FROM onceflight_records
 WHERE id BETWEEN :from AND :to
     AND (state = 1 AND keep IS NULL AND lease_until <= {now}

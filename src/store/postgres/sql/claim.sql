@@ -13,6 +13,4 @@
 SELECT verdict, epoch, attempt, taken_over, checkpoint, lease_left, status, body, scope, key
 FROM {schema}.onceflight_claim(
     $1::bytea, $2::bytea, $3::bytea, $4::bytea, $5::bytea,
-    $6::bigint, $7::bigint, $8::boolean, $9::boolean, $10::bigint){own}
--- $11 until when its caller waits: timestamptz. A copy that was held up on its way would lead for nobody.
-WHERE statement_timestamp() < $11::timestamptz{/own}
+    $6::bigint, $7::bigint, $8::boolean, $9::boolean, $10::bigint)

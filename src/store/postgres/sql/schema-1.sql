@@ -26,6 +26,12 @@ CREATE TABLE IF NOT EXISTS {schema}.onceflight_records (
 
 -- The primary key has this name, too.
 CREATE UNIQUE INDEX IF NOT EXISTS onceflight_records_pkey ON {schema}.onceflight_records (id);
+-- A publication for all tables refuses every UPDATE of a table whose index isn't a primary key.
+DO $onceflight$ BEGIN
+    IF NOT EXISTS (SELECT FROM pg_index WHERE indrelid = to_regclass(regexp_replace({epochs}, 'epochs$', 'records')) AND indisprimary) THEN
+        ALTER TABLE {schema}.onceflight_records ADD PRIMARY KEY USING INDEX onceflight_records_pkey;
+    END IF;
+END $onceflight$;
 CREATE INDEX IF NOT EXISTS onceflight_records_by_scope ON {schema}.onceflight_records (scope, id);
 CREATE INDEX IF NOT EXISTS onceflight_records_by_expiry ON {schema}.onceflight_records (expires_at);
 

@@ -11,7 +11,9 @@ CREATE TYPE {schema}.onceflight_claimed AS (
     lease_left double precision, status integer, body bytea, scope bytea, key bytea
 );
 
--- Who leads? Decides in the order in which MemoryStore does. A function, since reading first and writing
+-- For programs that run the statement `claim`, and for earlier releases. The store itself claims by `insert.sql` and `replace.sql`.
+--
+-- Who leads? Decides in the order of `rules::judge_claim`. A function, since reading first and writing
 -- only if it must makes a replay one read, and a lost race one more turn and no more round trips. Each column
 -- and each expression of its own costs in every transaction anew, so there are few on the way of a key that
 -- has no record, and the result is a type, which needn't be looked together as OUT parameters are.

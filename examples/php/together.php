@@ -1,0 +1,57 @@
+<?php
+// Your rows and your key commit together, on your own PDO connection. Copy this file and once.php.
+declare(strict_types=1);
+
+require_once __DIR__ . '/once.php';
+
+/** What the work returns. It runs once for each key, in a transaction that keeps its result, too. */
+function together(FFI $once, PDO $db, string $key, callable $work, ?string $payload = null): string
+{
+    $db->beginTransaction();
+    try {
+        $claim = steps($once, $db, 'claim', ['key' => $key, 'fingerprint' => $payload]);
+        if ($claim['outcome'] === 'lead') {
+            $claim = ['outcome' => 'completed', 'body' => (string) $work()] + $claim;
+            steps($once, $db, 'settle', $claim)['done'] or throw new RuntimeException('the work has ended the transaction');
+        }
+        $claim['outcome'] === 'completed' or throw new RuntimeException("$key: {$claim['outcome']}");
+        $db->commit();
+        return $claim['body'];
+    } finally {
+        $db->inTransaction() && $db->rollBack(); // then nothing is left, and the next caller does the work
+    }
+}
+
+/** Runs the queries of a verb, and returns its results. A migration runs the verb 'tables'. */
+function steps(FFI $once, PDO $db, string $verb, array $given = []): array
+{
+    [$steps, $value, $count] = [$once->new('onceflight_steps *'), $once->new('onceflight_value'), 0];
+    check($once, $once->onceflight_steps_new($db->getAttribute(PDO::ATTR_DRIVER_NAME), $verb, FFI::addr($steps)));
+    while (true) {
+        foreach ($given as $name => $it) {
+            $it = is_resource($it) ? stream_get_contents($it) : $it;
+            $kind = is_string($it) ? $once->ONCEFLIGHT_SQL_BYTES : (int) isset($it);
+            $once->onceflight_steps_put($steps, "$name", $kind, (int) $it, "$it", strlen("$it"));
+        }
+        $code = $once->onceflight_steps_next($steps, $count);
+        for ($values = []; $once->onceflight_steps_get($steps, count($values), FFI::addr($value)) > 0;) {
+            $is_bytes = $value->kind === $once->ONCEFLIGHT_SQL_BYTES;
+            $name = is_string($value->name) ? $value->name : FFI::string($value->name);
+            $values[$name] = $is_bytes ? FFI::string($value->data, $value->len) : $value->number;
+        }
+        if ($code !== $once->ONCEFLIGHT_PENDING) {
+            $once->onceflight_steps_free($steps);
+            $code < 0 && isset($failure) ? throw $failure : check($once, $code);
+            return $values;
+        }
+        try {
+            $query = $db->prepare($once->onceflight_steps_sql($steps));
+            array_walk($values, fn ($it, $name) => $query->bindValue($name, $it, is_int($it) ? PDO::PARAM_INT : PDO::PARAM_LOB));
+            $query->execute();
+            $rows = $query->columnCount() ? $query->fetchAll(PDO::FETCH_NUM) : null;
+            [$given, $count] = [array_merge(...$rows ?? []), isset($rows) ? count($rows) : $query->rowCount()];
+        } catch (PDOException $failure) {
+            [$given, $count] = [[], -1]; // the steps release what they hold
+        }
+    }
+}

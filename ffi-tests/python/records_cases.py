@@ -1,0 +1,173 @@
+"""The steps of onceflight/_records_in_sql.py in each database, through SQLAlchemy. test_once.py runs this."""
+
+import os
+import tempfile
+import unittest
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+
+from sqlalchemy import create_engine, make_url, text
+from sqlalchemy.exc import OperationalError
+
+from onceflight._http_rules import KEEP, MAY_HAVE_HAPPENED, NOTHING_HAPPENED, Verdict
+from onceflight._records_in_sql import IN_PROGRESS, MISMATCH, UNKNOWN, Kept, Lead, Name, Records, Signpost, Silent, run
+
+SCOPE = b"onceflight: routes"
+PAID = Verdict(KEEP, None, 201, b"\xff\0paid by 5", None)
+FREE, HELD = (Verdict(keep, None, 0, b"", None) for keep in (NOTHING_HAPPENED, MAY_HAVE_HAPPENED))
+
+
+class Sqlite(unittest.TestCase):
+    def connect(self):
+        directory = tempfile.TemporaryDirectory()
+        self.addCleanup(directory.cleanup)
+        return create_engine(f"sqlite:///{directory.name}/shop.db")
+
+    def setUp(self):
+        self.engine, self.sent = self.connect(), []
+        self.addCleanup(self.engine.dispose)
+        self.records = Records(self.engine.dialect.name)
+        self.assertFalse(self.do(self.records.are_complete()))
+        self.do(self.records.tables())
+        self.assertTrue(self.do(self.records.are_complete()))
+
+    def do(self, steps, engine=None):
+        def execute(sql, values):
+            self.sent.append(sql)
+            result = connection.execute(text(sql), values)
+            return result.all() if result.returns_rows else result.rowcount
+
+        with (engine or self.engine).begin() as connection:
+            return run(steps, execute)
+
+    def claim(self, key=b"k", lease=600, payload=None, token=None, **options):
+        return self.do(self.records.claim(Name(SCOPE, key, payload), token or os.urandom(16), lease, **options))
+
+    def test_a_lead_from_its_claim_to_its_replay(self):
+        lead = self.claim()
+        self.assertEqual([self.claim(token=lead.token), self.claim()], [lead, IN_PROGRESS])
+        self.assertEqual(self.claim(payload=b"other"), MISMATCH)
+        for steps in self.records.renew(lead, 900), self.records.mark(lead), self.records.settle(lead, PAID, 600):
+            self.assertTrue(self.do(steps))
+        self.assertEqual(self.claim(), Kept(201, PAID.data))
+        self.assertEqual(self.do(self.records.drop_answers([b"other", SCOPE], b"by 5", b"nobody", b"gone")), 1)
+        self.assertEqual(self.do(self.records.drop_answers([SCOPE], b"nobody", b"k", b"gone, too")), 1)
+        self.do(self.records.purge())
+        self.assertEqual(self.claim(), Kept(201, b"gone, too"))
+
+    def test_of_many_claims_one_leads_whatever_the_key_had(self):
+        epochs = []
+        for verdict in FREE, PAID, FREE:
+            with ThreadPoolExecutor(4) as pool:
+                claimed = list(pool.map(lambda _: self.claim(), range(4)))
+            (lead,) = [it for it in claimed if it != IN_PROGRESS]
+            self.assertTrue(self.do(self.records.settle(lead, verdict, 0)))
+            epochs.append(lead.epoch)
+        self.assertEqual(epochs, sorted(set(epochs)))
+
+    def test_a_claim_is_withdrawn_by_its_token(self):
+        lead = self.claim()
+        self.do(self.records.withdraw(Name(SCOPE, b"k"), os.urandom(16)))
+        self.assertEqual(self.claim(), IN_PROGRESS)
+        self.do(self.records.withdraw(Name(SCOPE, b"k"), lead.token))
+        self.assertIsInstance(self.claim(), Lead)
+
+    def test_a_signpost_leads_to_the_first_record_of_the_same_user(self):
+        def claim(key, user=b""):
+            return self.claim(key, signpost=Signpost(b"uuid", user, 600))
+
+        self.do(self.records.settle(claim(b"gone"), FREE, None))
+        first = claim(b"first", b"5")
+        self.assertEqual(claim(b"second"), IN_PROGRESS)
+        self.do(self.records.settle(first, PAID, None))
+        self.assertEqual(claim(b"second", b"5"), Kept(201, PAID.data, is_by_signpost=True))
+        self.assertIsInstance(claim(b"second", b"6"), Lead)
+
+    def test_a_silent_lead_ends_as_its_mark_says(self):
+        late = self.claim(lease=0, is_repeatable=True)
+        self.assertIsNone(self.do(self.records.recover(self.claim())))
+        self.assertFalse(self.do(self.records.mark(late)))
+        self.assertTrue(self.do(self.records.mark(self.claim(lease=0), PAID, 600)))
+        self.assertIsNone(self.do(self.records.recover(self.claim())))
+        self.assertEqual(self.claim(), Kept(201, PAID.data))
+
+    def test_staff_decide_what_nobody_knows(self):
+        lead = self.claim(note="POST /tée")
+        self.assertFalse(self.do(self.records.decide(lead.epoch, FREE)), "it lives")
+        self.do(self.records.mark(lead))
+        self.do(self.records.settle(lead, HELD, None))
+        self.assertEqual(self.do(self.records.recover(Silent(lead.id, lead.epoch))), UNKNOWN)
+        (found,) = self.do(self.records.undecided([SCOPE], 60))
+        self.assertEqual(
+            (found.epoch, found.key, found.note, found.has_committed), (lead.epoch, b"k", "POST /tée", True)
+        )
+        self.assertTrue(self.do(self.records.decide(lead.epoch, PAID)))
+        self.assertEqual([self.do(self.records.mark(lead)), self.claim()], [False, Kept(201, PAID.data)])
+
+
+class Server(Sqlite):
+    def setUp(self):
+        self.name = f"shop_{uuid.uuid4().hex[:12]}"
+        self.url = make_url(os.environ[self.variable]).set(drivername=self.driver)
+        self.root = create_engine(self.url, isolation_level="AUTOCOMMIT")
+        self.addCleanup(self.root.dispose)
+        super().setUp()
+
+    def sql(self, statement):
+        with self.root.connect() as connection:
+            result = connection.execute(text(statement))
+            return result.all() if result.returns_rows else None
+
+
+class Postgres(Server):
+    variable, driver = "ONCEFLIGHT_TEST_POSTGRES", "postgresql+psycopg"
+
+    def connect(self):
+        schema = f'"{self.name}?%\\:a\'"'  # with all that a driver may take for something else
+        self.sql(f"CREATE SCHEMA {schema}")
+        self.addCleanup(self.sql, f"DROP SCHEMA {schema} CASCADE")
+        options = {"options": f"-csearch_path={schema}"}
+        return create_engine(self.url, connect_args=options, isolation_level="AUTOCOMMIT")
+
+    def test_a_claim_and_a_replay_are_one_statement_each(self):
+        signpost = Signpost(b"uuid", b"5", 600)
+        self.sent.clear()
+        lead = self.claim(note="POST /pay", signpost=signpost)
+        self.assertEqual(len(self.sent), 1)
+        self.assertTrue(self.do(self.records.settle(lead, PAID, None), self.root), "with another search_path")
+        self.sent.clear()
+        self.assertEqual((self.claim(signpost=signpost), len(self.sent)), (Kept(201, PAID.data), 1))
+
+
+class Mysql(Server):
+    variable, driver = "ONCEFLIGHT_TEST_MYSQL", "mysql+mysqldb"
+
+    def connect(self):
+        self.sql(f"CREATE DATABASE {self.name}")
+        self.addCleanup(self.sql, f"DROP DATABASE {self.name}")
+        return create_engine(self.url.set(database=self.name), isolation_level="READ COMMITTED")
+
+    def test_a_user_that_may_make_no_tables_leaves_the_old_procedure(self):
+        self.sql(f"ALTER PROCEDURE {self.name}.onceflight_claim COMMENT '1'")
+        self.sql(f"CREATE USER {self.name}")
+        self.addCleanup(self.sql, f"DROP USER {self.name}")
+        self.sql(f"GRANT SELECT, INSERT, UPDATE, DELETE, EXECUTE, ALTER ROUTINE ON {self.name}.* TO {self.name}")
+        engine = create_engine(self.url.set(username=self.name, database=self.name))
+        self.addCleanup(engine.dispose)
+        revision = f"SELECT routine_comment FROM information_schema.routines WHERE routine_schema = '{self.name}'"
+        with self.assertRaisesRegex(OperationalError, "CREATE command denied"):
+            self.do(self.records.tables(), engine)
+        self.assertEqual(self.sql(revision), [("1",)])
+        self.do(self.records.tables())
+        self.assertGreater(int(self.sql(revision)[0][0]), 1)
+        self.do(self.records.tables(), engine)
+
+
+del Server
+if Postgres.variable not in os.environ:
+    del Postgres
+if Mysql.variable not in os.environ:
+    del Mysql
+
+if __name__ == "__main__":
+    unittest.main()

@@ -1,0 +1,41 @@
+//! What MySQL and MariaDB say in their own way in the steps that a caller runs.
+
+use super::schema::{self, NEVER, NOW, REVISION};
+use super::statements;
+use crate::store::sql::caller::{DatabaseKind, Dialect, named};
+
+pub(in crate::store) const DIALECT: Dialect = Dialect {
+    kind: DatabaseKind::Mysql,
+    text: statements::public,
+    parts: PARTS,
+    script: schema::tables,
+    constants: || vec![named("revision", REVISION)],
+};
+
+const PARTS: &[(&str, &str)] = &[
+    ("{key}", "`key`"),
+    ("{is_live}", "(lease_until > {now})"),
+    ("{is_quiet}", "(lease_until <= {now} - :quiet)"),
+    ("{is_expired}", "(expires_at <= {now})"),
+    ("{is_dispensable}", "(keep IS NOT NULL)"),
+    ("{since}", "timestampdiff(SECOND, '1970-01-01', created_at)"),
+    ("{in_body}", "instr(body, :in_answer) > 0"),
+    ("{unless_locked}", "FOR UPDATE SKIP LOCKED"),
+    ("{as_committed}", "FOR UPDATE"),
+    ("{lease_end}", "{now} + :lease"),
+    ("{expire}", "expires_at = {expiry}"),
+    // Only a purge deletes a record, so that epochs grow.
+    ("{cancel}", "UPDATE {records} SET state = 4, checkpoint = NULL, expires_at = {now}"),
+    // A row that is there always changes, and so counts as two. Drivers count one that stays as it is in different ways.
+    (
+        "{put}",
+        "INSERT INTO {records} (id, scope, `key`, state, token, attempt, status, body, checkpoint, expires_at, epoch, taken_over,
+            lease_until, watched, created_at)
+        VALUES (:id, :scope, :key, 2, :token, 1, :status, :body, :checkpoint, {expiry}, :epoch, false, 0, false, utc_timestamp(6))
+        ON DUPLICATE KEY UPDATE attempt = mod(attempt, 1000) + 1, status = IF(token = VALUES(token), VALUES(status), status),
+            body = IF(token = VALUES(token), VALUES(body), body), checkpoint = IF(token = VALUES(token), VALUES(checkpoint), checkpoint)",
+    ),
+    ("{expiry}", "coalesce({now} + :ttl, {never})"),
+    ("{now}", NOW),
+    ("{never}", NEVER),
+];

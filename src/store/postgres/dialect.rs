@@ -1,0 +1,36 @@
+//! What Postgres says in its own way in the steps that a caller runs.
+
+use super::{schema, statements};
+use crate::store::sql::caller::{DatabaseKind, Dialect};
+
+pub(in crate::store) const DIALECT: Dialect = Dialect {
+    kind: DatabaseKind::Postgres,
+    text: statements::unqualified,
+    parts: PARTS,
+    script: schema::tables,
+    constants: Vec::new,
+};
+
+const PARTS: &[(&str, &str)] = &[
+    ("{key}", "key"),
+    ("{is_live}", "(lease_until > clock_timestamp())"),
+    ("{is_quiet}", "(lease_until <= clock_timestamp() - :quiet * interval '1 us')"),
+    ("{is_expired}", "(expires_at <= clock_timestamp())"),
+    ("{is_dispensable}", "(keep IS NOT NULL)"),
+    ("{since}", "CAST(floor(extract(epoch FROM created_at)) AS bigint)"),
+    ("{in_body}", "position(:in_answer IN body) > 0"),
+    ("{unless_locked}", "FOR UPDATE SKIP LOCKED"),
+    ("{as_committed}", ""),
+    ("{lease_end}", "clock_timestamp() + :lease * interval '1 us'"),
+    ("{expire}", "expires_at = {expiry}"),
+    ("{cancel}", "DELETE FROM {records}"),
+    (
+        "{put}",
+        "INSERT INTO {records} AS r (id, scope, key, state, token, attempt, status, body, checkpoint, expires_at, epoch, taken_over,
+            lease_until, watched, created_at)
+        VALUES (:id, :scope, :key, 2, :token, 1, :status, :body, :checkpoint, {expiry}, :epoch, false, now(), false, now())
+        ON CONFLICT (id) DO UPDATE SET status = excluded.status, body = excluded.body, checkpoint = excluded.checkpoint
+        WHERE r.token = excluded.token",
+    ),
+    ("{expiry}", "coalesce(clock_timestamp() + :ttl * interval '1 us', 'infinity')"),
+];

@@ -1,0 +1,22 @@
+-- Returns the record that is there, or inserts one and returns that. No row: another claim was quicker.
+--
+-- $1 to $5 as in `find`  $6 fingerprint or NULL: bytea  $7 lease or NULL (none)  $8 keep or NULL (for ever): bigint, microseconds
+-- $9 the lead's first checkpoint, or NULL: bytea
+WITH found AS (
+    SELECT {found} FROM {schema}.onceflight_records WHERE id = $1::bytea
+), inserted AS (
+    INSERT INTO {schema}.onceflight_records
+    SELECT $1::bytea, $2::bytea, $3::bytea, $6::bytea, 1, $4::bytea, nextval({epochs}), 1, false,
+        coalesce(clock_timestamp() + $7::bigint * interval '1 us', 'infinity'), $8::bigint * interval '1 us',
+        coalesce(clock_timestamp() + ($7::bigint + $8::bigint) * interval '1 us', 'infinity'), NULL, NULL, $9::bytea, false, clock_timestamp()
+    WHERE CASE WHEN EXISTS (SELECT FROM found) THEN false{own}
+        -- $10 until when its caller waits: timestamptz. A copy that was held up on its way would lead for nobody.
+        WHEN statement_timestamp() >= $10::timestamptz THEN false{/own}
+        ELSE {lock} END
+    -- An error where no index keeps a key from being there twice.
+    ON CONFLICT (id) DO NOTHING
+    RETURNING epoch
+){signpost}
+SELECT *{is_posted} FROM (
+    TABLE found UNION ALL SELECT 1, epoch, 1, 0, $4::bytea, 1, NULL, NULL, 0, 0, 0, 0, $9::bytea, NULL, NULL{place} FROM inserted
+) AS record

@@ -1,0 +1,20 @@
+-- A claim takes a record that is still as it was judged, and returns it. No row: somebody has settled, renewed or taken it.
+--
+-- $1 to $9 as in `insert`  $10 epoch  $11 state: bigint  $12 whether its lease lasted  $13 whether it had expired: boolean
+-- $14 whether the claim succeeds the lead before it, and goes on with what that has left: boolean
+UPDATE {schema}.onceflight_records SET
+    fingerprint = $6::bytea, state = 1, token = $4::bytea, epoch = nextval({epochs}),
+    attempt = CASE WHEN $14::boolean THEN least(attempt, 2147483646) + 1 ELSE 1 END,
+    taken_over = $14::boolean AND state = 1,
+    lease_until = coalesce(clock_timestamp() + $7::bigint * interval '1 us', 'infinity'),
+    keep = $8::bigint * interval '1 us',
+    expires_at = coalesce(clock_timestamp() + ($7::bigint + $8::bigint) * interval '1 us', 'infinity'),
+    status = NULL, body = NULL, watched = false,
+    checkpoint = coalesce($9::bytea, CASE WHEN $14::boolean THEN checkpoint END),
+    created_at = CASE WHEN $14::boolean THEN created_at ELSE clock_timestamp() END
+WHERE id = (SELECT $1::bytea WHERE {lock})
+    AND epoch = $10::bigint AND state = $11::bigint
+    AND (state = 1 AND lease_until > clock_timestamp()) = $12::boolean AND (expires_at <= clock_timestamp()) = $13::boolean{own}
+    -- $15 until when its caller waits: timestamptz.
+    AND statement_timestamp() < $15::timestamptz{/own}
+RETURNING {found}

@@ -1,0 +1,128 @@
+//! Makes texts that every driver takes.
+//!
+//! A parameter is `:name`, of lower-case letters and underscores, and no name stands twice. Its value is an integer or bytes, never
+//! NULL. In Postgres it has its type beside it. Nothing else in a query looks like a parameter.
+
+use std::fmt::Write;
+
+use super::{DatabaseKind, NamedValues, named};
+use crate::error::{Error, ErrorKind};
+use crate::store::sql::{SqlParam, SqlParams};
+
+/// The text and its parameters. The template has `:name`, or `$1::type` for the first of `params`. A name that isn't given is NULL.
+pub(super) fn bind(
+    template: &str,
+    kind: DatabaseKind,
+    params: &SqlParams<'_>,
+    constants: &NamedValues,
+) -> (String, NamedValues) {
+    let template = without_comments(template);
+    let (mut text, mut values) = (String::new(), NamedValues::new());
+    let mut rest = template.trim();
+    while let Some(at) = rest.find([':', '$']) {
+        text.push_str(&rest[..at]);
+        let (word, after) = first_word(&rest[at + 1..]);
+        rest = after;
+        let (name, param, cast) = if let Ok(number) = word.parse::<usize>() {
+            let (cast, after) = first_word(rest.trim_start_matches(':'));
+            rest = after;
+            (params[number - 1].0, params[number - 1].1, Some(cast))
+        } else {
+            let constants = constants.iter().map(|(name, value)| (name.as_str(), value.borrowed()));
+            let given = params.iter().copied().chain(constants).find(|(name, _)| *name == word);
+            let param = given.map_or(SqlParam::Null, |(_, param)| param);
+            let cast = match param {
+                SqlParam::Int(_) => Some("bigint"),
+                SqlParam::Bytes(_) => Some("bytea"),
+                SqlParam::Null => None,
+            };
+            match kind {
+                DatabaseKind::Postgres => (word, param, cast),
+                // MySQL takes a sum with a bare NULL for a floating-point number, and rounds the time that stands in for it.
+                DatabaseKind::Mysql if cast.is_none() => (word, param, Some("signed")),
+                DatabaseKind::Mysql | DatabaseKind::Sqlite => (word, param, None),
+            }
+        };
+        let place = match (param, cast) {
+            (SqlParam::Null, _) => "NULL".to_owned(),
+            // Postgres casts only some of its integers to a boolean.
+            (SqlParam::Int(number), Some("boolean")) => (number != 0).to_string(),
+            _ => {
+                let mut name = name.to_owned();
+                while values.iter().any(|(taken, _)| *taken == name) {
+                    name.push('_');
+                }
+                values.push(named(&name, param));
+                format!(":{name}")
+            }
+        };
+        text.push_str(
+            &cast.map_or_else(|| place.clone(), |cast| format!("CAST({place} AS {cast})")),
+        );
+    }
+    (text + rest, values)
+}
+
+fn first_word(text: &str) -> (&str, &str) {
+    let end = text.find(|char: char| !char.is_ascii_alphanumeric() && char != '_');
+    text.split_at(end.unwrap_or(text.len()))
+}
+
+/// None of our texts has two dashes in a string.
+fn without_comments(text: &str) -> String {
+    let lines = text.lines().map(|line| line.split("--").next().unwrap_or_default().trim_end());
+    lines.filter(|line| !line.is_empty()).collect::<Vec<_>>().join("\n")
+}
+
+/// The table of the records in a schema of Postgres, or wherever the connection finds it.
+pub(super) fn table(schema: &[u8]) -> Result<String, Error> {
+    if schema.is_empty() {
+        return Ok("onceflight_records".into());
+    }
+    let schema = str::from_utf8(schema)
+        .map_err(|_| Error::new(ErrorKind::Invalid, "place isn't what the claim has returned"))?;
+    // With escapes, no driver finds a quote, a comment or a parameter in the name.
+    let mut escaped = String::new();
+    for char in schema.chars() {
+        if char.is_ascii() && !char.is_ascii_alphanumeric() && char != '_' {
+            let _ = write!(escaped, "\\{:04x}", u32::from(char));
+        } else {
+            escaped.push(char);
+        }
+    }
+    let kind = if escaped == schema { "" } else { "U&" };
+    Ok(format!("{kind}\"{escaped}\".onceflight_records"))
+}
+
+/// Splits a script. A trigger, or a routine between two `$onceflight$`, is one statement.
+pub(super) fn statements(script: &str) -> Vec<String> {
+    let (mut found, mut text) = (Vec::new(), String::new());
+    for line in without_comments(script).lines() {
+        text.push_str(line);
+        text.push('\n');
+        let is_inside = text.matches("$onceflight$").count() % 2 == 1
+            || text.starts_with("CREATE TRIGGER") && !line.starts_with("END");
+        if line.ends_with(';') && !is_inside {
+            found.push(text.trim_end().trim_end_matches(';').to_owned());
+            text.clear();
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_parameter_stands_once_and_none_is_null() {
+        let params = [("id", SqlParam::Bytes(b"7")), ("ttl", SqlParam::Null), ("is", true.into())];
+        let template = "-- $9: :not\nSELECT $1::bytea, $2::bigint, $3::boolean, :id, :now, :till";
+        let (text, values) =
+            bind(template, DatabaseKind::Postgres, &params, &vec![named("now", 5)]);
+        let expected = "SELECT CAST(:id AS bytea), CAST(NULL AS bigint), CAST(true AS boolean), CAST(:id_ AS bytea), \
+            CAST(:now AS bigint), NULL";
+        assert_eq!(text, expected);
+        assert_eq!(values, [named("id", &b"7"[..]), named("id_", &b"7"[..]), named("now", 5)]);
+    }
+}

@@ -1,0 +1,142 @@
+//! Postgres as companies set it up: with publications, few rights, a schema for each tenant, and programs of an earlier release.
+
+use std::env;
+
+use onceflight::ErrorKind;
+use onceflight::store::{PostgresStatement, PostgresStore, RecordKey, Response, Settled, Store};
+use postgres::error::SqlState;
+use postgres::{Client as Sql, NoTls, Transaction};
+
+use crate::harness::*;
+use crate::postgres_server::Schema;
+
+/// A database of a test's own: publications and default rights count for a whole one.
+struct Database {
+    name: String,
+    url: String,
+}
+
+impl Database {
+    fn new(set_up: &str) -> Self {
+        let name = unique().replace('-', "_");
+        run(&server(), &format!("CREATE DATABASE {name}"));
+        let url = format!("{}/{name}", server().rsplit_once('/').expect("a database").0);
+        run(&url, set_up);
+        Self { name, url }
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        let mut sql = Sql::connect(&server(), NoTls).expect("a connection");
+        let _ = sql.batch_execute(&format!("DROP DATABASE {} WITH (FORCE)", self.name));
+        let _ = sql.batch_execute(&format!("DROP ROLE IF EXISTS {}", self.name));
+    }
+}
+
+fn server() -> String {
+    env::var("ONCEFLIGHT_TEST_POSTGRES").expect("run this under `scripts/servers.sh run`")
+}
+
+fn run(url: &str, text: &str) {
+    Sql::connect(url, NoTls).expect("a connection").batch_execute(text).expect("no error");
+}
+
+fn key() -> RecordKey {
+    RecordKey::new("shop", "order 7").expect("a short scope")
+}
+
+/// Inserts, changes and deletes a record.
+fn use_all_rights(url: &str) {
+    let store = PostgresStore::open(url).expect("a store");
+    let lead = || {
+        let claim = claim();
+        led(&claim, store.claim(&key(), &claim, soon()).expect("a claim")).held
+    };
+    assert_eq!(store.release(&key(), lead(), SUCCEED, soon()), Ok(Settled::Done));
+    let done = store.complete(&key(), lead(), &Response::new(201, b"paid"), LONG, soon());
+    assert_eq!((done, store.forget(&key(), soon())), (Ok(Settled::Done), Ok(true)));
+}
+
+/// Catches a program that can't start where Debezium copies all changes.
+#[test]
+fn a_publication_for_all_tables_stops_nothing() {
+    let database = Database::new("CREATE PUBLICATION everything FOR ALL TABLES");
+    use_all_rights(&database.url);
+    // As after a restore of the table alone.
+    run(&database.url, "ALTER TABLE onceflight_records DROP CONSTRAINT onceflight_records_pkey");
+    use_all_rights(&database.url);
+}
+
+#[test]
+fn the_rights_of_the_manual_are_enough_where_nobody_may_call_new_functions() {
+    let database =
+        Database::new("ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC");
+    drop(PostgresStore::open(&database.url).expect("the migration"));
+    let role = &database.name;
+    let grants = format!(
+        "CREATE ROLE {role} LOGIN; GRANT USAGE ON SCHEMA public TO {role}; GRANT USAGE ON onceflight_epochs TO {role};
+        GRANT SELECT ON onceflight_schema TO {role}; GRANT SELECT, INSERT, UPDATE, DELETE ON onceflight_records TO {role}"
+    );
+    run(&database.url, &grants);
+    use_all_rights(&database.url.replace("postgres@", &format!("{role}@")));
+}
+
+/// A transaction that gives up at once where it would wait.
+fn hasty(sql: &mut Sql) -> Transaction<'_> {
+    let mut tx = sql.transaction().expect("a transaction");
+    tx.batch_execute("SET LOCAL lock_timeout = '1ms'").expect("a setting");
+    tx
+}
+
+/// Catches a shop whose order 7 waits for the transaction of another shop's order 7.
+#[test]
+fn tenants_with_equal_keys_do_not_wait_for_each_other() {
+    let (one, other) = (Schema::new(), Schema::new());
+    let (mut first, mut second) = (one.connect(), other.connect());
+    let mut transactions = [first.transaction().expect("a transaction"), hasty(&mut second)];
+    for (schema, tx) in [&one, &other].into_iter().zip(&mut transactions) {
+        let claim = claim();
+        led(&claim, schema.open().claim_in(tx, &key(), &claim).expect("a claim"));
+    }
+}
+
+/// Epochs could go back if the function of an earlier release drew one beside a claim of this one.
+#[test]
+fn a_claim_and_the_released_function_keep_each_other_out() {
+    let schema = Schema::new();
+    let store = schema.open();
+    let by_function = |tx: &mut Transaction<'_>| {
+        let (key, none) = (key(), None::<i64>);
+        let (id, token) = (&key.id().0[..], &[7_u8; 16][..]);
+        let text = store.sql(PostgresStatement::Claim);
+        tx.query_one(
+            text,
+            &[
+                &id,
+                &key.scope(),
+                &key.key(),
+                &None::<&[u8]>,
+                &token,
+                &none,
+                &none,
+                &true,
+                &false,
+                &none,
+            ],
+        )
+    };
+    let (mut one, mut other) = (schema.connect(), schema.connect());
+    let mut first = one.transaction().expect("a transaction");
+    by_function(&mut first).expect("a lead");
+    // The lock stays, and no row is in the way.
+    first.batch_execute("DELETE FROM onceflight_records").expect("no row");
+    let refused = store.claim_in(&mut hasty(&mut other), &key(), &claim()).expect_err("it waits");
+    assert_eq!(refused.kind(), ErrorKind::Timeout, "{refused}");
+    first.rollback().expect("a rollback");
+    let mut first = one.transaction().expect("a transaction");
+    store.claim_in(&mut first, &key(), &claim()).expect("a lead");
+    first.batch_execute("DELETE FROM onceflight_records").expect("no row");
+    let refused = by_function(&mut hasty(&mut other)).expect_err("it waits");
+    assert_eq!(refused.code(), Some(&SqlState::LOCK_NOT_AVAILABLE), "{refused:?}");
+}
