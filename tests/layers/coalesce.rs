@@ -502,9 +502,79 @@ fn an_error_is_its_own_requests_and_one_of_the_others_goes_on() {
         setup.calls.next().await.fail(Broken::Lost);
         assert_eq!(all.remove(0).await.unwrap().unwrap_err(), Broken::Lost);
         assert_eq!([setup.step().await, setup.step().await], [Step::Leads, Step::Waits]);
-        // Nobody stands in line for a third failure.
         setup.calls.next().await.fail(Broken::Lost);
-        assert_eq!(setup.step().await, Step::Alone);
+        assert_eq!(setup.step().await, Step::Leads);
+    });
+}
+
+/// A server that fails under load gets one request at a time, and its first page goes to all who are left.
+#[test]
+fn after_each_failure_one_goes_on() {
+    let mut setup = Setup::new(|layer| layer.patience(std::future::pending));
+    run(async {
+        let all = crowd(&mut setup, 8).await;
+        for waiting in (3..7).rev() {
+            setup.calls.next().await.say(503, &[("cache-control", "no-store")], "busy");
+            assert_eq!(setup.step().await, Step::Leads);
+            for _ in 0..waiting {
+                assert_eq!(setup.step().await, Step::Waits);
+            }
+        }
+        setup.calls.next().await.say(200, &[], "hello");
+        let mut pages = 0;
+        for answered in all {
+            pages += usize::from(read(answered).await.text == "hello");
+        }
+        assert_eq!(pages, 4);
+        assert!(setup.calls.is_empty());
+    });
+}
+
+#[test]
+fn nobody_stands_in_line_for_ever_before_a_page_that_always_fails() {
+    let (over, _) = tokio::sync::broadcast::channel::<()>(1);
+    let patience = {
+        let over = over.clone();
+        move || {
+            let mut over = over.subscribe();
+            async move { drop(over.recv().await) }
+        }
+    };
+    let mut setup = Setup::new(|layer| layer.patience(patience));
+    run(async {
+        let _all = crowd(&mut setup, 4).await;
+        setup.calls.next().await.fail(Broken::Lost);
+        for step in [Step::Leads, Step::Waits, Step::Waits] {
+            assert_eq!(setup.step().await, step);
+        }
+        setup.calls.next().await.fail(Broken::Lost);
+        over.send(()).unwrap();
+        assert_eq!([setup.step().await, setup.step().await], [Step::Alone, Step::Alone]);
+    });
+}
+
+#[test]
+fn nobody_waits_for_anothers_stream_of_events() {
+    let mut setup = Setup::new(|layer| layer);
+    run(async {
+        let ask = |kinds| request("GET", "/a", &[("accept", kinds)], "");
+        let _first = setup.send(ask("text/event-stream"), Step::Alone).await;
+        let _second = setup.send(ask("text/event-stream"), Step::Alone).await;
+        let _third = setup.send(ask("application/json, text/event-stream"), Step::Leads).await;
+    });
+}
+
+/// A page that the operator calls public is read to its end before it is shared.
+#[test]
+fn nobody_waits_for_the_body_of_a_private_page_on_a_public_path() {
+    let mut identity = Identity::default();
+    identity.public("/a");
+    let mut setup = Setup::new(|layer| layer.identity(identity));
+    run(async {
+        let mut all = crowd(&mut setup, 2).await;
+        let _unfinished = setup.calls.next().await.stream(&[("cache-control", "private")]);
+        setup.asks_for_itself(all.remove(1)).await;
+        assert_eq!(all.remove(0).await.unwrap().unwrap().status(), 200);
     });
 }
 

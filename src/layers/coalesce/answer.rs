@@ -4,12 +4,13 @@
 //! |-|-|
 //! | the response depends on something in which this request differs | one of each group leads |
 //! | there is no response yet | one leads. All stay with the earlier flight, too, and take the response that comes first |
-//! | the inner service has failed, and that isn't shared | one leads |
+//! | the inner service has failed, and that isn't shared | one leads, also after each further failure, until the patience of the others is over |
 //! | the response is for nobody else | each goes alone: theirs won't be shared either |
 
 use std::future::poll_fn;
+use std::mem;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use ::http::header::AGE;
@@ -31,9 +32,6 @@ use crate::layers::body::{Boxed, Gathered, gather};
 use crate::layers::inner::Inner;
 use crate::layers::{Body, HttpBody, Step, Task, asked};
 use crate::table::{Begin, Role};
-
-/// After so many flights that had nothing for it, a request goes alone. Else a queue would pass a failing server one by one.
-const IN_VAIN: u32 = 2;
 
 /// A request stays with so many slow flights: the first one, and the latest ones.
 const FLIGHTS: usize = 3;
@@ -64,6 +62,10 @@ pub(super) async fn answer<S: Inner<B>, B: HttpBody>(
         // Apart, requests that write would be executed twice.
         if waiter.reads && shared.places.is_apart(waiter.ours.visitor(), shared.settings.apart) {
             explain::tell(&head, format_args!("the last response to it couldn't be shared"));
+            break;
+        }
+        if waiter.reads && waiter.ours.asks_for_events() {
+            explain::tell(&head, format_args!("it asks for a stream of events"));
             break;
         }
         let key = waiter.ours.key(waiter.aspects, waiter.changes);
@@ -114,7 +116,10 @@ struct Waiter<'s> {
     changes: u64,
     /// The flights that it waits for, the latest one last.
     readers: Vec<FlightReader>,
-    in_vain: u32,
+    /// Its patience with a service that fails, from the first failure on.
+    failing: Option<Task>,
+    /// It has waited for a page that was another visitor's alone.
+    has_met_private: bool,
 }
 
 /// What a request does when it has heard of a flight's end.
@@ -143,8 +148,19 @@ impl<'s> Waiter<'s> {
         };
         let writes = if reads { shared.writes.count() } else { 0 };
         let aspects = shared.places.learned(ours.resource());
-        let readers = Vec::new();
-        Self { shared, identity, ours, reads, aspects, writes, changes, readers, in_vain: 0 }
+        let (readers, failing, has_met_private) = Default::default();
+        Self {
+            shared,
+            identity,
+            ours,
+            reads,
+            aspects,
+            writes,
+            changes,
+            readers,
+            failing,
+            has_met_private,
+        }
     }
 
     /// `None`: another flight has to take this one's place.
@@ -240,22 +256,31 @@ impl<'s> Waiter<'s> {
 
     /// A flight has ended with nothing for others.
     fn go_on<T>(&mut self, flight: &CoalescedFlight, head: &Parts) -> Next<T> {
-        let (why, may_differ) = match flight.sharing.get() {
-            None => ("didn't come", true),
+        let (why, waits) = match flight.sharing.get() {
+            None => ("didn't come", self.bears_failure()),
             Some(Sharing { depends: Ok(_), .. }) => ("found no room in memory", false),
-            Some(Sharing { depends: Err(why), is_failure: true, .. }) => (*why, true),
+            Some(Sharing { depends: Err(why), is_failure: true, .. }) => {
+                (*why, self.bears_failure())
+            }
             Some(Sharing { depends: Err(why), .. }) => {
                 // A newcomer's page sets a cookie, and that of a visitor with a session may not.
                 let theirs = &flight.sent.compared;
                 if theirs.aspects().meets(Aspects::IGNORED) && !theirs.is_public {
                     self.aspects |= Aspects::IGNORED;
                 }
-                (*why, theirs.visitor() != self.ours.visitor())
+                let is_first = !mem::replace(&mut self.has_met_private, true);
+                (*why, is_first && theirs.visitor() != self.ours.visitor())
             }
         };
         explain::tell(head, format_args!("the response that it waited for {why}"));
-        self.in_vain += 1;
-        if self.reads && may_differ && self.in_vain < IN_VAIN { Next::Again } else { Next::Alone }
+        if self.reads && waits { Next::Again } else { Next::Alone }
+    }
+
+    /// Whether it stays in line after a failure. Without a limit, the line before a page that always fails could grow for ever.
+    fn bears_failure(&mut self) -> bool {
+        let Some(sleep) = &self.shared.settings.patience else { return true };
+        let patience = self.failing.get_or_insert_with(|| sleep());
+        patience.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending()
     }
 
     /// Begins a flight with this request.

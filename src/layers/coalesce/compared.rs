@@ -184,6 +184,11 @@ impl Compared {
         self.details.of(aspect).next().unwrap_or_default()
     }
 
+    /// Whether it asks for a stream of events, as `EventSource` does. None is shared, so a wait for one would be in vain.
+    pub fn asks_for_events(&self) -> bool {
+        choices::favourite(self.list(Aspects::TYPES)).eq_ignore_ascii_case(b"text/event-stream")
+    }
+
     /// The aspects in which two requests differ.
     pub fn differences(&self, other: &Self) -> Aspects {
         let present = self.aspects() | other.aspects();

@@ -148,6 +148,8 @@ impl CoalesceLayer {
 
     /// How long requests wait for another's response: until this future ends, as `|| tokio::time::sleep(Duration::from_secs(30))`.
     /// Then one of them goes to the inner service, and all take the response that comes first.
+    ///
+    /// After a failure that can't be shared, one goes on and the others wait for it. They stop waiting if failures go on for so long.
     #[must_use]
     pub fn patience<F: Future<Output = ()> + Send + 'static>(
         self,

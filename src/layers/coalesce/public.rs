@@ -3,12 +3,13 @@
 
 use std::io::Read;
 
-use ::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, SET_COOKIE};
+use ::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING};
 use ::http::{HeaderMap, HeaderValue, Response};
 use flate2::read::MultiGzDecoder;
 
 use super::choices;
-use crate::layers::body::{Gathered, gather, is_endless};
+use super::sharing::personal;
+use crate::layers::body::{Gathered, gather};
 use crate::layers::memory::BodyRoom;
 use crate::layers::{Body, HttpBody};
 
@@ -36,8 +37,8 @@ pub(super) async fn read<R: HttpBody>(
     let (mut head, mut body) = response.into_parts();
     head.extensions.remove::<PublicPage>();
     let headers = &head.headers;
-    // The operator's word would change nothing.
-    if is_endless(headers) || headers.contains_key(SET_COOKIE) {
+    // The operator's word would change nothing, so nobody has to wait for the body.
+    if personal(&head).is_some() {
         return Response::from_parts(head, Body::passed(body));
     }
     let body = match gather(&mut body, most, &mut room, |_| {}).await {

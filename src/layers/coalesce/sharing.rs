@@ -63,18 +63,14 @@ pub(super) fn depends(
     let page = response.extensions.get::<PublicPage>().filter(|_| request.is_public);
     let turns_away = turns_away(response);
     let is_vouched_for = page == Some(&PublicPage::WithoutKey) && !turns_away;
-    if response.status.is_informational() || is_endless(headers) {
-        return Err("is a stream");
-    }
-    if headers.contains_key(SET_COOKIE) {
-        return Err("sets a cookie");
+    if let Some(why) = personal(response) {
+        return Err(why);
     }
     if page == Some(&PublicPage::WithKey) {
         return Err("has an idempotency key in it");
     }
     for directive in cache_control(headers) {
         match &*directive.name {
-            "private" => return Err("says private"),
             "no-store" if !is_vouched_for => return Err("says no-store"),
             "no-cache" if !is_vouched_for => return Err("says no-cache"),
             _ => {}
@@ -95,6 +91,18 @@ pub(super) fn depends(
         }
     }
     Ok(negotiated(request, response, aspects))
+}
+
+/// Why a response is for one client alone, whatever the operator says.
+pub(super) fn personal(response: &response::Parts) -> Option<&'static str> {
+    let headers = &response.headers;
+    if response.status.is_informational() || is_endless(headers) {
+        Some("is a stream")
+    } else if headers.contains_key(SET_COOKIE) {
+        Some("sets a cookie")
+    } else {
+        cache_control(headers).any(|it| it.name == "private").then_some("says private")
+    }
 }
 
 /// Whether it is a redirect or a refusal.
