@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
-"""The CPU time that a GET costs the proxy's own process: onceflight beside nginx, before the same backend.
+"""The CPU time that a request costs the proxy's own process: onceflight beside nginx, before the same backend.
 
     python3 bench/http/cpu.py target/release/onceflight [--seconds N] [--rounds N]
 
-wrk asks for a new URL each time, over 64 connections. The time is `utime` and `stime` of /proc/PID/stat, so clients and
-backend don't count, though they share the cores. Needs Linux, nginx and wrk (Debian: nginx-light, wrk).
+wrk has 64 connections. Each GET has a new URL, and each POST a new UUID as its key, which onceflight keeps in memory.
+The time is `utime` and `stime` of /proc/PID/stat, so clients and backend don't count, though they share the cores.
+Needs Linux, nginx and wrk (Debian: nginx-light, wrk).
 """
 
 from __future__ import annotations
@@ -40,10 +41,22 @@ PROXY = """
     }}
 """
 
-WRK = """
-local count = 0
-function request() count = count + 1; return wrk.format("GET", "/" .. count) end
-"""
+# Scripts for wrk. Its argument is the round, so that no key comes twice.
+REQUESTS = {
+    "GET": """
+        local count = 0
+        function request() count = count + 1; return wrk.format("GET", "/" .. count) end
+    """,
+    "POST": """
+        local round, count = 0, 0
+        function init(arguments) round = tonumber(arguments[1]) end
+        function request()
+            count = count + 1
+            local key = string.format('"%08x-5a1c-4d2e-9b7f-%012x"', round, count)
+            return wrk.format("POST", "/orders", {["Idempotency-Key"] = key}, "a cup of tea")
+        end
+    """,
+}
 
 
 def main() -> None:
@@ -55,17 +68,25 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as name, ExitStack() as servers:
         directory = Path(name)
         proxies = start(servers, options.onceflight, directory)
-        script = directory / "wrk.lua"
-        script.write_text(WRK, encoding="utf-8")
-        print("| round | proxy | µs in the program | µs in the kernel | together | × nginx |\n|-|-|-|-|-|-|")
-        ratios = []
-        for turn in range(1, options.rounds + 1):
-            times = {name: measure(pid, port, script, options.seconds) for name, (pid, port) in proxies.items()}
-            for name, (user, system) in times.items():
-                ratio = (user + system) / sum(times["nginx"])
-                print(f"| {turn} | {name} | {user:.1f} | {system:.1f} | {user + system:.1f} | {ratio:.2f} |")
-            ratios.append(sum(times["onceflight"]) / sum(times["nginx"]))
-    print(f"\nThe median is {statistics.median(ratios):.2f} times nginx's CPU time.")
+        print("| request | round | proxy | µs in the program | µs in the kernel | together | × nginx |\n|-|-|-|-|-|-|-|")
+        medians = {}
+        for method, text in REQUESTS.items():
+            script = directory / "wrk.lua"
+            script.write_text(text, encoding="utf-8")
+            ratios = [compare(proxies, method, script, turn, options.seconds) for turn in range(1, options.rounds + 1)]
+            medians[method] = statistics.median(ratios)
+    print()
+    for method, median in medians.items():
+        print(f"A {method} takes {median:.2f} times nginx's CPU time (the median).")
+
+
+def compare(proxies: dict[str, tuple[int, int]], method: str, script: Path, turn: int, seconds: int) -> float:
+    """Prints one round. Returns our time as a multiple of nginx's."""
+    times = {name: measure(pid, port, script, turn, seconds) for name, (pid, port) in proxies.items()}
+    for name, (user, system) in times.items():
+        ratio = (user + system) / sum(times["nginx"])
+        print(f"| {method} | {turn} | {name} | {user:.1f} | {system:.1f} | {user + system:.1f} | {ratio:.2f} |")
+    return sum(times["onceflight"]) / sum(times["nginx"])
 
 
 def start(servers: ExitStack, onceflight: Path, directory: Path) -> dict[str, tuple[int, int]]:
@@ -95,10 +116,11 @@ def start(servers: ExitStack, onceflight: Path, directory: Path) -> dict[str, tu
     return {"nginx": plain, "onceflight": serve(ours, port)}
 
 
-def measure(pid: int, port: int, script: Path, seconds: int) -> tuple[float, float]:
+def measure(pid: int, port: int, script: Path, turn: int, seconds: int) -> tuple[float, float]:
     """The microseconds that a request takes in the program, and in the kernel."""
     before = cpu_seconds(pid)
-    command = ["wrk", "-t1", f"-c{CONNECTIONS}", f"-d{seconds}s", "-s", str(script), f"http://127.0.0.1:{port}"]
+    load = ["-t1", f"-c{CONNECTIONS}", f"-d{seconds}s", "-s", str(script)]
+    command = ["wrk", *load, f"http://127.0.0.1:{port}", "--", str(turn)]
     said = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     after = cpu_seconds(pid)
     requests = re.search(r"(\d+) requests in", said)
