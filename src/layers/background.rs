@@ -201,12 +201,19 @@ impl Background {
     }
 
     /// Has an execution go on to its end, and returns its response. `None`: it panicked in its task, or the runtime has ended.
-    pub async fn attend<R: Send + 'static, E: Send + 'static>(
+    pub fn attend<R: Send + 'static, E: Send + 'static>(
         self,
         execution: impl Future<Output = ExecutionResult<R, E>> + Send + 'static,
+    ) -> impl Future<Output = Option<Result<Response<Body<R>>, E>>> {
+        // It has kilobytes, and each future around it would copy them.
+        self.attend_task(Box::pin(execution))
+    }
+
+    async fn attend_task<R: Send + 'static, E: Send + 'static>(
+        self,
+        execution: ExecutionTask<R, E>,
     ) -> Option<Result<Response<Body<R>>, E>> {
         if let Runtime::Tokio(_) = self.runtime {
-            let execution: ExecutionTask<R, E> = Box::pin(execution);
             return Some(Attended(Some((execution, self))).await);
         }
         let (giver, taker) = slot();

@@ -43,12 +43,12 @@ enum Kind<B> {
     /// The same, when its type was forgotten.
     Boxed(Boxed),
     /// What was read of one, and the rest.
-    Begun(VecDeque<Bytes>, B),
-    /// All of it.
-    Whole(Bytes, Option<HeaderMap>),
+    Begun(Box<(VecDeque<Bytes>, B)>),
+    /// All of it. Trailers are rare, and bodies are moved often.
+    Whole(Bytes, Option<Box<HeaderMap>>),
     Shared(FlightReader),
     /// As it comes, while it is collected.
-    Piped(Outlet<B>),
+    Piped(Box<Outlet<B>>),
     /// It broke off.
     Broken(Option<BoxError>),
 }
@@ -67,11 +67,11 @@ impl<B> Body<B> {
     }
 
     pub(super) fn begun(start: Vec<Bytes>, rest: B) -> Self {
-        Self::of(Kind::Begun(start.into(), rest))
+        Self::of(Kind::Begun(Box::new((start.into(), rest))))
     }
 
     pub(super) fn whole(bytes: Bytes, trailers: Option<HeaderMap>) -> Self {
-        Self::of(Kind::Whole(bytes, trailers))
+        Self::of(Kind::Whole(bytes, trailers.map(Box::new)))
     }
 
     pub(super) fn shared(reader: FlightReader) -> Self {
@@ -79,7 +79,7 @@ impl<B> Body<B> {
     }
 
     pub(super) fn piped(outlet: Outlet<B>) -> Self {
-        Self::of(Kind::Piped(outlet))
+        Self::of(Kind::Piped(Box::new(outlet)))
     }
 
     pub(super) fn broken(error: BoxError) -> Self {
@@ -107,7 +107,8 @@ impl<B: HttpBody> http_body::Body for Body<B> {
         match kind {
             Kind::Passed(body) => Pin::new(body).poll_frame(cx).map_err(Into::into),
             Kind::Boxed(body) => body.as_mut().poll_frame(cx),
-            Kind::Begun(start, rest) => {
+            Kind::Begun(begun) => {
+                let (start, rest) = &mut **begun;
                 if let Some(bytes) = start.pop_front() {
                     return Poll::Ready(Some(Ok(Frame::data(bytes))));
                 }
@@ -117,7 +118,9 @@ impl<B: HttpBody> http_body::Body for Body<B> {
             Kind::Whole(bytes, _) if !bytes.is_empty() => {
                 Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes)))))
             }
-            Kind::Whole(_, trailers) => Poll::Ready(trailers.take().map(Frame::trailers).map(Ok)),
+            Kind::Whole(_, trailers) => {
+                Poll::Ready(trailers.take().map(|it| Ok(Frame::trailers(*it))))
+            }
             Kind::Shared(reader) => reader.poll_frame(cx),
             Kind::Piped(outlet) => outlet.poll_frame(cx),
             Kind::Broken(error) => Poll::Ready(error.take().map(Err)),
@@ -128,7 +131,7 @@ impl<B: HttpBody> http_body::Body for Body<B> {
         match &self.kind {
             Kind::Passed(body) => body.is_end_stream(),
             Kind::Boxed(body) => body.is_end_stream(),
-            Kind::Begun(start, rest) => start.is_empty() && rest.is_end_stream(),
+            Kind::Begun(begun) => begun.0.is_empty() && begun.1.is_end_stream(),
             Kind::Whole(bytes, trailers) => bytes.is_empty() && trailers.is_none(),
             Kind::Shared(reader) => reader.is_over(),
             Kind::Piped(outlet) => outlet.is_over(),
@@ -140,7 +143,8 @@ impl<B: HttpBody> http_body::Body for Body<B> {
         match &self.kind {
             Kind::Passed(body) => body.size_hint(),
             Kind::Boxed(body) => body.size_hint(),
-            Kind::Begun(start, rest) => {
+            Kind::Begun(begun) => {
+                let (start, rest) = &**begun;
                 let read = start.iter().map(|bytes| bytes.len() as u64).sum();
                 let (rest, mut hint) = (rest.size_hint(), SizeHint::new());
                 hint.set_lower(rest.lower().saturating_add(read));

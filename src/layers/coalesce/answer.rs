@@ -16,6 +16,7 @@ use std::time::Duration;
 use ::http::header::AGE;
 use ::http::request::Parts;
 use ::http::{Request, Response, response};
+use bytes::Bytes;
 
 use super::aspects::Aspects;
 use super::changes::asked_for;
@@ -30,6 +31,7 @@ use super::{CoalesceShared, Identity, Sharing, public};
 use crate::clock;
 use crate::layers::body::{Boxed, Gathered, gather};
 use crate::layers::inner::Inner;
+use crate::layers::memory::BodyRoom;
 use crate::layers::{Body, HttpBody, Step, Task, asked};
 use crate::table::{Begin, Role};
 
@@ -38,26 +40,53 @@ const FLIGHTS: usize = 3;
 
 type Answered<R, E> = Result<Response<Body<R>>, E>;
 
-pub(super) async fn answer<S: Inner<B>, B: HttpBody>(
-    shared: &Arc<CoalesceShared>,
+/// Each waiting request has this future. So it holds the request once, and what is rare lies in boxes.
+pub(super) fn answer<S: Inner<B>, B: HttpBody>(
+    shared: Arc<CoalesceShared>,
     identity: Arc<Identity>,
     inner: S,
     request: Request<B>,
-) -> Answered<S::Reply, S::Error> {
-    let (head, mut body) = request.into_parts();
+) -> impl Future<Output = Answered<S::Reply, S::Error>> {
+    let (head, body) = request.into_parts();
+    let (head, body) = (Box::new(head), (!body.is_end_stream()).then(|| Box::new(body)));
+    async move {
+        let (bytes, room) = match body {
+            None => (Bytes::new(), None),
+            Some(body) => match Box::pin(read(&shared, *body)).await {
+                Ok((bytes, room)) => (bytes, Some(room)),
+                Err(body) => return Box::pin(pass(&shared, inner, *head, *body)).await,
+            },
+        };
+        let mut waiter = Waiter::new(&shared, identity, &head, &bytes);
+        let body = move || match room {
+            Some(room) => Body::from(bytes).with(room),
+            None => Body::from(bytes),
+        };
+        join_or_lead(&mut waiter, inner, head, body).await
+    }
+}
+
+/// All of a request's body, or the body to pass on if it can't be compared.
+async fn read<B: HttpBody>(
+    shared: &CoalesceShared,
+    mut body: B,
+) -> Result<(Bytes, BodyRoom), Box<Body<B>>> {
     let mut room = shared.settings.memory.room();
-    let body = match gather(&mut body, shared.settings.max_body, &mut room, |_| {}).await {
-        Gathered::Whole(bytes, None) => bytes,
-        Gathered::Whole(bytes, trailers) => {
-            return pass(shared, inner, head, Body::whole(bytes, trailers)).await;
-        }
-        Gathered::TooLong(start) | Gathered::NoRoom(start) => {
-            return pass(shared, inner, head, Body::begun(start, body).with(room)).await;
-        }
-        Gathered::Broken(error) => return pass(shared, inner, head, Body::broken(error)).await,
-    };
-    let mut waiter = Waiter::new(shared, identity, &head, &body);
-    let body = Body::from(body).with(room);
+    Err(Box::new(match gather(&mut body, shared.settings.max_body, &mut room, |_| {}).await {
+        Gathered::Whole(bytes, None) => return Ok((bytes, room)),
+        Gathered::Whole(bytes, trailers) => Body::whole(bytes, trailers),
+        Gathered::TooLong(start) | Gathered::NoRoom(start) => Body::begun(start, body).with(room),
+        Gathered::Broken(error) => Body::broken(error),
+    }))
+}
+
+async fn join_or_lead<S: Inner<B>, B: HttpBody>(
+    waiter: &mut Waiter<'_>,
+    inner: S,
+    head: Box<Parts>,
+    body: impl FnOnce() -> Body<B>,
+) -> Answered<S::Reply, S::Error> {
+    let shared = waiter.shared;
     loop {
         // Apart, requests that write would be executed twice.
         if waiter.reads && shared.places.is_apart(waiter.ours.visitor(), shared.settings.apart) {
@@ -72,7 +101,7 @@ pub(super) async fn answer<S: Inner<B>, B: HttpBody>(
         let flight = match shared.table.begin_async(&key).await {
             Ok(Begin::Lead(lead)) => {
                 shared.settings.observer.tell(Step::Leads, &head);
-                let reader = waiter.send(inner, head, body);
+                let reader = waiter.send(inner, *head, body());
                 // What the callers share is the flight: its response comes while they read. So the lead is over before the request is sent.
                 let _ = lead.complete_for(Arc::clone(reader.flight()), Duration::MAX);
                 return waiter.lead(reader).await;
@@ -97,7 +126,7 @@ pub(super) async fn answer<S: Inner<B>, B: HttpBody>(
     }
     // A flight that nobody can join. Its response shows whether the next requests should wait for each other.
     shared.settings.observer.tell(Step::Alone, &head);
-    let reader = waiter.send(inner, head, body);
+    let reader = waiter.send(inner, *head, body());
     let mut response = waiter.lead(reader).await?;
     response.extensions_mut().insert(Role::Bypassed);
     Ok(response)
@@ -327,7 +356,7 @@ impl<'s> Waiter<'s> {
     }
 
     /// Waits for the response to the request that it has sent, or for one of an earlier flight that it may have.
-    async fn lead<R, E: 'static>(mut self, mut reader: FlightReader) -> Answered<R, E> {
+    async fn lead<R, E: 'static>(&mut self, mut reader: FlightReader) -> Answered<R, E> {
         if !self.reads {
             // Its own execution has begun.
             self.readers.clear();

@@ -377,8 +377,11 @@ impl<S: Inner<B>, B: HttpBody> Service<Request<B>> for CoalesceService<S> {
         }
         let (inner, shared) = (take_ready(&mut self.inner), Arc::clone(&self.shared));
         let span = telemetry::of("coalesce", &request);
-        let answer =
-            async move { Ok(Write::end(write, answer(&shared, identity, inner, request).await?)) };
+        let answer = answer(shared, identity, inner, request);
+        if write.is_none() {
+            return Box::pin(telemetry::answering("coalesce", span, answer));
+        }
+        let answer = async move { Ok(Write::end(write, answer.await?)) };
         Box::pin(telemetry::answering("coalesce", span, answer))
     }
 }
