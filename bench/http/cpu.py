@@ -68,7 +68,8 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as name, ExitStack() as servers:
         directory = Path(name)
         proxies = start(servers, options.onceflight, directory)
-        print("| request | round | proxy | µs in the program | µs in the kernel | together | × nginx |\n|-|-|-|-|-|-|-|")
+        print("| request | round | proxy | µs in the program | µs in the kernel | together | × nginx |")
+        print("|-|-|-|-|-|-|-|")
         medians = {}
         for method, text in REQUESTS.items():
             script = directory / "wrk.lua"
