@@ -27,7 +27,7 @@ control grpc-without-a-key layers grpc::a_call_without_a_key_is_passed_on src/ht
 control cors-key layers keys::a_page_may_send_a_key_where_it_may_send_the_rest src/http/preflight.rs 's/!status\.is_success\(\)/true/'
 control cors-repeated layers keys::no_origin_is_granted_more_than_the_inner_service_does src/http/reply.rs 's/granted == Some\(it\)/!it.is_empty()/'
 broken shared-private coalesce::what_isnt_for_sharing_goes_to_one_and_parts_the_others coalesce/sharing.rs \
-    's/"private" => return/"none" => return/'
+    's/it\.name == "private"/it.name == "none"/'
 broken shared-cookie coalesce::what_isnt_for_sharing_goes_to_one_and_parts_the_others coalesce/sharing.rs \
     's/if headers\.contains_key\(SET_COOKIE\)/if false/'
 broken shared-left coalesce::what_isnt_for_sharing_goes_to_nobody_if_its_client_has_left coalesce/flight.rs \
