@@ -34,6 +34,13 @@ for key in "one", "one":
 with transaction.atomic():
     print(table.run("reads", lambda: execute("SELECT count(*) FROM orders")))
 print(table.run("outside", lambda: execute("INSERT INTO orders VALUES (8) RETURNING number")))
+if not url.endswith(file):
+    logging.disable()
+    for rolls_back in True, False, False:
+        with transaction.atomic():
+            table.run("undone", lambda: execute("INSERT INTO orders VALUES (9)"))
+            transaction.set_rollback(rolls_back)
+    print(execute("SELECT count(*) FROM orders WHERE number = 9"))
 """
 
 
@@ -50,9 +57,9 @@ class OpenTransactions(Sqlite, unittest.TestCase):
         refused = "Unrecorded [(7,)] True"
         self.assertEqual(self.said(self.url), [refused, refused, "[(0,)]", "[(8,)]"])
 
-    def test_elsewhere_there_is_a_warning(self):
+    def test_elsewhere_there_is_a_warning_and_a_rollback_drops_the_result(self):
         warning = "the work of a run has written to the dat"
-        self.assertEqual(self.said(f"{self.url}.keys"), [warning, "[(7,)]", "[(7,)]", "[(1,)]", "[(8,)]"])
+        self.assertEqual(self.said(f"{self.url}.keys"), [warning, "[(7,)]", "[(7,)]", "[(1,)]", "[(8,)]", "[(1,)]"])
 
 
 if __name__ == "__main__":

@@ -1,7 +1,8 @@
 """``Table.run`` inside a transaction of Django's that is still open.
 
 What the work writes there can still be rolled back. Then the table has a result, "created", and there is no order. So a
-look is kept on what the work writes. In other frameworks, their own adapters see to this.
+look is kept on what the work writes, and a rollback drops the result. In other frameworks, their own adapters see to
+this.
 """
 
 from __future__ import annotations
@@ -10,15 +11,15 @@ import logging
 import os
 import re
 import sys
-from typing import Any, List, Optional
+from typing import Any, Callable, List, Optional
 
 log = logging.getLogger("onceflight")
 
 WRITES = re.compile(r"\s*(INSERT|UPDATE|DELETE|REPLACE|MERGE|WITH\b.*\b(INSERT|UPDATE|DELETE)\b)", re.I | re.S)
 
 ADVICE = (
-    "has written to the database in a transaction of Django's that isn't committed yet. If that is rolled back, the"
-    " rows are gone and the result stays. Use @once of onceflight.django, which commits both together, or call run"
+    "has written to the database in a transaction of Django's that isn't committed yet. If that never commits, the"
+    " rows are gone and the result may stay. Use @once of onceflight.django, which commits both together, or call run"
     " outside of the transaction (see ATOMIC_REQUESTS)"
 )
 
@@ -54,6 +55,31 @@ class Watch:
             self._has_warned = True
             log.warning("the work of a run %s", ADVICE)
         return None
+
+    def after_rollback(self, forget: Callable[[], None]) -> None:
+        for connection in self._written:
+            if connection.in_atomic_block:
+                connection.on_commit(_UnlessCommitted(forget))
+                # First, since Django drops the hooks after one that raises.
+                connection.run_on_commit.insert(0, connection.run_on_commit.pop())
+
+
+class _UnlessCommitted:
+    """Django has no hook for a rollback. But it drops the hooks for the commit then, without calling them."""
+
+    def __init__(self, forget: Callable[[], None]) -> None:
+        self._forget: Optional[Callable[[], None]] = forget
+        self._process = os.getpid()
+
+    def __call__(self) -> None:
+        self._forget = None
+
+    def __del__(self) -> None:
+        if self._forget is not None and not sys.is_finalizing() and self._process == os.getpid():
+            try:
+                self._forget()
+            except Exception as error:
+                log.error("a result stays whose rows were rolled back: %s", error)
 
 
 def watch() -> Optional[Watch]:

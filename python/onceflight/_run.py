@@ -433,6 +433,8 @@ def _record(
         raise _with_value(refused, result.value)
     if refused is not None:
         raise Unrecorded(str(refused), result.value) from refused
+    if watch is not None and not table._holds:  # at_most_once repeats nothing: the work may have paid, too
+        watch.after_rollback(lambda: table._forget(name))
     result.warn()
     reply[0] = result.value
 
