@@ -53,9 +53,9 @@ class Threads(Case, unittest.TestCase):
         with client, session:
             yield from (by_httpx, by_requests)
 
-    def stream(self, kind=EVENTS):
+    def stream(self, kind=EVENTS, cache_control="public"):
         pieces = queue.Queue()
-        self.server.answer(200, pieces, content_type=kind)
+        self.server.answer(200, pieces, content_type=kind, cache_control=cache_control)
         self.server.asked.clear()
         return pieces
 
@@ -75,6 +75,17 @@ class Threads(Case, unittest.TestCase):
                     pieces.put(b"")
                     self.assertEqual((list(second), b"".join(slow)), ([], b"Tea is ready"))
                     self.assertEqual(len(self.server.asked), 1)
+
+    def test_a_get_has_a_stream_of_its_own_unless_that_is_public(self):
+        for ask in self.openers():
+            opened = []
+            for session in b"one", b"two":
+                (pieces := self.stream(cache_control="no-cache")).put(session)
+                opened.append((pieces, *ask("GET")))
+                self.assertEqual(next(opened[-1][2]), session)
+            for pieces, response, _ in opened:
+                pieces.put(b"")
+                response.close()
 
     def test_callers_that_wait_for_the_head_read_along(self):
         for ask in self.openers():
@@ -128,7 +139,8 @@ class Threads(Case, unittest.TestCase):
             while True:
                 yield threading.current_thread().name.encode()
 
-        fake = httpx.MockTransport(lambda _: httpx.Response(200, headers={"content-type": EVENTS}, content=events()))
+        public = {"content-type": EVENTS, "cache-control": "public"}
+        fake = httpx.MockTransport(lambda _: httpx.Response(200, headers=public, content=events()))
         with onceflight.httpx.Client(transport=fake) as client, client.stream("GET", self.server.url) as one:
             first = one.iter_raw()
             self.assertEqual(next(first), b"MainThread")

@@ -200,7 +200,7 @@ class Responses(unittest.TestCase):
                 self.assertEqual(http.settle(t, begin(t, key).lead, 202, b"X-A: 1", body, size=size), OK)
                 told = http.replay(t, key)
                 self.assertEqual((told.status, told.problem), (409, "response-not-kept"))
-                self.assertIn(b"answered 202", told.body)
+                self.assertIn(b"status 202", told.body)
             for status in (429, 500):  # whoever waits leads, and isn't told that it was executed
                 lead = begin(t, b"k").lead
                 waiting = Thread(begin, t, b"k")

@@ -8,7 +8,7 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 
 from stores import Sqlite
-from support import PATIENCE, onceflight, until
+from support import PATIENCE, onceflight, python, until
 
 Table, dedupe = onceflight.Table, onceflight.dedupe
 LONG = 3600
@@ -112,6 +112,27 @@ class Threads(Sqlite, unittest.TestCase):
         self.assertRaises(onceflight.Timeout, next, second)
         model.say(None)
         self.assertEqual(list(first), [])
+
+    def test_a_reader_that_pauses_keeps_no_other_process_waiting(self):
+        paused, other = (chat(self.table(), Model("a", "b", None), ttl=0)("tea") for _ in range(2))
+        self.assertEqual((next(paused), list(other)), ("a", ["a", "b"]))
+
+    def test_a_stream_that_is_too_long_for_its_store_keeps_no_new_caller_waiting(self):
+        ask = chat(self.table(max_response_len=2000), lambda _: (yield from itertools.repeat("x" * 100)))
+        first = ask("tea")
+        self.assertEqual(len(list(itertools.islice(first, 60))), 60)
+        self.assertEqual(next(ask("tea")), "x" * 100)
+
+    def test_a_program_that_ends_finishes_what_is_kept(self):
+        program = (
+            "import atexit, sys, threading, onceflight; ends = threading.Event()\n"
+            "@onceflight.dedupe(onceflight.Table(sys.argv[1]), key=str, scope='chat')\n"
+            "def ask(_): yield 'a'; ends.wait(); yield 'b'\n"
+            "next(ask('tea')); atexit.register(ends.set)"
+        )
+        with python("-c", program, self.url) as child:
+            self.assertEqual(child.wait(), 0)
+        self.assertEqual(list(chat(self.table(), Model("c", None))("tea")), ["a", "b"])
 
     def test_a_generator_that_reads_itself_is_refused(self):
         @dedupe(Table(), key=str)

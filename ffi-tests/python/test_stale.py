@@ -235,6 +235,15 @@ def count_in_worker(table, key, path):
 
 @on_every_store
 class Stores(Sqlite, Cases, unittest.TestCase):
+    def test_a_renewal_that_cant_be_stored_leaves_the_old_result(self):
+        table, query = self.table(completed_ttl=LONG, renew_before=LONG), Query("old", object(), "new")
+        for _ in range(3):
+            self.assertEqual(table.run("k", query), "old")
+            renewals_end()
+
+    def test_at_most_once_refuses_a_check_that_would_repeat_work(self):
+        self.assertRaises(onceflight.InvalidArgument, self.table(at_most_once=True).run, "k", str, valid=bool)
+
     def test_a_table_travels_to_a_pool_of_processes(self):
         table, key = self.table(serializer=json, completed_ttl=LONG), self.key()
         with tempfile.NamedTemporaryFile() as calls:

@@ -120,6 +120,11 @@ class Live:
     def is_read_along(self, call: Call) -> bool:
         """Whether it is a stream that several callers read as it comes."""
         head = self.head
+        # The stream of a GET may be a session or a feed, of which each caller needs its own.
+        if call.method == "GET" and b"public" not in map(
+            bytes.strip, head.header(b"cache-control").lower().split(b",")
+        ):
+            return False
         return head.kind in policy.READ_ALONG and 200 <= head.status < 300 and not self.comes_whole(call)
 
     def take(self, chunk: bytes) -> bytes:

@@ -7,7 +7,9 @@ keeps that list, and gives it to later callers and to other processes, by the ru
 from __future__ import annotations
 
 import asyncio
+import atexit
 import copy
+from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from functools import partial
 from threading import Thread, get_ident
@@ -26,6 +28,8 @@ LONGEST = 16 << 20  # the library's max_response_len
 
 _tasks: Set[asyncio.Task[None]] = set()  # the loop alone doesn't keep them
 _making: ContextVar[Tuple[Stream, ...]] = ContextVar("onceflight_making", default=())
+
+AT_EXIT = 30.0  # seconds
 
 
 class Unfinished(Exception):
@@ -74,6 +78,7 @@ def _join(table: Table, name: bytes, fn: Callable[[], Any], terms: Dict[str, Any
         raise WouldDeadlock("this generator would wait for its own items: don't call a key within its own work")
     # A result that is kept has callers that will come for it. Work that mustn't be repeated has one chance.
     is_first = reader.stream.start(fn, finishes=table._holds or table._keeps(terms["ttl"]))
+    reader.stream.runs_ahead = table._durable
     return reader, Maker(table, name, fn, terms, reader.stream) if is_first else None
 
 
@@ -94,6 +99,7 @@ class Maker:
 
     def run(self) -> None:
         self._begin(get_ident())
+        atexit.register(self._finish)
         try:
             while not self._has_run and self._stream.is_wanted:
                 try:
@@ -103,6 +109,14 @@ class Maker:
             self._stream.end()
         except BaseException as error:
             self._stream.end(error)
+        finally:
+            atexit.unregister(self._finish)
+
+    def _finish(self) -> None:
+        """A program that ends first finishes what a store is to keep. But some streams never end."""
+        if self._has_run and self._table._durable:
+            with suppress(Timeout):
+                self._stream.wait_until_finished(AT_EXIT)
 
     async def run_async(self) -> None:
         self._begin(asyncio.current_task())
@@ -187,7 +201,8 @@ class Maker:
     def _forget(self) -> None:
         """New callers can't read this stream, and it may never end."""
         if not self._table._holds:
-            self._table._forget(self._table._name(self._name))
+            # Over a store, ``forget`` leaves a key in flight as it is.
+            (self._table.evict if self._table._durable else self._table.forget)(self._name)
 
     def _whole(self) -> List[Any]:
         if self._items is None:

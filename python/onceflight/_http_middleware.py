@@ -23,7 +23,7 @@ from . import _checks, _django
 from . import _http_rules as rules
 from ._cors import Cors
 from ._http_rules import AT_MOST_ONCE, HAS_BEGUN, MIDDLEWARE, USUAL, Answer, Keyed, Refused, Rules, latin, to_request
-from ._keys import to_key
+from ._keys import Key, to_key
 from ._pages import Document, Page
 from ._native import BYPASS, in_memory
 from .errors import InvalidArgument, OnceflightError, Overloaded
@@ -124,7 +124,11 @@ _fences = itertools.count(1)  # fences where no store counts them
 
 
 VERIFIED = b"\0"
-"""Begins the principal of a verified user, and that of nobody else."""
+"""Begins the principal of a user whom the server or a framework has verified."""
+
+
+class _Verified(bytes):
+    """The principal of a verified user. Its bytes can't say so: a ``principal`` of one's own may return any."""
 
 
 def known_as(user: str, credentials: bytes) -> bytes:
@@ -133,13 +137,13 @@ def known_as(user: str, credentials: bytes) -> bytes:
     Basic credentials are the same each time. And some servers tell the name in them without having verified it."""
     if not user or credentials[:6].lower() == b"basic ":
         return credentials.replace(VERIFIED, b"")  # which HTTP forbids, but a server may let through
-    return VERIFIED + user.encode("utf-8", "surrogateescape")
+    return _Verified(VERIFIED + user.encode("utf-8", "surrogateescape"))
 
 
-def verified(user: Union[str, int, None]) -> bytes:
+def verified(user: Optional[Key]) -> bytes:
     """What a ``principal`` of your own returns for a user whom it has verified, or for a guest (None). Then another
-    user has an operation of their own with the same UUID."""
-    return known_as("" if user is None else str(user), b"")
+    user has an operation of their own with the same UUID. The user's keys have the same names as without it."""
+    return b"" if user is None else _Verified(to_key(user))
 
 
 def whole_body(asked: Any, body: bytes) -> bytes:
@@ -300,8 +304,8 @@ class Middleware(Generic[App, Asked]):
         ``onceflight inspect --store URL --scope "" --key NAME``. The path is without its percent-encoding.
 
         ``user`` is the user whom the server or the framework has authenticated, by name or number. Other callers are
-        known by their ``principal``, the ``Authorization`` header. ``Table.forget`` needs the ``host``, too. The
-        name of a unique key has no caller in it."""
+        known by their ``principal``: the ``Authorization`` header, or what yours returns. ``Table.forget`` needs the
+        ``host``, too. The name of a unique key has no caller in it."""
         quoted = latin(json.dumps(key))  # for printable ASCII, as RFC 8941 quotes it
         asked = to_request(method, key=quoted, path=to_key(path), host=latin(host))
         asked.is_verified = True  # so that it counts for no warning
@@ -336,8 +340,8 @@ class Middleware(Generic[App, Asked]):
     def _keyed(self, asked: Asked, method: str, key: str, body: bytes, caller: Any = None) -> Keyed:
         """``caller``: what ``principal`` says, if it had to be awaited."""
         whole = self._payload is whole_body
-        principal = to_key(self._principal(asked) if caller is None else caller)
-        is_verified = principal[:1] == VERIFIED
+        caller = self._principal(asked) if caller is None else caller
+        principal = to_key(caller)
         field = partial(self._field, asked)
         request = to_request(
             method,
@@ -347,14 +351,14 @@ class Middleware(Generic[App, Asked]):
             key=latin(key),
             principal=principal,
             # The first release knew users by this header. Whoever sent none was a guest.
-            former_principal=self._credentials(asked) or None if is_verified else None,
+            former_principal=self._credentials(asked) or None if principal[:1] == VERIFIED else None,
             host=latin(field("x-forwarded-host") or field("host") or ""),
             path=self._path(asked),
             query=self._query(asked) or None,  # servers don't tell an empty one
             content_type=latin(field("content-type") or "") if whole else None,
             payload=body if whole else to_key(self._payload(asked, body)),
         )
-        request.is_verified = is_verified
+        request.is_verified = isinstance(caller, _Verified)
         keyed = self._rules.identify(request)
         if keyed.is_from_another:
             self._log.warning(WARNING, keyed.key)

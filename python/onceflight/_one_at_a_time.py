@@ -56,7 +56,8 @@ def _asking(table: Table, key: object, timeout: Optional[float]) -> Tuple[bytes,
     table._ask_for(name, timeout, 0, None, None)  # checks the timeout
 
     def request() -> _native.Request:
-        return table._ask_for(name, timeout and max(start + timeout - monotonic(), 0), 0, None, None)
+        # A turn is no work that may have happened, so the next one comes also with at_most_once.
+        return table._ask_for(name, timeout and max(start + timeout - monotonic(), 0), 0, None, None, _native.RECOVER)
 
     return name, request
 

@@ -277,7 +277,7 @@ def steps(
         grant.name = name
         grant.leader = core.leading[name] = (get_ident(), task, monotonic(), fn, -1)
         if core.durable:
-            yield from _record(table, grant, name, request, serializer or table._serializer, reply)
+            yield from _record(table, grant, name, request, serializer or table._serializer, reply, renews)
             return
 
         ttl_ms = table._ttl_ms if request is None or request.ttl_ms == DEFAULT else request.ttl_ms
@@ -390,7 +390,13 @@ def _share_error(table: Base, grant: Grant, name: bytes, request: Optional[_nati
 
 
 def _record(
-    table: Base, grant: Grant, name: bytes, request: Optional[_native.Request], serializer: Serializer, reply: Reply
+    table: Base,
+    grant: Grant,
+    name: bytes,
+    request: Optional[_native.Request],
+    serializer: Serializer,
+    reply: Reply,
+    renews: bool,
 ) -> Steps:
     """Calls with a lead over a store, which gets the result as bytes."""
     watch = _open_transaction.watch()
@@ -417,6 +423,9 @@ def _record(
         refused = reply[0]
         if isinstance(refused, TooLarge):
             result.lost = "it is larger than the table's max_response_len. Raise that, or return less"
+    if result.lost and renews:
+        grant.state = ASKED  # so it is cancelled, and the old result stays
+        raise NotKept(f"{LOST}: {result.lost}")
     if result.lost:
         lost = NotKept(f"{LOST}: {result.lost}")
         if result.spare is not None:

@@ -55,6 +55,8 @@ class Stream:
         self.maker: Any = None
         """None: it isn't started."""
         self.is_open = True
+        self.runs_ahead = False
+        """Callers in other processes may wait for its end, so it doesn't wait for the readers here."""
         self.is_too_long = False
         self.on_unwanted: Callable[[], object] = lambda: None
         """Interrupts a maker that waits for its source. Any thread may call it."""
@@ -96,7 +98,12 @@ class Stream:
         return self.is_wanted
 
     def _is_due(self) -> bool:
-        return bool(self._asking) or self._finishes or not self._places
+        return bool(self._asking) or self._finishes or not self._places or self.runs_ahead and not self.is_too_long
+
+    def wait_until_finished(self, timeout: float) -> None:
+        """Unless it is one that ends with its last reader."""
+        if self._process == os.getpid():
+            self._wait(lambda: self._has_ended or not self._finishes, timeout)
 
     def add(self, item: Any, size: int) -> None:
         gone = []  # users' objects die outside the lock

@@ -40,7 +40,7 @@ from ._run import CALL, Begin, Drop, Raised, Renew, Reply, Steps, call, steps
 from ._stale import FRESH, renew_on_thread, without_ttl
 from ._waits import Wait
 from .aio import AsyncTable
-from .errors import Timeout
+from .errors import InvalidArgument, Timeout
 from .outcome import ASKED, STARTED, Begun, Grant, Lead, Response
 
 if TYPE_CHECKING:
@@ -240,6 +240,8 @@ class Table(Many, Operators):
         request = self._ask_for(name, timeout, ttl, lease, fingerprint)
         if valid is not None:
             _checks.function("valid", valid, "os.path.exists")
+            if self._holds:
+                raise InvalidArgument("valid repeats work, which at_most_once forbids: use another table for it")
             if is_coroutine_function(valid):
                 raise TypeError("valid is a coroutine function, and nobody would await it: pass a plain function")
         staleness = self._staleness.changed(stale_for, renew_before, self._holds)

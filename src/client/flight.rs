@@ -24,7 +24,11 @@ impl SentFlight {
         answer: Result<Response<Body>, ureq::Error>,
     ) -> Result<Response<Body>, ureq::Error> {
         let settings = self.call.settings;
-        match shared::take(answer, self.call.options.max_response, For::Flight) {
+        match shared::take(
+            answer,
+            self.call.options.max_response,
+            For::Flight { is_get: self.call.is_get },
+        ) {
             TakenResponse::Whole(outcome) if outcome.is_timeout() && self.call.repeatable => {
                 self.cancel();
                 outcome.give(&settings)

@@ -57,7 +57,7 @@ pub enum Problem {
     InProgress,
     /// An earlier request with the key may have been executed.
     OutcomeUnknown,
-    /// It was executed, and the response was too large to keep, or broke off.
+    /// It was executed, and its response isn't there: it was too large, broke off, or staff have settled the request or dropped the response.
     ResponseNotKept(StatusCode),
     /// The body is longer than a request with a key may have.
     RequestTooLarge {
@@ -195,8 +195,8 @@ impl Problem {
             Self::ResponseNotKept(status) => {
                 let status = status.as_u16();
                 return format!(
-                    "The request was answered {status}, but the response couldn't be kept: it was too large, or broke off. \
-                     Look up the result, and don't send the request again."
+                    "The request was executed, with the status {status}, but the server doesn't have its response. Look \
+                     up the result, and don't send the request again."
                 );
             }
             Self::CarriedOut => {

@@ -5,6 +5,7 @@ use super::entry::{Content, StoredKey, StoredResponse};
 use super::flight::FlightStage;
 use super::index::folded;
 use super::table::MemoryTable;
+use crate::error::ErrorKind;
 
 impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     /// The fingerprint of a key that is in use, and whether its work is done.
@@ -16,16 +17,29 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         Some((entry.fingerprint().unwrap_or_default().to_vec(), entry.flight().is_none()))
     }
 
-    /// Gives a key another fingerprint, if it has that one and its leader was lost. Returns whether it was.
-    pub fn hand_over<Q: Query<K>>(&self, query: Q, from: &[u8], to: &[u8]) -> bool {
+    /// Gives a key another fingerprint, if it has that one and its leader was lost.
+    ///
+    /// # Errors
+    /// `Timeout`: it has a leader, or has changed. `Unknown`: it has a checkpoint, which is for no other caller.
+    pub fn hand_over<Q: Query<K>>(
+        &self,
+        query: Q,
+        from: &[u8],
+        to: &[u8],
+    ) -> Result<(), ErrorKind> {
         let hash = folded(query.hash());
         let mut bucket = self.index.lock(hash);
-        let Some(slot) = find(&bucket, hash, query) else { return false };
+        let slot = find(&bucket, hash, query).ok_or(ErrorKind::Timeout)?;
         let Content::Flight(flight, Some(extras)) = &mut bucket.entry(slot).content else {
-            return false;
+            return Err(ErrorKind::Timeout);
         };
         let is_lost = flight.stage() == FlightStage::Lost;
         let fingerprint = extras.fingerprint.as_mut().filter(|it| is_lost && ***it == *from);
-        fingerprint.map(|it| *it = to.into()).is_some()
+        let fingerprint = fingerprint.ok_or(ErrorKind::Timeout)?;
+        if extras.checkpoint.is_some() {
+            return Err(ErrorKind::Unknown);
+        }
+        *fingerprint = to.into();
+        Ok(())
     }
 }

@@ -11,20 +11,22 @@ struct Stream {
     listener: TcpListener,
     url: String,
     kind: &'static str,
+    is_public: bool,
 }
 
 impl Stream {
     fn new() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}/chat", listener.local_addr().unwrap());
-        Self { listener, url, kind: "text/plain" }
+        Self { listener, url, kind: "text/plain", is_public: true }
     }
 
     /// Takes one request, and begins to answer it.
     fn accept(&self) -> TcpStream {
         let (mut connection, _) = self.listener.accept().unwrap();
         assert!(connection.read(&mut [0; 1000]).unwrap() > 0);
-        write!(connection, "{HEAD}content-type: {}\r\n\r\n", self.kind).unwrap();
+        let said = if self.is_public { "cache-control: public\r\n" } else { "" };
+        write!(connection, "{HEAD}{said}content-type: {}\r\n\r\n", self.kind).unwrap();
         connection
     }
 
@@ -183,6 +185,21 @@ fn a_second_caller_gets_the_events_so_far_and_reads_along() {
             assert_eq!(second.read(&mut [0]).unwrap(), 0);
             assert_eq!(std::io::read_to_string(&mut slow).unwrap(), "Tea is ready");
         }
+    }
+}
+
+#[test]
+fn a_get_has_a_stream_of_its_own_unless_that_is_public() {
+    for kind in ["text/event-stream", "application/x-ndjson"] {
+        let server = Stream { kind, is_public: false, ..Stream::new() };
+        let (agent, ..) = agent(|it| it);
+        let get = || agent.get(&server.url).call().unwrap().into_body().into_reader();
+        let _open = ["one", "two"].map(|session| {
+            let (mut reader, connection) = server.opened_by(&get);
+            say(&connection, session);
+            hear(&mut reader, session);
+            (reader, connection)
+        });
     }
 }
 

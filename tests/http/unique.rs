@@ -102,20 +102,117 @@ fn another_caller_waits_for_the_first_one() {
 fn what_may_be_repeated_is_the_next_callers() {
     over_stores("unique-repeated", |store| {
         let server = server(store, Idempotency::builder());
-        server.handle(order(KEY, "ada"), |request| {
-            execution(&request).set_checkpoint(b"packed").unwrap();
-            answer(500)
-        });
-        let found = Cell::new(None);
+        send(&server, "ada", 500);
+        let attempt = Cell::new(0);
         server.handle(order(KEY, "renewed"), |request| {
-            let execution = execution(&request);
-            found.set(Some((execution.attempt, execution.checkpoint)));
+            attempt.set(execution(&request).attempt);
             answer(201)
         });
-        assert_eq!(found.take(), Some((2, Some(b"packed".to_vec()))));
+        assert_eq!(attempt.get(), 2);
         let told = ["ada", "", "renewed"].map(|caller| send(&server, caller, 201));
         assert_eq!(told, ["carried-out", "carried-out", "replayed"]);
     });
+}
+
+/// Also if the record began as another caller's.
+#[test]
+fn a_checkpoint_is_for_the_caller_that_left_it() {
+    for (first, status) in [("ada", 500), ("ada", 402), ("eve", 500), ("eve", 402)] {
+        over_stores(&format!("unique-checkpoint-{first}-{status}"), |store| {
+            let server = server(store, Idempotency::builder());
+            send(&server, first, 500);
+            server.handle(order(KEY, "ada"), |request| {
+                execution(&request).set_checkpoint(b"packed").unwrap();
+                answer(status)
+            });
+            assert_eq!(["eve", ""].map(|it| send(&server, it, 201)), ["outcome-unknown"; 2]);
+            let found = Cell::new(None);
+            server.handle(order(KEY, "ada"), |request| {
+                found.set(execution(&request).checkpoint);
+                answer(201)
+            });
+            assert_eq!(found.take(), Some(b"packed".to_vec()));
+        });
+    }
+}
+
+#[test]
+fn the_second_users_order_outlasts_the_first_ones_record() {
+    over_stores("unique-second-user", |store| {
+        let server = server(store, by_users());
+        server.handle(order(KEY, "ada"), |_| {
+            assert_eq!(send(&server, "bob", 201), "executed");
+            answer(402)
+        });
+        let told = ["bob", "ada", "bob"].map(|caller| send(&server, caller, 201));
+        assert_eq!(told, ["replayed", "executed", "replayed"]);
+    });
+}
+
+/// A process has died, and has left a record under a name that the caller had before.
+#[test]
+#[cfg(all(feature = "sqlite", feature = "tower"))]
+fn a_copy_is_known_whatever_is_left_of_its_lease() {
+    use onceflight::layers::internal::Caller;
+    use onceflight::store::{Claim, Token};
+
+    for (is_copy, days, expected) in [(true, 1, "executed"), (false, 20, "in-progress")] {
+        let dir = crate::support::Dir::new(&format!("unique-lease-{days}"));
+        let url = format!("sqlite:{}", dir.0.join("records.db").display());
+        let store = onceflight::store::open(&url).unwrap();
+        let server = server(&store, Idempotency::builder().wait(Duration::ZERO));
+        let by = |badge: u8, earlier: &[[u8; 16]]| {
+            let mut order = order(KEY, "");
+            order.extensions_mut().insert(Caller::new([9; 16], &[badge; 16], earlier));
+            order
+        };
+        let soon = Instant::now() + Duration::from_secs(60);
+        let name = server.records_of(KEY, &by(1, &[])).remove(1);
+        let mut fingerprint = None;
+        server.handle(by(1, &[]), |_| {
+            fingerprint = store.read(&name, soon).unwrap().unwrap().fingerprint;
+            answer(402)
+        });
+        let claim = Claim {
+            token: if is_copy { Token(name.id().0) } else { Token::draw().unwrap() },
+            fingerprint: fingerprint.as_deref(),
+            lease: Some(Duration::from_secs(days * 24 * 3600)),
+            keep: None,
+            take_over: true,
+            watch: false,
+            following: None,
+        };
+        let _ = store.claim(&name, &claim, soon).unwrap();
+        assert_eq!(outcome(&server.handle(by(2, &[[1; 16]]), |_| answer(201))), expected);
+    }
+}
+
+/// Catches an order that is repeated under the name of its first attempt's copy, where other callers don't find it.
+#[test]
+#[cfg(feature = "tower")]
+fn the_copy_of_a_failed_attempt_is_no_record() {
+    use onceflight::layers::internal::Caller;
+
+    over_stores("unique-failed-copy", |store| {
+        let server = server(store, Idempotency::builder());
+        let send = |cookie: u8, earlier: &[[u8; 16]], status| {
+            let mut order = order(KEY, "");
+            order.extensions_mut().insert(Caller::new([cookie; 16], &[cookie; 16], earlier));
+            outcome(&server.handle(order, |_| answer(status)))
+        };
+        let told = [send(1, &[], 500), send(2, &[[1; 16]], 201), send(3, &[], 201)];
+        assert_eq!(told, ["executed", "executed", "carried-out"]);
+    });
+}
+
+#[test]
+fn a_response_that_staff_have_dropped_gets_no_wrong_reason() {
+    let problem = onceflight::http::Problem::ResponseNotKept(http::StatusCode::OK);
+    let store: Arc<dyn Store> = Arc::new(onceflight::store::MemoryStore::new());
+    let text =
+        String::from_utf8(server(&store, Idempotency::builder()).refusal(&problem).into_body())
+            .unwrap();
+    assert!(text.contains("was executed") && !text.contains("too large"), "{text}");
 }
 
 #[test]

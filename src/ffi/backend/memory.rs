@@ -77,6 +77,9 @@ impl MemoryBackend {
         parsed: &Parsed<'_>,
         waker: Option<Arc<dyn Waker>>,
     ) -> Result<Next, CallFailure> {
+        if let Some(name) = self.with_own_order(parsed) {
+            return self.begin_own(name, parsed, waker);
+        }
         let follow = match waker {
             _ if parsed.timeout.is_zero() => Follow::No,
             None => Follow::Blocking,
@@ -106,6 +109,9 @@ impl MemoryBackend {
             },
         };
         Ok(match begun {
+            MemoryBegun::Lead(granted) if self.with_own_order(parsed).is_some() => {
+                return self.begin_again(&granted, parsed, waker);
+            }
             MemoryBegun::Lead(granted) => Next::Have(Arrived::Lead(granted)),
             MemoryBegun::Replayed(response) => Next::Have(Arrived::Replayed(response)),
             MemoryBegun::Follow(joined) => Next::Wait(Waiter::new(joined, query.hash, &ask, waker)),

@@ -56,7 +56,7 @@ impl Problem {
             Self::ResponseNotKept(_) | Self::RecordCorrupt => (
                 "We have done this already",
                 "You won’t be charged again.",
-                "We can’t show you the answer a second time. Please look at your orders.".into(),
+                "We can’t show you the answer. Please look at your orders.".into(),
             ),
             Self::CarriedOut => (
                 "A request with this key was carried out",

@@ -5,21 +5,24 @@
 //! | under the caller's name there is | the leader |
 //! |-|-|
 //! | nothing, or what may be repeated | holds it while it works, and settles it like the record |
-//! | a record of an earlier release | gives its lead back, and goes on with that record |
+//! | a record of an earlier release, or its own | gives its lead back, and goes on with that record |
 //! | a copy | ignores it. So operators free a key by its record alone |
 //!
-//! A copy has no heartbeat. After a crash, or while nobody knows the outcome, it stays in progress for [`LEASE`], and earlier
+//! A verified leader does so even if no earlier release has used the store. Its own name has its order if another user had the record
+//! then, and that user may have freed the record since.
+//!
+//! A copy has no heartbeat. After a crash or an attempt that may have happened, it stays in progress for [`LEASE`], and earlier
 //! releases execute nothing. All leaders claim it with the same token, so it is never in their way.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::unique::{ClaimPlace, ResponseFormat, UniqueKey, split};
+use super::unique::{ClaimPlace, ResponseFormat, UniqueKey, is_verified, split};
 use crate::error::Error;
 use crate::idempotency::callers::{Asking, remembered};
 use crate::idempotency::table::{StoreTable, binds};
 use crate::store::{
-    Claim, Claimed, Grant, Held, Record, RecordKey, Release, Response, Store, Token,
+    Claim, Claimed, Grant, Held, Record, RecordKey, RecordState, Release, Response, Store, Token,
 };
 
 const LEASE: Duration = Duration::from_secs(28 * 24 * 3600);
@@ -27,7 +30,6 @@ const LEASE: Duration = Duration::from_secs(28 * 24 * 3600);
 pub(crate) struct RecordCopy {
     pub key: Arc<RecordKey>,
     pub held: Held,
-    at_most_once: bool,
     format: &'static dyn ResponseFormat,
 }
 
@@ -50,16 +52,24 @@ impl StoreTable {
         claim: &Claim<'_>,
         deadline: Instant,
     ) -> Result<Reserved, Error> {
-        let Some(own) = unique.own.as_ref().filter(|_| self.may_have_former()) else {
+        let looks_back = self.may_have_former();
+        let is_needed = looks_back || is_verified(claim.fingerprint.unwrap_or_default());
+        let Some(own) = unique.own.as_ref().filter(|_| is_needed) else {
             return Ok(Reserved::Nothing);
         };
-        let is_real = |record: &Record| binds(record) && !is_copy(record, unique.format);
-        let former = asking.former.iter().flat_map(|it| it.earlier.iter().chain(&it.names));
+        let mut is_real = |name: &RecordKey| match self.store.read(name, deadline)? {
+            Some(record) if binds(&record) => is_copy(place, &record, unique.format).map(|it| !it),
+            _ => Ok(false),
+        };
+        let former = asking
+            .former
+            .iter()
+            .filter(|_| looks_back)
+            .flat_map(|it| it.earlier.iter().chain(&it.names));
         for name in former.filter(|&name| *name != **own && *name != *asking.key) {
-            if self.store.read(name, deadline)?.as_ref().is_some_and(is_real) {
+            if is_real(name)? {
                 // Somebody else may have sent the same key under an earlier name.
-                let has_own = *own != asking.key
-                    && self.store.read(own, deadline)?.as_ref().is_some_and(is_real);
+                let has_own = *own != asking.key && is_real(own)?;
                 let name = if has_own { Arc::clone(own) } else { Arc::new(name.clone()) };
                 return Ok(Reserved::Found(name));
             }
@@ -67,7 +77,7 @@ impl StoreTable {
         if *own == asking.key {
             return Ok(Reserved::Nothing);
         }
-        let token = Token(own.id().0);
+        let token = token_of(own);
         let for_copy = Claim {
             token,
             fingerprint: claim.fingerprint.map(|it| split(it).0),
@@ -80,12 +90,12 @@ impl StoreTable {
         let is_left_over = match place.claim(own, &for_copy)? {
             Claimed::Lead(grant) => {
                 let (key, held) = (Arc::clone(own), Held { token, epoch: grant.epoch });
-                let (at_most_once, format) = (asking.at_most_once, unique.format);
-                return Ok(Reserved::Copy(RecordCopy { key, held, at_most_once, format }, grant));
+                return Ok(Reserved::Copy(RecordCopy { key, held, format: unique.format }, grant));
             }
             Claimed::Completed(response) => unique.format.is_copy(&response),
             Claimed::Mismatch => {
-                self.store.read(own, deadline)?.is_some_and(|it| is_copy(&it, unique.format))
+                let response = self.store.read(own, deadline)?.and_then(|it| it.response);
+                response.is_some_and(|it| unique.format.is_copy(&it))
             }
             Claimed::InProgress { .. } | Claimed::Unknown => false,
         };
@@ -109,12 +119,38 @@ pub(crate) fn is_copy_of(
         .any(|it| store.read(it, deadline).is_ok_and(|it| it.is_some_and(is_marked)))
 }
 
-/// A record doesn't show its token. But no lease of a request comes near that of a copy.
-fn is_copy(record: &Record, format: &dyn ResponseFormat) -> bool {
-    match &record.response {
-        Some(response) => format.is_copy(response),
-        None => record.lease_left.is_some_and(|left| (LEASE / 2..=LEASE).contains(&left)),
+/// What the copy under this name is claimed with.
+fn token_of(name: &RecordKey) -> Token {
+    Token(name.id().0)
+}
+
+/// A copy in progress has a copy's token. A record doesn't show its token, but a claim with the same one leads it already.
+fn is_copy(
+    place: &mut impl ClaimPlace,
+    record: &Record,
+    format: &dyn ResponseFormat,
+) -> Result<bool, Error> {
+    if record.state != RecordState::InProgress {
+        return Ok(record.response.as_ref().is_some_and(|it| format.is_copy(it)));
     }
+    let token = token_of(&record.key);
+    let claim = Claim {
+        token,
+        fingerprint: record.fingerprint.as_deref(),
+        lease: Some(LEASE),
+        keep: Some(LEASE),
+        take_over: false,
+        watch: false,
+        following: None,
+    };
+    let Claimed::Lead(grant) = place.claim(&record.key, &claim)? else { return Ok(false) };
+    let is_new = grant.epoch != record.epoch;
+    if is_new {
+        // The record was freed since it was read.
+        let cancel = Release::Cancel { successor: false, keep: record.expires_in.unwrap_or(LEASE) };
+        let _ = place.release(&record.key, Held { token, epoch: grant.epoch }, cancel)?;
+    }
+    Ok(!is_new)
 }
 
 impl RecordCopy {
@@ -123,10 +159,11 @@ impl RecordCopy {
         (!self.format.is_undecided(response)).then(|| self.format.copy(response))
     }
 
-    /// How it ends if its record ends so. `None`: as above.
-    pub fn release(&self, how: Release) -> Option<Release> {
+    /// How it ends if its record ends so. `None`: it stays in progress. If it were abandoned, it would lose the token that tells it
+    /// from a record.
+    pub fn release(how: Release) -> Option<Release> {
         match how {
-            Release::Abandon => (!self.at_most_once).then_some(how),
+            Release::Abandon => None,
             Release::Cancel { keep, .. } => Some(Release::Cancel { successor: false, keep }),
         }
     }

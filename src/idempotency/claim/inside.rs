@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::copy::RecordCopy;
 use super::turn::ClaimTurn;
 use super::unique::{ClaimPlace, LeadDuties, Reviewed};
 use crate::clock;
@@ -98,7 +99,7 @@ impl LeadDuties {
         (key, held): (&RecordKey, Held),
         how: Release,
     ) -> Result<Settled, Error> {
-        if let Some((copy, how)) = self.copy.as_ref().and_then(|it| Some((it, it.release(how)?))) {
+        if let Some((copy, how)) = self.copy.as_ref().zip(RecordCopy::release(how)) {
             let _ = tx.release(store, &copy.key, copy.held, how)?;
         }
         tx.release(store, key, held, how)

@@ -8,11 +8,13 @@
 //! | is a verified user's, and this is another verified user | goes on under its own name |
 //! | has a response | hears that the request was carried out, whatever its payload is |
 //! | is in progress | waits |
-//! | may be repeated | leads, with the record's fingerprint. So its response is *sealed* with its own mark |
+//! | may be repeated, and has a checkpoint | hears that the outcome is unknown: a checkpoint is for the caller that left it |
+//! | may be repeated otherwise | leads, with the record's fingerprint. So its response and checkpoint are *sealed* with its own mark |
 //!
 //! The caller that leads also claims the name that earlier releases look under: see `copy.rs`.
 #![cfg_attr(not(feature = "http"), allow(dead_code))]
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -24,7 +26,7 @@ use crate::store::{
     Claim, Claimed, Grant, Held, Record, RecordKey, RecordState, Release, Response, Settled, Store,
 };
 
-/// Begins a response that is for another reader. No record of `http` begins so. The mark's length and the mark follow.
+/// Begins a response or a checkpoint that is for another reader. No record of `http` begins so. The mark's length and the mark follow.
 pub(crate) const SEALED: &[u8] = b"\x02sealed";
 
 /// So many bytes of a fingerprint are the payload's.
@@ -113,6 +115,11 @@ pub(crate) fn meet(mine: &[u8], stored: &[u8]) -> Met {
     }
 }
 
+/// Whether the caller with this fingerprint is a verified user.
+pub(crate) fn is_verified(fingerprint: &[u8]) -> bool {
+    matches!(split(fingerprint).1, [1, ..])
+}
+
 /// The payload's part of a fingerprint, and the mark. A caller without credentials has an empty one.
 pub(super) fn split(fingerprint: &[u8]) -> (&[u8], &[u8]) {
     fingerprint.split_at(PAYLOAD.min(fingerprint.len()))
@@ -125,9 +132,31 @@ pub(crate) fn carried_out() -> Response {
 
 /// The mark of a sealed response, and the response.
 pub(crate) fn unseal(sealed: &Response) -> Option<(&[u8], Response)> {
-    let (len, rest) = sealed.data().strip_prefix(SEALED)?.split_first()?;
-    let (mark, data) = rest.split_at_checked(usize::from(*len))?;
+    let (mark, data) = open(sealed.data())?;
     (!data.is_empty()).then(|| (mark, Response::new(sealed.status(), data)))
+}
+
+fn seal(mark: &[u8], data: &[u8]) -> Vec<u8> {
+    [SEALED, &[u8::try_from(mark.len()).expect("a mark is short")], mark, data].concat()
+}
+
+/// The mark and the data, if they are sealed.
+fn open(sealed: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (len, rest) = sealed.strip_prefix(SEALED)?.split_first()?;
+    rest.split_at_checked(usize::from(*len))
+}
+
+/// The data of a checkpoint in a record with the fingerprint `stored`. `None`: another caller has left it.
+fn own_checkpoint<'c>(asking: &Asking, stored: &[u8], checkpoint: &'c [u8]) -> Option<&'c [u8]> {
+    let mine = split(asking.fingerprint.as_deref().unwrap_or_default()).1;
+    if let Some((mark, data)) = open(checkpoint) {
+        return (mark == mine).then_some(data);
+    }
+    // An earlier release may have stored it for this caller.
+    let has_own_name =
+        asking.unique.as_ref().is_some_and(|it| it.own.as_ref() == Some(&asking.key));
+    let mark = split(stored).1;
+    (mark == mine || mark.is_empty() && has_own_name).then_some(checkpoint)
 }
 
 impl Asking {
@@ -158,6 +187,7 @@ impl StoreTable {
         let mut duties = LeadDuties::default();
         let Some(unique) = &asking.unique else { return Ok(Reviewed::Claimed(claimed, duties)) };
         let mine = claim.fingerprint.unwrap_or_default();
+        let mut stored = None;
         let claimed = match claimed {
             Claimed::Mismatch => {
                 let Some(record) = self.store.read(&asking.key, deadline)? else {
@@ -171,7 +201,12 @@ impl StoreTable {
                     (_, Some(own)) if is_unmarked && *own == asking.key => {
                         return Ok(Reviewed::Earlier(own.clone()));
                     }
+                    // A claim would take the record from a leader that is only slow.
+                    (Met::Unsure { .. }, _) if is_left_by_another(asking, &record) => {
+                        Claimed::Unknown
+                    }
                     (met, _) => {
+                        stored.clone_from(&record.fingerprint);
                         duties.seal = Some((split(mine).1.into(), unique.format));
                         claim_as_another(place, unique, claim, &record, met)?
                     }
@@ -180,17 +215,28 @@ impl StoreTable {
             claimed => claimed,
         };
         let claimed = match claimed {
-            Claimed::Lead(grant) => match self.reserve(place, asking, unique, claim, deadline)? {
-                Reserved::Nothing => Claimed::Lead(grant),
-                Reserved::Copy(copy, before) => {
-                    duties.copy = Some(Arc::new(copy));
-                    Claimed::Lead(after(grant, before))
+            Claimed::Lead(mut grant) => {
+                if let Some(left) = grant.checkpoint.take() {
+                    let Some(own) =
+                        own_checkpoint(asking, stored.as_deref().unwrap_or(mine), &left)
+                    else {
+                        give_back(place, asking, claim, &grant)?;
+                        return Ok(Reviewed::Claimed(Claimed::Unknown, duties));
+                    };
+                    grant.checkpoint = Some(own.into());
                 }
-                Reserved::Found(name) => {
-                    give_back(place, asking, claim, &grant)?;
-                    return Ok(Reviewed::Earlier(name));
+                match self.reserve(place, asking, unique, claim, deadline)? {
+                    Reserved::Nothing => Claimed::Lead(grant),
+                    Reserved::Copy(copy, before) => {
+                        duties.copy = Some(Arc::new(copy));
+                        Claimed::Lead(after(grant, before))
+                    }
+                    Reserved::Found(name) => {
+                        give_back(place, asking, claim, &grant)?;
+                        return Ok(Reviewed::Earlier(name));
+                    }
                 }
-            },
+            }
             Claimed::Completed(response) => {
                 let is_anothers = duties.seal.is_some();
                 match unseal(&response) {
@@ -204,6 +250,15 @@ impl StoreTable {
         };
         Ok(Reviewed::Claimed(claimed, duties))
     }
+}
+
+/// Whether nobody leads the record, and it has the checkpoint of another caller.
+fn is_left_by_another(asking: &Asking, record: &Record) -> bool {
+    let stored = record.fingerprint.as_deref().unwrap_or_default();
+    let is_left =
+        record.state == RecordState::Released || record.lease_left == Some(Duration::ZERO);
+    let checkpoint = record.checkpoint.as_deref().filter(|_| is_left && record.response.is_none());
+    checkpoint.is_some_and(|it| own_checkpoint(asking, stored, it).is_none())
 }
 
 /// The record's fingerprint, with the mark of the caller that may read its response.
@@ -276,11 +331,15 @@ impl LeadDuties {
         match &self.seal {
             // Without an answer there is nothing to hide, and operators have to see that.
             Some((mark, format)) if response.is_kept() && !format.is_undecided(response) => {
-                let len = [u8::try_from(mark.len()).expect("a mark is short")];
-                Response::new(response.status(), &[SEALED, &len, mark, response.data()].concat())
+                Response::new(response.status(), &seal(mark, response.data()))
             }
             _ => response.clone(),
         }
+    }
+
+    /// The checkpoint as the record has it.
+    pub(crate) fn sealed_checkpoint<'c>(&self, data: &'c [u8]) -> Cow<'c, [u8]> {
+        self.seal.as_ref().map_or(data.into(), |(mark, _)| seal(mark, data).into())
     }
 
     /// Does what [`Store::complete`] does, for the record and its copy.
@@ -322,7 +381,7 @@ impl LeadDuties {
 
     /// Before the record is free: from then on the next leader has the copy.
     fn release_copy(&self, store: &dyn Store, how: Release, deadline: Instant) {
-        if let Some((copy, how)) = self.copy.as_ref().and_then(|it| Some((it, it.release(how)?))) {
+        if let Some((copy, how)) = self.copy.as_ref().zip(RecordCopy::release(how)) {
             let _stays_in_progress = store.release(&copy.key, copy.held, how, deadline);
         }
     }

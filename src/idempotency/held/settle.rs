@@ -440,7 +440,12 @@ impl HeldLeads {
         }
         self.alter(number, |lead| {
             let settled = self.tell(number, lead, |store, deadline| {
-                store.checkpoint(&lead.key, lead.held, data, deadline)
+                store.checkpoint(
+                    &lead.key,
+                    lead.held,
+                    &lead.duties.sealed_checkpoint(data),
+                    deadline,
+                )
             })?;
             if settled == Settled::Done {
                 self.book.change(number, |lead| lead.checkpoint = Some(data.into()));

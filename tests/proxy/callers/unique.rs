@@ -62,6 +62,34 @@ fn a_site_with_unique_keys_gets_no_cookie_of_ours() {
     }
 }
 
+/// The page comes through a proxy that has never seen a key: one that ran before the order, or one that starts after it.
+#[test]
+fn all_proxies_of_a_store_give_badges_once_a_key_is_not_unique() {
+    for flags in [&[][..], &BY_SID] {
+        let (backend, scratch) = (shop(), Scratch::new());
+        let store = scratch.store();
+        let start = || Proxy::before(&backend, &[flags, &["--store", &store]].concat());
+        let (first, beside) = (start(), start());
+        let mut ada = Browser::default();
+        ada.visit(&beside, "/", "sid=a");
+        assert_eq!(ada.cookies(), "sid=a");
+        assert_eq!(ada.order(&first, "order-7", ""), "led");
+        for other in [&beside, &start()] {
+            let mut ada = ada.clone();
+            ada.visit(other, "/cart", "sid=b");
+            assert_eq!(ada.order(&first, "order-7", ""), "replayed", "{flags:?}");
+        }
+    }
+}
+
+/// Another cookie may be a guest's session.
+#[test]
+fn without_the_callers_cookie_all_cookies_say_who_reads() {
+    let proxy = Proxy::before(&shop(), &BY_SID);
+    let told = ["cart=1", "cart=2", "cart=1; _ga=2"].map(|cookies| order(&proxy, KEY, cookies));
+    assert_eq!(told, ["led", "carried-out", "replayed"]);
+}
+
 #[test]
 fn an_operator_frees_a_unique_key_without_knowing_its_caller() {
     let backend = Backend::start(|_, _| text(StatusCode::INTERNAL_SERVER_ERROR, "sorry"));

@@ -4,14 +4,17 @@
 //! Only a retry with the same value gets the answer to a unique key. Any other key belongs to its client, and `badge.rs` says who that is.
 
 mod badge;
+mod need;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use http::header::COOKIE;
+use http::header::{COOKIE, SET_COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri};
 use onceflight::Fingerprint;
 use onceflight::layers::internal::{Caller, is_random_uuid};
 use onceflight::layers::{CoalesceLayer, Identity};
+use onceflight::store::Store;
 
 pub use badge::Badge;
 
@@ -20,6 +23,7 @@ use super::options::ProxyOptions;
 use super::route::key_of;
 use crate::server::Client;
 use badge::{Badges, Owner, is_badge};
+use need::BadgeNeed;
 
 /// The hash of a client's value, or what its keys are called by.
 type Id = [u8; 16];
@@ -38,6 +42,7 @@ pub struct Callers {
     /// Whether proxies of an earlier release may have the same records.
     is_stored: bool,
     badges: Badges,
+    need: BadgeNeed,
     was_told: AtomicBool,
 }
 
@@ -52,7 +57,9 @@ pub struct SeenRequest {
 }
 
 impl Callers {
-    pub fn new(options: &ProxyOptions, secret: [u8; 16]) -> Self {
+    pub fn new(options: &ProxyOptions, secret: [u8; 16], store: &Arc<dyn Store>) -> Self {
+        let is_stored = options.store.as_ref().is_some_and(|url| url != "memory:");
+        let may_need = is_stored && (options.old_names || !options.unique_keys);
         Self {
             cookie: options.caller_cookie.clone(),
             header: options.scope_header.clone(),
@@ -62,8 +69,9 @@ impl Callers {
             } else {
                 options.unique_keys.then_some(true)
             },
-            is_stored: options.store.as_ref().is_some_and(|url| url != "memory:"),
+            is_stored,
             badges: Badges::new(options),
+            need: BadgeNeed::new(may_need.then(|| Arc::clone(store)), &secret),
             was_told: AtomicBool::new(false),
         }
     }
@@ -86,7 +94,7 @@ impl Callers {
             let is_unique = self.is_unique(headers);
             let value = self.value(&pairs(cookies.as_ref()), &rules.identity_now());
             if !is_unique {
-                self.badges.are_needed.store(true, Relaxed);
+                self.need.raise();
                 self.advise(cookies.as_ref(), value, rules);
             }
             if value != NOBODY {
@@ -101,6 +109,25 @@ impl Callers {
         }
         let (target, writes) = (request.uri().clone(), !request.method().is_safe());
         Some(SeenRequest { cookies, target, writes, is_keyed, is_https, badges })
+    }
+
+    /// Before an answer is sent: if it changes the client's value, it gives the client a badge.
+    pub async fn answer(
+        &self,
+        seen: Option<&SeenRequest>,
+        answer: &mut HeaderMap,
+        rules: &CoalesceLayer,
+    ) {
+        let Some(seen) = seen else { return };
+        if seen.is_keyed {
+            self.need.saved().await;
+        }
+        let cookies = self.cookies_for(seen, answer, rules);
+        if !cookies.is_empty() && (seen.badges.is_some() || Box::pin(self.need.exists()).await) {
+            for cookie in cookies {
+                answer.append(SET_COOKIE, cookie);
+            }
+        }
     }
 
     /// Whether the request's key names its operation.

@@ -5,7 +5,7 @@
 //! | `options.rs`, `help.txt` | the command line |
 //! | `life.rs` | a reload, and the end |
 //! | `route.rs` | what becomes of a request |
-//! | `callers.rs`, `callers/badge.rs` | who has sent a key, by the cookies |
+//! | `callers.rs`, `callers/` | who has sent a key, by the cookies |
 //! | `upgrade.rs`, `observe.rs` | those that go past the layers |
 //! | `advice/`, `recipes.txt` | settings for a site: by what was observed, and for common programs |
 //! | `backend.rs`, `pool.rs`, `download.rs` | asking the backend; its connections; the bodies on the way |
@@ -184,7 +184,7 @@ fn serve(options: &ProxyOptions, demo: Option<&demo::Demo>) -> Result<(Server, A
         None => listen(options.listen.as_deref().unwrap_or(usual), cores)?,
     };
     let connections = Arc::new(Connections::new(files.room(options.max_connections), cores));
-    let callers = Callers::new(options, secret()?);
+    let callers = Callers::new(options, secret()?, idempotency.table().store());
 
     let metrics = Arc::<Metrics>::default();
     let memory = Memory::new(options.max_body_memory);

@@ -96,9 +96,9 @@ pub fn for_operator(headers: &HeaderMap, of: &Extensions, store: &dyn Any) -> Op
         Problem::ResponseNotKept(status) => (
             "The request was executed, but its response wasn't kept",
             format!(
-                "The request was answered {}, but the response couldn't be kept: it broke off, was a stream of events, or was too large. Look \
-                 up the result, and don't send the request again. For the proxy's operator: --max-body, --max-body-memory and \
-                 --max-kept limit what is kept, and the log says which one it was.",
+                "The request was executed, with the status {}. Its response broke off, was a stream of events, was too large, or staff have \
+                 settled the request or dropped the response. Look up the result, and don't send the request again. For the proxy's \
+                 operator: --max-body, --max-body-memory and --max-kept limit what is kept, and the log says if one of them was reached.",
                 status.as_u16()
             ),
         ),

@@ -205,13 +205,13 @@ impl Route {
         let answer = self.layered.clone().call(request);
         let Some(late) = late else {
             let mut answered = self.answered(answer.await);
-            callers.answer(seen.as_ref(), answered.1.headers_mut(), rules);
+            callers.answer(seen.as_ref(), answered.1.headers_mut(), rules).await;
             return answered;
         };
         match select(answer, pin!(late.notified())).await {
             Either::Left((answer, _)) => {
                 let mut answered = self.answered(answer);
-                callers.answer(seen.as_ref(), answered.1.headers_mut(), rules);
+                callers.answer(seen.as_ref(), answered.1.headers_mut(), rules).await;
                 answered
             }
             // The execution goes on, and its response is kept for whoever asks again.

@@ -1,6 +1,6 @@
 //! Whose key it is, if it isn't unique: the same key of another customer is another key.
 //!
-//! Sites replace a client's value at any time, and many visitors may have the same, such as `lang=de`. So once such a key has come, a client
+//! Sites replace a client's value at any time, and many visitors may have the same, such as `lang=de`. So once such a key has come (`need.rs`), a client
 //! gets a *badge* of the proxy, beside the site's first cookie. It is a cookie, too, and with `--caller-cookie` it lasts as long as that. The site never sees it.
 //!
 //! | a request has | its key belongs to |
@@ -21,7 +21,6 @@
 //!
 //! A badge can't be guessed. So Bob never gets Ada's receipt, and Ada's retry is found after a restart, and by another proxy with the same store.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, SystemTime};
 
 use http::header::{CACHE_CONTROL, COOKIE, LOCATION, SET_COOKIE};
@@ -43,7 +42,7 @@ const FIRST: &str = "onceflight-first-";
 const LATELY: Duration = Duration::from_secs(600);
 
 /// Browsers keep no cookie for longer. One of the site's may last as long, and without values a badge doesn't count.
-const LONGEST: u32 = 400 * 24 * 60 * 60;
+pub(super) const LONGEST: u32 = 400 * 24 * 60 * 60;
 
 /// Of so many values. Each is a question to the store.
 const EARLIER: usize = 8;
@@ -70,8 +69,6 @@ pub struct Badges {
     ttl: Duration,
     /// Of clients without a badge: the ids before a value.
     lately: DedupTable<Id, Vec<Id>>,
-    /// Whether a key has come that isn't unique.
-    pub are_needed: AtomicBool,
 }
 
 impl Badges {
@@ -82,7 +79,6 @@ impl Badges {
             doors: DOORS.split(' ').map(door).collect(),
             ttl: options.ttl,
             lately: DedupTable::builder().completed_ttl(LATELY).max_completed(1 << 18).build(),
-            are_needed: AtomicBool::new(false),
         }
     }
 }
@@ -222,14 +218,16 @@ impl Callers {
         })
     }
 
-    /// Before an answer is sent: if it changes the client's value, it gives the client a badge.
-    pub fn answer(
+    /// The cookies that give or clear a badge, if this answer changes the client's value.
+    pub(super) fn cookies_for(
         &self,
-        seen: Option<&SeenRequest>,
-        answer: &mut HeaderMap,
+        seen: &SeenRequest,
+        answer: &HeaderMap,
         rules: &CoalesceLayer,
-    ) {
-        let Some(seen) = seen.filter(|_| answer.contains_key(SET_COOKIE)) else { return };
+    ) -> Vec<HeaderValue> {
+        if !answer.contains_key(SET_COOKIE) {
+            return Vec::new();
+        }
         let mut cookies = pairs(seen.cookies.as_ref());
         let rules = rules.identity_now();
         let before = self.value(&cookies, &rules);
@@ -278,20 +276,18 @@ impl Callers {
         if badge.is_none() && taken.is_none() && after != before {
             self.follow(after, if is_door { None } else { Some(owner) });
         }
-        let is_used = seen.badges.is_some() || self.badges.are_needed.load(Relaxed);
         // A cache that keeps it gives the session away, too.
-        if let Some(cookie) = cookie.filter(|_| is_used && (follows || !is_public(answer))) {
-            // Those of a client without a value are of an earlier visit.
-            let ended = firsts(seen.badges.as_ref().filter(|_| begins_anew || before == NOBODY));
-            let ended = ended.filter_map(|(name, _)| first_cookie(name, "", seen));
-            let first = first.and_then(|badge| {
-                let name = format!("{FIRST}{:08x}", begin(self.name(badge.secret.to_be_bytes())));
-                first_cookie(name.as_bytes(), &badge.write(), seen)
-            });
-            for cookie in [cookie].into_iter().chain(ended).chain(first) {
-                answer.append(SET_COOKIE, cookie);
-            }
-        }
+        let Some(cookie) = cookie.filter(|_| follows || !is_public(answer)) else {
+            return Vec::new();
+        };
+        // Those of a client without a value are of an earlier visit.
+        let ended = firsts(seen.badges.as_ref().filter(|_| begins_anew || before == NOBODY));
+        let ended = ended.filter_map(|(name, _)| first_cookie(name, "", seen));
+        let first = first.and_then(|badge| {
+            let name = format!("{FIRST}{:08x}", begin(self.name(badge.secret.to_be_bytes())));
+            first_cookie(name.as_bytes(), &badge.write(), seen)
+        });
+        [cookie].into_iter().chain(ended).chain(first).collect()
     }
 
     /// Gives a client its badge, beside a cookie of the site. With `--caller-cookie` it goes wherever that goes, and lasts as long. `None`: it
