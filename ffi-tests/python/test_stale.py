@@ -241,6 +241,12 @@ class Stores(Sqlite, Cases, unittest.TestCase):
             self.assertEqual(table.run("k", query), "old")
             renewals_end()
 
+    def test_a_batch_replaces_a_stale_result(self):
+        table = self.table(completed_ttl=LONG, renew_before=LONG)
+        self.assertEqual((table.run("k", lambda: "old"), table.run_many(["k"], lambda _: ["new"])), ("old", ["new"]))
+        self.assertEqual(table.run("k", lambda: "newer"), "new")
+        renewals_end()
+
     def test_at_most_once_refuses_a_check_that_would_repeat_work(self):
         self.assertRaises(onceflight.InvalidArgument, self.table(at_most_once=True).run, "k", str, valid=bool)
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import atexit
 import copy
-from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from functools import partial
 from threading import Thread, get_ident
@@ -115,8 +114,7 @@ class Maker:
     def _finish(self) -> None:
         """A program that ends first finishes what a store is to keep. But some streams never end."""
         if self._has_run and self._table._durable:
-            with suppress(Timeout):
-                self._stream.wait_until_finished(AT_EXIT)
+            self._stream.wait_until_finished(AT_EXIT)
 
     async def run_async(self) -> None:
         self._begin(asyncio.current_task())

@@ -272,7 +272,10 @@ class _Runs:
             flight = name, None if fingerprint is None else table._name(fingerprint)
             if flight not in distinct:
                 request, reply = table._ask_for(name, *terms, fingerprint), [None]
-                distinct[flight] = _Run(key, steps(table, name, fn, request, serializer, copies, reply, task), reply)
+                table._staleness.put(request)
+                renews = any(table._staleness)  # so its result takes the place of a stale one
+                todo = steps(table, name, fn, request, serializer, copies, reply, task, renews=renews)
+                distinct[flight] = _Run(key, todo, reply)
             self._asked.append(distinct[flight])
         self._runs = list(distinct.values())
 

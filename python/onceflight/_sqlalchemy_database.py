@@ -325,7 +325,7 @@ def make_tables(connection: Connection) -> None:
 
 @event.listens_for(MetaData, "after_drop")
 def _drop_keys(metadata: MetaData, connection: Any, *, tables: Any = (), **_: Any) -> None:
-    """A test calls ``drop_all``, and leaves no table of the application. So there are no orders that keys could guard."""
+    """A test calls ``drop_all``, and leaves no table of the application. So no order is left for keys to guard."""
     if tables and isinstance(connection, Connection) and connection.engine.pool in _spares and _is_in_test():
         left = set(inspect(connection).get_table_names()) - {"alembic_version"}
         if "onceflight_records" in left and all(name.startswith("onceflight_") for name in left):

@@ -229,6 +229,8 @@ impl Read for Socket {
             self.until_deadline(0, TcpStream::set_read_timeout, |mut socket| socket.read(buffer))?;
         self.heard |= read > 0;
         self.flow.arrived(read);
+        // Short replies may keep a read from ever timing out, while a long request is still leaving.
+        self.flow.look(&*self.tcp);
         Ok(read)
     }
 }

@@ -21,6 +21,7 @@ const PARTS: &[(&str, &str)] = &[
     ("{key}", "key"),
     ("{is_live}", statements::IS_LIVE),
     ("{is_quiet}", "NOT (boot = :boot AND lease_until > :now - :quiet * 1000)"),
+    ("{redate}", statements::REDATE_LATEST),
     ("{is_expired}", statements::IS_EXPIRED),
     ("{is_dispensable}", "ifnull(keep < 1 << 53, 0)"),
     ("{since}", "(expires - keep) / 1000"),

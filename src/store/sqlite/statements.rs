@@ -312,6 +312,15 @@ pub(super) const REDATE: &str = concat!(
     ")"
 );
 
+/// The same for the latest records, where no table walks through all of them.
+pub(super) const REDATE_LATEST: &str = concat!(
+    "UPDATE onceflight_records SET expires = ",
+    expires!(),
+    " WHERE epoch > (SELECT max(epoch) - 4096 FROM onceflight_records) AND abs(expires - ",
+    expires!(),
+    ") > 10000"
+);
+
 /// The same of lost leads, which stand in no index: of the next `:most` records after `:after`.
 pub(super) const LOST_LEADS: &str = concat!(
     "SELECT epoch FROM (SELECT * FROM onceflight_records WHERE epoch > :after ORDER BY epoch LIMIT :most) WHERE ",

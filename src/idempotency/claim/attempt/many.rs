@@ -315,11 +315,13 @@ impl Member {
         waits: bool,
     ) -> Option<Error> {
         let deadline = self.attempt.store_deadline(false);
+        // A server that waits for its replicas gives up a little before we do.
+        let late = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
         claim.sent.get_or_insert_with(clock::now);
         let key = &self.attempt.asking.key;
         let claimed = shared.store.claim(key, &self.claim(&claim.turn, waits), deadline);
         shared.health.note(&claimed);
-        let outage = claimed.as_ref().err().filter(|error| is_outage(error, deadline)).cloned();
+        let outage = claimed.as_ref().err().filter(|error| is_outage(error, late)).cloned();
         self.take(claim, claimed, waits);
         outage
     }

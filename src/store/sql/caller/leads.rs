@@ -231,7 +231,8 @@ impl Caller {
         Ok(())
     }
 
-    /// What has become of the record that came first. `None`: the lead may go on.
+    /// What has become of the record that came first. `None`: the lead may go on. It must see what others have committed, so it needs
+    /// READ COMMITTED.
     async fn follow(
         &self,
         name: &RecordKey,
@@ -330,6 +331,9 @@ impl Caller {
 
     /// Drops some of the records that have expired.
     pub(super) async fn purge(&self) -> Result<(), Error> {
+        if self.is(Sqlite) {
+            self.query("{redate}", b"", &[]).await?;
+        }
         self.statement(SqlStatement::Purge, &[("max", PURGED.into())]).await.map(drop)
     }
 
