@@ -1598,7 +1598,7 @@ int32_t onceflight_sql(const char *url,
 //   "silent"       such a lead was lost, or a claim was committed without "settle": the work may have taken effect
 //
 // "settle" takes all results of the claim, but with "outcome" set to "completed", and the response: "body", and if
-// you like "status" and "ttl". Without a ttl, the response is kept for good. Roll back unless the result "done" is 1.
+// you like "status", and "ttl" in milliseconds. Without a ttl, the response is kept for good. Roll back unless the result "done" is 1.
 //
 // "purge" drops some of the records that have expired. Run it now and then.
 //

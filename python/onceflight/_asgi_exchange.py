@@ -192,7 +192,8 @@ async def _aside(call: Callable[[], T]) -> T:
     """Ends a request also if it is cancelled, and while all of the framework's threads wait for its connection."""
     with CancelScope(shield=True):
         called = to_thread.run_sync(call, limiter=CapacityLimiter(1))
-        return await (asyncio.shield(called) if running_loop() else called)
+        result = await (asyncio.shield(called) if running_loop() else called)
+    return result
 
 
 def running_loop() -> Optional[asyncio.AbstractEventLoop]:

@@ -15,6 +15,7 @@ from ._names import KEY_LEN, shortened, to_name
 from ._native import E_FORKED, E_TIMEOUT, Core, check, lib, quick
 from ._objects import Objects
 from ._request import make_request
+from ._stale import Staleness
 from ._warn import warn
 from .errors import Closed, OnceflightError, error_for
 from .outcome import ASKED, Grant, Response
@@ -41,6 +42,7 @@ class Base:
     _starts_by = 0.0
     """Until when the first call waits for a store that is still starting."""
     _scope = b""
+    _staleness: Staleness
 
     def __init__(
         self,
