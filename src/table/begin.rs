@@ -84,7 +84,8 @@ pub(crate) struct MemoryAsk<'a> {
 struct Caller<'a, R> {
     ask: &'a MemoryAsk<'a>,
     waker: Option<&'a Arc<dyn Waker>>,
-    beside: Option<Beside<R>>,
+    /// In a box, so that a table without stale results moves and drops one word.
+    beside: Option<Box<Beside<R>>>,
 }
 
 /// Whether a caller waits for a flight.
@@ -182,11 +183,12 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             }
             let mut beside = None;
             if self.has_stale() {
-                let found = beside.insert(self.look_beside(&mut bucket, hash, query, ask)?);
+                let found = self.look_beside(&mut bucket, hash, query, ask)?;
                 if let Some(response) = found.answer(false) {
                     mine.counters.replayed.increment();
                     return Ok(MemoryBegun::Replayed(response));
                 }
+                beside = Some(Box::new(found));
             }
             if let Some(slot) = find(&bucket, hash, query) {
                 if let Some(response) = bucket.entry(slot).replay(ask.fingerprint) {

@@ -243,8 +243,11 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     /// Nothing may be locked.
     pub(super) fn finish(&self, after: After<K, R>) {
         let After { dismissed, called, timed_out, removed, unheard } = after;
-        for (waiters, state) in timed_out.into_iter().chain(called) {
-            waiters.call(&state);
+        // Asked first: usually there is nobody, and even an empty loop costs instructions.
+        if timed_out.is_some() || called.is_some() {
+            for (waiters, state) in timed_out.into_iter().chain(called) {
+                waiters.call(&state);
+            }
         }
         if let Some((waiters, followers)) = dismissed {
             waiters.wake_all();
