@@ -1,7 +1,7 @@
 //! A bucket: a lock, and the entries whose hashes end alike, in one cache line.
 //!
 //! A call finds, changes and leaves a key within this cache line and the entry's own, so two threads that work on different
-//! keys exchange nothing else.
+//! keys exchange nothing else. It reads no entry of another key, as a rule: in a large table each of them is a cache miss.
 //!
 //! | bytes | field |
 //! |-|-|
@@ -9,7 +9,7 @@
 //! | 8 | `last_id`: the number of the last lead |
 //! | 32 | `entries` |
 //! | 8 | `overflow`: entries that don't fit |
-//! | 8 | `level`: how often the index had doubled when this bucket was last split; `tags`: eight bits of the hash of each entry, so that most others are passed over without a look; 0 where there is none |
+//! | 8 | `level`: how often the index had doubled when this bucket was last split; `tags`: eight bits of the hash of each entry, so that most others are passed over without a look; 0 where there is none; `newest`: the slot that was filled last |
 
 use super::entry::Entry;
 use super::flight::LeadId;
@@ -25,14 +25,16 @@ pub(super) struct Slots<K, R> {
     /// `UNBORN` until the entries have come from the bucket that this one was split from.
     pub level: u8,
     tags: [u8; SLOTS],
+    /// Where a leader looks first for its flight. Only a guess: the slot may be free again, or have another entry.
+    newest: u8,
     last_id: u64,
     entries: [Option<Box<Entry<K, R>>>; SLOTS],
     overflow: Option<Overflow<K, R>>,
 }
 
-/// In a box, since a `Vec` has three words and the cache line has room for one.
+/// In a box, since a `Vec` has three words and the cache line has room for one. Each entry has its hash beside it.
 #[allow(clippy::box_collection)]
-type Overflow<K, R> = Box<Vec<Box<Entry<K, R>>>>;
+type Overflow<K, R> = Box<Vec<(u32, Box<Entry<K, R>>)>>;
 
 pub(super) const UNBORN: u8 = u8::MAX;
 
@@ -42,6 +44,9 @@ pub(super) struct Slot(usize);
 
 /// How much of the hash the number of a lead has.
 pub(super) const ID_HASH_BITS: u32 = 20;
+
+/// The newest entry is the last of those that don't fit.
+const NO_SLOT: u8 = u8::MAX;
 
 /// The tag of a slot without an entry.
 const FREE: u8 = 0;
@@ -57,6 +62,7 @@ impl<K, R> Bucket<K, R> {
         Self(ByteMutex::new(Slots {
             level,
             tags: [FREE; SLOTS],
+            newest: 0,
             last_id: first_id,
             entries: [const { None }; SLOTS],
             overflow: None,
@@ -94,49 +100,64 @@ impl<K, R> Slots<K, R> {
         let is = |entry: &Entry<K, R>| entry.hash == hash && is(entry);
         let found =
             self.tagged(tag(hash)).find(|slot| self.entries[*slot].as_deref().is_some_and(is));
-        found.map(Slot).or_else(|| self.find_in_overflow(is))
+        found.map(Slot).or_else(|| self.find_in_overflow(|its, entry| its == hash && is(entry)))
     }
 
-    /// The flight of a leader. It is usually in the slot of the last one, which the processor does foresee.
+    /// The flight of a leader, with the hash of its key if that is known. It is usually the newest entry.
     #[inline(always)]
-    pub fn find_lead(&self, hash: u32, id: LeadId) -> Option<Slot> {
-        let is = |entry: &Entry<K, R>| entry.is_led_by(id);
-        for slot in 0..SLOTS {
-            if self.tags[slot] == tag(hash) && self.entries[slot].as_deref().is_some_and(is) {
-                return Some(Slot(slot));
-            }
+    pub fn find_lead(&self, hash: Option<u32>, id: LeadId) -> Option<Slot> {
+        let newest = usize::from(self.newest);
+        if let Some(Some(entry)) = self.entries.get(newest)
+            && entry.is_led_by(id)
+        {
+            return Some(Slot(newest));
         }
-        self.find_in_overflow(is)
+        self.search_lead(hash, id)
+    }
+
+    #[cold]
+    fn search_lead(&self, hash: Option<u32>, id: LeadId) -> Option<Slot> {
+        let is = |entry: &Entry<K, R>| entry.is_led_by(id);
+        if let Some(overflow) = &self.overflow
+            && overflow.last().is_some_and(|(_, entry)| is(entry))
+        {
+            return Some(Slot(SLOTS + overflow.len() - 1));
+        }
+        match hash {
+            Some(hash) => self.find(hash, is),
+            None => self.find_any(is),
+        }
     }
 
     /// The first entry that `is` the one.
     pub fn find_any(&self, is: impl Fn(&Entry<K, R>) -> bool) -> Option<Slot> {
         let found = self.entries.iter().position(|entry| entry.as_deref().is_some_and(&is));
-        found.map(Slot).or_else(|| self.find_in_overflow(is))
+        found.map(Slot).or_else(|| self.find_in_overflow(|_, entry| is(entry)))
     }
 
     #[inline(always)]
-    fn find_in_overflow(&self, is: impl Fn(&Entry<K, R>) -> bool) -> Option<Slot> {
+    fn find_in_overflow(&self, is: impl Fn(u32, &Entry<K, R>) -> bool) -> Option<Slot> {
         let overflow = self.overflow.as_ref()?;
-        overflow.iter().position(|entry| is(entry)).map(|at| Slot(SLOTS + at))
+        overflow.iter().position(|(hash, entry)| is(*hash, entry)).map(|at| Slot(SLOTS + at))
     }
 
     #[inline(always)]
     pub fn entry(&mut self, slot: Slot) -> &mut Entry<K, R> {
         match slot.0.checked_sub(SLOTS) {
             None => self.entries[slot.0].as_mut(),
-            Some(at) => self.overflow.as_mut().and_then(|overflow| overflow.get_mut(at)),
+            Some(at) => self.overflow.as_mut().and_then(|all| Some(&mut all.get_mut(at)?.1)),
         }
         .expect("a slot that was found has an entry")
     }
 
     pub fn entries(&self) -> impl Iterator<Item = &Entry<K, R>> + Clone {
-        let overflow = self.overflow.iter().flat_map(|overflow| overflow.iter());
+        let overflow = self.overflow.iter().flat_map(|all| all.iter().map(|(_, entry)| entry));
         self.entries.iter().flatten().chain(overflow).map(|entry| &**entry)
     }
 
     pub fn entries_mut(&mut self) -> impl Iterator<Item = &mut Entry<K, R>> {
-        let overflow = self.overflow.iter_mut().flat_map(|overflow| overflow.iter_mut());
+        let overflow =
+            self.overflow.iter_mut().flat_map(|all| all.iter_mut().map(|(_, entry)| entry));
         self.entries.iter_mut().flatten().chain(overflow).map(|entry| &mut **entry)
     }
 
@@ -150,6 +171,7 @@ impl<K, R> Slots<K, R> {
     #[inline(always)]
     pub fn fill(&mut self, slot: Slot, entry: Box<Entry<K, R>>) {
         self.tags[slot.0] = tag(entry.hash);
+        self.newest = slot.0.to_le_bytes()[0];
         // Forgotten and not dropped: the slot was free, and the compiler doesn't know.
         std::mem::forget(self.entries[slot.0].replace(entry));
     }
@@ -161,8 +183,15 @@ impl<K, R> Slots<K, R> {
             self.fill(slot, entry);
             return false;
         }
-        let overflow = self.overflow.get_or_insert_default();
-        overflow.push(entry);
+        self.add_to_overflow(entry)
+    }
+
+    #[cold]
+    fn add_to_overflow(&mut self, entry: Box<Entry<K, R>>) -> bool {
+        // Few buckets have more than two there.
+        let overflow = self.overflow.get_or_insert_with(|| Box::new(Vec::with_capacity(2)));
+        overflow.push((entry.hash, entry));
+        self.newest = NO_SLOT;
         overflow.len() == 1
     }
 
@@ -189,7 +218,7 @@ impl<K, R> Slots<K, R> {
     #[cold]
     fn remove_from_overflow(&mut self, at: usize) -> (Box<Entry<K, R>>, bool) {
         let overflow = self.overflow.as_mut().expect("a slot that was found has an entry");
-        let entry = overflow.swap_remove(at);
+        let (_, entry) = overflow.swap_remove(at);
         let fits = overflow.is_empty();
         if fits {
             self.overflow = None;

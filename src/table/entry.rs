@@ -7,7 +7,8 @@ use super::flight::{Flight, FlightStage, FollowerQueue, LeadId};
 use super::policy::Policy;
 use super::stale::{Lasting, Renewal};
 use super::waiters::{FollowerState, Waiters};
-use crate::clock::{self, Moment, Span};
+use super::window::lasts;
+use crate::clock::{Moment, Span};
 use crate::timer::AlarmKey;
 
 /// A key as the table stores it. Its default value stands for none.
@@ -237,7 +238,7 @@ impl<K, R> Entry<K, R> {
     pub fn replay(&self, fingerprint: Option<&[u8]>) -> Option<&R> {
         let Content::Kept(response, kept) = &self.content else { return None };
         let alike = kept.fingerprint() == fingerprint;
-        (alike && clock::before(kept.expires)).then_some(response)
+        (alike && lasts(kept.expires)).then_some(response)
     }
 
     pub fn fingerprint(&self) -> Option<&[u8]> {

@@ -106,7 +106,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     pub(super) fn find_lead(&self, lead: LeadRef) -> Option<(Guard<'_, K, R>, Slot)> {
         let Some(hash) = lead.hash else { return self.find_numbered(lead.id) };
         let bucket = self.index.lock(hash);
-        let slot = bucket.find_lead(hash, lead.id)?;
+        let slot = bucket.find_lead(Some(hash), lead.id)?;
         Some((bucket, slot))
     }
 
@@ -117,7 +117,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let mut hash = id.get() & (ends - 1);
         loop {
             let bucket = self.index.lock(u32::try_from(hash).ok()?);
-            if let Some(slot) = bucket.find_any(|entry| entry.is_led_by(id)) {
+            if let Some(slot) = bucket.find_lead(None, id) {
                 return Some((bucket, slot));
             }
             drop(bucket);

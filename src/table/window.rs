@@ -13,6 +13,7 @@ use crate::clock::{self, Moment, NEVER, Span};
 use crate::sync::{AtomicU64, AtomicUsize, Mutex, yield_now};
 
 const MILLISECOND: u64 = 1_000_000;
+const CENTURY: Span = 100 * 365 * 24 * 60 * 60 * 1_000_000_000;
 
 pub(super) struct Window {
     max_entries: usize,
@@ -218,6 +219,11 @@ fn expiries<'a, K: StoredKey, R: StoredResponse>(
 
 /// When a response completed now expires. The longest ttl is a century.
 pub(super) fn expiry(ttl: Span) -> Moment {
-    const CENTURY: Span = 100 * 365 * 24 * 60 * 60 * 1_000_000_000;
     clock::after(ttl.min(CENTURY))
+}
+
+/// Whether a response that expires then is still valid. No machine runs for a century, so the longest ttl needs no clock.
+#[inline(always)]
+pub(super) fn lasts(expires: Moment) -> bool {
+    expires >= CENTURY || clock::before(expires)
 }
