@@ -5,7 +5,7 @@
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -31,6 +31,13 @@ unsafe impl GlobalAlloc for Counting {
         HELD.fetch_sub(layout.size(), Relaxed);
         // SAFETY: the same.
         unsafe { System.dealloc(pointer, layout) }
+    }
+
+    unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        HELD.fetch_add(size.wrapping_sub(layout.size()), Relaxed);
+        PIECES.fetch_add(1, Relaxed);
+        // SAFETY: the same.
+        unsafe { System.realloc(pointer, layout, size) }
     }
 }
 
@@ -140,6 +147,41 @@ fn a_peak_is_given_back() {
     let left = HELD.load(Relaxed).saturating_sub(before);
     // The index keeps its buckets, which have 64 bytes and one key or more each.
     assert!(left < 50 * 100_000 && left < peak / 3, "{left} of {peak} bytes");
+}
+
+#[test]
+fn a_burst_is_given_back_when_it_expires() {
+    /// The channel closes when the last one is dropped.
+    struct Response(#[allow(dead_code)] mpsc::SyncSender<()>);
+
+    let _alone = alone();
+    let table = DedupTable::<u64, Arc<Response>>::builder().max_completed(1 << 20).build();
+    let (held, dropped) = mpsc::sync_channel(0);
+    // It outlives the burst: freeing a large block merges the small ones, too.
+    let mut leads = Vec::with_capacity(100_000);
+    let (before, unmerged) = (HELD.load(Relaxed), unmerged_blocks());
+    leads.extend((0..100_000).map(|key| table.begin(&key).unwrap()));
+    while let Some(begun) = leads.pop() {
+        let Begin::Lead(lead) = begun else { panic!("a vacant key") };
+        let response = Arc::new(Response(held.clone()));
+        assert!(lead.complete_for(response, Duration::from_millis(1)).is_ok());
+    }
+    drop(held);
+    assert_eq!(Err(mpsc::RecvTimeoutError::Disconnected), dropped.recv_timeout(HOUR));
+    let left = HELD.load(Relaxed).saturating_sub(before);
+    // The index keeps its buckets. An entry alone has more than this.
+    assert!(left < 50 * 100_000, "{left} bytes");
+    let unmerged = unmerged_blocks() - unmerged;
+    assert!(unmerged < 10_000, "the next large allocation has to merge {unmerged} blocks");
+}
+
+/// Small blocks that are free, and that glibc hasn't merged with their neighbours yet.
+fn unmerged_blocks() -> i32 {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    // SAFETY: it only asks.
+    return unsafe { libc::mallinfo() }.smblks;
+    #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
+    0
 }
 
 /// An offer time of nothing must not have two followers hand the lead to each other without end.

@@ -16,6 +16,7 @@ use once_cell::sync::OnceCell;
 
 use super::bucket::{Bucket, FIRST_BITS, Slots, UNBORN};
 use super::entry::Entry;
+use super::heap::prefer_huge_pages;
 use super::marks;
 use crate::sync::{AtomicU64, AtomicUsize, ByteGuard, Mutex};
 
@@ -59,7 +60,10 @@ struct Segment<K, R> {
 
 /// Made on the heap, since the stack of a thread may be smaller than they are.
 fn buckets<K, R>(count: usize, level: u8, first_id: u64) -> Box<[Bucket<K, R>]> {
-    (0..count).map(|_| Bucket::new(level, first_id)).collect()
+    let mut buckets = Vec::with_capacity(count);
+    prefer_huge_pages(buckets.spare_capacity_mut());
+    buckets.extend((0..count).map(|_| Bucket::new(level, first_id)));
+    buckets.into()
 }
 
 fn marks(buckets: usize) -> Box<[AtomicU64]> {

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::bucket::Slot;
 use super::entry::{Entry, StoredKey, StoredResponse};
 use super::flight::{Flight, FlightEvent, LeadId};
+use super::heap::drop_and_merge;
 use super::index::Guard;
 use super::table::{After, MemoryTable};
 use super::window::Window;
@@ -12,6 +13,9 @@ use crate::clock::{self, Moment, NEVER, Span};
 use crate::error::{Error, ErrorKind};
 use crate::signals::survive;
 use crate::timer::{Alarm, Alarmed};
+
+/// Expired entries whose blocks are merged at once. The allocator holds a lock meanwhile, so they are few.
+const MERGED: usize = 32;
 
 impl<K: StoredKey, R: StoredResponse> Alarmed for MemoryTable<K, R> {
     fn ring(&self, alarm: Alarm) {
@@ -24,9 +28,12 @@ impl<K: StoredKey, R: StoredResponse> Alarmed for MemoryTable<K, R> {
             Alarm::LongWaits => self.log_long_waits(),
             Alarm::Expiry => {
                 *self.walk.lock() = None;
-                // A destructor that panics mustn't keep others from being dropped.
+                let mut dropped = 0_usize;
                 let discard = |entry| {
-                    let _ = survive(|| drop(entry));
+                    dropped += 1;
+                    let end = if dropped.is_multiple_of(MERGED) { drop_and_merge } else { drop };
+                    // A destructor that panics mustn't keep others from being dropped.
+                    let _ = survive(|| end(entry));
                 };
                 let next = self.window.walk(&self.index, discard);
                 if next != NEVER {

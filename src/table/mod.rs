@@ -7,6 +7,7 @@
 //! | `work.rs` | asynchronous work that all its callers poll | nothing |
 //! | `waiters.rs`, `deadlock.rs` | how followers sleep and wake; waits that would never end | `flight.rs`, `work.rs` |
 //! | `entry.rs` | what the table has for a key | the files above |
+//! | `heap.rs` | what a large table needs of the kernel and the allocator | nothing |
 //! | `bucket.rs`, `marks.rs`, `index.rs` | where the entry of a key is, and its lock; which buckets have responses | `entry.rs` |
 //! | `stats.rs`, `threads.rs` | counters; what each thread has of its own | `entry.rs` |
 //! | `window.rs` | how many responses are kept, and when they expire | `index.rs` |
@@ -30,6 +31,7 @@ mod flight;
 mod follower;
 #[cfg(feature = "capi")]
 mod hand_over;
+mod heap;
 #[allow(clippy::unnecessary_box_returns)]
 mod index;
 mod lead;
