@@ -40,6 +40,8 @@ pub fn run(plan: &Plan, report: &mut Report) {
     report.table(&rounds, &Table { work, title, unit: "begins", figure: 1, ..table });
     let (work, title) = ("expiry-time", "the same: until all were gone");
     report.table(&rounds, &Table { work, title, unit: "ms", figure: 2, ..table });
+    let (work, title) = ("expiry-after", "the same: the first response of 4 KiB afterwards");
+    report.table(&rounds, &Table { work, title, figure: 3, ..table });
 }
 
 /// What keeps a response for a ttl of its own.
@@ -82,9 +84,17 @@ fn expire<T: Expiring + Contestant<Short>>(make: impl Fn() -> T, count: u64) -> 
         let took = (Instant::now() - instant).as_secs_f64() * 1e3;
         gone.store(true, Ordering::Relaxed);
         assert_eq!(held(), HOT, "expired entries are still held after a minute");
+        let large = first_large(table);
         let Longest { us, late, foreign } = watcher.join().expect("the watcher panicked");
-        Taken { figures: vec![us, late as f64, took], foreign }
+        Taken { figures: vec![us, late as f64, took, large], foreign }
     })
+}
+
+/// µs of this thread for a new key with a large response. Its allocation does what the allocator has put off.
+fn first_large(table: &impl Bench<Short>) -> f64 {
+    let start = machine::time(libc::CLOCK_THREAD_CPUTIME_ID);
+    table.fill(crate::growth::NEW, 1, &[7; 4096]);
+    (machine::time(libc::CLOCK_THREAD_CPUTIME_ID) - start).as_secs_f64() * 1e6
 }
 
 /// What the machine itself makes of it: nothing expires, and the other core allocates and frees without the table.
@@ -100,7 +110,7 @@ fn quiet<T: Expiring + Contestant<Short>>(table: &T) -> Taken {
         over.store(true, Ordering::Relaxed);
         watcher.join().expect("the watcher panicked")
     });
-    Taken { figures: vec![us, late as f64, 0.0], foreign }
+    Taken { figures: vec![us, late as f64, 0.0, first_large(table)], foreign }
 }
 
 /// `count` entries that expire at `instant` and some hot keys that don't; unless that came too near.

@@ -2,16 +2,20 @@
 
 use std::time::Duration;
 
-use crate::contestant::{Entry, response};
+use crate::contestant::{Bench, Entry, Keep, response};
 use crate::crowd;
 use crate::keys::{Short, uniform};
 use crate::machine;
+use crate::ours::Typed;
 use crate::plan::Plan;
 use crate::replay::{self, Made};
 use crate::report::{Report, Table};
 use crate::rounds::{self, Taken};
 
 const BATCH: u64 = 256;
+
+/// Above every key that is held.
+pub const NEW: u64 = 1 << 40;
 
 pub fn run(plan: &Plan, report: &mut Report) {
     let most = match (plan.huge, plan.quick) {
@@ -24,11 +28,17 @@ pub fn run(plan: &Plan, report: &mut Report) {
     }
 }
 
-/// A cycle of a new key, replays of a thousand of the keys held, and of all of them.
-fn beside(plan: &Plan, report: &mut Report, held: u64) {
+pub fn entries(held: u64) -> Vec<Entry<Short>> {
     let mut entries = replay::entries(held);
     entries.retain(|entry| entry.name == "qc" || entry.name.starts_with("onceflight"));
-    let made = fitting(entries, held);
+    // As quick_cache here, it has no clock to read.
+    entries.push(Entry::new("onceflight fold endless", || Typed::fold(Keep::For(Duration::MAX))));
+    entries
+}
+
+/// A cycle of a new key, replays of a thousand of the keys held, and of all of them.
+fn beside(plan: &Plan, report: &mut Report, held: u64) {
+    let made = fitting(entries(held), held);
     let names: Vec<_> = made.iter().map(|(name, _)| *name).collect();
     let any = uniform::<Short>(held, 1 << 20, 6);
     let hot = uniform::<Short>(1000, 1 << 14, 7);
@@ -72,14 +82,8 @@ fn three(
     any: &Vec<Short>,
     time: Duration,
 ) -> Taken {
-    /// Above every key that is held.
-    const NEW: u64 = 1 << 40;
     let contestant = &*made[contestant].1;
-    let cycles = crowd::measure(1, time, |_, batch| {
-        thread_local!(static VALUE: crate::contestant::Value = response());
-        VALUE.with(|value| contestant.passes(NEW + batch * BATCH, BATCH, value));
-        BATCH
-    });
+    let cycles = new_keys(contestant, time);
     let hot = replay::replays(contestant, &[hot], time);
     let any = replay::replays(contestant, &[any], time);
     let all = [cycles, hot, any];
@@ -87,4 +91,13 @@ fn three(
         figures: all.iter().map(|taken| taken.figures[0]).collect(),
         foreign: all.iter().map(|taken| taken.foreign).fold(0.0, f64::max),
     }
+}
+
+/// ns a cycle of a key that isn't held.
+pub fn new_keys(contestant: &dyn Bench<Short>, time: Duration) -> Taken {
+    crowd::measure(1, time, |_, batch| {
+        thread_local!(static VALUE: crate::contestant::Value = response());
+        VALUE.with(|value| contestant.passes(NEW + batch * BATCH, BATCH, value));
+        BATCH
+    })
 }

@@ -6,10 +6,10 @@
 use std::fs;
 
 use crate::contestant::{Bench, Entry};
-use crate::keys::{Key, Long, Short};
+use crate::keys::{Key, Long, Short, uniform};
 use crate::plan::Plan;
 use crate::rounds::{self, Taken};
-use crate::{cycle, load, memory, replay};
+use crate::{cycle, growth, load, memory, replay};
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/ratios.txt");
 
@@ -32,6 +32,11 @@ const RATIOS: &[(&str, fn(&Plan, [&str; 2]) -> f64, [&str; 2])] = &[
     ("replay", replay::<1>, ["onceflight C", "qc ttl"]),
     ("replay, 2 threads", replay::<2>, ["onceflight", "qc ttl"]),
     ("replay, 2 threads", replay::<2>, ["onceflight fold", "qc ttl"]),
+    ("cycle, 100,000 keys held", new_key, ["onceflight", "qc"]),
+    ("cycle, 100,000 keys held", new_key, ["onceflight C", "qc"]),
+    ("replay, 100,000 keys held", any_key, ["onceflight", "qc"]),
+    ("replay, 100,000 keys held", any_key, ["onceflight fold", "qc"]),
+    ("replay, 100,000 keys held", any_key, ["onceflight C", "qc"]),
     ("64 threads that work", load, ["onceflight", "dashmap"]),
     ("a kept response", memory, ["onceflight", "qc"]),
     ("a kept response", memory, ["onceflight C", "qc byte keys"]),
@@ -92,6 +97,26 @@ fn replay<const THREADS: usize>(plan: &Plan, names: [&str; 2]) -> f64 {
     let sequences = replay::hot_sequences();
     let sequences: Vec<&Vec<Short>> = sequences.iter().take(THREADS).collect();
     ratio(plan, THREADS, |one| replay::replays(&*pair[one], &sequences, plan.time(20)))
+}
+
+const MANY: u64 = 100_000;
+
+fn holding_many(names: [&str; 2]) -> [Box<dyn Bench<Short>>; 2] {
+    let pair = pick(growth::entries(MANY), names);
+    for contestant in &pair {
+        contestant.fill(0, MANY, &[7; crate::contestant::RESPONSE]);
+    }
+    pair
+}
+
+fn new_key(plan: &Plan, names: [&str; 2]) -> f64 {
+    let pair = holding_many(names);
+    ratio(plan, 1, |one| growth::new_keys(&*pair[one], plan.time(30)))
+}
+
+fn any_key(plan: &Plan, names: [&str; 2]) -> f64 {
+    let (pair, any) = (holding_many(names), uniform(MANY, 1 << 20, 6));
+    ratio(plan, 1, |one| replay::replays(&*pair[one], &[&any], plan.time(30)))
 }
 
 /// Of throughputs, theirs divided by ours.

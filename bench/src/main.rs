@@ -14,6 +14,7 @@ mod keys;
 mod load;
 mod machine;
 mod memory;
+mod misses;
 mod ours;
 mod peers;
 mod plan;
@@ -48,6 +49,7 @@ Measures onceflight and its peers in interleaved rounds. WORK is any of
   load     64 threads, zipf over 10,000 keys, 50 us of work
   memory   bytes a completed entry and a key in flight
   growth   10^3 to 10^6 keys held
+  misses   cold cache lines a request beside 10^5 keys (with valgrind)
   expiry   the longest begin while 10^6 expire
   count    allocations and instructions a cycle (with valgrind)
   session  a write with and without sessions; their memory; snapshots
@@ -72,6 +74,7 @@ const WORKS: &[(&str, Work)] = &[
     ("load", load::run),
     ("memory", memory::run),
     ("growth", growth::run),
+    ("misses", misses::run),
     ("expiry", expiry::run),
     ("count", count::run),
     ("session", session::run),
@@ -122,6 +125,11 @@ fn parse() -> Result<Asked, lexopt::Error> {
             Arg::Value(name) if name == "spin" => {
                 let (name, size) = (parser.value()?.string()?, parser.value()?.string()?);
                 count::spin(&name, &size, parser.value()?.parse()?)?;
+                std::process::exit(0);
+            }
+            // Under callgrind, for `misses`.
+            Arg::Value(name) if name == "touch" => {
+                misses::touch(&parser.value()?.string()?)?;
                 std::process::exit(0);
             }
             // A process of its own, for `memory`.

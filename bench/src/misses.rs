@@ -1,0 +1,83 @@
+//! Cache lines that a request finds cold, beside 100,000 keys. They are counted and not timed, so a busy machine can tell them.
+//!
+//! Callgrind simulates a last cache of 256 KiB. That holds what every request touches, and next to nothing of the keys.
+
+use std::process::Command;
+
+use crate::contestant::response;
+use crate::growth::{self, NEW};
+use crate::keys::{Short, uniform};
+use crate::plan::Plan;
+use crate::replay;
+use crate::report::{Report, Table};
+use crate::rounds::{self, Taken};
+
+const HELD: u64 = 100_000;
+const REQUESTS: u64 = 1 << 14;
+
+pub fn run(_: &Plan, report: &mut Report) {
+    let names: Vec<_> = growth::entries(HELD).iter().map(|entry| entry.name).collect();
+    let rounds = rounds::take(1, 1, names.clone(), |contestant| Taken {
+        figures: simulate(names[contestant]).unwrap_or(vec![f64::NAN; 4]),
+        foreign: 0.0,
+    });
+    let rows = [
+        ("misses-cycle", "cycle of a new key", "cold lines"),
+        ("misses-cycle-instructions", "the same", "instructions"),
+        ("misses-any", "replay of any key", "cold lines"),
+        ("misses-any-instructions", "the same", "instructions"),
+    ];
+    for (figure, (work, title, unit)) in rows.into_iter().enumerate() {
+        let title = &format!("{title}, {HELD} keys held");
+        let table = Table { work, title, unit, threads: 1, n: HELD, figure, against: &["qc"] };
+        report.table(&rounds, &table);
+    }
+}
+
+/// Misses and instructions of a new key, then of a replay. `None` where there is no valgrind.
+fn simulate(name: &str) -> Option<Vec<f64>> {
+    let file = std::env::temp_dir().join(format!("onceflight-misses-{}", std::process::id()));
+    Command::new("valgrind")
+        .args(["--tool=callgrind", "--cache-sim=yes", "--collect-atstart=no"])
+        .args(["--I1=32768,8,64", "--D1=32768,8,64", "--LL=262144,8,64"])
+        .args(["--toggle-collect=onceflight_counted", "--dump-after=onceflight_counted"])
+        .arg(format!("--callgrind-out-file={}", file.display()))
+        .arg(std::env::current_exe().ok()?)
+        .args(["touch", name])
+        .output()
+        .ok()?;
+    let _ = std::fs::remove_file(&file);
+    let mut figures = Vec::new();
+    for dump in ["1", "2"].map(|number| file.with_extension(number)) {
+        let text = std::fs::read_to_string(&dump).ok()?;
+        let _ = std::fs::remove_file(dump);
+        let line = |name| text.lines().find_map(|line| line.strip_prefix(name));
+        let events = line("events:")?.split_whitespace().zip(line("totals:")?.split_whitespace());
+        for wanted in [&["DLmr", "DLmw"][..], &["Ir"]] {
+            let counts = events.clone().filter(|(event, _)| wanted.contains(event));
+            let sum: f64 = counts.flat_map(|(_, count)| count.parse::<f64>()).sum();
+            figures.push(sum / REQUESTS as f64);
+        }
+    }
+    Some(figures)
+}
+
+/// What runs under callgrind.
+pub fn touch(name: &str) -> Result<(), String> {
+    let mut entries = growth::entries(HELD);
+    entries.retain(|entry| entry.name == name);
+    let (_, contestant) = replay::filled(entries, HELD).pop().ok_or("no such contestant")?;
+    let (value, any) = (response(), uniform::<Short>(HELD, REQUESTS as usize, 6));
+    // What a table has put off while it grew isn't a request's.
+    contestant.passes(NEW, HELD, &value);
+    onceflight_counted(&|| contestant.passes(NEW + HELD, REQUESTS, &value));
+    onceflight_counted(&|| contestant.replays(&any));
+    Ok(())
+}
+
+#[unsafe(no_mangle)] // callgrind finds it by its name
+#[inline(never)]
+fn onceflight_counted(requests: &dyn Fn()) {
+    std::hint::black_box(requests)();
+    std::hint::black_box(());
+}
