@@ -89,7 +89,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let keys = Idempotency::builder()
         .at_most_once(true) // an order costs money
-        .principal(|headers| headers[CUSTOMER].as_bytes().to_vec())
+        .verified_principal(|headers| headers[CUSTOMER].as_bytes().to_vec())
         .over(IdempotencyTable::open(&url)?);
     let cors = CorsLayer::new()
         .allow_origin(HeaderValue::from_static("https://shop.example"))

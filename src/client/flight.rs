@@ -6,7 +6,7 @@ use std::time::Duration;
 use ureq::Body;
 use ureq::http::Response;
 
-use super::shared::{self, For, GivenOutcome, SentOutcome, SharedFailure, TakenResponse};
+use super::shared::{self, GivenOutcome, SentOutcome, SharedFailure, TakenResponse};
 use super::stream::SharedStream;
 use super::{Call, EventKind};
 use crate::asynchronous::OwnedLead;
@@ -24,11 +24,7 @@ impl SentFlight {
         answer: Result<Response<Body>, ureq::Error>,
     ) -> Result<Response<Body>, ureq::Error> {
         let settings = self.call.settings;
-        match shared::take(
-            answer,
-            self.call.options.max_response,
-            For::Flight { is_get: self.call.is_get },
-        ) {
+        match shared::take(answer, self.call.options.max_response, self.call.readers) {
             TakenResponse::Whole(outcome) if outcome.is_timeout() && self.call.repeatable => {
                 self.cancel();
                 outcome.give(&settings)

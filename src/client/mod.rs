@@ -266,7 +266,7 @@ impl Middleware for Coalesce {
             renew_before: of_read(wish.renew_before, self.inner.renew_before),
             key,
             turn,
-            is_get: parts.method == Method::GET,
+            readers: shared::For::Flight { is_get: parts.method == Method::GET },
             repeatable: reads || policy::is_repeatable(&parts.method, &parts.headers),
             reads,
             has_key,
@@ -339,7 +339,7 @@ struct Call {
     key: Vec<u8>,
     /// Which changes it comes after.
     turn: u64,
-    is_get: bool,
+    readers: shared::For,
     /// Whether it may be sent again although it may have been executed.
     repeatable: bool,
     reads: bool,

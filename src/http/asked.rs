@@ -73,6 +73,8 @@ pub(crate) struct Remembered {
     pub query: Vec<u8>,
     /// By its cookies. `None`: it has sent none that tells it from others.
     pub client: Option<Fingerprint>,
+    /// Who the server has verified. Empty: nobody; credentials don't belong into a store.
+    pub user: Vec<u8>,
     pub call: HttpCall,
     pub recipient: Recipient,
 }
@@ -81,7 +83,9 @@ impl Remembered {
     /// What operators read of a request of which nobody knows whether it was executed. Without it, they see the key alone.
     pub fn without_outcome(&self) -> String {
         let [host, path] = [&self.host, &self.path].map(|part| String::from_utf8_lossy(part));
-        format!("nobody knows the outcome of the request to {host}{path}")
+        let of = if self.user.is_empty() { "" } else { ", user " };
+        let user = String::from_utf8_lossy(&self.user).replace('\0', "");
+        format!("nobody knows the outcome of the request to {host}{path}{of}{user}")
     }
 }
 
@@ -104,6 +108,7 @@ impl Rules {
             path: asked.decoded_path().into_owned(),
             query: asked.query.unwrap_or_default().to_vec(),
             client: cookies::client(&self.secret, &asked.cookies),
+            user: if asked.is_verified { asked.principal.to_vec() } else { Vec::new() },
             call: self.call(asked).unwrap_or(HttpCall::Plain),
             recipient: asked.recipient.clone(),
         }

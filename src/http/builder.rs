@@ -116,6 +116,8 @@ impl Builder {
     ///     headers.get("x-user").map(|user| user.as_bytes().to_vec()).unwrap_or_default()
     /// });
     /// ```
+    ///
+    /// Return an id, and no token: operators read it where the outcome of a request is unknown.
     pub fn verified_principal(
         mut self,
         user: impl Fn(&HeaderMap) -> Vec<u8> + Send + Sync + 'static,

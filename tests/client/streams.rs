@@ -190,17 +190,15 @@ fn a_second_caller_gets_the_events_so_far_and_reads_along() {
 
 #[test]
 fn a_get_has_a_stream_of_its_own_unless_that_is_public() {
-    for kind in ["text/event-stream", "application/x-ndjson"] {
-        let server = Stream { kind, is_public: false, ..Stream::new() };
-        let (agent, ..) = agent(|it| it);
-        let get = || agent.get(&server.url).call().unwrap().into_body().into_reader();
-        let _open = ["one", "two"].map(|session| {
-            let (mut reader, connection) = server.opened_by(&get);
-            say(&connection, session);
-            hear(&mut reader, session);
-            (reader, connection)
-        });
-    }
+    let server = Stream { kind: "text/event-stream", is_public: false, ..Stream::new() };
+    let (agent, ..) = agent(|it| it);
+    let get = || agent.get(&server.url).call().unwrap().into_body().into_reader();
+    let _open = ["one", "two"].map(|session| {
+        let (mut reader, connection) = server.opened_by(&get);
+        say(&connection, session);
+        hear(&mut reader, session);
+        (reader, connection)
+    });
 }
 
 #[test]

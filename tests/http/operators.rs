@@ -60,6 +60,19 @@ fn item_46_a_record_is_found_and_let_go() {
     }
 }
 
+#[test]
+fn operators_read_which_verified_user_it_was() {
+    let table = IdempotencyTable::builder().at_most_once().over(Arc::new(MemoryStore::new()));
+    let builder = Idempotency::builder().verified_principal(|_| b"5".to_vec());
+    let idempotency = builder.over(table.expect("a table"));
+    let keyed = idempotency.identify(&request()).expect("a key").expect("one");
+    let Ok(Begin::Lead(lead)) = idempotency.begin(&keyed) else { panic!("it is free") };
+    let response = Response::builder().status(500).body(Vec::new()).expect("a response");
+    idempotency.settle_for(&keyed, lead, &response).expect("a store");
+    let found = idempotency.table().undecided(1).expect("a list").remove(0);
+    assert!(found.last_failure.expect("a note").ends_with("/payments, user 5"));
+}
+
 /// Catches an operator who reads that nobody knows why, though the application did.
 #[test]
 fn the_reason_that_an_application_gives_is_kept() {

@@ -109,7 +109,7 @@ fn a_ring_through_a_leader_with_a_timeout_gets_an_error() {
     let back = one.run_async("a", unused());
     let b = async { Ok::<_, onceflight::Error>(back.await?.value) };
     let inner = one.request("b").timeout(Duration::from_secs(3600)).try_run_async(b);
-    let a = async { Ok::<_, RunError<onceflight::Error>>(inner.await?.value) };
+    let a = async { Ok::<_, RunError<onceflight::Error>>(Box::pin(inner).await?.value) };
     let mut outer = Task::new(one.try_run_async("a", a));
     let error = eventually("its error", || outer.step()).unwrap_err();
     assert!(format!("{error:?}").contains("WouldDeadlock"), "{error:?}");

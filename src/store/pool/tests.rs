@@ -224,7 +224,9 @@ fn a_caller_that_the_server_refuses_gets_the_next_connection_that_comes_back() {
             thread::yield_now();
         }
         drop(held);
-        waiting.into_iter().for_each(|caller| caller.join().unwrap().unwrap());
+        for caller in waiting {
+            caller.join().unwrap().unwrap();
+        }
     });
     let state = pool.state.lock();
     assert_eq!(state.free + state.shut, 16, "no place is lost");
