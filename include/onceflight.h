@@ -1123,13 +1123,13 @@ int32_t onceflight_batch_new(const struct onceflight_table *table,
 // as many numbers as the batch has requests.
 //
 // ONCEFLIGHT_LEAD: do the work for the *count requests whose places, counted from 0, are in places. ONCEFLIGHT_OK: all have an outcome.
-// ONCEFLIGHT_PENDING: it still waits for the request places[0]; call again.
+// ONCEFLIGHT_PENDING: it still waits for the request `places[0]`; call again.
 int32_t onceflight_batch_next(struct onceflight_batch *batch,
                               uint64_t timeout_ms,
                               size_t *places,
                               size_t *count);
 
-// Completes count requests that the last onceflight_batch_next has named: places[i] with statuses[i] and results[i]. statuses may be NULL,
+// Completes count requests that the last onceflight_batch_next has named: each place with the status and the result at its index. statuses may be NULL,
 // for 0. The bytes are copied.
 //
 // Returns the first error that onceflight_complete would for one of them; the others are completed. After ONCEFLIGHT_E_TOO_LARGE and
