@@ -51,12 +51,15 @@ class Threads(Sqlite, unittest.TestCase):
             self.assertEqual((list(second), list(slow), model.calls), (["is", "ready"], ["is", "ready"], 1))
 
     def test_work_that_is_not_kept_ends_with_its_last_reader(self):
-        for table in (Table(), self.table(completed_ttl=0)):
-            ask = chat(table, model := Model("Tea"))
-            self.assertEqual(next(ask("tea?")), "Tea")
-            self.assertTrue(model.has_ended.wait(PATIENCE))
-            model.say("Coffee", None)
-            self.assertEqual((list(ask("tea?")), model.calls), (["Coffee"], 2))
+        ask = chat(Table(), model := Model("Tea"))
+        self.assertEqual(next(ask("tea?")), "Tea")
+        self.assertTrue(model.has_ended.wait(PATIENCE))
+        model.say("Coffee", None)
+        self.assertEqual((list(ask("tea?")), model.calls), (["Coffee"], 2))
+        # Over a store it runs ahead of its readers, and so ends at its next item.
+        self.assertEqual(next(chat(self.table(completed_ttl=0), model := Model("Tea"))("tea?")), "Tea")
+        model.say("is ready")
+        self.assertTrue(model.has_ended.wait(PATIENCE))
 
     def test_work_that_is_kept_is_finished(self):
         memory = Table(completed_ttl=LONG)

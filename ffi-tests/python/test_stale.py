@@ -237,14 +237,15 @@ def count_in_worker(table, key, path):
 class Stores(Sqlite, Cases, unittest.TestCase):
     def test_a_renewal_that_cant_be_stored_leaves_the_old_result(self):
         table, query = self.table(completed_ttl=LONG, renew_before=LONG), Query("old", object(), "new")
+        key = self.key()
         for _ in range(3):
-            self.assertEqual(table.run("k", query), "old")
+            self.assertEqual(table.run(key, query), "old")
             renewals_end()
 
     def test_a_batch_replaces_a_stale_result(self):
-        table = self.table(completed_ttl=LONG, renew_before=LONG)
-        self.assertEqual((table.run("k", lambda: "old"), table.run_many(["k"], lambda _: ["new"])), ("old", ["new"]))
-        self.assertEqual(table.run("k", lambda: "newer"), "new")
+        table, key = self.table(completed_ttl=LONG, renew_before=LONG), self.key()
+        self.assertEqual((table.run(key, lambda: "old"), table.run_many([key], lambda _: ["new"])), ("old", ["new"]))
+        self.assertEqual(table.run(key, lambda: "newer"), "new")
         renewals_end()
 
     def test_at_most_once_refuses_a_check_that_would_repeat_work(self):

@@ -217,7 +217,7 @@ class Errors(unittest.TestCase):
             Table(lease=0)
         Table(max_in_flight=1e6).close()
         with self.assertRaises((onceflight.StoreFailed, onceflight.Unsupported)):  # as the library was built
-            Table("redis://localhost:1")
+            Table("redis://localhost:1", open_timeout=0.1)
 
     def test_close_wakes_and_leads_still_settle(self):
         table = Table()

@@ -29,7 +29,8 @@ and tells its origin what it found as x-checkpoint),
 host has other keys), `streams` and `trailers` (it passes on those of its origin), `cors` (pages of other origins can read
 what it answers itself), `required` (a POST needs a key), `keyless_put` (a PUT or DELETE needs none),
 `repeats` (what may have happened is executed again, unless an
-option says otherwise), `shares_failures` (requests that wait get an answer that isn't kept), `any_header` (a handler can
+option says otherwise), `shares_failures` (requests that wait get an answer that isn't kept), `any_case` (a UUID
+in other letters gets its answer), `any_header` (a handler can
 answer with every header).
 """
 

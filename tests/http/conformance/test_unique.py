@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import uuid
 
-from case import Case
+from case import Case, needs
 
 from client import Reply
 
@@ -26,9 +26,18 @@ class Unique(Case):
             for body in b"payload", b"another":
                 self.problem(self.order(*headers, body=body), 409, "carried-out")
         self.replays(self.order(ADA, ("Cookie", "balancer=2")), first)
-        self.replays(self.post(key=self.key.upper(), headers=[ADA]), first)
         self.problem(self.order(ADA, body=b"another"), 422, "key-reused")
         self.executed(1)
+
+    def test_its_letters_may_be_capitals(self) -> None:
+        self.order(ADA)
+        self.assertIn(self.post(key=self.key.upper(), headers=[ADA]).status, (201, 409))
+        self.executed(1)
+
+    @needs("any_case")
+    def test_with_capitals_it_gets_its_answer(self) -> None:
+        first = self.order(ADA)
+        self.replays(self.post(key=self.key.upper(), headers=[ADA]), first)
 
     def test_an_answer_is_for_the_cookies_that_ordered(self) -> None:
         first = self.order(("Cookie", "sid=ada; _ga=1"))
