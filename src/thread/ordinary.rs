@@ -4,24 +4,29 @@
 //! change that by itself either. So the starter changes it.
 
 use std::io;
-use std::sync::mpsc;
-use std::thread::Builder;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{Builder, park};
 
 use crate::signals;
 
 /// Starts a thread that takes no signals, and leaves it to itself.
 pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     // The thread must not end before it is changed: the system would then change the starter.
-    let (changed, wait) = mpsc::channel::<()>();
+    let changed = Arc::new(AtomicBool::new(false));
+    let is_changed = Arc::clone(&changed);
     let thread = signals::blocked(|| {
         Builder::new().name(name.into()).spawn(move || {
-            let _ = wait.recv();
+            while !is_changed.load(Ordering::Acquire) {
+                park();
+            }
             system::reset_niceness();
             work();
         })
     })?;
     system::reset_scheduling(&thread);
-    drop(changed);
+    changed.store(true, Ordering::Release);
+    thread.thread().unpark();
     Ok(())
 }
 
@@ -78,6 +83,7 @@ mod system {
 #[cfg(all(test, target_os = "linux", not(onceflight_shuttle)))]
 mod tests {
     use std::process::Command;
+    use std::sync::mpsc;
     use std::{fs, thread};
 
     use super::*;
