@@ -568,8 +568,8 @@ typedef struct onceflight_http_request {
     // 1: it has the header Onceflight-Attempt, so a onceflight proxy sent it. Then answers tell the proxy what became of
     // the key.
     uint64_t is_from_proxy;
-    // 1: principal is a user whom the server has verified. Then another such user has an operation of their own with the
-    // same unique key.
+    // 1: the server has verified the user in principal. If two verified users send the same unique key, both requests are
+    // executed.
     uint64_t is_verified;
 } onceflight_http_request;
 
@@ -1122,7 +1122,7 @@ int32_t onceflight_batch_new(const struct onceflight_table *table,
 // its own timeout. First it abandons the leads of the last call that aren't settled, so it never waits while it leads. places has room for
 // as many numbers as the batch has requests.
 //
-// ONCEFLIGHT_LEAD: do the work for the *count requests whose places, counted from 0, are in places. ONCEFLIGHT_OK: all have an outcome.
+// ONCEFLIGHT_LEAD: do the work for *count requests. places has their indexes, counted from 0. ONCEFLIGHT_OK: all have an outcome.
 // ONCEFLIGHT_PENDING: it still waits for the request `places[0]`; call again.
 int32_t onceflight_batch_next(struct onceflight_batch *batch,
                               uint64_t timeout_ms,

@@ -1,5 +1,5 @@
-//! What many keys cost, in the stores whose URLs are given: 1,000 new events by `run_many` beside one by `run`, and a tenant's keys
-//! among few and among many of another. The stores keep these keys for an hour.
+//! Measures many keys in each store that the arguments name. It compares 1,000 new events by `run_many` with one by `run`. Then it lists
+//! and drops a tenant's keys, before and after it adds many of another tenant. The stores keep these keys for an hour.
 
 use std::time::{Duration, Instant, SystemTime};
 

@@ -50,7 +50,7 @@ def get_current_user(credentials: Annotated[HTTPBasicCredentials, Depends(HTTPBa
 
 
 @app.post("/orders", status_code=201)
-@once
+@once(atomic=True)  # the order is final with its answer
 def order(
     wanted: Wanted,
     user: Annotated[str, Depends(get_current_user)],

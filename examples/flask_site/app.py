@@ -54,7 +54,7 @@ def show(order: int) -> ResponseReturnValue:
 
 
 @app.post("/orders/<int:order>/pay")
-@once(key="order {order}")
+@once(key="order {order}", atomic=True)  # the payment is final with its answer
 def pay(order: int) -> ResponseReturnValue:
     found = db.get_or_404(Order, order)
     back = redirect(url_for("show", order=order))

@@ -34,8 +34,8 @@ class FastApi(Place):
         for number, answers in statuses.items():
             article = f"order {number}"
             self.assertLessEqual(charged[f"{article} for ada"], 1)
-            # An answer has its order. If a worker dies after its own commit, staff are asked.
-            self.assertIn(set(answers), [{201}, {409}] if article in ordered else [{409}], article)
+            # Either there are the order and its answer, or staff are asked.
+            self.assertEqual(set(answers), {201} if article in ordered else {409}, article)
             self.assertLessEqual(ordered.count(article), 1)
 
 

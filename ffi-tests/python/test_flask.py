@@ -60,8 +60,8 @@ class Flask(Place):
         self.assertEqual(len(paid), killed.ORDERS)
         for number, answers in statuses.items():
             self.assertLessEqual(charged[f"order {number}"], 1)
-            # An answer has its order. If a worker dies after its own commit, staff are asked.
-            self.assertIn(set(answers), [{302}, {409}] if paid[number] else [{409}], f"order {number}")
+            # Either there are the order and its answer, or staff are asked.
+            self.assertEqual(set(answers), {302} if paid[number] else {409}, f"order {number}")
 
 
 if __name__ == "__main__":

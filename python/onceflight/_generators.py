@@ -1,7 +1,7 @@
 """``@dedupe`` on generators: the callers of this process read one stream.
 
-The stream's maker is an ordinary ``run``, whose work passes each item on and returns the list of all. So the table
-keeps that list, and gives it to later callers and to other processes, by the rules of any result.
+An ordinary ``run`` makes the stream. Its work passes each item on, and returns the list of all items. The table keeps
+that list like any result, for later callers and other processes.
 """
 
 from __future__ import annotations

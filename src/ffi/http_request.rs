@@ -87,8 +87,8 @@ pub struct onceflight_http_request {
     /// 1: it has the header Onceflight-Attempt, so a onceflight proxy sent it. Then answers tell the proxy what became of
     /// the key.
     pub is_from_proxy: u64,
-    /// 1: principal is a user whom the server has verified. Then another such user has an operation of their own with the
-    /// same unique key.
+    /// 1: the server has verified the user in principal. If two verified users send the same unique key, both requests are
+    /// executed.
     pub is_verified: u64,
 }
 

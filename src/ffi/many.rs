@@ -81,7 +81,7 @@ pub unsafe extern "C" fn onceflight_batch_new(
 /// its own timeout. First it abandons the leads of the last call that aren't settled, so it never waits while it leads. places has room for
 /// as many numbers as the batch has requests.
 ///
-/// ONCEFLIGHT_LEAD: do the work for the *count requests whose places, counted from 0, are in places. ONCEFLIGHT_OK: all have an outcome.
+/// ONCEFLIGHT_LEAD: do the work for *count requests. places has their indexes, counted from 0. ONCEFLIGHT_OK: all have an outcome.
 /// ONCEFLIGHT_PENDING: it still waits for the request `places[0]`; call again.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_batch_next(

@@ -238,3 +238,15 @@ broken all-wait-for-transactions store postgres_transaction::few_wait_for_transa
     src/idempotency/claim/turn.rs 's/MOST: usize = 4/MOST: usize = 99/'
 broken response-lost-at-the-end idempotency close::a_response_that_the_store_has_not_taken_is_sent_until_the_end \
     src/idempotency/table.rs 's/if self\.book\.count\(\) == 0 \|\|/if true ||/'
+
+# Stale results.
+broken stale-for-nobody table stale::one_caller_renews_and_the_others_get_the_old_value src/table/flight.rs \
+    's/Self::Stale => others_lead/Self::Stale => others_lead \&\& false/'
+broken stale-for-ever table stale::a_stale_value_ends_though_its_renewal_goes_on src/table/flight.rs \
+    's/ttl\.saturating_add\(self\.stale_for\)/ttl.saturating_add(self.stale_for).max(1 << 50)/'
+broken stale-for-another-payload store stale::sqlite::other_programs_and_other_payloads_never_get_a_stale_result src/idempotency/stale.rs \
+    's/record\.fingerprint\.as_deref\(\) == self\.fingerprint/record.epoch > 0/'
+broken stale-after-forget store stale::sqlite::forget_drops_the_old_result_and_the_renewal src/idempotency/stale.rs \
+    's/if !self\.is_wanted\(lead\)\? \{/if !self.is_wanted(lead)? \&\& false {/'
+broken stale-outlasts-its-tenant store stale::sqlite::a_tenants_old_results_go_with_its_keys src/idempotency/tenants.rs \
+    's/scope_of\(scope\)/scope_of(b"nobody")/'
