@@ -62,7 +62,8 @@ def patch(control: Control) -> dict[str, str]:
             text = files.get(path) or source.read_text()
             broken = f'include_str!("{name}.{control.name}")'
             changed = text.replace(f'include_str!("{name}")', broken)
-            if name == f"sql/{Path(file).name}":  # the macro includes what lies beside its caller
+            # The macro includes the statements that lie beside its caller. Other files there are parts of statements.
+            if name == f"sql/{Path(file).name}" and f'"{name}"' in (ROOT / "src/store/sql/mod.rs").read_text():
                 statement = f"crate::store::sql::SqlStatement::{Path(file).stem.capitalize()}"
                 chosen = f"if statement == {statement} {{ {broken} }} else {{ {MACRO} }}"
                 changed = changed.replace(MACRO, chosen)

@@ -39,7 +39,7 @@ rule claim-looks-and-then-leads claims::%::of_many_claims_one_leads
 at sqlite mod.rs 's/Look::Mark\(_\) \| Look::Vacant\(_\) => (\{\s*let \(key, claim\)[^\n]*\s*self\.write\(deadline, move \|verbs\|) verbs\.claim\(&key, &claim\.borrow\(\)\)\)/Look::Mark(claimed) => Ok(claimed),\nLook::Vacant(from) => $1 verbs.lead(&key, &claim.borrow(), from.clone()))/' \
     verbs.rs 's/pub\(super\) struct Succession/#[derive(Clone)]\npub(super) struct Succession/; s/    fn lead\(/    pub(super) fn lead(/'
 at memory mod.rs \
-    's/(fn claim\(&self.*?\{\n)/$1let vacant = self.with(|state| !state.rows.contains_key(&key.id()))?;\nstd::thread::sleep(Duration::from_millis(1));\nif vacant {\nreturn self.with(|state| state.grant(key, claim, false));\n}\n/s'
+    's/(fn claim\(&self.*?\{\n)/$1let vacant = self.with(|state| !state.rows.contains_key(&RowId::of(key)))?;\nstd::thread::sleep(Duration::from_millis(1));\nif vacant {\nreturn self.with(|state| state.grant(key, claim, false));\n}\n/s'
 at redis lua/fresh.lua 's/asks = unpack\(ARGV\)/asks, vacant = unpack(ARGV)/; s/if not found/if string.sub(vacant, 1, 1) == "1"/' \
     mod.rs 's/(fn claim\(.*?\{\n)/$1let vacant = self.read_id(key.id(), false, deadline)?.is_none();\nstd::thread::sleep(Duration::from_millis(1));\n/s; s/lasts\.as_bytes\(\), &asks/$&, &[flag(vacant), TILL].concat()/'
 
@@ -69,7 +69,7 @@ at memcached ../rules.rs 's/held\.token == claim\.token/false/'
 
 rule fence-goes-back retention::%::epochs_never_go_back
 at sqlite schema.sql 's/KEY AUTOINCREMENT/KEY/'
-at memory state.rs 's/self\.last_epoch \+= 1;/self.last_epoch = self.rows.get(&key.id()).map_or(1, |row| row.held.epoch + 1);/'
+at memory state.rs 's/self\.last_epoch \+= 1;/self.last_epoch = self.rows.get(&RowId::of(key)).map_or(1, |row| row.held.epoch + 1);/'
 at postgres sql/insert.sql 's/nextval\(\{epochs\}\), 1, false/1, 1, false/' sql/replace.sql 's/epoch = nextval\(\{epochs\}\)/epoch = epoch + 1/'
 at redis lua/fresh.lua 's/epoch = now/epoch = 1/; s/if last >= epoch then/if false then/' \
     lua/claim.lua 's/math\.max\(now, epoch \+ 1\)/epoch + 1/; s/if last >= epoch then/if false then/'
@@ -155,8 +155,8 @@ broken forgotten-but-in-memory idempotency forget::a_response_that_a_leader_coul
     src/idempotency/held/settle.rs 's/if forgotten \{/if false {/'
 broken corrupt-state-is-in-progress crash corrupt::sqlite::spoiled_records_are_noticed $sqlite/row.rs \
     's/_ => Err\(corrupt\(id, format_args!\("state \{number\}"\)\)\)/_ => Ok(RecordState::InProgress)/'
-broken corrupt-key-unchecked crash corrupt::sqlite::spoiled_records_are_noticed $sqlite/row.rs \
-    's/key\.check\(row\.bytes\(column::SCOPE\)\?, row\.bytes\(column::KEY\)\?\)\?;/let _ = key;/'
+broken corrupt-key-unchecked crash corrupt::sqlite::spoiled_records_are_noticed src/store/sql/claim.rs \
+    's/if !cells\.flag\(column::IS_SAME_KEY\)\? \{/if !cells.flag(column::IS_SAME_KEY)? \&\& false {/'
 broken file-replaced-unnoticed crash files::sqlite::the_file_is_replaced $sqlite/connection.rs \
     's/self\.place\.check\(\)\.map_err\(.*?\)\?;//; s/\bplace\.check\(\)\?;//'
 broken file-open-after-its-table store sqlite_processes::a_dropped_table_has_closed_its_file src/idempotency/pool.rs \
@@ -206,8 +206,8 @@ broken slept-leader-replaced crash slept::sqlite::a_leader_that_has_slept_too_ke
     's/lease \/ 4/lease * 4/'
 broken transfer-is-silence store slow_lines::redis::a_transfer_may_take_longer_than_its_call_has src/store/stream/flow.rs \
     's/PIECE: usize = 4 << 10/PIECE: usize = 4 << 20/'
-broken released-before-the-replica store redis_replicas::a_key_is_given_back_only_once_the_replica_knows $redis/lua/again.lua \
-    's/if REPLICATED/if false/'
+broken released-before-the-replica store redis_replicas::a_key_is_given_back_only_once_the_replica_knows $redis/script.rs \
+    's/release: vital\(record, /release: verb(/'
 
 rule late-checkpoint late::%::a_late_checkpoint_replaces_no_later_one
 at redis lua/checkpoint.lua 's/if number < /if false and number < /'
@@ -233,7 +233,8 @@ broken forgotten-here-while-loaded idempotency \
 broken forgets-anothers-lead idempotency forget::a_forget_leaves_another_process_its_lead src/idempotency/held/settle.rs \
     's/self\.store\.release\(key, lead\.held, release, self\.deadline\(\)\)\?/{ let _ = release; self.evict(key)?; Settled::Done }/'
 broken hung-server-takes-others-along idempotency leases::a_server_that_hangs_costs_those_on_others_no_lease \
-    src/idempotency/held/mod.rs 's/self\.store\.server_of\(&key\)/0/'
+    src/idempotency/held/mod.rs 's/self\.store\.server_of\(&key\)/0/' \
+    src/idempotency/held/many.rs 's/Lane::Renew\(part\.server\)/Lane::Renew(0)/'
 broken all-wait-for-transactions store postgres_transaction::few_wait_for_transactions_at_once \
     src/idempotency/claim/turn.rs 's/MOST: usize = 4/MOST: usize = 99/'
 broken response-lost-at-the-end idempotency close::a_response_that_the_store_has_not_taken_is_sent_until_the_end \
