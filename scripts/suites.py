@@ -74,6 +74,7 @@ TEST: Sequence[Stage] = [
             Step("python-lint", PYTHON_LINT),
             Step("vectors", "python3 tests/vectors/reference.py --check"),
             Step("selection", "python3 tests/controls/test_selection.py"),
+            Step("folders", "python3 scripts/check_folders_test.py\nscripts/check_folders.py"),
             Step("locks", LOCKS),
             Step("doc-tests", "cargo test --locked --all-features --doc"),
         ],
