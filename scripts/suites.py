@@ -122,7 +122,7 @@ def tsan(tests: str) -> Step:
     """Not every Rust test.
 
     std comes without instrumentation, so TSan can't see what orders the end of a scope before what follows it. It
-    reports the tests that don't join their threads: some in tests/table and tests/peers read a counter then. The storms
+    reports the tests that don't join their threads: some in tests/table read a counter then. The storms
     join, and so do the C tests. And it doesn't support threads in the child of a fork.
     """
     return sanitized("tsan", TSAN, f"test --no-fail-fast {INSTRUMENTED} {tests} -- --skip fork::")

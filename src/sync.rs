@@ -3,7 +3,7 @@
 //!
 //! | name | what it is | for |
 //! |-|-|-|
-//! | [`ByteMutex`] | `parking_lot`'s mutex, whose lock is one byte | the bucket of a key |
+//! | [`ByteMutex`] | `parking_lot`'s mutex, whose lock is one byte | the shard of a key |
 //! | [`Mutex`], [`Condvar`] | `std`'s, which are one futex word each | what followers block on |
 //! | [`StaticMutex`] | a [`Mutex`] per generation of forks | process-wide state |
 //!
@@ -17,7 +17,7 @@
 
 #[cfg(not(onceflight_shuttle))]
 mod real {
-    pub(crate) use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, fence};
+    pub(crate) use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
     pub(crate) use std::thread::yield_now;
     pub(crate) use std::thread_local;
     use std::time::Duration;
@@ -207,7 +207,7 @@ mod model {
     use std::sync::{Arc, PoisonError};
 
     pub(crate) use shuttle::sync::MutexGuard;
-    pub(crate) use shuttle::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, fence};
+    pub(crate) use shuttle::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
     pub(crate) use shuttle::thread::yield_now;
     pub(crate) use shuttle::thread_local;
 

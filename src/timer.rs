@@ -31,7 +31,7 @@ use std::sync::{Arc, Weak};
 pub(crate) enum Alarm {
     /// The lease of lead `id` may have ended, or an offer to that follower.
     Flight { hash: u32, id: u64 },
-    /// The time of a follower is up that no thread blocks for. Its number is read under the lock of its bucket, since it may
+    /// The time of a follower is up that no thread blocks for. Its number is read under the lock of its shard, since it may
     /// have changed.
     Deadline { hash: u32, id: Arc<std::sync::atomic::AtomicU64> },
     /// Something that was kept has expired.

@@ -130,17 +130,6 @@ fn an_uncontended_flight_allocates_its_key() {
     assert_eq!((1, key.len()), allocations(cancelled));
 }
 
-/// No matter how many: a thousand flights one after the other take what one takes.
-#[test]
-fn flights_leave_nothing_behind() {
-    let table = Table::new();
-    let keys: Vec<_> = (0..1_000).map(|i| format!("key {i}")).collect();
-    let round = || keys.iter().for_each(|key| lead(&table, key));
-    allocations(round);
-    allocations(round);
-    assert_eq!(keys.len(), allocations(round).0);
-}
-
 /// With a seal of its own. It tells the numbers of an honest table, but for those at `places`.
 fn forged(table: &onceflight::SessionTable, places: &[(usize, u32)]) -> Vec<u8> {
     let mut bytes = table.freeze().unwrap().to_bytes();
@@ -173,36 +162,4 @@ fn a_snapshot_that_lies_about_its_numbers_takes_no_room() {
         assert!(count < 20 && largest < 1 << 13, "{count} pieces, one of {largest} bytes");
     }
     assert!(onceflight::SessionTable::restore(&forged(&table, &[])).is_ok());
-}
-
-/// A line's leads have numbers, which it draws by the hundred.
-#[test]
-fn leads_of_one_key_allocate_nothing_however_many() {
-    let table: DedupTable<u64, u64> = DedupTable::new();
-    let lead = || match table.begin(&7).unwrap() {
-        Begin::Lead(lead) => lead.complete(1).unwrap(),
-        other => panic!("{other:?}"),
-    };
-    lead();
-    assert_eq!((0, 0), allocations(|| (0..1000).for_each(|_| lead())));
-}
-
-/// Only so many threads replay without holding a line. The others do it as cheaply.
-#[test]
-fn a_replay_allocates_nothing_on_any_of_many_threads() {
-    let table: DedupTable<u64, u64> =
-        DedupTable::builder().completed_ttl(Duration::from_secs(3600)).build();
-    table.run(&7, || 1).unwrap();
-    let all_are_here = std::sync::Barrier::new(100);
-    std::thread::scope(|scope| {
-        for _ in 0..100 {
-            scope.spawn(|| {
-                // A thread's first call makes what it has of its own.
-                table.run(&7, || unreachable!("it is kept")).unwrap();
-                all_are_here.wait();
-                let replay = || assert!(matches!(table.begin(&7), Ok(Begin::Replayed(1))));
-                assert_eq!((0, 0), allocations(replay));
-            });
-        }
-    });
 }

@@ -47,7 +47,7 @@ static ALLOCATOR: Counting = Counting;
 static ALONE: Mutex<()> = Mutex::new(());
 
 const HOUR: Duration = Duration::from_secs(3600);
-const ROUNDS: usize = 10_000;
+const ROUNDS: usize = 1_000;
 /// The test harness may report a neighbour meanwhile. An entry left behind each round is far more.
 const SLACK: usize = ROUNDS * 16;
 
@@ -145,8 +145,7 @@ fn a_peak_is_given_back() {
     }
     assert_eq!(0, table.stats().in_flight);
     let left = HELD.load(Relaxed).saturating_sub(before);
-    // The index keeps its buckets, which have 64 bytes and one key or more each.
-    assert!(left < 50 * 100_000 && left < peak / 3, "{left} of {peak} bytes");
+    assert!(left < peak / 100, "{left} of {peak} bytes");
 }
 
 #[test]
@@ -169,8 +168,8 @@ fn a_burst_is_given_back_when_it_expires() {
     drop(held);
     assert_eq!(Err(mpsc::RecvTimeoutError::Disconnected), dropped.recv_timeout(HOUR));
     let left = HELD.load(Relaxed).saturating_sub(before);
-    // The index keeps its buckets. An entry alone has more than this.
-    assert!(left < 50 * 100_000, "{left} bytes");
+    // Each shard keeps room for a few keys. The burst took more than 100 bytes for each.
+    assert!(left < 5 * 100_000, "{left} bytes");
     let unmerged = unmerged_blocks() - unmerged;
     assert!(unmerged < 10_000, "the next large allocation has to merge {unmerged} blocks");
 }

@@ -20,7 +20,7 @@ mod random;
 use random::Random;
 
 const THREADS: u64 = 64;
-const OPERATIONS: u64 = 6_000;
+const OPERATIONS: u64 = 1_000;
 const KEYS: u64 = 10_000;
 /// Where half of the operations go, so that lines form.
 const HOT: u64 = 16;

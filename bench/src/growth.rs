@@ -6,6 +6,7 @@ use crate::contestant::{Bench, Entry, Keep, response};
 use crate::crowd;
 use crate::keys::{Short, uniform};
 use crate::machine;
+use crate::memory;
 use crate::ours::Typed;
 use crate::plan::Plan;
 use crate::replay::{self, Made};
@@ -25,6 +26,10 @@ pub fn run(plan: &Plan, report: &mut Report) {
     };
     for power in 3..=most {
         beside(plan, report, 10u64.pow(power));
+        // With fewer keys the shards of quick_cache fill so unevenly that it evicts.
+        if power >= 5 {
+            bytes(report, 10u64.pow(power));
+        }
     }
 }
 
@@ -56,6 +61,18 @@ fn beside(plan: &Plan, report: &mut Report, held: u64) {
         let table = Table { work, title: &title, unit: "ns", threads: 1, n: held, figure, against };
         report.table(&rounds, &table);
     }
+}
+
+/// What a kept response takes of the heap.
+fn bytes(report: &mut Report, held: u64) {
+    let against = &["qc", "qc byte keys"];
+    let mut entries = memory::keepers(held);
+    entries.retain(|entry| against.contains(&entry.name) || entry.name.starts_with("onceflight"));
+    let names = entries.iter().map(|entry| entry.name).collect();
+    let rounds = rounds::take(1, 1, names, |one| memory::completed(&entries[one], held));
+    let (work, title) = ("grow-bytes", &format!("a kept response, {held} keys held"));
+    let table = Table { work, title, unit: "bytes", threads: 1, n: held, figure: 0, against };
+    report.table(&rounds, &table);
 }
 
 /// The contestants, filled, as many as the machine has memory for: they stand side by side.

@@ -3,12 +3,13 @@
 use std::mem::{forget, replace};
 use std::sync::Arc;
 
-use super::bucket::Slot;
 use super::deadlock;
-use super::entry::{Content, Entry, Extras, QueuedFollower, StoredKey, StoredResponse, Terms};
+use super::entries::{Entries, Slot};
+use super::entry::{Entry, Extras, QueuedFollower, StoredKey, StoredResponse, Terms};
 use super::flight::{Flight, FlightEvent, FlightStage, LeadId, Staleness, ToCaller};
-use super::index::{Guard, folded};
+use super::kept::Kept;
 use super::policy::Reason;
+use super::shards::{Guard, Shard, folded};
 use super::stale::Beside;
 use super::table::{After, MemoryTable};
 use super::threads::ThreadPart;
@@ -20,7 +21,7 @@ use crate::thread::{has_promised, mark, serial_of};
 /// A caller's key.
 pub(crate) trait Query<K>: Copy {
     fn hash(&self) -> u64;
-    /// Runs with a bucket locked: `Eq` of a user's key is allowed, and nothing else of theirs.
+    /// Runs with a shard locked: `Eq` of a user's key is allowed, and nothing else of theirs.
     fn is(&self, key: &K) -> bool;
     /// Makes the key that is stored.
     fn to_key(&self) -> K;
@@ -37,14 +38,19 @@ pub(crate) trait Query<K>: Copy {
     }
 }
 
-/// Where the entry is that callers of this key get to.
-#[inline(always)]
-pub(super) fn find<K: StoredKey, R, Q: Query<K>>(
-    bucket: &Guard<'_, K, R>,
-    hash: u32,
-    query: Q,
-) -> Option<Slot> {
-    bucket.find(hash, |entry| entry.is_visible() && query.is(&entry.key))
+impl<K, R> Shard<K, R> {
+    /// The response of a key, and its place.
+    #[inline(always)]
+    pub fn kept_for(&self, hash: u32, query: impl Query<K>) -> Option<(usize, &Kept<K, R>)> {
+        self.kept.find(hash, |kept| query.is(&kept.key))
+    }
+
+    /// The flight that callers of a key get to.
+    #[inline(always)]
+    pub fn flight_for(&self, hash: u32, query: impl Query<K>) -> Option<Slot> {
+        let is = move |it: &Entry<K, R>| it.hash == hash && it.is_visible() && query.is(&it.key);
+        self.entries.find(hash, is)
+    }
 }
 
 /// The entry of a new flight. `key`: what the query made, unless that is to be done here.
@@ -64,7 +70,8 @@ fn entry_of<K: StoredKey, R, Q: Query<K>>(
         Some(key) => forget(replace(&mut entry.key, key)),
         None => query.write_key(&mut entry.key),
     }
-    forget(replace(&mut entry.content, Content::Flight(Flight::begun(id, until), extras)));
+    forget(replace(&mut entry.extras, extras));
+    entry.flight = Flight::begun(id, until);
     entry
 }
 
@@ -80,7 +87,7 @@ pub(crate) struct MemoryAsk<'a> {
     pub deadline: Moment,
 }
 
-/// A caller that has found an entry for its key.
+/// A caller that has found its key in flight.
 struct Caller<'a, R> {
     ask: &'a MemoryAsk<'a>,
     waker: Option<&'a Arc<dyn Waker>>,
@@ -94,7 +101,7 @@ pub(crate) enum Follow {
     No,
     /// Its thread blocks.
     Blocking,
-    /// It is told through its `Waker`, or comes to look.
+    /// Its `Waker` is called, or it comes to look.
     Later,
 }
 
@@ -134,32 +141,61 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         if self.is_forked() {
             return None;
         }
-        let hash = folded(query.hash());
-        let mut key = query.is_cheap().then(|| query.to_key());
-        loop {
-            let mine = self.parts.mine();
-            let mut bucket = self.index.lock(hash);
-            if let Some(slot) = bucket.find(hash, |entry| query.is(&entry.key)) {
-                let response = bucket.entry(slot).replay(None)?.clone();
-                drop(bucket);
-                mine.counters.replayed.increment();
-                return Some(Arrived::Replayed(response));
-            }
-            if key.is_none() && Q::RUNS_USER_CODE {
-                drop((bucket, mine));
-                key = Some(query.to_key());
-                continue;
-            }
-            let slot = bucket.vacancy()?;
-            if self.is_closed() || !self.parts.take_place(&mine) {
-                return None;
-            }
-            let (id, until) = (bucket.next_id(hash), clock::after(self.defaults.lease));
-            bucket.fill(slot, entry_of(&mine, query, key, thread, (id, until), None));
-            drop(bucket);
-            self.count_lead(&mine, thread, until);
-            return Some(Arrived::Lead(Granted { id, attempt: 1 }));
+        let (hash, mine) = (folded(query.hash()), self.parts.mine_unlocked()?);
+        let key = query.is_cheap().then(|| query.to_key());
+        let shard = self.shards.lock(hash);
+        if let Some((_, kept)) = shard.kept_for(hash, query) {
+            let response = kept.replay_plain()?.clone();
+            drop(shard);
+            mine.counters.replayed.increment();
+            return Some(Arrived::Replayed(response));
         }
+        let id = if key.is_none() && Q::RUNS_USER_CODE {
+            // A follower never copies the key.
+            shard.flight_for(hash, query).is_none().then_some(())?;
+            drop(shard);
+            self.lead_with_new_key(mine, query, thread)
+        } else {
+            self.lead_fast(mine, shard, query, key, thread)
+        };
+        Some(Arrived::Lead(Granted { id: id?, attempt: 1 }))
+    }
+
+    /// Makes the key with nothing locked, and looks again.
+    #[inline(never)]
+    fn lead_with_new_key<Q: Query<K>>(
+        &self,
+        mine: &ThreadPart<K, R>,
+        query: Q,
+        thread: u32,
+    ) -> Option<LeadId> {
+        let (hash, key) = (folded(query.hash()), query.to_key());
+        let shard = self.shards.lock(hash);
+        shard.kept_for(hash, query).is_none().then_some(())?;
+        self.lead_fast(mine, shard, query, Some(key), thread)
+    }
+
+    /// The key has no response. The caller leads if it is vacant.
+    #[inline(always)]
+    fn lead_fast<Q: Query<K>>(
+        &self,
+        mine: &ThreadPart<K, R>,
+        shard: Guard<'_, K, R>,
+        query: Q,
+        key: Option<K>,
+        thread: u32,
+    ) -> Option<LeadId> {
+        // A local, so that it is unlocked before an unused key is dropped.
+        let (mut shard, hash) = (shard, folded(query.hash()));
+        let is_taken = shard.flight_for(hash, query).is_some();
+        if is_taken || self.is_closed() || !self.parts.take_place(mine) {
+            return None;
+        }
+        let (id, until) = (shard.entries.next_id(hash), clock::after(self.defaults.lease));
+        shard.entries.insert(entry_of(mine, query, key, thread, (id, until), None));
+        drop(shard);
+        self.count_lead(mine, thread, until);
+        Some(id)
     }
 
     #[inline(never)]
@@ -177,56 +213,61 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let mut key = query.is_cheap().then(|| query.to_key());
         loop {
             let mine = self.parts.mine();
-            let mut bucket = self.index.lock(hash);
+            let mut shard = self.shards.lock(hash);
             if self.is_closed() {
                 return Err(ErrorKind::Closed.into());
             }
+            let kept = shard.kept_for(hash, query);
+            if let Some((place, kept)) = kept.filter(|(_, kept)| kept.lasting().is_none()) {
+                if let Some(response) = kept.replay(ask.fingerprint) {
+                    let response = response.clone();
+                    drop(shard);
+                    mine.counters.replayed.increment();
+                    return Ok(MemoryBegun::Replayed(response));
+                }
+                if kept.is_valid() {
+                    let alike = kept.fingerprint() == ask.fingerprint;
+                    return Err(if alike { ErrorKind::NotKept } else { ErrorKind::Mismatch }.into());
+                }
+                let expired = self.window.remove(&mut shard.kept, place);
+                drop((shard, mine));
+                drop(expired);
+                continue;
+            }
             let mut beside = None;
             if self.has_stale() {
-                let found = self.look_beside(&mut bucket, hash, query, ask)?;
+                let found =
+                    self.look_beside(kept.map(|(_, kept)| kept), ask.fingerprint, ask.staleness)?;
                 if let Some(response) = found.answer(false) {
                     mine.counters.replayed.increment();
                     return Ok(MemoryBegun::Replayed(response));
                 }
                 beside = Some(Box::new(found));
             }
-            if let Some(slot) = find(&bucket, hash, query) {
-                if let Some(response) = bucket.entry(slot).replay(ask.fingerprint) {
-                    let response = response.clone();
-                    drop(bucket);
-                    mine.counters.replayed.increment();
-                    return Ok(MemoryBegun::Replayed(response));
-                }
+            if let Some(slot) = shard.flight_for(hash, query) {
                 let mut after = After::default();
                 let caller = Caller { ask, waker, beside };
-                let begun = self.meet(&mine, &mut bucket, slot, caller, &mut after);
-                drop((bucket, mine));
+                let begun = self.join(&mine, &mut shard.entries, slot, caller, &mut after);
+                drop((shard, mine));
                 self.finish(after);
-                if let Some(begun) = begun {
-                    return begun;
-                }
+                return begun;
             } else if key.is_none() && Q::RUNS_USER_CODE {
-                drop((bucket, mine));
+                drop((shard, mine));
                 key = Some(query.to_key());
             } else if !self.parts.take_place(&mine) {
-                drop((bucket, mine));
+                drop((shard, mine));
                 self.make_room()?;
             } else {
-                let id = bucket.next_id(hash);
+                let id = shard.entries.next_id(hash);
                 let until = clock::after(ask.terms.lease);
                 let (thread, mut extras) = (ask.terms.thread, self.unusual(ask));
                 if let Some(renewal) = beside.and_then(|beside| beside.renewal) {
                     extras.get_or_insert_with(|| Box::new(Extras::new(ask.terms))).renewal =
                         Some(renewal);
                 }
-                let entry = entry_of(&mine, query, key, thread, (id, until), extras);
-                let crowded = self.index.insert(&mut bucket, entry);
-                drop(bucket);
-                self.count_lead(&mine, ask.terms.thread, until);
-                drop(mine);
-                if crowded {
-                    self.index.grow(|| self.is_closed());
-                }
+                shard.entries.insert(entry_of(&mine, query, key, thread, (id, until), extras));
+                drop(shard);
+                self.count_lead(&mine, thread, until);
                 return Ok(MemoryBegun::Lead(Granted { id, attempt: 1 }));
             }
         }
@@ -253,52 +294,30 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         }
     }
 
-    /// The key isn't vacant, and has no response to replay. `None`: its response had expired, and the key is vacant now.
-    #[cold]
-    fn meet(
-        &self,
-        mine: &ThreadPart<K, R>,
-        bucket: &mut Guard<'_, K, R>,
-        slot: Slot,
-        caller: Caller<'_, R>,
-        after: &mut After<K, R>,
-    ) -> Option<Result<MemoryBegun<K, R>, Error>> {
-        let entry = bucket.entry(slot);
-        let ask = caller.ask;
-        let alike = entry.fingerprint() == ask.fingerprint;
-        match &entry.content {
-            Content::Kept(_, kept) | Content::Executed(kept) if !clock::before(kept.expires) => {
-                after.removed = Some(self.remove_kept(bucket, slot));
-                None
-            }
-            _ if !alike => Some(Err(ErrorKind::Mismatch.into())),
-            Content::Kept(..) | Content::Executed(_) => Some(Err(ErrorKind::NotKept.into())),
-            Content::Flight(..) => Some(self.join(mine, bucket, slot, caller, after)),
-            Content::Lasting(_) => unreachable!("no look-up finds it"),
-            Content::Nothing => unreachable!("an entry without content is in no bucket"),
-        }
-    }
-
     /// The key is in flight: the caller follows, or leads if nobody else does.
+    #[cold]
     fn join(
         &self,
         mine: &ThreadPart<K, R>,
-        bucket: &mut Guard<'_, K, R>,
+        entries: &mut Entries<K, R>,
         slot: Slot,
         Caller { ask, waker, beside }: Caller<'_, R>,
         after: &mut After<K, R>,
     ) -> Result<MemoryBegun<K, R>, Error> {
-        let hash = bucket.entry(slot).hash;
-        let id = bucket.next_id(hash);
+        if entries.at(slot).fingerprint() != ask.fingerprint {
+            return Err(ErrorKind::Mismatch.into());
+        }
+        let hash = entries.at(slot).hash;
+        let id = entries.next_id(hash);
         let Terms { lease, recovers, .. } = ask.terms;
         let begin = FlightEvent::Begin { id, until: clock::after(lease), recovers };
-        match self.pass(mine, bucket, slot, begin, None, after) {
+        match self.pass(mine, entries, slot, begin, None, after) {
             ToCaller::Unknown => return Err(ErrorKind::Unknown.into()),
             ToCaller::Lead(reason) => {
                 if let Some(beside) = beside {
-                    bucket.entry(slot).extras_or_new(&self.defaults).renewal = beside.renewal;
+                    entries.at(slot).extras_or_new(&self.defaults).renewal = beside.renewal;
                 }
-                return Ok(MemoryBegun::Lead(self.succeed(mine, bucket, slot, ask.terms, reason)));
+                return Ok(MemoryBegun::Lead(self.succeed(mine, entries, slot, ask.terms, reason)));
             }
             ToCaller::Follow | ToCaller::Done => {}
         }
@@ -310,7 +329,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             mine.counters.timeouts.increment();
             return Err(ErrorKind::Timeout.into());
         }
-        let entry = bucket.entry(slot);
+        let entry = entries.at(slot);
         let most = self.config.max_waiters;
         if entry.waiting() >= most {
             let detail = format!(
@@ -337,12 +356,12 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     fn succeed(
         &self,
         mine: &ThreadPart<K, R>,
-        bucket: &mut Guard<'_, K, R>,
+        entries: &mut Entries<K, R>,
         slot: Slot,
         terms: Terms,
         reason: Reason,
     ) -> Granted {
-        let entry = bucket.entry(slot);
+        let entry = entries.at(slot);
         entry.thread = mark(terms.thread);
         let extras = entry.extras_or_new(&self.defaults);
         (extras.terms, extras.fence) = (terms, 0);
@@ -351,7 +370,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             Reason::Cancelled => mine.counters.promotions.increment(),
             Reason::Lost => mine.counters.takeovers.increment(),
         }
-        let flight = *entry.flight().expect("it has a new leader");
+        let flight = entry.flight;
         self.count_lead(mine, terms.thread, flight.until());
         let FlightStage::Led(id) = flight.stage() else { unreachable!("it has a new leader") };
         Granted { id, attempt: flight.attempt() }
@@ -361,25 +380,26 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     pub(super) fn accept(&self, hash: u32, state: &FollowerState) -> Option<Granted> {
         let mut after = After::default();
         let mine = self.parts.mine();
-        let mut bucket = self.index.lock(hash);
+        let mut shard = self.shards.lock(hash);
         let id = state.id();
-        let slot = bucket.find_any(|entry| entry.is_offered_to(id))?;
-        let terms = bucket.entry(slot).extras_or_new(&self.defaults).followers.0.remove(&id)?.terms;
+        let slot = shard.entries.find(hash, |entry| entry.flight.is_offered_to(id))?;
+        let terms =
+            shard.entries.at(slot).extras_or_new(&self.defaults).followers.0.remove(&id)?.terms;
         let accept = FlightEvent::Accept { until: clock::after(terms.lease) };
-        let reply = self.pass(&mine, &mut bucket, slot, accept, None, &mut after);
+        let reply = self.pass(&mine, &mut shard.entries, slot, accept, None, &mut after);
         let ToCaller::Lead(reason) = reply else { unreachable!("the lead is on offer") };
-        let granted = self.succeed(&mine, &mut bucket, slot, terms, reason);
-        drop((bucket, mine));
+        let granted = self.succeed(&mine, &mut shard.entries, slot, terms, reason);
+        drop((shard, mine));
         self.finish(after);
         Some(granted)
     }
 
     /// The thread that began the lead that a follower waits for. `None`: that thread settles it itself, or the wait may end without it.
     pub(super) fn beginner(&self, hash: u32, state: &FollowerState) -> Option<u32> {
-        let mut bucket = self.index.lock(hash);
-        let slot = bucket.find_any(|entry| entry.has_follower(state.id()))?;
-        let entry = bucket.entry(slot);
-        let (flight, extras) = (entry.flight()?, entry.extras()?);
+        let mut shard = self.shards.lock(hash);
+        let slot = shard.entries.find(hash, |entry| entry.has_follower(state.id()))?;
+        let entry = shard.entries.at(slot);
+        let (flight, extras) = (entry.flight, entry.extras()?);
         let is_endless = flight.until() == NEVER && extras.elsewhere.is_none();
         let is_led = matches!(flight.stage(), FlightStage::Led(_));
         (is_led && is_endless && !has_promised(entry.thread)).then(|| serial_of(entry.thread))
@@ -389,19 +409,21 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     pub(super) fn leave(&self, hash: u32, state: &FollowerState, timed_out: bool) -> bool {
         let mut after = After::default();
         let mine = self.parts.mine();
-        let mut bucket = self.index.lock(hash);
+        let mut shard = self.shards.lock(hash);
         let id = state.id();
-        let Some(slot) = bucket.find_any(|entry| entry.has_follower(id)) else { return false };
-        let entry = bucket.entry(slot);
+        let Some(slot) = shard.entries.find(hash, |entry| entry.has_follower(id)) else {
+            return false;
+        };
+        let entry = shard.entries.at(slot);
         entry.extras_or_new(&self.defaults).followers.0.remove(&id);
-        if entry.is_offered_to(id) {
-            self.pass(&mine, &mut bucket, slot, FlightEvent::PassOn, None, &mut after);
+        if entry.flight.is_offered_to(id) {
+            self.pass(&mine, &mut shard.entries, slot, FlightEvent::PassOn, None, &mut after);
         } else {
             mine.counters.left.increment();
             self.set_alarm(entry, false);
         }
         mine.counters.timeouts.add(u64::from(timed_out));
-        drop((bucket, mine));
+        drop((shard, mine));
         self.finish(after);
         true
     }

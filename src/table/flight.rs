@@ -1,7 +1,7 @@
 //! The state machine of a flight: which state follows an event, and what has to be done then.
 //!
 //! A *flight* is the work for one key, from the first leader until its followers have an outcome. This file has no lock, no
-//! clock and no user code. Callers lock the bucket of the key (`begin.rs`, `settle.rs`) and call `pass` in `table.rs` with an
+//! clock and no user code. Callers lock the shard of the key (`begin.rs`, `settle.rs`) and call `pass` in `table.rs` with an
 //! event. That asks [`Flight::next`], stores the state that this returns, and carries out the effects.
 //!
 //! | stage | means | ends when |
@@ -69,11 +69,11 @@ pub(crate) enum FlightEvent {
     Complete,
     /// The leader says that nothing happened.
     Cancel,
-    /// The same, and the followers get this answer instead of a turn of their own.
+    /// Nothing happened, and the followers get this answer instead of a turn of their own.
     CancelWith(ToFollowers),
     /// The leader was lost.
     Abandon,
-    /// The same, with an answer for the followers.
+    /// The leader was lost, and the followers get this answer.
     AbandonWith(ToFollowers),
     /// The lease of the leader ends at `until`.
     Renew { until: Moment },

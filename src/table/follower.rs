@@ -10,7 +10,7 @@ use once_cell::sync::OnceCell;
 use super::begin::{Arrived, Follow, Granted, Joined, MemoryAsk, MemoryBegun, Query};
 use super::deadlock;
 use super::entry::{StoredKey, StoredResponse, Terms};
-use super::index::folded;
+use super::shards::folded;
 use super::shared::SharedValue;
 use super::table::MemoryTable;
 use super::values::TypedKey;
@@ -67,10 +67,6 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
 
     pub fn terms(&self) -> &Terms {
         &self.terms
-    }
-
-    fn hash(&self) -> u64 {
-        self.hash
     }
 
     fn folded(&self) -> u32 {
@@ -420,7 +416,7 @@ where
     }
 
     fn arrive(&self, arrived: Arrived<SharedValue<V>>) -> Begin<'t, K, V> {
-        self.table.begun(self.waiter.hash(), self.waiter.terms().thread, arrived.with_value())
+        self.table.begun(self.waiter.terms().thread, arrived.with_value())
     }
 }
 

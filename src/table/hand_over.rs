@@ -1,9 +1,9 @@
 //! For callers that may share a key although their fingerprints differ: see `idempotency/claim/unique.rs`.
 
-use super::begin::{Query, find};
-use super::entry::{Content, StoredKey, StoredResponse};
+use super::begin::Query;
+use super::entry::{Entry, StoredKey, StoredResponse};
 use super::flight::FlightStage;
-use super::index::folded;
+use super::shards::folded;
 use super::table::MemoryTable;
 use crate::error::ErrorKind;
 
@@ -11,10 +11,13 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     /// The fingerprint of a key that is in use, and whether its work is done.
     pub fn fingerprint_of<Q: Query<K>>(&self, query: Q) -> Option<(Vec<u8>, bool)> {
         let hash = folded(query.hash());
-        let mut bucket = self.index.lock(hash);
-        let slot = find(&bucket, hash, query)?;
-        let entry = bucket.entry(slot);
-        Some((entry.fingerprint().unwrap_or_default().to_vec(), entry.flight().is_none()))
+        let mut shard = self.shards.lock(hash);
+        let kept = shard.kept_for(hash, query).filter(|(_, kept)| kept.lasting().is_none());
+        if let Some((_, kept)) = kept {
+            return Some((kept.fingerprint().unwrap_or_default().to_vec(), true));
+        }
+        let slot = shard.flight_for(hash, query)?;
+        Some((shard.entries.at(slot).fingerprint().unwrap_or_default().to_vec(), false))
     }
 
     /// Gives a key another fingerprint, if it has that one and its leader was lost.
@@ -28,9 +31,9 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         to: &[u8],
     ) -> Result<(), ErrorKind> {
         let hash = folded(query.hash());
-        let mut bucket = self.index.lock(hash);
-        let slot = find(&bucket, hash, query).ok_or(ErrorKind::Timeout)?;
-        let Content::Flight(flight, Some(extras)) = &mut bucket.entry(slot).content else {
+        let mut shard = self.shards.lock(hash);
+        let slot = shard.flight_for(hash, query).ok_or(ErrorKind::Timeout)?;
+        let Entry { flight, extras: Some(extras), .. } = shard.entries.at(slot) else {
             return Err(ErrorKind::Timeout);
         };
         let is_lost = flight.stage() == FlightStage::Lost;

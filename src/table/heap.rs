@@ -1,40 +1,32 @@
-//! What a large table needs of the kernel and the allocator.
+//! Has glibc merge the blocks of expired responses while they are few.
+//!
+//! glibc puts that off until a thread next asks the same arena for a large block, or frees one there. After a million expired
+//! responses, that thread waits for half a second. The thread that drops them has another arena, so it needs a foothold in theirs.
 
-use std::mem::MaybeUninit;
+use std::hint::black_box;
 
-/// Asks the kernel for huge pages where whole ones fit into this memory. The kernel may refuse.
-///
-/// On pages of 4 KiB, the processor misses the address of a bucket before it misses the bucket.
-#[cfg(all(target_os = "linux", not(miri)))]
-#[allow(unsafe_code)] // the standard library doesn't offer it
-pub(super) fn prefer_huge_pages<T>(memory: &mut [MaybeUninit<T>]) {
-    const HUGE: usize = 2 << 20;
-    let (start, len) = (memory.as_mut_ptr().cast::<u8>(), size_of_val(memory));
-    let before = start.addr().wrapping_neg() % HUGE;
-    let whole = len.saturating_sub(before) / HUGE * HUGE;
-    if whole > 0 {
-        // SAFETY: the range is within `memory`, which is borrowed. This advice changes neither its content nor who may access it.
-        unsafe { libc::madvise(start.wrapping_add(before).cast(), whole, libc::MADV_HUGEPAGE) };
+/// A small block in the arena of the thread that made it, or none.
+#[derive(Default)]
+pub(super) struct Foothold(Box<[u8]>);
+
+impl Foothold {
+    pub fn here() -> Self {
+        let is_needed = cfg!(all(target_os = "linux", target_env = "gnu"));
+        if is_needed { Self(Box::new([0])) } else { Self::default() }
     }
-}
 
-#[cfg(not(all(target_os = "linux", not(miri))))]
-pub(super) fn prefer_huge_pages<T>(_: &mut [MaybeUninit<T>]) {}
+    pub fn is_none(&self) -> bool {
+        self.0.is_empty()
+    }
 
-/// Drops a box, and has the allocator merge the small blocks that were freed before it.
-///
-/// glibc puts that off until a thread next asks the same arena for a large block. After a million expired entries, that thread waits
-/// for half a second. A block that grows stays in its arena, so growing this one is such a request, whichever thread made it.
-#[allow(unsafe_code)] // the standard library makes no `Vec` of a `Box<T>` in place
-pub(super) fn drop_and_merge<T>(boxed: Box<T>) {
-    const LARGE: usize = 2048;
-    if cfg!(all(target_os = "linux", target_env = "gnu")) {
-        // SAFETY: an array of one `T` has the layout of a `T`, and the new box is the only owner of the block.
-        let array: Box<[T]> = unsafe { Box::from_raw(Box::into_raw(boxed).cast::<[T; 1]>()) };
-        let mut block = array.into_vec();
-        block.clear();
-        block.reserve_exact(LARGE.div_ceil(size_of::<T>()));
-        // The compiler would leave out an allocation that nobody uses.
-        std::hint::black_box(block);
+    /// A block that grows stays in its arena, whichever thread asks. When it shrinks again, a large block is freed there.
+    pub fn merge(&mut self) {
+        const LARGE: usize = 65 << 10;
+        if !self.is_none() {
+            let mut block = std::mem::take(&mut self.0).into_vec();
+            block.reserve_exact(LARGE);
+            // The compiler would leave out an allocation that nobody uses.
+            self.0 = black_box(block).into_boxed_slice();
+        }
     }
 }

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::begin::Granted;
 use super::deadlock;
+use super::entries::LeadRef;
 use super::flight::LeadId;
-use super::index::folded;
-use super::settle::{LeadRef, Settle};
+use super::settle::Settle;
 use super::shared::SharedValue;
 use super::values::{Hooks, ValueTable};
 use super::work::SharedWork;
@@ -46,7 +46,6 @@ pub struct Lead<'t, K: Key, V: Value> {
 #[derive(Clone, Copy)]
 pub(crate) struct LeadParts {
     id: LeadId,
-    hash: u32,
     attempt: u32,
     thread: u32,
 }
@@ -54,7 +53,7 @@ pub(crate) struct LeadParts {
 impl LeadParts {
     #[inline(always)]
     fn at(&self) -> LeadRef {
-        LeadRef { id: self.id, hash: Some(self.hash) }
+        LeadRef { id: self.id }
     }
 }
 
@@ -74,14 +73,9 @@ impl<'t, K: Key, V: Value> Lead<'t, K, V> {
     }
 
     #[inline(always)]
-    pub(super) fn new<S>(
-        table: &'t DedupTable<K, V, S>,
-        hash: u64,
-        granted: Granted,
-        thread: u32,
-    ) -> Self {
+    pub(super) fn new<S>(table: &'t DedupTable<K, V, S>, granted: Granted, thread: u32) -> Self {
         let Granted { id, attempt } = granted;
-        Self::of_parts(table, LeadParts { id, hash: folded(hash), attempt, thread })
+        Self::of_parts(table, LeadParts { id, attempt, thread })
     }
 
     /// Shares `value` with every follower, and keeps it for the ttl of the request or the table.

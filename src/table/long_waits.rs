@@ -10,8 +10,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::entry::{Content, Entry, StoredKey, StoredResponse};
+use super::entry::{Entry, StoredKey, StoredResponse};
 use super::flight::FlightStage;
+use super::shards::SHARDS;
 use super::table::MemoryTable;
 use crate::clock::{self, ENDLESS, Moment, NEVER, Span};
 use crate::sync::Mutex;
@@ -22,7 +23,7 @@ pub(super) struct LongWaits {
     /// After how long a wait is logged.
     pub after: Span,
     alarm: Mutex<Option<AlarmKey>>,
-    /// Whether there is an alarm. Cleared before a walk: a follower that the walk doesn't find sees that, by the lock of its bucket.
+    /// Whether there is an alarm. Cleared before a walk: a follower that the walk doesn't find sees that, by the lock of its shard.
     is_set: AtomicBool,
 }
 
@@ -84,13 +85,12 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             self.long_waits.is_set.store(false, Ordering::Relaxed);
         }
         let (now, mut next, mut found) = (clock::now(), NEVER, Vec::new());
-        // The index may grow meanwhile.
-        for number in (0..).take_while(|number| *number < self.index.len()) {
-            for entry in self.index.lock_number(number).entries_mut() {
+        for number in 0..SHARDS {
+            for entry in self.shards.lock_number(number).entries.iter_mut() {
                 next = next.min(self.look_at(entry, now, &mut found));
             }
         }
-        // Walks through a large index must not take up a processor.
+        // Walks over many flights must not take up a processor.
         let ended = clock::now();
         self.look_at_waits_at(next.max(ended + PAUSE.max(10 * (ended - now))));
         for LongWait { from, callers, leader, attempt } in found {
@@ -104,7 +104,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
 
     /// Returns when to look at this entry again.
     fn look_at(&self, entry: &mut Entry<K, R>, now: Moment, found: &mut Vec<LongWait>) -> Moment {
-        let Content::Flight(flight, Some(extras)) = &mut entry.content else { return NEVER };
+        let Entry { flight, extras: Some(extras), thread, .. } = entry else { return NEVER };
         let followers = extras.followers.0.values().map(|follower| follower.long_from);
         let from = followers.chain(extras.elsewhere).min().unwrap_or(NEVER);
         if now < from {
@@ -113,7 +113,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let attempt = flight.attempt();
         if matches!(flight.stage(), FlightStage::Led(_)) && extras.logged != attempt {
             extras.logged = attempt;
-            let leader = extras.elsewhere.is_none().then_some(entry.thread);
+            let leader = extras.elsewhere.is_none().then_some(*thread);
             let callers = extras.followers.0.len() + usize::from(leader.is_none());
             found.push(LongWait { from, callers, leader, attempt });
         }

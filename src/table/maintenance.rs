@@ -1,21 +1,17 @@
 //! What a table does by itself: it answers its alarms, drops what has expired, and makes room.
 
+use std::mem::take;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::bucket::Slot;
 use super::entry::{Entry, StoredKey, StoredResponse};
-use super::flight::{Flight, FlightEvent, LeadId};
-use super::heap::drop_and_merge;
-use super::index::Guard;
+use super::flight::{FlightEvent, LeadId};
+use super::kept::Kept;
+use super::shards::{SHARDS, Shard};
 use super::table::{After, MemoryTable};
 use super::window::Window;
 use crate::clock::{self, Moment, NEVER, Span};
 use crate::error::{Error, ErrorKind};
-use crate::signals::survive;
 use crate::timer::{Alarm, Alarmed};
-
-/// Expired entries whose blocks are merged at once. The allocator holds a lock meanwhile, so they are few.
-const MERGED: usize = 32;
 
 impl<K: StoredKey, R: StoredResponse> Alarmed for MemoryTable<K, R> {
     fn ring(&self, alarm: Alarm) {
@@ -28,14 +24,7 @@ impl<K: StoredKey, R: StoredResponse> Alarmed for MemoryTable<K, R> {
             Alarm::LongWaits => self.log_long_waits(),
             Alarm::Expiry => {
                 *self.walk.lock() = None;
-                let mut dropped = 0_usize;
-                let discard = |entry| {
-                    dropped += 1;
-                    let end = if dropped.is_multiple_of(MERGED) { drop_and_merge } else { drop };
-                    // A destructor that panics mustn't keep others from being dropped.
-                    let _ = survive(|| end(entry));
-                };
-                let next = self.window.walk(&self.index, discard);
+                let next = self.window.walk(&self.shards);
                 if next != NEVER {
                     self.plan_walk(next);
                 }
@@ -51,12 +40,14 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let mut after = After::default();
         {
             let mine = self.parts.mine();
-            let mut bucket = self.index.lock(hash);
-            let concerned = bucket.find_any(|it| it.is_led_by(id) || it.is_offered_to(id));
+            let mut shard = self.shards.lock(hash);
+            let concerned = shard
+                .entries
+                .find(hash, |it| it.flight.is_led_by(id) || it.flight.is_offered_to(id));
             let Some(slot) = concerned else { return };
             // This alarm has rung, so another one can be set for the same time.
-            bucket.entry(slot).extras_or_new(&self.defaults).alarm = None;
-            self.pass(&mine, &mut bucket, slot, FlightEvent::Time, None, &mut after);
+            shard.entries.at(slot).extras_or_new(&self.defaults).alarm = None;
+            self.pass(&mine, &mut shard.entries, slot, FlightEvent::Time, None, &mut after);
         }
         self.finish(after);
     }
@@ -66,12 +57,13 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let mut after = After::default();
         {
             let mine = self.parts.mine();
-            let mut bucket = self.index.lock(hash);
+            let mut shard = self.shards.lock(hash);
             // Read under the lock, since the follower may get another number.
             let Some(id) = LeadId::new(id.load(Ordering::Relaxed)) else { return };
-            let waits = bucket.find_any(|it| it.has_follower(id) && !it.is_offered_to(id));
+            let waits =
+                shard.entries.find(hash, |it| it.has_follower(id) && !it.flight.is_offered_to(id));
             let Some(slot) = waits else { return };
-            let entry = bucket.entry(slot);
+            let entry = shard.entries.at(slot);
             let extras = entry.extras_or_new(&self.defaults);
             let state = extras.followers.time_out(id);
             after.timed_out = extras.waiters.clone().zip(state);
@@ -106,14 +98,12 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         self.lost_from.store(NEVER, Ordering::Relaxed);
         let (mut found, mut next) = (None, NEVER);
         let start = *hand;
-        for step in 0.. {
-            // The index may grow meanwhile.
-            let buckets = self.index.len();
-            if step >= buckets || found.is_some() {
+        for number in (start..SHARDS).chain(0..start) {
+            *hand = number;
+            next = next.min(self.reclaim(number, now, &mut found));
+            if found.is_some() {
                 break;
             }
-            *hand = (start + step) % buckets;
-            next = next.min(self.reclaim(*hand, now, &mut found));
         }
         if found.is_some() {
             self.expect_loss(now);
@@ -133,24 +123,25 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         }
     }
 
-    /// Ends an abandoned flight of a bucket, if there is one. Returns when the next one may be lost.
+    /// Ends an abandoned flight of a shard, if there is one. Returns when the next one may be lost.
     fn reclaim(&self, number: usize, now: Moment, found: &mut Option<After<K, R>>) -> Moment {
         let mine = self.parts.mine();
-        let mut bucket = self.index.lock_number(number);
-        if let Some(slot) = bucket.find_any(|entry| entry.is_abandoned(now, self.policy)) {
-            let mut after = After::default();
-            self.pass(&mine, &mut bucket, slot, FlightEvent::MakeRoom, None, &mut after);
-            *found = Some(after);
-        }
-        let flights = bucket.entries().filter_map(|entry| entry.flight());
-        flights.map(Flight::until).min().unwrap_or(NEVER)
+        let mut shard = self.shards.lock_number(number);
+        let is_abandoned = |entry: &Entry<K, R>| entry.is_abandoned(now, self.policy);
+        let hash = shard.entries.iter().find(|entry| is_abandoned(entry)).map(|entry| entry.hash);
+        let Some(slot) = hash.and_then(|hash| shard.entries.find(hash, is_abandoned)) else {
+            return shard.entries.iter().map(|entry| entry.flight.until()).min().unwrap_or(NEVER);
+        };
+        let after = found.insert(After::default());
+        self.pass(&mine, &mut shard.entries, slot, FlightEvent::MakeRoom, None, after);
+        now
     }
 
     /// Evicts responses until one of that weight fits, and counts that one.
     #[cold]
     pub(super) fn evict_for(&self, weight: usize) -> Reservation<'_, K, R> {
         let mut evicted = Vec::new();
-        let early = self.window.make_room(&self.index, weight, &mut evicted);
+        let early = self.window.make_room(&self.shards, weight, &mut evicted);
         self.parts.mine().counters.evictions.add(early);
         Reservation { window: &self.window, counted: Some(weight), _evicted: evicted }
     }
@@ -169,34 +160,30 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         *walk = Some(self.reaper.set(at, self.alarmed(), Alarm::Expiry));
     }
 
-    /// Takes a response out of its bucket.
-    pub(super) fn remove_kept(&self, bucket: &mut Guard<'_, K, R>, slot: Slot) -> Box<Entry<K, R>> {
-        let entry = self.index.remove(bucket, slot);
-        self.window.release(entry.weight());
-        entry
-    }
-
     /// Refuses new begins, and tells every follower. Leaders may still settle.
     pub fn close(&self) {
         if self.is_forked() {
             return;
         }
         self.closed.store(true, Ordering::Relaxed);
-        // A bucket that is being split could escape: after this the index doesn't grow.
-        self.index.settle();
-        let mut removed = Vec::new();
-        for number in 0..self.index.len() {
+        let (mut slabs, mut removed) = (Vec::new(), Vec::new());
+        for number in 0..SHARDS {
             let mut ended = Vec::new();
             {
                 let mine = self.parts.mine();
-                let mut bucket = self.index.lock_number(number);
-                while let Some(slot) = bucket.find_any(|entry| entry.kept().is_some()) {
-                    removed.push(self.remove_kept(&mut bucket, slot));
+                let mut shard = self.shards.lock_number(number);
+                let Shard { kept, entries } = &mut *shard;
+                if !kept.all().is_empty() {
+                    kept.all().iter().for_each(|kept| self.window.release(kept.weight()));
+                    slabs.push(take(kept));
                 }
-                while let Some(slot) = bucket.find_any(Entry::needs_others) {
-                    let mut after = After::default();
-                    self.pass(&mine, &mut bucket, slot, FlightEvent::Close, None, &mut after);
-                    ended.push(after);
+                let waited_for = entries.iter().filter(|entry| entry.needs_others());
+                for hash in waited_for.map(|entry| entry.hash).collect::<Vec<_>>() {
+                    while let Some(slot) = entries.find(hash, Entry::needs_others) {
+                        let mut after = After::default();
+                        self.pass(&mine, entries, slot, FlightEvent::Close, None, &mut after);
+                        ended.push(after);
+                    }
                 }
             }
             for mut after in ended {
@@ -209,7 +196,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         }
         self.stop_watching_waits();
         // Last: a destructor that panics must leave nobody waiting.
-        drop(removed);
+        drop((slabs, removed));
     }
 
     /// Waits while threads of the library drop what has expired. Nothing more expires once the table is closed.
@@ -234,13 +221,13 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
 /// complete another key, which needs room, too, or panic.
 pub(super) struct Reservation<'a, K, R> {
     window: &'a Window,
-    /// The weight of the response, which is counted and in no bucket yet.
+    /// The weight of the response, which is counted and in no shard yet.
     counted: Option<usize>,
-    _evicted: Vec<Box<Entry<K, R>>>,
+    _evicted: Vec<Kept<K, R>>,
 }
 
 impl<K, R> Reservation<'_, K, R> {
-    /// The response is going into its bucket, or it isn't kept after all.
+    /// The response is going into its shard, or it isn't kept after all.
     pub fn settle(&mut self, kept: bool) {
         if let Some(weight) = self.counted.take().filter(|_| !kept) {
             self.window.release(weight);

@@ -11,9 +11,9 @@ use std::collections::HashMap;
 use std::hash::Hash;
 
 use super::begin::Arrived;
+use super::entries::LeadRef;
 use super::entry::{StoredKey, StoredResponse};
 use super::follower::Waiter;
-use super::settle::LeadRef;
 use super::table::MemoryTable;
 use super::{Outcome, Role};
 use crate::clock::Moment;

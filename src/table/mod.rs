@@ -6,25 +6,26 @@
 //! | `flight.rs` | the state machine: which state follows an event, and what has to be done | `policy.rs` |
 //! | `work.rs` | asynchronous work that all its callers poll | nothing |
 //! | `waiters.rs`, `deadlock.rs` | how followers sleep and wake; waits that would never end | `flight.rs`, `work.rs` |
-//! | `entry.rs` | what the table has for a key | the files above |
-//! | `heap.rs` | what a large table needs of the kernel and the allocator | nothing |
-//! | `bucket.rs`, `marks.rs`, `index.rs` | where the entry of a key is, and its lock; which buckets have responses | `entry.rs` |
+//! | `entry.rs`, `entries.rs` | a key in flight; those of a shard, and the numbers of leads | the files above |
+//! | `kept.rs`, `slab.rs`, `heap.rs` | a response that is kept; those of a shard; what their end needs of the allocator | `entry.rs` |
+//! | `shards.rs` | where a key is, and its lock | `entries.rs`, `slab.rs` |
 //! | `stats.rs`, `threads.rs` | counters; what each thread has of its own | `entry.rs` |
-//! | `window.rs` | how many responses are kept, and when they expire | `index.rs` |
+//! | `window.rs` | how many responses are kept, and when they expire | `shards.rs` |
 //! | `table.rs` | an event changes a flight: lock, ask the state machine, carry out the effects | the files above |
 //! | `maintenance.rs`, `long_waits.rs` | alarms, expired responses, room for others, the end of the table; the log of long waits | `table.rs` |
-//! | `begin.rs`, `settle.rs` | what callers and leaders do | `table.rs`, `maintenance.rs` |
-//! | `stale.rs` | results that outlast their ttl, beside the flights that renew them | `table.rs`, `maintenance.rs` |
+//! | `stale.rs` | results that outlast their ttl, beside the flights that renew them | `table.rs` |
+//! | `begin.rs`, `settle.rs`, `hand_over.rs` | what callers and leaders do | the files above |
 //! | `shared.rs`, `values.rs`, `bytes.rs` | values that callers share; keys and values of Rust types; keys of bytes | `settle.rs` |
-//! | `lead.rs`, `follower.rs`, `request.rs`, `run_async.rs`, `builder.rs`, this file | the public interface | the files above |
+//! | `lead.rs`, `follower.rs`, `request.rs`, `many.rs`, `run_async.rs`, `builder.rs`, this file | the public interface | the files above |
 
-#[allow(clippy::unnecessary_box_returns)] // buckets own boxes
+#[allow(clippy::unnecessary_box_returns)] // shards own the boxes of their flights
 mod begin;
-mod bucket;
 mod builder;
 mod bytes;
 mod config;
 mod deadlock;
+#[allow(clippy::unnecessary_box_returns)]
+mod entries;
 #[allow(clippy::unnecessary_box_returns)]
 mod entry;
 mod flight;
@@ -32,21 +33,20 @@ mod follower;
 #[cfg(feature = "capi")]
 mod hand_over;
 mod heap;
-#[allow(clippy::unnecessary_box_returns)]
-mod index;
+mod kept;
 mod lead;
 mod long_waits;
-#[allow(clippy::unnecessary_box_returns)]
 mod maintenance;
 pub(crate) mod many;
-mod marks;
 mod policy;
 mod request;
 mod run_async;
 mod settle;
+mod shards;
 // Values are stored in place where they fit.
 #[allow(unsafe_code)]
 mod shared;
+mod slab;
 mod stale;
 mod stats;
 #[allow(clippy::module_inception)] // it is the table; the others are its parts
@@ -85,10 +85,11 @@ pub(crate) mod internal {
     pub(crate) use super::begin::{Arrived, Follow, Granted, MemoryAsk, MemoryBegun};
     pub(crate) use super::bytes::{BytesKey, BytesQuery};
     pub(crate) use super::config::{TableConfig, config_options, stale_options};
+    pub(crate) use super::entries::LeadRef;
     pub(crate) use super::entry::{StoredResponse, Terms};
     pub(crate) use super::flight::{Age, Staleness};
     pub(crate) use super::follower::Waiter;
-    pub(crate) use super::settle::{Completion, LeadRef, Settle};
+    pub(crate) use super::settle::{Completion, Settle};
     pub(crate) use super::shared::SharedValue;
     pub(crate) use super::stale::{log_failed_renewal, renew_in_task, renew_on_thread};
     pub(crate) use super::table::MemoryTable;
@@ -339,7 +340,7 @@ where
         self.table.forget(self.query(key))
     }
 
-    /// Drops a value that is kept, if `is` knows it. A flight, or another value, stays. `is` runs with the bucket locked, so it must
+    /// Drops a value that is kept, if `is` knows it. A flight, or another value, stays. `is` runs with the shard locked, so it must
     /// run no code of users.
     pub(crate) fn forget_if<Q>(&self, key: &Q, is: impl FnOnce(&V) -> bool) -> Result<bool, Error>
     where
@@ -352,8 +353,7 @@ where
 
     #[inline(always)]
     fn query<'a, Q: Hash + ?Sized>(&self, key: &'a Q) -> Borrowed<'a, K, Q> {
-        let shared = self.hooks.weigher.is_some();
-        Borrowed { key, hash: self.hasher.hash_one(key), shared, stored: PhantomData }
+        Borrowed { key, hash: self.hasher.hash_one(key), stored: PhantomData }
     }
 }
 
@@ -374,12 +374,6 @@ impl<K: Key, V: Value, S> DedupTable<K, V, S> {
     pub fn tick(&self) {
         self.table.alarms.ring_due();
         self.table.reaper.ring_due();
-    }
-
-    /// How many buckets the index has.
-    #[cfg(onceflight_shuttle)]
-    pub fn buckets(&self) -> usize {
-        self.table.index.len()
     }
 }
 

@@ -121,7 +121,7 @@ where
         let ask = self.ask(if self.timeout.is_zero() { Follow::No } else { Follow::Blocking });
         let query = self.table.query(self.key);
         let arrived = Self::begin_as(self.table, query, &ask, self.timeout)?;
-        Ok(self.table.begun(query.hash, ask.terms.thread, arrived))
+        Ok(self.table.begun(ask.terms.thread, arrived))
     }
 
     /// Whether it leaves everything to the table, except for its thread.
@@ -146,7 +146,7 @@ where
             Some(arrived) => arrived.with_value(),
             None => Self::begin_slow(table, query, thread)?,
         };
-        Ok(table.begun(query.hash, thread, arrived))
+        Ok(table.begun(thread, arrived))
     }
 
     /// Returns what a `Lead` is made of and not the `Lead`. One that another function has written would lie in memory.
@@ -186,7 +186,7 @@ where
         self.try_begin_as(&self.ask(Follow::Later))
     }
 
-    /// The same for a future, whose follower leaves at the request's timeout, and which may go to another thread.
+    /// `try_begin` for a future, whose follower leaves at the request's timeout, and which may go to another thread.
     pub(super) fn begin_for_task(mut self) -> Result<TryBegin<'t, K, V, S>, Error> {
         self.same_thread = false;
         let ask = self.ask(if self.timeout.is_zero() { Follow::No } else { Follow::Later });
@@ -200,7 +200,7 @@ where
         Ok(match table.table.begin(query, ask, None)? {
             MemoryBegun::Replayed(value) => TryBegin::Replayed(value.into_value()),
             MemoryBegun::Lead(granted) => {
-                TryBegin::Lead(Lead::new(table, query.hash, granted, ask.terms.thread))
+                TryBegin::Lead(Lead::new(table, granted, ask.terms.thread))
             }
             MemoryBegun::Follow(joined) => {
                 let waiter = Waiter::new(joined, query.hash, ask, None);
@@ -281,9 +281,9 @@ where
 impl<K: Key, V: Value, S> DedupTable<K, V, S> {
     /// What a begin ends with, as users see it.
     #[inline(always)]
-    pub(super) fn begun(&self, hash: u64, thread: u32, arrived: Arrived<V>) -> Begin<'_, K, V> {
+    pub(super) fn begun(&self, thread: u32, arrived: Arrived<V>) -> Begin<'_, K, V> {
         match arrived {
-            Arrived::Lead(granted) => Begin::Lead(Lead::new(self, hash, granted, thread)),
+            Arrived::Lead(granted) => Begin::Lead(Lead::new(self, granted, thread)),
             Arrived::Shared(value) => Begin::Shared(value),
             Arrived::Replayed(value) => Begin::Replayed(value),
             Arrived::Bypass => Begin::Bypass,

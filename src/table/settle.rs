@@ -4,35 +4,20 @@ use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::begin::{Query, find};
-use super::bucket::{ID_HASH_BITS, Slot};
+use super::begin::Query;
 use super::deadlock;
-use super::entry::{Content, Entry, Extras, KeptDetails, StoredKey, StoredResponse};
-use super::flight::{Flight, FlightEvent, LeadId, ToFollowers};
-use super::index::{Guard, folded};
-use super::stale::{find_lasting, log_failed_renewal};
-use super::table::{After, MemoryTable, recycle};
+use super::entries::{LeadRef, Slot, hash_in};
+use super::entry::{Entry, Extras, StoredKey, StoredResponse};
+use super::flight::{FlightEvent, LeadId, ToFollowers};
+use super::kept::{self, Details, Kept, expiry};
+use super::shards::{Guard, folded};
+use super::stale::log_failed_renewal;
+use super::table::{After, MemoryTable};
 use super::threads::{Counters, Mine, ThreadPart};
 use super::waiters::FollowerOutcome;
-use super::window::expiry;
 use super::work::SharedWork;
-use crate::clock::{self, Moment, Span};
+use crate::clock::{self, Moment, NEVER, Span};
 use crate::error::{Error, ErrorKind};
-
-/// A lead, and the hash of its key. Without that, the number of the lead tells the last bits of the hash.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct LeadRef {
-    pub id: LeadId,
-    pub hash: Option<u32>,
-}
-
-impl LeadRef {
-    /// A lead that is known by its number alone.
-    #[inline(always)]
-    pub fn numbered(id: u64) -> Self {
-        Self { id: LeadId::new(id).unwrap_or(LeadId::MAX), hash: None }
-    }
-}
 
 /// How a lead ends, in any table, if not with a response that is kept.
 pub(crate) enum Settle<R> {
@@ -101,31 +86,13 @@ pub(crate) struct FlightDetails {
 }
 
 impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
-    /// Locks the bucket of a lead that may still settle.
+    /// Locks the shard of a lead that may still settle.
     #[inline(always)]
     pub(super) fn find_lead(&self, lead: LeadRef) -> Option<(Guard<'_, K, R>, Slot)> {
-        let Some(hash) = lead.hash else { return self.find_numbered(lead.id) };
-        let bucket = self.index.lock(hash);
-        let slot = bucket.find_lead(Some(hash), lead.id)?;
-        Some((bucket, slot))
-    }
-
-    /// The number of a lead has the last bits of its key's hash. In a large index several buckets share them.
-    #[inline(always)]
-    fn find_numbered(&self, id: LeadId) -> Option<(Guard<'_, K, R>, Slot)> {
-        let ends = 1_u64 << ID_HASH_BITS;
-        let mut hash = id.get() & (ends - 1);
-        loop {
-            let bucket = self.index.lock(u32::try_from(hash).ok()?);
-            if let Some(slot) = bucket.find_lead(None, id) {
-                return Some((bucket, slot));
-            }
-            drop(bucket);
-            hash += ends;
-            if hash >= self.index.len() as u64 {
-                return None;
-            }
-        }
+        let hash = hash_in(lead.id);
+        let shard = self.shards.lock(hash);
+        let slot = shard.entries.find(hash, move |entry| entry.flight.is_led_by(lead.id))?;
+        Some((shard, slot))
     }
 
     fn find_live(
@@ -159,11 +126,11 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let mut after = After::default();
         let (thread, renews, seen) = {
             let mine = self.parts.mine();
-            let (mut bucket, slot) = self.find_live(&mine, lead)?;
+            let (mut shard, slot) = self.find_live(&mine, lead)?;
             let (event, response) = how.event(&mine.counters);
-            let entry = bucket.entry(slot);
+            let entry = shard.entries.at(slot);
             let before = (entry.thread, entry.renews(), look(entry));
-            self.pass(&mine, &mut bucket, slot, event, response, &mut after);
+            self.pass(&mine, &mut shard.entries, slot, event, response, &mut after);
             before
         };
         deadlock::lead_settled(thread);
@@ -182,12 +149,12 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             return false;
         }
         let mine = self.parts.mine();
-        let Some((mut bucket, slot)) = self.find_lead(lead) else { return false };
-        if !matches!(bucket.entry(slot).content, Content::Flight(_, None)) {
+        let Some((mut shard, slot)) = self.find_lead(lead) else { return false };
+        if shard.entries.at(slot).extras.is_some() {
             return false;
         }
-        let mut entry = self.index.remove(&mut bucket, slot);
-        drop(bucket);
+        let mut entry = shard.entries.remove(slot);
+        drop(shard);
         self.parts.return_place(&mine);
         let thread = entry.thread;
         // A flight without extras owns nothing, and most keys don't, either.
@@ -212,12 +179,12 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let mut reservation = None;
         loop {
             let mine = self.parts.mine();
-            let (mut bucket, slot) = match self.find_live(&mine, lead) {
+            let (mut shard, slot) = match self.find_live(&mine, lead) {
                 Ok(found) => found,
                 Err(error) => return Err((error, response)),
             };
-            let entry = bucket.entry(slot);
-            let weight = entry.weight_of(response.as_ref(), by_weigher);
+            let entry = shard.entries.at(slot);
+            let weight = kept::weight(&entry.key, response.as_ref(), by_weigher);
             let most = self.config.max_weight;
             if weight > most {
                 let detail = format!("the response weighs {weight}; max_weight is {most}");
@@ -231,69 +198,63 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 && self.window.admits(weight)
                 && !self.is_closed();
             if keeps && reservation.is_none() && !self.window.reserve(weight) {
-                drop((bucket, mine));
+                drop((shard, mine));
                 reservation = Some(self.evict_for(weight));
                 continue;
             }
             if let Some(reservation) = &mut reservation {
                 reservation.settle(keeps);
             }
-            let followers = bucket.entry(slot).followers();
-            if self.has_stale() {
-                let kept = keeps.then_some((ttl, by_weigher));
-                self.end_beside_stale(mine, bucket, (slot, lead.id), response, kept);
-                return Ok(followers);
-            }
-            let kept = keeps.then(|| (expiry(ttl), by_weigher));
-            self.end_with(mine, bucket, slot, response, kept);
+            let followers = entry.followers();
+            let details =
+                Details { response, weight: by_weigher, fingerprint: None, lasting: None };
+            self.end_with(mine, shard, (slot, lead.id), details, keeps.then_some(ttl));
             return Ok(followers);
         }
     }
 
-    /// Ends a flight with a response. `kept`: when that expires, and what the weigher said.
+    /// Ends a flight with a response. With a `ttl`, the window has counted the response. Then it is kept, in place of a stale one.
     fn end_with(
         &self,
         mine: Mine<'_, K, R>,
-        mut bucket: Guard<'_, K, R>,
-        slot: Slot,
-        response: Option<R>,
-        kept: Option<(u64, usize)>,
+        mut shard: Guard<'_, K, R>,
+        (slot, id): (Slot, LeadId),
+        mut details: Details<R>,
+        ttl: Option<Span>,
     ) {
         let mut after = After::default();
-        let entry = bucket.entry(slot);
+        let entry = shard.entries.at(slot);
         let (hash, thread) = (entry.hash, entry.thread);
-        let keep = |entry: &mut Entry<K, R>, response: Option<R>, (expires, weight)| {
-            let fingerprint = entry.take_fingerprint();
-            let kept = KeptDetails::new(expires, weight, fingerprint);
-            entry.content = match response {
-                Some(response) => Content::Kept(response, kept),
-                None => Content::Executed(kept),
-            };
-        };
-        if let Some(kept) = kept.filter(|_| entry.extras().is_none()) {
-            // Nobody follows, so the response takes the place of the flight, and there is nothing else to do.
-            keep(entry, response, kept);
+        if entry.extras.is_none() {
+            // Nobody follows, so the state machine has nothing to decide.
+            after.removed = Some(shard.entries.remove(slot));
             self.parts.return_place(&mine);
         } else {
-            let outcome = FollowerOutcome::of(response.as_ref());
-            self.pass(&mine, &mut bucket, slot, FlightEvent::Complete, Some(outcome), &mut after);
-            if let Some(kept) = kept
-                && let Some(mut entry) = after.removed.take()
-            {
-                keep(&mut entry, response, kept);
-                self.index.insert(&mut bucket, entry);
+            let outcome = Some(FollowerOutcome::of(details.response.as_ref()));
+            self.pass(&mine, &mut shard.entries, slot, FlightEvent::Complete, outcome, &mut after);
+        }
+        let entry = after.removed.as_deref_mut().expect("a completion ends its flight");
+        let old = entry.old_result(&shard.kept);
+        let (mut replaced, mut expires) = (None, NEVER);
+        if let Some(mut ttl) = ttl {
+            replaced = old.map(|place| self.window.remove(&mut shard.kept, place));
+            if self.has_stale() && details.response.is_some() {
+                (ttl, details.lasting) = self.lifetime(entry, id, ttl);
             }
+            details.fingerprint = entry.extras.as_mut().and_then(|it| it.fingerprint.take());
+            expires = expiry(ttl);
+            let kept = Kept::new(take(&mut entry.key), hash, expires, details);
+            self.window.insert(&mut shard.kept, kept);
         }
-        if kept.is_some() {
-            self.index.mark(&bucket, hash);
-        }
-        drop((bucket, mine));
+        drop((shard, mine));
         deadlock::lead_settled(thread);
-        self.finish(after);
-        if let Some((expires, _)) = kept
-            && self.window.is_sooner(expires)
-        {
+        // Before any destructor of a user, which may panic.
+        if self.window.is_sooner(expires) {
             self.plan_walk(expires);
+        }
+        self.finish(after);
+        if old.is_some() && replaced.is_none() {
+            log_failed_renewal();
         }
     }
 
@@ -303,11 +264,12 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let mut after = After::default();
         {
             let mine = self.parts.mine();
-            let (mut bucket, slot) = self.find_live(&mine, lead)?;
+            let (mut shard, slot) = self.find_live(&mine, lead)?;
             let asked =
-                bucket.entry(slot).extras().map_or(self.defaults.lease, |it| it.terms.lease);
+                shard.entries.at(slot).extras().map_or(self.defaults.lease, |it| it.terms.lease);
             let until = clock::after(lease.unwrap_or(asked));
-            self.pass(&mine, &mut bucket, slot, FlightEvent::Renew { until }, None, &mut after);
+            let renew = FlightEvent::Renew { until };
+            self.pass(&mine, &mut shard.entries, slot, renew, None, &mut after);
             self.expect_loss(until);
         }
         self.finish(after);
@@ -322,9 +284,9 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     ) -> Result<T, Error> {
         self.check_fork()?;
         let mine = self.parts.mine();
-        let (mut bucket, slot) = self.find_live(&mine, lead)?;
-        let entry = bucket.entry(slot);
-        let attempt = entry.flight().map_or(0, Flight::attempt);
+        let (mut shard, slot) = self.find_live(&mine, lead)?;
+        let entry = shard.entries.at(slot);
+        let attempt = entry.flight.attempt();
         Ok(change(entry.extras_or_new(&self.defaults), attempt))
     }
 
@@ -354,7 +316,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             }
             extras.elsewhere = long_from;
         });
-        self.look_at_waits_at(long_from.unwrap_or(clock::NEVER));
+        self.look_at_waits_at(long_from.unwrap_or(NEVER));
     }
 
     /// Says what this attempt failed with.
@@ -363,7 +325,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         self.with_extras(lead, |extras, attempt| extras.failure.replace((attempt, text))).map(drop)
     }
 
-    /// The same in the leader's place, if it hasn't said why.
+    /// Says in the leader's place what this attempt failed with, unless the leader has said so.
     #[cfg_attr(not(feature = "capi"), allow(dead_code))]
     pub fn explain_failure(&self, lead: LeadRef, text: &str) -> Result<(), Error> {
         self.with_extras(lead, |extras, attempt| {
@@ -376,9 +338,9 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     pub fn details(&self, lead: LeadRef) -> Result<FlightDetails, Error> {
         self.check_fork()?;
         let mine = self.parts.mine();
-        let (mut bucket, slot) = self.find_live(&mine, lead)?;
-        let entry = bucket.entry(slot);
-        let attempt = entry.flight().map_or(0, Flight::attempt);
+        let (mut shard, slot) = self.find_live(&mine, lead)?;
+        let entry = shard.entries.at(slot);
+        let attempt = entry.flight.attempt();
         let extras = entry.extras();
         let failure = extras.and_then(|extras| extras.failure.as_ref());
         Ok(FlightDetails {
@@ -394,8 +356,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     pub fn fence(&self, lead: LeadRef) -> u64 {
         const LOWEST: u64 = 1;
         static LAST: AtomicU64 = AtomicU64::new(LOWEST);
-        let Some((mut bucket, slot)) = self.find_lead(lead) else { return LOWEST };
-        let entry = bucket.entry(slot);
+        let Some((mut shard, slot)) = self.find_lead(lead) else { return LOWEST };
+        let entry = shard.entries.at(slot);
         let visible = entry.is_visible();
         let extras = entry.extras_or_new(&self.defaults);
         if extras.fence == 0 {
@@ -404,59 +366,49 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         extras.fence
     }
 
-    /// Another holder of the key of a flight. The table stores keys in the form that this needs, if it is ever called.
+    /// Another holder of the key of a flight.
     pub fn key(&self, lead: LeadRef) -> Result<K, Error> {
         self.check_fork()?;
         let mine = self.parts.mine();
-        let (mut bucket, slot) = self.find_live(&mine, lead)?;
-        Ok(bucket.entry(slot).key.share())
+        let (mut shard, slot) = self.find_live(&mine, lead)?;
+        Ok(shard.entries.at(slot).key.share())
     }
 
     /// How many followers wait for what that lead settles. None if another leader has taken over.
     pub fn waiting(&self, lead: LeadRef) -> usize {
-        self.find_lead(lead).map_or(0, |(mut bucket, slot)| bucket.entry(slot).waiting())
+        self.find_lead(lead).map_or(0, |(mut shard, slot)| shard.entries.at(slot).waiting())
     }
 
     /// Drops a response that is kept, or hides a flight from new callers.
     pub fn forget<Q: Query<K>>(&self, query: Q) -> Result<bool, Error> {
         self.check_fork()?;
         let hash = folded(query.hash());
-        let mut after = After::default();
-        let mut old = None;
-        let found = 'locked: {
-            let mine = self.parts.mine();
-            let mut bucket = self.index.lock(hash);
-            if self.has_stale()
-                && let Some(slot) = find_lasting(&bucket, hash, query)
-            {
-                old = Some(self.remove_kept(&mut bucket, slot));
-            }
-            let Some(slot) = find(&bucket, hash, query) else {
-                let kept = old.as_ref().and_then(|entry| entry.kept());
-                break 'locked kept.is_some_and(|kept| clock::before(kept.expires));
-            };
-            if let Some(kept) = bucket.entry(slot).kept() {
-                let found = clock::before(kept.expires);
-                after.removed = Some(self.remove_kept(&mut bucket, slot));
-                found
-            } else {
-                self.pass(&mine, &mut bucket, slot, FlightEvent::Forget, None, &mut after);
-                true
-            }
+        let mine = self.parts.mine();
+        let mut shard = self.shards.lock(hash);
+        // Both are looked for before anything changes: the `Eq` of a key may panic.
+        let place = shard.kept_for(hash, query).map(|(place, _)| place);
+        let flight = shard.flight_for(hash, query);
+        let old = place.map(|place| self.window.remove(&mut shard.kept, place));
+        let unused = shard.kept.trim();
+        let Some(slot) = flight else {
+            drop((shard, mine, unused));
+            return Ok(old.is_some_and(|old| old.is_valid()));
         };
+        let mut after = After::default();
+        self.pass(&mine, &mut shard.entries, slot, FlightEvent::Forget, None, &mut after);
+        drop((shard, mine, unused));
         self.finish(after);
-        Ok(found)
+        Ok(true)
     }
 
     /// Whether somebody leads that key, or is to lead it.
     pub fn is_in_flight<Q: Query<K>>(&self, query: Q) -> bool {
         let hash = folded(query.hash());
-        let mut bucket = self.index.lock(hash);
-        find(&bucket, hash, query).is_some_and(|slot| bucket.entry(slot).flight().is_some())
+        self.shards.lock(hash).flight_for(hash, query).is_some()
     }
 
     /// Drops a response that is kept, if it `is` the one that the caller means. A flight, or another response, stays. `is` runs
-    /// with the bucket locked, so it must run no code of users.
+    /// with the shard locked, so it must run no code of users.
     pub fn forget_if<Q: Query<K>>(
         &self,
         query: Q,
@@ -464,18 +416,12 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     ) -> Result<bool, Error> {
         self.check_fork()?;
         let hash = folded(query.hash());
-        let removed = {
-            let mut bucket = self.index.lock(hash);
-            let lasting = self.has_stale().then(|| find_lasting(&bucket, hash, query)).flatten();
-            let Some(slot) = lasting.or_else(|| find(&bucket, hash, query)) else {
-                return Ok(false);
-            };
-            if !bucket.entry(slot).response().is_some_and(is) {
-                return Ok(false);
-            }
-            self.remove_kept(&mut bucket, slot)
-        };
-        recycle(self.parts.mine(), removed);
+        let mut shard = self.shards.lock(hash);
+        let found = shard.kept_for(hash, query).filter(|(_, kept)| kept.response().is_some_and(is));
+        let Some((place, _)) = found else { return Ok(false) };
+        let removed = (self.window.remove(&mut shard.kept, place), shard.kept.trim());
+        drop(shard);
+        drop(removed);
         Ok(true)
     }
 }
@@ -484,8 +430,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
 mod tests {
     use std::time::Duration;
 
-    use super::{ID_HASH_BITS, Query, folded};
-    use crate::table::bucket::Bucket;
+    use super::{Query, folded};
+    use crate::table::entries::{Entries, ID_HASH_BITS};
     use crate::{Begin, DedupTable};
 
     /// Catches a caller that forgets a response and takes the next flight of the key, or its response, along.
@@ -516,12 +462,11 @@ mod tests {
 
     /// Catches a fence that is made of the lead's number.
     #[test]
-    fn fences_grow_where_a_bucket_has_used_up_its_numbers() {
+    fn fences_grow_where_a_shard_has_used_up_its_numbers() {
         let table = DedupTable::new();
         let before = fence(&table, 1);
-        let bucket = Bucket::<_, _>::new(0, (1 << (64 - ID_HASH_BITS)) - 2);
         let hash = folded(table.query(&1).hash());
-        table.table.index.lock(hash).continue_ids(&bucket.0.lock(), 0);
+        table.table.shards.lock(hash).entries = Entries::new((1 << (64 - ID_HASH_BITS)) - 2);
         let fences = [(); 3].map(|()| fence(&table, 1));
         assert!(before < fences[0] && fences.is_sorted(), "{fences:x?} after {before:#x}");
     }

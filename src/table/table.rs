@@ -1,23 +1,23 @@
 //! What a table consists of, and how an event changes it.
 //!
-//! Every change of a key happens in one critical section, under the lock of its bucket: [`MemoryTable::pass`] gives an event to the
-//! state machine in `flight.rs` and carries out what concerns the bucket. What remains, such as waking followers and dropping
+//! Every change of a key happens in one critical section, under the lock of its shard: [`MemoryTable::pass`] gives an event to the
+//! state machine in `flight.rs` and carries out what concerns the shard. What remains, such as waking followers and dropping
 //! values, is collected in [`After`] and done by [`MemoryTable::finish`], with nothing locked.
 //!
-//! Lock order: the search for lost flights → a thread's part (which has a lock only while the thread ends) → a bucket → what the
-//! window holds, or the timer's alarms. The next walk's alarm → the timer's alarms. Who makes room in the window → a bucket.
+//! Lock order: the search for lost flights → a thread's part (which has a lock only while the thread ends) → a shard → what the
+//! window holds, or the timer's alarms. The next walk's alarm → the timer's alarms. The search for room in the window → a shard.
 
-use std::mem::{replace, take};
+use std::mem::take;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
-use super::bucket::Slot;
 use super::config::TableConfig;
-use super::entry::{Content, Entry, Followers, StoredKey, StoredResponse, Terms};
+use super::entries::{Entries, Slot};
+use super::entry::{Entry, Followers, StoredKey, StoredResponse, Terms};
 use super::flight::{Around, FlightEvent, FlightStage, FollowerQueue, ToCaller, ToFollowers};
-use super::index::{Guard, Index};
 use super::long_waits::LongWaits;
 use super::policy::Policy;
+use super::shards::Shards;
 use super::stats::Stats;
 use super::threads::{Mine, Parts, ThreadPart};
 use super::waiters::{FollowerOutcome, FollowerState, Waiters};
@@ -33,7 +33,7 @@ pub(crate) struct MemoryTable<K: StoredKey, R: StoredResponse> {
     pub config: TableConfig,
     pub(super) policy: Policy,
     pub defaults: Terms,
-    pub(super) index: Index<K, R>,
+    pub(super) shards: Shards<K, R>,
     pub(super) parts: Parts<K, R>,
     pub(super) window: Window,
     pub(super) long_waits: LongWaits,
@@ -41,9 +41,9 @@ pub(crate) struct MemoryTable<K: StoredKey, R: StoredResponse> {
     pub(super) walk: Mutex<Option<AlarmKey>>,
     /// Before that moment no flight has lost its leader, so a search for one would find nothing.
     pub(super) lost_from: AtomicU64,
-    /// One thread at a time searches for lost flights, from this bucket on.
+    /// One thread at a time searches for lost flights, from this shard on.
     pub(super) reclaiming: Mutex<usize>,
-    /// Set before the buckets are emptied, and read under their locks.
+    /// Set before the shards are emptied, and read under their locks.
     pub(super) closed: AtomicBool,
     /// See `stale.rs`. It is never reset.
     pub(super) has_stale: std::sync::atomic::AtomicBool,
@@ -55,7 +55,7 @@ pub(crate) struct MemoryTable<K: StoredKey, R: StoredResponse> {
 
 type Called<K, R> = (Arc<Waiters<K, R>>, Arc<FollowerState>);
 
-/// What an event has left to do once the bucket is unlocked.
+/// What an event has left to do once the shard is unlocked.
 pub(super) struct After<K, R> {
     /// The followers of a flight that has an outcome for them.
     dismissed: Option<(Arc<Waiters<K, R>>, Followers)>,
@@ -93,7 +93,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 thread: 0,
                 recovers: false,
             },
-            index: Index::new(first_id),
+            shards: Shards::new(first_id),
             parts: Parts::new(config.max_in_flight),
             window: Window::new(config.max_completed, config.max_bytes),
             long_waits: LongWaits::new(config.log_wait_after),
@@ -138,17 +138,15 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     pub(super) fn pass(
         &self,
         mine: &ThreadPart<K, R>,
-        bucket: &mut Guard<'_, K, R>,
+        entries: &mut Entries<K, R>,
         slot: Slot,
         event: FlightEvent,
         response: Option<FollowerOutcome<K, R>>,
         after: &mut After<K, R>,
     ) -> ToCaller {
-        let entry = bucket.entry(slot);
+        let entry = entries.at(slot);
         let (hash, mut waiting) = (entry.hash, entry.waiting());
-        let Content::Flight(flight, extras) = &mut entry.content else {
-            unreachable!("events concern flights")
-        };
+        let Entry { flight, extras, .. } = entry;
         let nobody = Followers::default();
         let queue = extras.as_ref().map_or(&nobody, |extras| &extras.followers);
         // The time matters where a lease or an offer ends, or a follower's wait.
@@ -157,8 +155,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let (next, effects) = flight.next(event, around);
         *flight = next;
         if let Some(follower) = effects.returned {
-            let last = effects.to_the_end.then(|| bucket.next_id(hash));
-            let extras = bucket.entry(slot).extras_or_new(&self.defaults);
+            let last = effects.to_the_end.then(|| entries.next_id(hash));
+            let extras = entries.at(slot).extras_or_new(&self.defaults);
             match extras.followers.take_back(follower, last, now) {
                 None => {
                     waiting += 1;
@@ -170,7 +168,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 }
             }
         }
-        let entry = bucket.entry(slot);
+        let entry = entries.at(slot);
         if let Some(follower) = effects.call
             && let Some(extras) = entry.extras()
             && let Some(follower) = extras.followers.0.get(&follower)
@@ -185,12 +183,12 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             }
             None => response,
         };
-        // Whoever leads newly isn't written yet. `succeed` does that, and sets the alarm.
+        // A new leader isn't written yet. `succeed` does that, and sets the alarm.
         if !matches!(effects.reply, ToCaller::Lead(_)) {
             self.set_alarm(entry, effects.over);
         }
         if effects.over {
-            after.removed = Some(self.index.remove(bucket, slot));
+            after.removed = Some(entries.remove(slot));
             self.parts.return_place(mine);
         } else if next.stage() == FlightStage::Lost || effects.answer.is_some() {
             // Nobody follows any more, and the leader may be lost.
@@ -208,12 +206,12 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         }
     }
 
-    /// Has the alarm of a flight ring when its lease or its offer ends, if a follower waits for that. Followers also learn whom they
-    /// wait for.
+    /// Has the alarm of a flight ring when its lease or its offer ends, if a follower waits for that. Followers also learn which
+    /// thread they wait for.
     pub(super) fn set_alarm(&self, entry: &mut Entry<K, R>, over: bool) {
         let (hash, thread) = (entry.hash, entry.thread);
-        let Content::Flight(flight, Some(extras)) = &mut entry.content else { return };
-        let (whom, thread) = match flight.stage() {
+        let Entry { flight, extras: Some(extras), .. } = entry else { return };
+        let (lead, thread) = match flight.stage() {
             FlightStage::Led(leader) => (Some(leader), thread),
             FlightStage::Offered { to, late: Some(_) } => (Some(to), thread),
             FlightStage::Offered { to, late: None } => (Some(to), extras.followers.thread(to)),
@@ -223,16 +221,16 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             waiters.leader.store(thread, Ordering::Relaxed);
         }
         let waited_for = !over && extras.followers.len() > 0 && flight.until() != NEVER;
-        let wanted = whom.filter(|_| waited_for).map(|whom| (flight.until(), whom));
-        if extras.alarm.map(|(at, whom, _)| (at, whom)) == wanted {
+        let wanted = lead.filter(|_| waited_for).map(|lead| (flight.until(), lead));
+        if extras.alarm.map(|(at, lead, _)| (at, lead)) == wanted {
             return;
         }
         if let Some((_, _, alarm)) = extras.alarm.take() {
             self.alarms.cancel(alarm);
         }
-        extras.alarm = wanted.map(|(at, whom)| {
-            let alarm = Alarm::Flight { hash, id: whom.get() };
-            (at, whom, self.alarms.set(at, self.alarmed(), alarm))
+        extras.alarm = wanted.map(|(at, lead)| {
+            let alarm = Alarm::Flight { hash, id: lead.get() };
+            (at, lead, self.alarms.set(at, self.alarmed(), alarm))
         });
     }
 
@@ -268,7 +266,7 @@ fn answer_followers<K: StoredKey, R>(
     response: Option<FollowerOutcome<K, R>>,
     after: &mut After<K, R>,
 ) -> Option<FollowerOutcome<K, R>> {
-    let Entry { key, content: Content::Flight(_, Some(extras)), .. } = entry else {
+    let Entry { key, extras: Some(extras), .. } = entry else {
         return response;
     };
     let followers = take(&mut extras.followers);
@@ -289,7 +287,7 @@ fn answer_followers<K: StoredKey, R>(
 
 /// Drops what an entry had, which runs code of users, and keeps the entry itself for the next flight.
 pub(super) fn recycle<K: StoredKey, R>(mine: Mine<'_, K, R>, mut entry: Box<Entry<K, R>>) {
-    let had = (take(&mut entry.key), replace(&mut entry.content, Content::Nothing));
+    let had = (take(&mut entry.key), entry.extras.take());
     mine.keep_spare(entry);
     drop(mine);
     drop(had);
@@ -301,7 +299,7 @@ mod tests {
 
     use crate::table::begin::Query;
     use crate::table::flight::FlightStage;
-    use crate::table::index::folded;
+    use crate::table::shards::folded;
     use crate::{Begin, DedupTable, TryBegin};
 
     /// Catches a follower that waits for ever behind a successor that hangs.
@@ -309,13 +307,12 @@ mod tests {
     fn the_lease_of_every_leader_is_watched_if_somebody_follows() {
         let table = DedupTable::<u8, u8>::builder().lease(Duration::from_secs(3600)).build();
         let is_watched = || {
-            let mut bucket = table.table.index.lock(folded(table.query(&1).hash()));
-            let slot = bucket.find_any(|_| true).expect("the key is in flight");
-            let entry = bucket.entry(slot);
-            let flight = *entry.flight().expect("the key is in flight");
+            let shard = table.table.shards.lock(folded(table.query(&1).hash()));
+            let entry = shard.entries.iter().next().expect("the key is in flight");
+            let flight = entry.flight;
             let alarm = entry.extras().and_then(|extras| extras.alarm);
-            alarm.is_some_and(|(at, whom, _)| {
-                (at, FlightStage::Led(whom)) == (flight.until(), flight.stage())
+            alarm.is_some_and(|(at, lead, _)| {
+                (at, FlightStage::Led(lead)) == (flight.until(), flight.stage())
             })
         };
         let Ok(Begin::Lead(lead)) = table.begin(&1) else { panic!("a vacant key") };

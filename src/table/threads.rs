@@ -1,7 +1,7 @@
 //! What each thread has of its own in a table: counters, entries to use again, and places among the flights.
 //!
 //! So a cycle of begin and complete writes to no cache line that another thread writes to, except the one of the key's
-//! bucket. The counters of all threads together are the table's.
+//! shard. The counters of all threads together are the table's.
 //!
 //! A part belongs to the thread that has its number (see `crate::thread`). When a thread ends, its number and its part pass on
 //! to a later thread.
@@ -38,7 +38,7 @@ struct Owned<K, R> {
     spared: Cell<usize>,
 }
 
-// SAFETY: the only access to the cells is by `Parts::mine`, which gives a part to the thread alone that has its number, or, for
+// SAFETY: the only access to the cells is by `Parts::mine` and `mine_unlocked`, which give a part to the thread alone that has its number, or, for
 // threads without one, to the thread that holds a lock. Numbers pass from thread to thread through a lock. `Parts::sum`
 // reads the counters alone, which are atomic. The entries may be sent, since keys and responses may be sent and shared.
 unsafe impl<K: Send + Sync, R: Send + Sync> Sync for Owned<K, R> {}
@@ -174,23 +174,29 @@ impl<K: StoredKey, R> Parts<K, R> {
 
     #[inline(always)]
     pub fn mine(&self) -> Mine<'_, K, R> {
-        match self.first.get(thread::above(self.first_thread)) {
-            Some(part) => Mine { part, _turn: None },
-            None => self.mine_elsewhere(),
-        }
+        self.mine_unlocked().map_or_else(|| self.mine_late(), |part| Mine { part, _turn: None })
     }
 
+    /// The part of a thread that has a number.
+    #[inline(always)]
+    pub fn mine_unlocked(&self) -> Option<&ThreadPart<K, R>> {
+        self.first.get(thread::above(self.first_thread)).or_else(|| self.mine_elsewhere())
+    }
+
+    #[cold]
     #[inline(never)]
-    fn mine_elsewhere(&self) -> Mine<'_, K, R> {
-        let Some(number) = thread::number() else {
-            return Mine { _turn: Some(self.late.lock()), part: &self.late_part };
-        };
+    fn mine_elsewhere(&self) -> Option<&ThreadPart<K, R>> {
+        let number = thread::number()?;
         let first = 1 << number.ilog2();
-        let part = self.first.get(number.get() as usize - 1).unwrap_or_else(|| {
+        self.first.get(number.get() as usize - 1).or_else(|| {
             let chunk = self.chunks[number.ilog2() as usize].get_or_init(|| self.chunk(first));
-            &chunk[(number.get() - first) as usize]
-        });
-        Mine { part, _turn: None }
+            chunk.get((number.get() - first) as usize)
+        })
+    }
+
+    #[cold]
+    fn mine_late(&self) -> Mine<'_, K, R> {
+        Mine { _turn: Some(self.late.lock()), part: &self.late_part }
     }
 
     /// The parts of thread `first` and of as many as it says.

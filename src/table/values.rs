@@ -5,8 +5,9 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use super::begin::{Arrived, Query};
+use super::entries::LeadRef;
 use super::entry::StoredKey;
-use super::settle::{Completion, LeadRef};
+use super::settle::Completion;
 use super::shared::SharedValue;
 use super::table::MemoryTable;
 use crate::clock::Span;
@@ -44,8 +45,8 @@ impl<T: Eq + Send + Sync + 'static> Key for T {}
 pub trait Value: Send + Sync + 'static {}
 impl<T: Send + Sync + 'static> Value for T {}
 
-/// A key in the table. It is in an `Arc` only where code of a user has to see it with nothing locked, which is a weigher, or
-/// where followers begin again with it.
+/// A key in the table. It moves into an `Arc` only when code of a user has to see it with nothing locked, which is a weigher, or
+/// when followers begin again with it.
 #[derive(Default)]
 pub(crate) enum TypedKey<K> {
     #[default]
@@ -110,8 +111,6 @@ impl<K: Key> StoredKey for TypedKey<K> {
 pub(crate) struct Borrowed<'a, K, Q: ?Sized> {
     pub key: &'a Q,
     pub hash: u64,
-    /// Whether a weigher will have to see the key.
-    pub shared: bool,
     pub stored: PhantomData<fn() -> K>,
 }
 
@@ -144,13 +143,12 @@ where
     /// A key without a destructor owns nothing.
     #[inline(always)]
     fn is_cheap(&self) -> bool {
-        !std::mem::needs_drop::<K>() && size_of::<K>() <= 64 && !self.shared
+        !std::mem::needs_drop::<K>() && size_of::<K>() <= 64
     }
 
     #[inline(always)]
     fn to_key(&self) -> TypedKey<K> {
-        let key = self.key.to_owned().into();
-        if self.shared { TypedKey::Shared(Arc::new(key)) } else { TypedKey::Own(Words(key)) }
+        TypedKey::Own(Words(self.key.to_owned().into()))
     }
 }
 
@@ -213,7 +211,7 @@ impl<K: Key, V: Value> ValueTable<K, V> {
             None => 0,
             Some(weigher) => match self.key(lead) {
                 Ok(TypedKey::Shared(key)) => weigher(&key, &value),
-                Ok(_) => unreachable!("with a weigher, keys are shared"),
+                Ok(_) => unreachable!("`share` returns a key in an `Arc`"),
                 Err(error) => return Err((error, value)),
             },
         };
@@ -223,5 +221,19 @@ impl<K: Key, V: Value> ValueTable<K, V> {
             let value = response.and_then(SharedValue::into_only);
             (error, value.expect("nobody else has it"))
         })
+    }
+}
+
+#[cfg(all(test, not(onceflight_shuttle)))]
+mod tests {
+    use super::{Arc, SharedValue, TypedKey};
+    use crate::table::{entry::Entry, kept::Kept};
+
+    #[test]
+    fn short_keys_take_as_little_as_said() {
+        type Key = TypedKey<[u8; 16]>;
+        assert_eq!(size_of::<Kept<Key, SharedValue<Arc<[u8]>>>>(), 56);
+        // Blocks of malloc have 8 bytes more than a multiple of 16.
+        assert_eq!(size_of::<Entry<Key, SharedValue<Arc<[u8]>>>>(), 72);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! All followers of a flight share one [`Waiters`]: the outcome, which is set once, and a condvar. So a leader that completes
 //! wakes them all with one system call. A lead is offered to one follower, so that one alone is called; what it is called for
-//! is written in the flight, under the lock of its bucket.
+//! is written in the flight, under the lock of its shard.
 //!
 //! A condvar can't wake a particular thread. `notify_one` wakes the one that has slept longest, which is nearly always the
 //! first follower, and the first follower is nearly always the one that is called. A thread that wakes although another one
@@ -35,9 +35,9 @@ pub(crate) enum FollowerOutcome<K, R> {
 
 /// What the followers of a flight share.
 pub(crate) struct Waiters<K, R> {
-    /// Set under the lock of the bucket, as the flight ends for its followers.
+    /// Set under the lock of the shard, as the flight ends for its followers.
     pub(super) outcome: OnceCell<FollowerOutcome<K, R>>,
-    /// The mark of the leader's thread, or 0: see `deadlock.rs`. It changes under the lock of the bucket, and is read
+    /// The mark of the leader's thread, or 0: see `deadlock.rs`. It changes under the lock of the shard, and is read
     /// without it. (A `std` atomic in models, too: it is read under the lock of the edges, where the model can't switch threads.)
     pub(super) leader: Arc<AtomicU32>,
     sleepers: Mutex<Sleepers>,
@@ -150,12 +150,12 @@ pub(crate) trait Waker: Send + Sync {
 
 /// What one follower has of its own.
 pub(crate) struct FollowerState {
-    /// Its number in the queue. It changes only under the lock of the bucket, and only for a follower that doesn't block.
+    /// Its number in the queue. It changes only under the lock of the shard, and only for a follower that doesn't block.
     id: Arc<AtomicU64>,
     /// Its thread went to sleep as soon as it had joined, so it can't miss an offer.
     blocks: bool,
     /// Its time was up, and it has left the queue. That is final, whatever becomes of the flight. Written under the lock of the
-    /// bucket.
+    /// shard.
     timed_out: AtomicBool,
     /// It is called and hasn't heard it. Read and written under the lock of the [`Waiters`], as the next.
     called: AtomicBool,

@@ -1,19 +1,31 @@
 //! The completed window: how many responses are kept, and when they go.
 //!
-//! A response is counted before it is kept, and until it has left its bucket. So the limits hold at every instant. Responses
-//! are in no list: the thread that removes expired ones walks over the buckets that are marked as having some. A list in the order of
-//! expiry would take 16 bytes for each response, and one more lock for each completion.
+//! A response is counted before it is kept, and until it has left its shard. So the limits hold at every instant. Responses
+//! are in no list: the thread that removes expired ones walks over all shards. A list in the order of expiry would take 16 bytes
+//! for each response, and one more lock for each completion.
+//!
+//! No response is missed. A walk forgets when the next one expires, and then locks every shard. A thread that keeps a response
+//! looks at that time afterwards. So the walk sees the response, or the thread sees that it has to plan a walk.
 
+use std::mem::take;
 use std::sync::atomic::Ordering;
 
-use super::entry::{Entry, StoredKey, StoredResponse};
-use super::index::{Guard, Index};
-use super::marks;
-use crate::clock::{self, Moment, NEVER, Span};
+use super::entry::{StoredKey, StoredResponse};
+use super::kept::Kept;
+use super::shards::{SHARDS, Shards, folded, shard_of};
+use super::slab::Slab;
+use crate::clock::{self, Moment, NEVER};
+use crate::signals::survive;
 use crate::sync::{AtomicU64, AtomicUsize, Mutex, yield_now};
 
 const MILLISECOND: u64 = 1_000_000;
-const CENTURY: Span = 100 * 365 * 24 * 60 * 60 * 1_000_000_000;
+
+/// How many responses a walk looks at while it holds a lock, and how many of them it removes. Callers of the shard wait meanwhile.
+const STEP: usize = if cfg!(onceflight_shuttle) { 1 } else { 128 };
+const REMOVED: usize = 16;
+
+/// Expired responses whose blocks are merged at once. The allocator holds a lock meanwhile, so they are few.
+const MERGED: usize = 32;
 
 pub(super) struct Window {
     max_entries: usize,
@@ -21,8 +33,10 @@ pub(super) struct Window {
     held: Mutex<WindowContents>,
     /// One thread at a time makes room for its response.
     making_room: Mutex<()>,
-    /// The bucket at which the search for room goes on.
+    /// How many shards the search for room has passed, in all its rounds.
     hand: AtomicUsize,
+    /// A bit for each shard that may have a response, so that this search is short in a small window. It changes under the shard's lock.
+    marks: [AtomicU64; SHARDS.div_ceil(64)],
     /// When the first response expires that no walk has come for; never later than that.
     soonest: AtomicU64,
     /// The earliest time of the next walk.
@@ -45,6 +59,7 @@ impl Window {
             held: Mutex::default(),
             making_room: Mutex::default(),
             hand: AtomicUsize::new(0),
+            marks: std::array::from_fn(|_| AtomicU64::new(0)),
             soonest: AtomicU64::new(NEVER),
             walk_from: AtomicU64::new(0),
         }
@@ -77,6 +92,31 @@ impl Window {
         held.bytes -= weight;
     }
 
+    /// Keeps a response that has been counted.
+    #[inline]
+    pub fn insert<K, R>(&self, slab: &mut Slab<K, R>, kept: Kept<K, R>) {
+        let (marks, bit) = self.mark(shard_of(kept.hash()));
+        if marks.load(Ordering::Relaxed) & bit == 0 {
+            marks.fetch_or(bit, Ordering::Relaxed);
+        }
+        slab.insert(kept);
+    }
+
+    /// Takes a response out of its shard. Dropping it runs code of users.
+    pub fn remove<K: StoredKey, R: StoredResponse>(
+        &self,
+        slab: &mut Slab<K, R>,
+        place: usize,
+    ) -> Kept<K, R> {
+        let kept = slab.remove(place);
+        self.release(kept.weight());
+        kept
+    }
+
+    fn mark(&self, shard: usize) -> (&AtomicU64, u64) {
+        (&self.marks[shard / 64], 1 << (shard % 64))
+    }
+
     /// Responses and their weight.
     pub fn held(&self) -> (u64, u64) {
         let held = *self.held.lock();
@@ -87,9 +127,9 @@ impl Window {
     /// locked. Returns how many of them hadn't expired.
     pub fn make_room<K: StoredKey, R: StoredResponse>(
         &self,
-        index: &Index<K, R>,
+        shards: &Shards<K, R>,
         weight: usize,
-        removed: &mut Vec<Box<Entry<K, R>>>,
+        removed: &mut Vec<Kept<K, R>>,
     ) -> u64 {
         let _turn = self.making_room.lock();
         self.held.lock().claimed = Some(weight);
@@ -102,62 +142,52 @@ impl Window {
                     return evicted;
                 }
             }
-            if let Some((entry, expires)) = self.evict(index) {
-                evicted += u64::from(clock::before(expires));
-                removed.push(entry);
+            if let Some(kept) = self.evict(shards) {
+                evicted += u64::from(kept.is_valid());
+                removed.push(kept);
             } else {
-                // Another thread has counted its response and hasn't put it into its bucket yet.
+                // Another thread has counted its response and hasn't put it into its shard yet.
                 yield_now();
             }
         }
     }
 
     /// Of 16 responses, or of all if there are fewer, the one goes that would expire first. The next time others are looked at.
-    fn evict<K: StoredKey, R: StoredResponse>(
-        &self,
-        index: &Index<K, R>,
-    ) -> Option<(Box<Entry<K, R>>, Moment)> {
+    fn evict<K: StoredKey, R: StoredResponse>(&self, shards: &Shards<K, R>) -> Option<Kept<K, R>> {
         const SAMPLE: usize = 16;
+        // They come from several shards, since all responses of a small one may be young.
+        let each = if self.held.lock().entries > SAMPLE { 2 } else { SAMPLE };
         let start = self.hand.load(Ordering::Relaxed);
-        let (mut seen, mut number, mut around) = (0, start, false);
-        let mut first: Option<(Moment, usize)> = None;
-        while seen < SAMPLE {
-            match index.marked_from(number).filter(|marked| !around || *marked < start) {
-                None if around => break,
-                None => (number, around) = (0, true),
-                Some(marked) => {
-                    number = marked + 1;
-                    let bucket = index.lock_number(marked);
-                    let here = expiries(&bucket);
-                    seen += here.clone().count();
-                    match here.min() {
-                        None => index.unmark(marked),
-                        Some(expires) if first.is_none_or(|(soonest, _)| expires < soonest) => {
-                            first = Some((expires, marked));
-                        }
-                        Some(_) => {}
-                    }
-                }
+        let (mut hand, mut seen) = (start, 0);
+        let mut first: Option<(Moment, usize, usize)> = None;
+        while seen < SAMPLE && hand.wrapping_sub(start) < SHARDS {
+            let number = hand % SHARDS;
+            let (marks, bit) = self.mark(number);
+            let ahead = marks.load(Ordering::Relaxed) >> (number % 64);
+            if ahead & 1 == 0 {
+                let in_word = (64 - number % 64).min(SHARDS - number);
+                hand = hand.wrapping_add(in_word.min(ahead.trailing_zeros() as usize));
+                continue;
+            }
+            hand = hand.wrapping_add(1);
+            let shard = shards.lock_number(number);
+            let all = shard.kept.all();
+            if all.is_empty() {
+                marks.fetch_and(!bit, Ordering::Relaxed);
+            }
+            // Neighbours in a slab are about as old, so the places are far apart, and others in each shard.
+            let (count, from) = (each.min(all.len()), folded(hand as u64) as usize >> 1);
+            for place in (0..count).map(|nth| (from + nth * all.len() / count) % all.len()) {
+                let candidate = (all[place].expires, number, place);
+                first = Some(first.map_or(candidate, |first| first.min(candidate)));
+                seen += 1;
             }
         }
-        self.hand.store(number, Ordering::Relaxed);
-        let (expires, number) = first?;
-        let mut bucket = index.lock_number(number);
-        self.take_expired(index, &mut bucket, expires)
-    }
-
-    /// Takes out a response that expires by then.
-    fn take_expired<K: StoredKey, R: StoredResponse>(
-        &self,
-        index: &Index<K, R>,
-        bucket: &mut Guard<'_, K, R>,
-        by: Moment,
-    ) -> Option<(Box<Entry<K, R>>, Moment)> {
-        let slot = bucket.find_any(|entry| entry.kept().is_some_and(|kept| kept.expires <= by))?;
-        let entry = index.remove(bucket, slot);
-        self.release(entry.weight());
-        let expires = entry.kept()?.expires;
-        Some((entry, expires))
+        self.hand.store(hand, Ordering::Relaxed);
+        let (expires, number, place) = first?;
+        let mut shard = shards.lock_number(number);
+        let is_there = shard.kept.all().get(place).is_some_and(|kept| kept.expires <= expires);
+        is_there.then(|| self.remove(&mut shard.kept, place))
     }
 
     /// Whether a walk has to be planned for a response that expires then.
@@ -173,33 +203,34 @@ impl Window {
         expires.saturating_add(DELAY).max(self.walk_from.load(Ordering::Relaxed))
     }
 
-    /// Walks over all buckets with responses, and passes those that have expired to `discard`, with nothing locked. Returns when
-    /// the next one expires.
-    pub fn walk<K: StoredKey, R: StoredResponse>(
-        &self,
-        index: &Index<K, R>,
-        mut discard: impl FnMut(Box<Entry<K, R>>),
-    ) -> Moment {
-        marks::begin_walk(&self.soonest);
+    /// Drops the responses that have expired. Returns when the next one expires.
+    ///
+    /// The walk takes one short step in each shard in turn, so that a caller never waits for two steps.
+    pub fn walk<K: StoredKey, R: StoredResponse>(&self, shards: &Shards<K, R>) -> Moment {
+        self.soonest.store(NEVER, Ordering::Relaxed);
         let (began, mut elsewhere) = (clock::now(), 0);
-        let (mut next, mut number) = (NEVER, 0);
-        while let Some(marked) = index.marked_from(number) {
-            number = marked + 1;
-            loop {
-                let mut bucket = index.lock_number(marked);
-                let now = clock::now();
-                let Some((entry, _)) = self.take_expired(index, &mut bucket, now) else {
-                    match expiries(&bucket).min() {
-                        None => index.unmark(marked),
-                        Some(expires) => next = next.min(expires),
+        let (mut next, mut unmerged, mut due) = (NEVER, 0, Vec::new());
+        let mut ahead: Vec<_> = (0..SHARDS).map(|number| (number, usize::MAX)).collect();
+        while !ahead.is_empty() {
+            let now = clock::now();
+            ahead.retain_mut(|(number, unseen)| {
+                let mut shard = shards.lock_number(*number);
+                next = next.min(self.step(&mut shard.kept, unseen, now, &mut due));
+                let unused = (*unseen == 0).then(|| shard.kept.trim());
+                drop((shard, unused));
+                if !due.is_empty() {
+                    let left = clock::now();
+                    unmerged += due.len();
+                    // A destructor that panics mustn't keep others from being dropped.
+                    due.drain(..).for_each(|kept| _ = survive(|| drop(kept)));
+                    if unmerged >= MERGED {
+                        merge_beside(shards, *number);
+                        unmerged = 0;
                     }
-                    break;
-                };
-                drop(bucket);
-                let left = clock::now();
-                discard(entry);
-                elsewhere += clock::now() - left;
-            }
+                    elsewhere += clock::now() - left;
+                }
+                *unseen > 0
+            });
         }
         // A long walk must not take up a processor.
         let now = clock::now();
@@ -208,22 +239,36 @@ impl Window {
         self.walk_from.store(now + pause, Ordering::Relaxed);
         next
     }
+
+    /// Looks at some responses below the place `unseen`, and takes out the expired ones. Returns when the next of them expires.
+    ///
+    /// It goes from the end of the slab to its start. Between two steps a response can move only towards the start, so none escapes.
+    fn step<K: StoredKey, R: StoredResponse>(
+        &self,
+        slab: &mut Slab<K, R>,
+        unseen: &mut usize,
+        now: Moment,
+        due: &mut Vec<Kept<K, R>>,
+    ) -> Moment {
+        *unseen = slab.all().len().min(*unseen);
+        let (end, mut next) = (unseen.saturating_sub(STEP), NEVER);
+        while *unseen > end && due.len() < REMOVED {
+            *unseen -= 1;
+            match slab.all()[*unseen].expires {
+                expires if expires <= now => due.push(self.remove(slab, *unseen)),
+                expires => next = next.min(expires),
+            }
+        }
+        next
+    }
 }
 
-/// When the responses of a bucket expire.
-fn expiries<'a, K: StoredKey, R: StoredResponse>(
-    bucket: &'a Guard<'_, K, R>,
-) -> impl Iterator<Item = Moment> + Clone + 'a {
-    bucket.entries().filter_map(|entry| entry.kept()).map(|kept| kept.expires)
-}
-
-/// When a response completed now expires. The longest ttl is a century.
-pub(super) fn expiry(ttl: Span) -> Moment {
-    clock::after(ttl.min(CENTURY))
-}
-
-/// Whether a response that expires then is still valid. No machine runs for a century, so the longest ttl needs no clock.
-#[inline(always)]
-pub(super) fn lasts(expires: Moment) -> bool {
-    expires >= CENTURY || clock::before(expires)
+/// Has the allocator merge free blocks where the responses of that shard come from.
+fn merge_beside<K, R>(shards: &Shards<K, R>, number: usize) {
+    let mut foothold = take(&mut shards.lock_number(number).kept.foothold);
+    foothold.merge();
+    let mut shard = shards.lock_number(number);
+    if shard.kept.foothold.is_none() {
+        shard.kept.foothold = foothold;
+    }
 }

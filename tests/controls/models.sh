@@ -4,7 +4,7 @@
 # broken NAME MODEL FILE PERL [FILE PERL]: with each FILE changed by its PERL, MODEL must fail.
 broken() { control "$1" schedules "${@:2}"; }
 
-# What is left to do once the bucket is unlocked.
+# What is left to do once the shard is unlocked.
 broken followers-not-woken settle::complete_is_shared src/table/table.rs \
     's/waiters\.wake_all\(\);//'
 broken offer-not-told calls::misheard src/table/table.rs \
@@ -18,15 +18,15 @@ broken drop-does-not-abandon settle::a_panic_is_succeeded src/table/lead.rs \
 
 # Queues.
 broken dropped-offer-not-passed-on offer::dropped_while_offered src/table/begin.rs \
-    's/(fn leave\b.*?)if entry\.is_offered_to\(id\)/$1if false/s'
+    's/(fn leave\b.*?)if entry\.flight\.is_offered_to\(id\)/$1if false/s'
 broken offer-ends-with-the-time-of-its-follower offer::offered_while_timing_out src/table/begin.rs \
-    's/(fn leave\b.*?)if (entry\.is_offered_to\(id\))/$1if !timed_out \&\& $2/s'
+    's/(fn leave\b.*?)if (entry\.flight\.is_offered_to\(id\))/$1if !timed_out \&\& $2/s'
 broken queued-after-leaving offer::dropped_while_offered src/table/begin.rs \
     's/(fn leave\b.*?followers\.0)\.remove\(&id\);/$1.contains_key(&id);/s'
 broken offer-has-no-alarm offer::joined_and_renewed_while_lapsing src/table/table.rs \
     's/self\.set_alarm\(entry, effects\.over\);//'
 broken offer-accepted-though-taken-back offer::renewed_while_the_offer_is_accepted src/table/begin.rs \
-    's/(fn accept\b.*?entry\.)is_offered_to/$1has_follower/s'
+    's/(fn accept\b.*?entry\.)flight\.is_offered_to/$1has_follower/s'
 broken follower-with-its-old-number walk::with_takeovers src/table/entry.rs \
     's/follower\.state\.renumber\(id\);//'
 broken follower-counted-out-with-an-offer-that-ended walk::with_hold src/table/table.rs \
@@ -38,7 +38,7 @@ broken cried-once-and-for-all calls::two_calls_at_once src/table/waiters.rs \
 broken called-one-leaves-for-another calls::misheard_by_one_that_leaves src/table/waiters.rs \
     's/if for_another && !sleepers\.over/if for_another \&\& !clock::passed(deadline) \&\& !sleepers.over/'
 broken number-read-too-early offer::dropped_while_offered src/table/begin.rs \
-    's/(fn leave\b.*?)(let mut bucket = self\.index\.lock\(hash\);\s*)(let id = state\.id\(\);)/$1$3\n$2/s'
+    's/(fn leave\b.*?)(let mut shard = self\.shards\.lock\(hash\);\s*)(let id = state\.id\(\);)/$1$3\n$2/s'
 broken own-offer-taken-for-a-ring settle::a_panic_is_succeeded src/table/follower.rs \
     's/if (let Some\(granted\) = self\.table\.accept\(.*?\) \{\s*return Ok)/if false \&\& $1/'
 broken edge-not-published deadlock::a_ring_of_three src/table/deadlock.rs \
@@ -56,19 +56,15 @@ broken failure-looked-for-once work::failed_while_others_look src/table/work.rs 
 
 # Forgotten, and closed.
 broken forgotten-flight-visible forget::then_complete src/table/entry.rs \
-    's/self\.flight\(\)\.is_none_or\(\|flight\| !flight\.is_forgotten\(\)\)/true/'
+    's/!self\.flight\.is_forgotten\(\)/true/'
 broken retained-after-close close::with_everything_in_flight src/table/settle.rs \
     's/(admits\(weight\)\s*)&& !self\.is_closed\(\)/$1/'
-broken closed-asked-before-the-bucket-is-locked close::while_joining src/table/begin.rs \
-    's/(let mut bucket = self\.index\.lock\(hash\);\s*if )self\.is_closed\(\)/let closed = self.is_closed();\n$1closed/'
-broken closed-while-it-grows grow::closed_meanwhile src/table/maintenance.rs \
-    's/self\.index\.settle\(\);//'
-broken grows-though-closed grow::closed_meanwhile src/table/index.rs \
-    's/if is_closed\(\) \|\| /if is_closed() \&\& false || /'
+broken closed-asked-before-the-shard-is-locked close::while_joining src/table/begin.rs \
+    's/(let mut shard = self\.shards\.lock\(hash\);\s*if )self\.is_closed\(\)/let closed = self.is_closed();\n$1closed/'
 
 # Limits.
 broken reservation-leaks bounds::who_does_not_lead_takes_no_place src/table/begin.rs \
-    's/(pub fn begin<.*?)(let mut bucket = self\.index\.lock\(hash\);)/$1let _ = key.is_some() \&\& self.parts.take_place(\&mine);\n$2/s'
+    's/(pub fn begin<.*?)(let mut shard = self\.shards\.lock\(hash\);)/$1let _ = key.is_some() \&\& self.parts.take_place(\&mine);\n$2/s'
 broken limit-looked-at-then-taken bounds::never_more_than_allowed src/table/threads.rs \
     's/let taken = self\.taken\.fetch_update\(.*?\}\);/let now = self.taken.load(Ordering::Relaxed);\n let fits = now + batch <= self.limit;\n if fits {\n self.taken.store(now + batch, Ordering::Relaxed);\n }\n let taken = fits.then_some(()).ok_or(());/s'
 broken place-never-given-back bounds::never_more_than_allowed src/table/threads.rs \
@@ -84,30 +80,20 @@ broken room-held-while-destructors-run window::a_destructor_needs_room_too src/t
 broken replayed-at-its-end window::replay_or_expiry src/clock.rs \
     's/(fn before\b.*?)now\(\) < deadline/$1now() <= deadline/s'
 broken found-by-the-walk-forgotten window::a_long_walk src/table/window.rs \
-    's/Some\(expires\) => next = next\.min\(expires\),/Some(_) => {}/'
-broken bucket-with-a-response-unmarked window::replay_or_expiry src/table/window.rs \
-    's/Some\(expires\) => next = next\.min\(expires\),/Some(_) => index.unmark(marked),/'
+    's/expires => next = next\.min\(expires\),/_ => next = next.min(NEVER),/'
+broken walk-begun-too-late shard::kept_during_a_walk src/table/window.rs \
+    's/(self\.soonest\.store\(NEVER, Ordering::Relaxed\);)(.*?)(self\.walk_from\.store)/$2$1\n$3/s'
+broken walk-ends-after-a-step shard::moved_during_a_walk src/table/window.rs \
+    's/\*unseen > 0\n/false\n/'
+broken walk-looks-past-the-end shard::moved_during_a_walk src/table/window.rs \
+    's/\*unseen = slab\.all\(\)\.len\(\)\.min\(\*unseen\);/if *unseen == usize::MAX {\n *unseen = slab.all().len();\n }/'
+broken shard-with-a-response-unmarked window::one_makes_room_for_the_other src/table/window.rs \
+    's/marks\.fetch_or\(bit, Ordering::Relaxed\);//'
 
-# An index that grows.
-broken buckets-shown-before-they-are-there grow::never_lost_and_never_twice src/table/index.rs \
-    's/(let _ = self\.segments\[level\]\.set\(.*?\);)(\s*)(self\.level\.store\(level \+ 1, Ordering::\w+\);)/$3$2crate::sync::yield_now();$2$1/s'
-broken born-before-they-have-their-entries grow::never_lost_and_never_twice src/table/index.rs \
-    's/Segment::new\(FIRST << level, UNBORN, 0\)/Segment::new(FIRST << level, u8::try_from(level + 1).unwrap(), 0)/'
-broken left-behind grow::never_lost_and_never_twice src/table/index.rs \
-    's/while (let Some\(slot\) = parent\.find_any\(moves\))/if $1/'
-broken split-twice grow::never_lost_and_never_twice src/table/index.rs \
-    's/(let mut parent = .*?;)(.*?if usize::from\(parent\.level\) == before \{)(\s*)/$1$2$3drop(parent);$3$1$3/s'
-broken unborn-parent-taken-for-split grow::twice src/table/index.rs \
-    's/if parent\.level == UNBORN \|\| /if /'
-broken looked-for-where-it-was grow::twice src/table/index.rs \
-    's/(fn lock\b.*?)if usize::from\(bucket\.level\) == level \{/$1if bucket.level < UNBORN {/s'
-broken mark-does-not-go-along grow::swept_meanwhile src/table/index.rs \
-    's/self\.mark_number\(high\);//'
-broken buckets-that-came-meanwhile-not-looked-at grow::reclaimed_meanwhile src/table/maintenance.rs \
-    's/(for step in 0\.\. \{.*?)(let buckets = self\.index\.len\(\);)/$2\n$1/s'
-
-# What follows is about weak memory: models/tests/memory_order.rs.
-control marked-too-late memory_order a_response_is_walked_or_asks_for_a_walk src/table/marks.rs \
-    's/(fetch_or.*?;\s*)fence\(Ordering::SeqCst\);/$1/s'
-control walk-begun-too-late memory_order a_response_is_walked_or_asks_for_a_walk src/table/marks.rs \
-    's/(store\(NEVER.*?;\s*)fence\(Ordering::SeqCst\);/$1/s'
+# Keys that share a shard.
+broken moved-response-lost shard::never_lost_and_never_twice src/table/slab.rs \
+    's/if (let Some\(moved\) = )/if false \&\& $1/'
+broken only-the-first-flight-found shard::never_lost_and_never_twice src/table/entries.rs \
+    's/if self\.others\.is_empty\(\)/if true/'
+broken only-the-first-flight-reclaimed shard::reclaimed_among_others src/table/maintenance.rs \
+    's/\.iter\(\)\.find\(\|entry\| is_abandoned/.iter().take(1).find(|entry| is_abandoned/'

@@ -21,7 +21,7 @@ class Suite:
 
 
 SUITES = {
-    "models": Suite("test --no-run --test", r"failing schedule|the response stays", package="onceflight-models"),
+    "models": Suite("test --no-run --test", r"failing schedule", package="onceflight-models"),
     "units": Suite("test --no-run --all-features --lib --package"),
     "session": Suite(),
     "layers": Suite(),

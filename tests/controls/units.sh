@@ -39,9 +39,7 @@ broken parked-among-the-parents-threads sync::tests::threads_of_a_child_wait_for
     's/if fork::generation\(\) == 0 \{ self\.0\.lock\(\)/if true { self.0.lock()/'
 
 # Numbers.
-broken numbers-begin-anew table::index::tests::no_lead_has_a_number_from_before_the_split src/table/index.rs \
-    's/child\.continue_ids\(&parent, level\);//'
-broken fence-of-the-leads-number table::settle::tests::fences_grow_where_a_bucket_has_used_up_its_numbers src/table/settle.rs \
+broken fence-of-the-leads-number table::settle::tests::fences_grow_where_a_shard_has_used_up_its_numbers src/table/settle.rs \
     's/LAST\.fetch_add\(1, Ordering::Relaxed\) \+ 1/lead.id.get()/'
 broken fence-with-the-keys-hash table::settle::tests::keys_have_consecutive_fences src/table/settle.rs \
     's/LAST\.fetch_add\(1, Ordering::Relaxed\) \+ 1/lead.id.get()/'

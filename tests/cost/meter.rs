@@ -9,8 +9,8 @@ use std::hint::black_box;
 /// and once with twice as many: what the second run has more is these rounds, and no start-up.
 pub const ROUNDS: usize = 10_000;
 
-/// Rounds before those that count: by then threads run, and tables have the size they keep.
-const WARM_UP: usize = 2_000;
+/// Rounds before those that count: by then threads run, and every shard of a table has had a key.
+const WARM_UP: usize = 8_000;
 
 /// The system's allocator, counting what this thread asks for.
 struct Counting;

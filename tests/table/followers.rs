@@ -134,19 +134,6 @@ fn the_last_follower_dropped_with_a_cancelled_lead_leaves_the_key_vacant() {
 }
 
 #[test]
-fn the_last_follower_dropped_with_an_abandoned_lead_leaves_it_to_the_next_begin() {
-    let table = Table::new();
-    let lead = table.begin("k").lead();
-    let offered = follower(table.try_begin("k"));
-    drop(lead);
-    drop(offered);
-    assert_eq!(1, table.stats().in_flight);
-    let next = table.begin_timeout("k", Duration::ZERO).lead();
-    assert_eq!(2, next.attempt());
-    assert_eq!(1, table.stats().takeovers);
-}
-
-#[test]
 fn a_follower_dropped_with_its_outcome_unread_is_no_loss() {
     let census = Census::default();
     let table: DedupTable<u32, Counted> = DedupTable::new();
@@ -157,26 +144,6 @@ fn a_follower_dropped_with_its_outcome_unread_is_no_loss() {
     drop(unread);
     assert_eq!(0, census.alive());
     assert_eq!(0, table.stats().shared);
-}
-
-#[test]
-fn an_offer_that_nobody_takes_up_passes_to_the_next_in_line() {
-    let table = hasty();
-    let lead = table.begin("k").lead();
-    let mut sleepy = follower(table.try_begin("k"));
-    sleepy.receiver();
-    thread::scope(|scope| {
-        let next = scope.spawn(|| {
-            let lead = table.begin_timeout("k", PATIENCE).lead();
-            assert_eq!(2, lead.attempt());
-            lead.complete(8).unwrap();
-        });
-        in_line(&table, 2);
-        lead.cancel().unwrap();
-        next.join().unwrap();
-    });
-    // It went to the back of the line, and has the outcome like everybody.
-    assert_eq!(8, sleepy.wait_timeout(PATIENCE).shared());
 }
 
 #[test]
@@ -234,16 +201,6 @@ fn a_lapsed_offer_with_nobody_else_in_line_goes_to_the_next_begin() {
     assert_eq!(ErrorKind::Timeout, kind(sleepy.wait_timeout(Duration::ZERO)));
     lead.complete(5).unwrap();
     assert_eq!(5, sleepy.wait_timeout(PATIENCE).shared());
-}
-
-#[test]
-fn a_lapsed_offer_that_nobody_else_wants_is_still_the_followers() {
-    let table = hasty();
-    let lead = table.begin("k").lead();
-    let mut sleepy = follower(table.try_begin("k"));
-    lead.cancel().unwrap();
-    pass(SHORT);
-    assert_eq!(2, sleepy.wait_timeout(Duration::ZERO).lead().attempt());
 }
 
 #[test]

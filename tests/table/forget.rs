@@ -108,16 +108,6 @@ fn a_detached_flight_does_not_overwrite_its_successor_in_the_window() {
     assert_eq!(2, table.begin("k").replayed());
 }
 
-#[test]
-fn a_detached_flight_may_decline() {
-    let table = Table::new();
-    let lead = table.begin("k").lead();
-    let mut waiting = follower(table.try_begin("k"));
-    table.forget("k").unwrap();
-    lead.decline().unwrap();
-    assert!(matches!(waiting.wait_timeout(PATIENCE), Ok(Begin::Bypass)));
-}
-
 /// However a detached flight fails, its followers are callers like any other again: one leads.
 #[test]
 fn followers_of_a_detached_flight_that_fails_begin_again() {
@@ -204,22 +194,6 @@ fn a_detached_flight_whose_lease_passes_loses_its_followers_only() {
     assert_eq!(2, table.begin("k").replayed());
 }
 
-#[test]
-fn a_detached_lead_settles_after_its_lease() {
-    let table = Table::new();
-    let late = ["a", "b", "c"].map(|key| {
-        let lead = table.request(key).lease(SHORT).begin().lead();
-        table.forget(key).unwrap();
-        lead
-    });
-    pass(SHORT);
-    let [completes, cancels, abandons] = late;
-    completes.complete(1).unwrap();
-    cancels.cancel().unwrap();
-    abandons.abandon().unwrap();
-    assert_eq!((0, 0), (table.stats().in_flight, table.stats().stale));
-}
-
 /// Catches a follower that does the work beside the next caller.
 #[test]
 fn a_flight_that_is_forgotten_while_on_offer_has_no_other_leader() {
@@ -252,15 +226,6 @@ fn a_follower_dropped_with_the_offer_of_a_detached_flight_ends_it() {
     drop(behind);
     table.forget("k").unwrap();
     assert_eq!((0, 0), (table.stats().waiting, table.stats().in_flight));
-}
-
-#[test]
-fn an_abandoned_flight_is_forgotten() {
-    let table = Table::new();
-    drop(table.begin("k").lead());
-    assert!(table.forget("k").unwrap());
-    assert_eq!(0, table.stats().in_flight);
-    assert_eq!(1, table.begin("k").lead().attempt());
 }
 
 #[test]

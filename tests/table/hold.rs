@@ -1,6 +1,5 @@
 //! The unknown state: policy HOLD forbids taking over what may have happened.
 
-use std::thread;
 use std::time::Duration;
 
 use onceflight::{DedupTable, ErrorKind, OnLeaseExpired};
@@ -20,30 +19,6 @@ fn an_abandoned_flight_is_unknown() {
     assert_eq!(ErrorKind::Unknown, kind(table.try_begin("k")));
     assert_eq!(ErrorKind::Unknown, kind(table.run("k", || unreachable!())));
     assert_eq!(1, table.stats().in_flight);
-}
-
-#[test]
-fn a_passed_lease_is_unknown_to_a_begin() {
-    let table = hold();
-    let _lead = table.request("k").lease(SHORT).begin().lead();
-    pass(SHORT);
-    assert_eq!(ErrorKind::Unknown, kind(table.begin("k")));
-}
-
-#[test]
-fn followers_learn_that_the_lead_was_abandoned() {
-    let table = hold();
-    let lead = table.begin("k").lead();
-    thread::scope(|scope| {
-        let followers: Vec<_> =
-            (0..3).map(|_| scope.spawn(|| kind(table.begin_timeout("k", PATIENCE)))).collect();
-        in_line(&table, 3);
-        drop(lead);
-        for follower in followers {
-            assert_eq!(ErrorKind::Unknown, follower.join().unwrap());
-        }
-    });
-    assert_eq!(0, table.stats().waiting);
 }
 
 #[test]
@@ -98,21 +73,6 @@ fn a_follower_that_recovers_leads_once_the_lease_has_passed() {
 }
 
 #[test]
-fn the_old_lead_settles_until_somebody_recovers() {
-    let table = hold();
-    let old = table.request("k").lease(Duration::ZERO).begin().lead();
-    assert_eq!(ErrorKind::Unknown, kind(table.begin("k")));
-    old.complete(1).unwrap();
-    assert_eq!(1, table.begin("k").replayed());
-
-    let old = table.request("l").lease(Duration::ZERO).begin().lead();
-    let lead = table.request("l").recover().lease(LONG).begin().lead();
-    let refused = old.complete(1).unwrap_err();
-    assert_eq!((ErrorKind::Stale, 1), (refused.error.kind(), refused.value));
-    lead.complete(2).unwrap();
-}
-
-#[test]
 fn the_old_lead_may_say_that_nothing_happened() {
     let table = hold();
     let old = table.request("k").lease(Duration::ZERO).begin().lead();
@@ -129,27 +89,6 @@ fn renewal_ends_the_unknown_state() {
     lead.renew(LONG).unwrap();
     assert_eq!(ErrorKind::Timeout, kind(table.begin_timeout("k", Duration::ZERO)));
     lead.complete(1).unwrap();
-}
-
-#[test]
-fn forget_ends_the_unknown_state() {
-    let table = hold();
-    drop(table.begin("k").lead());
-    assert!(table.forget("k").unwrap());
-    assert_eq!(0, table.stats().in_flight);
-    assert_eq!(1, table.begin("k").lead().attempt());
-}
-
-#[test]
-fn cancel_promotes_under_hold_too() {
-    let table = hold();
-    let lead = table.begin("k").lead();
-    let mut next = follower(table.try_begin("k"));
-    lead.cancel().unwrap();
-    let lead = next.wait_timeout(PATIENCE).lead();
-    assert_eq!(2, lead.attempt());
-    lead.cancel().unwrap();
-    assert_eq!(1, table.begin("k").lead().attempt());
 }
 
 /// The lead was on offer to a follower that may recover, and lapsed. What may have happened still

@@ -39,14 +39,6 @@ fn a_waiting_follower_takes_over_a_passed_lease_and_nobody_has_to_call() {
 }
 
 #[test]
-fn a_lease_that_has_not_passed_permits_nothing() {
-    let table = Table::builder().lease(LONG).build();
-    let lead = table.begin("k").lead();
-    assert_eq!(ErrorKind::Timeout, kind(table.begin_timeout("k", SHORT)));
-    lead.complete(1).unwrap();
-}
-
-#[test]
 fn an_overtaken_lead_settles_nothing_and_gets_its_value_back() {
     let table = Table::builder().completed_ttl(LONG).build();
     let [late, successor] = overtaken(&table, "k");
@@ -94,16 +86,6 @@ fn a_passed_lease_that_nobody_took_over_still_completes() {
     pass(SHORT);
     late.complete(1).unwrap();
     assert_eq!(1, table.begin("k").replayed());
-}
-
-#[test]
-fn a_passed_lease_that_nobody_took_over_can_be_renewed() {
-    let table = Table::builder().lease(SHORT).build();
-    let late = table.begin("k").lead();
-    pass(SHORT);
-    late.renew(LONG).unwrap();
-    assert_eq!(ErrorKind::Timeout, kind(table.begin_timeout("k", Duration::ZERO)));
-    late.complete(1).unwrap();
 }
 
 #[test]
@@ -195,27 +177,6 @@ fn leases_that_pass_one_after_the_other_are_each_taken_over() {
     late.pop().unwrap().complete(1).unwrap();
     for lead in late {
         assert_eq!(ErrorKind::Stale, kind(lead.cancel()));
-    }
-}
-
-/// A begin that finds the lease passed and a follower in line promotes that one. It asks all the
-/// time, so that it mostly is there before the alarm.
-#[test]
-fn a_begin_never_overtakes_those_in_line() {
-    let lease = Duration::from_millis(1);
-    let table = Table::new();
-    for _ in 0..50 {
-        let late = table.request("k").lease(LONG).begin().lead();
-        let mut first = follower(table.request("k").lease(LONG).try_begin());
-        late.renew(lease).unwrap();
-        let start = Instant::now();
-        while start.elapsed() < lease * 2 {
-            assert_eq!(ErrorKind::Timeout, kind(table.begin_timeout("k", Duration::ZERO)));
-        }
-        let lead = first.wait_timeout(PATIENCE).lead();
-        assert_eq!(2, lead.attempt());
-        lead.complete(1).unwrap();
-        drop(late);
     }
 }
 

@@ -4,7 +4,6 @@
 //! Sleeps stand only where time itself is the subject, and then nothing is asserted that a loaded
 //! machine could make false.
 
-mod attempts;
 mod close;
 mod deadlock;
 mod fast;

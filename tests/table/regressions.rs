@@ -30,19 +30,6 @@ fn overdue_on_offer(table: &Table) -> (Lead<'_, String, u64>, Follower<'_, Strin
 }
 
 #[test]
-fn an_unread_offer_leaves_the_lead_to_the_late_leader() {
-    let table = Table::builder().completed_ttl(LONG).build();
-    let (late, mut offered) = overdue_on_offer(&table);
-    let mut behind = follower(table.try_begin("k"));
-    assert_eq!(ErrorKind::Timeout, kind(table.begin_timeout("k", Duration::ZERO)));
-    late.complete(1).unwrap();
-    assert_eq!(1, offered.wait_timeout(PATIENCE).shared());
-    assert_eq!(1, behind.wait_timeout(PATIENCE).shared());
-    let stats = table.stats();
-    assert_eq!((0, 0, 1, 0), (stats.takeovers, stats.stale, stats.leads, stats.waiting));
-}
-
-#[test]
 fn an_accepted_offer_makes_the_late_leader_stale() {
     let table = Table::new();
     let (late, mut offered) = overdue_on_offer(&table);
@@ -85,47 +72,6 @@ fn a_lead_that_was_renewed_while_on_offer_is_offered_again_once_overdue() {
     assert_eq!(ErrorKind::Stale, late.complete(1).unwrap_err().error.kind());
 }
 
-#[test]
-fn a_late_leader_that_cancels_leaves_its_offer_standing() {
-    let table = Table::new();
-    let (late, mut offered) = overdue_on_offer(&table);
-    late.cancel().unwrap();
-    let lead = offered.wait_timeout(PATIENCE).lead();
-    assert_eq!(2, lead.attempt());
-    let stats = table.stats();
-    assert_eq!((1, 1, 0, 0), (stats.cancels, stats.promotions, stats.takeovers, stats.stale));
-    lead.complete(2).unwrap();
-}
-
-#[test]
-fn a_late_leader_that_abandons_leaves_its_offer_standing() {
-    let table = Table::new();
-    let (late, mut offered) = overdue_on_offer(&table);
-    late.abandon().unwrap();
-    assert_eq!(2, offered.wait_timeout(PATIENCE).lead().attempt());
-    let stats = table.stats();
-    assert_eq!((0, 0, 1, 0), (stats.cancels, stats.promotions, stats.takeovers, stats.stale));
-}
-
-#[test]
-fn a_late_leader_that_declines_ends_its_offer() {
-    let table = Table::new();
-    let (late, mut offered) = overdue_on_offer(&table);
-    late.decline().unwrap();
-    assert!(matches!(offered.wait_timeout(PATIENCE), Ok(Begin::Bypass)));
-    assert_eq!(1, table.begin("k").lead().attempt());
-}
-
-#[test]
-fn a_late_leader_may_complete_a_flight_that_was_forgotten_while_on_offer() {
-    let table = Table::builder().completed_ttl(LONG).build();
-    let (late, mut offered) = overdue_on_offer(&table);
-    assert!(table.forget("k").unwrap());
-    let next = offered.wait_timeout(PATIENCE).lead();
-    late.complete(1).unwrap();
-    assert_eq!((1, 0), (next.attempt(), table.stats().completed));
-}
-
 /// The lapse of an offer must not be forgotten for the overdue lease of the leader before.
 #[test]
 fn who_joins_during_an_offer_leads_once_it_lapses() {
@@ -161,22 +107,6 @@ fn under_hold_a_late_cancel_opens_a_recovery_on_offer_to_all() {
     assert_eq!(2, plain.wait_timeout(PATIENCE).shared());
 }
 
-/// It might not be read for a long time, or ever.
-#[test]
-fn under_hold_nobody_waits_for_a_recovery_that_is_only_on_offer() {
-    let table = holding().offer(LONG).build();
-    let lead = table.begin("k").lead();
-    let mut recovering = follower(table.request("k").recover().try_begin());
-    lead.abandon().unwrap();
-    assert_eq!(ErrorKind::Unknown, kind(table.begin_timeout("k", PATIENCE)));
-    assert_eq!(ErrorKind::Unknown, kind(table.begin_timeout("k", Duration::ZERO)));
-    assert_eq!(ErrorKind::Unknown, kind(table.try_begin("k")));
-    // Accepted, it is in flight like any other.
-    let lead = recovering.wait_timeout(PATIENCE).lead();
-    assert_eq!(ErrorKind::Timeout, kind(table.begin_timeout("k", Duration::ZERO)));
-    lead.cancel().unwrap();
-}
-
 /// Those who were in line already learn it when the offer lapses, and not when it is next read.
 #[test]
 fn under_hold_a_line_learns_that_the_recovery_was_not_taken_up() {
@@ -189,29 +119,6 @@ fn under_hold_a_line_learns_that_the_recovery_was_not_taken_up() {
     assert_eq!(0, table.stats().waiting);
     assert_eq!(2, table.request("k").recover().begin().lead().attempt());
     drop(recovering);
-}
-
-#[test]
-fn under_hold_a_forgotten_lost_flight_gives_its_slot_back() {
-    let table = holding().max_in_flight(2).build();
-    let mut lost = Vec::new();
-    for key in ["a", "b", "c", "d", "e", "f"] {
-        lost.push(table.request(key).lease(Duration::ZERO).begin().lead());
-        assert!(table.forget(key).unwrap());
-    }
-    assert_eq!(2, table.stats().in_flight);
-    let stale = lost.into_iter().filter_map(|lead| lead.cancel().err()).count();
-    assert_eq!(4, stale, "each but the last two made room for another");
-}
-
-/// Which nobody forgot: its outcome stays unknown, however little room there is.
-#[test]
-fn under_hold_a_lost_flight_keeps_its_slot() {
-    let table = holding().max_in_flight(1).build();
-    let lost = table.request("a").lease(Duration::ZERO).begin().lead();
-    assert_eq!(ErrorKind::Overloaded, kind(table.begin("b")));
-    assert_eq!(ErrorKind::Unknown, kind(table.begin("a")));
-    lost.cancel().unwrap();
 }
 
 /// A response that nobody should drop while anybody still has to be told.

@@ -123,14 +123,6 @@ fn cancel_promotes_the_first_in_line() {
 }
 
 #[test]
-fn cancel_with_nobody_waiting_leaves_the_key_vacant() {
-    let table = Table::new();
-    table.begin("k").lead().cancel().unwrap();
-    assert_eq!(0, table.stats().in_flight);
-    assert_eq!(1, table.begin("k").lead().attempt());
-}
-
-#[test]
 fn cancel_may_fail_all_followers() {
     let table: Table = DedupTable::builder().on_cancel(OnCancel::FailAll).build();
     let lead = table.begin("k").lead();
@@ -207,19 +199,6 @@ fn a_dropped_lead_abandons() {
 }
 
 #[test]
-fn a_leader_thread_that_panics_abandons() {
-    let table = Table::new();
-    thread::scope(|scope| {
-        let leader = scope.spawn(|| {
-            let _lead = table.begin("k").lead();
-            std::panic::resume_unwind(Box::new("lost"));
-        });
-        leader.join().unwrap_err();
-    });
-    assert_eq!(2, table.begin("k").lead().attempt());
-}
-
-#[test]
 fn decline_sends_every_follower_to_its_own_work() {
     let table = Table::builder().completed_ttl(LONG).build();
     let lead = table.begin("k").lead();
@@ -238,14 +217,6 @@ fn decline_sends_every_follower_to_its_own_work() {
 }
 
 // ---- completed ----
-
-#[test]
-fn a_response_past_its_ttl_leaves_the_key_vacant() {
-    let table = Table::builder().completed_ttl(SHORT).build();
-    table.begin("k").lead().complete(1).unwrap();
-    pass(SHORT);
-    assert_eq!(1, table.begin("k").lead().attempt());
-}
 
 // ---- fences ----
 

@@ -20,7 +20,7 @@ pub const SECOND: Duration = Duration::from_secs(1);
 /// A ttl that no model's clock gets to: a key completes once.
 pub const KEPT: Duration = Duration::from_secs(1 << 20);
 
-/// One key, another in another bucket, and one in the first one's bucket.
+/// One key, another in another shard, and one in the first one's shard.
 pub const A: u64 = 0;
 pub const B: u64 = 1;
 pub const A2: u64 = 1 << 40;
@@ -90,7 +90,7 @@ fn number(variable: &str, default: u64) -> u64 {
     }
 }
 
-/// The same hashes in every run, with the key in the bits that choose the bucket.
+/// The same hashes in every run, with the key in the bits that choose the shard.
 #[derive(Default)]
 pub struct Spread(u64);
 
@@ -100,7 +100,6 @@ impl Hasher for Spread {
     }
 
     fn write_u64(&mut self, key: u64) {
-        // The lowest bits choose the bucket; the topmost are the tag.
         self.0 = key;
     }
 

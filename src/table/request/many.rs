@@ -72,7 +72,7 @@ where
         let requests: Vec<_> = requests.into_iter().collect();
         let is_own = |request: &Request<'t, 'r, K, V, S, Q>| std::ptr::eq(request.table, self);
         let firsts = many::firsts(requests.iter().map(|it| (is_own(it), it.key, it.fingerprint)));
-        let (mut begun, mut following, mut hashes) = (Vec::new(), Vec::new(), HashMap::new());
+        let (mut begun, mut following) = (Vec::new(), Vec::new());
         for (place, request) in
             requests.into_iter().enumerate().filter(|(at, _)| firsts[*at] == *at)
         {
@@ -89,15 +89,14 @@ where
                 Ok(MemoryBegun::Follow(joined)) => {
                     let waiter = Waiter::new(joined, query.hash, &ask, None);
                     following.push(Following { place, hash: query.hash, deadline, waiter });
-                    hashes.insert(place, query.hash);
                     continue;
                 }
                 Err(error) => Err(error),
             };
-            begun.push((place, arrived.map(|it| self.begun(query.hash, ask.terms.thread, it))));
+            begun.push((place, arrived.map(|it| self.begun(ask.terms.thread, it))));
         }
         let (followers, leads) = (Followers::new(following), HashMap::new());
-        many::run(MemoryBatch { table: self, begun, followers, hashes, leads }, &firsts, work)
+        many::run(MemoryBatch { table: self, begun, followers, leads }, &firsts, work)
     }
 }
 
@@ -106,8 +105,6 @@ struct MemoryBatch<'t, K: Key, V: Value, S> {
     /// The round that comes next.
     begun: Round<Begin<'t, K, V>>,
     followers: Followers<TypedKey<K>, SharedValue<V>>,
-    /// Of the followers' keys, by place.
-    hashes: HashMap<usize, u64>,
     leads: HashMap<usize, Lead<'t, K, V>>,
 }
 
@@ -121,8 +118,7 @@ impl<K: Key, V: Clone + Value, S> Batch for MemoryBatch<'_, K, V, S> {
             // Each lead has an owner before a value is cloned, which may panic.
             round.sort_by_key(|(_, arrived)| !matches!(arrived, Ok(Arrived::Lead(_))));
             for (place, arrived) in round {
-                let (hash, thread) = (self.hashes[&place], thread::serial());
-                let begun = arrived.map(|it| self.table.begun(hash, thread, it.with_value()));
+                let begun = arrived.map(|it| self.table.begun(thread::serial(), it.with_value()));
                 self.begun.push((place, begun));
             }
         }

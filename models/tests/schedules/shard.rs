@@ -1,0 +1,92 @@
+//! Keys that share a shard: their flights stand beside each other, and their responses move when one of them goes. In a model
+//! there are two shards, for even and for odd keys, and a walk unlocks its shard after each response.
+
+use std::time::Duration;
+
+use crate::harness::{Got, KEPT, SECOND, World, check, threads};
+
+/// Callers find their keys in flight or kept, and never vacant, while other keys come and go.
+#[test]
+fn never_lost_and_never_twice() {
+    const KEYS: [u64; 4] = [2, 4, 6, 8];
+    check(|| {
+        let world = World::new(|table| table.completed_ttl(KEPT));
+        let w = &world;
+        assert_eq!(w.call(2, 0), Got::Led);
+        let leads = [4, 6, 8].map(|key| w.lead(key));
+        threads(|s| {
+            for key in [4, 8] {
+                s.spawn(move || assert_eq!(w.call(key, 9).value(), Some(0)));
+            }
+            s.spawn(|| {
+                assert!(w.table.forget(&2).unwrap(), "it is there");
+                assert_eq!(w.call(2, 2), Got::Led);
+            });
+            for lead in leads {
+                assert_eq!(w.complete(lead, 0), Got::Led);
+            }
+        });
+        world.settled(&KEYS);
+        for key in &KEYS {
+            assert!(w.table.forget(key).unwrap(), "kept: {key}");
+            assert!(!w.table.forget(key).unwrap(), "kept once: {key}");
+        }
+        world.empty();
+    });
+}
+
+/// Responses move while the reaper walks: it comes for them too, though nobody completes another.
+#[test]
+fn moved_during_a_walk() {
+    check(|| {
+        let world = World::new(|table| table.completed_ttl(SECOND));
+        let w = &world;
+        for key in [2, 4, 6, 8] {
+            assert_eq!(w.call(key, 0), Got::Led);
+        }
+        threads(|s| {
+            s.spawn(|| w.pass(SECOND * 2));
+            s.spawn(|| w.table.forget(&2).unwrap());
+        });
+        w.pass(SECOND * 100);
+        world.settled(&[]);
+        world.empty();
+    });
+}
+
+/// A response is kept in a shard that the walk has passed, or has yet to pass. Either way a walk comes for it.
+#[test]
+fn kept_during_a_walk() {
+    check(|| {
+        let world = World::new(|table| table.completed_ttl(SECOND));
+        let w = &world;
+        assert_eq!(w.call(1, 0), Got::Led);
+        onceflight::model::advance(SECOND * 2);
+        threads(|s| {
+            s.spawn(|| w.pass(Duration::ZERO));
+            s.spawn(|| assert_eq!(w.call(2, 1), Got::Led));
+        });
+        w.pass(SECOND * 100);
+        world.settled(&[]);
+        world.empty();
+    });
+}
+
+/// A flight has lost its leader among others that haven't. It makes room for a key of another shard.
+#[test]
+fn reclaimed_among_others() {
+    check(|| {
+        let world = World::new(|table| table.max_in_flight(3));
+        let w = &world;
+        let others = [3, 5].map(|key| w.lead(key));
+        drop(w.lead(7));
+        threads(|s| {
+            s.spawn(|| assert_eq!(w.call(2, 1), Got::Led, "there is one to make room"));
+            for lead in others {
+                assert_eq!(w.complete(lead, 0), Got::Led);
+            }
+        });
+        world.settled(&[2, 3, 5, 7]);
+        world.nothing_left();
+    });
+}
