@@ -16,7 +16,7 @@ from http_clients import PATIENCE
 
 import onceflight.httpx
 import onceflight.requests
-from onceflight._client_answers import Flight
+from onceflight._client.answers import Flight
 from onceflight.client import Coalesce, known
 
 HEAD = b"HTTP/1.1 201 Created\r\ncontent-type: text/plain\r\ntransfer-encoding: chunked\r\n\r\n"

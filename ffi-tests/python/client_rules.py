@@ -29,10 +29,10 @@ from http_clients import PATIENCE, AsyncHttpx, Case, Httpx, Requests, Server
 
 import onceflight.httpx
 import onceflight.requests
-from onceflight._client_ahead import Ahead
-from onceflight._client_answers import Reply
+from onceflight._client.ahead import Ahead
+from onceflight._client.answers import Reply
+from onceflight._client.policy import MOST, Changes
 from onceflight._client_options import ForVisitors
-from onceflight._client_policy import MOST, Changes
 from onceflight.client import Coalesce, alone, caller, known, wish
 
 VECTORS = Path(__file__).resolve().parents[2] / "tests" / "vectors" / "clients.txt"
@@ -217,7 +217,7 @@ class Rules(Case):
 
     def test_the_log_has_no_credentials(self):
         client = self.client()
-        with mock.patch("onceflight._waits.FIRST", 0.01), mock.patch("onceflight._waits.LONG", 0.02):
+        with mock.patch("onceflight._table.waits.FIRST", 0.01), mock.patch("onceflight._table.waits.LONG", 0.02):
             pay = partial(client.send, "POST", self.server.url, headers={"Authorization": "secret"})
             with self.assertLogs("onceflight") as logs:
                 clicks = [self.pool.submit(self.as_user, "secret", pay) for _ in range(2)]

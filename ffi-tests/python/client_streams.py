@@ -18,7 +18,7 @@ from http_clients import PATIENCE, Case
 
 import onceflight.httpx
 import onceflight.requests
-from onceflight._client_answers import Flight
+from onceflight._client.answers import Flight
 from onceflight.client import Coalesce
 
 EVENTS, LINES = "text/event-stream", "application/x-ndjson"

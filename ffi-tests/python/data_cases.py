@@ -9,7 +9,7 @@ import pyarrow
 from test_sizes import LENGTH, Item, Limits
 
 from onceflight import Table
-from onceflight._names import to_name
+from onceflight._values.names import to_name
 
 from stores import Sqlite
 

@@ -9,15 +9,21 @@ from unittest import mock, skipIf, skipUnless
 
 import django_site
 import django_views
+from django import urls
 from django.contrib.auth.models import User
+from django.core.exceptions import PermissionDenied
 from django.core.files.uploadedfile import SimpleUploadedFile
 from django.core.management import call_command
 from django.core.management.sql import emit_post_migrate_signal
 from django.db import connection, connections
+from django.http import HttpResponse, StreamingHttpResponse
+from django.shortcuts import redirect
 from django.test import Client, RequestFactory, SimpleTestCase, TestCase, TransactionTestCase, override_settings
+from pay_once import PayOnce
 from shop.models import Order
 
-from onceflight import _leases
+import onceflight.django
+from onceflight._once import leases
 from onceflight.django import decide, drop_answers, unknown_outcomes
 from onceflight.django.apps import check_settings
 
@@ -58,16 +64,56 @@ class Orders:
         return answers
 
 
+class Site(PayOnce, Orders, TransactionTestCase):
+    undoes_after_an_exception = True
+    redirect, stream, charged = staticmethod(redirect), StreamingHttpResponse, django_views.charges
+    if connection.vendor == "sqlite":  # in memory, where no other process finds anything
+        test_an_earlier_release_finds_what_has_committed_before_its_worker_died = None
+
+    def serve(self, view, atomic=True, **terms):  # it always is
+        def endpoint(request, number):
+            return view(request.FILES["file"].read().decode() if request.FILES else request.POST["what"])
+
+        name = uuid.uuid4().hex
+        django_views.urlpatterns.append(urls.path(f"{name}/<number>", onceflight.django.once(**terms)(endpoint)))
+        return f"/{name}/7"
+
+    def send(self, path, headers, fields, file):
+        files = {"file": SimpleUploadedFile("a.txt", file)} if file else {}
+        answer = self.client.post(path, {**fields, **files}, headers=headers)
+        return answer.status_code, answer.headers, answer.getvalue().decode()
+
+    def show_form(self):
+        page = self.client.get("/form/public/")
+        return page.headers, page.content.decode()
+
+    def add(self, what):
+        self.charged.append(what)
+        Order.objects.create(books=1, email="a@example.com")
+
+    def orders(self):
+        return Order.objects.all()
+
+    def answer(self, text, status):
+        return HttpResponse(text, status=status)
+
+    def deny(self):
+        raise PermissionDenied
+
+    def staff(self, name, *arguments, **names):
+        return getattr(onceflight.django, name)(*arguments, **names)
+
+    def sql(self, text):
+        with connection.cursor() as cursor:
+            cursor.execute(text)
+            return cursor.fetchall()
+
+
 class Requests(Orders, TestCase):
-    def test_a_form_is_executed_once(self):
+    def test_a_view_without_once_honours_a_key(self):
         first, second = self.twice("/plain/", 1)
         self.assertEqual((first.status_code, first.url), (second.status_code, second.url))
         self.assertEqual(second.headers["Idempotent-Replayed"], "true")
-
-    def test_the_header_counts_too(self):
-        for _ in range(2):
-            self.client.post("/plain/", headers={"Idempotency-Key": '"k1"'})
-        self.count(1)
 
     def test_without_a_key_all_is_as_before(self):
         for _ in range(2):
@@ -85,13 +131,6 @@ class Requests(Orders, TestCase):
     def test_classes_share_no_keys_unless_they_have_one_name(self):
         answers = [self.post(f"/{path}/7/").content for path in ("pay", "refund", "pay", "card", "transfer")]
         self.assertEqual(answers, [b"pay", b"refund", b"pay", b"card", b"card"])
-
-    def test_each_form_that_is_shown_has_a_new_key(self):
-        keys = {
-            re.search(r'name="idempotency_key" value="(.+?)"', self.client.get("/form/").content.decode())[1]
-            for _ in range(2)
-        }
-        self.assertEqual(len(keys), 2)
 
     def test_the_key_of_another_caller_is_another_key(self):
         key, other = "order-7", Client()
@@ -137,26 +176,14 @@ class Requests(Orders, TestCase):
         self.assertEqual((drop_answers(anna.pk), self.post("/account/").status_code), (1, 409))
         self.count(1)
 
-    def test_other_entries_under_the_same_key_are_refused(self):
-        key = new_key()
-        self.post("/plain/", key)
-        answer = self.post("/plain/", key, books=2, headers=HTML)
-        self.assertContains(answer, "sent before", status_code=422)
-        self.count(1)
-
-    def test_what_an_exception_says_of_the_key(self):
+    def test_what_a_failure_without_an_exception_says_of_the_key(self):
         for how, charged, status in (
-            ("broken", 1, 409),  # it may have charged: nobody repeats it
-            ("500", 1, 409),
+            ("500", 1, 409),  # it may have charged: nobody repeats it
             ("rolled back", 1, 409),
-            ("denied", 2, 403),  # the server didn't do it, and the next attempt runs
-            ("nothing", 2, 503),
-            ("cart", 2, 302),
-            ("402", 2, 402),
         ):
             with self.subTest(how):
                 django_views.charges.clear()
-                _, second = self.twice(f"/fails/{how}/", Order.objects.count() + {"500": 1, "402": 2}.get(how, 0))
+                _, second = self.twice(f"/fails/{how}/", Order.objects.count() + (how == "500"))
                 self.assertEqual((second.status_code, len(django_views.charges)), (status, charged))
 
     def test_an_unknown_outcome_has_a_page_and_staff_decide(self):
@@ -173,14 +200,6 @@ class Requests(Orders, TestCase):
             staff.post("/admin/onceflight/unknownoutcome/", {"action": action, "_selected_action": chosen})
             self.assertContains(staff.get("/admin/onceflight/unknownoutcome/"), "0 requests with an unknown")
             self.assertEqual(self.post("/fails/broken/", key).status_code, status)
-
-    def test_only_the_database_is_undone_and_free(self):
-        key = new_key()
-        self.assertEqual(self.post("/database/", key, books=13).status_code, 500)
-        self.assertEqual(self.post("/database/", key, books=14).status_code, 503)
-        self.assertEqual(self.post("/database/", key, books=12).status_code, 200)
-        self.assertEqual(self.post("/database/", key, books=12).status_code, 200)
-        self.count(1)
 
     def test_a_view_without_a_transaction(self):
         self.twice("/without/", 1)
@@ -230,10 +249,6 @@ class Requests(Orders, TestCase):
         first, second = (self.post("/message/7/", client=client, card="4242") for client in (self.client, other))
         self.assertEqual(second.cookies["messages"].value, first.cookies["messages"].value)
 
-    def test_two_views_with_the_same_text_have_keys_of_their_own(self):
-        self.post("/message/7/", card="4242")
-        self.assertEqual(self.post("/cancel/7/").content, b"cancelled")
-
     def test_a_view_can_be_called_by_itself(self):
         request = RequestFactory().post("/database/")
         self.assertEqual(django_views.database(request).content, b"ordered")
@@ -255,11 +270,6 @@ class Requests(Orders, TestCase):
             answer = self.client.post("/stream/", {"file": file}, headers={"Idempotency-Key": "k1"})
             self.assertEqual(answer.content, b"a file")
         self.assertIn("Idempotent-Replayed", answer.headers)
-
-    def test_what_is_streamed_is_kept_when_it_ends(self):
-        key = new_key()
-        self.assertEqual([self.post("/pages/", key).getvalue() for _ in range(2)], [b"onetwo"] * 2)
-        self.count(1)
 
     @with_async
     async def test_a_stream_is_kept_although_nobody_begins_to_read_it(self):
@@ -409,7 +419,7 @@ class LongViews(Orders, TransactionTestCase):
 
     def test_a_view_at_work_is_left_alone(self):
         key = new_key()
-        with mock.patch.object(_leases, "LEASE", 0):  # so only a renewal says that it lives
+        with mock.patch.object(leases, "LEASE", 0):  # so only a renewal says that it lives
             first = self.request(key)
             self.assertTrue(django_views.begun.wait(30))
         django_views.begun.clear()

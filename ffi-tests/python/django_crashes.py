@@ -28,10 +28,11 @@ class Crashes:
     def __init__(self, get_response):
         from shop import bank
 
-        from onceflight import _leases, _work
+        from onceflight._once import leases
+        from onceflight._once import work as _work
         from onceflight.django import middleware
 
-        _leases.LEASE = 2  # so that customers soon hear of a dead worker
+        leases.LEASE = 2  # so that customers soon hear of a dead worker
         self.get_response, charge, mark, settle = get_response, bank.charge, _work.Work.mark, _work.Work._settle
         broken = os.environ.get("DJANGO_SITE_BROKEN")
 

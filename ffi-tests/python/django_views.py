@@ -7,7 +7,6 @@ from django.contrib import messages
 from django.contrib.auth import login
 from django.contrib.auth.decorators import login_required
 from django.contrib.auth.models import User
-from django.core.exceptions import PermissionDenied
 from django.db import connection, transaction
 from django.http import HttpResponse, JsonResponse, StreamingHttpResponse
 from django.shortcuts import redirect, render
@@ -15,14 +14,14 @@ from django.template import Context, Template
 from django.urls import path
 from django.utils.decorators import method_decorator
 from django.views import View
-from django.views.decorators.cache import cache_page
+from django.views.decorators.cache import cache_control, cache_page
 from django.views.decorators.csrf import csrf_exempt
 from django.views.generic import FormView
 from shop import urls
 from shop.forms import OrderForm
 from shop.models import Order
 
-from onceflight.django import NothingHappened, once
+from onceflight.django import once
 
 charges = []
 """What the bank was asked for."""
@@ -36,21 +35,13 @@ def plain(request):
     return redirect("order", create(request).pk)
 
 
-ERRORS = {
-    "denied": PermissionDenied,
-    "nothing": NothingHappened,
-    "cart": lambda: NothingHappened(redirect("/cart/")),
-    "broken": ValueError,
-}
-
-
 @once
 def fails(request, how):
     """Charges, orders and then fails."""
     charges.append(how)
     create(request)
-    if how in ERRORS:
-        raise ERRORS[how]()
+    if how == "broken":
+        raise ValueError
     if how == "rolled back":
         transaction.set_rollback(True)
         return redirect("/")
@@ -60,10 +51,6 @@ def fails(request, how):
 @once(only_database=True)
 def database(request):
     create(request)
-    if Order.objects.filter(books=13).exists():
-        raise ValueError("an unlucky number")
-    if Order.objects.filter(books=14).exists():
-        return HttpResponse("the stock is being counted", status=503)
     return HttpResponse("ordered")
 
 
@@ -173,11 +160,6 @@ def unmailed(request, order):
     return render(request, "choose.html") if "page" in request.POST else redirect("/done/")
 
 
-@once(key="order {order}")
-def cancel(request, order):
-    return HttpResponse("cancelled")
-
-
 @login_required
 @once
 def member(request):
@@ -242,7 +224,9 @@ def misplaced(view):
     return lambda *arguments: view(*arguments)
 
 
-KEY = Template("{% load onceflight %}{% idempotency_key %}")
+def key(request):
+    return HttpResponse(Template("{% load onceflight %}{% idempotency_key %}").render(Context({"request": request})))
+
 
 urlpatterns = [
     *urls.urlpatterns,
@@ -259,7 +243,6 @@ urlpatterns = [
     path("book/<place>/", Book.as_view()),
     path("message/<int:order>/", message),
     path("unmailed/<int:order>/", unmailed),
-    path("cancel/<int:order>/", cancel),
     path("long/", once(long)),
     path("long/database/", once(only_database=True)(long)),
     path("late/", late),
@@ -274,7 +257,8 @@ urlpatterns = [
     path("account/", account),
     path("misplaced/", misplaced(once(plain))),
     path("undoable/", once(only_database=True)(transaction.non_atomic_requests(plain))),
-    path("form/cached/", cache_page(60)(lambda request: HttpResponse(KEY.render(Context({"request": request}))))),
+    path("form/cached/", cache_page(60)(key)),
+    path("form/public/", cache_control(public=True, max_age=60)(key)),
     path("pages/async/", async_pages),
     path("form/", lambda request: render(request, "choose.html", {"form": OrderForm()})),
 ]

@@ -1,6 +1,7 @@
 """FastAPI and Starlette with @once, in one process. test_fastapi.py runs it where these are installed."""
 
 import asyncio
+import contextvars
 import os
 import socket
 import sqlite3
@@ -12,8 +13,10 @@ import unittest
 import uuid
 import warnings
 from contextlib import closing, suppress
-from typing import Annotated
+from typing import Annotated, Optional
+from unittest import mock
 
+import anyio
 import flask_cases
 import httpx
 import jinja2
@@ -21,6 +24,7 @@ import wtforms
 from fastapi import BackgroundTasks, Depends, FastAPI, File, Form, HTTPException, Request, UploadFile
 from fastapi.responses import HTMLResponse, RedirectResponse, StreamingResponse
 from fastapi.testclient import TestClient
+from pay_once import PayOnce
 from pydantic import BaseModel
 from sqlalchemy import create_engine, event, func, select, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
@@ -34,8 +38,9 @@ from starlette.responses import PlainTextResponse
 from starlette.routing import Route
 from starlette.templating import Jinja2Templates
 
-from onceflight.fastapi import IdempotencyMiddleware, NothingHappened, idempotency_key, once
-from onceflight.sqlalchemy import decide, unknown_outcomes
+import onceflight.sqlalchemy
+from onceflight._once.work import Work
+from onceflight.fastapi import IdempotencyMiddleware, idempotency_key, once
 
 import support  # noqa: F401 # finds the package
 from capi import until
@@ -104,6 +109,54 @@ class Case(unittest.TestCase):
         return [self.post(path, **options) for _ in range(2)]
 
 
+class Site(PayOnce, Case):
+    answer, stream = PlainTextResponse, StreamingResponse
+
+    def serve(self, view, **terms):
+        def endpoint(
+            number: int,
+            what: Annotated[str, Form()],
+            session: Annotated[Session, Depends(self.get_session)],
+            file: Annotated[Optional[UploadFile], File()] = None,
+        ):
+            self.session = session
+            return view(file.file.read().decode() if file else what)
+
+        name = uuid.uuid4().hex
+        self.app.post(f"/{name}/{{number}}")(once(**terms)(endpoint))
+        return f"/{name}/7"
+
+    def send(self, path, headers, fields, file):
+        answer = self.client.post(path, data=fields, files=file and {"file": ("a.txt", file)}, headers=headers)
+        return answer.status_code, answer.headers, answer.text
+
+    def show_form(self):
+        @self.app.get("/")
+        def form(request: Request):
+            return HTMLResponse(idempotency_key(request), headers={"Cache-Control": "public, max-age=60"})
+
+        page = self.client.get("/")
+        return page.headers, page.text
+
+    def add(self, what):
+        self.session.add(self.charge(what))
+        self.session.commit()
+
+    def redirect(self, path):
+        return RedirectResponse(path, 302)
+
+    def deny(self):
+        raise HTTPException(403)
+
+    def staff(self, name, *arguments, **names):
+        with Session(self.engine) as session, session.begin():
+            return getattr(onceflight.sqlalchemy, name)(session, *arguments, **names)
+
+    def sql(self, query):
+        with self.engine.connect() as connection:
+            return connection.execute(text(query)).all()
+
+
 class Endpoints(Case):
     def setUp(self):
         super().setUp()
@@ -134,35 +187,6 @@ class Endpoints(Case):
             session.add(self.charge(f"{number} by {card}"))
             session.commit()
             return RedirectResponse(f"/orders/{number}", 303)
-
-        @self.app.post("/fails/{how}")
-        @once(atomic=True)
-        def fails(how: str, session: Database):
-            session.add(self.charge(how))
-            session.commit()
-            if how == "declined":
-                raise HTTPException(402)
-            if how == "nothing":
-                raise NothingHappened
-            if how == "closed":
-                raise NothingHappened("The bank is closed")
-            if how == "cart":
-                raise NothingHappened(RedirectResponse("/cart"))
-            raise ConnectionError("the bank doesn't answer")
-
-        @self.app.post("/upload")
-        @once
-        def upload(file: Annotated[UploadFile, File()], session: Database):
-            session.add(self.charge())
-            session.commit()
-            return file.file.read().decode()
-
-        @self.app.post("/stream")
-        @once
-        def stream(session: Database):
-            session.add(self.charge())
-            session.commit()
-            return StreamingResponse(iter(["one", "two"]))
 
         @self.app.get("/form")
         def form(request: Request):
@@ -218,6 +242,52 @@ class Endpoints(Case):
         self.assertEqual(asyncio.run(both()), ["ordered"] * 60)
         self.assertEqual(self.orders(), ["tea"] * 3)
 
+    def test_the_thread_that_gets_the_key_goes_straight_on_to_the_endpoint(self):
+        """A worker that dies in between leaves an unknown outcome. A time limit that has passed leaves none."""
+        claim, claimed, limits = Work.claim, contextvars.ContextVar("claimed"), []
+
+        def claims(work):
+            claim(work)
+            claimed.set(True)  # each call in a thread has a copy of the request's context
+            if self.key == "late":
+                anyio.from_thread.run_sync(limits[-1].cancel)
+
+        @self.app.post("/thread")
+        @once
+        def order(session: Annotated[Session, Depends(self.get_session)]):
+            return [self.charge().what, claimed.get(False)]
+
+        async def limited(scope, receive, send):
+            with anyio.CancelScope() as limit:
+                limits.append(limit)
+                await self.app(scope, receive, send)
+
+        self.client = TestClient(limited, raise_server_exceptions=False)
+        with mock.patch.object(Work, "claim", claims):
+            self.assertEqual(self.post("/thread").json(), ["tea", True])
+            self.key = "late"
+            self.post("/thread")
+        self.assertEqual(self.charged, ["tea"])
+        self.assertEqual(self.post("/thread").json(), ["tea", False])
+
+    def test_an_endpoint_meets_the_error_of_reading_its_body_itself(self):
+        @self.app.post("/limit")
+        @once
+        async def limit(request: Request, session: Annotated[Session, Depends(self.get_session)]):
+            try:
+                await request.body()
+            except HTTPException as error:
+                return error.status_code
+
+        async def refuse():
+            raise HTTPException(413)
+
+        async def limited(scope, receive, send):
+            await self.app(scope, refuse, send)
+
+        self.client = TestClient(limited)
+        self.assertEqual(self.post("/limit").json(), 413)
+
     def test_users_have_their_own_keys(self):
         for user in (1, 2, 1, 2):
             self.post(user=user)
@@ -228,65 +298,6 @@ class Endpoints(Case):
         self.assertEqual([it["name"] for it in paths["/"]["post"]["parameters"]], ["Idempotency-Key"])
         self.assertNotIn("parameters", paths["/plain"]["post"])
         self.assertEqual([it["name"] for it in paths["/orders/{number}/pay"]["post"]["parameters"]], ["number"])
-
-    def test_a_key_is_needed(self):
-        answer = self.client.post("/", json={})
-        self.assertEqual((answer.status_code, answer.json()["type"]), (400, "urn:onceflight:problem:key-missing"))
-        answer = self.client.post("/", json={}, headers={"Accept": HTML})
-        self.assertIn("You haven’t been charged", answer.text)
-        self.client.post("/plain")
-        self.assertEqual(self.orders(), ["tea"])
-
-    def test_a_key_from_the_route(self):
-        def pay(number, card, user=1):
-            answer = self.client.post(f"/orders/{number}/pay", data={"card": card}, headers={"X-User": str(user)})
-            return answer.status_code, answer.headers.get("location")
-
-        answers = [pay(7, card) for card in ("empty", "visa", "other")]
-        self.assertEqual(answers, [(402, None), (303, "/orders/7"), (303, "/orders/7")])
-        self.assertEqual(pay(7, "visa", user=2), (409, None))
-        told = self.client.post("/orders/7/pay", data={"card": "visa"}, headers={"X-User": "2"}).json()
-        self.assertEqual(told["title"], "Somebody else has done this already")
-        self.assertEqual(self.orders(), ["7 by visa"])
-
-    def test_a_hidden_field(self):
-        key = self.client.get("/form").text.split('value="')[1].split('"')[0]
-        for _ in range(2):
-            answer = self.client.post("/upload", data={"idempotency_key": key}, files={"file": ("a.txt", "one")})
-            self.assertEqual(answer.json(), "one")
-        answer = self.client.post("/upload", data={"idempotency_key": key}, files={"file": ("a.txt", "two")})
-        self.assertEqual((answer.status_code, self.orders()), (422, ["tea"]))
-
-    def test_what_an_answer_says_of_the_key(self):
-        for how, charges, statuses, rows in (
-            ("broken", 1, (500, 409), 1),
-            ("declined", 2, (402, 402), 2),
-            ("nothing", 2, (503, 503), 0),
-            ("cart", 2, (307, 307), 0),
-        ):
-            with self.subTest(how):
-                self.charged.clear()
-                answers = self.twice(f"/fails/{how}")
-                self.assertEqual(tuple(answer.status_code for answer in answers), statuses)
-                self.assertEqual((len(self.charged), self.orders().count(how)), (charges, rows))
-
-    def test_an_unknown_outcome_has_a_page_and_staff_decide(self):
-        for answer in self.twice("/fails/broken", accept=HTML):
-            self.assertIn("You may have been charged", answer.text)
-        with Session(self.engine) as session:
-            (found,) = unknown_outcomes(session)
-            self.assertTrue(found.request.startswith("POST /fails/broken"))
-            self.assertTrue(decide(session, found, happened=False))
-            session.commit()
-        self.assertEqual(self.post("/fails/broken").status_code, 500)
-
-    def test_what_is_streamed_is_executed_once(self):
-        first, second = self.twice("/stream")
-        self.assertEqual((first.text, second.text, len(self.orders())), ("onetwo", "onetwo", 1))
-
-    def test_a_text_that_says_nothing_happened_is_no_success(self):
-        for answer in self.twice("/fails/closed"):
-            self.assertEqual((answer.status_code, answer.headers["Onceflight-Problem"]), (503, "nothing-happened"))
 
     def test_a_database_that_is_away_is_unavailable(self):
         with socket.socket() as closed, self.assertLogs("onceflight.sqlalchemy"):

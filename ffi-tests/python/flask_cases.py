@@ -8,30 +8,35 @@ import sqlite3
 import sys
 import tempfile
 import threading
-import time
 import unittest
 import uuid
-from contextlib import nullcontext
+from contextlib import closing, nullcontext
 from html import unescape
 from unittest import mock
 
-from flask import Flask, abort, flash, redirect, render_template_string, request, session, stream_with_context
+from flask import Flask, Response, abort, flash, redirect, render_template_string, request, session, stream_with_context
 from flask.views import MethodView
 from flask_login import LoginManager, UserMixin, login_required, login_user, logout_user
 from flask_sqlalchemy import SQLAlchemy
 from flask_wtf import CSRFProtect, FlaskForm
+from pay_once import PayOnce
 from sqlalchemy import create_engine, event
 from sqlalchemy.exc import OperationalError
 from sqlalchemy.orm import scoped_session, sessionmaker
 from wtforms import StringField
 from wtforms.validators import ValidationError
 
-from onceflight import _leases, _sqlalchemy_database, _sqlalchemy_session, _staff, _work
+import onceflight.sqlalchemy
+from onceflight._once import leases, staff
+from onceflight._once import work as _work
+from onceflight._once.sqlalchemy import database
+from onceflight._once.sqlalchemy import session as _sqlalchemy_session
 from onceflight.flask import Idempotency, NothingHappened, once
 from onceflight.sqlalchemy import create_tables, decide, drop_answers, unknown_outcomes
 
 import support  # noqa: F401 # finds the package
 from capi import Thread, until
+from stores import ALL
 
 HTML = "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"
 DATABASE = {"only_database": True}
@@ -148,6 +153,43 @@ class Case(unittest.TestCase):
         return [self.post(path, **options) for _ in range(2)]
 
 
+class Site(PayOnce, Case):
+    answer, redirect, stream = staticmethod(Response), staticmethod(redirect), staticmethod(Response)
+
+    def views(self, app):
+        app.get("/")(lambda: (render_template_string(FORM), {"Cache-Control": "public, max-age=60, s-maxage=600"}))
+
+    def serve(self, view, **terms):
+        def endpoint(number):
+            return view(request.files["file"].read().decode() if request.files else request.form["what"])
+
+        name = uuid.uuid4().hex
+        self.app.post(f"/{name}/<number>", endpoint=name)(once(**terms)(endpoint))
+        return f"/{name}/7"
+
+    def send(self, path, headers, fields, file):
+        files = {"file": (io.BytesIO(file), "a.txt")} if file else {}
+        answer = self.client.post(path, data={**fields, **files}, headers=headers)
+        return answer.status_code, answer.headers, answer.text
+
+    def show_form(self):
+        page = self.client.get("/")
+        return page.headers, page.text
+
+    def deny(self):
+        abort(403)
+
+    def staff(self, name, *arguments, **names):
+        with self.app.app_context():
+            result = getattr(onceflight.sqlalchemy, name)(self.db.session, *arguments, **names)
+            self.db.session.commit()
+        return result
+
+    def sql(self, text):
+        with self.app.app_context():
+            return self.db.session.execute(self.db.text(text)).all()
+
+
 class Requests(Case):
     def views(self, app):
         @app.get("/form")
@@ -175,23 +217,7 @@ class Requests(Case):
             self.add(how)
             if how == "declined":
                 return "declined", 402
-            if how == "denied":
-                abort(403)
-            if how == "nothing":
-                raise NothingHappened
-            if how == "cart":
-                raise NothingHappened(redirect("/cart"))
             raise ConnectionError("the bank doesn't answer")
-
-        @app.post("/database")
-        @once(only_database=True)
-        def only_database():
-            self.add()
-            if len(self.charged) == 1:
-                raise ValueError
-            if len(self.charged) == 2:
-                return "the stock is being counted", 503
-            return "added"
 
         @app.post("/raw")
         def raw():
@@ -200,12 +226,6 @@ class Requests(Case):
         @app.post("/raw/stream")
         def read_stream():
             return request.stream.read()
-
-        @app.post("/upload")
-        @once
-        def upload():
-            self.add()
-            return request.files["file"].read()
 
         def final():
             how = request.endpoint.split()[1]
@@ -227,11 +247,6 @@ class Requests(Case):
         def drawing():
             request.max_content_length = request.max_form_memory_size = 10 << 20
             return str(len(request.form["drawing"]))
-
-        @app.post("/closed")
-        @once
-        def closed():
-            raise NothingHappened("The bank is closed")
 
         @app.post("/stream/breaks")
         @once(only_database=True)
@@ -291,19 +306,8 @@ class Requests(Case):
         def show_basket():
             return session.get("basket", "full")
 
-    def test_a_form_is_executed_once(self):
-        for path in ("/plain", "/"):
-            first, second = self.twice(path)
-            self.assertEqual((first.status_code, first.data), (second.status_code, second.data))
-            self.assertNotIn("Idempotent-Replayed", first.headers)
-            self.assertEqual(second.headers["Idempotent-Replayed"], "true")
-        self.assertEqual(self.orders(), ["tea", "tea"])
-
-    def test_the_header_counts_too(self):
-        for _ in range(2):
-            answer = self.client.post("/", json={"what": "tea"}, headers={"Idempotency-Key": '"k1"'})
-            self.assertEqual(answer.text, "order 1")
-        self.assertEqual(self.orders(), ["tea"])
+    def test_a_view_without_once_honours_a_key(self):
+        self.assertEqual(([it.location for it in self.twice("/plain")], self.orders()), (["/done"] * 2, ["tea"]))
 
     def test_without_a_key_all_is_as_before(self):
         for _ in range(2):
@@ -317,23 +321,6 @@ class Requests(Case):
         for kind in (FORM_TYPE, "application/octet-stream"):
             headers = {"Idempotency-Key": kind[-4:], "Content-Type": kind}
             self.assertEqual(self.client.post("/raw/stream", data=b"a=1", headers=headers).data, b"a=1")
-
-    def test_a_view_can_want_a_key(self):
-        answer = self.client.post("/")
-        self.assertEqual(
-            (answer.status_code, answer.get_json(True)["type"]), (400, "urn:onceflight:problem:key-missing")
-        )
-        answer = self.client.post("/", headers={"Accept": HTML})
-        self.assertEqual((answer.status_code, answer.mimetype), (400, "text/html"))
-        self.assertIn("You haven’t been charged", answer.text)
-        self.assertEqual(self.orders(), [])
-
-    def test_each_form_that_is_shown_has_a_new_key(self):
-        keys = [re.findall(r'name="idempotency_key" value="(.+?)"', self.client.get("/form").text) for _ in range(2)]
-        self.assertEqual(len({key for two in keys for key in two}), 4)
-
-    def test_no_cache_shares_a_page_with_a_key(self):
-        self.assertEqual(self.client.get("/form/cached").headers.getlist("Cache-Control"), ["private, max-age=60"])
 
     def test_the_key_of_another_caller_is_another_key(self):
         clients = [self.client, self.app.test_client(), self.app.test_client()]
@@ -418,17 +405,6 @@ class Requests(Case):
         self.assertEqual([visitor.result() for visitor in [Thread(visit) for _ in range(60)]], [200] * 60)
         self.assertEqual(len(self.orders()), 60)
 
-    def test_a_webhook_settles_a_payment_by_its_key(self):
-        self.post("/fails/broken", "order-7")
-        with self.app.app_context():
-            (found,) = unknown_outcomes(self.db.session)
-            self.assertEqual((found.key, found.has_committed), ("order-7", True))
-            self.assertLess(abs(found.since.timestamp() - time.time()), 600)
-            said = [decide(self.db.session, key, happened=True) for key in ("order-8", "order-7", "order-7")]
-            self.db.session.commit()
-        self.assertEqual(said, [False, True, False])
-        self.assertEqual((self.post("/fails/broken", "order-7").status_code, self.charged), (409, ["broken"]))
-
     def test_what_is_kept_of_a_customer_is_dropped_and_the_order_stays_done(self):
         for name in "ada", "bob":
             self.client.get(f"/login/{name}")
@@ -453,58 +429,7 @@ class Requests(Case):
             data = {"drawing": "x" * size, "file": (io.BytesIO(b""), "a.txt")}
             self.assertEqual(self.client.post("/drawing", data=data, headers={"Idempotency-Key": size}).text, str(size))
 
-    def test_other_entries_under_the_same_key_are_refused(self):
-        self.post(what="tea")
-        answer = self.post(what="milk", accept=HTML)
-        self.assertEqual(answer.status_code, 422)
-        self.assertIn("sent before, with other details", answer.text)
-        self.assertEqual(self.orders(), ["tea"])
-
-    def test_what_an_answer_says_of_the_key(self):
-        for how, charges, statuses, rows in (
-            ("broken", 1, (500, 409), 1),  # it may have charged, and what the view has committed stays
-            ("declined", 2, (402, 402), 2),
-            ("denied", 2, (403, 403), 2),
-            ("nothing", 2, (503, 503), 0),
-            ("cart", 2, (302, 302), 0),
-        ):
-            with self.subTest(how):
-                self.charged.clear()
-                answers = self.twice(f"/fails/{how}")
-                self.assertEqual(tuple(answer.status_code for answer in answers), statuses)
-                self.assertEqual((len(self.charged), self.orders().count(how)), (charges, rows))
-
-    def test_an_unknown_outcome_has_a_page_and_staff_decide(self):
-        first, second = self.twice("/fails/broken", accept=HTML)
-        for answer in (first, second):
-            self.assertIn("We don’t know yet whether this went through", answer.text)
-            self.assertIn("You may have been charged", answer.text)
-        with self.app.app_context():
-            (found,) = unknown_outcomes(self.db.session)
-            self.assertEqual(found.request, "POST /fails/broken, client")
-            self.assertTrue(decide(self.db.session, found, happened=False))
-            self.db.session.commit()
-            self.assertEqual(unknown_outcomes(self.db.session), [])
-        self.assertEqual(self.post("/fails/broken").status_code, 500)  # it was called again
-        with self.app.app_context():
-            self.assertTrue(decide(self.db.session, unknown_outcomes(self.db.session)[0], happened=True))
-            self.db.session.commit()
-        self.assertEqual(self.post("/fails/broken").status_code, 409)
-        self.assertEqual(len(self.charged), 2)
-
-    def test_only_the_database_is_undone_and_free(self):
-        statuses = [self.post("/database").status_code for _ in range(4)]
-        self.assertEqual(statuses, [500, 503, 200, 200])
-        self.assertEqual(len(self.orders()), 1)
-
-    def test_uploads(self):
-        def send(text):
-            return self.client.post("/upload", data={"idempotency_key": self.key, "file": (io.BytesIO(text), "a.txt")})
-
-        self.assertEqual([send(b"one").data, send(b"one").data, send(b"two").status_code], [b"one", b"one", 422])
-        self.assertEqual(len(self.orders()), 1)
-
-    def test_what_is_streamed_is_kept_when_it_ends(self):
+    def test_an_order_commits_before_its_stream(self):
         self.key += "1"
         first = self.post("/stream")
         self.assertEqual(len(self.orders()), 1, "a stream may tell of the order")
@@ -514,7 +439,7 @@ class Requests(Case):
         def is_in_progress():
             return self.post("/stream").headers["Onceflight-Problem"] == "in-progress"
 
-        with mock.patch.object(_leases, "LEASE", 0):
+        with mock.patch.object(leases, "LEASE", 0):
             first = self.post("/stream")
         until(is_in_progress, "a sign of life")
         first.close()
@@ -525,10 +450,6 @@ class Requests(Case):
         self.assertRaises(NothingHappened, first.get_data)
         self.assertEqual(self.post("/stream/breaks").headers["Onceflight-Problem"], "outcome-unknown")
         self.assertEqual(len(self.orders()), 1)
-
-    def test_a_text_that_says_nothing_happened_is_no_success(self):
-        for answer in self.twice("/closed"):
-            self.assertEqual((answer.status_code, answer.headers["Onceflight-Problem"]), (503, "nothing-happened"))
 
     def test_a_login_that_has_expired_is_no_order(self):
         self.assertEqual(self.post("/account").status_code, 401)
@@ -576,16 +497,6 @@ class Requests(Case):
         self.assertEqual(self.orders(), ["tea"])
 
 
-class OverPostgres(Requests):
-    def setUp(self):
-        if "ONCEFLIGHT_TEST_POSTGRES" not in os.environ:
-            self.skipTest("no Postgres")
-        super().setUp()
-
-    def url(self):
-        return postgres(self)
-
-
 class TablesInPostgres(Case):
     """What is missing is made when the next process begins."""
 
@@ -614,13 +525,9 @@ class TablesInPostgres(Case):
                 self.assertEqual([answer.text for answer in self.twice("/pay")], ["paid", "paid"])
                 with self.app.app_context(), self.db.engine.begin() as connection:
                     connection.exec_driver_sql(dropped)
-                _sqlalchemy_database._spares.clear()
+                database._spares.clear()
                 self.assertEqual([answer.text for answer in self.twice("/pay")], ["paid", "paid"])
                 self.assertEqual(len(self.charged), 2 * count)
-
-
-class OverPostgresInAutocommit(OverPostgres):
-    engine_options = {"isolation_level": "AUTOCOMMIT"}
 
 
 class LateWorkers(Case):
@@ -642,7 +549,7 @@ class LateWorkers(Case):
 
     def setUp(self):
         super().setUp()
-        for target, name, value in (_leases, "LEASE", -1), (_staff, "QUIET", 0), (_work, "_Life", mock.Mock()):
+        for target, name, value in (leases, "LEASE", -1), (staff, "QUIET", 0), (_work, "_Life", mock.Mock()):
             patch = mock.patch.object(target, name, value)
             patch.start()
             self.addCleanup(patch.stop)
@@ -696,48 +603,25 @@ class LateWorkers(Case):
         self.assertEqual((found.request, found.has_committed), ("POST /pay/first, client, pay: 7", True))
 
 
-def at_each_level():
-    for server, name in (postgres, "Postgres"), (mysql, "Mysql"):
-        for level in "READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE":
-            options = {"isolation_level": level}
-            if server is mysql:
-                options["connect_args"] = {"init_command": "SET innodb_snapshot_isolation = ON"}
-            if server is postgres or level != "SERIALIZABLE":  # where a read locks, so that nobody overtakes it
-                case = type(
-                    f"LateIn{name}At{level[:6].strip()}", (LateWorkers,), {"url": server, "engine_options": options}
-                )
-                yield case.__name__, unittest.skipUnless(f"ONCEFLIGHT_TEST_{name.upper()}" in os.environ, "none")(case)
+def on(server, base, level=None, *, always=False, **options):
+    """The tests of a class on a server. Those that only repeat another one's are for `run.py --all`."""
+    name = f"{base.__name__}On{server.__name__.title()}{(level or '').title().replace(' ', '')}"
+    options = {**options, "isolation_level": level} if level else options
+    if f"ONCEFLIGHT_TEST_{server.__name__.upper()}" in os.environ and (always or ALL):
+        globals()[name] = type(name, (base,), {"url": server, "engine_options": options})
 
 
-globals().update(at_each_level())
-
-
-class OverMysql(Requests):
-    engine_options = {"execution_options": {"isolation_level": "READ COMMITTED"}}
-
-    def setUp(self):
-        if "ONCEFLIGHT_TEST_MYSQL" not in os.environ:
-            self.skipTest("no MariaDB")
-        super().setUp()
-
-    def url(self):
-        return mysql(self)
-
-    def views(self, app):
-        super().views(app)
-
-        @app.post("/level")
-        @once
-        def level():
-            return self.db.session.scalar(self.db.text("SELECT @@tx_isolation"))
-
-    def test_a_view_has_the_isolation_level_of_its_engine(self):
-        self.assertEqual(self.post("/level").text, "READ-COMMITTED")
-
-
-class OverMysqlInAutocommit(OverMysql):
-    engine_options = {"isolation_level": "AUTOCOMMIT"}
-    test_a_view_has_the_isolation_level_of_its_engine = None
+SNAPSHOTS = {"init_command": "SET innodb_snapshot_isolation = ON"}
+NO_SNAPSHOTS = {"init_command": "SET innodb_snapshot_isolation = OFF"}
+for server in postgres, mysql:
+    usual = NO_SNAPSHOTS if server is mysql else {}
+    on(server, Site, always=True, connect_args=usual)
+    on(server, Requests)
+    on(server, Site, "AUTOCOMMIT", always=server is postgres, connect_args=usual)
+    on(server, Requests, "AUTOCOMMIT")
+    for level in "READ COMMITTED", "REPEATABLE READ":
+        on(server, LateWorkers, level, always=True, connect_args=SNAPSHOTS if server is mysql else {})
+on(postgres, LateWorkers, "SERIALIZABLE")  # in MySQL a read locks then, so that nobody overtakes it
 
 
 class InMysql(Case):
@@ -748,6 +632,23 @@ class InMysql(Case):
 
     def url(self):
         return mysql(self)
+
+
+class Levels(InMysql):
+    engine_options = {"execution_options": {"isolation_level": "READ COMMITTED"}}
+
+    def test_a_view_has_the_isolation_level_of_its_engine(self):
+        self.app.post("/")(once(lambda: self.db.session.scalar(self.db.text("SELECT @@tx_isolation"))))
+        self.assertEqual(self.post().text, "READ-COMMITTED")
+
+
+class OlderThanTheTables(InMysql):
+    engine_options = {"connect_args": NO_SNAPSHOTS}
+
+    def test_a_transaction_that_has_read_before_the_first_claim_commits(self):
+        self.app.before_request(lambda: [self.db.session.query(self.Order).count(), None][1])
+        self.app.post("/")(once(only_database=True)(lambda: self.add() or "ordered"))
+        self.assertEqual(([answer.text for answer in self.twice()], self.orders()), (["ordered"] * 2, ["tea"]))
 
 
 class Deadlocks(InMysql):
@@ -821,7 +722,7 @@ class Deadlocks(InMysql):
 class Snapshots(InMysql):
     """As MariaDB has them since 11.6.2: a transaction can't change what others have changed since its first read."""
 
-    engine_options = {"connect_args": {"init_command": "SET innodb_snapshot_isolation = ON"}}
+    engine_options = {"connect_args": SNAPSHOTS}
 
     def views(self, app):
         app.post("/<order>")(once(key="{order}")(lambda order: self.add(order) or "paid"))
@@ -829,7 +730,7 @@ class Snapshots(InMysql):
     def test_a_second_click_waits_for_the_first(self):
         with self.app.app_context():
             create_tables(self.db.session)
-        with mock.patch.object(_sqlalchemy_database._Spare, "turn", nullcontext):  # as in two processes
+        with mock.patch.object(database._Spare, "turn", nullcontext):  # as in two processes
             for order in range(10):
                 clicks = [Thread(self.app.test_client().post, f"/{order}") for _ in range(2)]
                 self.assertLessEqual({click.result().status_code for click in clicks}, {200, 409})
@@ -841,6 +742,8 @@ class Transactions(Case):
         @app.post("/<how>")
         @once
         def apart(how):
+            if how in ("slow", "savepoints"):
+                self.read(how)
             self.add(how)
             if how == "seen":
                 return str(self.seen())
@@ -868,6 +771,17 @@ class Transactions(Case):
                 self.db.session.commit()
             return "ordered"
 
+    def read(self, how):
+        with self.db.session.begin_nested() if how == "savepoints" else nullcontext():
+            self.db.session.query(self.Order).all()
+            self.meanwhile()
+            if how == "savepoints":
+                with self.db.session.begin_nested() as inner:
+                    self.db.session.query(self.Order).all()
+                    self.db.session.add(self.Order(what="undone"))
+                    self.db.session.flush()
+                    inner.rollback()
+
     def seen(self):
         """How many orders other connections see."""
         with self.db.engine.connect() as other:
@@ -885,8 +799,8 @@ class Transactions(Case):
                 other.execute(self.db.text("INSERT INTO 'order' (what) VALUES ('another')"))
 
         self.meanwhile = order_something_else
-        self.assertEqual(self.post("/atomic/slow").text, "ordered")
-        self.assertEqual(self.orders(), ["another", "slow"])
+        self.assertEqual([self.post(path).text for path in ("/atomic/slow", "/slow", "/savepoints")], ["ordered"] * 3)
+        self.assertEqual(self.orders(), ["another", "slow", "another", "slow", "another", "savepoints"])
 
     def test_commits_are_final_at_once_unless_told_otherwise(self):
         self.assertEqual([answer.text for answer in self.twice("/seen")], ["1", "1"])
@@ -935,7 +849,7 @@ class TransactionsInAutocommit(Transactions):
 class TransactionsThatTheAppBegins(Transactions):
     """As SQLAlchemy's documentation has it for savepoints in SQLite."""
 
-    test_a_slow_bank_keeps_nobody_from_writing = None  # it does, as without @once: a transaction begins with a read
+    begin = "BEGIN"
 
     def setUp(self):
         super().setUp()
@@ -943,7 +857,32 @@ class TransactionsThatTheAppBegins(Transactions):
             engine = self.db.engine
         engine.dispose()
         event.listen(engine, "connect", lambda driver, _: setattr(driver, "isolation_level", None))
-        event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
+        event.listen(engine, "begin", lambda connection: connection.exec_driver_sql(self.begin))
+
+    def test_a_claim_that_has_read_waits_for_the_lock(self):
+        def overtake(connection, cursor, sql, *_):
+            if sql.startswith("SELECT state") and self.charged == ["tea"] and not database.has_sqlites_lock(connection):
+                with closing(sqlite3.connect(engine.url.database)) as other, other:
+                    other.execute("INSERT INTO 'order' (what) VALUES ('another')")
+
+        with self.app.app_context():
+            engine = self.db.engine
+        with closing(sqlite3.connect(engine.url.database)) as other:
+            other.execute("PRAGMA journal_mode = WAL")
+        self.post("/tea")
+        event.listen(engine, "after_cursor_execute", overtake)
+        self.assertEqual(self.post("/milk").text, "ordered")
+
+    def test_a_lock_that_the_view_has_asked_for_stays(self):
+        def write():
+            with closing(sqlite3.connect(self.db.engine.url.database, timeout=0)) as other:
+                self.assertRaisesRegex(sqlite3.OperationalError, "locked", other.execute, "BEGIN IMMEDIATE")
+
+        self.app.post("/only/database")(once(only_database=True)(lambda: self.read("slow") or "read"))
+        self.meanwhile = write
+        self.assertEqual(self.post("/only/database").text, "read")
+        self.begin = "BEGIN IMMEDIATE"
+        self.assertEqual(self.post("/slow").text, "ordered")
 
 
 @unittest.skipIf(sys.version_info < (3, 12), "Python has no such attribute")
@@ -951,7 +890,6 @@ class TransactionsOfPython(Transactions):
     """As SQLAlchemy's documentation has it for newer versions of Python."""
 
     engine_options = {"connect_args": {"autocommit": False}}
-    test_a_slow_bank_keeps_nobody_from_writing = None  # it does: a transaction there begins with what the view reads
 
 
 class Forms(Case):
@@ -1023,11 +961,6 @@ class Forms(Case):
             connection.exec_driver_sql("UPDATE onceflight_records SET expires = expires - 11000, lease_until = NULL")
         self.client.post("/flash/7", data={"card": "other"})
         self.assertEqual(self.orders(), ["visa", "other"])
-
-    def test_other_views_have_other_keys(self):
-        self.client.post("/card/7", data={"card": "visa"})
-        self.client.post("/cancel/7")
-        self.assertEqual(self.orders(), ["visa", "cancelled"])
 
     def test_two_forms_pay_by_the_method_of_a_class_once(self):
         self.assertEqual([self.post("/bill/7", key).text for key in ("1", "2")], ["paid", "paid"])

@@ -8,7 +8,7 @@ from django.http import QueryDict
 from pydantic import BaseModel
 from werkzeug.datastructures import CombinedMultiDict, ImmutableMultiDict
 
-from onceflight._names import to_name
+from onceflight._values.names import to_name
 
 settings.configure()
 

@@ -1,4 +1,4 @@
-"""The steps of onceflight/_records_in_sql.py in each database, through SQLAlchemy. test_once.py runs this."""
+"""The steps of onceflight/_once/steps.py in each database, through SQLAlchemy. test_once.py runs this."""
 
 import os
 import tempfile
@@ -9,8 +9,19 @@ from concurrent.futures import ThreadPoolExecutor
 from sqlalchemy import create_engine, make_url, text
 from sqlalchemy.exc import OperationalError
 
-from onceflight._http_rules import KEEP, MAY_HAVE_HAPPENED, NOTHING_HAPPENED, Verdict
-from onceflight._records_in_sql import IN_PROGRESS, MISMATCH, UNKNOWN, Kept, Lead, Name, Records, Signpost, Silent, run
+from onceflight._http.rules import KEEP, MAY_HAVE_HAPPENED, NOTHING_HAPPENED, Verdict
+from onceflight._once.steps import (
+    IN_PROGRESS,
+    MISMATCH,
+    UNKNOWN,
+    Kept,
+    Name,
+    Records,
+    Signpost,
+    Silent,
+    SqlLead,
+    run,
+)
 
 SCOPE = b"onceflight: routes"
 PAID = Verdict(KEEP, None, 201, b"\xff\0paid by 5", None)
@@ -70,7 +81,7 @@ class Sqlite(unittest.TestCase):
         self.do(self.records.withdraw(Name(SCOPE, b"k"), os.urandom(16)))
         self.assertEqual(self.claim(), IN_PROGRESS)
         self.do(self.records.withdraw(Name(SCOPE, b"k"), lead.token))
-        self.assertIsInstance(self.claim(), Lead)
+        self.assertIsInstance(self.claim(), SqlLead)
 
     def test_a_signpost_leads_to_the_first_record_of_the_same_user(self):
         def claim(key, user=b""):
@@ -81,7 +92,7 @@ class Sqlite(unittest.TestCase):
         self.assertEqual(claim(b"second"), IN_PROGRESS)
         self.do(self.records.settle(first, PAID, None))
         self.assertEqual(claim(b"second", b"5"), Kept(201, PAID.data, is_by_signpost=True))
-        self.assertIsInstance(claim(b"second", b"6"), Lead)
+        self.assertIsInstance(claim(b"second", b"6"), SqlLead)
 
     def test_a_silent_lead_ends_as_its_mark_says(self):
         late = self.claim(lease=0, is_repeatable=True)

@@ -1,7 +1,8 @@
 """Runs the Python tests: python3 run.py [--all] [pattern]
 
 Without a pattern, each file of tests has a process, and four run at once: most tests wait. Without --all, those in
-REPEATED and the wheel's are left out, which build a package or have the same done by one server more.
+REPEATED and the wheel's are left out, which build a package or have the same done by one server more. So are
+the repetitions over further stores and databases that ask for ALL of stores.py.
 The library is $ONCEFLIGHT_LIBRARY, else target/release/libonceflight.so of this tree.
 """
 
@@ -22,7 +23,10 @@ SLOW = 1  # seconds, from which on a test's time is told
 REPEATED = re.compile(
     r"""test_wheel\.
     | test_django\.Controls
-    | test_framework_conformance\..*test_(over_servers|django_by_asgi)
+    | test_django\.KilledWorkers\.test_on_
+    | test_(flask|fastapi)\.\w+\.test_workers_are_killed
+    | test_framework_conformance\.(?!Frameworks\.test_flask$)
+    | test_http_clients\..*test_urllib3_before_2
     | test_browser\w*\.
     | test_wsgi_conformance\..*test_waitress
     | test_asgi_conformance\..*test_(in_memory|hypercorn)
@@ -82,13 +86,20 @@ def in_processes(options):
 
 def main(arguments):
     faulthandler.enable()
+    # Tests start hundreds of processes, and each would compile the package anew.
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+    sys.dont_write_bytecode = False
+    if "--all" in arguments:
+        os.environ["ONCEFLIGHT_TEST_ALL"] = "1"
     patterns = [argument for argument in arguments if not argument.startswith("-")]
     if not patterns:
         return in_processes(arguments)
     sys.path.insert(0, str(HERE))
+    file = f"{patterns[0].partition('.')[0]}.py"
+    files = file if "." in patterns[0] and file.startswith("test_") and (HERE / file).exists() else "test_*.py"
     found = [
         test
-        for test in tests(unittest.defaultTestLoader.discover(str(HERE), "test_*.py"))
+        for test in tests(unittest.defaultTestLoader.discover(str(HERE), files))
         if ("--all" in arguments or not REPEATED.match(test.id()))
         and all(pattern in f"{test.id()}." for pattern in patterns)  # a file that can't be imported ends there
     ]

@@ -11,6 +11,7 @@ from pathlib import Path
 from support import PATIENCE, Thread, python
 from onceflight import Table
 
+ALL = "ONCEFLIGHT_TEST_ALL" in os.environ  # run.py --all sets it
 SERVERS = {
     name: os.environ[variable]
     for name, variable in (
@@ -60,8 +61,10 @@ class Sqlite:
 
 
 def on_every_store(case):
-    """The tests of a class that has `Sqlite` among its bases, on the servers too."""
+    """The tests of a class that has `Sqlite` among its bases, on Postgres too. With ALL, on every server."""
     for name, url in SERVERS.items():
+        if name != "Postgres" and not ALL:
+            continue
 
         def setUp(self, url=url):
             self.url = url

@@ -180,17 +180,6 @@ class Requests(Case):
         app.open.set()
         self.assertEqual({reply.body for reply in await asyncio.gather(first, *waits)}, {b"execution 1"})
 
-    @bounded
-    async def test_those_who_wait_share_what_isnt_kept(self):
-        for code in (429, 500):
-            self.sent_key, app = uuid.uuid4().hex, App(code, held=True)
-            served, first, waits = await self.led(app, 2)
-            app.open.set()
-            for reply in await asyncio.gather(first, *waits):
-                self.assertEqual((reply.code, reply.body), (code, b"execution 1"))
-            await self.ask(served)
-            self.assertEqual(app.attempts(), [1, 1 if code == 429 else 2])
-
     def test_a_verified_user_keeps_its_keys_when_its_token_changes(self):
         class User:
             def __init__(self, is_authenticated, **known):
@@ -426,20 +415,6 @@ class Applications(Case):
             await asking
 
     @bounded
-    async def test_too_large_to_keep(self):
-        served = self.idempotency(App(body=b"x" * 100), max_response_len=50)
-        self.assertEqual((await self.ask(served)).body, b"x" * 100)
-        self.assertEqual((await self.ask(served)).problem, "response-not-kept")
-
-    @bounded
-    async def test_a_proxy_learns_what_the_application_decides_about_the_key(self):
-        """And a client doesn't."""
-        served = self.idempotency(App(headers=[(b"onceflight-keep", b"90s")]))
-        for headers, told in ([(b"onceflight-attempt", b"1")], "90000ms"), ([], None):
-            answer = await self.ask(served, key=uuid.uuid4().hex, headers=headers)
-            self.assertEqual(answer.header("onceflight-keep"), told)
-
-    @bounded
     async def test_a_proxy_asks_again_for_a_replay(self):
         served = self.idempotency(App())
         for headers, told in ([(b"onceflight-attempt", b"1")], "no"), ([], None):
@@ -579,17 +554,6 @@ class Ends(Case):
             await self.ask(served)
         self.assertEqual((await self.ask(served)).body, b"second")
         self.assertEqual(attempts, [1, 2])
-
-    @bounded
-    async def test_what_an_execution_leaves(self):
-        async def app(scope, receive, send):
-            found.append(scope[EXECUTION].checkpoint)
-            await asyncio.to_thread(scope[EXECUTION].set_checkpoint, b"charged")
-            await respond(send, code=500 if len(found) == 1 else 201)
-
-        found, served = [], self.idempotency(app)
-        self.assertEqual([(await self.ask(served)).code for _ in range(2)], [500, 201])
-        self.assertEqual(found, [None, b"charged"])
 
     @bounded
     async def test_then_the_next_in_line_leads(self):
@@ -755,21 +719,6 @@ class Stores(Case):
             told = await self.ask(served)
         self.assertEqual((told.code, told.problem, told.header("retry-after")), (503, "unavailable", "1"))
         self.assertEqual((app.executions, len(logs.output)), ([], 1))
-
-    @bounded
-    async def test_what_the_store_cant_be_told(self):
-        """The client has its response, and so has a retry."""
-
-        async def app(scope, receive, send):
-            lockers.append(await asyncio.to_thread(self.locked))
-            await respond(send, b"done")
-
-        lockers, served = [], self.idempotency(app, store_timeout=0.2, on_lease_expired="hold")
-        with self.assertLogs("onceflight.asgi", "ERROR"):
-            self.assertEqual((await self.ask(served)).body, b"done")
-        lockers[0].communicate()
-        again = await self.ask(served)
-        self.assertEqual((again.body, again.replayed), (b"done", True))
 
     @bounded
     async def test_mistakes_are_told_at_once(self):

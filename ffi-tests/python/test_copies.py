@@ -3,7 +3,8 @@
 import threading
 import unittest
 
-from onceflight import NotKept, Table, _copies, dedupe
+from onceflight import NotKept, Table, dedupe
+from onceflight._values import copies
 
 from support import Thread, until_waiting
 
@@ -80,7 +81,7 @@ class Copies(unittest.TestCase):
 
     def test_what_nobody_changes_is_shared(self):
         for value in (b"", "", 1, None, [], {}, (1, 2), object()):
-            self.assertIsNone(_copies.copier_of(value, False))
+            self.assertIsNone(copies.copier_of(value, False))
 
 
 if __name__ == "__main__":

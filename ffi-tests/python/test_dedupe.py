@@ -8,7 +8,8 @@ import threading
 import unittest
 import warnings
 
-from onceflight import Mismatch, Table, _owners, dedupe
+from onceflight import Mismatch, Table, dedupe
+from onceflight._dedupe import owners
 
 from stores import Sqlite
 from support import PATIENCE, Thread, until_waiting
@@ -257,7 +258,7 @@ class Methods(unittest.TestCase):
 
         def number():
             start.wait(PATIENCE)
-            return _owners._number_of(mail, "read")
+            return owners._number_of(mail, "read")
 
         for _ in range(100):
             mail = Mail("ann")
@@ -365,6 +366,21 @@ class OverAStore(Sqlite, unittest.TestCase):
                 once(table)(names["load"])
                 once(table, scope="load")(names["load"])
             self.assertEqual([f"scope='{module}.load'" in str(each.message) for each in caught], [True] * count)
+
+    def test_the_log_names_the_scope_that_keeps_the_results_of_a_function_that_has_moved(self):
+        def deploy(module, kind="", table=None, **options):
+            space = {"__name__": module}
+            exec(f"{kind}def load(day): return __name__", space)
+            called = once(table or self.table(), **options)(space["load"])("monday")
+            return asyncio.run(called) if kind else called
+
+        with self.assertLogs("onceflight") as logged:
+            self.assertEqual([deploy("jobs"), deploy("jobs"), deploy("sales")], ["jobs", "jobs", "sales"])
+            self.assertEqual(deploy("tasks", "async "), "tasks")
+            self.assertEqual(deploy("shop", table=self.table(scope="another program")), "shop")
+            self.assertEqual(deploy("moved", scope="jobs.load"), "jobs")
+        told = [record.args[:3] for record in logged.records]
+        self.assertEqual(told, [(f"{module}.load", "jobs.load", "jobs.load") for module in ("sales", "tasks")])
 
     def test_objects_that_share_results_are_a_warning(self):
         class Shop:

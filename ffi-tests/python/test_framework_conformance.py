@@ -14,7 +14,7 @@ OPTIONS = (
     " optional payload_field retry_after_ms store_timeout_ms strict strip keep_alive chunks"
 ).split()
 # A view's key is held after a failure. Requests that wait read the database, where a failure leaves no answer.
-OF_VIEWS = [*OPTIONS, "repeats", "shares_failures", "any_case"]
+OF_VIEWS = [*OPTIONS, "repeats", "shares_failures"]
 OF_ONCE = [*OF_VIEWS, "keyless_put"]
 
 

@@ -42,6 +42,8 @@ class Clients(unittest.TestCase):
             self.skipTest("no environment for them")
         path = os.pathsep.join([*before, str(ROOT / "python")])
         environment = dict(os.environ, ONCEFLIGHT_LIBRARY=LIBRARY, PYTHONPATH=path)
+        # No test needs a certificate, and each client of httpx would read all of them.
+        environment.update(SSL_CERT_FILE="", SSL_CERT_DIR=str(HERE))
         command = [python(), str(HERE / name), *tests]
         done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=5 * PATIENCE)
         self.assertEqual(done.returncode, 0, done.stderr)

@@ -18,8 +18,8 @@ from unittest import TestCase, main, mock
 from wsgi_servers import HERE, python
 
 from onceflight import Table, dedupe, fingerprint, request_key
-from onceflight._keys import to_key
-from onceflight._names import shortened, to_name
+from onceflight._common.keys import to_key
+from onceflight._values.names import shortened, to_name
 from onceflight.wsgi import Idempotency
 
 from capi import LIBRARY

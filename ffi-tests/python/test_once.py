@@ -1,4 +1,4 @@
-"""Records in an application's own database, without any framework: onceflight/_work.py and _records_in_sql.py."""
+"""Records in an application's own database, without any framework: onceflight/_once."""
 
 import contextlib
 import json
@@ -10,13 +10,15 @@ from unittest import mock
 
 from test_servers import HERE, Place
 
-from onceflight import NothingHappened, _leases, _staff, _work, sql
-from onceflight._bodies import of_bytes
-from onceflight._http_rules import Answer
-from onceflight._once import Lost, Once, caller_of
-from onceflight._records_in_sql import run
-from onceflight._terms import Route
-from onceflight._work import Work
+from onceflight import NothingHappened, sql
+from onceflight._http.rules import Answer
+from onceflight._once import leases, staff
+from onceflight._once import work as _work
+from onceflight._once.application import Lost, Once, caller_of
+from onceflight._once.bodies import of_bytes
+from onceflight._once.steps import run
+from onceflight._once.terms import Route
+from onceflight._once.work import Work
 
 from stores import PATIENCE, Sqlite
 from support import onceflight
@@ -63,11 +65,11 @@ class Steps(Sqlite, unittest.TestCase):
 
     @contextlib.contextmanager
     def without_lease(self):
-        with mock.patch.object(_leases, "LEASE", -1), mock.patch.object(_work, "chores"):
+        with mock.patch.object(leases, "LEASE", -1), mock.patch.object(_work, "chores"):
             yield
 
     def listed(self):
-        return self.apart(lambda: _staff.unknown_outcomes(self.once.records, self.file))
+        return self.apart(lambda: staff.unknown_outcomes(self.once.records, self.file))
 
     def test_one_leads_and_all_others_get_its_answer(self):
         work = self.begin()
@@ -142,7 +144,7 @@ class Steps(Sqlite, unittest.TestCase):
         self.begin(key="k2").fail(ValueError())
         (found,) = self.listed()
         self.assertEqual((found.request, found.key, found.has_committed), ("POST /pay, user 5", "k2", False))
-        self.assertTrue(self.apart(lambda: _staff.decide(self.once.records, self.file, found, False)))
+        self.assertTrue(self.apart(lambda: staff.decide(self.once.records, self.file, found, False)))
         self.assertEqual(self.listed(), [])
         self.assertIsNone(self.begin(key="k2").refusal)
 
@@ -150,12 +152,12 @@ class Steps(Sqlite, unittest.TestCase):
         for view in "pay", "refund":
             self.begin(route=Route(view, "order 7", "shop")).fail(ValueError())
         with self.assertRaisesRegex(onceflight.InvalidArgument, "shop.refund: order 7; .*shop.pay: order 7"):
-            self.apart(lambda: _staff.decide(self.once.records, self.file, "order 7", True))
-        self.assertTrue(self.apart(lambda: _staff.decide(self.once.records, self.file, "pay: order 7", True)))
+            self.apart(lambda: staff.decide(self.once.records, self.file, "order 7", True))
+        self.assertTrue(self.apart(lambda: staff.decide(self.once.records, self.file, "pay: order 7", True)))
 
     def test_the_log_tells_of_work_that_doesnt_end(self):
         told = threading.Event()
-        with mock.patch.object(_work, "LONG", -1), mock.patch.object(_leases, "LEASE", 0.03):
+        with mock.patch.object(_work, "LONG", -1), mock.patch.object(leases, "LEASE", 0.03):
             with mock.patch.object(self.log, "warning", lambda *_: told.set()):
                 self.work = self.begin()
                 self.assertTrue(told.wait(PATIENCE))

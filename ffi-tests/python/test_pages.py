@@ -53,7 +53,7 @@ class AsgiPages(test_asgi.Case):
 
 class Reasons(unittest.TestCase):
     def test_an_execution_that_has_failed_says_what_happened(self):
-        from onceflight._http_rules import NO_RESPONSE, NOT_EXECUTED, to_request
+        from onceflight._http.rules import NO_RESPONSE, NOT_EXECUTED, to_request
         from onceflight.wsgi import Idempotency
 
         rules = Idempotency(lambda environ, start: [], "memory:")._rules

@@ -15,7 +15,8 @@ import warnings
 from collections import namedtuple
 from unittest import mock
 
-from onceflight import CalleeFailed, NotKept, Table, _callee, _records, dedupe, typed_json
+from onceflight import CalleeFailed, NotKept, Table, _records, dedupe, typed_json
+from onceflight._values import callee
 
 from stores import Sqlite, Thread, on_every_store
 from support import PATIENCE, until_waiting
@@ -330,7 +331,7 @@ class UsedUp(unittest.TestCase):
     def test_a_closed_file(self):
         with open(__file__) as file:
             pass
-        self.assertIsNotNone(_callee.used_up(file))
+        self.assertIsNotNone(callee.used_up(file))
 
 
 if __name__ == "__main__":

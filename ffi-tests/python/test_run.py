@@ -9,7 +9,8 @@ import unittest.mock
 import weakref
 
 from support import PATIENCE, Thread, onceflight, until, until_waiting
-from onceflight import Lead, Table, _run, dedupe
+from onceflight import Lead, Table, dedupe
+from onceflight._table import run as _run
 from onceflight._objects import Outcome
 
 

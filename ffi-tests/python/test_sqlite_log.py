@@ -1,4 +1,4 @@
-"""An application's own connections to a SQLite file, where Python has an old SQLite: onceflight/_sqlite_log.py."""
+"""An application's own connections to a SQLite file, where Python has an old SQLite: onceflight/_once/sqlite_log.py."""
 
 import contextlib
 import os
@@ -6,7 +6,7 @@ import sqlite3
 import unittest
 from unittest import mock
 
-from onceflight import _sqlite_log
+from onceflight._once import sqlite_log
 
 from stores import Sqlite
 from support import onceflight, until
@@ -40,8 +40,8 @@ class TheLog(Sqlite, unittest.TestCase):
         until(lambda: self.size() > 10 * MEGABYTE, "the log is copied")
 
     def test_a_view_has_it_copied_without_a_table(self):
-        log = _sqlite_log.Log()
-        with mock.patch.object(_sqlite_log, "IS_OLD", True):
+        log = sqlite_log.Log()
+        with mock.patch.object(sqlite_log, "IS_OLD", True):
             log.take_over(self.connection.cursor())
         self.pay()
         self.assertLess(self.size(), MEGABYTE)
@@ -53,9 +53,9 @@ class TheLog(Sqlite, unittest.TestCase):
         self.pay()
         with contextlib.closing(sqlite3.connect(self.path, isolation_level=None)) as writer:
             writer.execute("BEGIN IMMEDIATE")
-            _sqlite_log.copy_back(self.path)
+            sqlite_log.copy_back(self.path)
             self.assertLess(self.size(), MEGABYTE)
-        _sqlite_log.copy_back(self.path)
+        sqlite_log.copy_back(self.path)
         self.assertGreater(self.size(), 10 * MEGABYTE)
 
 

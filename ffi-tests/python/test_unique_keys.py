@@ -10,8 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 from urllib.parse import urlencode
 
-from onceflight._anew import FORM, anew_form
-from onceflight._http_rules import to_request
+from onceflight._http.rules import to_request
+from onceflight._once.anew import FORM, anew_form
 from onceflight.wsgi import EXECUTION, Idempotency, verified
 
 KEY = "6f1c0a52-93be-4d07-a1c4-0e5b7d28f936"

@@ -8,12 +8,13 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from unittest import mock
 
-from onceflight import Table, WouldDeadlock, _waits
+from onceflight import Table, WouldDeadlock
+from onceflight._table import waits
 
 from support import PATIENCE, Thread, until, until_waiting
 
-SOON = mock.patch.multiple(_waits, FIRST=0.05)  # a second look comes soon
-LOGGED = mock.patch.multiple(_waits, LONG=0.1)
+SOON = mock.patch.multiple(waits, FIRST=0.05)  # a second look comes soon
+LOGGED = mock.patch.multiple(waits, LONG=0.1)
 
 
 class Threads(unittest.TestCase):
@@ -22,7 +23,7 @@ class Threads(unittest.TestCase):
         told, goes_on = threading.Event(), threading.Event()
 
         def other():
-            with table.begin("theirs", same_thread=True), _waits.Wait(table._core, b"ours", _waits._native.FOREVER):
+            with table.begin("theirs", same_thread=True), waits.Wait(table._core, b"ours", waits._native.FOREVER):
                 told.set()
                 goes_on.wait(PATIENCE)
 
@@ -32,11 +33,11 @@ class Threads(unittest.TestCase):
             told.wait(PATIENCE)
             first.complete(b"")
             second = table.begin("ours", same_thread=True)
-            with _waits.Wait(table._core, b"theirs", _waits._native.FOREVER):
+            with waits.Wait(table._core, b"theirs", waits._native.FOREVER):
                 goes_on.set()
             follower.result()
             second.cancel()
-            self.assertEqual((table._core.leading, _waits._waits), ({}, {}))
+            self.assertEqual((table._core.leading, waits._waits), ({}, {}))
 
     def test_a_leader_that_joins_a_thread_is_named_in_the_log(self):
         with SOON, LOGGED, Table() as table, self.assertLogs("onceflight") as logged:
@@ -137,9 +138,9 @@ class Tasks(unittest.TestCase):
             lead.complete(b"")
             await asyncio.gather(*tasks)
 
-        watched = partial(mock.patch.object, _waits.Wait, autospec=True)
-        with SOON, Table() as table, watched("look", side_effect=_waits.Wait.look) as looks:
-            with watched("_is_stuck", side_effect=_waits.Wait._is_stuck) as checks:
+        watched = partial(mock.patch.object, waits.Wait, autospec=True)
+        with SOON, Table() as table, watched("look", side_effect=waits.Wait.look) as looks:
+            with watched("_is_stuck", side_effect=waits.Wait._is_stuck) as checks:
                 asyncio.run(main(table))
         self.assertEqual(checks.call_count, 1000)
 
@@ -206,7 +207,8 @@ os.wait()
         program = """
 import ctypes, os
 from support import Thread
-from onceflight import Table, _fork
+from onceflight import Table
+from onceflight._common import fork as _fork
 
 table = Table()
 if ctypes.PyDLL(None).fork() == 0:

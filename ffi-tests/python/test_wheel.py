@@ -18,6 +18,8 @@ assert "ONCEFLIGHT_LIBRARY" not in os.environ
 package = os.path.dirname(onceflight.__file__)
 assert _native._path.startswith(package), _native._path
 assert os.path.exists(os.path.join(package, "py.typed"))
+for folder in "_client", "_http", "_once/sqlalchemy", "_once/starlette":
+    assert os.path.exists(os.path.join(package, folder, "__init__.py")), folder
 
 async def work():
     return 2

@@ -20,9 +20,8 @@ from wsgiref.validate import validator
 
 import wsgi_servers
 from stores import PATIENCE, Sqlite, Thread
-from support import in_child, onceflight, until_waiting
-from onceflight._request import make_http_request
-from onceflight.wsgi import EXECUTION, Idempotency, Keep, Requirement, authorization, user
+from support import in_child, onceflight
+from onceflight.wsgi import EXECUTION, Idempotency, Requirement, authorization, user
 
 
 class Answer:
@@ -110,17 +109,6 @@ class Requests(Case):
         self.assertEqual(self.ask(served, body=b"another").problem, "key-reused")
         self.assertEqual(self.ask(served, QUERY_STRING="a=1").problem, "key-reused")
 
-    def test_what_needs_a_key(self):
-        app = App()
-        served = self.idempotency(app)
-        self.assertEqual(self.ask(served, key=None).problem, "key-missing")
-        self.assertEqual(self.ask(self.idempotency(app, strict_keys=True), key="bare").problem, "key-invalid")
-        for method in ("GET", "PUT", "DELETE"):
-            self.assertEqual(self.ask(served, method, key=None).code, 201)
-        self.assertEqual([execution for execution, _ in app.executions], [None] * 3)
-        for method in ("GET", "HEAD", "OPTIONS"):
-            self.assertFalse(self.ask(served, method).replayed or self.ask(served, method).replayed)
-
     def test_a_response_that_is_kept_is_not_compressed(self):
         """The client that repeats the request may read no gzip."""
 
@@ -172,13 +160,6 @@ class Requests(Case):
         self.assertEqual((first.header("X-Secret"), again.header("X-Secret"), again.header("X-Other")), ("1", None, "2"))
         self.assertFalse(self.ask(served, key="bare", REMOTE_USER="bob").replayed)
 
-    def test_a_proxy_learns_what_the_application_decides_about_the_key(self):
-        """And a client doesn't."""
-        for app in (App(headers=[("Onceflight-Keep", "90s")]), App(headers=[("Onceflight-Keep", "90s")], body=b"x" * 2000)):
-            served = self.idempotency(app, max_response_len=1000)
-            for asked, told in ({"HTTP_ONCEFLIGHT_ATTEMPT": "1"}, "90000ms"), ({}, None):
-                self.assertEqual(self.ask(served, key=uuid.uuid4().hex, **asked).header("Onceflight-Keep"), told)
-
     def test_a_proxy_asks_again_for_a_replay(self):
         served = self.idempotency(App())
         for asked, told in ({"HTTP_ONCEFLIGHT_ATTEMPT": "1"}, "no"), ({}, None):
@@ -212,15 +193,6 @@ class Requests(Case):
         self.assertEqual(len(logged.output), 1)
         self.assertIn(f"{self.sent_key} came with one payload under two credentials", logged.output[0])
         self.assertNotIn("Bearer", logged.output[0])
-
-    def test_the_seeds_preset(self):
-        served = self.idempotency(App("200 OK"), make=Idempotency.created_then_ok)
-        first, again = self.ask(served), self.ask(served)
-        self.assertEqual((first.code, again.code, again.body), (201, 200, first.body))
-        self.assertEqual(self.ask(served, key=None).problem, "key-missing")
-        self.assertEqual(self.ask(served, "DELETE", key=None).code, 200)
-        deleted = [self.ask(served, "DELETE", path="/1") for _ in range(2)]
-        self.assertEqual([(it.code, it.replayed) for it in deleted], [(200, False), (200, True)])
 
     def test_bodies_come_in_many_ways(self):
         app = App()
@@ -283,14 +255,6 @@ class Disabled(Case):
             made = Idempotency(app, "sqlite:/nowhere/at all", disabled=True, **options)
         self.assertEqual(warned.filename, __file__)
         return made
-
-    def test_no_store_is_opened_and_nothing_refused(self):
-        app = App()
-        served = self.disabled(app, max_request=3)
-        for number, (key, body) in enumerate([("", b"100"), ("", b"longer"), (None, b""), ("none", b"")], 1):
-            answer = self.ask(served, key=key, body=body)
-            self.assertEqual((answer.body, answer.replayed), (b"execution %d" % number, False))
-        self.assertEqual([body for _, body in app.executions], [b"100", b"longer", b"", b""])
 
     def test_an_application_finds_what_it_expects(self):
         app = App()
@@ -383,13 +347,6 @@ class Responses(Case):
         self.assertEqual((first.replayed, again.replayed), (False, True))
         self.assertEqual((first.code, first.body), (again.code, again.body))
         return first
-
-    def test_a_stream(self):
-        def app(environ, start_response):
-            start_response("200 OK", [("Content-Type", "text/plain")])
-            yield from (b"in ", b"", b"pieces")
-
-        self.assertEqual(self.replays(app).body, b"in pieces")
 
     def test_write(self):
         def app(environ, start_response):
@@ -518,19 +475,6 @@ class Responses(Case):
 
         served = self.idempotency(app, at_most_once=True)
         self.assertEqual([self.ask(served).problem for _ in range(2)], ["nothing-happened"] * 2)
-
-    def test_too_large_to_keep(self):
-        for status, again in [("201 Created", "response-not-kept"), ("429 Busy", 1), ("500 Broke", 2)]:
-            with self.subTest(status=status):
-                self.sent_key = uuid.uuid4().hex
-                app = App(status, body=b"x" * 100)
-                served = self.idempotency(app, max_response_len=50)
-                self.assertEqual(self.ask(served).body, b"x" * 100)
-                second = self.ask(served)
-                if again == "response-not-kept":
-                    self.assertEqual(second.problem, again)
-                else:
-                    self.assertEqual(app.attempts(), [1, again])
 
 
 class Former(Case):
@@ -704,38 +648,6 @@ class Outcomes(Case):
             self.ask(served)
         self.assertEqual(self.ask(served).problem, "outcome-unknown")
 
-    def test_by_status(self):
-        for status, attempts in [("429 Busy", [1, 1]), ("503 Busy", [1, 2]), ("410 Gone", [1, 1]), ("202 Taken", [1])]:
-            self.sent_key, app = uuid.uuid4().hex, App(status)
-            served = self.idempotency(app)
-            for _ in range(2):
-                self.ask(served)
-            self.assertEqual(app.attempts(), attempts)
-
-    def test_a_status_can_be_told_otherwise(self):
-        app = App("500 Broke")
-        served = self.idempotency(app, keep=lambda status: Keep.RESPONSE if status == 500 else Keep.usual(status))
-        self.assertEqual([self.ask(served).replayed for _ in range(2)], [False, True])
-
-    def test_those_who_wait(self):
-        """They share what isn't kept too; and past their time are told to come again."""
-        for status in ("201 Created", "503 Busy", "500 Broke"):
-            with self.subTest(status=status):
-                self.sent_key, held = uuid.uuid4().hex, Held(status)
-                served, hasty = self.idempotency(held), self.idempotency(held, wait=0, retry_after=2.5)
-                first = Thread(self.ask, served)
-                held.begun.result()
-                waiting = [Thread(self.ask, served) for _ in range(3)]
-                until_waiting(served.table, 3)
-                told = self.ask(hasty)
-                self.assertEqual((told.problem, told.header("Retry-After")), ("in-progress", "3"))
-                self.assertEqual(self.ask(served, body=b"another").problem, "key-reused")
-                held.go()
-                self.assertEqual((first.result().code, first.result().replayed), (held.code, False))
-                for waited in waiting:
-                    self.assertEqual((waited.result().code, waited.result().replayed), (held.code, True))
-                    self.assertEqual(waited.result().body, first.result().body)
-
 
 class Held:
     """Begins, and goes on when it is told."""
@@ -787,21 +699,6 @@ class Stores(Case):
                 self.assertEqual(self.ask(served).code, 503)
         self.assertLess(time.monotonic() - began, PATIENCE / 2)
 
-    def test_what_the_store_cant_be_told(self):
-        """The client has its response, and so has a retry."""
-
-        def app(environ, start_response):
-            lockers.append(self.locked())
-            start_response("201 Created", [])
-            return [b"done"]
-
-        lockers, served = [], self.idempotency(app, store_timeout=0.2, on_lease_expired="hold")
-        with self.assertLogs("onceflight.wsgi", "ERROR"):
-            self.assertEqual(self.ask(served).body, b"done")
-        lockers[0].communicate()
-        again = self.ask(served)
-        self.assertEqual((again.body, again.replayed), (b"done", True))
-
     def test_what_raises_is_told_as_it_was(self):
         """Item 37: though the store can't be told that the key is given up."""
 
@@ -819,19 +716,6 @@ class Stores(Case):
         lockers[0].communicate()
         self.assertEqual(self.ask(served).body, b"done")
         self.assertEqual(attempts, [1, 2])
-
-    def test_a_corrupt_record_is_never_an_answer(self):
-        app = App("429 Busy")
-        served = self.idempotency(app)
-        known, keyed = [], served._keyed
-        served._keyed = lambda *asked: known.append(keyed(*asked)) or known[-1]
-        table = self.table()
-        for data, status in [(b"\x02", 200), (b"\x01\0\0", 99)]:
-            self.sent_key = uuid.uuid4().hex
-            self.ask(served, "PUT")
-            table.begin(known[-1].name, _request=make_http_request(known[-1].record, 0)).complete(data, status)
-            self.assertEqual(self.ask(served, "PUT").problem, "record-corrupt")
-        self.assertEqual(len(app.executions), 2)
 
     def test_mistakes_are_told_at_once(self):
         with self.assertRaises(TypeError):

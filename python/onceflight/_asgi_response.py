@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Awaitable, Callable, List, MutableMapping, Optional, Tuple
 
-from ._http_rules import BROKE_OFF, Answer, Headers
-from ._recording import Keeper, Recording, has_no_length
+from ._http.rules import BROKE_OFF, Answer, Headers
+from ._http.recording import Keeper, Recording, has_no_length
 
 Scope = MutableMapping[str, Any]
 Message = MutableMapping[str, Any]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Callable, NamedTuple, Optional, Tuple, Type
 
-from . import _client_policy as policy
+from ._client import policy
 from ._client_options import Options
 
 

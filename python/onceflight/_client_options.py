@@ -8,8 +8,8 @@ from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import Any, Callable, Iterator, Mapping, NamedTuple, Optional, Sequence
 
-from . import _checks
-from ._keys import Key
+from ._common import checks
+from ._common.keys import Key
 
 
 class ForVisitors(float):
@@ -40,14 +40,14 @@ class Options:
 
     def __post_init__(self) -> None:
         for name in ("enabled", "at_most_once", "reads"):
-            _checks.flag(name, getattr(self, name))
+            checks.flag(name, getattr(self, name))
         for name in ("ttl", "mutation_ttl", "wait", "retry_for", "stale_for", "renew_before"):
-            _checks.seconds(name, getattr(self, name), 30)
+            checks.seconds(name, getattr(self, name), 30)
         if self.within is not None:
-            _checks.seconds("within", self.within, 30)
+            checks.seconds("within", self.within, 30)
         for name in ("max_request", "max_response"):
-            _checks.whole(name, getattr(self, name), 1 << 20)
-        _checks.headers("ignore_headers", self.ignore_headers, "X-Request-Id")
+            checks.whole(name, getattr(self, name), 1 << 20)
+        checks.headers("ignore_headers", self.ignore_headers, "X-Request-Id")
 
 
 class Event(NamedTuple):

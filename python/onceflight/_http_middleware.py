@@ -19,12 +19,13 @@ from enum import Enum
 from functools import partial
 from typing import Any, Callable, ClassVar, Dict, Generic, Iterable, Optional, Tuple, Type, TypeVar, Union
 
-from . import _checks, _django
-from . import _http_rules as rules
-from ._cors import Cors
-from ._http_rules import AT_MOST_ONCE, HAS_BEGUN, MIDDLEWARE, USUAL, Answer, Keyed, Refused, Rules, latin, to_request
-from ._keys import Key, to_key
-from ._pages import Document, Page
+from ._common import checks as _checks
+from ._http import django_users as _django
+from ._http import rules as rules
+from ._http.cors import Cors
+from ._http.rules import AT_MOST_ONCE, HAS_BEGUN, MIDDLEWARE, USUAL, Answer, Keyed, Refused, Rules, latin, to_request
+from ._common.keys import Key, to_key
+from ._http.pages import Document, Page
 from ._native import BYPASS, in_memory
 from .errors import InvalidArgument, OnceflightError, Overloaded
 from .fingerprint import fingerprint

@@ -24,11 +24,11 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Callable, ClassVar, Dict, List, Optional, Set, Tuple, Type, TypeVar
 
-from . import _green
-from ._green import are_threads_green as are_threads_green
-from ._keys import Bytes as Bytes
-from ._keys import Key as Key
-from ._keys import to_key as to_key
+from ._common import green as _green
+from ._common.green import are_threads_green as are_threads_green
+from ._common.keys import Bytes as Bytes
+from ._common.keys import Key as Key
+from ._common.keys import to_key as to_key
 from .errors import OnceflightError, error_for
 
 LEAD, SHARED, REPLAYED, PENDING, BYPASS, REFUSED = 1, 2, 3, 4, 5, 6

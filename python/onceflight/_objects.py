@@ -30,10 +30,10 @@ import time
 import weakref
 from typing import Any, Dict, List, Optional, Tuple
 
-from . import _fork
-from ._callee import check_shareable
-from ._copies import Copier, copier_of
-from ._sizes import Blocks, size_of
+from ._common import fork as _fork
+from ._values.callee import check_shareable
+from ._values.copies import Copier, copier_of
+from ._values.sizes import Blocks, size_of
 from .errors import NotKept
 
 INFINITE = float("inf")

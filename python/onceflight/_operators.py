@@ -7,9 +7,9 @@ import json
 from datetime import datetime, timedelta, timezone
 from typing import Any, List, NamedTuple, Optional, Union
 
-from . import _checks
-from ._base import Base, is_child
+from ._common import checks
 from ._native import ResponseHandle, check, lib
+from ._table.base import Base, is_child
 
 
 class Record(NamedTuple):
@@ -48,13 +48,13 @@ class Operators(Base):
 
     def records(self, max: int = 100) -> List[Record]:
         """Returns some records of this table's keys, in any order and without ``last_failure``."""
-        return self._records("inspect", None, 0, _checks.whole("max", max, 100))
+        return self._records("inspect", None, 0, checks.whole("max", max, 100))
 
     def undecided(self, max: int = 100) -> List[Record]:
         """Returns keys that wait for a decision, of all programs that share the store. With ``at_most_once``, callers
         get ``Unknown`` for them. If the work wasn't done, ``evict`` the record, and the next caller does it.
         """
-        return self._records("undecided", _checks.whole("max", max, 100))
+        return self._records("undecided", checks.whole("max", max, 100))
 
     def evict(self, key: object) -> bool:
         """Drops a record, even one in progress: its leader gets ``Stale``, and the next caller leads. Returns whether
@@ -69,7 +69,7 @@ class Operators(Base):
     def list_scope(self, scope: Union[str, bytes], max: Optional[int] = None) -> List[Record]:
         """Returns all records of any scope, or the first ``max``, without ``last_failure``."""
         name = to_scope(scope)
-        most = ctypes.c_size_t(-1).value if max is None else _checks.whole("max", max, 100)
+        most = ctypes.c_size_t(-1).value if max is None else checks.whole("max", max, 100)
         return self._records("list_scope", name, len(name), most)
 
     def evict_scope(self, scope: Union[str, bytes]) -> int:

@@ -19,10 +19,10 @@ import os
 from typing import TYPE_CHECKING, Any, Optional, Union
 
 from . import typed_json
-from ._callee import used_up
-from ._changes import change_of
+from ._values.callee import used_up
+from ._values.changes import change_of
 from ._objects import Link, Objects, Outcome
-from ._warn import warn
+from ._common.warn import warn
 from .errors import CalleeFailed, NotKept
 from .outcome import Response, describe
 

@@ -6,7 +6,7 @@ import ctypes
 from typing import Optional
 
 from . import _native
-from ._keys import Key, to_key
+from ._common.keys import Key, to_key
 from ._native import DEFAULT, FOREVER, to_ms
 
 

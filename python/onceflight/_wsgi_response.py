@@ -8,8 +8,8 @@ from itertools import chain
 from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Tuple
 from wsgiref.util import FileWrapper
 
-from ._http_rules import Answer, Headers
-from ._recording import Keeper, Recording, Stream, has_no_length
+from ._http.rules import Answer, Headers
+from ._http.recording import Keeper, Recording, Stream, has_no_length
 
 Environ = Dict[str, Any]
 Write = Callable[[bytes], object]

@@ -8,17 +8,18 @@ from sys import _getframe
 from time import monotonic
 from typing import TYPE_CHECKING, Any, AsyncContextManager, Awaitable, Callable, List, Optional, TypeVar, cast
 
-from . import _fork, _native, typed_json
-from ._aside import aside
-from ._callee import check_async_function, finished, is_time_limit
-from ._many import AsyncMany
+from . import _native, typed_json
+from ._common import fork as _fork
+from ._table.aside import aside
+from ._values.callee import check_async_function, finished, is_time_limit
+from ._table.many import AsyncMany
 from ._native import LEAD, check
 from ._objects import Outcome
-from ._one_at_a_time import one_at_a_time_async
-from ._pump import Pump
-from ._run import CALL, Begin, Drop, Raised, Renew, Reply, Settle, Steps, steps
-from ._stale import FRESH, renew_in_task
-from ._waits import started_by
+from ._table.one_at_a_time import one_at_a_time_async
+from ._table.pump import Pump
+from ._table.run import CALL, Begin, Drop, Raised, Renew, Reply, Settle, Steps, steps
+from ._table.stale import FRESH, renew_in_task
+from ._table.waits import started_by
 from .outcome import Begun
 
 if TYPE_CHECKING:

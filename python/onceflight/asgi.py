@@ -36,11 +36,12 @@ from inspect import isawaitable
 from typing import Any, Awaitable, Callable, Dict, Optional, Set, Tuple, TypeVar, Union, overload
 from urllib.parse import unquote_to_bytes
 
-from . import _cors, _django
+from ._http import cors as _cors
+from ._http import django_users as _django
 from ._asgi_response import App, Client, Collector, Message, Receive, Scope, Send, changed, head, header_of, tell
 from ._http_middleware import EXECUTION, Execution, Keep, LeadKeeper, Middleware, Requirement, known_as, verified
-from ._http_rules import INCOMPLETE, NOT_EXECUTED, Answer, Keyed, Refused, key_of
-from ._pages import Problem
+from ._http.rules import INCOMPLETE, NOT_EXECUTED, Answer, Keyed, Refused, key_of
+from ._http.pages import Problem
 from ._request import make_http_request
 from .errors import NothingHappened, OnceflightError, StoreFailed, Timeout
 from .outcome import Begun, Lead

@@ -70,15 +70,30 @@ from typing import (
     Optional,
     Sequence,
     Tuple,
-    Union,
 )
 from urllib.parse import urlsplit
 from weakref import WeakValueDictionary
 
-from . import _client_policy as policy
-from . import _streams
-from ._client_answers import FAILED, STREAMED, AsyncLive, Flight, Live, Reply
-from ._client_apart import is_trio, send_apart, send_apart_async, sending, sleep, spawn
+from ._client import policy
+from ._client.answers import FAILED, STREAMED, AsyncLive, Flight, Live, Reply
+from ._client.apart import sending
+from ._client.steps import (
+    Along,
+    Answer,
+    Apart,
+    Begin,
+    Close,
+    Pause,
+    Read,
+    Renew,
+    Send,
+    Step,
+    Steps,
+    follow,
+    follow_async,
+)
+from ._client.streams import Source, read_along
+from ._client.visitors import Visit, Visitors, this_visit, watch_django
 from ._client_call import Call, Known, explain, known
 from ._client_options import (
     DOUBLE_CLICK,
@@ -93,13 +108,10 @@ from ._client_options import (
     key_of_wish,
     wish,
 )
-from ._client_streams import Source, read_along
-from ._client_visitors import Visit, Visitors, this_visit, watch_django
-from ._keys import Key, to_key
-from ._native import Request
-from ._stale import FRESH, Staleness, log_failure, renew_on_thread
-from ._streams import Reader
-from ._trio import begin_in_trio
+from ._common.keys import Key, to_key
+from ._table import streams
+from ._table.stale import FRESH, Staleness, log_failure
+from ._table.streams import Reader
 from .errors import Timeout
 from .fingerprint import fingerprint
 from .outcome import Begun, Lead, Response
@@ -110,10 +122,8 @@ __all__ = ["Coalesce", "Event", "Known", "Options", "Visitors", "alone", "caller
 # A transport's or an adapter's own: clients share nothing with each other, since their certificates and cookies differ.
 NUMBERS = count()
 
-Answer = Union[Reply, Live]
 
-
-class Asked(NamedTuple):
+class Shareable(NamedTuple):
     """A request that may share a response."""
 
     key: bytes
@@ -126,56 +136,6 @@ class Asked(NamedTuple):
     start: float
     until: float
 
-
-class Begin(NamedTuple):
-    key: bytes
-    timeout: Optional[float]
-    staleness: Staleness
-
-
-class Send(NamedTuple):
-    until: float
-    """By ``time.monotonic``. The caller's own time limits count, too."""
-
-
-class Read(NamedTuple):
-    """Reads a response to its end, unless it is longer than that."""
-
-    live: Live
-    most: int
-    until: float
-
-
-class Close(NamedTuple):
-    live: Live
-
-
-class Pause(NamedTuple):
-    seconds: float
-
-
-class Apart(NamedTuple):
-    """Steps that go on for the flight's followers, though their caller leaves."""
-
-    steps: Steps
-    flight: Flight
-
-
-class Along(NamedTuple):
-    """Makes a response of another caller's stream."""
-
-    reader: Reader
-
-
-class Renew(NamedTuple):
-    """Steps that nobody waits for: their caller has a stale response."""
-
-    steps: Steps
-    key: bytes
-
-
-Step = Union[Begin, Send, Read, Close, Pause, Apart, Along, Renew]
-Steps = Generator[Step, Any, Answer]
 
 logger = logging.getLogger("onceflight")
 
@@ -320,9 +280,9 @@ class Coalesce:
         if writes and is_window_usual and not who:
             call = call._replace(options=replace(options, mutation_ttl=0))
         is_second_try = is_window_usual and not options.ttl and visit is not None and visit.written == key
-        reader = _streams.join((self, key), options.max_response)
+        reader = streams.join((self, key), options.max_response)
         try:
-            asked = Asked(key, same, place, turn, is_named, is_second_try, visit, start, until)
+            asked = Shareable(key, same, place, turn, is_named, is_second_try, visit, start, until)
             answer = yield from self._shared(call, asked, reader)
         except BaseException:
             reader.close()
@@ -332,7 +292,7 @@ class Coalesce:
             reader.close()
         return answer
 
-    def _shared(self, call: Call, asked: Asked, reader: Reader) -> Steps:
+    def _shared(self, call: Call, asked: Shareable, reader: Reader) -> Steps:
         key, _, place, turn, is_named, is_second_try, visit, start, until = asked
         while True:
             if reader.stream.maker is not None:
@@ -383,7 +343,7 @@ class Coalesce:
         live: Live = (yield from steps) if call.repeatable() else (yield Apart(steps, flight))
         return live
 
-    def _renew(self, call: Call, lead: Lead, asked: Asked) -> Generator[Step, Any, Live]:
+    def _renew(self, call: Call, lead: Lead, asked: Shareable) -> Generator[Step, Any, Live]:
         """No caller waits for it, so ``within`` doesn't count."""
         flight = Flight(call, lead, asked.turn, None, lambda kind: self._tell(kind, asked.key, asked.start))
         try:
@@ -400,7 +360,7 @@ class Coalesce:
             log_failure(asked.key, f"the answer, with status {live.head.status}, can't be kept")
         return live
 
-    def _lead(self, flight: Flight, asked: Asked, reader: Reader, hold: Reader) -> Generator[Step, Any, Live]:
+    def _lead(self, flight: Flight, asked: Shareable, reader: Reader, hold: Reader) -> Generator[Step, Any, Live]:
         """``hold`` keeps the stream open for followers, though the first caller leaves before the answer."""
         call, until = flight.call, asked.until
         try:
@@ -425,7 +385,7 @@ class Coalesce:
             hold.close()
         return live
 
-    def _keep(self, call: Call, asked: Asked, head: Reply, body: List[bytes]) -> None:
+    def _keep(self, call: Call, asked: Shareable, head: Reply, body: List[bytes]) -> None:
         """A stream that was whole is a response like any other."""
         kept = head.kept_for(call)
         if kept:
@@ -547,145 +507,11 @@ def _name(call: Call, body: bytes, wished: Optional[Key], who: bytes) -> bytes:
 
 def run(coalesce: Coalesce, call: Call, send: Callable[[float], Live]) -> Answer:
     """Carries the steps out on this thread."""
-    answer: Answer = _follow(coalesce.exchange(call), coalesce, call, send)
+    answer: Answer = follow(coalesce.exchange(call), coalesce.table, call, send)
     return answer
-
-
-def _follow(steps: Steps, coalesce: Coalesce, call: Call, send: Callable[[float], Live]) -> Any:
-    def apart(step: Apart) -> Any:
-        sending.set(step.flight)
-        return _follow(step.steps, coalesce, call, send)
-
-    step = _advance(steps)
-    while not isinstance(step, (Reply, Live)):
-        result: Any = None
-        error: Optional[BaseException] = None
-        try:
-            if isinstance(step, Begin):
-                result = coalesce.table.begin(step.key, _request=_request(coalesce.table, step))
-            elif isinstance(step, Send):
-                result = send(step.until)
-            elif isinstance(step, Read):
-                _read(call, step)
-            elif isinstance(step, Close):
-                step.live.end()
-                step.live.close()
-            elif isinstance(step, Along):
-                result = read_along(step.reader, call, None, is_async=False)
-            elif isinstance(step, Renew):
-                renew_on_thread(step.key, partial(_follow, step.steps, coalesce, call, send))
-            elif isinstance(step, Apart) and call.is_direct:
-                result = send_apart(partial(apart, step), step.flight)
-            elif isinstance(step, Apart):  # a mock may need this thread, as for its connection to a database
-                result = _follow(step.steps, coalesce, call, send)
-            else:
-                time.sleep(step.seconds)
-        except BaseException as caught:
-            error = caught
-        step = _advance(steps, result, error)
-    return step
-
-
-def _read(call: Call, step: Read) -> None:
-    live, left = step.live, step.most
-    try:
-        for chunk in live.chunks:
-            live.read.append(live.take(chunk))
-            left -= len(chunk)
-            if left < 0:
-                return
-            _check_time(call, step)
-    except BaseException as error:
-        call.explain(error, live.head.status)
-        live.close()
-        raise
-    live.close()
-    live.is_whole = True
-    live.end(is_whole=True)
 
 
 async def run_async(coalesce: Coalesce, call: Call, send: Callable[[float], Awaitable[Live]]) -> Answer:
     """Carries the steps out in this task."""
-    answer: Answer = await _follow_async(coalesce.exchange(call), coalesce, call, send)
+    answer: Answer = await follow_async(coalesce.exchange(call), coalesce.table, call, send)
     return answer
-
-
-async def _follow_async(steps: Steps, coalesce: Coalesce, call: Call, send: Callable[[float], Awaitable[Live]]) -> Any:
-    async def apart(step: Apart) -> Any:
-        sending.set(step.flight if call.is_direct else None)  # an application may send requests of its own
-        return await _follow_async(step.steps, coalesce, call, send)
-
-    async def renew(step: Renew) -> None:
-        try:
-            await _follow_async(step.steps, coalesce, call, send)
-        except Exception as error:
-            log_failure(step.key, error)
-
-    step = _advance(steps)
-    while not isinstance(step, (Reply, Live)):
-        result: Any = None
-        error: Optional[BaseException] = None
-        try:
-            if isinstance(step, Begin):
-                result = await _begin(coalesce.table, step)
-            elif isinstance(step, Send):
-                result = await send(step.until)
-            elif isinstance(step, Read):
-                await _read_async(call, step)
-            elif isinstance(step, Close):
-                step.live.end()
-                await step.live.close()
-            elif isinstance(step, Along):
-                result = read_along(step.reader, call, None, is_async=True)
-            elif isinstance(step, Renew):
-                spawn(partial(renew, step))
-            elif isinstance(step, Apart):
-                result = await send_apart_async(partial(apart, step), step.flight)
-            else:
-                await sleep(step.seconds)
-        except BaseException as caught:
-            error = caught
-        step = _advance(steps, result, error)
-    return step
-
-
-async def _read_async(call: Call, step: Read) -> None:
-    live, left = step.live, step.most
-    try:
-        async for chunk in live.chunks:
-            live.read.append(live.take(chunk))
-            left -= len(chunk)
-            if left < 0:
-                return
-            _check_time(call, step)
-    except BaseException as error:
-        call.explain(error, live.head.status)
-        await live.close()
-        raise
-    await live.close()
-    live.is_whole = True
-    live.end(is_whole=True)
-
-
-def _check_time(call: Call, step: Read) -> None:
-    flight = step.live.flight
-    if not (flight.goes_on(step.until) if flight is not None else time.monotonic() <= step.until):
-        raise call.error_of("ReadTimeout", "the time for this request is up")
-
-
-async def _begin(table: Table, step: Begin) -> Begun:
-    if is_trio():
-        return await begin_in_trio(table, step.key, step.timeout, step.staleness)
-    return await table.aio.begin(step.key, _request=_request(table, step))
-
-
-def _request(table: Table, step: Begin) -> Request:
-    return step.staleness.put(table._ask_for(step.key, step.timeout, None, None, None))
-
-
-def _advance(steps: Steps, result: Any = None, error: Optional[BaseException] = None) -> Union[Step, Answer]:
-    try:
-        return steps.send(result) if error is None else steps.throw(error)
-    except StopIteration as end:
-        answer: Answer = end.value
-        return answer

@@ -7,15 +7,16 @@ import inspect
 from functools import partial
 from typing import TYPE_CHECKING, Any, Callable, Dict, Optional, TypeVar, Union, cast
 
-from . import _streams
-from ._aside import aside
-from ._callee import _flags, is_coroutine_function
-from ._generators import read, read_async, stream_key
-from ._names import KEY_LEN, is_empty, to_name
+from ._table import streams as _streams
+from ._table.aside import aside
+from ._values.callee import _flags, is_coroutine_function
+from ._dedupe.generators import read, read_async, stream_key
+from ._values.names import KEY_LEN, is_empty, to_name
 from ._native import to_ms
-from ._owners import Owners, is_for_owners
-from ._run import call
-from ._scope import scope_of, version_of
+from ._dedupe.moves import check_module
+from ._dedupe.owners import Owners, is_for_owners
+from ._table.run import call
+from ._dedupe.scope import scope_of, version_of
 from .table import Table
 
 if TYPE_CHECKING:
@@ -73,9 +74,11 @@ def dedupe(
 
     def decorate(fn: F) -> F:
         own = scope_of(fn, table._durable, table._scopes) if scope is None else scope
+        check = partial(check_module, table, fn.__qualname__, own) if scope is None and table._durable else None
         if version is not None and version is not False:
             own = f"{own}@{version_of(fn, version)}"
         names = Names(fn, key, own)
+        names.check = check
         if own:
             table._functions[names.prefix] = names
         options: Dict[str, Any] = {"timeout": timeout, "ttl": ttl, "lease": lease, "serializer": serializer, "copy": copy}
@@ -113,7 +116,14 @@ class Names:
         self.title: str = getattr(fn, "__qualname__", scope or repr(fn))
         self.prefix = f"{scope}\0".encode() if scope else b""
         self.owners: Optional[Owners] = None
+        self.check: Optional[Callable[[], None]] = None
+        """Is due after the first call that the store has answered."""
         self._key, self._scope = key, scope
+
+    def check_once(self) -> None:
+        check, self.check = self.check, None
+        if check is not None:
+            check()
 
     def of(self, args: Any, kwargs: Any) -> bytes:
         value: Any = self._key(*args, **kwargs)
@@ -150,7 +160,9 @@ def _for_threads(table: Table, fn: Callable[..., Any], names: Names, terms: Term
         name = names.of(args, kwargs)
         if ttl_ms is not None and len(name) <= KEY_LEN:
             return call(table, name, fn, args, kwargs, ttl_ms)
-        return table.run(name, partial(fn, *args, **kwargs), **terms(args, kwargs))
+        result = table.run(name, partial(fn, *args, **kwargs), **terms(args, kwargs))
+        names.check_once()
+        return result
 
     def forget(*args: Any, **kwargs: Any) -> None:
         table._forget(table._name(names.of(args, kwargs)))
@@ -169,7 +181,10 @@ def _for_threads(table: Table, fn: Callable[..., Any], names: Names, terms: Term
 
 def _for_tasks(table: Table, fn: Callable[..., Any], names: Names, terms: Terms) -> Any:
     async def once(*args: Any, **kwargs: Any) -> Any:
-        return await table.aio.run(names.of(args, kwargs), partial(fn, *args, **kwargs), **terms(args, kwargs))
+        result = await table.aio.run(names.of(args, kwargs), partial(fn, *args, **kwargs), **terms(args, kwargs))
+        if names.check is not None:
+            await aside(names.check_once)
+        return result
 
     async def forget(*args: Any, **kwargs: Any) -> None:
         name = table._name(names.of(args, kwargs))
@@ -193,6 +208,7 @@ def _for_tasks(table: Table, fn: Callable[..., Any], names: Names, terms: Terms)
 def _for_generators(table: Table, fn: Callable[..., Any], names: Names, terms: Terms) -> Any:
     def once(*args: Any, **kwargs: Any) -> Any:
         yield from read(table, names.of(args, kwargs), partial(fn, *args, **kwargs), terms(args, kwargs))
+        names.check_once()
 
     def forget(*args: Any, **kwargs: Any) -> None:
         name = names.of(args, kwargs)
@@ -214,6 +230,8 @@ def _for_async_generators(table: Table, fn: Callable[..., Any], names: Names, te
                 yield item
         finally:
             await items.aclose()
+        if names.check is not None:
+            await aside(names.check_once)
 
     async def forget(*args: Any, **kwargs: Any) -> None:
         name = names.of(args, kwargs)

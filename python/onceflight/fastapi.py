@@ -20,9 +20,9 @@ from fastapi import Header
 from fastapi.params import Depends
 from typing_extensions import Annotated, get_args
 
-from ._asgi_work import KEY, IdempotencyMiddleware, decorate, with_parameter
-from ._pages import Problem
-from ._terms import Key, Terms
+from ._http.pages import Problem
+from ._once.starlette.endpoint import KEY, IdempotencyMiddleware, decorate, with_parameter
+from ._once.terms import Key, Terms
 from .errors import NothingHappened
 from .sqlalchemy import UnknownOutcome, unknown_outcomes
 from .starlette import idempotency_key

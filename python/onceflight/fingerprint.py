@@ -6,7 +6,7 @@ import ctypes
 from typing import Iterable, Optional, Tuple
 
 from . import _native
-from ._keys import Bytes, Key, to_bytes, to_key
+from ._common.keys import Bytes, Key, to_bytes, to_key
 from ._native import check, lib
 
 

@@ -39,10 +39,9 @@ from werkzeug.formparser import FormDataParser
 from werkzeug.wrappers import Response as BaseResponse
 from werkzeug.wsgi import get_input_stream
 
-from . import _bodies, _cors
-from ._bodies import Body
-from ._forms import FIELD, FORM, HAS_KEY, UPLOAD, Html, for_one_visitor, has_errors, hidden_field, is_form
-from ._http_rules import (
+from ._http import cors
+from ._http.pages import Document, Page, Problem
+from ._http.rules import (
     NO_RESPONSE,
     NOT_EXECUTED,
     OFF,
@@ -55,12 +54,14 @@ from ._http_rules import (
     key_of,
     requirement_of,
 )
-from ._once import GUEST, Asked, Caller, Once, caller_of
-from ._pages import Document, Page, Problem
-from ._sqlalchemy_database import SqlalchemyDatabase
-from ._sqlalchemy_session import SessionWork
-from ._terms import DECLARED, HONOURED, TERMS, Key, Terms, check_order
-from ._work import Work
+from ._once import bodies
+from ._once.application import GUEST, Asked, Caller, Once, caller_of
+from ._once.bodies import Body
+from ._once.forms import FIELD, FORM, HAS_KEY, UPLOAD, Html, for_one_visitor, has_errors, hidden_field, is_form
+from ._once.sqlalchemy.database import SqlalchemyDatabase
+from ._once.sqlalchemy.session import SessionWork
+from ._once.terms import DECLARED, HONOURED, TERMS, Key, Terms, check_order
+from ._once.work import Work
 from ._wsgi_response import App, Collector, Environ, StartResponse, Write, changed, tell
 from .errors import NothingHappened
 from .sqlalchemy import UnknownOutcome, unknown_outcomes
@@ -360,20 +361,20 @@ def _copy() -> Body:
     if limit is not None and (request.content_length or 0) > limit:
         has_key = key_of(request.headers.get) or not is_form(request.mimetype)
         if has_key:
-            return _bodies.of_length(request.content_length)
+            return bodies.of_length(request.content_length)
         raise RequestEntityTooLarge  # its key is within
-    file = environ["wsgi.input"] = _bodies.copy(get_input_stream(environ, max_content_length=limit))
+    file = environ["wsgi.input"] = bodies.copy(get_input_stream(environ, max_content_length=limit))
     try:
         if request.mimetype != UPLOAD:
-            return _bodies.of_bytes(file.read(), request.headers.get("Content-Type", ""))
-        parser = FormDataParser(max_form_memory_size=_bodies.LONGEST_FIELD, max_form_parts=MOST_PARTS)
+            return bodies.of_bytes(file.read(), request.headers.get("Content-Type", ""))
+        parser = FormDataParser(max_form_memory_size=bodies.LONGEST_FIELD, max_form_parts=MOST_PARTS)
         _, form, files = parser.parse(file, UPLOAD, request.content_length, request.mimetype_params)
         with ExitStack() as opened:
             for _, upload in files.items(multi=True):
                 opened.callback(upload.close)
             return _of_form(form, files)
     except RequestEntityTooLarge:
-        return _bodies.of_length(request.content_length)
+        return bodies.of_length(request.content_length)
     finally:
         file.seek(0)
 
@@ -386,12 +387,12 @@ def _rest() -> Body:
     if not body and request.mimetype == FORM:
         return _of_form(request.form, request.files)
     request.__dict__["stream"] = io.BytesIO(body)
-    return _bodies.of_bytes(body, request.headers.get("Content-Type", ""))
+    return bodies.of_bytes(body, request.headers.get("Content-Type", ""))
 
 
 def _of_form(form: Any, files: Any) -> Body:
     named = [(name, file.filename or "", file.stream) for name, file in files.items(multi=True)]
-    return _bodies.of_form(form.items(multi=True), named)
+    return bodies.of_form(form.items(multi=True), named)
 
 
 def _csrf_field() -> str:
@@ -471,7 +472,7 @@ class _Outside:
         replay: Optional[Answer] = environ.pop(REPLAY, None)
         if replay is not None:  # as it was, with the session that it has set
             getattr(pieces, "close", lambda: None)()
-            return tell(_cors.granted(replay, begun[0][1]), environ, start_response)
+            return tell(cors.granted(replay, begun[0][1]), environ, start_response)
         return pieces
 
 
@@ -498,7 +499,7 @@ class _Keeper:
                 raise
             self._flask.logger.exception("the view's transaction can't be committed")
         with self._flask.request_context(self._environ):  # for a page of the application's own
-            return _cors.granted(self._work.refuse(NO_RESPONSE), answer.headers)
+            return cors.granted(self._work.refuse(NO_RESPONSE), answer.headers)
 
 
 _NO_ANSWER = InternalServerError().get_body().encode()

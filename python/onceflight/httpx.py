@@ -20,10 +20,11 @@ from typing import Any, AsyncIterator, Callable, Dict, Iterator, Optional, Type
 import httpcore
 import httpx
 
-from ._client_answers import AsyncLive, Live, Reply
+from ._client.answers import AsyncLive, Live, Reply
+from ._client.sockets import is_own, trace, trace_async
+from ._client.steps import Answer
 from ._client_call import Call
-from ._client_sockets import is_own, trace, trace_async
-from .client import NUMBERS, Answer, Coalesce, Options, run, run_async
+from .client import NUMBERS, Coalesce, Options, run, run_async
 
 __all__ = ["AsyncClient", "AsyncTransport", "Client", "Transport"]
 

@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import Any, NamedTuple, Optional, Tuple, Type, Union
 
 from . import _native
-from ._keys import to_bytes
+from ._common.keys import to_bytes
 from ._native import (
     E_STALE,
     LEAD,

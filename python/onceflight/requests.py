@@ -25,9 +25,9 @@ from requests.utils import rewind_body
 from urllib3 import HTTPResponse
 from urllib3._collections import HTTPHeaderDict  # where urllib3 1.26 has it, too
 
-from ._client_answers import Live, Reply
+from ._client.answers import Live, Reply
+from ._client.sockets import is_own, prepare
 from ._client_call import Call
-from ._client_sockets import is_own, prepare
 from .client import NUMBERS, Coalesce, run
 
 __all__ = ["Adapter", "Session"]

@@ -25,7 +25,7 @@ from ._native import (
     quick,
     to_key,
 )
-from ._turn import Entry, Turn
+from ._sessions_turn import Entry, Turn
 from .errors import InvalidArgument, Malformed, TooLarge
 
 Executed = Union[Bytes, Tuple[int, Bytes]]

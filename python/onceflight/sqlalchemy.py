@@ -10,10 +10,10 @@ from typing import List, Union
 from sqlalchemy import Connection
 from sqlalchemy.orm import Session, scoped_session
 
-from . import _staff
-from ._records_in_sql import Records, run
-from ._sqlalchemy_database import file_of, make_tables, on
-from ._staff import UnknownOutcome
+from ._once import staff
+from ._once.sqlalchemy.database import file_of, make_tables, on
+from ._once.staff import UnknownOutcome
+from ._once.steps import Records, run
 
 __all__ = ["UnknownOutcome", "create_tables", "decide", "drop_answers", "unknown_outcomes"]
 
@@ -30,7 +30,7 @@ def unknown_outcomes(database: Database) -> List[UnknownOutcome]:
     ``await session.run_sync(unknown_outcomes)``.
     """
     connection = _connection(database)
-    return run(_staff.unknown_outcomes(Records(connection.dialect.name), file_of(connection)), on(connection))
+    return run(staff.unknown_outcomes(Records(connection.dialect.name), file_of(connection)), on(connection))
 
 
 def decide(database: Database, outcome: Union[UnknownOutcome, str], *, happened: bool) -> bool:
@@ -38,7 +38,7 @@ def decide(database: Database, outcome: Union[UnknownOutcome, str], *, happened:
     send it again; if not, the customer can. Commit afterwards. False: it is settled already, or still at work.
     """
     connection = _connection(database)
-    return run(_staff.decide(Records(connection.dialect.name), file_of(connection), outcome, happened), on(connection))
+    return run(staff.decide(Records(connection.dialect.name), file_of(connection), outcome, happened), on(connection))
 
 
 def drop_answers(database: Database, user: Union[str, int]) -> int:
@@ -46,7 +46,7 @@ def drop_answers(database: Database, user: Union[str, int]) -> int:
     afterwards.
     """
     connection = _connection(database)
-    return run(_staff.drop_answers(Records(connection.dialect.name), user), on(connection))
+    return run(staff.drop_answers(Records(connection.dialect.name), user), on(connection))
 
 
 def _connection(database: Database) -> Connection:

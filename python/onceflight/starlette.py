@@ -18,11 +18,11 @@ from uuid import uuid4
 
 from starlette.requests import Request
 
-from ._asgi_work import IdempotencyMiddleware, decorate
-from ._forms import HAS_KEY, Html, hidden_field
-from ._once import GUEST
-from ._pages import Problem
-from ._terms import Key, Terms
+from ._http.pages import Problem
+from ._once.application import GUEST
+from ._once.forms import HAS_KEY, Html, hidden_field
+from ._once.starlette.endpoint import IdempotencyMiddleware, decorate
+from ._once.terms import Key, Terms
 from .errors import NothingHappened
 from .sqlalchemy import UnknownOutcome, unknown_outcomes
 

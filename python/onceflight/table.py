@@ -13,11 +13,12 @@ from time import monotonic
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Callable, ContextManager, NamedTuple, Optional, Tuple, Type, TypeVar, cast
 
-from . import _checks, _native, _travel, typed_json
-from ._base import is_child
-from ._callee import ONCE, check_function, is_coroutine_function, is_time_limit
-from ._many import Many
-from ._names import KEY_LEN
+from . import _native, _travel, typed_json
+from ._common import checks as _checks
+from ._table.base import is_child
+from ._values.callee import ONCE, check_function, is_coroutine_function, is_time_limit
+from ._table.many import Many
+from ._values.names import KEY_LEN
 from ._native import (
     E_TIMEOUT,
     FOREVER,
@@ -33,12 +34,12 @@ from ._native import (
     to_ms,
 )
 from ._objects import Outcome
-from ._one_at_a_time import one_at_a_time
+from ._table.one_at_a_time import one_at_a_time
 from ._operators import Operators, to_scope
 from ._request import make_request
-from ._run import CALL, Begin, Drop, Raised, Renew, Reply, Steps, call, steps
-from ._stale import FRESH, renew_on_thread, without_ttl
-from ._waits import Wait
+from ._table.run import CALL, Begin, Drop, Raised, Renew, Reply, Steps, call, steps
+from ._table.stale import FRESH, renew_on_thread, without_ttl
+from ._table.waits import Wait
 from .aio import AsyncTable
 from .errors import InvalidArgument, Timeout
 from .outcome import ASKED, STARTED, Begun, Grant, Lead, Response
@@ -147,7 +148,7 @@ class Table(Many, Operators):
             "offer_ms": _ms("offer", offer, 5),
             "store_timeout_ms": _ms("store_timeout", store_timeout, 5),
             "open_timeout_ms": _ms("open_timeout", open_timeout, 60, positive=False),
-            "log_wait_after_ms": FOREVER,  # _waits.py logs them, with the key and the leader's line
+            "log_wait_after_ms": FOREVER,  # _table/waits.py logs them, with the key and the leader's line
         }
         most, most_bytes = settings["max_completed"], settings["max_completed_bytes"]
         super().__init__(

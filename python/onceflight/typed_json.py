@@ -31,7 +31,7 @@ from typing import Any, Callable, Dict, List, Tuple, Type, Union
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
-from ._changes import change_of
+from ._values.changes import change_of
 
 MARK = "!"
 MAIN = "__main__/"

@@ -25,10 +25,11 @@ from functools import partial
 from typing import Any, Callable, Iterable, Iterator, Optional, Union
 from wsgiref.util import FileWrapper
 
-from . import _cors, _django
+from ._http import cors as _cors
+from ._http import django_users as _django
 from ._http_middleware import EXECUTION, Execution, Keep, LeadKeeper, Middleware, Requirement, known_as, verified
-from ._http_rules import INCOMPLETE, LENGTH_REQUIRED, NOT_EXECUTED, Answer, Keyed, Refused, key_of
-from ._pages import Problem
+from ._http.rules import INCOMPLETE, LENGTH_REQUIRED, NOT_EXECUTED, Answer, Keyed, Refused, key_of
+from ._http.pages import Problem
 from ._request import make_http_request
 from ._wsgi_response import App, Collector, Environ, StartResponse, changed, head_of, tell
 from .errors import NothingHappened, OnceflightError, StoreFailed

@@ -1,6 +1,6 @@
 //! What may be sent again, and which headers count.
 //!
-//! `python/onceflight/_client_policy.py` has the same rules for Python, and `tests/vectors/clients.txt` holds both to them.
+//! `python/onceflight/_client/policy.py` has the same rules for Python, and `tests/vectors/clients.txt` holds both to them.
 
 use ureq::http::header::RETRY_AFTER;
 use ureq::http::request::Parts;

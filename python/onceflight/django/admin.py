@@ -9,7 +9,7 @@ from django.contrib import admin
 from django.db.models import QuerySet
 from django.http import HttpRequest
 
-from .._once import REQUESTS, ROUTES
+from .._once.application import REQUESTS, ROUTES
 from .conf import database
 from .models import UnknownOutcome
 from .staff import decide, unknown_outcomes

@@ -10,8 +10,8 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 from django.utils.module_loading import import_string
 
-from .._http_rules import VIEW_IN_WORKER
-from .._once import Once
+from .._http.rules import VIEW_IN_WORKER
+from .._once.application import Once
 from ..errors import InvalidArgument
 from .pages import PARTS
 

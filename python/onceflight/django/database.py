@@ -9,8 +9,8 @@ from typing import Any, Callable, Optional, TypeVar
 
 from django.db import DatabaseError, InterfaceError, OperationalError, connections, transaction
 
-from .._records_in_sql import Reply, Steps, Values, run
-from .._work import Away, Conflict, is_conflict
+from .._once.steps import Reply, Steps, Values, run
+from .._once.work import Away, Contention, is_contention
 from .conf import database
 
 T = TypeVar("T")
@@ -57,8 +57,8 @@ class DjangoDatabase:
         try:
             return _in_short_transaction(steps())
         except (DatabaseError, InterfaceError) as error:
-            if is_conflict(error.__cause__):
-                raise Conflict(error) from error
+            if is_contention(error.__cause__):
+                raise Contention(error) from error
             if is_away(error):
                 raise Away(error) from error
             raise

@@ -8,7 +8,7 @@ from typing import Any, Callable, Optional, Tuple, TypeVar, overload
 from asgiref.sync import iscoroutinefunction
 from django.core.exceptions import ImproperlyConfigured
 
-from .._terms import TERMS, Key, Terms
+from .._once.terms import TERMS, Key, Terms
 
 View = TypeVar("View", bound=Callable[..., Any])
 

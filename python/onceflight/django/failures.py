@@ -11,7 +11,7 @@ from django.forms import BaseForm
 from django.forms.formsets import BaseFormSet
 from django.http import HttpRequest
 
-from .execution import EXECUTION, Execution
+from .work import WORK, DjangoWork
 
 
 def shows_errors(context: Optional[Mapping[str, Any]]) -> bool:
@@ -35,7 +35,7 @@ SUCCESS, ERROR = 25, 40  # of django.contrib.messages, which may not be installe
 
 
 def watch() -> None:
-    """From now on, a view's execution knows what the pages are made from that it renders for its request.
+    """From now on, a view's work knows what the pages are made from that it renders for its request.
 
     Django has no other place that sees this for ``render()``. Its own test client wraps a template's method, too.
     """
@@ -50,10 +50,10 @@ def watch() -> None:
 
 def _watched(render: Any) -> Any:
     def watched(self: Any, context: Any = None, request: Optional[HttpRequest] = None) -> Any:
-        execution: Optional[Execution] = getattr(request, EXECUTION, None)
-        if execution is not None and request is not None:
-            execution.shows_errors = execution.shows_errors or shows_errors(context)
-            execution.tells_of_an_error = execution.tells_of_an_error or tells_of_an_error(request)
+        work: Optional[DjangoWork] = getattr(request, WORK, None)
+        if work is not None and request is not None:
+            work.shows_errors = work.shows_errors or shows_errors(context)
+            work.tells_of_an_error = work.tells_of_an_error or tells_of_an_error(request)
         return render(self, context, request)
 
     watched.is_watched = True  # type: ignore[attr-defined]

@@ -8,7 +8,7 @@ from typing import Any
 from django.core.signals import request_finished
 from django.db.backends.signals import connection_created
 
-from .._sqlite_log import Log
+from .._once.sqlite_log import Log
 from .conf import database
 
 _log = Log()

@@ -14,18 +14,18 @@ from django.db import connections
 from django.http import HttpRequest
 from django.http.response import HttpResponseBase
 
-from .._forms import FOR_CACHES, HAS_KEY, private
-from .._http_rules import ATTEMPT, NO_RESPONSE, NOT_EXECUTED, OFF, SAYS, Refused, requirement_of, to_request
-from .._once import BUSY, Lost
-from .._terms import TERMS
+from .._http.rules import ATTEMPT, NO_RESPONSE, NOT_EXECUTED, OFF, SAYS, Refused, requirement_of, to_request
+from .._once.application import BUSY, Lost
+from .._once.forms import FOR_CACHES, HAS_KEY, private
+from .._once.terms import TERMS
 from ..errors import NothingHappened
 from . import pages
 from .conf import database, rules
 from .database import is_away
 from .decorators import terms_of
-from .execution import EXECUTION, Execution
 from .failures import tells_of_an_error
 from .requests import ask
+from .work import WORK, DjangoWork
 
 log = logging.getLogger("onceflight.django")
 
@@ -59,28 +59,28 @@ class IdempotencyMiddleware:
             return await self.get_response(request), contextvars.copy_context()
 
         # Django cancels a request when its client leaves. A payment is brought to its end first.
-        work = asyncio.ensure_future(respond())
+        task = asyncio.ensure_future(respond())
         cancelled: Optional[asyncio.CancelledError] = None
-        while not work.done():
+        while not task.done():
             try:
-                await asyncio.wait([work])
+                await asyncio.wait([task])
             except asyncio.CancelledError as error:
                 cancelled = error
         try:
-            response, context = work.result()
+            response, context = task.result()
             for variable, value in context.items():  # such as the language
                 variable.set(value)
-            execution: Optional[Execution] = getattr(request, EXECUTION, None)
+            work: Optional[DjangoWork] = getattr(request, WORK, None)
             response = await sync_to_async(self._finish)(request, response)
         except BaseException as error:
             await sync_to_async(self._abort)(request, error)
             raise
         # At once: the client may leave before Django asks for the first piece.
-        reading = execution.reader.start() if execution and execution.reader and hasattr(request, "scope") else None
+        reading = work.relay.start() if work and work.relay and hasattr(request, "scope") else None
         if cancelled is not None:
             if reading is not None:
                 await asyncio.wait([reading])
-            elif execution is not None and response.streaming:
+            elif work is not None and response.streaming:
                 await sync_to_async(response.close)()  # which reads the rest
             raise cancelled
         return response
@@ -110,20 +110,20 @@ class IdempotencyMiddleware:
             return pages.answer(request, refused.answer)
         if asked is None:
             return None
-        execution = Execution(asked)
+        work = DjangoWork(asked)
         is_atomic = terms is not None or connections[database()].settings_dict["ATOMIC_REQUESTS"]
-        execution.start(uses_transaction=uses_transaction and is_atomic)
-        if execution.refusal is not None:
+        work.start(uses_transaction=uses_transaction and is_atomic)
+        if work.refusal is not None:
             # The first request has changed its session meanwhile. Django may save this one's copy.
             getattr(request, "session", request).__dict__.pop("_session_cache", None)
-            return pages.answer(request, execution.refusal)
-        setattr(request, EXECUTION, execution)
+            return pages.answer(request, work.refusal)
+        setattr(request, WORK, work)
         return None
 
     def process_exception(self, request: HttpRequest, error: Exception) -> Optional[HttpResponseBase]:
-        execution: Optional[Execution] = getattr(request, EXECUTION, None)
-        if execution is not None:
-            execution.error = error
+        work: Optional[DjangoWork] = getattr(request, WORK, None)
+        if work is not None:
+            work.error = error
         if not isinstance(error, NothingHappened):
             return None
         response = error.response
@@ -133,16 +133,16 @@ class IdempotencyMiddleware:
         return pages.answer(request, rules().rules.refuse(reason, to_request("", request.headers.get)))
 
     def _finish(self, request: HttpRequest, response: HttpResponseBase) -> HttpResponseBase:
-        execution: Optional[Execution] = request.__dict__.pop(EXECUTION, None)
-        if execution is not None:
-            execution.tells_of_an_error = execution.tells_of_an_error or tells_of_an_error(request)
+        work: Optional[DjangoWork] = request.__dict__.pop(WORK, None)
+        if work is not None:
+            work.tells_of_an_error = work.tells_of_an_error or tells_of_an_error(request)
             with suppress(Exception):  # Django's own middleware does the same later, too late for a replay to have them
                 request._messages.update(response)
             try:
-                execution.finish(response)
+                work.finish(response)
             except Lost:
                 return self._refuse(request, BUSY)
-            if execution.is_unknown and response.status_code == 500 and not settings.DEBUG:
+            if work.is_unknown and response.status_code == 500 and not settings.DEBUG:
                 response = self._tell_unknown(request, response)
         return _public(request, response)
 
@@ -155,9 +155,9 @@ class IdempotencyMiddleware:
         return refusal
 
     def _abort(self, request: HttpRequest, error: BaseException) -> None:
-        execution: Optional[Execution] = request.__dict__.pop(EXECUTION, None)
-        if execution is not None:
-            execution.fail(error)
+        work: Optional[DjangoWork] = request.__dict__.pop(WORK, None)
+        if work is not None:
+            work.fail(error)
 
 
 def _public(request: HttpRequest, response: HttpResponseBase) -> HttpResponseBase:

@@ -12,12 +12,12 @@ from django.template.loader import render_to_string
 from django.utils.html import format_html
 from django.utils.safestring import mark_safe
 
-from .. import _pages
-from .._http_rules import Answer
+from .._http import pages
+from .._http.rules import Answer
 
 TEMPLATE = "onceflight/refused.html"
 
-PARTS = _pages.PARTS + "\n{form}"
+PARTS = pages.PARTS + "\n{form}"
 """What the library fills in, for the template."""
 
 TOKEN = '<input type="hidden" name="csrfmiddlewaretoken" value="">'
@@ -40,7 +40,7 @@ def answer(request: HttpRequest, answer: Answer) -> HttpResponse:
 
 def _page(request: HttpRequest, parts: bytes) -> str:
     *lines, form = parts.split(b"\n", 5)
-    problem = _pages.read(b"\n".join(lines))
+    problem = pages.read(b"\n".join(lines))
     if form:
         token = format_html('<input type="hidden" name="csrfmiddlewaretoken" value="{}">', get_token(request))
         problem = problem._replace(form=mark_safe(form.decode().replace(TOKEN, token)))

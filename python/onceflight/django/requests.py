@@ -11,12 +11,12 @@ from django.http import HttpRequest
 from django.http.multipartparser import MultiPartParser, MultiPartParserError
 from django.http.request import RawPostDataException
 
-from .. import _bodies
-from .._bodies import Body
-from .._forms import FIELD, FORM, UPLOAD, is_form
-from .._http_rules import OFF, OPTIONAL, REQUIRED, key_of, requirement_of
-from .._once import GUEST, Asked, Caller, caller_of
-from .._terms import Terms
+from .._http.rules import OFF, OPTIONAL, REQUIRED, key_of, requirement_of
+from .._once import bodies
+from .._once.application import GUEST, Asked, Caller, caller_of
+from .._once.bodies import Body
+from .._once.forms import FIELD, FORM, UPLOAD, is_form
+from .._once.terms import Terms
 from . import pages
 from .conf import rules
 from .decorators import name_of
@@ -78,7 +78,7 @@ def _may_have_field(request: HttpRequest, terms: Optional[Terms], reads_itself: 
         return terms is not None
     if request.content_type == FORM or hasattr(request, "_body"):
         return True
-    has_field, request._stream = _bodies.peek(request._stream)
+    has_field, request._stream = bodies.peek(request._stream)
     return has_field
 
 
@@ -87,18 +87,18 @@ def _body(request: HttpRequest, reads_itself: bool) -> Body:
     length = request.META.get("CONTENT_LENGTH", "")
     try:
         if request.content_type != UPLOAD:
-            return _bodies.of_bytes(request.body, request.META.get("CONTENT_TYPE", ""))
+            return bodies.of_bytes(request.body, request.META.get("CONTENT_TYPE", ""))
         if hasattr(request, "_post"):
             return _of_form(request.POST, request.FILES)
         if reads_itself:
-            return _bodies.of_length(length)
+            return bodies.of_length(length)
         return _of_copy(request)
     except (RawPostDataException, SuspiciousOperation, MultiPartParserError):
-        return _bodies.of_length(length)
+        return bodies.of_length(length)
 
 
 def _of_copy(request: HttpRequest) -> Body:
-    copy = request._stream = _bodies.copy(request._stream)
+    copy = request._stream = bodies.copy(request._stream)
     try:
         handlers = [MemoryFileUploadHandler(), TemporaryFileUploadHandler()]
         form, files = MultiPartParser(request.META, copy, handlers, request.encoding).parse()
@@ -112,7 +112,7 @@ def _of_copy(request: HttpRequest) -> Body:
 
 def _of_form(form: Any, files: Any) -> Body:
     fields = [(name, text) for name, texts in form.lists() for text in texts]
-    return _bodies.of_form(fields, [(name, file.name, file) for name, found in files.lists() for file in found])
+    return bodies.of_form(fields, [(name, file.name, file) for name, found in files.lists() for file in found])
 
 
 def _caller(request: HttpRequest, view: Callable[..., Any], key: Optional[str]) -> Caller:

@@ -6,16 +6,16 @@ from typing import List, Union
 
 from django.db import connections, transaction
 
-from .. import _staff
-from .._records_in_sql import run
-from .._staff import UnknownOutcome
+from .._once import staff
+from .._once.staff import UnknownOutcome
+from .._once.steps import run
 from .conf import database, rules
 from .database import execute, file_of
 
 
 def unknown_outcomes() -> List[UnknownOutcome]:
     """What staff have to look at, the latest first."""
-    return run(_staff.unknown_outcomes(rules().records, file_of(connections[database()])), execute)
+    return run(staff.unknown_outcomes(rules().records, file_of(connections[database()])), execute)
 
 
 def decide(outcome: Union[UnknownOutcome, str], *, happened: bool) -> bool:
@@ -23,9 +23,9 @@ def decide(outcome: Union[UnknownOutcome, str], *, happened: bool) -> bool:
     send it again; if not, the customer can. False: it is settled already, or still at work.
     """
     with transaction.atomic(using=database()):
-        return run(_staff.decide(rules().records, file_of(connections[database()]), outcome, happened), execute)
+        return run(staff.decide(rules().records, file_of(connections[database()]), outcome, happened), execute)
 
 
 def drop_answers(user: Union[str, int]) -> int:
     """Drops the answers that are kept for the user with this id, and returns how many. Their orders stay done."""
-    return run(_staff.drop_answers(rules().records, user), execute)
+    return run(staff.drop_answers(rules().records, user), execute)

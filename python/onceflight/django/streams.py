@@ -8,17 +8,17 @@ from typing import AsyncIterator, Optional
 from asgiref.sync import sync_to_async
 from django.http import StreamingHttpResponse
 
-from .._http_rules import BROKE_OFF, Answer
-from .._recording import Recording, Stream, StreamKeeper
+from .._http.recording import Recording, Stream, StreamKeeper
+from .._http.rules import BROKE_OFF, Answer
 
 
-def record(response: StreamingHttpResponse, head: Answer, keeper: StreamKeeper) -> Optional[Reader]:
+def record(response: StreamingHttpResponse, head: Answer, keeper: StreamKeeper) -> Optional[Relay]:
     """Returns what reads the content, if that is asynchronous."""
     content, recording = response.streaming_content, Recording(head, keeper.most)
     if getattr(response, "is_async", False):
-        reader = Reader(content, Stream(iter(()), lambda: None, keeper, recording), keeper.finish_within)
-        response.streaming_content = reader.pieces()
-        return reader
+        relay = Relay(content, Stream(iter(()), lambda: None, keeper, recording), keeper.finish_within)
+        response.streaming_content = relay.pieces()
+        return relay
     stream = Stream(iter(content), lambda: None, keeper, recording)
     response.streaming_content = stream
     # Before the view's own generator is closed, which would look like its end.
@@ -26,7 +26,7 @@ def record(response: StreamingHttpResponse, head: Answer, keeper: StreamKeeper) 
     return None
 
 
-class Reader:
+class Relay:
     """Reads in a task of its own, because Django cancels the request's when the client leaves."""
 
     def __init__(self, content: AsyncIterator[bytes], stream: Stream, finish_within: float) -> None:

@@ -6,7 +6,7 @@ from typing import Any
 
 from django.db import router
 
-from .._records_in_sql import run
+from .._once.steps import run
 from .conf import database, rules
 from .database import execute
 

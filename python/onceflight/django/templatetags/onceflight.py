@@ -7,8 +7,8 @@ import uuid
 from django import template
 from django.template.context import Context
 
-from ..._forms import HAS_KEY, Html, hidden_field
-from ..._once import GUEST
+from ..._once.application import GUEST
+from ..._once.forms import HAS_KEY, Html, hidden_field
 
 register = template.Library()
 

@@ -1,0 +1,172 @@
+"""Responses that are read for others, apart from their own callers. So those may leave, or wait for one of the others
+first, as when they collect several responses before they read any.
+
+Its caller has the pieces when it wants them. What is too long for others is left for it to read.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections import deque
+from contextvars import copy_context
+from functools import partial
+from threading import Condition
+from typing import TYPE_CHECKING, Any, AsyncIterator, Callable, Deque, Iterator, Optional
+
+from .apart import is_trio, leave_async, spawn, start_thread
+
+if TYPE_CHECKING:
+    from .answers import Flight
+
+
+class _Ahead:
+    def __init__(self, flight: Flight, chunks: Any, close: Callable[[], Any]) -> None:
+        self._flight, self._chunks, self._close = flight, chunks, close
+        self._pieces: Deque[bytes] = deque()
+        self._error: Optional[BaseException] = None
+        self._is_over = False
+        self._is_left = False
+        self._timeout: Optional[BaseException] = None  # the caller's own
+
+    def _keep(self, chunk: bytes) -> bool:
+        """Returns whether to go on."""
+        self._flight.add(chunk)
+        if self._flight.has_left:
+            return self._flight.leave()
+        self._pieces.append(chunk)
+        return not self._flight.is_over
+
+    def _end(self, error: Optional[BaseException] = None) -> None:
+        self._error = error
+        self._flight.end(error, is_whole=error is None)
+
+
+class Ahead(_Ahead):
+    """On a thread."""
+
+    def __init__(self, *response: Any) -> None:
+        super().__init__(*response)
+        self._came = Condition()
+
+    def start(self) -> None:
+        self._flight.on_timeout = self._time_out
+        start_thread("onceflight-body", self._run)
+
+    def _time_out(self, error: BaseException) -> None:
+        with self._came:
+            self._timeout = error
+            self._came.notify()
+
+    def _run(self) -> None:
+        try:
+            for chunk in self._chunks:
+                goes_on = self._keep(chunk)  # without the lock, since it may call on_event
+                with self._came:
+                    self._came.notify()
+                if not goes_on:
+                    break
+            else:
+                self._end()
+        except BaseException as error:
+            self._end(error)
+        with self._came:
+            self._is_over, is_left = True, self._is_left
+            self._came.notify()
+        if is_left:
+            self._close()
+
+    def __iter__(self) -> Iterator[bytes]:
+        while True:
+            with self._came:
+                self._came.wait_for(lambda: self._pieces or self._is_over or self._timeout)
+                if not self._pieces:
+                    break
+                piece = self._pieces.popleft()
+            yield piece
+        if error := self._timeout or self._error:
+            raise error
+        yield from self._chunks
+
+    def close(self) -> None:
+        with self._came:
+            self._is_left = True
+            is_over = self._is_over
+        if is_over:
+            self._close()
+        else:
+            self._flight.leave()
+
+
+class AsyncAhead(_Ahead):
+    """In a task of the loop that the response belongs to."""
+
+    def __init__(self, *response: Any) -> None:
+        super().__init__(*response)
+        from anyio import CancelScope  # which httpx needs, too
+
+        self._tell: Callable[[], object] = lambda: None
+        self._scope = CancelScope()
+
+    def start(self) -> None:
+        self._flight.on_timeout = self._time_out
+        spawn(self._run)
+
+    def _time_out(self, error: BaseException) -> None:
+        self._timeout = error
+        self._tell()
+        leave_async(self._flight, self._scope)
+
+    async def _run(self) -> None:
+        try:
+            with self._scope:
+                async for chunk in self._chunks:
+                    goes_on = self._keep(chunk)
+                    self._tell()
+                    if not goes_on:
+                        break
+                else:
+                    self._end()
+        except BaseException as error:
+            self._end(error)
+            if not isinstance(error, Exception):
+                raise
+        finally:
+            self._is_over = True
+            self._tell()
+            if self._is_left:
+                await self._close()
+
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        from anyio import Event
+
+        while self._pieces or not (self._is_over or self._timeout):
+            if self._pieces:
+                yield self._pieces.popleft()
+            else:
+                came = Event()
+                self._tell = came.set
+                await came.wait()
+        if error := self._timeout or self._error:
+            raise error
+        async for chunk in self._chunks:
+            yield chunk
+
+    async def close(self) -> None:
+        self._is_left = True
+        if self._is_over:
+            await self._close()
+        else:
+            leave_async(self._flight, self._scope)
+
+
+def call_soon() -> Callable[[Callable[[], None]], object]:
+    """Returns what calls a function in the loop that runs here, for any thread. The context is this one, too: it tells
+    httpx whose loop it is.
+    """
+    call: Any
+    if is_trio():
+        call = sys.modules["trio"].lowlevel.current_trio_token().run_sync_soon
+    else:
+        call = asyncio.get_running_loop().call_soon_threadsafe
+    return partial(call, copy_context().run)

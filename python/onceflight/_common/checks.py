@@ -1,0 +1,149 @@
+"""Checks the options of tables, middlewares and clients as they are made.
+
+Each error names the option, its value and a correct example.
+"""
+
+from __future__ import annotations
+
+import re
+from inspect import signature
+from operator import index
+from typing import Any, Callable, Iterable, Tuple, Type
+
+from ..errors import InvalidArgument
+
+URL = re.compile(r"[a-z][a-z0-9+.-]*:", re.ASCII | re.IGNORECASE)
+HEADER = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+", re.ASCII)
+HOST = re.compile(r"\*|[^\s/?#@*]+")
+PAGE = re.compile(r"/[^\s?#]*|[^\s/?#]+")  # a part of a path has no slash
+STATUSES = range(100, 600)
+NO = ("0", "false", "no", "off")  # text that Python takes for true
+NO_LIMIT = 2**64 - 1
+
+
+def _refused(error: Type[Exception], name: str, value: Any, wanted: str, example: Any) -> Exception:
+    return error(f"{name}={value!r}: pass {wanted}, such as {name}={example!r}")
+
+
+def seconds(name: str, value: Any, example: float, *, positive: bool = False) -> float:
+    wanted = "a number of seconds above 0" if positive else "a number of seconds, not below 0"
+    try:
+        fits = value > 0 if positive else value >= 0
+    except TypeError:
+        raise _refused(TypeError, name, value, wanted, example) from None
+    if not fits:  # nor is that which is no number
+        raise _refused(InvalidArgument, name, value, wanted, example)
+    number: float = value
+    return number
+
+
+def whole(name: str, value: Any, example: int, *, least: int = 0) -> int:
+    wanted = f"a whole number from {least} on"
+    if isinstance(value, float):
+        if value == float("inf"):
+            return NO_LIMIT
+        if value.is_integer():  # 1e6
+            value = int(value)
+    try:
+        number = index(value)
+    except TypeError:
+        raise _refused(TypeError, name, value, wanted, example) from None
+    if not least <= number < 2**64:
+        raise _refused(InvalidArgument, name, value, wanted, example)
+    return number
+
+
+def flag(name: str, value: Any) -> bool:
+    """Whether Python takes the value for true. Text that means the opposite is refused."""
+    if isinstance(value, str) and value.strip().lower() in NO:
+        raise _refused(TypeError, name, value, "True or False", True)
+    return bool(value)
+
+
+def at_most_once(value: Any, on_lease_expired: Any) -> Any:
+    """What ``on_lease_expired`` is, since ``at_most_once`` is another name for "hold"."""
+    if value is None or not flag("at_most_once", value):
+        return on_lease_expired
+    if on_lease_expired == "take_over":
+        raise InvalidArgument("at_most_once=True is the opposite of on_lease_expired='take_over': leave that out")
+    return "hold"
+
+
+def choice(name: str, value: Any, values: Tuple[str, ...]) -> int:
+    """The place of the value among those that there are."""
+    if value not in values:
+        raise _refused(InvalidArgument, name, value, f"one of {', '.join(values)}", values[0])
+    return values.index(value)
+
+
+def function(name: str, value: Any, example: str) -> None:
+    if not callable(value):
+        raise TypeError(f"{name}={value!r}: pass a function, such as {name}={example}")
+
+
+def application(app: Any, takes: int) -> None:
+    """Whether an application can be called with so many arguments: 2 in WSGI, 3 in ASGI."""
+    function("app", app, "application")
+    try:
+        parameters = signature(app, follow_wrapped=False)
+    except Exception:  # compiled code may tell nobody what it takes, and annotations may name what isn't imported
+        return
+    try:
+        parameters.bind(*range(takes))
+    except TypeError:
+        other = "onceflight.asgi" if takes == 2 else "onceflight.wsgi"
+        raise TypeError(f"this application can't be called with {takes} arguments: use {other}.Idempotency") from None
+
+
+def text(name: str, value: Any, example: str) -> None:
+    if not isinstance(value, str):
+        raise _refused(TypeError, name, value, "text", example)
+
+
+def url(name: str, value: Any) -> None:
+    """Whether the value begins as a URL does. The store checks the rest when it is opened."""
+    error = TypeError if not isinstance(value, str) else None if URL.match(value) else InvalidArgument
+    if error is not None:  # without the value, which may contain a password
+        raise error(f"{name} isn't a URL: pass that of a store, such as {name}='sqlite:/var/lib/shop/once.db'")
+
+
+def _texts(name: str, value: Any, wanted: str, example: str, is_right: Callable[[str], object]) -> Tuple[str, ...]:
+    if isinstance(value, (str, bytes)) or not isinstance(value, Iterable):
+        raise _refused(TypeError, name, value, wanted, [example])
+    texts = tuple(value)
+    if not all(isinstance(text, str) and is_right(text) for text in texts):
+        raise _refused(InvalidArgument, name, value, wanted, [example])
+    return texts
+
+
+def headers(name: str, value: Any, example: str) -> Tuple[str, ...]:
+    """Names of headers."""
+    return _texts(name, value, "a list of header names", example, lambda it: all(map(HEADER.fullmatch, it.split())))
+
+
+def hosts(name: str, value: Any, example: str) -> Tuple[str, ...]:
+    """Names of hosts, perhaps with a port; or ``*``."""
+    return _texts(name, value, "a list of host names", example, HOST.fullmatch)
+
+
+def pages(name: str, value: Any, example: str) -> Tuple[str, ...]:
+    """Paths, or parts of them."""
+    return _texts(name, value, "a list of paths, or of their parts", example, PAGE.fullmatch)
+
+
+def successes(name: str, value: Any) -> Tuple[int, int]:
+    """The status of a success at first, and when it is repeated."""
+    try:
+        first, repeated = map(index, value)
+    except (TypeError, ValueError):
+        raise _refused(TypeError, name, value, "two statuses", (201, 200)) from None
+    if first not in STATUSES or repeated not in STATUSES:
+        raise _refused(InvalidArgument, name, value, "two statuses", (201, 200))
+    return first, repeated
+
+
+def secret(name: str, value: Any) -> None:
+    if not isinstance(value, bytes):
+        raise TypeError(f"{name} is no bytes: pass 16 bytes, such as {name}=bytes.fromhex(...) of 32 digits")
+    if len(value) != 16:
+        raise InvalidArgument(f"{name} has {len(value)} bytes: pass 16, such as {name}=bytes.fromhex(...) of 32 digits")

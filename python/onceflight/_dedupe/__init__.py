@@ -1,0 +1,8 @@
+"""The inside of ``@dedupe``, which stands on the table.
+
+| file | |
+|-|-|
+| ``scope`` | the name of a function in the table |
+| ``owners`` | keeps the methods of two objects apart |
+| ``generators`` | the callers of a generator read one stream |
+"""

@@ -1,0 +1,37 @@
+"""Tells when a function's results lie in a store under the name of another module.
+
+Nobody can take them over by themselves: a program after a move looks just like a second program with a function of the
+same name, even of the same code. So the store notes the first module of each name, and the log asks for a ``scope``.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+
+from ..errors import OnceflightError
+from ..fingerprint import fingerprint
+from ..table import Table
+
+SCOPE = "onceflight: functions"
+"""Of the notes. They stay out of the program's own records and statistics."""
+KEPT_FOR = 365 * 86400
+OTHER_MODULE = (
+    "%s doesn't find the results that the store has of %s. If the function has moved, pass dedupe scope=%r."
+    " If these are two functions, pass this one scope=%r"
+)
+
+log = logging.getLogger("onceflight")
+
+
+class _Notes(Table):
+    _checks_store = False
+
+
+def check_module(table: Table, name: str, scope: str) -> None:
+    """``scope`` is the module and the ``name`` of a function. No call fails because of this."""
+    with suppress(OnceflightError), _Notes(table._recipe[0], scope=SCOPE, store_timeout=1, open_timeout=0) as notes:
+        key = fingerprint(table._scope, name.encode(errors="replace")).hex()
+        first = notes.run(key, lambda: scope, ttl=KEPT_FOR, timeout=1)
+        if first != scope:
+            log.warning(OTHER_MODULE, scope, first, first, scope)

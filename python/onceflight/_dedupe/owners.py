@@ -1,0 +1,144 @@
+"""Whose method is called? In memory, the methods of two objects are two functions, unless ``key`` looks at the object.
+
+A store outlives the objects, so there they have no names. Two objects that use one method get a warning.
+"""
+
+from __future__ import annotations
+
+import dis
+import functools
+import inspect
+import itertools
+import threading
+import weakref
+from typing import Any, Callable, Dict, List, Optional, Tuple
+
+from .._common import fork
+from .._common.warn import warn
+
+VIEWS = (  # objects that web frameworks make for one request each
+    ("aiohttp.web_urldispatcher", "View"),
+    ("django.views.generic.base", "View"),
+    ("flask.views", "View"),
+    ("starlette.endpoints", "HTTPEndpoint"),
+    ("tornado.web", "RequestHandler"),
+)
+
+_numbers = itertools.count(1)
+_known: Dict[int, Tuple[weakref.ref[Any], int]] = {}  # by the address of a living object
+_lock = threading.RLock()  # of _known, for changes. Reentrant: an object may end inside
+
+
+class Owners:
+    """The objects that a decorated function is a method of."""
+
+    def __init__(self, fn: Callable[..., Any], once: Callable[..., Any], durable: bool) -> None:
+        self._name, self._once, self._durable = getattr(fn, "__name__", ""), once, durable
+        self._kinds: weakref.WeakKeyDictionary[Any, bool] = weakref.WeakKeyDictionary()
+        self._first: Optional[weakref.ref[Any]] = None
+
+    def prefix(self, args: Tuple[Any, ...]) -> bytes:
+        """What to put before the key of a call."""
+        owner = args[0] if args else None
+        kind: Any = owner if isinstance(owner, type) else type(owner)  # of a class method, it is the class
+        is_method = self._kinds.get(kind)
+        if is_method is None:
+            is_method = self._kinds[kind] = not _is_view(kind) and self._has(kind)
+        if not is_method:
+            return b""
+        if not self._durable:
+            return b"%d\0" % _number_of(owner, self._name)
+        self._check(owner)
+        return b""
+
+    def _has(self, kind: Any) -> bool:
+        found = [each for base in kind.__mro__ for each in list(vars(base).values())]  # under any name
+        methods = (_function_of(each) for each in found)
+        return any(any(self._once is one for one in _wrapped(each)) for each in methods if callable(each))
+
+    def _check(self, owner: Any) -> None:
+        try:
+            first = self._first = self._first or weakref.ref(owner)
+        except TypeError:
+            return
+        if first() is not owner and self._name:
+            text = (
+                f"objects of type {type(owner).__name__} share the results of {self._name}, since key looks at none of "
+                "them. If they differ, have key return what tells them apart. If not, pass dedupe a scope="
+            )
+            warn(text)
+            self._name = ""
+
+
+def _function_of(member: Any) -> Any:
+    """Of a property, a cached_property, a class method or a static one."""
+    if isinstance(member, property):
+        return member.fget
+    if isinstance(member, functools.cached_property):
+        return member.func
+    return getattr(member, "__func__", member)
+
+
+def _wrapped(fn: Any) -> List[Any]:
+    """A function, and those that it was made from by functools.wraps."""
+    found = [fn]
+    while hasattr(found[-1], "__wrapped__") and len(found) < 100:
+        found.append(found[-1].__wrapped__)
+    return found
+
+
+def is_for_owners(fn: Callable[..., Any], key: Callable[..., Any]) -> bool:
+    """Whether a function may be a method, and ``key`` doesn't look at the object."""
+    outer = getattr(fn, "__qualname__", "").rpartition(".")[0]
+    return bool(outer) and not outer.endswith("<locals>") and inspect.isfunction(fn) and not _uses_first(key)
+
+
+def _uses_first(key: Callable[..., Any]) -> bool:
+    code = getattr(key, "__code__", None)
+    if code is None:  # such as str
+        return True
+    if not code.co_argcount:
+        return False
+    first = code.co_varnames[1 if inspect.ismethod(key) else 0]
+    loads = (each.argval for each in dis.get_instructions(code) if each.opname.startswith("LOAD_"))
+    return any(first == value or (type(value) is tuple and first in value) for value in loads)
+
+
+def _is_view(kind: Any) -> bool:
+    return any((base.__module__, base.__name__) in VIEWS for base in kind.__mro__)
+
+
+def _number_of(owner: Any, method: str) -> int:
+    address = id(owner)
+    known = _known.get(address)
+    if known is not None and known[0]() is owner:
+        return known[1]
+    try:
+        reference = weakref.ref(owner, lambda gone: _forget(address, gone))
+    except TypeError:
+        raise TypeError(
+            f"{method} is called for a {type(owner).__name__}, and key doesn't look at it (self): have key return what "
+            "tells such objects apart, or pass dedupe a scope= if they may share results"
+        ) from None
+    with _lock:
+        known = _known.get(address)
+        if known is None or known[0]() is not owner:  # else another thread was quicker
+            known = _known[address] = reference, next(_numbers)
+        return known[1]
+
+
+def _forget(address: int, gone: weakref.ref[Any]) -> None:
+    if fork.is_too_early():
+        return
+    with _lock:
+        known = _known.get(address)
+        if known is not None and known[0] is gone:
+            del _known[address]
+
+
+def _after_fork() -> None:
+    global _lock
+    _lock = threading.RLock()  # another thread may have held it
+
+
+fork.in_child(_after_fork)

@@ -1,0 +1,371 @@
+"""The rules for ``Idempotency-Key``. The C library has them; this module adds the choices of a middleware."""
+
+from __future__ import annotations
+
+import ctypes
+import json
+from ctypes import byref
+from typing import Callable, Iterable, List, Mapping, NamedTuple, Optional, Tuple
+
+from .. import _native
+from .._common import checks
+from .._native import BYPASS, DEFAULT, REFUSED, ResponseHandle, check, lib, quick
+from ..errors import OnceflightError
+from ..outcome import Lead, Response
+from . import pages
+
+Headers = List[Tuple[str, str]]
+Field = Callable[[str], Optional[str]]
+"""Finds a header of a request, by its name in lower case."""
+
+# As the header onceflight.h has them.
+USUAL, OFF, OPTIONAL, REQUIRED, KEEP, NOTHING_HAPPENED, MAY_HAVE_HAPPENED = range(7)
+INCOMPLETE, CARRIED_OUT, LENGTH_REQUIRED, NOT_EXECUTED, NO_RESPONSE = 400, 409, 411, 503, 500
+SHOWS_ERRORS, TELLS_OF_AN_ERROR, HAS_WRITTEN, HAS_FAILED = 1, 2, 4, 8
+ONLY_DATABASE, AT_MOST_ONCE, HAS_BEGUN, BROKE_OFF = 16, 32, 64, 128
+UNKEPT = ctypes.c_size_t(-1).value
+"""The length of a body that is too large to keep."""
+
+REPLAYED = ("Idempotent-Replayed", "true")
+PAGE = ("Content-Type", "text/html; charset=utf-8")
+DOCUMENT = ("Content-Type", "application/problem+json")
+
+KEYS = ("idempotency-key", "x-idempotency-key")
+SAYS = "onceflight-keep"
+"""By this header an application decides about the key. Of all clients, only a onceflight proxy gets it."""
+ATTEMPT = "onceflight-attempt"
+"""A onceflight proxy sends this header with each request that has a key."""
+
+LONG = 1 << 14  # bytes, which take longer to read than the GIL takes to hand over
+
+_NAME_SIZE = ctypes.sizeof(_native.HttpName)
+_REQUEST_SIZE = ctypes.sizeof(_native.HttpRequest)
+_KEY = _native.HttpName.key.offset
+_NAME = _native.HttpName.name.offset
+_OPERATION = _native.HttpName.operation.offset
+_SCOPE = 32  # hexadecimal digits in front of the client's key
+
+
+class Defaults(NamedTuple):
+    """In whole seconds. The C library has them, and docs/http.md lists them."""
+
+    wait: float
+    keep: float
+    retry_after: float
+    finish_within: float
+
+    @classmethod
+    def of(cls, server: int) -> Defaults:
+        found = _native.HttpDefaults(ctypes.sizeof(_native.HttpDefaults))
+        check(quick.http_defaults_of(server, byref(found)))
+        return cls(*(getattr(found, f"{name}_ms") // 1000 for name in cls._fields))
+
+
+MIDDLEWARE, VIEW, VIEW_IN_WORKER = map(Defaults.of, range(3))
+
+
+class Answer(NamedTuple):
+    """A whole response."""
+
+    code: int
+    headers: Headers
+    body: bytes
+    reason: str = ""
+    """The application's own words for the code, where they are sent; they aren't kept."""
+
+    @property
+    def is_unframed(self) -> bool:
+        """Whether it may have a body, and has no ``Content-Length``."""
+        bodiless = self.code < 200 or self.code in (204, 304)
+        return not bodiless and not any(name.lower() == "content-length" for name, _ in self.headers)
+
+    def framed(self, method: str) -> Answer:
+        """Adds the length, unless the response may not have one."""
+        if method == "HEAD":
+            return self._replace(body=b"")
+        if not self.is_unframed:
+            return self
+        return self._replace(headers=[*self.headers, ("Content-Length", str(len(self.body)))])
+
+    def telling(self, told: str = "") -> Answer:
+        """With this ``Onceflight-Keep`` in place of the application's; by default with none."""
+        headers = [pair for pair in self.headers if pair[0].lower() != SAYS]
+        return self._replace(headers=[*headers, ("Onceflight-Keep", told)] if told else headers)
+
+
+class Refused(Exception):
+    """The request isn't executed, and gets this answer."""
+
+    def __init__(self, answer: Answer) -> None:
+        super().__init__(answer.code)
+        self.answer = answer
+
+
+class Verdict(NamedTuple):
+    """What a response says about its request."""
+
+    keep: int
+    """``KEEP``, ``NOTHING_HAPPENED`` or ``MAY_HAVE_HAPPENED``."""
+    ttl: Optional[float]
+    """Seconds that the response is kept. None: as long as any other."""
+    status: int
+    data: bytes
+    """The record: ``Rules.replay_stored`` reads it."""
+    fault: Optional[Exception]
+    """Why the response can't be kept whole, or its ``Onceflight-Keep`` was ignored."""
+    undoes: bool = False
+    """What the view has written is to be rolled back."""
+    told: str = ""
+    """For ``Answer.telling``."""
+
+
+class Keyed(NamedTuple):
+    """A request with a key."""
+
+    key: str
+    """The client's, unquoted."""
+    record: _native.HttpName
+    """What a begin asks for."""
+    request: _native.HttpRequest
+    is_from_another: bool
+    """Another caller has sent the same."""
+
+    @property
+    def name(self) -> bytes:
+        """The name with the caller in it. It is the record's, unless the key is unique."""
+        return bytes(self.record)[_NAME : _NAME + self.record.name_len]
+
+    @property
+    def is_unique(self) -> bool:
+        """Whether the key names its operation, whoever calls."""
+        return bool(self.record.operation_len)
+
+    @property
+    def operation(self) -> bytes:
+        """The name without a caller. Empty, unless the key is unique."""
+        return bytes(self.record)[_OPERATION : _OPERATION + self.record.operation_len]
+
+
+def no_field(name: str) -> None:
+    """Of a request without headers."""
+
+
+def key_of(field: Field) -> Optional[str]:
+    """The header with the key. The rules refuse several that differ."""
+    found = [value for value in map(field, KEYS) if value is not None]
+    return ",".join(dict.fromkeys(found)) if found else None
+
+
+def to_request(
+    method: str, field: Field = no_field, *, scheme: str = "", body_len: int = 0, **fields: Optional[bytes]
+) -> _native.HttpRequest:
+    """A request as the library reads it, with a path that is decoded. Fields that are None aren't known, or aren't
+    there."""
+    request = _native.HttpRequest(_REQUEST_SIZE, method.encode())
+    # A proxy that says nothing of the scheme may have undone TLS.
+    is_guessed = scheme == "http" and any(map(field, ("x-forwarded-for", "x-real-ip", "via")))
+    request.scheme = latin(field("x-forwarded-proto") or ("" if is_guessed else scheme)) or None
+    request.body_len, request.path_is_decoded = body_len, True
+    request.is_from_proxy = field(ATTEMPT) is not None
+    for name in "accept", "origin", "cookie", "content_encoding", "content_type":
+        fields.setdefault(name, latin(field(name.replace("_", "-")) or "") or None)
+    for name, value in fields.items():
+        if value is not None:
+            setattr(request, name, value)
+            setattr(request, f"{name}_len", len(value))
+    return request
+
+
+class Rules(_native.Handle):
+    _free = quick.http_free
+
+    def __init__(
+        self,
+        *,
+        strict_keys: bool,
+        strip: Iterable[str],
+        retry_after: float,
+        max_request: int,
+        successes: Optional[Tuple[int, int]],
+        secret: Optional[bytes],
+        problems: str,
+        docs: Optional[str],
+        aliases: Iterable[str] = (),
+        login_pages: Optional[Iterable[str]] = None,
+        replay_all: bool = False,
+        old_names: bool = False,
+        page: Optional[pages.Page] = None,
+        document: Optional[pages.Document] = None,
+        ignore_fields: Iterable[str] = (),
+        unique_keys: bool = False,
+    ) -> None:
+        self.changes_successes = successes is not None
+        self._page, self._document = page, document
+        template = pages.template(page)
+        first, repeated = successes or (0, 0)
+        options = _native.HttpOptions(
+            ctypes.sizeof(_native.HttpOptions),
+            secret,
+            problems.encode(),
+            None if docs is None else docs.encode(),
+            " ".join(strip).encode(),
+            min(max_request, DEFAULT - 1),
+            _native.to_ms(retry_after, DEFAULT),
+            first,
+            repeated,
+            strict_keys,
+            " ".join(aliases).encode(),
+            None if login_pages is None else " ".join(login_pages).encode(),
+            replay_all,
+            old_names,
+            None if template is None else template.encode(),
+            "\n".join(ignore_fields).encode(),
+            unique_keys,
+        )
+        check(quick.http_new(byref(options), self._adopt()))
+
+    def check(
+        self,
+        requirement: int,
+        method: str,
+        key: Optional[str],
+        length: str = "",
+        field: Field = no_field,
+    ) -> bool:
+        """Returns whether a request has a key that counts. Its other headers are read only if it may be refused."""
+        header = None if key is None else latin(key)
+        response = ResponseHandle()
+        code = quick.http_check(
+            self._pointer,
+            requirement,
+            method.encode(),
+            header,
+            len(header or b""),
+            latin(length),
+            response._adopt(),
+        )
+        if code == REFUSED:
+            request = byref(to_request(method, field, key=header))
+            code = quick.http_check_for(self._pointer, requirement, request, latin(length), response._adopt())
+        if code == REFUSED:
+            raise Refused(self._shown(_answer(response)))
+        return check(code) != BYPASS
+
+    def identify(self, request: _native.HttpRequest) -> Keyed:
+        name, response = _native.HttpName(_NAME_SIZE), ResponseHandle()
+        # A body that is packed may be long.
+        calls = lib if request.payload_len > LONG or request.content_encoding_len else quick
+        code = calls.http_identify(self._pointer, byref(request), byref(name), response._adopt())
+        if code == REFUSED:
+            raise Refused(self._shown(_answer(response)))
+        check(code)
+        key = bytes(name)[_KEY + _SCOPE : _KEY + name.key_len].decode()
+        return Keyed(key, name, request, name.is_from_another != 0)
+
+    def settle(
+        self, lead: Lead, request: _native.HttpRequest, answer: Answer, is_whole: bool, keep: int, signs: int
+    ) -> Verdict:
+        """Settles the lead as the answer says. Whatever fails is the verdict's ``fault``."""
+        said, fault = _native.HttpVerdict(ctypes.sizeof(_native.HttpVerdict)), None
+        given = _given(answer, is_whole, keep, signs)
+        try:
+            lead._settle("http_settle_answer", self._pointer, byref(request), byref(given), byref(said))
+        except OnceflightError as error:
+            fault = error.with_traceback(None)
+        return _verdict(said, answer.code, b"", fault)
+
+    def judge(self, request: _native.HttpRequest, answer: Answer, is_whole: bool, keep: int, signs: int) -> Verdict:
+        """Returns what an answer says about its request, and settles nothing."""
+        said, given = _native.HttpVerdict(ctypes.sizeof(_native.HttpVerdict)), _given(answer, is_whole, keep, signs)
+        result = quick.http_judge_answer(self._pointer, byref(request), byref(given), byref(said))
+        record = ResponseHandle()
+        record._cell = ctypes.c_void_p(said.record)
+        if not said.record:
+            check(result)
+        return _verdict(said, *record.read(), _native.failure(result) if result else None)
+
+    def replay_stored(self, request: _native.HttpRequest, code: int, data: bytes) -> Answer:
+        """Makes the answer from what ``judge`` has returned to store."""
+        response = ResponseHandle()
+        check(quick.http_replay_stored(self._pointer, byref(request), code, data, len(data), response._adopt()))
+        return self._replayed(response)
+
+    def first_status(self, method: str, code: int) -> int:
+        """Returns the status that the first client gets."""
+        if not self.changes_successes:
+            return code
+        return check(quick.http_first_status(self._pointer, method.encode(), code))
+
+    def replay(self, request: _native.HttpRequest, kept: Response) -> Answer:
+        """Makes the answer from a response that was kept."""
+        response = ResponseHandle()
+        pointer = kept._grant.event.response
+        check(quick.http_replay_for(self._pointer, byref(request), pointer, response._adopt()))
+        return self._replayed(response)
+
+    def refuse(
+        self, reason: int, request: _native.HttpRequest, form: str = "", words: Optional[Mapping[str, str]] = None
+    ) -> Answer:
+        """Makes the answer for a request whose begin failed with this code; or for ``INCOMPLETE``,
+        ``CARRIED_OUT``, ``LENGTH_REQUIRED``, ``NOT_EXECUTED``, ``NO_RESPONSE``. People get a page.
+        ``form`` is HTML with a button for them. ``words`` stand in a problem document in place of the usual ones.
+        """
+        response = ResponseHandle()
+        check(quick.http_refuse_for(self._pointer, byref(request), reason, response._adopt()))
+        answer = _answer(response)
+        if words is not None and DOCUMENT in answer.headers:
+            answer = answer._replace(body=json.dumps({**json.loads(answer.body), **words}).encode())
+        return self._shown(answer, form)
+
+    def _replayed(self, response: ResponseHandle) -> Answer:
+        answer = _answer(response)
+        return answer if REPLAYED in answer.headers else self._shown(answer)
+
+    def _shown(self, refusal: Answer, form: str = "") -> Answer:
+        """The server's own page or document, if it has a function for that."""
+        if PAGE not in refusal.headers:
+            if self._document is None or DOCUMENT not in refusal.headers:
+                return refusal
+            kept = [pair for pair in refusal.headers if pair[0].lower() not in ("content-type", "content-length")]
+            body = json.dumps(self._document(json.loads(refusal.body))).encode()
+            return refusal._replace(headers=[*kept, ("Content-Type", "application/json")], body=body)
+        if self._page is None or isinstance(self._page, str):
+            return refusal._replace(body=refusal.body.replace(pages.FORM, form.encode()))
+        return refusal._replace(body=self._page(pages.read(refusal.body, form)).encode())
+
+
+def _given(answer: Answer, is_whole: bool, keep: int, signs: int) -> _native.HttpAnswer:
+    head = "".join([f"{name}: {value}\r\n" for name, value in answer.headers]).encode("latin-1")
+    body, length = (answer.body, len(answer.body)) if is_whole else (None, UNKEPT)
+    size = ctypes.sizeof(_native.HttpAnswer)
+    return _native.HttpAnswer(size, answer.code, keep, head, len(head), body, length, None, 0, signs)
+
+
+def _verdict(said: _native.HttpVerdict, status: int, data: bytes, fault: Optional[Exception]) -> Verdict:
+    ttl = None if said.ttl_ms == DEFAULT else said.ttl_ms / 1000
+    return Verdict(said.keep, ttl, status, data, fault, bool(said.undoes), said.told.decode())
+
+
+def checked_fields(names: Iterable[str]) -> Tuple[str, ...]:
+    """The option ``ignore_fields``."""
+    return checks._texts("ignore_fields", names, "a list of names", "sent_at", lambda name: name.isprintable())
+
+
+def latin(header: str) -> bytes:
+    """Encodes a header. A character that no header may have becomes a backslash and digits, which no key has."""
+    return header.encode("latin-1", "backslashreplace")
+
+
+def _answer(response: ResponseHandle) -> Answer:
+    code, text = response.read()
+    head, _, body = text.partition(b"\r\n\r\n")
+    lines = [line.partition(": ") for line in head.decode("latin-1").split("\r\n")]
+    return Answer(code, [(name, value) for name, _, value in lines], body)
+
+
+def requirement_of(method: str) -> int:
+    return check(quick.http_requirement(method.encode()))
+
+
+def keep_of(status: int) -> int:
+    return check(quick.http_keep(status))

@@ -1,0 +1,79 @@
+"""A request's body, read without taking it from the view. The view's own parsers, limits and handlers get all of it."""
+
+from __future__ import annotations
+
+import io
+import shutil
+from tempfile import SpooledTemporaryFile
+from typing import IO, Any, Iterable, Mapping, NamedTuple, Optional, Tuple
+from urllib.parse import parse_qsl
+
+from .forms import FIELD, FORM, PIECE, WAITS, payload
+
+LONGEST_FIELD = 16 << 20
+"""Bytes of a form's field that our own look parses. A longer one counts by the request's length."""
+
+
+class Body(NamedTuple):
+    payload: bytes = b""
+    """What tells it from another one with the same key."""
+    content_type: Optional[str] = None
+    """None: the payload counts by its bytes."""
+    fields: Mapping[str, str] = {}
+    """Ours among those of a form."""
+    has_files: bool = False
+
+
+def of_bytes(body: bytes, content_type: str) -> Body:
+    if content_type.split(";")[0].strip().lower() != FORM:
+        return Body(body, content_type)
+    ours = [part for part in body.split(b"&") if part.startswith((FIELD.encode(), WAITS.encode()))]
+    return Body(body, content_type, dict(parse_qsl(b"&".join(ours).decode("latin-1"), keep_blank_values=True)))
+
+
+def of_form(fields: Iterable[Tuple[str, str]], files: Iterable[Tuple[str, str, IO[bytes]]]) -> Body:
+    fields, files = list(fields), list(files)
+    return Body(payload(fields, files), FORM, dict(fields), bool(files))
+
+
+def of_length(length: object) -> Body:
+    """Of a body that only the view may read."""
+    return Body(str(length or "").encode())
+
+
+class _Spool(SpooledTemporaryFile[bytes]):
+    """It lasts as long as its request, which may be read after its view has returned."""
+
+    def __del__(self) -> None:
+        self.close()
+
+
+def spool() -> IO[bytes]:
+    return _Spool(1 << 20)
+
+
+def copy(stream: Any) -> IO[bytes]:
+    """All that is left of a stream, from its start."""
+    file = spool()
+    shutil.copyfileobj(stream, file, PIECE)
+    file.seek(0)
+    return file
+
+
+def peek(stream: Any) -> Tuple[bool, IO[bytes]]:
+    """Whether an upload has the field with the key at its start, and a stream with all of it."""
+    start = stream.read(PIECE)
+    return f'name="{FIELD}"'.encode() in start, io.BufferedReader(_Joined(start, stream))
+
+
+class _Joined(io.RawIOBase):
+    def __init__(self, start: bytes, rest: Any) -> None:
+        self._start, self._rest = io.BytesIO(start), rest
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        piece = self._start.read(len(buffer)) or self._rest.read(len(buffer))
+        buffer[: len(piece)] = piece
+        return len(piece)

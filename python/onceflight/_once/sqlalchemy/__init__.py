@@ -1,0 +1,7 @@
+"""The database of ``@once`` by SQLAlchemy.
+
+| file | |
+|-|-|
+| ``database`` | our own short transactions, on a spare connection |
+| ``session`` | the view's session, whose commits get the lead's mark |
+"""

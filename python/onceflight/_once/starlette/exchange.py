@@ -1,0 +1,210 @@
+"""A request to Starlette or FastAPI, from its claim to its answer. One that waits for another holds no thread."""
+
+from __future__ import annotations
+
+import asyncio
+from threading import Lock
+from typing import Any, Callable, Mapping, NamedTuple, Optional, TypeVar
+
+from anyio import CancelScope, CapacityLimiter, from_thread, sleep, to_thread
+from starlette.concurrency import run_in_threadpool
+
+from ..._asgi_response import Client, Collector, Message, Receive, Scope, Send, tell
+from ..._http import cors
+from ..._http.rules import NO_RESPONSE, Answer
+from ..forms import has_errors
+from ..sqlalchemy.session import SessionWork
+
+T = TypeVar("T")
+
+GRACE = 0.5
+"""Seconds that an answer waits for a dependency to begin its commit. FastAPI runs background tasks first, and those
+mustn't keep the customer waiting."""
+
+_check_cancelled: Callable[[], None] = getattr(from_thread, "check_cancelled", lambda: None)  # since AnyIO 4.1
+
+
+class AtWork(NamedTuple):
+    work: SessionWork
+    client: Client
+    collector: Collector
+
+
+class Exchange:
+    def __init__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        self._scope, self._receive, self._send = scope, receive, send
+        self._at_work: Optional[AtWork] = None
+        self._has_returned = False  # the endpoint
+        self._late: Optional[Answer] = None  # which waits for the commit of a dependency
+        self._hurry: Optional[asyncio.Task[None]] = None
+        self._is_told = False
+        self._turn, self._in_thread = Lock(), False
+        self._cancelled: Optional[BaseException] = None
+
+    # For @once
+
+    @property
+    def is_at_work(self) -> bool:
+        return self._at_work is not None
+
+    async def run(self, work: SessionWork, endpoint: Callable[[], Any], *, is_async: bool) -> Any:
+        """Calls the endpoint, unless the work gets a ``refusal``.
+
+        If the process dies between the claim and the endpoint, nobody knows whether that has run. So a thread that gets
+        the key goes straight on to the endpoint, and waits for neither the event loop nor another thread."""
+        client = Client(self._receive, self._send, work.finish_within)
+        it = AtWork(work, client, Collector(self._scope["method"], work, _aside, client))
+
+        def claim() -> Any:
+            work.claim()
+            return self._call_in_thread(it, endpoint) if work.leads and not is_async else None
+
+        returned = None
+        try:
+            for pause in work.pauses():
+                await sleep(pause)
+                returned = await run_in_threadpool(claim)
+            if work.refusal is not None:
+                return None
+            if is_async and self._enter(it):
+                returned = await endpoint()
+        except BaseException as error:
+            work.error = error
+            with self._turn:
+                if self._in_thread:
+                    self._cancelled, self._at_work = error, None
+                elif work.leave():
+                    self._at_work = None
+            raise
+        self._has_returned = True
+        context = getattr(returned, "context", None)
+        work.shows_errors = isinstance(context, Mapping) and has_errors(context.values())
+        return returned
+
+    def _enter(self, it: AtWork) -> bool:
+        if not it.work.enter():
+            return False
+        self._at_work = it
+        # The answer is to come as bytes, and not as the path of a file.
+        extensions = self._scope.get("extensions") or {}
+        kept = {name: value for name, value in extensions.items() if not name.startswith("http.response.")}
+        self._scope["extensions"] = kept
+        return True
+
+    def _call_in_thread(self, it: AtWork, endpoint: Callable[[], Any]) -> Any:
+        """Nobody can stop a thread. If its request is cancelled, it keeps the key until it is done."""
+        _check_cancelled()
+        with self._turn:
+            self._in_thread = self._enter(it)
+            if not self._in_thread:
+                return None
+        try:
+            return endpoint()
+        finally:
+            with self._turn:
+                self._in_thread, cancelled = False, self._cancelled
+            if cancelled is not None:
+                it.work.fail(cancelled)
+
+    # For the middleware
+
+    async def receive(self) -> Message:
+        """A stream doesn't hear that its client has left, so it is finished."""
+        message = await self._receive()
+        if (
+            message["type"] != "http.disconnect"
+            or self._at_work is None
+            or not self._has_returned
+            or not running_loop()
+        ):
+            return message
+        self._at_work.client.leave(is_closed=False)
+        return await self._at_work.client.disconnect()
+
+    async def send(self, message: Message) -> None:
+        it = self._at_work
+        if it is None:
+            await self._send(message)
+        elif await it.collector.send(message):
+            await self._take(it)
+
+    async def _take(self, it: AtWork) -> None:
+        """The answer is whole."""
+        answer, view = it.collector.whole(), it.work.transaction
+        if answer is None or view is None or not view.awaits_commit or (verdict := it.work.note(answer)).undoes:
+            await self._tell(it, answer)
+            return
+        view.expects_answer()
+        self._late = answer
+        if not it.collector.has_sent and not view.holds_commits and running_loop():
+            self._hurry = asyncio.ensure_future(self._tell_early(it, answer.telling(verdict.told)))
+
+    async def end(self) -> None:
+        """The application has returned."""
+        await self._stop_hurrying()
+        if self._at_work is not None and self._late is not None:
+            await self._tell(self._at_work, self._late)
+        elif self._at_work is not None:
+            await self.fail(RuntimeError("the application returned before its response was whole"))
+
+    async def fail(self, error: BaseException) -> bool:
+        """Returns whether the error is only the end of a stream that we have given up."""
+        it, self._at_work = self._at_work, None
+        if it is None:
+            return False
+        it.client.end()
+        if it.client.is_overdue and isinstance(error, Exception):
+            await it.collector.break_off()
+            return True
+        if self._hurry is not None and not self._is_told:
+            self._hurry.cancel()
+        await _aside(lambda: it.work.fail(error))
+        if isinstance(error, Exception) and not it.collector.has_sent and not self._is_told:
+            await self._tell_lost(it, self._late)
+        return False
+
+    async def _tell_early(self, it: AtWork, answer: Answer) -> None:
+        await asyncio.sleep(GRACE)
+        if it.work.transaction is not None and not it.work.transaction.is_committing:
+            self._is_told = True
+            await tell(answer, self._scope["method"], it.client.send)
+
+    async def _stop_hurrying(self) -> None:
+        if self._hurry is not None and self._is_told:
+            await self._hurry
+        elif self._hurry is not None:
+            self._hurry.cancel()
+
+    async def _tell(self, it: AtWork, answer: Optional[Answer]) -> None:
+        self._at_work = None
+        try:
+            first = await it.collector.end(answer)
+        except Exception:
+            if not it.collector.has_sent and not self._is_told:
+                await self._tell_lost(it, answer)
+            raise
+        else:
+            if first is not None and not self._is_told:
+                await tell(first, self._scope["method"], self._send)
+        finally:
+            it.client.end()
+
+    async def _tell_lost(self, it: AtWork, answer: Optional[Answer]) -> None:
+        lost = cors.granted(it.work.refuse(NO_RESPONSE), [] if answer is None else answer.headers)
+        await tell(lost, self._scope["method"], self._send)
+
+
+async def _aside(call: Callable[[], T]) -> T:
+    """Ends a request also if it is cancelled, and while all of the framework's threads wait for its connection."""
+    with CancelScope(shield=True):
+        called = to_thread.run_sync(call, limiter=CapacityLimiter(1))
+        result = await (asyncio.shield(called) if running_loop() else called)
+    return result
+
+
+def running_loop() -> Optional[asyncio.AbstractEventLoop]:
+    """None: the server runs on Trio."""
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None

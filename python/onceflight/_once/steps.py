@@ -1,0 +1,289 @@
+"""Records in an application's own database, written by the application's own connections.
+
+The library says which query comes next, and what its rows mean: ``src/store/sql/caller/leads.rs`` explains the steps.
+Nothing here talks to a database. Each method is a generator that yields queries and is sent what they return. So one
+loop serves every driver, with threads and with tasks: see ``run``.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import math
+from datetime import datetime, timezone
+from typing import Any, Callable, Dict, Generator, List, NamedTuple, Optional, Sequence, Tuple, TypeVar, Union
+
+from .._http.rules import KEEP, NOTHING_HAPPENED, Verdict
+from .._native import PENDING, check, quick
+from ..errors import InvalidArgument, Mismatch, Timeout, Unknown
+from ..fingerprint import fingerprint
+
+T = TypeVar("T")
+
+Values = Dict[str, Any]
+Reply = Union[int, List[Tuple[Any, ...]]]
+"""The rows of a query that has any, or else how many rows it changed."""
+
+
+class Query(NamedTuple):
+    sql: str
+    """Its parameters are written ``:name``."""
+    values: Values
+
+
+Steps = Generator[Query, Reply, T]
+
+
+def run(steps: Steps[T], execute: Callable[[str, Values], Reply]) -> T:
+    """Has ``execute`` run the queries, each on the same connection."""
+    try:
+        query = next(steps)
+        while True:
+            query = steps.send(execute(*query))
+    except StopIteration as end:
+        result: T = end.value
+        return result
+
+
+class Name(NamedTuple):
+    """Which record."""
+
+    scope: bytes
+    key: bytes
+    fingerprint: Optional[bytes] = None
+    """What tells payloads apart. None: they don't count."""
+
+    @property
+    def id(self) -> bytes:
+        return fingerprint(self.scope, self.key)
+
+
+class Signpost(NamedTuple):
+    """A second name of a record."""
+
+    key: bytes
+    user: bytes
+    """Who the framework has verified, or empty. Two users don't share a signpost."""
+    ttl: Optional[float]
+
+
+class SqlLead(NamedTuple):
+    """The right to do the work, and to settle it."""
+
+    id: bytes
+    token: bytes
+    epoch: int
+    place: bytes = b""
+    """The table's schema, since the work may change its ``search_path``."""
+
+
+class Kept(NamedTuple):
+    """What the work came to."""
+
+    status: int
+    data: bytes
+    is_by_signpost: bool = False
+
+
+class Silent(NamedTuple):
+    """A lead whose lease has passed."""
+
+    id: bytes
+    epoch: int
+
+
+class Undecided(NamedTuple):
+    """A lead of which nobody knows whether its work took effect."""
+
+    epoch: int
+    scope: bytes
+    key: bytes
+    note: str
+    since: datetime
+    has_committed: bool
+
+
+Claimed = Union[SqlLead, Kept, Silent, int]
+"""An ``int`` is why there is none of them: the ``code`` of Timeout (it is in progress) or Mismatch."""
+
+IN_PROGRESS, UNKNOWN, MISMATCH = Timeout.code, Unknown.code, Mismatch.code
+_REASONS = {b"in progress": IN_PROGRESS, b"unknown": UNKNOWN, b"mismatch": MISMATCH}
+
+_POSTGRES_ISOLATION = (
+    "SELECT current_setting('transaction_isolation'), set_config('idle_in_transaction_session_timeout', '10s', true)"
+)
+_MYSQL_ISOLATION = "SHOW VARIABLES WHERE variable_name IN ('innodb_snapshot_isolation', 'tx_isolation')"
+
+_MYSQL_TAKES = 8 << 20  # MySQL a tenth of its redo log, 10 MB; MariaDB a packet of 16 MB, where quotes count twice
+
+
+class Records:
+    """The records of one database. ``dialect``: ``sqlite``, ``postgresql``, ``mysql`` or ``mariadb``, as Django and
+    SQLAlchemy call them."""
+
+    def __init__(self, dialect: str) -> None:
+        if dialect not in ("sqlite", "postgresql", "postgres", "mysql", "mariadb"):
+            raise InvalidArgument(f"records can be kept in SQLite, Postgres and MySQL, and this database is {dialect}")
+        self.dialect = dialect
+        self.largest = _MYSQL_TAKES if dialect in ("mysql", "mariadb") else 1 << 30
+        """Bytes of a response that a server takes, as it is by default."""
+
+    def are_complete(self) -> Steps[bool]:
+        """Whether the tables are there, with all that belongs to them. Raises StoreFailed if they were dropped."""
+        return self._is_done("has_tables")
+
+    def tables(self) -> Steps[None]:
+        """Makes what is missing of the tables. For a migration."""
+        yield from self._steps("tables")
+
+    def claim(
+        self,
+        name: Name,
+        token: bytes,
+        lease: float,
+        *,
+        note: str = "",
+        is_repeatable: bool = False,
+        signpost: Optional[Signpost] = None,
+    ) -> Steps[Claimed]:
+        """``token``: 16 random bytes; with the same ones, a claim may be sent again. ``note`` is for staff."""
+        given = {**name._asdict(), "token": token, "lease": _ms(lease), "note": note, "is_repeatable": is_repeatable}
+        if signpost is not None:
+            given.update(signpost=signpost.key, signpost_user=signpost.user, signpost_ttl=_ms(signpost.ttl))
+        found = dict((yield from self._steps("claim", **given)))
+        outcome = found.pop("outcome")
+        if outcome == b"completed":
+            return Kept(found["status"], found["body"], bool(found["is_by_signpost"]))
+        if outcome == b"lead":
+            return SqlLead(**found)
+        return Silent(**found) if outcome == b"silent" else _REASONS[outcome]
+
+    def withdraw(self, name: Name, token: bytes) -> Steps[None]:
+        """Gives back what a claim may have got whose answer was lost."""
+        yield from self._steps("withdraw", scope=name.scope, key=name.key, token=token)
+
+    def renew(self, lead: SqlLead, lease: float) -> Steps[bool]:
+        """False: the lead is over."""
+        return self._is_done("renew", **lead._asdict(), lease=_ms(lease))
+
+    def mark(self, lead: SqlLead, verdict: Optional[Verdict] = None, ttl: Optional[float] = None) -> Steps[bool]:
+        """The last step of a transaction of the work. False: the lead is barred, so the transaction mustn't commit."""
+        return self._is_done("mark", **lead._asdict(), **({} if verdict is None else _end(verdict, ttl)))
+
+    def settle(self, lead: SqlLead, verdict: Verdict, ttl: Optional[float], *, has_mark: bool = True) -> Steps[bool]:
+        """False: the lead is over. ``ttl``: for how many seconds a response is kept, unless the verdict says it; None:
+        for good."""
+        return self._is_done("settle", **lead._asdict(), **_end(verdict, ttl), has_mark=has_mark)
+
+    def sees_renewals(self) -> Steps[bool]:
+        """Whether the work's transaction can change a record that others have written since its first read. For the
+        end of that transaction: Postgres ends it if its connection then dies without a word."""
+        if self.dialect == "sqlite":
+            return True
+        is_mysql = self.dialect in ("mysql", "mariadb")
+        rows = yield Query(_MYSQL_ISOLATION if is_mysql else _POSTGRES_ISOLATION, {})
+        assert not isinstance(rows, int), "both return rows"
+        settings = {str(value).upper().replace("-", " ") for row in rows for value in row}
+        return "READ COMMITTED" in settings or is_mysql and "ON" not in settings
+
+    def recover(self, silent: Silent) -> Steps[Optional[int]]:
+        """Ends a silent lead if its mark tells how. None: claim again. Otherwise IN_PROGRESS or UNKNOWN."""
+        return _REASONS.get(dict((yield from self._steps("recover", **silent._asdict())))["outcome"])
+
+    def undecided(self, scopes: Sequence[bytes], quiet: float) -> Steps[List[Undecided]]:
+        """Those that were abandoned, or whose lease passed ``quiet`` seconds ago; the latest first. It only reads."""
+        found = []
+        for scope in scopes:
+            results = yield from self._steps("undecided", scope=scope, quiet=_ms(quiet))
+            for at in range(0, len(results), 5):
+                lead = dict(results[at : at + 5])
+                note, since = (
+                    lead["note"].decode("utf-8", "replace"),
+                    datetime.fromtimestamp(lead["since"], timezone.utc),
+                )
+                found.append(Undecided(lead["epoch"], scope, lead["key"], note, since, bool(lead["has_committed"])))
+        return sorted(found, reverse=True)
+
+    def decide(self, epoch: int, verdict: Verdict) -> Steps[bool]:
+        """Settles a silent lead for somebody who has found out what happened. False: it isn't open any more."""
+        return self._is_done("decide", epoch=epoch, **_end(verdict, None))
+
+    def drop_answers(self, scopes: Sequence[bytes], in_answer: bytes, in_key: bytes, instead: bytes) -> Steps[int]:
+        """Replaces the answers that contain ``in_answer``, or whose key ends with ``in_key``. Returns how many."""
+        count = 0
+        for scope in scopes:
+            steps = self._steps("drop_answers", scope=scope, in_answer=in_answer, in_key=in_key, instead=instead)
+            count += dict((yield from steps))["count"]
+        return count
+
+    def purge(self) -> Steps[None]:
+        """Drops some of the records that have expired."""
+        yield from self._steps("purge")
+
+    def empty(self) -> Steps[None]:
+        """Drops all records, as between two tests."""
+        yield from self._steps("empty")
+
+    def _is_done(self, verb: str, **arguments: Any) -> Steps[bool]:
+        return bool(dict((yield from self._steps(verb, **arguments)))["done"])
+
+    def _steps(self, verb: str, **arguments: Any) -> Steps[List[Tuple[str, Any]]]:
+        """Yields the queries of one of the library's verbs, and returns its results."""
+        steps = ctypes.c_void_p()
+        check(quick.steps_new(self.dialect.encode(), verb.encode(), ctypes.byref(steps)))
+        try:
+            for name, value in arguments.items():
+                _put(steps, name.encode(), value)
+            count = 0
+            while check(quick.steps_next(steps, count)) == PENDING:
+                reply = yield Query(quick.steps_sql(steps).decode(), dict(_values(steps)))
+                # Some drivers count -1 rows for a statement that makes a table.
+                count = max(reply, 0) if isinstance(reply, int) else len(reply)
+                for row in () if isinstance(reply, int) else reply:
+                    for value in row:
+                        _put(steps, None, value)
+            return _values(steps)
+        finally:
+            quick.steps_free(steps)
+
+
+def _end(verdict: Verdict, ttl: Optional[float]) -> Values:
+    if verdict.keep != KEEP:
+        return {"outcome": "cancelled" if verdict.keep == NOTHING_HAPPENED else "abandoned"}
+    ttl = ttl if verdict.ttl is None else verdict.ttl
+    return {"outcome": "completed", "status": verdict.status, "body": verdict.data, "ttl": _ms(ttl)}
+
+
+def _ms(seconds: Optional[float]) -> Optional[int]:
+    return None if seconds is None else math.ceil(min(max(seconds, 0) * 1000, 1 << 62))
+
+
+_NULL, _INTEGER, _BYTES = range(3)
+
+
+class _Value(ctypes.Structure):
+    _fields_ = (
+        ("name", ctypes.c_char_p),
+        ("kind", ctypes.c_int32),
+        ("number", ctypes.c_int64),
+        ("data", ctypes.c_void_p),
+        ("len", ctypes.c_size_t),
+    )
+
+
+def _put(steps: ctypes.c_void_p, name: Optional[bytes], value: Any) -> None:
+    if value is None or isinstance(value, int):
+        check(quick.steps_put(steps, name, _NULL if value is None else _INTEGER, value or 0, None, 0))
+    else:
+        is_binary = isinstance(value, (bytes, bytearray, memoryview))
+        data = bytes(value) if is_binary else str(value).encode("utf-8", "replace")  # a Decimal as its digits
+        check(quick.steps_put(steps, name, _BYTES, 0, data, len(data)))
+
+
+def _values(steps: ctypes.c_void_p) -> List[Tuple[str, Any]]:
+    """The parameters of the query, or the results."""
+    found: List[Tuple[str, Any]] = []
+    value = _Value()
+    while check(quick.steps_get(steps, len(found), ctypes.byref(value))):
+        is_bytes = value.kind == _BYTES
+        found.append((value.name.decode(), ctypes.string_at(value.data, value.len) if is_bytes else value.number))
+    return found

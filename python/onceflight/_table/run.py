@@ -1,0 +1,489 @@
+"""``run``, once for threads and tasks: a generator that says what to do, step by step.
+
+| step | its driver | and replies |
+|-|-|-|
+| ``Begin`` | begins, and waits for whoever leads | the grant, whose event has the outcome |
+| ``CALL`` | calls or awaits the function | what it returned, or ``Raised`` |
+| ``Settle`` | settles the lead over a store | the error, or None |
+| ``Drop`` | forgets a result that this code can't read, or that isn't valid, once for all callers | |
+| ``Renew`` | has a thread or a task drive new ``steps`` with this lead | |
+
+``Table.run`` is the driver on a thread, and ``AsyncTable.run`` the one in a task. After an exception that isn't for
+others, a driver closes the generator, which abandons the lead. Replies go through a list of one item, which has the
+result in the end: a ``for`` loop takes half the time of ``send``. What never waits, the generator does itself: all but
+``CALL``, as long as nobody else leads a key in memory.
+
+``call`` is the quick path of a thread in memory, without the generator. It leads or replays, or leaves its grant to
+``steps``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import hashlib
+import logging
+import sys
+from functools import partial
+from threading import get_ident
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Callable, Dict, Generator, List, NamedTuple, Optional, Tuple, Union, cast
+
+from .. import _native
+from .._native import (
+    BYPASS,
+    DEFAULT,
+    E_STALE,
+    E_TIMEOUT,
+    LEAD,
+    REPLAYED,
+    LeadInfo,
+    check,
+    failure,
+    lib,
+    quick,
+    raw,
+    raw_begin,
+    raw_complete_event,
+)
+from .._objects import Link, Objects, Outcome
+from .._records import FAILED, LOST, VALUE, Unreadable, described, read, write
+from .._request import make_request
+from .._values.callee import is_time_limit
+from ..errors import NothingHappened, NotKept, OnceflightError, Stale, TooLarge, Unrecorded
+from ..outcome import ASKED, NOTHING, STARTED, Grant, Response, describe
+from . import open_transaction
+from .base import Base, is_child
+from .stale import FRESH, takes_stale
+
+if TYPE_CHECKING:
+    from .._records import Serializer
+    from ..table import Table
+
+RUN = -(2**31)  # the status of a run's response in memory, whose bytes are the lead's number
+NUMBER = 8  # bytes
+
+PLAIN = frozenset((bool, bytes, dict, float, int, list, str, type(None)))  # which no framework changes
+
+DROPS = 3  # of outdated results in one call: earlier code that still runs may store one again
+
+raw_status = raw("response_status", ctypes.PyDLL(_native._path))
+raw_free = raw("response_free", ctypes.PyDLL(_native._path))
+
+
+class Raised(NamedTuple):
+    """The function raised an exception, which its callers share."""
+
+    error: Exception
+
+
+class Begin(NamedTuple):
+    request: _native.Request
+    grant: Grant
+    name: bytes
+
+
+class Settle(NamedTuple):
+    grant: Grant
+    status: int
+    data: Optional[bytes]  # None: the work was done, and there is nothing to keep
+    ttl_ms: int = DEFAULT
+    abandons: bool = False  # the data goes to those who wait here, and isn't kept
+
+
+class Drop(NamedTuple):
+    """A store can't drop a result only if it is still the same one. So one caller at a time, under a key of its own,
+    compares the result and drops it. A caller that is late doesn't drop the new result."""
+
+    key: bytes
+    name: bytes
+    data: bytes
+    request: _native.Request
+    is_valid: Optional[Callable[[Response], bool]] = None
+    """Asked once more, since a new result may have the same bytes."""
+
+
+class Renew(NamedTuple):
+    """The caller has a stale result. These steps make the new one, and have their own reply."""
+
+    name: bytes
+    steps: Callable[[Optional["asyncio.Task[Any]"]], "Steps"]
+    reply: "Reply"
+
+
+class _Call:
+    pass
+
+
+CALL = _Call()
+Step = Union[_Call, Begin, Settle, Drop, Renew]
+Steps = Generator[Step, None, None]
+Reply = List[Any]
+"""At last the result, or an Outcome of somebody else to take it from."""
+
+
+def call(
+    table: Table, name: bytes, fn: Callable[..., Any], args: Tuple[Any, ...], kwargs: Dict[str, Any], ttl_ms: int
+) -> Any:
+    """``Table.run`` in memory with no terms other than a ttl, for a name that a raw function takes."""
+    objects = table._objects
+    grant: Optional[Grant]
+    try:  # as table._take does, without a call
+        grant = table._spares.pop()
+    except IndexError:
+        grant = Grant(table._core)
+    core = grant.core
+    attached = 0
+    try:
+        grant.state = ASKED
+        code = raw_begin(core.at, name, len(name), grant.event_out)
+        if code == LEAD:
+            grant.state = STARTED
+            grant.name = name
+            grant.leader = core.leading[name] = (get_ident(), None, monotonic(), fn, -1)
+            if ttl_ms:
+                attached = grant.lead.value
+                objects.attach(name, attached)
+            try:
+                made = fn(*args, **kwargs)
+            except Exception as error:
+                if not is_time_limit(error):
+                    _share_error(table, grant, name, None, error)
+                raise
+            _share(objects, grant, made, ttl_ms, False, ttl_ms != table._ttl_ms)
+            attached = 0
+            return made
+        # While no lead is settling, what is kept is the outcome of this response, or of a later one.
+        if code == REPLAYED and not objects.settling:
+            kept = objects.kept.get(name)
+            if kept is not None and raw_status(grant.response) == RUN:
+                try:
+                    raw_free(grant.response)
+                finally:  # a Ctrl-C may come as the call returns
+                    grant.response.value, grant.state = None, NOTHING
+                is_plain = kept.copier is None and kept.error is None and type(kept.value) in PLAIN
+                return kept.value if is_plain else kept.take()
+        grant.event.outcome = code
+        reply: Reply = [grant]
+        grant = None
+    finally:
+        if attached:
+            objects.detach(name, attached)
+        if grant is not None:
+            if grant.state != NOTHING:
+                grant.let_go()
+            core.spares.append(grant)
+    work = partial(fn, *args, **kwargs)
+    request = None
+    if ttl_ms != table._ttl_ms:
+        request = make_request(name, None, None, None, None, 0)
+        request.ttl_ms = ttl_ms
+        if reply[0].event.outcome == E_TIMEOUT:
+            table._probed()
+    return table._follow(steps(table, name, work, request, None, False, reply), work, reply)
+
+
+def steps(
+    table: Base,
+    name: bytes,
+    fn: Callable[[], Any],
+    request: Optional[_native.Request],
+    serializer: Optional[Serializer],
+    copies: bool,
+    reply: Reply,
+    task: Optional[asyncio.Task[Any]] = None,
+    valid: Optional[Callable[[Any], object]] = None,
+    renews: bool = False,
+) -> Steps:
+    """``request`` None: with the table's own terms, for as long as it takes. ``reply`` may bring a grant whose event
+    has the outcome of a first begin. ``fn`` is only for the log. ``renews``: that grant has the lead of a renewal."""
+    objects = table._objects
+    link: Optional[Link] = None
+    grant: Optional[Grant]
+    attached = 0  # the lead's number, where its outcome may be kept
+    drops = 0 if table._holds else DROPS
+    has_dropped = False
+    grant, reply[0] = reply[0], None
+    try:
+        while True:
+            if grant is not None:
+                code = grant.event.outcome
+            else:
+                grant = table._take()
+                if table._durable:  # each question is a turn of the store's
+                    code = E_TIMEOUT
+                elif request is None:
+                    code = raw_begin(grant.core.at, name, len(name), grant.event_out)
+                else:
+                    code = table._probe(request, grant)
+            core = grant.core
+            if code == LEAD:
+                break
+            if code == E_TIMEOUT and (request is None or request.timeout_ms or core.durable):
+                if request is None:
+                    if not core.durable:
+                        table._probed()
+                    request = make_request(name, None, None, None, None, 0)
+                link = link or objects.enter(name)
+                yield Begin(request, grant, name)
+                grant = cast(Grant, reply[0])
+                code = grant.event.outcome
+                if code == LEAD:
+                    break
+            if code == BYPASS:
+                yield CALL
+                return
+            if is_child(code):
+                objects, grant = table._objects, None
+                continue
+            replayed = check(code) == REPLAYED
+            owned, grant = grant, None  # before a response owns it: a Ctrl-C after that mustn't make it a spare twice
+            response = Response(owned, replayed)
+            del owned
+            if core.durable:
+                is_valid = None
+                try:
+                    reply[0] = read(objects, name, response, link, serializer or table._serializer)
+                except Unreadable as error:
+                    if not (drops and error.is_outdated):
+                        raise
+                    logging.getLogger("onceflight").warning("a result is made anew: %s", error.__cause__)
+                    drops -= 1
+                else:
+                    if valid is None or not replayed or _is_valid(reply[0], valid):
+                        return
+                    is_valid = partial(_is_still_valid, table, name, serializer, valid)
+                if has_dropped:  # it may be the stale result, which stays while another caller renews it
+                    FRESH.put(cast(_native.Request, request))
+                has_dropped = True
+                both = hashlib.sha256(b"%d:%s%s" % (len(name), name, response.data))
+                key = b"\xffoutdated:" + both.hexdigest()[:32].encode()
+                yield Drop(key, name, response.data, cast(_native.Request, request), is_valid)
+                continue
+            reply[0] = found = _find(objects, name, response, link, copies)
+            if found is not None and (valid is None or not replayed or _is_valid(found, valid)):
+                return
+            table._forget_response(name, response)
+        if request is not None and not renews and takes_stale(request):
+            old = _stale_result(table, grant, name, serializer, copies, valid)
+            if old:
+                grant.event.outcome = LEAD
+                theirs: Reply = [grant]
+                grant = None
+                renewal = partial(steps, table, name, fn, request, serializer, copies, theirs, renews=True)
+                yield Renew(name, renewal, theirs)
+                reply[0] = old[0]
+                return
+        grant.state = STARTED
+        grant.name = name
+        grant.leader = core.leading[name] = (get_ident(), task, monotonic(), fn, -1)
+        if core.durable:
+            yield from _record(table, grant, name, request, serializer or table._serializer, reply, renews)
+            return
+
+        ttl_ms = table._ttl_ms if request is None or request.ttl_ms == DEFAULT else request.ttl_ms
+        if ttl_ms:
+            attached = grant.event.lead
+            objects.attach(name, attached)
+        yield CALL
+        if type(reply[0]) is not Raised:
+            lasts_ms = ttl_ms + request.stale_for_ms if ttl_ms and request is not None else ttl_ms
+            _share(objects, grant, reply[0], lasts_ms, copies)
+        elif renews:
+            grant.state = ASKED  # so it is cancelled: an outcome would take the place of the old object
+        else:
+            _share_error(table, grant, name, request, reply[0].error)
+    finally:
+        if attached:
+            objects.detach(name, attached)
+        if grant is not None:
+            if grant.state != NOTHING:
+                grant.let_go()
+            grant.core.spares.append(grant)
+        link = None  # an exception's trace holds this frame
+
+
+def _find(objects: Objects, name: bytes, response: Response, link: Optional[Link], copies: bool) -> Any:
+    """In memory: the outcome that a response stands for, or somebody's own response. None: its object is gone."""
+    lead = _lead_of(response)
+    found = objects.find(name, link, lead) if lead else response
+    if copies and type(found) is Outcome and found.error is None and found.copier is None:
+        return Outcome.of(lead, found.value, True)  # its leader didn't ask for copies
+    return found
+
+
+def _is_valid(found: Any, valid: Callable[[Any], object]) -> bool:
+    if type(found) is Outcome:
+        return found.error is not None or bool(valid(found.value))
+    return bool(valid(found))
+
+
+def _is_still_valid(
+    table: Base, name: bytes, serializer: Optional[Serializer], valid: Callable[[Any], object], response: Response
+) -> bool:
+    return _is_valid(read(table._objects, name, response, None, serializer or table._serializer), valid)
+
+
+def _stale_result(
+    table: Base,
+    grant: Grant,
+    name: bytes,
+    serializer: Optional[Serializer],
+    copies: bool,
+    valid: Optional[Callable[[Any], object]],
+) -> Reply:
+    """What a lead renews, as a list of one item. It is empty if there is nothing that its caller can use."""
+    response = grant.stale()
+    if response is None:
+        return []
+    if table._durable:
+        try:
+            found = read(table._objects, name, response, None, serializer or table._serializer)
+        except (Unreadable, OnceflightError):
+            return []
+    elif (found := _find(table._objects, name, response, None, copies)) is None:
+        return []
+    return [found] if valid is None or _is_valid(found, valid) else []
+
+
+def _share(objects: Objects, grant: Grant, made: Any, ttl_ms: int, copies: bool, has_own_ttl: bool = False) -> None:
+    """In memory all callers get the object itself. The response is only the lead's number.
+
+    ``has_own_ttl``: the library hasn't heard of this ttl yet.
+    """
+    core, name, number = grant.core, grant.name, grant.lead.value
+    outcome = made if type(made) in PLAIN and not copies else Outcome.of(number, made, copies)
+    try:
+        objects.settling[number] = outcome
+        if has_own_ttl:
+            code = quick.complete_for(core.pointer, number, RUN, bytes(grant.lead), NUMBER, ttl_ms)
+        else:
+            code = raw_complete_event(core.at, grant.event_out)
+        if not code or code == E_STALE:
+            leader = core.leading.pop(name, None)  # as settled does, without a call
+            if leader is not grant.leader and leader is not None:  # who has taken over
+                core.leading.setdefault(name, leader)
+            grant.leader, grant.state = None, NOTHING
+        if ttl_ms or code or objects.links or objects.kept:
+            objects.settled(name, number, outcome, 0 if code else ttl_ms)
+        else:  # nobody waits for anything, and nothing is kept
+            del objects.settling[number]
+    except BaseException:  # a Ctrl-C came meanwhile
+        objects.settled(name, number, outcome, 0)
+        raise
+    if code:
+        raise _with_value(failure(code), made)
+
+
+def _share_error(table: Base, grant: Grant, name: bytes, request: Optional[_native.Request], error: Exception) -> None:
+    """Those who wait get the exception. It isn't kept."""
+    core, number = grant.core, grant.event.lead
+    outcome = table._objects.settling[number] = Outcome(number, None, error)
+    try:
+        if _abandons(table, grant, request, error):
+            code = quick.abandon_with(core.pointer, number, RUN, bytes(grant.lead), NUMBER)
+        else:
+            code = quick.complete_for(core.pointer, number, RUN, bytes(grant.lead), NUMBER, 0)
+        if code == 0 or code == E_STALE:
+            grant.settled()
+    finally:
+        table._objects.settled(name, number, outcome, 0)
+
+
+def _record(
+    table: Base,
+    grant: Grant,
+    name: bytes,
+    request: Optional[_native.Request],
+    serializer: Serializer,
+    reply: Reply,
+    renews: bool,
+) -> Steps:
+    """Calls with a lead over a store, which gets the result as bytes."""
+    watch = open_transaction.watch()
+    try:
+        yield CALL
+    finally:
+        if watch is not None:
+            watch.close()
+    made = reply[0]
+    if watch is not None and type(made) is not Raised and (fault := watch.fault(table._url)):
+        grant.let_go_later()  # the transaction has the lock that telling it now would wait for
+        raise Unrecorded(fault, made)
+    if type(made) is Raised:
+        text = describe(made.error).encode(errors="replace")
+        lib.set_failure(grant.core.pointer, grant.event.lead, text, len(text))
+        abandons = _abandons(table, grant, request, made.error)
+        yield from _tell(table, grant, name, made.error, 0, abandons)
+        if reply[0] is None or isinstance(reply[0], Stale):
+            grant.settled()
+        return
+    result, refused = write(made, serializer), None
+    if result.data is not None:
+        yield Settle(grant, VALUE, result.data)
+        refused = reply[0]
+        if isinstance(refused, TooLarge):
+            result.lost = "it is larger than the table's max_response_len. Raise that, or return less"
+    if result.lost and renews:
+        grant.state = ASKED  # so it is cancelled, and the old result stays
+        raise NotKept(f"{LOST}: {result.lost}")
+    if result.lost:
+        lost = NotKept(f"{LOST}: {result.lost}")
+        if result.spare is not None:
+            yield Settle(grant, FAILED, described(0, lost, result.spare))
+        if result.spare is None or isinstance(reply[0], TooLarge):
+            result.spare = None
+            yield from _tell(table, grant, name, lost, DEFAULT, False)
+        if isinstance(reply[0], TooLarge):
+            yield Settle(grant, VALUE, None)
+        refused = reply[0]
+    if refused is None or isinstance(refused, Stale):
+        grant.settled()
+    if isinstance(refused, Stale):
+        raise _with_value(refused, result.value)
+    if refused is not None:
+        raise Unrecorded(str(refused), result.value) from refused
+    if watch is not None and not table._holds:  # at_most_once repeats nothing: the work may have paid, too
+        watch.after_rollback(lambda: table._forget(name))
+    result.warn()
+    reply[0] = result.value
+
+
+def _tell(table: Base, grant: Grant, name: bytes, error: Exception, ttl_ms: int, abandons: bool) -> Steps:
+    """Settles with an exception, which others of this process get as it is."""
+    outcome = Outcome(grant.event.lead, None, error)
+    table._objects.settling[outcome.lead] = outcome
+    try:
+        yield Settle(grant, FAILED, described(outcome.lead, error), ttl_ms, abandons)
+    finally:
+        table._objects.settled(name, outcome.lead, outcome, 0)
+
+
+def _abandons(table: Base, grant: Grant, request: Optional[_native.Request], error: Exception) -> bool:
+    """Returns whether a leader abandons its key after its work raised, since that may have had an effect.
+
+    If the table holds, it does, so that nobody repeats the work. With a fingerprint it does, so that only the same
+    payload is tried again. After an earlier attempt it does, too: the next leader needs its number and its checkpoint.
+    ``NothingHappened`` leaves the key as it was before the attempt.
+    """
+    has_effect = not isinstance(error, NothingHappened)
+    if has_effect and (table._holds or (request is not None and request.fingerprint is not None)):
+        return True
+    info = LeadInfo(ctypes.sizeof(LeadInfo))
+    if lib.lead_details(grant.core.pointer, grant.event.lead, ctypes.byref(info)):
+        return False  # it is over
+    if info.checkpoint:
+        lib.response_free(info.checkpoint)
+    return bool(info.attempt > 1)
+
+
+def _lead_of(response: Response) -> int:
+    """The lead of a run whose outcome a response stands for; 0: somebody's own bytes."""
+    if response.status != RUN or len(response) != NUMBER:
+        return 0
+    return int.from_bytes(response.data, sys.byteorder)
+
+
+def _with_value(error: OnceflightError, value: Any) -> OnceflightError:
+    error.value = value  # type: ignore[attr-defined]
+    return error

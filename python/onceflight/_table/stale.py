@@ -1,0 +1,93 @@
+"""``stale_for`` and ``renew_before``: what a request asks for, and where a renewal runs.
+
+The library decides which result is stale, and who renews it. That caller has a lead and the old result. It returns the
+old result, and leaves the lead to a thread or a task.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+from contextvars import copy_context
+from typing import Any, Awaitable, Callable, NamedTuple, Optional, Set
+
+from .. import _native
+from .._common import checks
+from .._native import to_ms
+from ..errors import InvalidArgument
+
+logger = logging.getLogger("onceflight")
+
+_tasks: Set[asyncio.Future[Any]] = set()  # the loop alone doesn't keep them
+
+
+class Staleness(NamedTuple):
+    """In milliseconds."""
+
+    stale_for: int = 0
+    renew_before: int = 0
+
+    def changed(self, stale_for: Optional[float], renew_before: Optional[float], at_most_once: bool) -> Staleness:
+        """With the options that are given, in seconds."""
+        if stale_for is None and renew_before is None:
+            return self
+        for name, seconds in (("stale_for", stale_for), ("renew_before", renew_before)):
+            if seconds is not None and checks.seconds(name, seconds, 60) and at_most_once:
+                raise InvalidArgument(
+                    f"{name} repeats the work, also after a failure, and at_most_once forbids that: use another table "
+                    "for results that are renewed"
+                )
+        return Staleness(to_ms(stale_for, self.stale_for), to_ms(renew_before, self.renew_before))
+
+    def put(self, request: _native.Request) -> _native.Request:
+        request.stale_for_ms, request.renew_before_ms = self
+        return request
+
+
+FRESH = Staleness()
+"""Of a caller that takes only fresh results."""
+
+
+def takes_stale(request: Optional[_native.Request]) -> bool:
+    return request is not None and bool(request.stale_for_ms or request.renew_before_ms)
+
+
+def without_ttl() -> InvalidArgument:
+    return InvalidArgument(
+        "stale_for and renew_before count from the end of a ttl, and this one is 0: pass a ttl, too, such as ttl=60"
+    )
+
+
+def renew_on_thread(name: bytes, renew: Callable[[], object]) -> None:
+    """The process waits for this thread before it ends. Otherwise a short program would never have a new result."""
+
+    def run() -> None:
+        try:
+            renew()
+        except BaseException as error:
+            log_failure(name, error)
+
+    try:
+        threading.Thread(target=copy_context().run, args=[run], name="onceflight-renew", daemon=False).start()
+    except RuntimeError as error:  # no more threads: the lead is dropped, and the next caller tries again
+        log_failure(name, error)
+
+
+def renew_in_task(name: bytes, renew: Awaitable[object]) -> None:
+    def ended(task: asyncio.Future[Any]) -> None:
+        _tasks.discard(task)
+        if task.cancelled():
+            log_failure(name, "its task was cancelled, as at the end of an event loop")
+        elif (error := task.exception()) is not None:
+            log_failure(name, error)
+
+    task = asyncio.ensure_future(renew)
+    _tasks.add(task)
+    task.add_done_callback(ended)
+
+
+def log_failure(name: bytes, why: object) -> None:
+    key = name.decode(errors="backslashreplace")[:100]
+    trace = why if isinstance(why, BaseException) else None
+    logger.warning("the renewal of %r has failed, and the old result stays until its end: %s", key, why, exc_info=trace)

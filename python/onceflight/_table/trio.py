@@ -1,0 +1,34 @@
+"""``begin`` for a task of trio, which httpx supports, too. A task that is cancelled leaves the line at once."""
+
+from __future__ import annotations
+
+import sys
+from ctypes import byref
+from time import monotonic
+from typing import Optional
+
+from .._common import fork
+from .._native import LEAD, PENDING, Queue, check, quick
+from .._request import make_request
+from ..outcome import Begun
+from .base import Base
+from .stale import FRESH, Staleness
+from .waits import Wait
+
+
+async def begin_in_trio(table: Base, name: bytes, timeout: Optional[float], staleness: Staleness = FRESH) -> Begun:
+    trio = sys.modules["trio"]
+    fork.start_anew()
+    request, grant = staleness.put(make_request(name, timeout, None, None, None, 0)), table._take()
+    with Wait(grant.core, name, request.timeout_ms, trio.lowlevel.current_task()) as wait, Queue() as queue:
+        code = quick.begin_async(
+            grant.core.pointer, byref(request), queue._pointer, 1, grant.lead_out, grant.response_out
+        )
+        if code == PENDING:
+            while not queue.next(grant.event, 0):
+                with trio.move_on_after(wait.look()):
+                    await trio.lowlevel.wait_readable(queue.fd)
+            code = grant.event.outcome
+        if code == LEAD:
+            grant.enter(name, (0, None, monotonic(), None, 0))
+        return grant.outcome(check(code))

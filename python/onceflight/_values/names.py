@@ -1,0 +1,258 @@
+"""The bytes by which a table knows a key or a payload: any value, of any length. Stored records are found by them.
+
+What ``_common.keys`` accepts has the bytes that it has there, and a dict of such values those of earlier releases. Any
+other value has ``FF``, a tag, ``:`` and its content. A class is known by its module and its name, or it is refused.
+
+| what | its content |
+|-|-|
+| a list, a set | the items, as of a tuple; those of a set sorted |
+| a dict | its pairs, sorted, each as a tuple; those of an inner ``OrderedDict`` in their order |
+| a dict with several values for a name, as of a form | all values |
+| a float, a ``Decimal``, a date, a time, a path and the like | its text |
+| an enum | its class and its name |
+| a dataclass | its class and its attributes, without fields that it doesn't compare |
+| a subclass of these that has attributes | also its class and its attributes |
+| an array of numpy; a frame or a series of pandas | types, shape or labels, and items |
+| another object that has its own ``==`` | what ``pickle`` would make it from |
+
+What a ``cached_property`` has noted never counts.
+
+``True``, ``False`` and ``None`` are ``FF`` and that word. ``None`` is refused alone and in a tuple, where it is usually
+an id that is missing: all such calls would share one result.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import hashlib
+import sys
+from collections import OrderedDict
+from contextlib import suppress
+from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from fractions import Fraction
+from numbers import Integral
+from pathlib import PurePath
+from types import BuiltinFunctionType, FunctionType, MemberDescriptorType
+from typing import Any, Callable, Dict, Iterable, Optional, Tuple
+from uuid import UUID
+
+from .._common.keys import join, to_key
+from ..typed_json import class_name
+
+KEY_LEN = 64 << 10  # the library's own max_key_len
+SHOWN = 100  # bytes of a longer key that stay readable, for the log and for operators
+
+
+def _decimal(value: Decimal) -> str:
+    """Without zeros at its end. ``normalize`` would round."""
+    sign, digits, exponent = value.as_tuple()
+    if not isinstance(exponent, int):
+        return str(value)
+    kept = bytes(digits).rstrip(b"\0")
+    return str(Decimal((sign, tuple(kept), exponent + len(digits) - len(kept)))) if kept else "0"
+
+
+_TEXTS: Tuple[Tuple[type, Callable[[Any], str]], ...] = (
+    (float, float.__repr__),
+    (complex, complex.__repr__),
+    (Decimal, _decimal),
+    (Fraction, str),
+    (date, lambda value: value.isoformat()),  # a datetime, too
+    (time, lambda value: value.isoformat()),
+    (timedelta, str),
+    (PurePath, str),
+)
+
+
+def to_name(value: Any) -> bytes:
+    """Raises ``TypeError`` for what is no value, such as a connection."""
+    try:
+        return _released(value) or _whole(value)
+    except RecursionError:
+        raise TypeError("a value that contains itself can't identify a request: pass an id, or other text") from None
+
+
+def _released(value: Any) -> Optional[bytes]:
+    """The bytes that earlier releases have stored, if they accepted the value and told it from others."""
+
+    def argument(item: Any) -> bytes:
+        return _bytes(item) if item is None or isinstance(item, bool) else to_key(item)
+
+    try:
+        if not isinstance(value, dict):
+            return to_key(value)
+        if type(value) is not dict and (_lists(value) or _compares_attributes(value)):
+            return None
+        return _tagged("dict", sorted(_tagged("tuple", [to_key(name), argument(item)]) for name, item in value.items()))
+    except TypeError:
+        return None
+
+
+def _whole(value: Any) -> bytes:
+    if isinstance(value, tuple):
+        return _tagged("tuple", map(_whole, value))
+    return to_key(value) if value is None else _bytes(value)  # type: ignore[arg-type] # it says why None is refused
+
+
+def shortened(name: bytes) -> bytes:
+    """For a name that is longer than ``KEY_LEN``."""
+    return name[:SHOWN] + b"\xffsha256:" + hashlib.sha256(name).hexdigest().encode()
+
+
+def is_empty(value: object) -> bool:
+    """Returns whether all calls with this key would be the same."""
+    if isinstance(value, tuple):
+        return all(is_empty(item) for item in value)
+    return value is None or (isinstance(value, (str, bytes, bytearray, memoryview, dict)) and not value)
+
+
+def _bytes(value: Any, is_state: bool = False) -> bytes:
+    """``is_state``: of an object, as pickle sees it. There, classes and functions say how to make the object."""
+
+    def each(tag: str, *items: Any) -> bytes:
+        return _tagged(tag, [_bytes(item, is_state) for item in items])
+
+    if value is None or isinstance(value, bool):
+        return b"\xff" + repr(value).encode()
+    numpy, pandas = sys.modules.get("numpy"), sys.modules.get("pandas")
+    if numpy is not None and isinstance(value, (numpy.datetime64, numpy.timedelta64)):  # the latter is an Integral
+        return each("numpy", str(value))
+    if isinstance(value, (str, bytes, bytearray, memoryview, Integral, UUID)):
+        return to_key(value)  # type: ignore[arg-type]
+    kind = type(value)
+    if isinstance(value, Enum):
+        return each("enum", _class(kind), value.name if value.name in type(value).__members__ else value.value)
+
+    def with_attributes(base: type, content: bytes) -> bytes:
+        attributes = None if kind is base else _attributes(value, base)
+        return each("subclass", _class(kind), content, attributes) if attributes else content
+
+    if isinstance(value, (tuple, list)):
+        base: type = tuple if isinstance(value, tuple) else list
+        return with_attributes(base, each(base.__name__, *value))
+    if isinstance(value, dict):
+        if kind is not dict and (lists := _lists(value)):
+            return each("lists", lists)
+        if hasattr(kind, "lists"):  # its attributes only say how it was parsed
+            return _bytes(dict(value.items()), is_state)
+        pairs = [each("tuple", *pair) for pair in value.items()]
+        return with_attributes(dict, _tagged("dict", pairs if isinstance(value, OrderedDict) else sorted(pairs)))
+    if isinstance(value, (set, frozenset)):
+        return with_attributes(set, _tagged("set", sorted(_bytes(item, is_state) for item in value)))
+    for base, text in _TEXTS:
+        if isinstance(value, base):
+            return with_attributes(base, each(base.__name__.lower(), text(value)))
+    if dataclasses.is_dataclass(kind) and has_value(kind):
+        return each("dataclass", _class(kind), _fields(value))
+    if numpy is not None and isinstance(value, numpy.generic):
+        item = value.item()
+        return each("numpy", str(value)) if isinstance(item, numpy.generic) else _bytes(item)
+    if numpy is not None and kind is numpy.ndarray:
+        items = value.tolist() if value.dtype.hasobject else value.tobytes()
+        return each("array", str(value.dtype), value.shape, items)
+    if pandas is not None and isinstance(value, (pandas.DataFrame, pandas.Series)):
+        columns = value.items() if value.ndim == 2 else [(value.name, value)]
+        data = [(name, str(column.dtype), column.tolist()) for name, column in columns]
+        return each("frame", value.ndim, value.index.names[:], value.index.tolist(), data)
+    if is_state and isinstance(value, type):
+        return each("class", _class(value))
+    if is_state and _is_named(value):
+        return each("name", value.__module__, value.__qualname__)
+    return _tagged("object", [_bytes(_state(value), True)])
+
+
+def _class(kind: type) -> str:
+    try:
+        return class_name(kind)
+    except TypeError:
+        raise TypeError(
+            f"a {kind.__qualname__} can't identify a request, since another class may have that name: define the class "
+            "once, at the top of a module, or pass text that says all that matters"
+        ) from None
+
+
+def _lists(value: Any) -> Optional[Dict[Any, Any]]:
+    """All values of a dict whose ``items`` hide some, as Django's ``QueryDict`` and Werkzeug's ``MultiDict`` do."""
+    if hasattr(type(value), "lists"):
+        lists = dict(value.lists())
+        return lists if any(len(each) != 1 for each in lists.values()) else None
+    stored = dict(dict.items(value))
+    is_hiding = any(type(each) is list and len(each) > 1 and value[name] != each for name, each in stored.items())
+    return stored if is_hiding else None
+
+
+def _compares_attributes(value: Any) -> bool:
+    """Whether the ``==`` of a dict's subclass may see more than its items."""
+    if type(value).__eq__ == vars(dict)["__eq__"] or not _attributes(value, dict):
+        return False
+    with suppress(AttributeError):  # it asks the other for an attribute
+        return value.__eq__(dict(value.items())) is not True
+    return True
+
+
+def _attributes(value: Any, base: type = object) -> Dict[str, Any]:
+    """What an object has beyond its base class."""
+    kind, own = type(value), getattr(value, "__dict__", {})
+    found = {} if own is value else _uncached(kind, own)
+    for each in kind.__mro__:
+        if "__slots__" in vars(each) and each not in base.__mro__ and not each.__module__.startswith("pathlib"):
+            slots = (name for name, slot in vars(each).items() if isinstance(slot, MemberDescriptorType))
+            found.update((name, getattr(value, name)) for name in slots if hasattr(value, name))
+    return found
+
+
+def _uncached(kind: type, state: Dict[Any, Any]) -> Dict[Any, Any]:
+    """Without what says only how an object was made or used."""
+    return {
+        name: _uncached(kind, item) if name == "__dict__" else item  # as Pydantic has its fields
+        for name, item in state.items()
+        if name != "__orig_class__" and type(getattr(kind, str(name), None)).__name__ != "cached_property"
+    }
+
+
+def _fields(value: Any) -> Dict[str, Any]:
+    """A handwritten ``__eq__`` may compare any field."""
+    found = _attributes(value)
+    is_generated = getattr(getattr(type(value).__eq__, "__code__", None), "co_filename", "") == "<string>"
+    for field in dataclasses.fields(value):
+        if is_generated and not field.compare:
+            found.pop(field.name, None)
+        else:
+            found[field.name] = getattr(value, field.name)
+    return found
+
+
+def _is_named(value: Any) -> bool:
+    """Whether its name says all about it, unlike that of a lambda or of a bound method."""
+    if not isinstance(value, (FunctionType, BuiltinFunctionType)):
+        return False
+    owner = getattr(value, "__self__", None)
+    return "<" not in value.__qualname__ and (owner is None or isinstance(owner, (type, type(sys))))
+
+
+def _state(value: Any) -> Any:
+    """Two objects that Python compares by their addresses are never the same request, nor known in another process."""
+    try:
+        if has_value(type(value)) and not callable(value):
+            made = value.__reduce_ex__(2)
+            if isinstance(made, str):  # the name of a global
+                return [type(value), made]
+            state = [(_uncached(type(value), each) or None) if type(each) is dict else each for each in made[2:3]]
+            return [*made[:2], *state, *(list(items or ()) for items in made[3:5])]
+    except TypeError:  # pickle can't write it
+        pass
+    raise TypeError(
+        f"a value of type {type(value).__name__} can't identify a request, since nothing says which others equal it: "
+        "pass its id, or other text that says all that matters"
+    )
+
+
+def has_value(kind: type) -> bool:
+    """Whether ``==`` compares such objects by their content."""
+    return getattr(kind, "__eq__", None) is not object.__eq__
+
+
+def _tagged(tag: str, items: Iterable[bytes]) -> bytes:
+    return b"\xff%s:%s" % (tag.encode(), join(items))

@@ -1,0 +1,135 @@
+"""One view at work in Django. With ``@once``, what it writes and what it answers commit together, or neither does."""
+
+from __future__ import annotations
+
+import time
+from typing import Any, Dict, Optional, Tuple
+
+from django.db import DatabaseError, connections, transaction
+from django.http.response import HttpResponseBase
+
+from .._http.rules import HAS_BEGUN, KEEP, SAYS, Answer
+from .._once.application import Asked, Lost
+from .._once.work import Work
+from . import streams
+from .conf import database, rules
+from .database import DjangoDatabase, execute
+from .late_begin import LateBegin
+
+WORK = "_onceflight_work"
+"""A request's attribute while its view works."""
+
+WRITES = ("INSERT", "UPDATE", "DELETE")
+SESSIONS = "django_session"
+"""Django's table of sessions. A write there is no sign that the view has done its work."""
+
+
+class DjangoWork(Work):
+    relay: Optional[streams.Relay] = None
+
+    def __init__(self, asked: Asked) -> None:
+        super().__init__(rules(), asked, DjangoDatabase())
+
+    def start(self, *, uses_transaction: bool) -> None:
+        """Afterwards the view may run, unless there is a ``refusal``."""
+        for pause in self.pauses():
+            time.sleep(pause)
+            self.claim()
+        if self.refusal is None:
+            self.transaction = view = ViewTransaction(self)
+            try:
+                view.start(uses_transaction)
+            except BaseException as error:
+                self.fail(error)
+                raise
+            self.enter()
+
+    def finish(self, response: HttpResponseBase) -> None:
+        """Commits, and keeps the response if it is one to keep. Raises Lost if another request has taken over."""
+        headers = [(name, value) for name, value in response.items()]
+        headers += [("Set-Cookie", cookie.OutputString()) for cookie in response.cookies.values()]
+        answer = Answer(response.status_code, headers, b"" if response.streaming else response.content)
+        verdict = self.note(answer, is_whole=not response.streaming, signs=HAS_BEGUN * response.streaming)
+        if response.streaming and verdict.keep == KEEP:
+            self.begin(answer)
+            self.relay = streams.record(response, answer, self)
+        else:
+            self.conclude(verdict)
+        response.headers.pop(SAYS, None)
+        if verdict.told:
+            response.headers["Onceflight-Keep"] = verdict.told
+
+
+class ViewTransaction:
+    """It is the `Transaction` of its work, on the request's own connection."""
+
+    has_written = False
+    """It has written to the database, and not undone that by a savepoint."""
+
+    def __init__(self, work: DjangoWork) -> None:
+        self._work = work
+        self._atomic: Optional[transaction.Atomic] = None
+        self._savepoints: Dict[str, bool] = {}  # with what has_written was
+        self._wrappers: Tuple[Any, ...] = ()
+        self._is_rolled_back = False  # by ATOMIC_REQUESTS, within the transaction here
+
+    def start(self, uses_transaction: bool) -> None:
+        connection = connections[database()]
+        begins_late = uses_transaction and connection.vendor == "sqlite" and not connection.in_atomic_block
+        if begins_late:
+            self._wrap(LateBegin())
+        if uses_transaction:
+            atomic = transaction.atomic(using=database())
+            atomic.__enter__()
+            self._atomic = atomic
+        if not begins_late:
+            self._wrap()
+
+    @property
+    def is_undone(self) -> bool:
+        return self._atomic is not None and (self._is_rolled_back or transaction.get_rollback(using=database()))
+
+    def end(self, *, undoes: bool, goes_on: bool = False) -> None:
+        error: Optional[BaseException] = self._work.error
+        try:
+            if self._atomic is None:
+                return
+            if undoes or error is not None or self.is_undone:
+                return self._roll_back(error or Lost())
+            try:
+                self._work.mark(execute)
+            except BaseException as failure:
+                self._roll_back(failure)
+                raise
+            atomic, self._atomic = self._atomic, None
+            atomic.__exit__(None, None, None)
+        finally:
+            installed = connections[database()].execute_wrappers
+            installed[:] = [wrapper for wrapper in installed if wrapper not in self._wrappers]
+
+    def _roll_back(self, error: BaseException) -> None:
+        atomic, self._atomic = self._atomic, None
+        assert atomic is not None, "it has begun"
+        try:
+            atomic.__exit__(type(error), error, error.__traceback__)
+        except DatabaseError:
+            DjangoDatabase.log.exception("%s: the database is away, which undoes the view", self._work.what)
+
+    def _wrap(self, *wrappers: Any) -> None:
+        """Sees each statement of the view, before ``wrappers`` do."""
+        self._wrappers = (self._watch, *wrappers)
+        connections[database()].execute_wrappers.extend(self._wrappers)
+
+    def _watch(self, execute: Any, sql: Any, params: Any, many: bool, context: Any) -> Any:
+        text = sql if isinstance(sql, str) else ""  # drivers have types of their own, too
+        if text.startswith("SAVEPOINT "):
+            self._savepoints[text.split()[-1]] = self.has_written
+        elif text.startswith("ROLLBACK TO SAVEPOINT "):
+            savepoint = text.split()[-1]
+            self.has_written = self._savepoints.get(savepoint, False)
+            # ATOMIC_REQUESTS has put the first one around the view.
+            is_atomic = context["connection"].settings_dict["ATOMIC_REQUESTS"]
+            self._is_rolled_back = self._is_rolled_back or is_atomic and savepoint == next(iter(self._savepoints), "")
+        elif text.lstrip()[:6].upper() in WRITES and SESSIONS not in text:
+            self.has_written = True
+        return execute(sql, params, many, context)
