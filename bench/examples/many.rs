@@ -1,8 +1,11 @@
-//! Measures many keys in each store that the arguments name. It compares 1,000 new events by `run_many` with one by `run`. Then it lists
-//! and drops a tenant's keys, before and after it adds many of another tenant. The stores keep these keys for an hour.
+//! Measures many keys in each store that the arguments name. It compares 1,000 new events by `run_many` with one by `run`, and in
+//! Postgres with the bare statements. Then it lists and drops a tenant's keys, before and after it adds many of another
+//! tenant. The stores keep these keys for an hour.
 
+use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
+use onceflight::store::Token;
 use onceflight::{ErrorKind, IdempotencyTable, Response, Role};
 
 const EVENTS: usize = 1000;
@@ -21,7 +24,7 @@ fn main() {
         let mut bench = Bench { table, next: since.as_nanos() };
         println!("{}", url.split(':').next().unwrap_or_default());
         bench.tenant();
-        bench.events();
+        bench.events(&url);
         for _ in 0..others / EVENTS {
             bench.fill("others", EVENTS);
         }
@@ -52,8 +55,9 @@ impl Bench {
     }
 
     /// In rounds, so that both see the same machine.
-    fn events(&mut self) {
-        let (mut ones, mut batches) = (Vec::new(), Vec::new());
+    fn events(&mut self, url: &str) {
+        let (mut ones, mut batches, mut floors) = (Vec::new(), Vec::new(), Vec::new());
+        let mut floor = url.starts_with("postgres").then(|| Floor::new(url));
         for _ in 0..ROUNDS {
             for _ in 0..50 {
                 let key = self.key();
@@ -61,12 +65,17 @@ impl Bench {
                 ones.push(timed(|| request.run(result).expect("a result")).1);
             }
             batches.push(self.fill("others", EVENTS));
+            floors.extend(floor.as_mut().map(Floor::fill));
         }
         let (one, batch) = (median(ones), median(batches));
         println!(
             "  one event {one:.3} ms, {EVENTS} events {batch:.1} ms: {:.1} times",
             batch / one
         );
+        if floor.is_some() {
+            let floor = median(floors);
+            println!("  their bare INSERT and UPDATE {floor:.1} ms: {:.1} times", floor / one);
+        }
     }
 
     fn tenant(&mut self) {
@@ -89,6 +98,49 @@ impl Bench {
             median(lists),
             median(drops)
         );
+    }
+}
+
+/// The least that Postgres must do for the events: it inserts and updates their rows, in a table with the store's columns and indexes.
+/// Half of them go over each of two connections, as in the store.
+struct Floor([postgres::Client; 2]);
+
+impl Floor {
+    const TABLE: &str = "DROP TABLE IF EXISTS onceflight_floor_many;
+        CREATE TABLE onceflight_floor_many (LIKE onceflight_records INCLUDING ALL)";
+    const INSERT: &str = "INSERT INTO onceflight_floor_many
+            (id, scope, key, state, token, epoch, attempt, taken_over, lease_until, expires_at, watched, created_at)
+        SELECT id, 'others', id, 1, id, 1, 1, false, now(), now() + '1 h', false, now() FROM unnest($1::bytea[]) AS id";
+    const UPDATE: &str = "UPDATE onceflight_floor_many
+        SET state = 2, status = 200, body = repeat('7', 64)::bytea, expires_at = now() + '2 h' WHERE id = ANY($1::bytea[])";
+
+    fn new(url: &str) -> Self {
+        let mut clients = [(); 2].map(|()| {
+            let mut client = postgres::Client::connect(url, postgres::NoTls).expect("Postgres");
+            client.batch_execute("SET enable_seqscan TO off; SET jit TO off").expect("settings");
+            client
+        });
+        clients[0].batch_execute(Self::TABLE).expect("a table");
+        Self(clients)
+    }
+
+    /// Returns how long that takes, in milliseconds.
+    fn fill(&mut self) -> f64 {
+        let mut ids: Vec<_> =
+            (0..EVENTS).map(|_| Token::draw().expect("an id").0.to_vec()).collect();
+        ids.sort();
+        let send = |text: &str, client: &mut postgres::Client, ids: &[Vec<u8>]| {
+            let changed = client.execute_typed(text, &[(&ids, postgres::types::Type::BYTEA_ARRAY)]);
+            assert_eq!(changed.expect("a statement"), ids.len() as u64);
+        };
+        let ([one, other], (first, second)) = (&mut self.0, ids.split_at(EVENTS / 2));
+        let both = |text| {
+            thread::scope(|scope| {
+                scope.spawn(|| send(text, other, second));
+                send(text, one, first);
+            });
+        };
+        timed(|| [Self::INSERT, Self::UPDATE].map(both)).1
     }
 }
 

@@ -54,6 +54,7 @@ Measures onceflight and its peers in interleaved rounds. WORK is any of
   count    allocations and instructions a cycle (with valgrind)
   session  a write with and without sessions; their memory; snapshots
   store    flights, replays and followers over stores (built with --features stores)
+  leader   a flight over each store beside the bare statements, in under a minute (the same)
   all      all of them
   guard    a few ratios against ratios.txt; fails if one is 15 % worse on three tries
 
@@ -80,6 +81,8 @@ const WORKS: &[(&str, Work)] = &[
     ("session", session::run),
     #[cfg(feature = "store")]
     ("store", store::run),
+    #[cfg(feature = "store")]
+    ("leader", store::leader),
 ];
 
 fn main() -> ExitCode {

@@ -346,7 +346,7 @@ impl StoreLead {
     fn note_result(&self, response: &Response, ttl: Option<Duration>) {
         let shared = &self.hold.0;
         if !shared.is_in_memory() && shared.check_response_len(response).is_ok() {
-            shared.finish_later(self.led().number, response.clone(), ttl);
+            shared.queue_result(self.led().number, response.clone(), ttl);
         }
     }
 

@@ -347,7 +347,7 @@ impl onceflight_batch {
     /// Remembers that the work was done.
     fn too_large(&self, lead: Option<u64>, unkept: &Response) -> CallFailure {
         let noted = lead.map_or(Ok(()), |lead| match &self.source {
-            BatchSource::Store(shared, _) => shared.finish(lead, unkept.clone(), None),
+            BatchSource::Store(shared, _) => shared.note_result(lead, unkept.clone(), None),
             BatchSource::Memory(table, _) => complete(table, lead, None),
         });
         let most = self.max_response_len;

@@ -1,6 +1,6 @@
 //! Several servers in one URL: the first that will do is used.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::error::Error;
 
@@ -27,6 +27,18 @@ pub(super) fn first_of<T, C>(
         }
     }
     Err(failed.expect("a URL names a host"))
+}
+
+/// [`first_of`] for a question that any host can answer. Each but the last one has a second at most.
+pub(super) fn any_of<T, A>(
+    hosts: &[T],
+    deadline: Instant,
+    mut ask: impl FnMut(&T, Instant) -> Result<A, Error>,
+) -> Result<A, Error> {
+    first_of(hosts, deadline, |host, until| {
+        let is_last = hosts.last().is_some_and(|last| std::ptr::eq(last, host));
+        ask(host, if is_last { until } else { until.min(Instant::now() + Duration::from_secs(1)) })
+    })
 }
 
 /// Why no host will do, after the last one. If one of them is away, it may be the one that will, such as a primary that is starting beside

@@ -4,8 +4,7 @@
 
 use std::time::Duration;
 
-use super::rules::{ClaimVerdict, Standing, judge_claim};
-use super::{Claim, Claimed, Grant, Held, RecordKey, Response, Store};
+use super::{Held, RecordKey, Response, Store};
 
 /// The arguments of [`Store::complete`] for one of many keys.
 #[derive(Clone, Copy, Debug)]
@@ -56,46 +55,6 @@ pub(crate) fn parts<'a>(
         }
     }
     parts
-}
-
-/// A row that a claim of many keys has found in a database.
-pub(super) struct FoundRow<'a> {
-    pub standing: Standing<'a>,
-    pub attempt: u32,
-    pub lease_left: Option<Duration>,
-    /// Of a row in progress: below zero if its key was forgotten.
-    pub status: Option<i32>,
-    pub body: Option<&'a [u8]>,
-}
-
-impl FoundRow<'_> {
-    /// What the claim gets. `None`: the row has to change, or is damaged.
-    pub fn answer(&self, claim: &Claim<'_>) -> Option<Claimed> {
-        let epoch = self.standing.held.epoch;
-        match judge_claim(claim, &self.standing) {
-            ClaimVerdict::LeadsAlready if self.attempt == 1 && !self.standing.has_checkpoint => {
-                Some(first_lead(epoch))
-            }
-            ClaimVerdict::Completed => {
-                Some(Claimed::Completed(Response::new(self.status?, self.body?)))
-            }
-            ClaimVerdict::InProgress if !claim.watch => {
-                // Callers that come after a `forget` follow the next lead.
-                let epoch = epoch + u64::from(self.status.is_some_and(|status| status < 0));
-                Some(Claimed::InProgress { epoch, lease_left: self.lease_left })
-            }
-            ClaimVerdict::Mismatch => Some(Claimed::Mismatch),
-            ClaimVerdict::Unknown => Some(Claimed::Unknown),
-            ClaimVerdict::LeadsAlready | ClaimVerdict::InProgress | ClaimVerdict::Leads { .. } => {
-                None
-            }
-        }
-    }
-}
-
-/// The lead of a key that had no record.
-pub(super) fn first_lead(epoch: u64) -> Claimed {
-    Claimed::Lead(Grant { epoch, attempt: 1, checkpoint: None, taken_over: false })
 }
 
 /// The methods of [`Store`] for many keys, for a store that has them in its own `many.rs`.

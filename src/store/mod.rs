@@ -41,6 +41,8 @@
 
 #[cfg(feature = "servers")]
 mod checkpoints;
+#[cfg(feature = "capi")]
+mod dialects;
 mod grace;
 pub(crate) mod health;
 #[cfg(feature = "servers")]

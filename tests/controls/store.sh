@@ -132,7 +132,7 @@ broken settle-undone-by-its-news-postgres store postgres_server::a_notification_
     $postgres/connection.rs 's/Some\(untold\) if tells/Some(untold) if !tells/'
 broken settle-lost-on-a-forgotten-connection store deadlines::postgres::a_connection_that_a_firewall_forgot_costs_a_moment \
     src/store/pool.rs 's/(self\.connection\.insert\(connection\))\.doubt\(\)/let _ = $1/'
-broken fence-begins-anew-on-a-replica-postgres store postgres_server::epochs_outlive_a_switch_to_a_replica \
+broken fence-begins-anew-on-a-replica-postgres store postgres_epochs::epochs_outlive_a_switch_to_a_replica \
     $postgres/fences.rs 's/if known <= drawn && !is_new/if true/'
 
 leads='s/(let claimed = shared\.store\.claim\(.*?);/$1.or_else(|_: Error| {\nOk::<_, Error>(Claimed::Lead(crate::store::Grant { epoch: 1, attempt: 1, checkpoint: None, taken_over: false }))\n});/'
@@ -152,7 +152,7 @@ broken forgotten-here-told-elsewhere idempotency forget::a_replay_on_its_way_is_
 broken forgotten-while-completed idempotency forget::a_completion_on_its_way_is_not_told_to_who_came_since \
     src/idempotency/claim/attempt.rs 's/found\.asked > self\.before/true/'
 broken forgotten-but-in-memory idempotency forget::a_response_that_a_leader_could_not_confirm_is_forgotten_too \
-    src/idempotency/held/settle.rs 's/if forgotten \{/if false {/'
+    src/idempotency/held/forget.rs 's/if forgotten \{/if false {/'
 broken corrupt-state-is-in-progress crash corrupt::sqlite::spoiled_records_are_noticed $sqlite/row.rs \
     's/_ => Err\(corrupt\(id, format_args!\("state \{number\}"\)\)\)/_ => Ok(RecordState::InProgress)/'
 broken corrupt-key-unchecked crash corrupt::sqlite::spoiled_records_are_noticed src/store/sql/claim.rs \
@@ -208,6 +208,8 @@ broken transfer-is-silence store slow_lines::redis::a_transfer_may_take_longer_t
     's/PIECE: usize = 4 << 10/PIECE: usize = 4 << 20/'
 broken released-before-the-replica store redis_replicas::a_key_is_given_back_only_once_the_replica_knows $redis/script.rs \
     's/release: vital\(record, /release: verb(/'
+broken given-back-behind-a-retry store redis_replicas::a_retry_that_hangs_keeps_no_other_claim_from_being_given_back_at_the_end \
+    src/idempotency/held/tidy.rs 's/if state\.telling == Some\(Try::Again\)/$& \&\& false/'
 
 rule late-checkpoint late::%::a_late_checkpoint_replaces_no_later_one
 at redis lua/checkpoint.lua 's/if number < /if false and number < /'
@@ -230,7 +232,7 @@ at memcached mod.rs 's/let ttl = if item\.is_forgotten\(\)/let ttl = if false/'
 broken forgotten-here-while-loaded idempotency \
     forget::a_response_that_is_forgotten_while_its_leader_works_is_for_who_came_before src/idempotency/held/settle.rs \
     's/dated\.forgotten\(settled\.forgotten\)/dated/'
-broken forgets-anothers-lead idempotency forget::a_forget_leaves_another_process_its_lead src/idempotency/held/settle.rs \
+broken forgets-anothers-lead idempotency forget::a_forget_leaves_another_process_its_lead src/idempotency/held/forget.rs \
     's/self\.store\.release\(key, lead\.held, release, self\.deadline\(\)\)\?/{ let _ = release; self.evict(key)?; Settled::Done }/'
 broken hung-server-takes-others-along idempotency leases::a_server_that_hangs_costs_those_on_others_no_lease \
     src/idempotency/held/mod.rs 's/self\.store\.server_of\(&key\)/0/' \

@@ -85,7 +85,10 @@ fn large_responses_are_kept_or_refused(world: &World) {
     let store = world.store();
     for size in [1 << 16, 1 << 19, 1 << 20, 1 << 24] {
         let key = world.key(&size.to_string());
-        let data: Vec<u8> = (0_u32..).flat_map(u32::to_le_bytes).take(size).collect();
+        // No server's buffer is a multiple of this length, so a piece in the wrong place shows.
+        let piece: Vec<u8> = (0_u32..).flat_map(u32::to_le_bytes).take(10_007).collect();
+        let mut data = piece.repeat(size / piece.len() + 1);
+        data.truncate(size);
         let led = store.lead(&key, &claim());
         let response = Response::new(200, &data);
         match store.0.complete(&key, led.held, &response, LONG, soon()) {

@@ -23,7 +23,7 @@ fn late(line: &Line, skip: u64, call: impl FnOnce(), newer: impl FnOnce()) {
     line.proxies.iter().for_each(|proxy| proxy.forget_after(skip));
     call();
     newer();
-    let held_up: u64 = line.proxies.iter().map(Proxy::deliver).sum();
+    let held_up: usize = line.proxies.iter().map(Proxy::deliver).sum();
     assert!(skip > 0 || held_up > 0, "nothing was held up");
 }
 

@@ -73,6 +73,8 @@ mod mysql_transaction;
 #[cfg(feature = "postgres")]
 mod postgres_company;
 #[cfg(feature = "postgres")]
+mod postgres_epochs;
+#[cfg(feature = "postgres")]
 mod postgres_pooler;
 #[cfg(feature = "postgres")]
 mod postgres_server;

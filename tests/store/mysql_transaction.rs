@@ -1,13 +1,18 @@
 //! Same-transaction mode of MySQL: the record and the caller's rows, together or not at all (#47).
 
+#[path = "sql_transaction.rs"]
+#[allow(clippy::duplicate_mod, reason = "once for each database")]
+mod alike;
+
 use std::thread;
 use std::time::{Duration, Instant};
 
 use mysql::prelude::Queryable;
 use mysql::{Conn, Row, Transaction, TxOpts};
 use onceflight::ErrorKind;
-use onceflight::store::{Claim, Claimed, MysqlStore, RecordKey, Response, Settled, Store};
+use onceflight::store::{Claim, Claimed, MysqlStore, Response, Settled, Store};
 
+use self::alike::key;
 use crate::harness::*;
 use crate::mysql_server::Database;
 
@@ -28,7 +33,7 @@ impl Shop {
     fn order(&self, tx: &mut Transaction<'_>, claim: &Claim<'_>) {
         let claimed = self.store.claim_in(tx, &key(), claim).expect("a claim");
         let held = led(claim, claimed).held;
-        tx.query_drop("INSERT INTO orders VALUES ('one')").expect("an order");
+        add_order(tx);
         let response = Response::new(201, b"ordered");
         let done = self.store.complete_in(tx, &key(), held, &response, LONG).expect("an answer");
         assert_eq!(done, Settled::Done);
@@ -39,9 +44,13 @@ impl Shop {
         count.expect("a row").expect("a row")
     }
 
-    /// Waits until so many sessions are held up by others.
-    fn until_some_wait(&self, sessions: usize) {
-        self.until_some_run(1, sessions);
+    fn connect(&self) -> Conn {
+        self.database.connect()
+    }
+
+    /// Waits until one session is held up by another.
+    fn until_somebody_waits(&self) {
+        self.until_some_run(1, 1);
     }
 
     /// Waits until no session does anything.
@@ -68,57 +77,19 @@ impl Shop {
     }
 }
 
-fn key() -> RecordKey {
-    RecordKey::new("shop", "order 1").expect("a short scope")
+fn add_order(tx: &mut Transaction<'_>) {
+    tx.query_drop("INSERT INTO orders VALUES ('one')").expect("an order");
 }
 
 fn begin(sql: &mut Conn) -> Transaction<'_> {
     sql.start_transaction(TxOpts::default()).expect("a transaction")
 }
 
-/// Orders and holds the transaction open, until `end` has been called with it while a second caller waits for it in its own
-/// transaction. Answers what the second was told.
-fn meanwhile(shop: &Shop, end: impl FnOnce(Transaction<'_>) + Send) -> Claimed {
-    let mut first = shop.database.connect();
-    let mut tx = begin(&mut first);
-    shop.order(&mut tx, &claim());
-    thread::scope(|scope| {
-        let second = scope.spawn(|| {
-            let mut sql = shop.database.connect();
-            let mut tx = begin(&mut sql);
-            let claimed = shop.store.claim_in(&mut tx, &key(), &claim()).expect("a claim");
-            tx.commit().expect("a commit");
-            claimed
-        });
-        shop.until_some_wait(1);
-        end(tx);
-        second.join().expect("no panic")
-    })
-}
-
-#[test]
-fn a_second_caller_waits_for_the_commit_and_gets_its_response() {
-    let shop = Shop::new();
-    let second = meanwhile(&shop, |tx| tx.commit().expect("a commit"));
-    assert_eq!(completed(second).data(), b"ordered");
-    assert_eq!(shop.orders(), 1);
-    let other = shop.store.claim(&key(), &claim(), soon()).expect("a claim");
-    assert_eq!(completed(other).status(), 201, "those who use no transaction see it too");
-}
-
-#[test]
-fn after_a_rollback_nothing_is_left_and_the_second_leads() {
-    let shop = Shop::new();
-    let second = meanwhile(&shop, |tx| tx.rollback().expect("a rollback"));
-    assert!(matches!(second, Claimed::Lead(grant) if grant.attempt == 1));
-    assert_eq!(shop.orders(), 0);
-}
-
 /// Catches a slow page that holds up all others with its key.
 #[test]
 fn who_replays_a_response_does_not_wait_for_others_who_do() {
     let shop = Shop::new();
-    let (mut one, mut two) = (shop.database.connect(), shop.database.connect());
+    let (mut one, mut two) = (shop.connect(), shop.connect());
     two.query_drop("SET innodb_lock_wait_timeout = 1").expect("a setting");
     let mut tx = begin(&mut one);
     shop.order(&mut tx, &claim());
@@ -136,7 +107,7 @@ fn who_is_told_that_another_leads_does_not_hold_it_up() {
     let shop = Shop::new();
     let first = claim();
     let held = led(&first, shop.store.claim(&key(), &first, soon()).expect("a claim")).held;
-    let mut sql = shop.database.connect();
+    let mut sql = shop.connect();
     sql.query_drop("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED").expect("a level");
     let mut tx = begin(&mut sql);
     in_progress(shop.store.claim_in(&mut tx, &key(), &claim()).expect("a claim"));
@@ -157,14 +128,14 @@ fn after_each_rollback_the_next_of_many_leads() {
 
 /// The first one works for some seconds, as if it called a bank.
 fn each_of_many_leads(shop: &Shop) {
-    let mut first = shop.database.connect();
+    let mut first = shop.connect();
     let mut tx = begin(&mut first);
     shop.order(&mut tx, &claim());
     thread::scope(|scope| {
         let others: Vec<_> = (0..5)
             .map(|_| {
                 scope.spawn(|| {
-                    let mut sql = shop.database.connect();
+                    let mut sql = shop.connect();
                     let mut tx = begin(&mut sql);
                     let claimed = shop.store.claim_in(&mut tx, &key(), &claim());
                     tx.rollback().expect("a rollback");
@@ -185,11 +156,11 @@ fn each_of_many_leads(shop: &Shop) {
 #[test]
 fn each_of_many_waits_only_as_long_as_it_allows() {
     let shop = Shop::new();
-    let mut first = shop.database.connect();
+    let mut first = shop.connect();
     let mut tx = begin(&mut first);
     shop.order(&mut tx, &claim());
     let wait = |seconds: u8| {
-        let mut sql = shop.database.connect();
+        let mut sql = shop.connect();
         sql.query_drop(format!("SET innodb_lock_wait_timeout = {seconds}")).expect("a setting");
         let start = Instant::now();
         let claimed = shop.store.claim_in(&mut begin(&mut sql), &key(), &claim());
@@ -197,7 +168,7 @@ fn each_of_many_waits_only_as_long_as_it_allows() {
     };
     thread::scope(|scope| {
         let next = scope.spawn(|| wait(50));
-        shop.until_some_wait(1);
+        shop.until_somebody_waits();
         let (claimed, took) = wait(1);
         tx.rollback().expect("a rollback");
         assert_eq!(claimed.expect_err("it is held").kind(), ErrorKind::Timeout);
@@ -211,12 +182,12 @@ fn each_of_many_waits_only_as_long_as_it_allows() {
 fn who_waited_sees_the_rows_that_the_response_speaks_of() {
     for is_strict in [false, true] {
         let shop = Shop::new();
-        let mut first = shop.database.connect();
+        let mut first = shop.connect();
         let mut tx = begin(&mut first);
         shop.order(&mut tx, &claim());
         thread::scope(|scope| {
             let second = scope.spawn(|| {
-                let mut sql = shop.database.connect();
+                let mut sql = shop.connect();
                 if is_strict {
                     let _ = sql.query_drop("SET innodb_snapshot_isolation = ON"); // only MariaDB has it
                 }
@@ -225,7 +196,7 @@ fn who_waited_sees_the_rows_that_the_response_speaks_of() {
                 assert_eq!(completed(claimed).data(), b"ordered");
                 tx.query_first::<u64, _>("SELECT count(*) FROM orders").expect("a row")
             });
-            shop.until_some_wait(1);
+            shop.until_somebody_waits();
             tx.commit().expect("a commit");
             assert_eq!(second.join().expect("no panic"), Some(1));
         });
@@ -241,7 +212,7 @@ fn a_claim_that_gets_its_lock_after_its_caller_has_gone_leaves_nothing() {
     let first = claim();
     let held = led(&first, shop.store.claim(&key(), &first, soon()).expect("a claim")).held;
     assert_eq!(shop.store.release(&key(), held, CANCEL, soon()), Ok(Settled::Done));
-    let mut sql = shop.database.connect();
+    let mut sql = shop.connect();
     let mut tx = begin(&mut sql);
     // This lock lets the claim read, and holds up its write.
     tx.query_drop("SELECT * FROM onceflight_records LOCK IN SHARE MODE").expect("a lock");
@@ -249,7 +220,7 @@ fn a_claim_that_gets_its_lock_after_its_caller_has_gone_leaves_nothing() {
 }
 
 fn late_claim_leaves_nothing(shop: &Shop) {
-    let mut sql = shop.database.connect();
+    let mut sql = shop.connect();
     let mut tx = begin(&mut sql);
     shop.order(&mut tx, &claim());
     gives_up_before_the_end_of(shop, tx);
@@ -266,46 +237,10 @@ fn gives_up_before_the_end_of(shop: &Shop, tx: Transaction<'_>) {
     assert!(shop.store.read(&key(), soon()).expect("an answer").is_none());
 }
 
-/// As a commit that waits for a replica: no plain read shows the row.
-#[test]
-fn a_withdrawal_waits_for_the_commit_of_its_claim() {
-    let shop = Shop::new();
-    let mut sql = shop.database.connect();
-    let mut tx = begin(&mut sql);
-    let first = claim();
-    led(&first, shop.store.claim_in(&mut tx, &key(), &first).expect("a claim"));
-    thread::scope(|scope| {
-        let withdrawn = scope.spawn(|| shop.store.withdraw(&key(), first.token, soon()));
-        shop.until_some_wait(1);
-        tx.commit().expect("a commit");
-        withdrawn.join().expect("no panic").expect("an answer");
-    });
-    assert!(shop.store.read(&key(), soon()).expect("an answer").is_none());
-}
-
-/// The same where an earlier attempt has left its record, and whoever's the withdrawn token is.
-#[test]
-fn a_withdrawal_waits_for_the_commit_of_a_later_attempt() {
-    let shop = Shop::new();
-    let first = claim();
-    let held = led(&first, shop.store.claim(&key(), &first, soon()).expect("a claim")).held;
-    assert_eq!(shop.store.release(&key(), held, SUCCEED, soon()), Ok(Settled::Done));
-    let mut sql = shop.database.connect();
-    let mut tx = begin(&mut sql);
-    shop.store.claim_in(&mut tx, &key(), &claim()).expect("a claim");
-    thread::scope(|scope| {
-        let withdrawn = scope.spawn(|| shop.store.withdraw(&key(), claim().token, soon()));
-        shop.until_some_wait(1);
-        tx.commit().expect("a commit");
-        withdrawn.join().expect("no panic").expect("an answer");
-    });
-    in_progress(shop.store.claim(&key(), &claim(), soon()).expect("a claim"));
-}
-
 #[test]
 fn a_claim_without_a_transaction_is_told_that_another_holds_the_key() {
     let shop = Shop::new();
-    let mut sql = shop.database.connect();
+    let mut sql = shop.connect();
     let mut tx = begin(&mut sql);
     shop.order(&mut tx, &claim());
     let error = shop.store.claim(&key(), &claim(), soon()).expect_err("it is held");
@@ -315,29 +250,13 @@ fn a_claim_without_a_transaction_is_told_that_another_holds_the_key() {
     assert_eq!(completed(claimed).data(), b"ordered");
 }
 
-#[test]
-fn a_release_within_the_transaction_leaves_the_callers_rows() {
-    let shop = Shop::new();
-    let mut sql = shop.database.connect();
-    let mut tx = begin(&mut sql);
-    let claim = claim();
-    let claimed = shop.store.claim_in(&mut tx, &key(), &claim).expect("a claim");
-    tx.query_drop("INSERT INTO orders VALUES ('refused')").expect("a row");
-    let held = led(&claim, claimed).held;
-    let done = shop.store.release_in(&mut tx, &key(), held, CANCEL).expect("an answer");
-    assert_eq!(done, Settled::Done);
-    tx.commit().expect("a commit");
-    assert_eq!(shop.orders(), 1);
-    assert!(shop.store.read(&key(), soon()).expect("an answer").is_none());
-}
-
 /// Catches a replay of what is rolled back afterwards.
 #[test]
 fn what_isnt_committed_is_no_response_at_any_isolation_level() {
     let shop = Shop::new();
     let first = claim();
     let led = led(&first, shop.store.claim(&key(), &first, soon()).expect("a claim"));
-    let (mut one, mut two) = (shop.database.connect(), shop.database.connect());
+    let (mut one, mut two) = (shop.connect(), shop.connect());
     let mut tx = begin(&mut one);
     let response = Response::new(201, b"ordered");
     let done = shop.store.complete_in(&mut tx, &key(), led.held, &response, LONG);
@@ -354,7 +273,7 @@ fn two_at_every_isolation_level_order_once() {
     for level in ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"] {
         let shop = Shop::new();
         let ordered = at_once(4, |_| {
-            let mut sql = shop.database.connect();
+            let mut sql = shop.connect();
             sql.query_drop(format!("SET SESSION TRANSACTION ISOLATION LEVEL {level}"))
                 .expect("a level");
             loop {
@@ -390,7 +309,7 @@ fn two_at_every_isolation_level_order_once() {
 #[test]
 fn a_transaction_that_the_server_has_rolled_back_is_not_committed() {
     let shop = Shop::new();
-    let (mut one, mut two) = (shop.database.connect(), shop.database.connect());
+    let (mut one, mut two) = (shop.connect(), shop.connect());
     shop.database.run("CREATE TABLE stock (item int PRIMARY KEY, count int) ENGINE = InnoDB");
     shop.database.run("INSERT INTO stock VALUES (1, 9), (2, 9)");
     let take = |tx: &mut Transaction<'_>, item: u8| {

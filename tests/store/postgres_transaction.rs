@@ -1,5 +1,9 @@
 //! Same-transaction mode of Postgres: the record and the caller's rows, together or not at all (#47).
 
+#[path = "sql_transaction.rs"]
+#[allow(clippy::duplicate_mod, reason = "once for each database")]
+mod alike;
+
 use std::future::Future;
 use std::sync::{Arc, mpsc};
 use std::task::{Context, Waker};
@@ -14,6 +18,7 @@ use onceflight::store::{
 use onceflight::{ErrorKind, IdempotencyTable};
 use postgres::{Client as Sql, Transaction};
 
+use self::alike::{key, meanwhile};
 use crate::harness::*;
 use crate::postgres_server::Schema;
 
@@ -31,11 +36,10 @@ impl Shop {
         Self { schema, store }
     }
 
-    /// Orders, and answers with the number of orders there are then.
     fn order(&self, tx: &mut Transaction<'_>, claim: &Claim<'_>) {
         let claimed = self.store.claim_in(tx, &key(), claim).expect("a claim");
         let held = led(claim, claimed).held;
-        tx.execute("INSERT INTO orders VALUES ('one')", &[]).expect("an order");
+        add_order(tx);
         let response = Response::new(201, b"ordered");
         let done = self.store.complete_in(tx, &key(), held, &response, LONG).expect("an answer");
         assert_eq!(done, Settled::Done);
@@ -45,19 +49,25 @@ impl Shop {
         self.schema.connect().query_one("SELECT count(*) FROM orders", &[]).expect("a row").get(0)
     }
 
-    fn read(&self) -> bool {
-        self.store.read(&key(), soon()).expect("an answer").is_some()
+    fn connect(&self) -> Sql {
+        self.schema.connect()
+    }
+
+    /// Waits until some session of this schema's is held up by another.
+    fn until_somebody_waits(&self) {
+        let mut sql = self.connect();
+        eventually("a session that waits", || {
+            (sessions_that_wait(&mut sql, &self.schema) > 0).then_some(())
+        });
     }
 }
 
-fn key() -> RecordKey {
-    RecordKey::new("shop", "order 1").expect("a short scope")
+fn add_order(tx: &mut Transaction<'_>) {
+    tx.execute("INSERT INTO orders VALUES ('one')", &[]).expect("an order");
 }
 
-/// Waits until some session of this schema's is held up by another.
-fn until_somebody_waits(schema: &Schema) {
-    let mut sql = schema.connect();
-    eventually("a session that waits", || (sessions_that_wait(&mut sql, schema) > 0).then_some(()));
+fn begin(sql: &mut Sql) -> Transaction<'_> {
+    sql.transaction().expect("a transaction")
 }
 
 fn sessions_that_wait(sql: &mut Sql, schema: &Schema) -> usize {
@@ -66,50 +76,12 @@ fn sessions_that_wait(sql: &mut Sql, schema: &Schema) -> usize {
     sql.query(waiting, &[&schema.name]).expect("rows").len()
 }
 
-/// Orders and holds the transaction open, until `end` has been called with it while a second caller waits
-/// for it in its own transaction. Answers what the second was told.
-fn meanwhile(shop: &Shop, end: impl FnOnce(&mut Sql, Transaction<'_>) + Send) -> Claimed {
-    let (mut first, mut other) = (shop.schema.connect(), shop.schema.connect());
-    let mut tx = first.transaction().expect("a transaction");
-    shop.order(&mut tx, &claim());
-    thread::scope(|scope| {
-        let second = scope.spawn(|| {
-            let mut sql = shop.schema.connect();
-            let mut tx = sql.transaction().expect("a transaction");
-            let claimed = shop.store.claim_in(&mut tx, &key(), &claim()).expect("a claim");
-            tx.commit().expect("a commit");
-            claimed
-        });
-        until_somebody_waits(&shop.schema);
-        end(&mut other, tx);
-        second.join().expect("no panic")
-    })
-}
-
-#[test]
-fn a_second_caller_waits_for_the_commit_and_gets_its_response() {
-    let shop = Shop::new();
-    let second = meanwhile(&shop, |_, tx| tx.commit().expect("a commit"));
-    assert_eq!(completed(second).data(), b"ordered");
-    assert_eq!(shop.orders(), 1);
-    let other = shop.store.claim(&key(), &claim(), soon()).expect("a claim");
-    assert_eq!(completed(other).status(), 201, "those who use no transaction see it too");
-}
-
-#[test]
-fn after_a_rollback_nothing_is_left_and_the_second_leads() {
-    let shop = Shop::new();
-    let second = meanwhile(&shop, |_, tx| tx.rollback().expect("a rollback"));
-    assert!(matches!(second, Claimed::Lead(grant) if grant.attempt == 1));
-    assert_eq!(shop.orders(), 0);
-}
-
 #[test]
 fn after_a_crash_nothing_is_left_and_the_second_leads() {
     let shop = Shop::new();
-    let second = meanwhile(&shop, |other, mut tx| {
+    let second = meanwhile(&shop, |mut tx| {
         let pid: i32 = tx.query_one("SELECT pg_backend_pid()", &[]).expect("a row").get(0);
-        other.execute("SELECT pg_terminate_backend($1)", &[&pid]).expect("its end");
+        shop.connect().execute("SELECT pg_terminate_backend($1)", &[&pid]).expect("its end");
         assert!(tx.commit().is_err());
     });
     assert!(matches!(second, Claimed::Lead(grant) if grant.attempt == 1));
@@ -119,79 +91,28 @@ fn after_a_crash_nothing_is_left_and_the_second_leads() {
 #[test]
 fn a_claim_without_a_transaction_waits_too() {
     let shop = Shop::new();
-    let mut sql = shop.schema.connect();
-    let mut tx = sql.transaction().expect("a transaction");
+    let mut sql = shop.connect();
+    let mut tx = begin(&mut sql);
     shop.order(&mut tx, &claim());
     let claimed = thread::scope(|scope| {
         let second = scope.spawn(|| shop.store.claim(&key(), &claim(), soon()).expect("a claim"));
-        until_somebody_waits(&shop.schema);
+        shop.until_somebody_waits();
         tx.commit().expect("a commit");
         second.join().expect("no panic")
     });
     assert_eq!(completed(claimed).data(), b"ordered");
 }
 
-/// As a commit that waits for a standby: no plain read shows the row.
-#[test]
-fn a_withdrawal_waits_for_the_commit_of_its_claim() {
-    let shop = Shop::new();
-    let mut sql = shop.schema.connect();
-    let mut tx = sql.transaction().expect("a transaction");
-    let first = claim();
-    led(&first, shop.store.claim_in(&mut tx, &key(), &first).expect("a claim"));
-    thread::scope(|scope| {
-        let withdrawn = scope.spawn(|| shop.store.withdraw(&key(), first.token, soon()));
-        until_somebody_waits(&shop.schema);
-        tx.commit().expect("a commit");
-        withdrawn.join().expect("no panic").expect("an answer");
-    });
-    assert!(!shop.read());
-}
-
-/// The same where an earlier attempt has left its record, and whoever's the withdrawn token is.
-#[test]
-fn a_withdrawal_waits_for_the_commit_of_a_later_attempt() {
-    let shop = Shop::new();
-    let first = claim();
-    let held = led(&first, shop.store.claim(&key(), &first, soon()).expect("a claim")).held;
-    assert_eq!(shop.store.release(&key(), held, SUCCEED, soon()), Ok(Settled::Done));
-    let mut sql = shop.schema.connect();
-    let mut tx = sql.transaction().expect("a transaction");
-    shop.store.claim_in(&mut tx, &key(), &claim()).expect("a claim");
-    thread::scope(|scope| {
-        let withdrawn = scope.spawn(|| shop.store.withdraw(&key(), claim().token, soon()));
-        until_somebody_waits(&shop.schema);
-        tx.commit().expect("a commit");
-        withdrawn.join().expect("no panic").expect("an answer");
-    });
-    in_progress(shop.store.claim(&key(), &claim(), soon()).expect("a claim"));
-}
-
 #[test]
 fn lock_timeout_ends_the_wait() {
     let shop = Shop::new();
-    let (mut one, mut two) = (shop.schema.connect(), shop.schema.connect());
-    let mut first = one.transaction().expect("a transaction");
+    let (mut one, mut two) = (shop.connect(), shop.connect());
+    let mut first = begin(&mut one);
     shop.order(&mut first, &claim());
-    let mut second = two.transaction().expect("a transaction");
+    let mut second = begin(&mut two);
     second.batch_execute("SET LOCAL lock_timeout = '20ms'").expect("a setting");
     let error = shop.store.claim_in(&mut second, &key(), &claim()).expect_err("its time is up");
     assert_eq!(error.kind(), ErrorKind::Timeout, "{error}");
-}
-
-#[test]
-fn a_release_within_the_transaction_leaves_the_callers_rows() {
-    let shop = Shop::new();
-    let mut sql = shop.schema.connect();
-    let mut tx = sql.transaction().expect("a transaction");
-    let claim = claim();
-    let claimed = shop.store.claim_in(&mut tx, &key(), &claim).expect("a claim");
-    tx.execute("INSERT INTO orders VALUES ('refused')", &[]).expect("a row");
-    let held = led(&claim, claimed).held;
-    let done = shop.store.release_in(&mut tx, &key(), held, CANCEL).expect("an answer");
-    assert_eq!(done, Settled::Done);
-    tx.commit().expect("a commit");
-    assert_eq!((shop.orders(), shop.read()), (1, false));
 }
 
 #[test]
@@ -199,9 +120,9 @@ fn two_at_every_isolation_level_order_once() {
     for level in ["read committed", "repeatable read", "serializable"] {
         let shop = Shop::new();
         let ordered = at_once(4, |_| {
-            let mut sql = shop.schema.connect();
+            let mut sql = shop.connect();
             loop {
-                let mut tx = sql.transaction().expect("a transaction");
+                let mut tx = begin(&mut sql);
                 tx.batch_execute(&format!("SET TRANSACTION ISOLATION LEVEL {level}"))
                     .expect("a level");
                 let claim = claim();
@@ -235,8 +156,8 @@ fn a_completion_is_told_once_it_is_committed() {
     let mut news = shop.store.listen(soon()).expect("news");
     let watching = Claim { watch: true, ..claim() };
     in_progress(shop.store.claim(&key(), &watching, soon()).expect("a claim"));
-    let mut sql = shop.schema.connect();
-    let mut tx = sql.transaction().expect("a transaction");
+    let mut sql = shop.connect();
+    let mut tx = begin(&mut sql);
     let response = Response::new(200, b"done");
     let done =
         shop.store.complete_in(&mut tx, &key(), led.held, &response, LONG).expect("an answer");
@@ -253,11 +174,11 @@ fn a_completion_is_told_once_it_is_committed() {
 #[test]
 fn a_refused_claim_writes_nothing() {
     let shop = Shop::new();
-    let mut sql = shop.schema.connect();
-    let mut tx = sql.transaction().expect("a transaction");
+    let mut sql = shop.connect();
+    let mut tx = begin(&mut sql);
     shop.order(&mut tx, &claim());
     tx.commit().expect("a commit");
-    let mut tx = sql.transaction().expect("a transaction");
+    let mut tx = begin(&mut sql);
     completed(shop.store.claim_in(&mut tx, &key(), &claim()).expect("a claim"));
     let other = Claim { fingerprint: Some(b"other"), ..claim() };
     mismatch(&shop.store.claim_in(&mut tx, &key(), &other).expect("a claim"));
@@ -271,7 +192,7 @@ fn a_refused_claim_writes_nothing() {
 #[test]
 fn the_texts_are_enough_for_other_languages() {
     let shop = Shop::new();
-    let mut sql = shop.schema.connect();
+    let mut sql = shop.connect();
     let text = shop.store.sql(PostgresStatement::Claim);
     let (id, token) = (key().id().0, [7_u8; 16]);
     let row = sql
@@ -310,8 +231,8 @@ fn the_texts_are_enough_for_other_languages() {
 #[test]
 fn callers_outside_wait_for_a_transaction_until_their_own_deadline() {
     let shop = Shop::new();
-    let mut sql = shop.schema.connect();
-    let mut tx = sql.transaction().expect("a transaction");
+    let mut sql = shop.connect();
+    let mut tx = begin(&mut sql);
     shop.order(&mut tx, &claim());
     let table = IdempotencyTable::builder().scope("shop").store_timeout(Duration::from_secs(2));
     let table = table.over(Arc::new(shop.schema.open())).expect("a table");
@@ -333,8 +254,8 @@ fn callers_outside_wait_for_a_transaction_until_their_own_deadline() {
 #[test]
 fn tasks_that_wait_for_a_transaction_hold_up_no_other() {
     let shop = Shop::new();
-    let mut sql = shop.schema.connect();
-    let mut tx = sql.transaction().expect("a transaction");
+    let mut sql = shop.connect();
+    let mut tx = begin(&mut sql);
     let names: Vec<_> = (0..12).map(|number| format!("locked {number}")).collect();
     for name in &names {
         let key = RecordKey::new("shop", name).expect("a short scope");
@@ -348,7 +269,7 @@ fn tasks_that_wait_for_a_transaction_hold_up_no_other() {
     for task in &mut waiting {
         assert!(task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
     }
-    until_somebody_waits(&shop.schema);
+    shop.until_somebody_waits();
     assert!(matches!(pollster::block_on(begin("free")), Ok(StoreBegin::Lead(_))));
     tx.rollback().expect("a rollback");
     for task in waiting {
@@ -360,8 +281,8 @@ fn tasks_that_wait_for_a_transaction_hold_up_no_other() {
 #[test]
 fn few_wait_for_transactions_at_once() {
     let shop = Shop::new();
-    let mut sql = shop.schema.connect();
-    let mut tx = sql.transaction().expect("a transaction");
+    let mut sql = shop.connect();
+    let mut tx = begin(&mut sql);
     let names: Vec<_> = (0..12).map(|number| format!("locked {number}")).collect();
     for name in &names {
         let key = RecordKey::new("shop", name).expect("a short scope");
@@ -372,8 +293,8 @@ fn few_wait_for_transactions_at_once() {
     thread::scope(|scope| {
         let begin = |name| table.request(name).timeout(PATIENCE).begin().map(drop);
         let waiting: Vec<_> = names.iter().map(|name| scope.spawn(move || begin(name))).collect();
-        until_somebody_waits(&shop.schema);
-        let mut sql = shop.schema.connect();
+        shop.until_somebody_waits();
+        let mut sql = shop.connect();
         let mut few = 0;
         eventually("few that wait", || {
             let count = sessions_that_wait(&mut sql, &shop.schema);
@@ -392,8 +313,8 @@ fn few_wait_for_transactions_at_once() {
 #[test]
 fn who_waits_for_a_transaction_leaves_the_connection_to_others() {
     let shop = Shop::new();
-    let mut sql = shop.schema.connect();
-    let mut tx = sql.transaction().expect("a transaction");
+    let mut sql = shop.connect();
+    let mut tx = begin(&mut sql);
     shop.store.claim_in(&mut tx, &key(), &claim()).expect("a claim");
     let store = Arc::new(shop.schema.open().with_max_connections(1));
     let (other, claim) = (RecordKey::new("shop", "other").expect("a short scope"), claim());
@@ -403,7 +324,7 @@ fn who_waits_for_a_transaction_leaves_the_connection_to_others() {
         // The timeout ends the test if it fails.
         let waits = scope
             .spawn(|| table.request("order 1").timeout(Duration::from_secs(20)).begin().map(drop));
-        until_somebody_waits(&shop.schema);
+        shop.until_somebody_waits();
         let within = Instant::now() + Duration::from_secs(10);
         assert_eq!(Ok(Settled::Done), store.renew(&other, held, Some(LONG), within));
         tx.rollback().expect("a rollback");
@@ -415,8 +336,8 @@ fn who_waits_for_a_transaction_leaves_the_connection_to_others() {
 #[test]
 fn who_waits_for_a_transaction_hears_that_the_table_closes() {
     let shop = Shop::new();
-    let mut sql = shop.schema.connect();
-    let mut tx = sql.transaction().expect("a transaction");
+    let mut sql = shop.connect();
+    let mut tx = begin(&mut sql);
     shop.store.claim_in(&mut tx, &key(), &claim()).expect("a claim");
     let table = IdempotencyTable::builder().scope("shop").store_timeout(Duration::from_secs(1));
     let table = table.over(Arc::new(shop.schema.open())).expect("a table");
@@ -424,7 +345,7 @@ fn who_waits_for_a_transaction_hears_that_the_table_closes() {
         // The timeout ends the test if it fails.
         let waits = scope
             .spawn(|| table.request("order 1").timeout(Duration::from_secs(20)).begin().map(drop));
-        until_somebody_waits(&shop.schema);
+        shop.until_somebody_waits();
         table.close();
         assert_eq!(
             Err(ErrorKind::Closed),

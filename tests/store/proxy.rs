@@ -1,5 +1,6 @@
 //! A server that can be frozen or cut off while the others' goes on: what stands in between.
 
+use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -34,10 +35,8 @@ struct Inner {
     forgotten: usize,
     /// When so many times something has been sent, all streams that there are carry nothing any more.
     forget_at: Option<u64>,
-    /// How many messages streams hold that carry nothing.
-    held_up: u64,
-    /// How many times a server has answered.
-    answered: u64,
+    /// The connections that hold a message for their server, which has neither answered nor closed them since.
+    owed: HashSet<usize>,
     /// Refuses what is new, too.
     closed: bool,
     streams: Vec<TcpStream>,
@@ -134,14 +133,14 @@ impl Proxy {
         inner.forget_at = Some(inner.asked + messages);
     }
 
-    /// What streams hold that were forgotten arrives, however late. Returns once it has been answered, and how much it was.
-    pub fn deliver(&self) -> u64 {
+    /// What streams hold that were forgotten arrives, however late. Returns how many there were, once the server has answered or closed
+    /// each. A farewell over TLS looks like any other message, and gets no answer.
+    pub fn deliver(&self) -> usize {
         let mut inner = self.state.inner.lock().expect("the state");
-        let (held_up, before) = (inner.held_up, inner.answered);
+        let held_up = inner.owed.len();
         (inner.forgotten, inner.forget_at) = (0, None);
         self.state.thawed.notify_all();
-        let unanswered = |inner: &mut Inner| inner.answered < before + held_up;
-        drop(self.state.thawed.wait_while(inner, unanswered));
+        drop(self.state.thawed.wait_while(inner, |inner| !inner.owed.is_empty()));
         held_up
     }
 
@@ -197,6 +196,12 @@ enum Way {
 }
 
 impl State {
+    /// The server has answered on a connection, or closed it.
+    fn pay(&self, inner: &mut Inner, connection: usize) {
+        inner.owed.remove(&connection);
+        self.thawed.notify_all();
+    }
+
     /// Carries what comes from one side to the other, in a thread that ends with the connection.
     fn carry(self: &Arc<Self>, from: &TcpStream, to: &TcpStream, way: Way) {
         let clone = |stream: &TcpStream| stream.try_clone().expect("a file descriptor");
@@ -204,6 +209,7 @@ impl State {
         let _ = to.set_nodelay(true);
         let mut inner = self.inner.lock().expect("the state");
         let number = inner.streams.len();
+        let connection = number / 2;
         inner.streams.push(clone(&from));
         inner.connections += usize::from(matches!(way, Way::There));
         drop(inner);
@@ -219,20 +225,17 @@ impl State {
                         (inner.forgotten, inner.forget_at) = (inner.streams.len(), None);
                     }
                     Way::There => {}
-                    Way::Back => {
-                        inner.answered += 1;
-                        state.thawed.notify_all();
-                    }
+                    Way::Back => state.pay(&mut inner, connection),
                 }
-                let is_forgotten = number < inner.forgotten;
-                inner.held_up += u64::from(is_forgotten);
+                if matches!(way, Way::There) && number < inner.forgotten {
+                    inner.owed.insert(connection);
+                }
                 let held_up = |inner: &mut Inner| match way {
                     _ if number < inner.forgotten => true,
                     Way::There => inner.frozen,
                     Way::Back => inner.mute,
                 };
-                let mut inner = state.thawed.wait_while(inner, held_up).expect("the state");
-                inner.held_up -= u64::from(is_forgotten);
+                let inner = state.thawed.wait_while(inner, held_up).expect("the state");
                 let slow = inner.slow;
                 drop(inner);
                 let passed = match slow {
@@ -246,8 +249,12 @@ impl State {
                     state.inner.lock().expect("the state").asked += 1;
                 }
             }
-            state.inner.lock().expect("the state").connections -=
-                usize::from(matches!(way, Way::There));
+            let mut inner = state.inner.lock().expect("the state");
+            match way {
+                Way::There => inner.connections -= 1,
+                Way::Back => state.pay(&mut inner, connection),
+            }
+            drop(inner);
             // What was delivered late is answered, though nobody listens any more.
             let _ = to.shutdown(match way {
                 Way::There => Shutdown::Write,

@@ -55,3 +55,26 @@ fn claims_that_no_replica_confirms_are_given_back_without_a_pause() {
         |order: usize| store.read(&RecordKey::new("", order.to_string()).expect("short")).is_none();
     eventually("free keys", || (0..ORDERS).all(is_free).then_some(()));
 }
+
+/// Catches an order that stays locked, because its process ended while an earlier one was still waiting for the replica.
+#[test]
+fn a_retry_that_hangs_keeps_no_other_claim_from_being_given_back_at_the_end() {
+    use crate::flaky::{
+        Fault, Flaky,
+        Verb::{Claim, Release},
+    };
+
+    let memory = store::MemoryStore::new();
+    let flaky = Flaky::over(&memory);
+    let table = IdempotencyTable::builder().at_most_once().store_timeout(Duration::from_secs(5));
+    let table = table.over(flaky.clone()).expect("a table");
+    flaky.every(Claim, Fault::LoseAnswer);
+    flaky.next(Release, Fault::Fail);
+    let _hangs = flaky.hold_next(Release);
+    failed(table.begin_timeout("first", Duration::ZERO));
+    eventually("its retry", || (flaky.begun(Release) == 2).then_some(()));
+    failed(table.begin_timeout("second", Duration::ZERO));
+    drop(table);
+    let second = RecordKey::new("", "second").expect("short");
+    assert!(memory.read(&second, soon()).expect("an answer").is_none());
+}

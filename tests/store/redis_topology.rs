@@ -44,6 +44,59 @@ fn owner(seen_by: &Server, slot: u16) -> u16 {
     range.expect("all slots have an owner").2.1
 }
 
+/// A slot on its way from one primary to another.
+struct Move<'a> {
+    slot: u16,
+    from: &'a Server,
+    to: &'a Server,
+}
+
+impl<'a> Move<'a> {
+    fn begin(members: &'a [Server], slot: u16) -> Self {
+        let port = owner(&members[0], slot);
+        let from = members.iter().find(|member| member.port == port).expect("one of them");
+        let to = members.iter().find(|member| member.port != port).expect("another");
+        let () = to.ask(&format!(
+            "CLUSTER SETSLOT {slot} IMPORTING {}",
+            from.ask::<String>("CLUSTER MYID")
+        ));
+        let () = from
+            .ask(&format!("CLUSTER SETSLOT {slot} MIGRATING {}", to.ask::<String>("CLUSTER MYID")));
+        Self { slot, from, to }
+    }
+
+    /// Fails if the other server has a key of that name.
+    fn carry(&self, name: &str) {
+        let () = self.from.ask(&format!("MIGRATE 127.0.0.1 {} {name} 0 5000", self.to.port));
+    }
+
+    fn end(&self, members: &[Server]) {
+        let owner: String = self.to.ask("CLUSTER MYID");
+        for member in [self.to, self.from].into_iter().chain(members) {
+            let () = member.ask(&format!("CLUSTER SETSLOT {} NODE {owner}", self.slot));
+        }
+    }
+}
+
+/// Catches a record that no list has, and a set on both servers, which would stop the move.
+#[test]
+fn an_index_moves_with_its_partition() {
+    let (members, url) = cluster(3, 0);
+    let (store, old) = (open(&format!("{url}?scopes=index")), key(0));
+    store.lead(&old, &claim());
+    let new = (1..100_000).map(key).find(|key| key.id().0[0] == old.id().0[0]).expect("another");
+
+    let (record, counter, slot) = names(&members, &old);
+    let moving = Move::begin(&members, slot);
+    moving.carry(&record);
+    moving.carry(&counter);
+    failed(store.0.claim(&new, &claim(), Instant::now() + Duration::from_secs(1)));
+    moving.carry(&format!("onceflight:scope:{{{:02x}}}:scope", old.id().0[0]));
+    moving.end(&members);
+    store.lead(&new, &claim());
+    assert_eq!(store.0.list(b"scope", None, 10, soon()).expect("a list").len(), 2);
+}
+
 #[test]
 fn a_partition_may_move_while_it_is_used() {
     let (members, url) = cluster(3, 0);
@@ -51,32 +104,22 @@ fn a_partition_may_move_while_it_is_used() {
     let led = store.lead(&key, &claim());
 
     let (record, counter, slot) = names(&members, &key);
-    let port = owner(&members[0], slot);
-    let from = members.iter().find(|member| member.port == port).expect("one of them");
-    let to = members.iter().find(|member| member.port != port).expect("another");
-    let name = |member: &Server| member.ask::<String>("CLUSTER MYID");
-    let () = to.ask(&format!("CLUSTER SETSLOT {slot} IMPORTING {}", name(from)));
-    let () = from.ask(&format!("CLUSTER SETSLOT {slot} MIGRATING {}", name(to)));
+    let moving = Move::begin(&members, slot);
     assert_eq!(store.renew(&key, led.held, Some(LONG)), Settled::Done);
 
-    let migrate = |name: &str| {
-        let () = from.ask(&format!("MIGRATE 127.0.0.1 {} {name} 0 5000", to.port));
-    };
     // Half of it is there: what needs only that goes on, and what needs both waits.
-    migrate(&record);
+    moving.carry(&record);
     assert_eq!(store.checkpoint(&key, led.held, b"half"), Settled::Done);
     assert_eq!(store.release(&key, led.held, Release::Abandon), Settled::Done);
     failed(store.0.claim(&key, &claim(), Instant::now() + SHORT));
     thread::scope(|scope| {
         let claims = scope.spawn(|| store.lead(&key, &claim()));
-        migrate(&counter);
+        moving.carry(&counter);
         let next = claims.join().expect("a lead");
         assert_eq!((next.grant.attempt, next.grant.checkpoint.as_deref()), (2, Some(&b"half"[..])));
         assert!(next.held.epoch > led.held.epoch);
 
-        for member in [to, from, &members[0], &members[1], &members[2]] {
-            let () = member.ask(&format!("CLUSTER SETSLOT {slot} NODE {}", name(to)));
-        }
+        moving.end(&members);
         assert_eq!(store.complete(&key, next.held, b"done", LONG), Settled::Done);
         assert_eq!(completed(open(&url).claim(&key, &claim())).data(), b"done");
         assert_eq!(store.0.list(b"scope", None, 10, soon()).expect("a list").len(), 1);
@@ -92,16 +135,8 @@ fn keys_of_a_partition_on_its_way_are_claimed_and_replayed() {
     assert_eq!(store.complete(&old, led.held, b"old", LONG), Settled::Done);
 
     let (record, counter, slot) = names(&members, &old);
-    let port = owner(&members[0], slot);
-    let from = members.iter().find(|member| member.port == port).expect("one of them");
-    let to = members.iter().find(|member| member.port != port).expect("another");
-    let name = |member: &Server| member.ask::<String>("CLUSTER MYID");
-    let () = to.ask(&format!("CLUSTER SETSLOT {slot} IMPORTING {}", name(from)));
-    let () = from.ask(&format!("CLUSTER SETSLOT {slot} MIGRATING {}", name(to)));
-    let migrate = |name: &str| {
-        let () = from.ask(&format!("MIGRATE 127.0.0.1 {} {name} 0 5000", to.port));
-    };
-    migrate(&record);
+    let moving = Move::begin(&members, slot);
+    moving.carry(&record);
     assert_eq!(completed(store.claim(&old, &claim())).data(), b"old");
 
     let is_new = |key: &RecordKey| key.id().0[0] == old.id().0[0];
@@ -112,7 +147,7 @@ fn keys_of_a_partition_on_its_way_are_claimed_and_replayed() {
     assert_eq!(store.release(&new, first.held, Release::Abandon), Settled::Done);
     let second = store.lead(&new, &claim());
     assert_eq!((second.grant.attempt, second.held.epoch > first.held.epoch), (2, true));
-    migrate(&counter);
+    moving.carry(&counter);
     assert_eq!(store.complete(&new, second.held, b"new", LONG), Settled::Done);
     assert_eq!(completed(open(&url).claim(&new, &claim())).data(), b"new");
 }
@@ -241,12 +276,14 @@ fn a_port_that_is_open_too_early_is_waited_for() {
 /// The same while whoever has the port says nothing.
 #[test]
 fn a_server_that_is_silent_is_asked_again() {
-    for (scheme, database) in [
+    let all = [
         ("redis://", ""),
         ("postgres://shop@", ""),
         ("mysql://shop@", "/shop"),
         ("memcached://", ""),
-    ] {
+    ];
+    at_once(all.len(), |number| {
+        let (scheme, database) = all[number];
         let listener = listen();
         let url = format!("{scheme}{}{database}", listener.local_addr().expect("its address"));
         let builder = IdempotencyTable::builder().store_timeout(Duration::from_millis(50));
@@ -256,5 +293,5 @@ fn a_server_that_is_silent_is_asked_again() {
         listener.set_nonblocking(true).expect("a setting");
         let tries = listener.incoming().take_while(Result::is_ok).count();
         assert!(tries > 4, "{scheme}: {tries}");
-    }
+    });
 }

@@ -7,6 +7,15 @@ use crate::harness::*;
 
 suite!(a_scope_is_listed_and_dropped_and_no_other);
 
+#[cfg(feature = "redis")]
+mod indexed {
+    use super::with_an_index_a_scope_is_listed_by_that_alone;
+    use crate::harness::suite;
+
+    suite!(@redis, REDIS, "redis": with_an_index_a_scope_is_listed_by_that_alone);
+    suite!(@redis_cluster, REDIS_CLUSTER, "redis": with_an_index_a_scope_is_listed_by_that_alone);
+}
+
 fn fill(table: &IdempotencyTable, scope: &[u8], count: usize) {
     let keys: Vec<_> = (0..count).map(|number| number.to_string()).collect();
     let requests = keys.iter().map(|key| table.request(key).scope(scope));
@@ -23,7 +32,7 @@ fn a_scope_is_listed_and_dropped_and_no_other(world: &World) {
         return assert_eq!(table.evict_scope(own).unwrap_err().kind(), ErrorKind::Unsupported);
     }
     // More than a page, where a commit for each is cheap.
-    let count = if matches!(world.backend.name, "memory" | "redis") { 1100 } else { 30 };
+    let count = if world.backend.name == "memory" { 1100 } else { 30 };
     fill(&table, own, count);
     fill(&table, &other, 3);
     let Begin::Lead(lead) = table.request("busy").scope(own).begin().unwrap() else {
@@ -38,19 +47,17 @@ fn a_scope_is_listed_and_dropped_and_no_other(world: &World) {
 
 #[cfg(feature = "redis")]
 #[test]
-fn with_an_index_redis_lists_a_scope_by_that_alone() {
+fn the_index_of_redis_lasts_as_long_as_its_last_record() {
     use onceflight::store::{self, Release};
 
     let (world, prefix) = (World::new(&REDIS), unique());
-    let open =
-        |more: &str| Client(store::open(&format!("{}?prefix={prefix}{more}", world.url)).unwrap());
-    let store = open("&scopes=index");
+    let store =
+        Client(store::open(&format!("{}?prefix={prefix}&scopes=index", world.url)).unwrap());
     let mut server = ::redis::Client::open(&*world.url).unwrap().get_connection().unwrap();
     let set = [prefix.as_bytes(), b":scope:", &world.scope].concat();
     let mut ask = |command| ::redis::cmd(command).arg(&set).query::<i64>(&mut server).unwrap();
     let hours = |millis: i64| (millis + 1_800_000) / 3_600_000;
 
-    // The index lasts as long as its last record.
     let (key, endless) = (world.key("k"), world.key("endless"));
     let held = store.lead(&key, &claim()).held;
     assert_eq!(hours(ask("PTTL")), 2);
@@ -64,7 +71,13 @@ fn with_an_index_redis_lists_a_scope_by_that_alone() {
     assert_eq!([ask("ZCARD"), hours(ask("PTTL"))], [1, 9]);
     assert!(store.forget(&key));
     assert_eq!(ask("EXISTS"), 0);
+}
 
+#[cfg(feature = "redis")]
+fn with_an_index_a_scope_is_listed_by_that_alone(world: &World) {
+    let url = format!("{}?prefix={}", world.url, unique());
+    let open = |more: &str| Client(onceflight::store::open(&format!("{url}{more}")).unwrap());
+    let store = open("&scopes=index");
     let table =
         IdempotencyTable::builder().store_timeout(PATIENCE / 2).over(store.0.clone()).unwrap();
     fill(&table, &world.scope, 1500);
@@ -73,5 +86,5 @@ fn with_an_index_redis_lists_a_scope_by_that_alone() {
     open("").lead(&world.key("without the index"), &claim());
     assert_eq!(store.0.some(&[b"none", &world.scope, b""], 2000, soon()).unwrap().len(), 1502);
     assert_eq!(table.evict_scope(&world.scope).unwrap(), 1500);
-    assert_eq!(ask("EXISTS"), 0);
+    assert!(table.list_scope(&world.scope, 1).unwrap().is_empty());
 }

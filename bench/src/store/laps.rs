@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::Client;
 use crate::machine::Watch;
-use crate::rounds::Taken;
+use crate::rounds::{Taken, median};
 
 struct Stint {
     start: Instant,
@@ -53,6 +53,23 @@ pub fn measure(
     let us = |share| percentile(&laps, share) as f64 / 1e3;
     let rate = laps.len() as f64 / (end - start).as_secs_f64();
     Taken { figures: vec![rate, us(0.5), us(0.99)], foreign }
+}
+
+/// On this thread, each client has a lap in turn. The one figure of each is its median lap in µs.
+pub fn in_turn(
+    clients: &mut [Box<dyn Client>],
+    time: Duration,
+    lap: impl Fn(&mut dyn Client),
+) -> Vec<Vec<f64>> {
+    let (start, mut laps) = (Instant::now(), vec![Vec::new(); clients.len()]);
+    while start.elapsed() < time {
+        for (client, laps) in clients.iter_mut().zip(&mut laps) {
+            let begun = Instant::now();
+            lap(&mut **client);
+            laps.push(begun.elapsed().as_secs_f64() * 1e6);
+        }
+    }
+    laps.into_iter().map(|laps| vec![median(laps)]).collect()
 }
 
 /// What others do while nobody here asks for anything: a server's time can't be told from theirs once

@@ -94,18 +94,51 @@ const SERVERS: &[(&str, &str, Floor)] = &[
 ];
 
 pub fn run(plan: &Plan, report: &mut Report) {
+    each_kind(report, |report, kind| measure(plan, report, kind));
+}
+
+/// One thread's flights alone, in seconds and not in minutes. The contestants take turns flight by flight, so a busy machine slows all
+/// of them alike, and no round is taken again.
+pub fn leader(plan: &Plan, report: &mut Report) {
+    each_kind(report, |report, kind| {
+        let (fresh, mut contestants) = (Fresh::new(), kind.contestants(1));
+        let names = contestants.iter().map(|(name, _)| *name).collect();
+        let mut clients: Clients = contestants.iter_mut().flat_map(|(_, all)| all.pop()).collect();
+        let round = |_| {
+            let flight = |client: &mut dyn Client| client.flight(&fresh.key());
+            let figures = laps::in_turn(&mut clients, plan.time(800), flight);
+            rounds::Round { figures, foreign: 0.0, line: None }
+        };
+        let kept = (0..plan.rounds).map(round).collect();
+        let rounds = rounds::Rounds { names, kept, loud: 0, taken: plan.rounds };
+        let (work, title) =
+            (format!("{}-leader", kind.name), format!("{}: a leader, p50", kind.name));
+        let (work, title, against) = (&*work, &*title, &["floor"][..]);
+        report.table(
+            &rounds,
+            &Table { work, title, unit: "us", threads: 1, n: 0, figure: 0, against },
+        );
+    });
+}
+
+fn each_kind(report: &mut Report, mut measure: impl FnMut(&mut Report, &Kind)) {
     #[cfg(feature = "sqlite")]
     {
         let disk = disk::Disk::new();
         report.fact("disk", &disk.file_system());
         let (url, floor) = (disk.url("records"), sqlite::floor as Floor);
-        measure(plan, report, &Kind { name: "sqlite", url, floor, served: false });
+        measure(report, &Kind { name: "sqlite", url, floor, served: false });
     }
     for &(name, variable, floor) in SERVERS {
-        let Ok(urls) = std::env::var(variable) else { continue };
+        let Ok(urls) = std::env::var(variable) else {
+            eprintln!(
+                "{name} isn't measured: {variable} isn't set, as `scripts/servers.sh run` would"
+            );
+            continue;
+        };
         // One server: the floors don't spread keys.
         let url = urls.split(',').next().unwrap_or_default().to_owned();
-        measure(plan, report, &Kind { name, url, floor, served: true });
+        measure(report, &Kind { name, url, floor, served: true });
     }
 }
 

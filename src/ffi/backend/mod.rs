@@ -180,7 +180,7 @@ impl Table {
         match self {
             Self::Memory(_) => {}
             Self::Store(table) => {
-                let _ = table.shared.finish(lead, Response::unkept(status), ttl);
+                let _ = table.shared.note_result(lead, Response::unkept(status), ttl);
             }
         }
     }

@@ -81,11 +81,11 @@ impl Verbs<'_> {
                 let response = response(status, data);
                 // The work was executed, even if the table is freed before the thread completes.
                 shared.check_fork()?;
-                shared.finish_later(lead, response.clone(), ttl);
+                shared.queue_result(lead, response.clone(), ttl);
                 let complete =
                     move |shared: &Arc<StoreTable>| shared.complete(lead, &response, ttl);
                 let settling = PendingSettle::start(shared, lead, waker, complete);
-                let settling = settling.inspect_err(|_| shared.finish_here(lead))?;
+                let settling = settling.inspect_err(|_| shared.unqueue_result(lead))?;
                 Ok(Later::Wait(EventFollower::Settling(settling)))
             }
         }

@@ -104,7 +104,7 @@ impl HeldLeads {
     ) -> Result<Saving<'a>, Error> {
         self.check_fork()?;
         if let Err(error) = self.check_response_len(response) {
-            self.finish(number, Response::unkept(response.status()), None)?;
+            self.note_result(number, Response::unkept(response.status()), None)?;
             return Err(error);
         }
         let taken = self.book.completes(number, response.clone(), None);

@@ -3,7 +3,11 @@
 //! | file | its one job |
 //! |-|-|
 //! | `book.rs` | which leads there are, in which phase, and when each needs care |
-//! | `settle.rs` | what a leader can do. The store first, then those who wait here |
+//! | `settle.rs`, `many.rs` | a leader ends one lead, or many. The store first, then those who wait here |
+//! | `result.rs` | notes what the work came to, before the store is asked |
+//! | `terms.rs` | lease, checkpoint and failure of a lead that stays live |
+//! | `dropped.rs` | ends the leads that their callers have dropped |
+//! | `forget.rs` | drops a key |
 //! | `renew.rs` | heartbeats. Here a lost lease is noticed |
 //! | `unrecorded.rs` | responses that the store hasn't taken |
 //! | `tidy.rs` | purges, and claims and leads that nobody holds any more |
@@ -12,12 +16,16 @@
 //! | `for_good.rs` | the ttl of `at_most_once` |
 
 mod book;
+mod dropped;
 mod failure;
 pub(super) mod for_good;
+mod forget;
 mod many;
 mod renew;
+mod result;
 mod settle;
 mod standstill;
+mod terms;
 mod tidy;
 mod unrecorded;
 

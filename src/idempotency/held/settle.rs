@@ -1,18 +1,15 @@
-//! What a lead can do: settle its key, or change its terms. The store first, then those who wait here.
+//! A leader ends its lead: by `complete` with a response that is kept, or by `settle` without one. Both tell the store by `end`, and then
+//! the followers here.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use super::book::{HeldLead, LeadPhase, LeadResult};
+use super::book::HeldLead;
 use super::failure;
-use super::tidy::LeadEnd;
-use super::{A_TRY, HeldLeads, up};
-use crate::clock::{self, NEVER, ending};
+use super::{HeldLeads, up};
 use crate::error::{Error, ErrorKind};
-use crate::idempotency::callers::{DatedAnswer, FlightAnswer, Led, Question};
-use crate::idempotency::stale;
-use crate::signals::survive;
-use crate::store::{Record, RecordKey, Release, Response, Settled, Store};
+use crate::idempotency::callers::{DatedAnswer, FlightAnswer, Question};
+use crate::store::{Record, Release, Response, Settled, Store};
 use crate::table::OnCancel;
 use crate::table::internal::{LeadRef, Settle};
 
@@ -81,7 +78,7 @@ impl HeldLeads {
     ///
     /// A store that refuses to write may still know that another leader has taken over. That is what the caller has to hear:
     /// after any other error it would go on as the leader.
-    fn tell(
+    pub(super) fn tell(
         &self,
         number: u64,
         lead: &HeldLead,
@@ -97,7 +94,7 @@ impl HeldLeads {
     }
 
     /// The lead is over, and not by this call. Its followers here ask the store.
-    fn stale(&self, number: u64) -> Error {
+    pub(super) fn stale(&self, number: u64) -> Error {
         up(&self.tally.stale);
         self.drop_lead(number);
         ErrorKind::Stale.into()
@@ -125,51 +122,20 @@ impl HeldLeads {
         response: &Response,
         ttl: Option<Duration>,
     ) -> Result<(), Error> {
-        let completed = self.record(number, response, ttl);
+        let completed = self.store_response(number, response, ttl);
         if completed.as_ref().is_err_and(|error| error.kind() == ErrorKind::TooLarge) {
             // A lead that is over is told that instead.
-            self.finish(number, Response::unkept(response.status()), ttl)?;
+            self.note_result(number, Response::unkept(response.status()), ttl)?;
         }
         completed
     }
 
-    /// The work of a lead is done: that is what the store is told if nobody completes it.
-    pub fn finish(
+    fn store_response(
         &self,
         number: u64,
-        response: Response,
+        response: &Response,
         ttl: Option<Duration>,
     ) -> Result<(), Error> {
-        let ttl = ttl.unwrap_or(self.led(number)?.ttl);
-        self.book.done(number, LeadResult::new(response, ttl));
-        Ok(())
-    }
-
-    /// The same before a thread of the table completes it. A lead that is over is counted there.
-    pub fn finish_later(&self, number: u64, response: Response, ttl: Option<Duration>) {
-        self.book.change(number, |lead| {
-            if matches!(lead.phase, LeadPhase::Unrecorded { .. }) {
-                return; // it is over for its caller, and sent by the table
-            }
-            let result = LeadResult::new(response, ttl.unwrap_or(lead.ttl));
-            lead.phase = LeadPhase::Queued { result, left: false };
-        });
-    }
-
-    /// No thread does: its caller settles it.
-    pub fn finish_here(&self, number: u64) {
-        if let Some(result) = self.result(number) {
-            self.book.done(number, result);
-        }
-    }
-
-    /// A lead as its caller sees it.
-    fn led(&self, number: u64) -> Result<HeldLead, Error> {
-        self.check_fork()?;
-        self.book.led(number).inspect_err(|_| up(&self.tally.stale))
-    }
-
-    fn record(&self, number: u64, response: &Response, ttl: Option<Duration>) -> Result<(), Error> {
         self.check_fork()?;
         // Noted first. If the store fails, or its driver panics, this is what it is told once the caller gives up.
         let noted = self.book.completes(number, response.clone(), ttl);
@@ -211,7 +177,7 @@ impl HeldLeads {
     }
 
     /// Tells the store what is left of a lead whose holder says that nothing happened. `promotes`: the next follower here leads.
-    fn release_after(&self, number: u64, promotes: bool) -> Result<SettledLead, Error> {
+    fn release(&self, number: u64, promotes: bool) -> Result<SettledLead, Error> {
         self.end(
             number,
             |lead| lead.taken_over,
@@ -233,16 +199,6 @@ impl HeldLeads {
         )
     }
 
-    /// Whether its caller has tried in vain to complete it.
-    fn was_refused(&self, number: u64) -> bool {
-        self.book.led(number).is_ok_and(|lead| lead.unsure && lead.phase.result().is_some())
-    }
-
-    /// What the work of a lead came to, if it is done.
-    fn result(&self, number: u64) -> Option<LeadResult> {
-        self.book.led(number).ok()?.phase.result().cloned()
-    }
-
     /// Ends a lead, if not with a response that is kept.
     ///
     /// After an `Abandon`, the key is as if the lease had passed. If the work is done, the store is told that, whatever the
@@ -262,7 +218,7 @@ impl HeldLeads {
             }
             Settle::Abandon | Settle::Decline => {
                 if let Some(result) = self.result(number) {
-                    return self.record(number, &result.response, Some(result.ttl_left()));
+                    return self.store_response(number, &result.response, Some(result.ttl_left()));
                 }
             }
             _ => {}
@@ -279,7 +235,7 @@ impl HeldLeads {
                 }
             })?
         } else {
-            self.release_after(number, promotes)?
+            self.release(number, promotes)?
         };
         if matches!(how, Settle::Cancel | Settle::CancelWith(_) | Settle::Refuse(_)) {
             up(&self.tally.cancels);
@@ -308,241 +264,6 @@ impl HeldLeads {
         let lead = self.led(number)?;
         let fits = response.data().len() <= self.config.max_response_len;
         Ok(!lead.taken_over && lead.checkpoint.is_none() && fits)
-    }
-
-    /// Whether a thread of the table completes a lead. Its caller has abandoned that now.
-    fn leave_queued(&self, number: u64) -> bool {
-        let mut is_queued = false;
-        self.book.change(number, |lead| {
-            if let LeadPhase::Queued { left, .. } = &mut lead.phase {
-                (*left, is_queued) = (true, true);
-            }
-        });
-        is_queued
-    }
-
-    /// For a lead that its caller drops: it is abandoned, unless its caller has said more. If the store is away, the table goes on trying. A
-    /// response that it couldn't be told stays in this process meanwhile.
-    pub fn give_up(&self, number: u64, deadline: Instant) {
-        if let Ok(lead) = self.book.take(number, false) {
-            // Its caller may have waited for the store's whole timeout already.
-            let soon = clock::instant_after(A_TRY);
-            let deadline = if lead.unsure { deadline.min(soon) } else { deadline };
-            self.settle_left(number, &lead, deadline);
-        }
-    }
-
-    /// The same for one that its caller has dropped before, or can't settle any more.
-    pub(crate) fn clear_up(&self, number: u64, deadline: Instant) {
-        if let Ok(lead) = self.book.take(number, true) {
-            self.settle_left(number, &lead, deadline);
-        }
-    }
-
-    /// The same when its time has come. A large response gets longer with each try: a tunnel or a pooler may take it at once, and
-    /// pass it on slowly. Its heart beats meanwhile.
-    pub(super) fn send_again(&self, number: u64) {
-        let Ok(lead) = self.book.take(number, true) else { return };
-        self.book.care(number, |lead| lead.next_beat());
-        let longer = match &lead.phase {
-            LeadPhase::Unrecorded { result, refusals, .. } => {
-                // Two seconds for each megabyte at first, and two minutes at last.
-                let micros = (result.response.data().len() as u64) << (*refusals).min(7);
-                Duration::from_micros(micros)
-            }
-            _ => Duration::ZERO,
-        };
-        self.settle_left(number, &lead, self.last_deadline() + longer);
-    }
-
-    fn settle_left(&self, number: u64, lead: &HeldLead, deadline: Instant) {
-        let is_done = lead.phase.result().is_some();
-        let release = || {
-            if is_done {
-                return self.record_result(lead, deadline).map(drop);
-            }
-            let end = LeadEnd::of(lead);
-            let is_lost = !matches!(end, LeadEnd::Cancelled(..));
-            let _ = failure::leave(&*self.store, lead, is_lost, deadline); // the lead counts more than its text
-            end.tell(&*self.store, &lead.key, deadline)
-        };
-        // A drop that unwinds while its thread does would end the process.
-        let released = Instant::now() < deadline && matches!(survive(release), Some(Ok(())));
-        if released {
-            return self.drop_lead(number);
-        }
-        if self.book.keep_unrecorded(number) {
-            return self
-                .book
-                .part(number)
-                .into_iter()
-                .for_each(|flight| self.callers.pass_on(flight));
-        }
-        self.drop_lead(number);
-        if is_done {
-            log::warn!(target: "onceflight", "a table was closed before the store had taken the response of a leader; the work may run again");
-        }
-        self.tidy.give_back_lead(lead);
-    }
-
-    /// For a lead that its caller never saw, which the book knows: the next in line leads.
-    pub fn pass(&self, number: u64) {
-        let taken_over = self.book.get(number).is_some_and(|lead| lead.taken_over);
-        // The lead that was lost stays known, and this one isn't counted.
-        if taken_over || self.settle(number, Settle::Cancel).is_err() {
-            self.clear_up(number, self.last_deadline());
-        }
-    }
-
-    /// Whether it still has anything to settle, as far as this process knows.
-    pub fn is_live(&self, number: u64) -> bool {
-        !self.forked() && self.book.led(number).is_ok()
-    }
-
-    /// Makes the lease end `lease` from now; `None`: as long as it was granted.
-    pub fn renew(&self, number: u64, lease: Option<Duration>) -> Result<(), Error> {
-        if lease.is_some_and(|lease| lease.is_zero()) {
-            return Err(Error::new(
-                ErrorKind::Invalid,
-                "a lease of 0 would be over at once; use a longer one",
-            ));
-        }
-        self.alter(number, |lead| {
-            let lease = lease.map_or(lead.lease, ending);
-            // Said first: a heartbeat that is under way must not make it what it was.
-            let before = self.book.set_lease(number, lease);
-            let sent = clock::now();
-            let renewed = self.tell(number, lead, |store, deadline| {
-                store.renew(&lead.key, lead.held, lease, deadline)
-            });
-            match renewed {
-                Ok(Settled::Done) => self.book.renewed(number, lease, sent),
-                Ok(Settled::Stale) => {}
-                Err(_) => {
-                    self.book.set_lease(number, before);
-                    // It may have reached the store, and be shorter: what is renewed now lasts for certain.
-                    self.book.care(number, |lead| if lead.lease.is_some() { sent } else { NEVER });
-                }
-            }
-            renewed
-        })
-    }
-
-    /// Leaves bytes for a successor.
-    pub fn checkpoint(&self, number: u64, data: &[u8]) -> Result<(), Error> {
-        if data.len() > self.config.max_response_len {
-            let most = self.config.max_response_len;
-            let detail = format!(
-                "the checkpoint has {} bytes, and max_response_len is {most}; leave a shorter one",
-                data.len()
-            );
-            return Err(Error::new(ErrorKind::TooLarge, detail));
-        }
-        self.alter(number, |lead| {
-            let settled = self.tell(number, lead, |store, deadline| {
-                store.checkpoint(
-                    &lead.key,
-                    lead.held,
-                    &lead.duties.sealed_checkpoint(data),
-                    deadline,
-                )
-            })?;
-            if settled == Settled::Done {
-                self.book.change(number, |lead| lead.checkpoint = Some(data.into()));
-            }
-            Ok(settled)
-        })
-    }
-
-    /// Says what went wrong: stored when the lead is settled.
-    pub fn set_failure(&self, number: u64, text: &str) -> Result<(), Error> {
-        self.led(number)?;
-        self.book.change(number, |lead| lead.failure = Some(failure::bounded(text)));
-        Ok(())
-    }
-
-    /// The same in a leader's place, if it hasn't said it.
-    pub fn explain_failure(&self, number: u64, text: &str) -> Result<(), Error> {
-        self.led(number)?;
-        self.book.change(number, |lead| {
-            lead.failure.get_or_insert_with(|| failure::bounded(text));
-        });
-        Ok(())
-    }
-
-    /// What the last attempt failed with.
-    pub fn last_failure(&self, number: u64) -> Result<Option<String>, Error> {
-        self.failure_of(&self.led(number)?.key)
-    }
-
-    /// What the last attempt at a key failed with.
-    pub fn failure_of(&self, key: &RecordKey) -> Result<Option<String>, Error> {
-        self.check_fork()?;
-        failure::read(&*self.store, key, self.deadline())
-    }
-
-    /// Changes the terms of a lead that stays live.
-    fn alter(
-        &self,
-        number: u64,
-        change: impl FnOnce(&HeldLead) -> Result<Settled, Error>,
-    ) -> Result<(), Error> {
-        let lead = self.led(number)?;
-        match change(&lead)? {
-            Settled::Done => Ok(()),
-            // A settle under way has reached the store before this. It has the answer for the followers.
-            Settled::Stale if self.book.get(number).is_some_and(|lead| lead.settling) => {
-                up(&self.tally.stale);
-                Err(ErrorKind::Stale.into())
-            }
-            Settled::Stale => Err(self.stale(number)),
-        }
-    }
-
-    /// The fence, the attempt and the checkpoint of a live lead.
-    pub fn details(&self, number: u64) -> Result<Led, Error> {
-        let lead = self.led(number)?;
-        let (fence, attempt, checkpoint) = (lead.held.epoch, lead.attempt, lead.checkpoint);
-        Ok(Led { number, fence, attempt, checkpoint })
-    }
-
-    /// Whoever begins from here on, in any process, isn't given what was there before.
-    pub fn forget(&self, key: &RecordKey) -> Result<bool, Error> {
-        self.check_fork()?;
-        let was_unrecorded = match self.book.unrecorded(key) {
-            // It was completed, though the store has it in progress. That lead ends; another process may have taken over.
-            Some((number, lead)) => {
-                let release = Release::Cancel { successor: false, keep: Duration::ZERO };
-                let ended = self.store.release(key, lead.held, release, self.deadline())?;
-                self.drop_lead(number);
-                ended == Settled::Done
-            }
-            None => false,
-        };
-        // Leads whose completion may have reached the store. If it did, their response mustn't be sent again, or be given
-        // from memory.
-        let unsure = self.book.unsure(key);
-        let forgotten = self.store.forget(key, self.deadline())?;
-        if forgotten {
-            for number in unsure {
-                self.drop_lead(number);
-            }
-        }
-        self.book.forget(key, self.callers.question(key));
-        let was_stale = self.store.evict(&stale::key_of(key), self.deadline())?;
-        Ok(forgotten || was_unrecorded || was_stale)
-    }
-
-    /// Drops the record, and what of it is led here.
-    pub fn evict(&self, key: &RecordKey) -> Result<bool, Error> {
-        self.check_fork()?;
-        let evicted = self.store.evict(key, self.deadline())?;
-        for flight in self.book.evict(key).iter().filter_map(HeldLead::flight) {
-            self.callers.pass_on(flight);
-        }
-        self.store.evict(&failure::key_of(key), self.deadline())?;
-        self.store.evict(&stale::key_of(key), self.deadline())?;
-        Ok(evicted)
     }
 }
 

@@ -50,6 +50,12 @@ struct Remainders {
     at: Moment,
 }
 
+#[derive(PartialEq, Eq)]
+enum Try {
+    First,
+    Again,
+}
+
 /// How a lead ends that nobody settles.
 #[derive(Clone, Copy)]
 pub(super) enum LeadEnd {
@@ -119,7 +125,7 @@ struct TidyState {
     /// By their servers' numbers.
     remainders: HashMap<u64, Remainders>,
     /// Whether the store is being told one of them.
-    is_telling: bool,
+    telling: Option<Try>,
     purge_at: Moment,
     keep_up_at: Moment,
     /// The last purge that was asked for. Another may come before it, and not find what it is for.
@@ -149,7 +155,7 @@ impl Tidy {
     ) -> Arc<Self> {
         let state = TidyState {
             remainders: HashMap::new(),
-            is_telling: false,
+            telling: None,
             purge_at: NEVER,
             keep_up_at: NEVER,
             purge_wish: 0,
@@ -265,8 +271,18 @@ impl Tidy {
         let left = deadline.saturating_duration_since(Instant::now());
         let until = clock::after(clock::span(left));
         let mut state = self.state.lock();
-        while (state.is_telling || state.remainders_at() != NEVER) && !clock::passed(until) {
-            state = self.told.wait(state, until);
+        while (state.telling.is_some() || state.remainders_at() != NEVER) && !clock::passed(until) {
+            // A retry may wait for replicas for longer than a close lasts. So this thread gives the others their first try.
+            if state.telling == Some(Try::Again)
+                && let Some(Remainder { key, end, .. }) = state.take_untried()
+            {
+                drop(state);
+                let soon = deadline.min(clock::instant_after(FIRST_TRY));
+                let _ = survive(|| end.tell(&*self.store, &key, soon));
+                state = self.state.lock();
+            } else {
+                state = self.told.wait(state, until);
+            }
         }
     }
 
@@ -296,6 +312,11 @@ impl TidyState {
             return TidyStep::KeepUp;
         }
         TidyStep::Wait(self.remainders_at().min(self.purge_at).min(self.keep_up_at))
+    }
+
+    fn take_untried(&mut self) -> Option<Remainder> {
+        let mut queues = self.remainders.values_mut().map(|it| &mut it.queue);
+        queues.find(|queue| queue.front().is_some_and(|it| !it.was_tried))?.pop_front()
     }
 
     /// When the next remainder is tried.
@@ -342,7 +363,11 @@ impl Tidy {
         loop {
             let mut state = self.state.lock();
             let (step, is_last_try) = (state.next(), state.closed);
-            state.is_telling = matches!(step, TidyStep::Remainder(..));
+            state.telling = match &step {
+                TidyStep::Remainder(_, it) if it.was_tried => Some(Try::Again),
+                TidyStep::Remainder(..) => Some(Try::First),
+                _ => None,
+            };
             drop(state);
             match step {
                 TidyStep::Wait(at) => {

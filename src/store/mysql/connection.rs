@@ -12,8 +12,7 @@ use mysql::prelude::FromValue;
 
 use super::fault::{self, MysqlFault, READ_ONLY};
 use super::login::{MysqlGreeting, log_in};
-use super::schema::fill;
-use super::statements::MysqlTexts;
+use super::statements::{MysqlTexts, fill};
 use super::url::{MysqlAddress, MysqlSettings};
 use super::wire::{MysqlReply, MysqlSilence, MysqlWire};
 use crate::error::Error;
@@ -242,9 +241,6 @@ impl MysqlConnection {
         if !statement.is_timed() {
             return self.perform(texts, statement, params, deadline);
         }
-        if self.clock.0.elapsed() > CLOCK_FOR {
-            self.read_clock(deadline)?;
-        }
         let reply = self.in_time(texts, statement, params, deadline)?;
         // A late claim fails, and the next connection reads the clock.
         if reply.changed > 0 || statement.is_of_a_claim() {
@@ -264,12 +260,19 @@ impl MysqlConnection {
         params: &SqlParams<'_>,
         deadline: Instant,
     ) -> Result<MysqlReply, ConnectionFailure> {
+        let params = [params, &[("till", self.till(deadline)?.into())]].concat();
+        self.perform(texts, statement, &params, deadline)
+    }
+
+    /// When this side gives up what it sends now, by the server's clock.
+    fn till(&mut self, deadline: Instant) -> Result<i64, ConnectionFailure> {
+        if self.clock.0.elapsed() > CLOCK_FOR {
+            self.read_clock(deadline)?;
+        }
         self.wire.end_by(deadline);
         let (read, clock) = self.clock;
         let left = self.wire.stream().given_up_at().saturating_duration_since(read);
-        let till = clock.saturating_add(i64::try_from(left.as_micros()).unwrap_or(i64::MAX));
-        let params = [params, &[("till", SqlParam::Int(till))]].concat();
-        self.perform(texts, statement, &params, deadline)
+        Ok(clock.saturating_add(i64::try_from(left.as_micros()).unwrap_or(i64::MAX)))
     }
 
     fn read_clock(&mut self, deadline: Instant) -> Result<(), ConnectionFailure> {

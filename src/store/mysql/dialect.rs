@@ -1,7 +1,7 @@
 //! What MySQL and MariaDB say in their own way in the steps that a caller runs.
 
-use super::schema::{self, NEVER, NOW, REVISION};
-use super::statements;
+use super::schema::{self, REVISION};
+use super::statements::{self, NEVER, NOW};
 use crate::store::sql::caller::{DatabaseKind, Dialect, named};
 
 pub(in crate::store) const DIALECT: Dialect = Dialect {

@@ -4,15 +4,14 @@
 //! highest one that this process knew when the claim began. The counter follows the highest epoch that a row has had. So a row sets it
 //! ahead, one that counts as gone.
 
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use super::connection::{MysqlConnection, number};
-use super::schema::fill;
+use super::statements::fill;
 use crate::error::Error;
 use crate::store::pool::ConnectionFailure;
+use crate::store::sql::verbs::HighestEpoch;
 use crate::store::{RecordId, Token};
-use crate::sync::AtomicU64;
 
 /// How far the counter is set ahead of all known epochs, since later ones may be gone. So many aren't drawn between two claims.
 const AHEAD: u64 = 1_000_000_000;
@@ -30,8 +29,7 @@ const DRAW: &str = "INSERT INTO onceflight_records
 const LAST: &str = "SELECT coalesce(max(epoch), 0) FROM onceflight_records";
 
 pub(super) struct MysqlFences {
-    /// The highest epoch that this process knows of.
-    highest: AtomicU64,
+    pub(super) highest: HighestEpoch,
 }
 
 impl MysqlFences {
@@ -39,16 +37,9 @@ impl MysqlFences {
         connection: &mut MysqlConnection,
         deadline: Instant,
     ) -> Result<Self, ConnectionFailure> {
-        let last = ask(connection, LAST, deadline)?;
-        Ok(Self { highest: AtomicU64::new(last.max(LOWEST)) })
-    }
-
-    pub fn highest(&self) -> u64 {
-        self.highest.load(Ordering::Relaxed)
-    }
-
-    pub fn note(&self, epoch: u64) {
-        self.highest.fetch_max(epoch, Ordering::Relaxed);
+        let highest = HighestEpoch::default();
+        highest.note(ask(connection, LAST, deadline)?.max(LOWEST));
+        Ok(Self { highest })
     }
 
     /// An epoch for a lead whose own is `low`: lower than `known`. `None`: it had that one from the start, and its claim was sent again.
@@ -62,7 +53,7 @@ impl MysqlFences {
         let is_anew = low < LOWEST;
         let mut drawn = draw(connection, "NULL", deadline)?;
         if drawn <= known {
-            let last = ask(connection, LAST, deadline)?.max(self.highest());
+            let last = ask(connection, LAST, deadline)?.max(self.highest.get());
             let next = if is_anew {
                 format!("greatest({last} + 1, {{now}})")
             } else {
@@ -71,7 +62,7 @@ impl MysqlFences {
             draw(connection, &next, deadline)?;
             drawn = draw(connection, "NULL", deadline)?;
         }
-        self.note(drawn);
+        self.highest.note(drawn);
         // Otherwise somebody has set it ahead since.
         Ok((is_anew || drawn > known + AHEAD / 2).then_some(drawn))
     }

@@ -4,28 +4,24 @@
 
 use std::collections::HashMap;
 use std::fmt::Write;
-use std::str::FromStr;
 use std::time::{Duration, Instant};
 
-use mysql::{Row, Value};
+use mysql::Row;
 
 use super::MysqlStore;
-use super::schema::fill;
+use super::statements::fill;
 use super::wire::MysqlReply;
 use crate::error::Error;
-use crate::store::many::FoundRow;
-use crate::store::rules::Standing;
-use crate::store::sql::{SqlParam, SqlParams, verbs};
+use crate::store::sql::{self, SqlParam, SqlParams, SqlRow, verbs};
 use crate::store::{
-    Claim, Claimed, Completion, Held, MysqlStatement, RecordId, RecordKey, RecordState, Token,
+    Claim, Claimed, Completion, Held, MysqlStatement, RecordId, RecordKey, RecordState,
 };
 
-/// What a claim is judged by. `found` counts these columns.
-const READ: &str = "SELECT id, state, token, epoch, scope, `key`, fingerprint, checkpoint IS NOT NULL, expires_at <= {now},
-    nullif(lease_until, {never}) - {now}, attempt, status, body FROM onceflight_records WHERE id IN ";
+/// The columns of `Find`. `claim` compares scope and key itself.
+const READ: &str = "SELECT state, epoch, attempt, taken_over, token, 1, fingerprint, nullif(lease_until, {never}) - {now}, expires_at <= {now},
+    watched, coalesce(status, 0) < 0, checkpoint IS NOT NULL, checkpoint, status, body, id, scope, `key` FROM onceflight_records WHERE id IN ";
 
-/// The first of the same columns.
-const LOOK: &str = "SELECT id, state, token, epoch FROM onceflight_records WHERE id IN ";
+const LOOK: &str = "SELECT id, state, token, epoch, attempt FROM onceflight_records WHERE id IN ";
 
 const INSERT: &str = "INSERT INTO onceflight_records
     (id, scope, `key`, fingerprint, state, token, attempt, taken_over, lease_until, keep, expires_at, watched, created_at) VALUES ";
@@ -38,7 +34,7 @@ pub(super) fn claim(
     claims: &[(&RecordKey, Claim<'_>)],
     deadline: Instant,
 ) -> Result<Vec<Option<Claimed>>, Error> {
-    let known = store.fences.highest();
+    let known = store.fences.highest.get();
     let read = fill(READ) + &ids(claims.iter().map(|(key, _)| *key));
     let before = store.pool.with(deadline, |connection| connection.ask(&read, deadline))?;
     let mut rows = by_id(before);
@@ -60,16 +56,13 @@ pub(super) fn claim(
         rows.extend(change(store, &insert, &read, true, deadline)?);
     }
     let answer = |(key, claim): &(&RecordKey, Claim<'_>)| {
-        let answer = found(key, rows.get(&key.id())?)?.answer(claim)?;
-        match &answer {
-            // The counter has gone back. The single claim gives the lead a higher fence.
-            Claimed::Lead(grant) if grant.epoch < known => return None,
-            Claimed::Lead(grant) => store.fences.note(grant.epoch),
-            _ => {}
-        }
-        Some(answer)
+        let (id, row) = (key.id(), rows.get(&key.id())?);
+        key.check(row.some_bytes("scope", id).ok()??, row.some_bytes("key", id).ok()??).ok()?;
+        verbs::answer(row, id, claim)
     };
-    Ok(claims.iter().map(answer).collect())
+    let mut answers: Vec<_> = claims.iter().map(answer).collect();
+    store.fences.highest.check(known, &mut answers);
+    Ok(answers)
 }
 
 pub(super) fn renew(
@@ -120,7 +113,8 @@ fn settle<'a>(
     let look = LOOK.to_owned() + &ids(leads.iter().map(|(key, _)| *key));
     let rows = change(store, &changes, &look, statement.is_timed(), deadline)?;
     let is_done = |(key, held): &(&RecordKey, Held)| {
-        rows.get(&key.id()).and_then(holder) == Some((*held, goal))
+        let found = rows.get(&key.id()).and_then(|row| sql::looked(key.id(), row).ok());
+        found.is_some_and(|found| (found.held, found.state) == (*held, goal))
     };
     Ok(leads.iter().map(is_done).collect())
 }
@@ -168,46 +162,7 @@ fn ids<'a>(keys: impl Iterator<Item = &'a RecordKey>) -> String {
 /// The rows of the last statement.
 fn by_id(mut reply: MysqlReply) -> HashMap<RecordId, Row> {
     let rows = reply.results.pop().into_iter().flatten();
-    rows.filter_map(|row| Some((RecordId(bytes(&row, 0)?.try_into().ok()?), row))).collect()
-}
-
-/// `None`: the record is gone, or damaged.
-fn holder(row: &Row) -> Option<(Held, RecordState)> {
-    let state = match number(row, 1)? {
-        1_u8 => RecordState::InProgress,
-        2 => RecordState::Completed,
-        3 => RecordState::Released,
-        _ => return None,
-    };
-    Some((Held { token: Token(bytes(row, 2)?.try_into().ok()?), epoch: number(row, 3)? }, state))
-}
-
-/// `None`: as for `holder`, or it is another key's record. The single claim knows what to do.
-fn found<'a>(key: &RecordKey, row: &'a Row) -> Option<FoundRow<'a>> {
-    let (held, state) = holder(row)?;
-    key.check(bytes(row, 4)?, bytes(row, 5)?).ok()?;
-    let left = number::<i64>(row, 9).map(|micros| micros.try_into().unwrap_or(0));
-    Some(FoundRow {
-        standing: Standing {
-            state,
-            held,
-            fingerprint: bytes(row, 6),
-            has_checkpoint: number::<u8>(row, 7)? == 1,
-            is_expired: number::<u8>(row, 8)? == 1,
-            is_live: state == RecordState::InProgress && left != Some(0),
-        },
-        attempt: number(row, 10)?,
-        lease_left: left.map(Duration::from_micros),
-        status: number(row, 11),
-        body: bytes(row, 12),
-    })
-}
-
-fn bytes(row: &Row, column: usize) -> Option<&[u8]> {
-    if let Value::Bytes(bytes) = row.as_ref(column)? { Some(bytes) } else { None }
-}
-
-/// In the answer to a text, numbers are digits.
-fn number<T: FromStr>(row: &Row, column: usize) -> Option<T> {
-    str::from_utf8(bytes(row, column)?).ok()?.parse().ok()
+    let id =
+        |row: &Row| row.some_bytes("id", RecordId([0; 16])).ok()??.try_into().ok().map(RecordId);
+    rows.filter_map(|row| Some((id(&row)?, row))).collect()
 }

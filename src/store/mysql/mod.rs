@@ -23,6 +23,13 @@
 //! had received it.
 //!
 //! A response has to fit into a packet (`max_allowed_packet`), and in MySQL into a tenth of `innodb_redo_log_capacity`.
+//!
+//! | files, each on those above it | their job |
+//! |-|-|
+//! | `url`, `wire`, `login`, `fault` | a client of our own, since the crate `mysql` has no deadline for a whole call |
+//! | `statements`, `row`, `connection` | run one statement |
+//! | `schema`, `fences`, `news` | make the tables, keep epochs growing, and look for settled records |
+//! | `many`, `transaction`, `dialect` | many keys, and the caller's own transaction |
 
 mod connection;
 #[cfg(feature = "capi")]
@@ -157,28 +164,15 @@ impl MysqlStore {
         order: ClaimOrder,
         deadline: Instant,
     ) -> Result<Claimed, Error> {
-        loop {
-            let known = self.fences.highest();
-            let mut claimed = verbs::claim(run, key, claim, order)?;
-            let Claimed::Lead(grant) = &mut claimed else { return Ok(claimed) };
-            if grant.epoch < known {
-                let low = grant.epoch;
-                let higher = |connection: &mut MysqlConnection| {
-                    self.fences.higher(connection, low, known, deadline)
-                };
-                if let Some(higher) = self.pool.with(deadline, higher)? {
-                    let (id, held) = (key.id(), Held { token: claim.token, epoch: grant.epoch });
-                    let higher_for = [&verbs::lead(&id, &held)[..], &[("higher", higher.into())]];
-                    // Otherwise the lead has ended meanwhile, or the answer that it got one was lost.
-                    if run.count(MysqlStatement::Fence, &higher_for.concat())? == 0 {
-                        continue;
-                    }
-                    grant.epoch = higher;
-                }
-            }
-            self.fences.note(grant.epoch);
-            return Ok(claimed);
-        }
+        verbs::claim(run, key, claim, order, &self.fences.highest, |run, held, known| {
+            let higher = |it: &mut _| self.fences.higher(it, held.epoch, known, deadline);
+            let Some(higher) = self.pool.with(deadline, higher)? else {
+                return Ok(Some(held.epoch));
+            };
+            let id = key.id();
+            let params = [&verbs::lead(&id, &held)[..], &[("higher", higher.into())]].concat();
+            Ok((run.count(MysqlStatement::Fence, &params)? > 0).then_some(higher))
+        })
     }
 
     /// What the verbs run their statements by.
@@ -195,16 +189,6 @@ struct Until<'a> {
     looks_once: bool,
 }
 
-impl Until<'_> {
-    fn run(&self, statement: MysqlStatement, params: &SqlParams<'_>) -> Result<MysqlReply, Error> {
-        let Self { store, deadline, looks_once } = *self;
-        store.pool.with(deadline, |connection| {
-            connection.patient = !looks_once;
-            connection.run(&store.texts, statement, params, deadline)
-        })
-    }
-}
-
 impl SqlRun for Until<'_> {
     type Row = Row;
     const MORE: &'static str = MORE;
@@ -213,24 +197,16 @@ impl SqlRun for Until<'_> {
         self.store.server.most()
     }
 
-    fn rows(
-        &mut self,
-        statement: MysqlStatement,
-        params: &SqlParams<'_>,
-    ) -> Result<Vec<Row>, Error> {
-        Ok(self.run(statement, params)?.results.into_iter().next().unwrap_or_default())
-    }
-
-    fn count(&mut self, statement: MysqlStatement, params: &SqlParams<'_>) -> Result<u64, Error> {
-        Ok(self.run(statement, params)?.changed)
-    }
-
     fn reply(
         &mut self,
         statement: MysqlStatement,
         params: &SqlParams<'_>,
     ) -> Result<SqlReply<Row>, Error> {
-        let MysqlReply { results, changed, drawn } = self.run(statement, params)?;
+        let Self { store, deadline, looks_once } = *self;
+        let MysqlReply { results, changed, drawn } = store.pool.with(deadline, |connection| {
+            connection.patient = !looks_once;
+            connection.run(&store.texts, statement, params, deadline)
+        })?;
         let rows = results.into_iter().next();
         Ok(rows.map_or(SqlReply { rows: Vec::new(), count: changed, drawn }, Into::into))
     }
@@ -245,6 +221,7 @@ impl fmt::Debug for MysqlStore {
 
 impl Store for MysqlStore {
     super::many::takes_many!();
+    verbs::runs_verbs!();
 
     fn claim(
         &self,
@@ -260,47 +237,6 @@ impl Store for MysqlStore {
             self.waits.begin(key.id(), epoch);
         }
         Ok(claimed)
-    }
-
-    fn renew(
-        &self,
-        key: &RecordKey,
-        held: Held,
-        lease: Option<Duration>,
-        deadline: Instant,
-    ) -> Result<Settled, Error> {
-        verbs::renew(self.until(deadline), key, held, lease)
-    }
-
-    fn checkpoint(
-        &self,
-        key: &RecordKey,
-        held: Held,
-        data: &[u8],
-        deadline: Instant,
-    ) -> Result<Settled, Error> {
-        verbs::checkpoint(self.until(deadline), key, held, data)
-    }
-
-    fn complete(
-        &self,
-        key: &RecordKey,
-        held: Held,
-        response: &Response,
-        ttl: Duration,
-        deadline: Instant,
-    ) -> Result<Settled, Error> {
-        verbs::complete(self.until(deadline), key, held, response, ttl)
-    }
-
-    fn release(
-        &self,
-        key: &RecordKey,
-        held: Held,
-        release: Release,
-        deadline: Instant,
-    ) -> Result<Settled, Error> {
-        verbs::release(self.until(deadline), key, held, release)
     }
 
     fn withdraw(&self, key: &RecordKey, token: Token, deadline: Instant) -> Result<(), Error> {
@@ -340,20 +276,6 @@ impl Store for MysqlStore {
         Ok(false)
     }
 
-    fn read(&self, key: &RecordKey, deadline: Instant) -> Result<Option<Record>, Error> {
-        verbs::read(&mut self.until(deadline), key)
-    }
-
-    fn list(
-        &self,
-        scope: &[u8],
-        after: Option<RecordId>,
-        max: usize,
-        deadline: Instant,
-    ) -> Result<Vec<Record>, Error> {
-        verbs::list(&mut self.until(deadline), scope, after, max)
-    }
-
     fn undecided(&self, max: usize, deadline: Instant) -> Result<Vec<Undecided>, Error> {
         let mut width = NARROWEST;
         self.search.run(max, deadline, |from, max| {
@@ -372,10 +294,6 @@ impl Store for MysqlStore {
             let found = rows.iter().map(sql::undecided).collect::<Result<_, _>>()?;
             Ok((found, to.checked_add(1)))
         })
-    }
-
-    fn evict(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error> {
-        verbs::evict(&mut self.until(deadline), key.id())
     }
 
     fn purge(&self, max: usize, deadline: Instant) -> Result<usize, Error> {

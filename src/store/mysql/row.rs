@@ -35,6 +35,11 @@ impl SqlRow for Row {
             Some(Value::NULL) => Ok(None),
             Some(Value::Int(number)) => Ok(Some(*number)),
             Some(Value::UInt(number)) => i64::try_from(*number).map(Some).map_err(|_| corrupt(id)),
+            // In the answer to a text, numbers are digits.
+            Some(Value::Bytes(digits)) => {
+                let number = str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok());
+                number.map(Some).ok_or_else(|| corrupt(id))
+            }
             _ => Err(corrupt(id)),
         }
     }

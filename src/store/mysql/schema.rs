@@ -12,9 +12,9 @@
 use std::time::Instant;
 
 use super::connection::{MysqlConnection, number};
+use super::statements::fill;
 use super::{OPENING, fault};
 use crate::error::Error;
-use crate::store::grace::grace;
 use crate::store::pool::ConnectionFailure;
 
 const VERSION: i64 = 1;
@@ -25,35 +25,19 @@ pub(super) const REVISION: i64 = 5;
 const TABLES: &str = include_str!("sql/schema-1.sql");
 const PROCEDURE: &str = include_str!("sql/procedure-1.sql");
 
-/// The server's clock in microseconds. The same in every time zone.
-pub(super) const NOW: &str = "timestampdiff(MICROSECOND, '1970-01-01', utc_timestamp(6))";
-/// A time that never comes.
-pub(super) const NEVER: &str = "9223372036854775807";
-
 /// The procedure is looked for first: it is made last.
 const PARTS: &str = "
     SELECT count(*), max(CAST(routine_comment AS signed)) FROM information_schema.routines WHERE routine_schema = database() AND routine_name = 'onceflight_claim';
     SELECT count(*) FROM information_schema.tables WHERE table_schema = database() AND table_name = 'onceflight_records';
     SELECT count(*) FROM information_schema.tables WHERE table_schema = database() AND table_name = 'onceflight_schema'";
 
-/// A text with what is the same in all of them.
-///
-/// `{may_lead}` is 1, or an error that undoes the statement: the claim's caller waited until `:till` only, or the server is read-only.
-/// That setting stops no users with SUPER, and after a switchover they would lead here and at the new primary.
-pub(super) fn fill(template: &str) -> String {
-    template
-        .replace("{may_lead}", include_str!("sql/may_lead.sql").trim_end())
-        .replace("{look}", include_str!("sql/look_in_claim.sql").trim_end())
-        .replace("{revision}", &REVISION.to_string())
-        .replace("{now}", NOW)
-        .replace("{never}", NEVER)
-        .replace("{grace}", &grace().as_micros().to_string())
-}
-
 /// What makes the tables in a database that has none. Epochs begin at the clock: so they are above those of an earlier table.
 pub(crate) fn tables() -> String {
     let since = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    fill(&[TABLES, PROCEDURE].join("\n")).replace("{epoch}", &since.as_micros().to_string())
+    let procedure = PROCEDURE
+        .replace("{look}", include_str!("sql/look_in_claim.sql").trim_end())
+        .replace("{revision}", &REVISION.to_string());
+    fill(&[TABLES, &procedure].join("\n")).replace("{epoch}", &since.as_micros().to_string())
 }
 
 /// Finds the tables, and makes them if need be.

@@ -1,8 +1,25 @@
 //! The statements: their texts, and where their parameters stand.
 
-use super::schema::fill;
 use crate::store::MysqlStatement;
+use crate::store::grace::grace;
 use crate::store::sql::{SqlParam, SqlParams, sql_text};
+
+/// The server's clock in microseconds. The same in every time zone.
+pub(super) const NOW: &str = "timestampdiff(MICROSECOND, '1970-01-01', utc_timestamp(6))";
+/// A time that never comes.
+pub(super) const NEVER: &str = "9223372036854775807";
+
+/// A text with what is the same in all of them.
+///
+/// `{may_lead}` is 1, or an error that undoes the statement: the claim's caller waited until `:till` only, or the server is read-only.
+/// That setting stops no users with SUPER, and after a switchover they would lead here and at the new primary.
+pub(super) fn fill(template: &str) -> String {
+    template
+        .replace("{may_lead}", include_str!("sql/may_lead.sql").trim_end())
+        .replace("{now}", NOW)
+        .replace("{never}", NEVER)
+        .replace("{grace}", &grace().as_micros().to_string())
+}
 
 /// The text for programs, which wait for as long as they like, in transactions of their own.
 pub(super) fn public(statement: MysqlStatement) -> String {

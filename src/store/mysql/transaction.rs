@@ -89,9 +89,15 @@ struct MysqlWithin<'a, 'b, 'c> {
     tx: &'b mut Transaction<'c>,
 }
 
-impl MysqlWithin<'_, '_, '_> {
-    /// The rows of the first result, and how many were changed.
-    fn run(
+impl SqlRun for MysqlWithin<'_, '_, '_> {
+    type Row = Row;
+    const MORE: &'static str = MORE;
+
+    fn most(&self) -> usize {
+        self.store.server.most()
+    }
+
+    fn reply(
         &mut self,
         statement: MysqlStatement,
         params: &SqlParams<'_>,
@@ -113,35 +119,6 @@ impl MysqlWithin<'_, '_, '_> {
             None => Vec::new(),
         };
         Ok(if rows.is_empty() { SqlReply { rows, count, drawn } } else { rows.into() })
-    }
-}
-
-impl SqlRun for MysqlWithin<'_, '_, '_> {
-    type Row = Row;
-    const MORE: &'static str = MORE;
-
-    fn most(&self) -> usize {
-        self.store.server.most()
-    }
-
-    fn rows(
-        &mut self,
-        statement: MysqlStatement,
-        params: &SqlParams<'_>,
-    ) -> Result<Vec<Row>, Error> {
-        Ok(self.run(statement, params)?.rows)
-    }
-
-    fn count(&mut self, statement: MysqlStatement, params: &SqlParams<'_>) -> Result<u64, Error> {
-        Ok(self.run(statement, params)?.count)
-    }
-
-    fn reply(
-        &mut self,
-        statement: MysqlStatement,
-        params: &SqlParams<'_>,
-    ) -> Result<SqlReply<Row>, Error> {
-        self.run(statement, params)
     }
 }
 

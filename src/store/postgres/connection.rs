@@ -2,22 +2,21 @@
 
 mod many;
 
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::FutureExt;
 use futures_util::future::join3;
 use tokio_postgres::types::Type;
-use tokio_postgres::{Client, Config, Row, SimpleQueryMessage, Statement};
+use tokio_postgres::{Client, Row, SimpleQueryMessage, Statement};
 
-use super::dial::{PostgresAddress, PostgresHost, in_turn, places};
+use super::dial::{PostgresAddress, PostgresHost, in_turn};
 use super::fault::{self, PostgresFault};
 use super::line::Line;
 use super::parameters::WantedServers;
 use super::pooler;
-use super::security::Security;
+use super::server::PostgresServer;
 use super::statements::{Texts, types};
 use super::values::{Params, in_order};
 use crate::error::Error;
@@ -56,20 +55,6 @@ const ROOM: &str = "SELECT least(
     FROM pg_stat_get_activity(NULL) a, pg_roles r, pg_database d
     WHERE a.datid IS NOT NULL AND r.rolname = session_user AND d.datname = current_database()";
 
-/// A server, and how to get there.
-pub(super) struct PostgresServer {
-    pub(super) config: Config,
-    /// For texts: without the password.
-    pub(super) name: String,
-    pub(super) security: Security,
-    /// Where passwords may stand.
-    pub(super) passfile: Option<PathBuf>,
-    wanted: WantedServers,
-    places: Vec<PostgresHost>,
-    /// Whether the last connection led to a pooler.
-    pooled: AtomicBool,
-}
-
 pub(super) struct Connection {
     server: Arc<PostgresServer>,
     client: Client,
@@ -106,24 +91,6 @@ impl Lent for Connection {
 
     fn room(&self) -> Option<i64> {
         self.room
-    }
-}
-
-impl PostgresServer {
-    pub(super) fn new(
-        config: Config,
-        name: String,
-        wanted: WantedServers,
-        security: Security,
-        passfile: Option<PathBuf>,
-    ) -> Self {
-        let (places, pooled) = (places(&config), AtomicBool::new(false));
-        Self { config, name, security, passfile, wanted, places, pooled }
-    }
-
-    /// As far as the last connection could tell.
-    pub(super) fn is_pooled(&self) -> bool {
-        self.pooled.load(Ordering::Relaxed)
     }
 }
 
@@ -264,24 +231,24 @@ impl Connection {
         if !statement.is_timed() {
             return Ok(send(self, params)?.0);
         }
-        if self.clock.0.elapsed() > CLOCK_FOR {
-            self.read_clock(deadline)?;
-        }
-        let till = self.till(deadline);
+        let till = self.till(deadline)?;
         let (done, came) = send(self, &[params, &[&till]].concat())?;
         if came {
             return Ok(done);
         }
         // Somebody may have set the server's clock.
         self.read_clock(deadline)?;
-        let till = self.till(deadline);
+        let till = self.till(deadline)?;
         Ok(send(self, &[params, &[&till]].concat())?.0)
     }
 
-    /// By the server's clock.
-    fn till(&self, deadline: Instant) -> SystemTime {
+    /// When this side gives up what it sends now, by the server's clock.
+    fn till(&mut self, deadline: Instant) -> Result<SystemTime, ConnectionFailure> {
+        if self.clock.0.elapsed() > CLOCK_FOR {
+            self.read_clock(deadline)?;
+        }
         let (read, clock) = self.clock;
-        clock + self.line.given_up_at(deadline).saturating_duration_since(read)
+        Ok(clock + self.line.given_up_at(deadline).saturating_duration_since(read))
     }
 
     fn read_clock(&mut self, deadline: Instant) -> Result<(), ConnectionFailure> {

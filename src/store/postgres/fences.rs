@@ -9,13 +9,13 @@
 //! A sequence that nobody has drawn from begins at the clock, in microseconds, as epochs do in Redis and Memcached. So it is
 //! ahead of the former server's even if no record is left.
 
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use super::connection::Connection;
-use super::schema::{Schema, alone};
+use super::schema::alone;
+use super::template::Schema;
 use crate::store::pool::ConnectionFailure;
-use crate::sync::AtomicU64;
+use crate::store::sql::verbs::HighestEpoch;
 
 /// How far the sequence is set ahead of all known epochs, since later ones may be gone. So many aren't drawn between two claims.
 pub(super) const AHEAD: u64 = 1_000_000_000;
@@ -39,8 +39,7 @@ const DRAWN: &str = "coalesce(pg_sequence_last_value(CAST({epochs} AS regclass))
 pub(super) struct Fences {
     look: String,
     catch_up: String,
-    /// The highest epoch that this process knows of.
-    highest: AtomicU64,
+    pub(super) highest: HighestEpoch,
 }
 
 impl Fences {
@@ -49,15 +48,7 @@ impl Fences {
             let text = template.replace("{drawn}", DRAWN).replace("{ahead}", &AHEAD.to_string());
             schema.fill(&text)
         };
-        Self { look: fill(LOOK), catch_up: fill(CATCH_UP), highest: AtomicU64::new(0) }
-    }
-
-    pub(super) fn highest(&self) -> u64 {
-        self.highest.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn note(&self, epoch: u64) {
-        self.highest.fetch_max(epoch, Ordering::Relaxed);
+        Self { look: fill(LOOK), catch_up: fill(CATCH_UP), highest: HighestEpoch::default() }
     }
 
     /// Sets the sequence ahead if it is behind. Returns its last epoch.
@@ -68,12 +59,12 @@ impl Fences {
     ) -> Result<u64, ConnectionFailure> {
         loop {
             // Read first: meanwhile others draw.
-            let known = self.highest();
+            let known = self.highest.get();
             let rows = connection.ask(&self.look, deadline)?;
             let Some(row) = rows.first() else { return Ok(known) };
             let epoch = |column| u64::try_from(row.get::<_, i64>(column)).unwrap_or(0);
             let (drawn, kept) = (epoch(0), epoch(1));
-            self.note(drawn.max(kept));
+            self.highest.note(drawn.max(kept));
             let known = known.max(kept);
             let is_new = drawn == 0 && row.get(2);
             if known <= drawn && !is_new {

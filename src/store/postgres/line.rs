@@ -14,16 +14,15 @@ use std::time::{Duration, Instant};
 use std::{io, mem};
 
 use futures_util::FutureExt;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_postgres::error::{DbError, SqlState};
 use tokio_postgres::{AsyncMessage, CancelToken, Client};
 
-use super::connection::PostgresServer;
 use super::dial::{PostgresAddress, PostgresHost};
 use super::executor::Executor;
 use super::fault::{self, PostgresFault};
 use super::security::{PLAIN, is_about_tls};
-use super::wire::Moved;
+use super::server::PostgresServer;
+use super::wire::{Driver, Moved};
 use super::{passfile, pooler};
 use crate::error::Error;
 use crate::store::pool::ConnectionFailure;
@@ -32,23 +31,6 @@ use crate::sync::Mutex;
 
 /// After so long, a connection that has served before is taken for one that a firewall forgot.
 const SILENCE: Duration = Duration::from_secs(1);
-
-/// A connection of the driver's, with TLS or without.
-pub(super) trait Driver: Send {
-    fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Option<Message>>;
-}
-
-type Message = Result<AsyncMessage, tokio_postgres::Error>;
-
-impl<S, T> Driver for tokio_postgres::Connection<S, T>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send,
-    T: AsyncRead + AsyncWrite + Unpin + Send,
-{
-    fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Option<Message>> {
-        tokio_postgres::Connection::poll_message(self, context)
-    }
-}
 
 pub(super) struct Line {
     /// `None` once it has ended; it mustn't be driven then.

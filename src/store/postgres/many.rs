@@ -11,12 +11,10 @@ use tokio_postgres::Row;
 use tokio_postgres::types::{FromSql, ToSql, Type};
 
 use super::PostgresStore;
-use super::schema::Schema;
+use super::template::Schema;
 use crate::error::Error;
-use crate::store::many::{FoundRow, first_lead};
-use crate::store::rules::Standing;
-use crate::store::sql::SqlParam;
-use crate::store::{Claim, Claimed, Completion, Held, RecordKey, RecordState, Token};
+use crate::store::sql::{SqlParam, verbs};
+use crate::store::{Claim, Claimed, Completion, Grant, Held, RecordKey};
 
 /// A call with more keys goes in halves.
 const HALF: usize = 500;
@@ -29,8 +27,19 @@ pub(super) struct ManyTexts {
 
 impl ManyTexts {
     pub fn new(schema: &Schema) -> Self {
+        // What a single claim has as parameters, these have as columns.
+        let columns = [
+            ("$2::bytea", "my_scope"),
+            ("$3::bytea", "my_key"),
+            ("$4::bytea", "my_token"),
+            ("$5::boolean", "true"),
+        ];
+        let found = columns
+            .iter()
+            .fold(schema.fill("{found}"), |text, (param, column)| text.replace(param, column));
+        let all = include_str!("sql/many.sql").replace("{found}", &found);
         let named = |name: &str| {
-            let mut texts = include_str!("sql/many.sql").split("-- name: ");
+            let mut texts = all.split("-- name: ");
             schema.fill(texts.find_map(|text| text.strip_prefix(name)).expect("it is in the file"))
         };
         Self { claim: named("claim"), renew: named("renew"), complete: named("complete") }
@@ -51,7 +60,7 @@ fn claim_half(
     deadline: Instant,
 ) -> Result<Vec<Option<Claimed>>, Error> {
     let ids: Vec<_> = claims.iter().map(|(key, _)| key.id().0).collect();
-    let known = store.fences.highest();
+    let known = store.fences.highest.get();
     let arrays = [
         array(&ids, Type::BYTEA_ARRAY, Into::into),
         array(claims, Type::BYTEA_ARRAY, |(key, _)| key.scope().into()),
@@ -64,25 +73,18 @@ fn claim_half(
     let mut answers = vec![None; claims.len()];
     for row in query(store, &store.many.claim, &arrays, None, deadline)? {
         if let Some(at) = column(&row, "place").and_then(index).filter(|at| *at < claims.len()) {
-            answers[at] = found(&row).and_then(|found| found.answer(&claims[at].1));
+            answers[at] = verbs::answer(&row, claims[at].0.id(), &claims[at].1);
             continue;
         }
         let made = column::<&[u8]>(&row, "body").unwrap_or_default().chunks_exact(24);
         let epochs: HashMap<_, _> = made.map(|made| made.split_at(16)).collect();
         for (answer, id) in answers.iter_mut().zip(&ids) {
             if let Some(epoch) = epochs.get(&id[..]).and_then(|epoch| epoch.first_chunk()) {
-                *answer = Some(first_lead(u64::from_be_bytes(*epoch)));
+                *answer = Some(Claimed::Lead(Grant::again(u64::from_be_bytes(*epoch), 1, None)));
             }
         }
     }
-    for answer in &mut answers {
-        match answer {
-            // The sequence has gone back. The single claim gives the lead a higher fence.
-            Some(Claimed::Lead(grant)) if grant.epoch < known => *answer = None,
-            Some(Claimed::Lead(grant)) => store.fences.note(grant.epoch),
-            _ => {}
-        }
-    }
+    store.fences.highest.check(known, &mut answers);
     Ok(answers)
 }
 
@@ -174,32 +176,6 @@ fn changed(rows: &[Row], count: usize) -> Vec<bool> {
         changed[at] = true;
     }
     changed
-}
-
-/// `None`: the row is damaged. The single claim says how.
-fn found(row: &Row) -> Option<FoundRow<'_>> {
-    let state = match column::<i16>(row, "state")? {
-        1 => RecordState::InProgress,
-        2 => RecordState::Completed,
-        3 => RecordState::Released,
-        _ => return None,
-    };
-    let token = Token(column::<&[u8]>(row, "token")?.try_into().ok()?);
-    let left: f64 = column(row, "lease_left")?;
-    Some(FoundRow {
-        standing: Standing {
-            state,
-            held: Held { token, epoch: column::<i64>(row, "epoch")?.try_into().ok()? },
-            fingerprint: column(row, "fingerprint"),
-            has_checkpoint: column(row, "has_checkpoint")?,
-            is_expired: column(row, "is_expired")?,
-            is_live: state == RecordState::InProgress && left > 0.0,
-        },
-        attempt: column::<i32>(row, "attempt")?.try_into().ok()?,
-        lease_left: Duration::try_from_secs_f64(left.max(0.0)).ok(),
-        status: column(row, "status"),
-        body: column(row, "body"),
-    })
 }
 
 fn column<'a, T: FromSql<'a>>(row: &'a Row, name: &str) -> Option<T> {

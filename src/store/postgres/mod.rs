@@ -1,23 +1,6 @@
 //! Records in Postgres (12 or newer; tested with 15).
 //!
-//! One row a record, in `onceflight_records`:
-//!
-//! | column | type | |
-//! |-|-|-|
-//! | `id` | `bytea`, primary key | 16 bytes: the hash of scope and key |
-//! | `scope`, `key` | `bytea` | whose record, compared whole |
-//! | `fingerprint` | `bytea` or NULL | what says "the same payload" |
-//! | `state` | `smallint` | 1 in progress, 2 completed, 3 released |
-//! | `token`, `epoch` | `bytea`, `bigint` | whose lead, zeros once it is abandoned; `epoch` from the sequence `onceflight_epochs` |
-//! | `attempt`, `taken_over` | `integer`, `boolean` | 1 for a flight's first lead; whether the one before was lost |
-//! | `lease_until` | `timestamptz` | `infinity`: no lease |
-//! | `keep` | `interval` or NULL | how long past its lease a lost lead is remembered; NULL: for ever |
-//! | `expires_at` | `timestamptz` | from when it counts as gone; `infinity`: never |
-//! | `status`, `body` | `integer`, `bytea` | of the response. While in progress, `status` is about checkpoints and `forget`: see `sql/checkpoint.sql` |
-//! | `checkpoint` | `bytea` or NULL | for a successor |
-//! | `watched` | `boolean` | somebody waits for this lead elsewhere |
-//! | `created_at` | `timestamptz` | when the flight began: for operators |
-//!
+//! One row a record, in `onceflight_records`; `sql/schema-1.sql` says what its columns mean.
 //! Each transition is one statement, one round trip and one transaction:
 //!
 //! | from | to | by |
@@ -46,6 +29,14 @@
 //! forgotten, and given out again.
 //!
 //! Through a pooler, which may change sessions between transactions, nothing is kept in a session (`pooler.rs`).
+//!
+//! | files, each on those above it | their job |
+//! |-|-|
+//! | `url`, `passfile`, `service`, `security`, `parameters`, `server` | read a URL as libpq does |
+//! | `wire`, `executor`, `dial`, `pooler`, `fault`, `line` | move a connection's bytes until a deadline |
+//! | `template`, `statements`, `values`, `connection` | run one statement |
+//! | `schema`, `fences`, `news` | make the tables, keep epochs growing, and listen |
+//! | `many`, `undecided`, `transaction`, `dialect` | many keys, the search for operators, and the caller's own transaction |
 
 mod connection;
 mod dial;
@@ -62,8 +53,10 @@ mod passfile;
 mod pooler;
 mod schema;
 mod security;
+mod server;
 mod service;
 mod statements;
+mod template;
 mod transaction;
 mod undecided;
 mod url;
@@ -76,28 +69,27 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use tokio_postgres::Row;
-use tokio_postgres::config::Host;
 
-use self::connection::{Connection, PostgresServer};
+use self::connection::Connection;
 use self::fences::Fences;
 use self::news::PostgresListener;
-use self::parameters::PostgresSettings;
-use self::schema::Schema;
 #[cfg(feature = "capi")]
 pub(crate) use self::schema::tables;
-use self::security::Security;
+use self::server::PostgresServer;
 use self::statements::Texts;
 #[cfg(feature = "capi")]
 pub(crate) use self::statements::unqualified;
+use self::template::Schema;
 use super::pool::{ConnectionFailure, Pool};
 use super::sql::claim::ClaimOrder;
+use super::sql::steps::SqlReply;
 use super::sql::{self, PlaceSearch, SqlFound, SqlParams, SqlRun, verbs};
 use super::{
     Claim, Claimed, Held, News, PostgresStatement, Record, RecordId, RecordKey, RecordState,
     Release, Response, Settled, Store, Token, Undecided,
 };
 use crate::clock;
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 
 /// How long [`PostgresStore::open`] waits for an answer, and any opening for its tables to be made.
 const OPENING: Duration = Duration::from_secs(10);
@@ -143,9 +135,9 @@ impl PostgresStore {
     /// first schema of the `search_path`, unless they are there. Takes 10 seconds at most.
     ///
     /// # Errors
-    /// [`Invalid`](ErrorKind::Invalid): the URL. [`Unsupported`](ErrorKind::Unsupported): it wants TLS, and
+    /// [`Invalid`](crate::ErrorKind::Invalid): the URL. [`Unsupported`](crate::ErrorKind::Unsupported): it wants TLS, and
     /// this build has none (feature `tls`).
-    /// [`Store`](ErrorKind::Store): the server can't be reached, or its tables can't be made or used.
+    /// [`Store`](crate::ErrorKind::Store): the server can't be reached, or its tables can't be made or used.
     pub fn open(url: &str) -> Result<Self, Error> {
         Self::open_within(url, None)
     }
@@ -215,24 +207,14 @@ impl PostgresStore {
         order: ClaimOrder,
         deadline: Instant,
     ) -> Result<Claimed, Error> {
-        loop {
-            let known = self.fences.highest();
-            let mut claimed = verbs::claim(run, key, claim, order)?;
-            let Claimed::Lead(grant) = &mut claimed else { return Ok(claimed) };
-            if grant.epoch < known {
-                let keep = |connection: &mut Connection| self.fences.keep(connection, deadline);
-                // Otherwise the claim was sent again, and its lead had that epoch from the start.
-                if self.pool.with(deadline, keep)? > known + fences::AHEAD / 2 {
-                    let (id, held) = (key.id(), Held { token: claim.token, epoch: grant.epoch });
-                    let rows = run.rows(PostgresStatement::Fence, &verbs::lead(&id, &held))?;
-                    // Without one the lead has ended meanwhile, or the answer that it got one was lost.
-                    let Some(row) = rows.first() else { continue };
-                    grant.epoch = sql::epoch(row, id)?;
-                }
+        verbs::claim(run, key, claim, order, &self.fences.highest, |run, held, known| {
+            let drawn = self.pool.with(deadline, |it| self.fences.keep(it, deadline))?;
+            if drawn <= known + fences::AHEAD / 2 {
+                return Ok(Some(held.epoch)); // the claim was sent again, and its lead had that epoch from the start
             }
-            self.fences.note(grant.epoch);
-            return Ok(claimed);
-        }
+            let rows = run.rows(PostgresStatement::Fence, &verbs::lead(&key.id(), &held))?;
+            rows.first().map(|row| sql::epoch(row, key.id())).transpose()
+        })
     }
 
     /// What the verbs run their statements by.
@@ -256,15 +238,15 @@ impl SqlRun for Until<'_> {
         MAX_BYTES
     }
 
-    fn rows(
+    fn reply(
         &mut self,
         statement: PostgresStatement,
         params: &SqlParams<'_>,
-    ) -> Result<Vec<Row>, Error> {
+    ) -> Result<SqlReply<Row>, Error> {
         let Self { store, deadline, looks_once } = *self;
         store.pool.with(deadline, |connection| {
             connection.patient = !looks_once;
-            connection.query(&store.texts, statement, params, deadline)
+            connection.query(&store.texts, statement, params, deadline).map(Into::into)
         })
     }
 
@@ -288,46 +270,9 @@ impl fmt::Debug for PostgresStore {
     }
 }
 
-impl PostgresServer {
-    /// And how many connections there may be to it.
-    fn of(url: &str) -> Result<(Self, usize), Error> {
-        let invalid = |detail: &str| {
-            Error::new(ErrorKind::Invalid, format!("this Postgres URL can't be used: {detail}"))
-        };
-        let PostgresSettings { config, max_connections, wanted, security, passfile } =
-            PostgresSettings::parse(url).map_err(|why| invalid(&why))?;
-        let mut hosts: Vec<String> = config.get_hosts().iter().map(host).collect();
-        if hosts.is_empty() {
-            hosts = config.get_hostaddrs().iter().map(ToString::to_string).collect();
-        }
-        let (names, addresses) = (config.get_hosts().len(), config.get_hostaddrs().len());
-        let is_one_each = |count: usize| count <= 1 || count == names.max(addresses);
-        if !is_one_each(config.get_ports().len()) || names.min(addresses) > 0 && names != addresses
-        {
-            return Err(invalid(
-                "the numbers of hosts, ports and hostaddrs differ; give each host one port, and one hostaddr or none",
-            ));
-        }
-        let port = match config.get_ports() {
-            [one] => format!(":{one}"),
-            _ => String::new(),
-        };
-        let name = format!("postgres at {}{port}", hosts.join(","));
-        let security = Security::new(&security)?;
-        Ok((Self::new(config, name, wanted, security, passfile), max_connections))
-    }
-}
-
-fn host(host: &Host) -> String {
-    match host {
-        Host::Tcp(name) => name.clone(),
-        #[cfg(unix)]
-        Host::Unix(path) => path.display().to_string(),
-    }
-}
-
 impl Store for PostgresStore {
     super::many::takes_many!();
+    verbs::runs_verbs!();
 
     fn claim(
         &self,
@@ -348,47 +293,6 @@ impl Store for PostgresStore {
         let claimed = self.claim_by(&mut run, key, claim, ClaimOrder::FindFirst, deadline)?;
         self.is_read_only.store(!matches!(claimed, Claimed::Lead(_)), Ordering::Relaxed);
         Ok(claimed)
-    }
-
-    fn renew(
-        &self,
-        key: &RecordKey,
-        held: Held,
-        lease: Option<Duration>,
-        deadline: Instant,
-    ) -> Result<Settled, Error> {
-        verbs::renew(self.until(deadline), key, held, lease)
-    }
-
-    fn checkpoint(
-        &self,
-        key: &RecordKey,
-        held: Held,
-        data: &[u8],
-        deadline: Instant,
-    ) -> Result<Settled, Error> {
-        verbs::checkpoint(self.until(deadline), key, held, data)
-    }
-
-    fn complete(
-        &self,
-        key: &RecordKey,
-        held: Held,
-        response: &Response,
-        ttl: Duration,
-        deadline: Instant,
-    ) -> Result<Settled, Error> {
-        verbs::complete(self.until(deadline), key, held, response, ttl)
-    }
-
-    fn release(
-        &self,
-        key: &RecordKey,
-        held: Held,
-        release: Release,
-        deadline: Instant,
-    ) -> Result<Settled, Error> {
-        verbs::release(self.until(deadline), key, held, release)
     }
 
     fn withdraw(&self, key: &RecordKey, token: Token, deadline: Instant) -> Result<(), Error> {
@@ -431,26 +335,8 @@ impl Store for PostgresStore {
         }
     }
 
-    fn read(&self, key: &RecordKey, deadline: Instant) -> Result<Option<Record>, Error> {
-        verbs::read(&mut self.until(deadline), key)
-    }
-
-    fn list(
-        &self,
-        scope: &[u8],
-        after: Option<RecordId>,
-        max: usize,
-        deadline: Instant,
-    ) -> Result<Vec<Record>, Error> {
-        verbs::list(&mut self.until(deadline), scope, after, max)
-    }
-
     fn undecided(&self, max: usize, deadline: Instant) -> Result<Vec<Undecided>, Error> {
         self.find_undecided(max, deadline)
-    }
-
-    fn evict(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error> {
-        verbs::evict(&mut self.until(deadline), key.id())
     }
 
     fn purge(&self, max: usize, deadline: Instant) -> Result<usize, Error> {

@@ -8,7 +8,8 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::connection::{Connection, PostgresServer};
+use super::connection::Connection;
+use super::server::PostgresServer;
 use crate::error::{Error, ErrorKind};
 use crate::fork;
 use crate::store::pool::{ConnectionFailure, spare};

@@ -15,8 +15,7 @@ use tokio_postgres::config::SslMode;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls};
 
-use super::line::Driver;
-use super::wire::Wire;
+use super::wire::{Driver, Wire};
 use crate::error::{Error, ErrorKind};
 #[cfg(feature = "tls")]
 use crate::store::tls::{self, TlsOptions, Verify};

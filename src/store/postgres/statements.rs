@@ -2,9 +2,9 @@
 
 use tokio_postgres::types::Type;
 
-use super::schema::Schema;
+use super::template::Schema;
 #[cfg(feature = "capi")]
-use super::schema::fill_unqualified;
+use super::template::fill_unqualified;
 use crate::store::PostgresStatement;
 use crate::store::sql::sql_text;
 

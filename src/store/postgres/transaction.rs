@@ -21,6 +21,7 @@ use crate::clock;
 use crate::error::Error;
 use crate::store::pool::ConnectionFailure;
 use crate::store::sql::claim::ClaimOrder;
+use crate::store::sql::steps::SqlReply;
 use crate::store::sql::{SqlParams, SqlRun, verbs};
 use crate::store::{
     Claim, Claimed, Held, PostgresStatement, RecordKey, Release, Response, Settled,
@@ -120,12 +121,12 @@ impl SqlRun for Within<'_, '_, '_> {
         MAX_BYTES
     }
 
-    fn rows(
+    fn reply(
         &mut self,
         statement: PostgresStatement,
         params: &SqlParams<'_>,
-    ) -> Result<Vec<Row>, Error> {
-        self.run(statement, params, |tx, text, params| tx.query_typed(text, params))
+    ) -> Result<SqlReply<Row>, Error> {
+        self.run(statement, params, |tx, text, params| tx.query_typed(text, params)).map(Into::into)
     }
 
     fn count(

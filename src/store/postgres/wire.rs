@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_postgres::AsyncMessage;
 
 use crate::store::stream::{Flow, SystemSocket};
 use crate::sync::Mutex;
@@ -93,5 +94,22 @@ impl AsyncWrite for Wire {
     /// The connection is closed as it is dropped.
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
+    }
+}
+
+/// A connection of the driver's, with TLS or without.
+pub(super) trait Driver: Send {
+    fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Option<Message>>;
+}
+
+type Message = Result<AsyncMessage, tokio_postgres::Error>;
+
+impl<S, T> Driver for tokio_postgres::Connection<S, T>
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send,
+    T: AsyncRead + AsyncWrite + Unpin + Send,
+{
+    fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Option<Message>> {
+        tokio_postgres::Connection::poll_message(self, context)
     }
 }

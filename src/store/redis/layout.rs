@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::AGES;
-use crate::store::{Claim, RecordKey};
+use crate::store::{Claim, Held, RecordKey};
 
 /// What a record begins with.
 pub(super) const FORMAT: char = '2';
@@ -41,6 +41,11 @@ pub(super) fn first(key: &RecordKey, claim: &Claim<'_>) -> Vec<u8> {
 pub(super) fn begin(state: u8, status: i32) -> [u8; 7] {
     let [a, b, c, d] = status.to_le_bytes();
     [FORMAT as u8, state, b'0', a, b, c, d]
+}
+
+/// Epoch and token, as they stand in a record.
+pub(super) fn lead(held: Held) -> Vec<u8> {
+    [&held.epoch.to_le_bytes()[..], &held.token.0].concat()
 }
 
 /// What the names of a scope begin with.

@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 use redis::Value;
 
 use super::connection::TILL;
+use super::names::Names;
 use super::script::Script;
 use super::server::RedisServer;
-use super::{RedisStore, flag, lasts, layout, outlasts, reply};
+use super::{RedisStore, claim_args, lasts, layout, reply};
 use crate::error::Error;
-use crate::store::{Claim, Claimed, Completion, Held, RecordId, RecordKey};
+use crate::store::{Claim, Claimed, Completion, Held, RecordKey};
 
 pub(super) fn claim(
     store: &RedisStore,
@@ -19,11 +20,8 @@ pub(super) fn claim(
     deadline: Instant,
 ) -> Result<Vec<Option<Claimed>>, Error> {
     let calls = claims.iter().map(|(key, claim)| {
-        let ends = claim.lease.zip(claim.keep).map(|(lease, keep)| lease.saturating_add(keep));
-        let lasts = ends.map_or_else(String::new, outlasts);
-        let following = claim.following.map_or_else(String::new, |epoch| epoch.to_string());
-        let asks = [flag(claim.take_over), flag(claim.watch), following.as_bytes(), TILL].concat();
-        (key.id(), vec![layout::first(key, claim), lasts.into(), asks])
+        let (first, lasts, asks) = claim_args(key, claim);
+        (*key, vec![first, lasts.into(), asks])
     });
     let answers = run(store, &store.scripts.claim, calls, deadline)?.into_iter().zip(claims);
     Ok(answers.map(|(answer, (key, _))| reply::claimed(key, answer?).ok()).collect())
@@ -36,8 +34,9 @@ pub(super) fn renew(
     deadline: Instant,
 ) -> Result<Vec<bool>, Error> {
     let lease = layout::span(lease).to_string().into_bytes();
-    let calls =
-        leads.iter().map(|(key, held)| (key.id(), vec![lead(*held), lease.clone(), TILL.into()]));
+    let calls = leads
+        .iter()
+        .map(|(key, held)| (*key, vec![layout::lead(*held), lease.clone(), TILL.into()]));
     Ok(are_done(&run(store, &store.scripts.renew, calls, deadline)?))
 }
 
@@ -48,13 +47,9 @@ pub(super) fn complete(
 ) -> Result<Vec<bool>, Error> {
     let calls = all.iter().map(|Completion { key, held, response, ttl }| {
         let begin = layout::begin(b'C', response.status());
-        (key.id(), vec![lead(*held), begin.into(), response.data().into(), lasts(*ttl).into()])
+        (*key, vec![layout::lead(*held), begin.into(), response.data().into(), lasts(*ttl).into()])
     });
     Ok(are_done(&run(store, &store.scripts.complete, calls, deadline)?))
-}
-
-fn lead(held: Held) -> Vec<u8> {
-    [&held.epoch.to_le_bytes()[..], &held.token.0].concat()
 }
 
 fn are_done(answers: &[Option<Value>]) -> Vec<bool> {
@@ -69,28 +64,25 @@ struct Pipeline {
 }
 
 /// Runs a script for each record, with these arguments.
-fn run(
+fn run<'a>(
     store: &RedisStore,
     script: &Script,
-    calls: impl ExactSizeIterator<Item = (RecordId, Vec<Vec<u8>>)>,
+    calls: impl ExactSizeIterator<Item = (&'a RecordKey, Vec<Vec<u8>>)>,
     deadline: Instant,
 ) -> Result<Vec<Option<Value>>, Error> {
     store.check_fork()?;
     let settings = store.servers.settings();
     let (mut answers, mut pipelines) = (vec![None; calls.len()], Vec::<Pipeline>::new());
-    for (place, (id, args)) in calls.enumerate() {
-        let digits = id.digits();
-        let name =
-            |end: &[u8]| [settings.prefix.as_bytes(), b":{", &digits[..2], b"}:", end].concat();
-        let (record, epochs) = (name(&digits), name(b"epoch"));
+    for (place, (key, args)) in calls.enumerate() {
+        let names = Names::of(settings, key.id(), key.scope());
         let args: Vec<_> = args.iter().map(Vec::as_slice).collect();
-        let server = store.servers.owner(id.0[0], deadline)?;
+        let server = store.servers.owner(key.id().0[0], deadline)?;
         if let Some(known) = pipelines.iter_mut().find(|it| Arc::ptr_eq(&it.server, &server)) {
-            known.commands.push(script.by_hash([&record, &epochs], &args));
+            known.commands.push(script.by_hash(&names, &args));
             known.places.push(place);
         } else {
             // The server knows the hash from then on.
-            let commands = vec![script.by_text([&record, &epochs], &args)];
+            let commands = vec![script.by_text(&names, &args)];
             pipelines.push(Pipeline { server, commands, places: vec![place] });
         }
     }

@@ -5,7 +5,8 @@
 //!
 //! A record is a string under `onceflight:{7f}:7f2a…`: the record's id in hexadecimal digits, the first
 //! two of which also say in which of 256 partitions it stands, and are the hash tag of a cluster. Beside
-//! them is `onceflight:{7f}:epoch`, the last epoch of the partition's records, which stays for ever.
+//! them is `onceflight:{7f}:epoch`, the last epoch of the partition's records, which stays for ever. With `?scopes=index`, sorted
+//! sets have the ids of each scope (`names.rs`, `lua/index.lua`). That isn't the default: it costs each write five commands or more.
 //!
 //! | bytes | meaning |
 //! |-|-|
@@ -60,6 +61,7 @@
 mod connection;
 mod layout;
 mod many;
+mod names;
 mod news;
 mod reply;
 mod scan;
@@ -76,6 +78,7 @@ use std::time::{Duration, Instant};
 use redis::Value;
 
 use self::connection::{RedisReply, TILL};
+use self::names::Names;
 use self::news::RedisListener;
 use self::scan::Walks;
 use self::script::{Script, Scripts};
@@ -181,8 +184,7 @@ impl RedisStore {
     fn new(settings: RedisSettings, max_connections: usize) -> Self {
         let channel = format!("{}:{}:settled", settings.prefix, settings.login.db());
         let servers = RedisServers::new(settings, max_connections);
-        let scripts = Scripts::new(&channel, servers.settings().replicas > 0);
-        let scripts = scripts.with_index(servers.settings());
+        let scripts = Scripts::new(&channel, servers.settings());
         Self { servers, scripts, channel, walks: Walks::default(), generation: fork::enrol() }
     }
 
@@ -194,24 +196,24 @@ impl RedisStore {
     fn run(
         &self,
         script: &Script,
-        id: RecordId,
+        key: &RecordKey,
         args: &[&[u8]],
         deadline: Instant,
     ) -> Result<Value, Error> {
         self.check_fork()?;
-        let (prefix, id_text) = (self.servers.settings().prefix.as_bytes(), id.digits());
-        // Braces around what tells the partition: all keys of one are on one server.
-        let record = [prefix, b":{", &id_text[..2], b"}:", &id_text].concat();
-        let epochs = [prefix, b":{", &id_text[..2], b"}:epoch"].concat();
-        let mut reply = self.send(script, id, [&record, &epochs], args, deadline)?;
+        let id = key.id();
+        let names = Names::of(self.servers.settings(), id, key.scope());
+        let mut reply = self.send(script, id, &names, args, deadline)?;
         // Only claims have two keys, and so can find them apart.
         if reply.as_ref().is_err_and(|refusal| refusal.code() == "TRYAGAIN") {
-            let taken = self.send(&self.scripts.take, id, [&epochs, &record], &[], deadline)?;
+            let counter =
+                Names { record: names.epochs.clone(), epochs: Vec::new(), index: Vec::new() };
+            let taken = self.send(&self.scripts.take, id, &counter, &[], deadline)?;
             let taken = taken.map_err(|refusal| reply::refusal(id, &refusal))?;
             let taken = reply::epoch(id, &taken)?.to_string();
             let args = [args, &[taken.as_bytes()]].concat();
             let claim = &self.scripts.claim_apart;
-            reply = self.send(claim, id, [&record, &epochs], &args, deadline)?;
+            reply = self.send(claim, id, &names, &args, deadline)?;
         }
         reply.map_err(|refusal| reply::refusal(id, &refusal))
     }
@@ -220,7 +222,7 @@ impl RedisStore {
         &self,
         script: &Script,
         id: RecordId,
-        keys: [&[u8]; 2],
+        keys: &Names,
         args: &[&[u8]],
         deadline: Instant,
     ) -> Result<RedisReply, Error> {
@@ -252,19 +254,19 @@ impl RedisStore {
         args: &[&[u8]],
         deadline: Instant,
     ) -> Result<Settled, Error> {
-        let lead = [&held.epoch.to_le_bytes()[..], &held.token.0].concat();
+        let lead = layout::lead(held);
         let args = [&[&*lead], args].concat();
-        reply::settled(key.id(), &self.run(script, key.id(), &args, deadline)?)
+        reply::settled(key.id(), &self.run(script, key, &args, deadline)?)
     }
 
     /// Whose lead a record is, as a script says that is called again with it.
     fn lead(
         &self,
         script: &Script,
-        id: RecordId,
+        key: &RecordKey,
         deadline: Instant,
     ) -> Result<Option<Vec<u8>>, Error> {
-        reply::lead(id, self.run(script, id, &[], deadline)?)
+        reply::lead(key.id(), self.run(script, key, &[], deadline)?)
     }
 
     fn read_id(
@@ -273,8 +275,10 @@ impl RedisStore {
         whole: bool,
         deadline: Instant,
     ) -> Result<Option<Record>, Error> {
-        let answer = self.run(&self.scripts.read, id, &[flag(whole)], deadline)?;
-        reply::record(id, answer, whole)
+        self.check_fork()?;
+        let names = Names::of(self.servers.settings(), id, b""); // reading needs no index
+        let answer = self.send(&self.scripts.read, id, &names, &[flag(whole)], deadline)?;
+        reply::record(id, answer.map_err(|refusal| reply::refusal(id, &refusal))?, whole)
     }
 }
 
@@ -287,13 +291,9 @@ impl Store for RedisStore {
         claim: &Claim<'_>,
         deadline: Instant,
     ) -> Result<Claimed, Error> {
-        let first = layout::first(key, claim);
-        let ends = claim.lease.zip(claim.keep).map(|(lease, keep)| lease.saturating_add(keep));
-        let lasts = ends.map_or_else(String::new, outlasts);
-        let following = claim.following.map_or_else(String::new, |epoch| epoch.to_string());
-        let asks = [flag(claim.take_over), flag(claim.watch), following.as_bytes(), TILL].concat();
+        let (first, lasts, asks) = claim_args(key, claim);
         let args = [&*first, lasts.as_bytes(), &asks];
-        reply::claimed(key, self.run(&self.scripts.claim, key.id(), &args, deadline)?)
+        reply::claimed(key, self.run(&self.scripts.claim, key, &args, deadline)?)
     }
 
     fn renew(
@@ -353,15 +353,15 @@ impl Store for RedisStore {
     fn withdraw(&self, key: &RecordKey, token: Token, deadline: Instant) -> Result<(), Error> {
         let lasts = lasts(Duration::ZERO);
         let args = [&token.0[..], b"cancel", flag(false), lasts.as_bytes()];
-        let answer = self.run(&self.scripts.release, key.id(), &args, deadline)?;
+        let answer = self.run(&self.scripts.release, key, &args, deadline)?;
         reply::settled(key.id(), &answer).map(|_| ())
     }
 
     fn forget(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error> {
-        let Some(lead) = self.lead(&self.scripts.forget, key.id(), deadline)? else {
+        let Some(lead) = self.lead(&self.scripts.forget, key, deadline)? else {
             return Ok(false);
         };
-        reply::existed(key.id(), self.run(&self.scripts.forget, key.id(), &[&lead], deadline)?)
+        reply::existed(key.id(), self.run(&self.scripts.forget, key, &[&lead], deadline)?)
     }
 
     fn read(&self, key: &RecordKey, deadline: Instant) -> Result<Option<Record>, Error> {
@@ -372,7 +372,7 @@ impl Store for RedisStore {
         Ok(record)
     }
 
-    /// Walks over all names of all servers, not only this scope's: for operators. What a cluster moves
+    /// Without `?scopes=index`, it walks over all names of all servers, not only this scope's. What a cluster moves
     /// from server to server meanwhile may be missed.
     ///
     /// # Errors
@@ -393,7 +393,7 @@ impl Store for RedisStore {
         scan::some(self, scopes, max, deadline)
     }
 
-    /// Walks over all names, as [`list`](Self::list).
+    /// Walks over all names of all servers.
     fn undecided(&self, max: usize, deadline: Instant) -> Result<Vec<Undecided>, Error> {
         self.check_fork()?;
         scan::undecided(self, max, deadline)
@@ -401,9 +401,9 @@ impl Store for RedisStore {
 
     fn evict(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error> {
         let evict = &self.scripts.evict;
-        while let Some(lead) = self.lead(evict, key.id(), deadline)? {
+        while let Some(lead) = self.lead(evict, key, deadline)? {
             // Not, if another leads meanwhile: then that one.
-            if reply::existed(key.id(), self.run(evict, key.id(), &[&lead], deadline)?)? {
+            if reply::existed(key.id(), self.run(evict, key, &[&lead], deadline)?)? {
                 return Ok(true);
             }
         }
@@ -432,6 +432,16 @@ impl fmt::Debug for RedisStore {
             .field("settings", self.servers.settings())
             .finish_non_exhaustive()
     }
+}
+
+/// The arguments of `fresh.lua`.
+fn claim_args(key: &RecordKey, claim: &Claim<'_>) -> (Vec<u8>, String, Vec<u8>) {
+    let first = layout::first(key, claim);
+    let ends = claim.lease.zip(claim.keep).map(|(lease, keep)| lease.saturating_add(keep));
+    let lasts = ends.map_or_else(String::new, outlasts);
+    let following = claim.following.map_or_else(String::new, |epoch| epoch.to_string());
+    let asks = [flag(claim.take_over), flag(claim.watch), following.as_bytes(), TILL].concat();
+    (first, lasts, asks)
 }
 
 /// For how many milliseconds the server keeps what expires so soon. Rounded down: nothing is replayed

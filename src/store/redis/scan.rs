@@ -1,6 +1,5 @@
-//! Lists of records, by walking over all names of all servers: Redis has no index of scopes, and one
-//! of ours would cost every claim. What is there from beginning to end of the walk is found; names
-//! come in no order, some twice, and so all ids of the scope are collected first.
+//! Lists of records, by walking over all names of all servers, or over the sets of `?scopes=index`. What is there from beginning to
+//! end of the walk is found; names come in no order, some twice, and so all ids of the scope are collected first.
 //!
 //! A walk may take longer than a call has time. Then the call says so, and the next one for that scope goes on where it stopped. The
 //! pages of one list are read from one walk. A walk for what waits for a decision goes the same way.
@@ -15,8 +14,9 @@ use redis::{Value, from_redis_value};
 use super::RedisStore;
 use super::connection::refused;
 use super::layout::{self, HEAD};
-use super::script::tenants;
+use super::names;
 use super::server::{Ask, RedisServer};
+use super::url::Topology;
 use crate::error::{Error, ErrorKind};
 use crate::store::rules::{UNDECIDED, is_undecided};
 use crate::store::{Record, RecordId, Undecided};
@@ -33,14 +33,23 @@ enum Wanted {
     Undecided,
 }
 
+/// What a walk goes through.
+#[derive(Clone)]
+enum Place {
+    /// All its names.
+    Server(Arc<RedisServer>),
+    /// A set of the index, by its partition and its name.
+    Index(u8, Vec<u8>),
+}
+
 /// What has been found so far.
 struct Walk {
     wanted: Wanted,
     ids: BTreeSet<RecordId>,
     /// Of those that wait for a decision: when they were found, and how long ago their leases had ended then.
     since: BTreeMap<RecordId, (Instant, Duration)>,
-    /// Servers that aren't done, and where the next step there begins.
-    left: Vec<(Arc<RedisServer>, u64)>,
+    /// Places that aren't done, and where the next step there begins.
+    left: Vec<(Place, u64)>,
     /// Whether a list has begun from it. Only that list's later pages are read from it then.
     told: bool,
     /// When it has found something new last. It gets old: records come, and its servers go.
@@ -153,12 +162,21 @@ impl Walk {
         if let Some(walk) = store.walks.take(&wanted).filter(fits) {
             return Ok(walk);
         }
-        let servers = store.servers.all(deadline)?;
+        let settings = store.servers.settings();
+        let places: Vec<_> = match &wanted {
+            Wanted::Scopes(scopes) if settings.has_index => {
+                let last = if settings.topology == Topology::Cluster { u8::MAX } else { 0 };
+                let sets = scopes.iter().flat_map(|scope| (0..=last).map(move |at| (at, scope)));
+                sets.map(|(at, scope)| Place::Index(at, names::index(settings, at, scope)))
+                    .collect()
+            }
+            _ => store.servers.all(deadline)?.into_iter().map(Place::Server).collect(),
+        };
         Ok(Self {
             wanted,
             ids: BTreeSet::new(),
             since: BTreeMap::new(),
-            left: servers.into_iter().map(|server| (server, 0)).collect(),
+            left: places.into_iter().map(|place| (place, 0)).collect(),
             told: false,
             moved: Instant::now(),
         })
@@ -169,17 +187,21 @@ impl Walk {
         let begun = Instant::now();
         let until = begun + deadline.saturating_duration_since(begun) / 4 * 3;
         while self.ids.len() < enough
-            && let Some((server, cursor)) = self.left.last()
+            && let Some((place, cursor)) = self.left.last().cloned()
         {
-            let (server, cursor) = (Arc::clone(server), *cursor);
-            let next = self.step(store, &server, cursor, deadline)?;
+            let next = match place {
+                Place::Server(server) => self.step(store, &server, cursor, deadline)?,
+                Place::Index(partition, set) => {
+                    self.step_in_set(store, (partition, &set), cursor, deadline)?
+                }
+            };
             self.moved = Instant::now();
             if next == 0 {
                 self.left.pop();
             } else if let Some((_, cursor)) = self.left.last_mut() {
                 *cursor = next;
             }
-            if next != 0 && Instant::now() > until && self.ids.len() < enough {
+            if !self.left.is_empty() && Instant::now() > until && self.ids.len() < enough {
                 let detail = "Redis has too many records to list them in this time; call again, and the list goes on \
                               where it stopped";
                 return Err(Error::new(ErrorKind::Timeout, detail));
@@ -196,10 +218,6 @@ impl Walk {
         cursor: u64,
         deadline: Instant,
     ) -> Result<u64, Error> {
-        let settings = store.servers.settings();
-        if let (Wanted::Scopes(scopes), true) = (&self.wanted, settings.has_index) {
-            return tenants::step((settings, server), scopes, cursor, &mut self.ids, deadline);
-        }
         let mut scan = redis::cmd("SCAN");
         let pattern = format!("{}:{{??}}:*", store.servers.settings().prefix);
         scan.arg(cursor).arg("MATCH").arg(pattern).arg("COUNT").arg(STEP);
@@ -251,6 +269,24 @@ impl Walk {
                 self.ids.insert(id);
             }
         }
+        Ok(next)
+    }
+
+    /// The same in a set of the index.
+    fn step_in_set(
+        &mut self,
+        store: &RedisStore,
+        (partition, set): (u8, &[u8]),
+        cursor: u64,
+        deadline: Instant,
+    ) -> Result<u64, Error> {
+        let scan =
+            redis::cmd("ZSCAN").arg(set).arg(cursor).arg("COUNT").arg(STEP).get_packed_command();
+        let answer = store.servers.call(partition, Ask::plain(&scan), deadline)?;
+        let answer = answer.ok().and_then(|answer| from_redis_value(answer).ok());
+        let (next, entries): (u64, Vec<String>) =
+            answer.ok_or_else(|| Error::store("an answer of Redis to ZSCAN can't be read"))?;
+        self.ids.extend(entries.iter().step_by(2).filter_map(|id| id.parse::<RecordId>().ok()));
         Ok(next)
     }
 

@@ -1,11 +1,11 @@
 //! The verbs, as scripts that the server runs: each is one atomic step there.
 
-pub(super) mod tenants;
-
 use redis::Script as Hashed;
 
 use super::layout::{FORMAT, HEAD};
+use super::names::Names;
 use super::reply::{DONE, STALE};
+use super::url::RedisSettings;
 use super::wire;
 use crate::store::Token;
 use crate::store::grace::grace;
@@ -20,6 +20,8 @@ pub(super) struct Script {
     /// Of a record and the counter of its partition's epochs, how many it takes. Fewer is better: while
     /// a cluster moves a partition, a script must wait until all its keys have arrived.
     keys: usize,
+    /// Whether it keeps the index of scopes. Then the scope's set is its last key.
+    has_index: bool,
     /// Whether the replicas that a URL asks for must have what it wrote before it counts.
     pub vital: bool,
     /// Whether its last argument ends with [`TILL`](super::connection::TILL).
@@ -42,8 +44,9 @@ pub(super) struct Scripts {
 }
 
 impl Scripts {
-    /// Of which the news go to a channel. `replicated`: whether anything is to wait for replicas.
-    pub(super) fn new(channel: &str, replicated: bool) -> Self {
+    /// Of which the news go to a channel.
+    pub(super) fn new(channel: &str, settings: &RedisSettings) -> Self {
+        let replicated = settings.replicas > 0;
         let (grace, nobody) = (grace().as_millis(), r"\0".repeat(Token::NOBODY.0.len()));
         let constants = format!(
             "local FORMAT, HEAD, GRACE, DONE, STALE, SMALL = '{FORMAT}', {HEAD}, {grace}, {DONE}, {STALE}, {SMALL}\n\
@@ -58,7 +61,7 @@ impl Scripts {
             vital: true,
             ..Script::new([&*constants, record, again, verb].concat(), 1)
         };
-        Self {
+        let mut all = Self {
             claim: Script {
                 vital: true,
                 timed: true,
@@ -76,30 +79,40 @@ impl Scripts {
             forget: vital(record, include_str!("lua/forget.lua")),
             evict: vital("", include_str!("lua/evict.lua")),
             read: verb(include_str!("lua/read.lua")),
+        };
+        if settings.has_index {
+            let Self { claim, renew, complete, release, forget, evict, .. } = &mut all;
+            for script in [claim, renew, complete, release, forget, evict] {
+                let text = include_str!("lua/index.lua").replace("{verb}", &script.text);
+                let Script { text, hash, .. } = Script::new(text, 0);
+                *script = Script { text, hash, has_index: true, ..*script };
+            }
         }
+        all
     }
 }
 
 impl Script {
     fn new(text: String, keys: usize) -> Self {
         let hash = Hashed::new(&text).get_hash().to_owned();
-        Self { text, hash, keys, vital: false, timed: false }
+        Self { text, hash, keys, has_index: false, vital: false, timed: false }
     }
 
     /// The command that runs it.
-    pub(super) fn by_hash(&self, keys: [&[u8]; 2], args: &[&[u8]]) -> Vec<u8> {
+    pub(super) fn by_hash(&self, keys: &Names, args: &[&[u8]]) -> Vec<u8> {
         self.command(b"EVALSHA", &self.hash, keys, args)
     }
 
     /// The same, and the server knows the hash from then on.
-    pub(super) fn by_text(&self, keys: [&[u8]; 2], args: &[&[u8]]) -> Vec<u8> {
+    pub(super) fn by_text(&self, keys: &Names, args: &[&[u8]]) -> Vec<u8> {
         self.command(b"EVAL", &self.text, keys, args)
     }
 
-    fn command(&self, name: &[u8], script: &str, keys: [&[u8]; 2], args: &[&[u8]]) -> Vec<u8> {
-        let keys = &keys[..self.keys];
-        let count = [b"0", b"1", b"2"][keys.len()];
-        let head = [name, script.as_bytes(), count];
-        wire::pack(head.iter().chain(keys).chain(args).copied())
+    fn command(&self, name: &[u8], script: &str, keys: &Names, args: &[&[u8]]) -> Vec<u8> {
+        let index = self.has_index.then_some(&*keys.index);
+        let count = [b"0", b"1", b"2", b"3"][self.keys + usize::from(self.has_index)];
+        let keys = [&*keys.record, &*keys.epochs].into_iter().take(self.keys).chain(index);
+        let all = [name, script.as_bytes(), count].into_iter().chain(keys);
+        wire::pack(all.chain(args.iter().copied()))
     }
 }

@@ -5,9 +5,9 @@ use std::time::Instant;
 use redis::{Value, from_redis_value};
 
 use super::connection::{RedisConnection, refused};
-use super::servers::any_of;
 use super::url::{RedisAddress, RedisSettings};
 use crate::error::Error;
+use crate::store::hosts::any_of;
 
 /// Asks for the primary of a service. One that a failed server had is taken only if all of them say so: a sentinel that is
 /// cut off from the others doesn't hear of a failover.
@@ -18,7 +18,7 @@ pub(super) fn primary(
     deadline: Instant,
 ) -> Result<RedisAddress, Error> {
     let mut last = None;
-    let new = any_of(settings.servers.iter().collect(), deadline, |sentinel, deadline| {
+    let new = any_of(&settings.servers, deadline, |sentinel, deadline| {
         let primary = ask(sentinel, settings, service, deadline)?;
         if Some(&primary) == failed {
             last = Some(primary);

@@ -12,7 +12,7 @@
 //! | a server can't be reached | goes on if the partition has another server now, else fails |
 //! | a server didn't answer in time | fails; the next one begins by asking who has what |
 //! | a server isn't ready (CLUSTERDOWN, LOADING, TRYAGAIN) | is sent again in a moment, until the deadline |
-//! | a partition is on its way for longer (TRYAGAIN) | is refused: a claim can do without the keys that are elsewhere |
+//! | a partition is on its way for longer (TRYAGAIN) | is refused: a claim can do without the keys that are elsewhere. With an index of scopes it waits, or a list would miss its record |
 //!
 //! Behind sentinels all partitions are the primary's. They are asked which server that is, and anew when it fails.
 //!
@@ -31,11 +31,9 @@ use super::sentinel;
 use super::server::{Ask, RedisServer};
 use super::url::{RedisAddress, RedisSettings, Topology};
 use crate::error::Error;
-use crate::store::hosts::none_of;
+use crate::store::hosts::any_of;
 use crate::sync::Mutex;
 
-/// So long one of several servers may take to tell what any of them can, before the next is asked.
-const MOMENT: Duration = Duration::from_secs(1);
 /// So long a partition that is on its way is waited for: most arrive sooner.
 const ARRIVAL: Duration = Duration::from_millis(250);
 /// Before a server that isn't ready is asked again.
@@ -108,6 +106,7 @@ impl RedisServers {
                 }
             };
             if refusal.kind() == Some(ServerErrorKind::TryAgain)
+                && !self.settings.has_index
                 && on_its_way.get_or_insert_with(Instant::now).elapsed() > ARRIVAL
             {
                 return Ok(Err(refusal));
@@ -173,7 +172,7 @@ impl RedisServers {
                 map.servers.values().cloned().partition(|server| map.suspects(server));
             good.into_iter().chain(bad).collect()
         };
-        any_of(servers, deadline, ask)
+        any_of(&servers, deadline, ask)
     }
 
     /// The servers that have partitions.
@@ -277,27 +276,6 @@ impl RedisServers {
 impl Map {
     fn suspects(&self, server: &RedisServer) -> bool {
         self.suspect.as_ref() == Some(&server.address)
-    }
-}
-
-/// Has one of them do something, the next one if one fails. Each has its share of the time, and all but the last one no
-/// more than a moment.
-pub(super) fn any_of<S, T>(
-    mut all: Vec<S>,
-    deadline: Instant,
-    mut ask: impl FnMut(&S, Instant) -> Result<T, Error>,
-) -> Result<T, Error> {
-    let mut failed = None;
-    loop {
-        let left = deadline.saturating_duration_since(Instant::now());
-        let share = match u32::try_from(all.len()) {
-            Ok(1) => left,
-            count => (left / count.unwrap_or(u32::MAX)).min(MOMENT),
-        };
-        match ask(&all.remove(0), Instant::now() + share) {
-            Err(error) if !all.is_empty() => failed = Some(none_of(failed, error)),
-            result => return result.map_err(|error| none_of(failed, error)),
-        }
     }
 }
 

@@ -119,9 +119,6 @@ impl RedisSettings {
                     max_connections =
                         value.parse().map_err(|_| invalid("`max_connections` must be a number"))?;
                 }
-                ("scopes", "index") if topology == Topology::Cluster => {
-                    return Err(invalid("a cluster can't have `scopes=index`; leave it out"));
-                }
                 ("scopes", "index") => has_index = true,
                 ("eviction", "allow") => allow_eviction = true,
                 ("active-replica", "allow") => allow_active_replica = true,

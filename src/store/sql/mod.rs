@@ -143,22 +143,24 @@ pub(super) trait SqlRun {
     /// So many bytes can be stored in one piece.
     fn most(&self) -> usize;
 
-    fn rows(
-        &mut self,
-        statement: SqlStatement,
-        params: &SqlParams<'_>,
-    ) -> Result<Vec<Self::Row>, Error>;
-
-    /// How many rows it changed.
-    fn count(&mut self, statement: SqlStatement, params: &SqlParams<'_>) -> Result<u64, Error>;
-
     /// Its rows, and whatever else the server tells.
     fn reply(
         &mut self,
         statement: SqlStatement,
         params: &SqlParams<'_>,
-    ) -> Result<SqlReply<Self::Row>, Error> {
-        self.rows(statement, params).map(Into::into)
+    ) -> Result<SqlReply<Self::Row>, Error>;
+
+    fn rows(
+        &mut self,
+        statement: SqlStatement,
+        params: &SqlParams<'_>,
+    ) -> Result<Vec<Self::Row>, Error> {
+        Ok(self.reply(statement, params)?.rows)
+    }
+
+    /// How many rows it changed.
+    fn count(&mut self, statement: SqlStatement, params: &SqlParams<'_>) -> Result<u64, Error> {
+        Ok(self.reply(statement, params)?.count)
     }
 }
 

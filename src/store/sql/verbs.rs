@@ -1,5 +1,6 @@
 //! What a store does, over any way to run a statement: on a connection of the pool, or within the caller's own transaction.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::SqlStatement::{
@@ -7,8 +8,8 @@ use super::SqlStatement::{
     Renew,
 };
 use super::answers::{self, SqlFound};
-use super::claim::{ClaimOrder, SqlClaim};
-use super::steps::{Blocking, finish};
+use super::claim::{ClaimOrder, Found, Next, SqlClaim};
+use super::steps::{Blocking, SqlCells, finish};
 use super::{SqlParam, SqlParams, SqlRow, SqlRun};
 use crate::error::{Error, ErrorKind};
 use crate::store::checkpoints::next_checkpoint;
@@ -16,18 +17,107 @@ use crate::store::rules::judge_settle;
 use crate::store::{
     Claim, Claimed, Held, Record, RecordId, RecordKey, RecordState, Release, Response, Settled,
 };
+use crate::sync::AtomicU64;
 
-pub(in crate::store) fn claim(
-    run: &mut impl SqlRun,
+/// The methods of `Store` that are one verb each, for a store whose method `until` gives a [`SqlRun`].
+#[rustfmt::skip]
+macro_rules! runs_verbs {
+    () => {
+        fn renew(&self, key: &RecordKey, held: Held, lease: Option<Duration>, deadline: Instant) -> Result<Settled, Error> {
+            verbs::renew(self.until(deadline), key, held, lease)
+        }
+
+        fn checkpoint(&self, key: &RecordKey, held: Held, data: &[u8], deadline: Instant) -> Result<Settled, Error> {
+            verbs::checkpoint(self.until(deadline), key, held, data)
+        }
+
+        fn complete(&self, key: &RecordKey, held: Held, response: &Response, ttl: Duration, deadline: Instant) -> Result<Settled, Error> {
+            verbs::complete(self.until(deadline), key, held, response, ttl)
+        }
+
+        fn release(&self, key: &RecordKey, held: Held, release: Release, deadline: Instant) -> Result<Settled, Error> {
+            verbs::release(self.until(deadline), key, held, release)
+        }
+
+        fn read(&self, key: &RecordKey, deadline: Instant) -> Result<Option<Record>, Error> {
+            verbs::read(&mut self.until(deadline), key)
+        }
+
+        fn list(&self, scope: &[u8], after: Option<RecordId>, max: usize, deadline: Instant) -> Result<Vec<Record>, Error> {
+            verbs::list(&mut self.until(deadline), scope, after, max)
+        }
+
+        fn evict(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error> {
+            verbs::evict(&mut self.until(deadline), key.id())
+        }
+    };
+}
+pub(in crate::store) use runs_verbs;
+
+/// A lead's fence is above all that were known before, even if the server's counter has gone back. Then `raise` gets the lead and the
+/// highest known epoch, and returns the lead's epoch from now on. `None`: the lead has ended meanwhile, or an earlier answer was lost.
+pub(in crate::store) fn claim<R: SqlRun>(
+    run: &mut R,
     key: &RecordKey,
     claim: &Claim<'_>,
     order: ClaimOrder,
+    highest: &HighestEpoch,
+    raise: impl Fn(&mut R, Held, u64) -> Result<Option<u64>, Error>,
 ) -> Result<Claimed, Error> {
     fits(run, "key", key.key().len())?;
     let whole = key.key().len() + claim.fingerprint.map_or(0, <[u8]>::len);
     fits(run, "key with its fingerprint", whole)?;
-    let asked = SqlClaim { key, claim, checkpoint: None };
-    Ok(finish(super::claim::claim(&mut Blocking(run), asked, order))?.0)
+    loop {
+        let (known, asked) = (highest.get(), SqlClaim { key, claim, checkpoint: None });
+        let (mut claimed, _) = finish(super::claim::claim(&mut Blocking(run), asked, order))?;
+        if let Claimed::Lead(grant) = &mut claimed {
+            if grant.epoch < known {
+                let held = Held { token: claim.token, epoch: grant.epoch };
+                let Some(epoch) = raise(run, held, known)? else { continue };
+                grant.epoch = epoch;
+            }
+            highest.note(grant.epoch);
+        }
+        return Ok(claimed);
+    }
+}
+
+/// What a claim among many gets from a row with the columns of `Find`. `None`: the row has to change or is damaged, or the caller waits.
+pub(in crate::store) fn answer(
+    row: &impl SqlCells,
+    id: RecordId,
+    claim: &Claim<'_>,
+) -> Option<Claimed> {
+    match Found::of(row, id).and_then(|found| found.judge(claim)) {
+        Ok(Next::Answer(Claimed::InProgress { .. })) if claim.watch => None,
+        Ok(Next::Answer(claimed)) => Some(claimed),
+        Ok(Next::Watch(_) | Next::Replace { .. }) | Err(_) => None,
+    }
+}
+
+/// The highest epoch that this process knows of.
+#[derive(Default)]
+pub(in crate::store) struct HighestEpoch(AtomicU64);
+
+impl HighestEpoch {
+    pub fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    pub fn note(&self, epoch: u64) {
+        self.0.fetch_max(epoch, Ordering::Relaxed);
+    }
+
+    /// Notes the leads of many claims. A lead below `known` loses its answer, so that the single claim raises its fence.
+    pub fn check(&self, known: u64, answers: &mut [Option<Claimed>]) {
+        for answer in answers {
+            match answer {
+                Some(Claimed::Lead(grant)) if grant.epoch < known => *answer = None,
+                Some(Claimed::Lead(grant)) => self.note(grant.epoch),
+                _ => {}
+            }
+        }
+    }
 }
 
 pub(in crate::store) fn renew(

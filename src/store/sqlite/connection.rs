@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use rusqlite::{Connection, OpenFlags};
 
 use super::fault::{FLAGS, SqliteFault, is_busy};
+use super::names::has_log;
 use super::registry::{self, CountedConnection, InsideSqlite, Known};
 use super::schema;
 use super::times::Times;
@@ -264,13 +265,6 @@ fn open_to_read(path: &Path) -> rusqlite::Result<(Connection, bool)> {
     }
     // A copy of a file and its log has no index.
     Ok((Connection::open_with_flags(path, flags)?, false))
-}
-
-/// Whether there is anything in the file's write-ahead log.
-pub(super) fn has_log(path: &Path) -> bool {
-    let mut log = path.as_os_str().to_owned();
-    log.push("-wal");
-    Path::new(&log).metadata().is_ok_and(|log| log.len() > 0)
 }
 
 /// Readers don't wait for the writer then, nor it for them, and a commit is one sync.

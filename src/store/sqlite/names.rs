@@ -8,7 +8,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use super::connection::has_log;
 use crate::error::Error;
 
 /// `path` is whole and without symbolic links, which SQLite follows by itself. Without a log, whoever only reads may read the file by
@@ -31,6 +30,13 @@ pub(super) fn check(path: &Path, metadata: &Metadata, to_read: bool) -> Result<(
         );
     }
     Ok(())
+}
+
+/// Whether there is anything in the file's write-ahead log.
+pub(super) fn has_log(path: &Path) -> bool {
+    let mut log = path.as_os_str().to_owned();
+    log.push("-wal");
+    Path::new(&log).metadata().is_ok_and(|log| log.len() > 0)
 }
 
 /// Whether something is mounted at the path itself, by the lines of Linux's `mountinfo`.

@@ -2,9 +2,9 @@
 
 use std::time::Instant;
 
-use super::{CLOCK_FOR, MysqlConnection};
+use super::MysqlConnection;
 use crate::store::mysql::fault;
-use crate::store::mysql::schema::fill;
+use crate::store::mysql::statements::fill;
 use crate::store::mysql::wire::{MysqlReply, MysqlSilence};
 use crate::store::pool::ConnectionFailure;
 
@@ -25,13 +25,7 @@ impl MysqlConnection {
         is_timed: bool,
         deadline: Instant,
     ) -> Result<MysqlReply, ConnectionFailure> {
-        if self.clock.0.elapsed() > CLOCK_FOR {
-            self.read_clock(deadline)?;
-        }
-        self.wire.end_by(deadline);
-        let (read, clock) = self.clock;
-        let left = self.wire.stream().given_up_at().saturating_duration_since(read);
-        let till = clock.saturating_add(i64::try_from(left.as_micros()).unwrap_or(i64::MAX));
+        let till = self.till(deadline)?;
         let guard = if is_timed {
             fill(&GUARD.replace("{till}", &till.to_string()))
         } else {

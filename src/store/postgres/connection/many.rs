@@ -5,7 +5,7 @@ use std::time::Instant;
 use tokio_postgres::Row;
 use tokio_postgres::types::{ToSql, Type};
 
-use super::{A_LOOK, CLOCK_FOR, Connection};
+use super::{A_LOOK, Connection};
 use crate::store::pool::ConnectionFailure;
 use crate::store::postgres::fault::PostgresFault;
 use crate::store::postgres::pooler;
@@ -18,14 +18,11 @@ impl Connection {
         params: &[(&(dyn ToSql + Sync), Type)],
         deadline: Instant,
     ) -> Result<Vec<Row>, ConnectionFailure> {
-        if self.clock.0.elapsed() > CLOCK_FOR {
-            self.read_clock(deadline)?;
-        }
         // Half of the time is for single calls, since one key that is locked holds up all others here.
         let now = Instant::now();
         let until = now + A_LOOK.min(deadline.saturating_duration_since(now) / 2);
         loop {
-            let till = self.till(deadline);
+            let till = self.till(deadline)?;
             let params = [params, &[(&till, Type::TIMESTAMPTZ)]].concat();
             let (client, is_pooled) = (&self.client, self.prepared.is_none());
             let rows = client.query_typed(text, &params);

@@ -7,13 +7,11 @@
 --
 -- $1 ids  $2 scopes  $3 keys  $4 fingerprints  $5 tokens  $6 leases  $7 keeps: as in `claim.sql`
 WITH asked AS MATERIALIZED (
-    SELECT my.*, r.scope = my_scope AND r.key = my_key AS is_same_key,
-        r.state, r.token, r.epoch, r.attempt, r.fingerprint, r.checkpoint IS NOT NULL AS has_checkpoint,
-        r.lease_until, r.expires_at, r.status, r.body
-    FROM unnest($1::bytea[], $2::bytea[], $3::bytea[], $4::bytea[], $5::bytea[], $6::bigint[], $7::bigint[])
+    SELECT * FROM unnest($1::bytea[], $2::bytea[], $3::bytea[], $4::bytea[], $5::bytea[], $6::bigint[], $7::bigint[])
         WITH ORDINALITY AS my (my_id, my_scope, my_key, my_fingerprint, my_token, lease, keep_for, place)
-    LEFT JOIN {schema}.onceflight_records AS r ON r.id = my_id
     WHERE statement_timestamp() < $8::timestamptz
+), found AS (
+    SELECT {found}, place FROM asked JOIN {schema}.onceflight_records ON id = my_id
 ), made AS (
     INSERT INTO {schema}.onceflight_records (
         id, scope, key, fingerprint, state, token, epoch, attempt, taken_over, lease_until, keep, expires_at, watched, created_at)
@@ -22,7 +20,7 @@ WITH asked AS MATERIALIZED (
         coalesce(clock_timestamp() + (lease + keep_for) * interval '1 us', 'infinity'), false, clock_timestamp()
     FROM asked
     WHERE CASE
-        WHEN state IS NOT NULL THEN false
+        WHEN place IN (SELECT place FROM found) THEN false
         -- All sessions share the server's room for locks, by default some thousands. So eight of these statements insert at once at most.
         WHEN coalesce(
             (SELECT true FROM generate_series(0, 7) AS seat WHERE pg_try_advisory_xact_lock(x'6f6e6365'::integer, seat) LIMIT 1),
@@ -33,15 +31,10 @@ WITH asked AS MATERIALIZED (
     ON CONFLICT (id) DO NOTHING
     RETURNING id, epoch
 )
--- The ids and epochs of the new rows come in one piece, and not as a thousand rows of NULLs.
-SELECT NULL::bigint AS place, string_agg(id || int8send(epoch), '') AS body, NULL::smallint AS state, NULL::bytea AS token,
-    NULL::bigint AS epoch, NULL::integer AS attempt, NULL::bytea AS fingerprint, NULL::boolean AS has_checkpoint,
-    NULL::boolean AS is_expired, NULL::double precision AS lease_left, NULL::integer AS status
+TABLE found
+-- The ids and epochs of the new rows come in one piece, as the body of a row without a place.
+UNION ALL SELECT NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, string_agg(id || int8send(epoch), ''), NULL
 FROM made
-UNION ALL
-SELECT place, body, state, token, epoch, attempt, fingerprint, has_checkpoint, expires_at <= clock_timestamp(),
-    (extract(epoch FROM lease_until) - extract(epoch FROM clock_timestamp()))::double precision, status
-FROM asked WHERE is_same_key
 
 -- name: renew
 -- Leaves out the rows that another transaction holds. So it never waits for a completion of the same keys, which may wait for it.

@@ -63,25 +63,6 @@ pub(in crate::store) enum DatabaseKind {
     Mysql,
 }
 
-impl Dialect {
-    fn named(name: &str) -> Result<&'static Self, Error> {
-        match name {
-            #[cfg(feature = "sqlite")]
-            "sqlite" => Ok(&crate::store::sqlite::dialect::DIALECT),
-            #[cfg(feature = "postgres")]
-            "postgres" | "postgresql" | "pgsql" => Ok(&crate::store::postgres::dialect::DIALECT),
-            #[cfg(feature = "mysql")]
-            "mysql" | "mariadb" => Ok(&crate::store::mysql::dialect::DIALECT),
-            _ => Err(Error::new(
-                ErrorKind::Unsupported,
-                format!(
-                    "this build has no steps for the database {name}; use sqlite, postgres or mysql"
-                ),
-            )),
-        }
-    }
-}
-
 /// One verb on its way from the arguments to the results.
 pub(crate) struct Steps {
     dialect: &'static Dialect,
@@ -104,8 +85,8 @@ struct Desk {
 type Row = Vec<SqlValue>;
 
 impl Steps {
-    pub fn new(database: &str, verb: &str) -> Result<Self, Error> {
-        let (dialect, verb) = (Dialect::named(database)?, verbs::named_verb(verb)?);
+    pub(in crate::store) fn of(dialect: &'static Dialect, verb: &str) -> Result<Self, Error> {
+        let verb = verbs::named_verb(verb)?;
         Ok(Self { dialect, verb, desk: Rc::default(), running: None, is_over: false })
     }
 

@@ -1,0 +1,102 @@
+//! What same-transaction mode does alike in Postgres and MySQL. The file of each has this one as a module, and gives it its shop.
+
+use std::thread;
+
+use onceflight::store::{Claimed, RecordKey, Settled, Store};
+
+use super::{Shop, Transaction, add_order, begin};
+use crate::harness::*;
+
+pub fn key() -> RecordKey {
+    RecordKey::new("shop", "order 1").expect("a short scope")
+}
+
+/// Orders and holds the transaction open, until `end` has been called with it while a second caller waits for it in its own
+/// transaction. Answers what the second was told.
+pub(super) fn meanwhile(shop: &Shop, end: impl FnOnce(Transaction<'_>) + Send) -> Claimed {
+    let mut first = shop.connect();
+    let mut tx = begin(&mut first);
+    shop.order(&mut tx, &claim());
+    thread::scope(|scope| {
+        let second = scope.spawn(|| {
+            let mut sql = shop.connect();
+            let mut tx = begin(&mut sql);
+            let claimed = shop.store.claim_in(&mut tx, &key(), &claim()).expect("a claim");
+            tx.commit().expect("a commit");
+            claimed
+        });
+        shop.until_somebody_waits();
+        end(tx);
+        second.join().expect("no panic")
+    })
+}
+
+#[test]
+fn a_second_caller_waits_for_the_commit_and_gets_its_response() {
+    let shop = Shop::new();
+    let second = meanwhile(&shop, |tx| tx.commit().expect("a commit"));
+    assert_eq!(completed(second).data(), b"ordered");
+    assert_eq!(shop.orders(), 1);
+    let other = shop.store.claim(&key(), &claim(), soon()).expect("a claim");
+    assert_eq!(completed(other).status(), 201, "those who use no transaction see it too");
+}
+
+#[test]
+fn after_a_rollback_nothing_is_left_and_the_second_leads() {
+    let shop = Shop::new();
+    let second = meanwhile(&shop, |tx| tx.rollback().expect("a rollback"));
+    assert!(matches!(second, Claimed::Lead(grant) if grant.attempt == 1));
+    assert_eq!(shop.orders(), 0);
+}
+
+/// As a commit that waits for a replica: no plain read shows the row.
+#[test]
+fn a_withdrawal_waits_for_the_commit_of_its_claim() {
+    let shop = Shop::new();
+    let mut sql = shop.connect();
+    let mut tx = begin(&mut sql);
+    let first = claim();
+    led(&first, shop.store.claim_in(&mut tx, &key(), &first).expect("a claim"));
+    thread::scope(|scope| {
+        let withdrawn = scope.spawn(|| shop.store.withdraw(&key(), first.token, soon()));
+        shop.until_somebody_waits();
+        tx.commit().expect("a commit");
+        withdrawn.join().expect("no panic").expect("an answer");
+    });
+    assert!(shop.store.read(&key(), soon()).expect("an answer").is_none());
+}
+
+/// The same where an earlier attempt has left its record, and whoever's the withdrawn token is.
+#[test]
+fn a_withdrawal_waits_for_the_commit_of_a_later_attempt() {
+    let shop = Shop::new();
+    let first = claim();
+    let held = led(&first, shop.store.claim(&key(), &first, soon()).expect("a claim")).held;
+    assert_eq!(shop.store.release(&key(), held, SUCCEED, soon()), Ok(Settled::Done));
+    let mut sql = shop.connect();
+    let mut tx = begin(&mut sql);
+    shop.store.claim_in(&mut tx, &key(), &claim()).expect("a claim");
+    thread::scope(|scope| {
+        let withdrawn = scope.spawn(|| shop.store.withdraw(&key(), claim().token, soon()));
+        shop.until_somebody_waits();
+        tx.commit().expect("a commit");
+        withdrawn.join().expect("no panic").expect("an answer");
+    });
+    in_progress(shop.store.claim(&key(), &claim(), soon()).expect("a claim"));
+}
+
+#[test]
+fn a_release_within_the_transaction_leaves_the_callers_rows() {
+    let shop = Shop::new();
+    let mut sql = shop.connect();
+    let mut tx = begin(&mut sql);
+    let claim = claim();
+    let claimed = shop.store.claim_in(&mut tx, &key(), &claim).expect("a claim");
+    add_order(&mut tx);
+    let held = led(&claim, claimed).held;
+    let done = shop.store.release_in(&mut tx, &key(), held, CANCEL).expect("an answer");
+    assert_eq!(done, Settled::Done);
+    tx.commit().expect("a commit");
+    assert_eq!(shop.orders(), 1);
+    assert!(shop.store.read(&key(), soon()).expect("an answer").is_none());
+}
