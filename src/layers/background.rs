@@ -9,8 +9,9 @@
 //! Nothing tells a layer that its server stops: services are dropped whenever a connection ends. So the program says it, by awaiting
 //! [`finished`]. What the runtime's end cuts off is held.
 
+use std::future::poll_fn;
 use std::mem;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
@@ -98,6 +99,19 @@ pub(super) async fn sleep(time: Duration) {
     let (timer, whom) = (Timer::shared(AlarmKind::Transition), Arc::downgrade(&waiter));
     timer.set(clock::from_now(time), whom, Alarm::Expiry);
     taker.await;
+}
+
+/// What `work` comes to. `None`: `end` came first.
+pub(super) async fn unless<T>(
+    end: impl Future<Output = ()>,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    let (mut end, mut work) = (pin!(end), pin!(work));
+    poll_fn(|cx| match work.as_mut().poll(cx) {
+        Poll::Ready(done) => Poll::Ready(Some(done)),
+        Poll::Pending => end.as_mut().poll(cx).map(|()| None),
+    })
+    .await
 }
 
 impl Running {

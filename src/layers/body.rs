@@ -11,7 +11,6 @@ use ::http::header::CONTENT_TYPE;
 use bytes::Bytes;
 use http_body::{Body as _, Frame, SizeHint};
 
-use super::coalesce::FlightReader;
 use super::memory::BodyRoom;
 use super::pipe::Outlet;
 use super::{BoxError, HttpBody, Polled};
@@ -40,13 +39,12 @@ pub(super) type Boxed = Pin<Box<dyn http_body::Body<Data = Bytes, Error = BoxErr
 enum Kind<B> {
     /// As it comes.
     Passed(B),
-    /// The same, when its type was forgotten.
+    /// The same, when its type was forgotten: such as a reader of a response that is shared.
     Boxed(Boxed),
     /// What was read of one, and the rest.
     Begun(Box<(VecDeque<Bytes>, B)>),
     /// All of it. Trailers are rare, and bodies are moved often.
     Whole(Bytes, Option<Box<HeaderMap>>),
-    Shared(FlightReader),
     /// As it comes, while it is collected.
     Piped(Box<Outlet<B>>),
     /// It broke off.
@@ -72,10 +70,6 @@ impl<B> Body<B> {
 
     pub(super) fn whole(bytes: Bytes, trailers: Option<HeaderMap>) -> Self {
         Self::of(Kind::Whole(bytes, trailers.map(Box::new)))
-    }
-
-    pub(super) fn shared(reader: FlightReader) -> Self {
-        Self::of(Kind::Shared(reader))
     }
 
     pub(super) fn piped(outlet: Outlet<B>) -> Self {
@@ -121,7 +115,6 @@ impl<B: HttpBody> http_body::Body for Body<B> {
             Kind::Whole(_, trailers) => {
                 Poll::Ready(trailers.take().map(|it| Ok(Frame::trailers(*it))))
             }
-            Kind::Shared(reader) => reader.poll_frame(cx),
             Kind::Piped(outlet) => outlet.poll_frame(cx),
             Kind::Broken(error) => Poll::Ready(error.take().map(Err)),
         }
@@ -133,7 +126,6 @@ impl<B: HttpBody> http_body::Body for Body<B> {
             Kind::Boxed(body) => body.is_end_stream(),
             Kind::Begun(begun) => begun.0.is_empty() && begun.1.is_end_stream(),
             Kind::Whole(bytes, trailers) => bytes.is_empty() && trailers.is_none(),
-            Kind::Shared(reader) => reader.is_over(),
             Kind::Piped(outlet) => outlet.is_over(),
             Kind::Broken(error) => error.is_none(),
         }
@@ -160,7 +152,6 @@ impl<B: HttpBody> http_body::Body for Body<B> {
                 hint.set_lower(bytes.len() as u64);
                 hint
             }
-            Kind::Shared(reader) => reader.left().map_or_else(SizeHint::new, SizeHint::with_exact),
             Kind::Piped(_) | Kind::Broken(_) => SizeHint::new(),
         }
     }

@@ -1,7 +1,6 @@
 //! The execution of a request with a key, until the key is settled.
 
 use std::future::poll_fn;
-use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::thread;
@@ -11,13 +10,13 @@ use ::http::{HeaderValue, Request, Response, StatusCode, response};
 use bytes::Bytes;
 use http_body::Body as _;
 
-use super::background::{Alone, BegunResponse, sleep};
+use super::background::{Alone, BegunResponse, sleep, unless};
 use super::body::{Gathered, gather};
 use super::fields::announce;
-use super::idempotency::{Executed, LayerSettings};
 use super::inner::Inner;
 use super::memory::BodyRoom;
 use super::pipe::{PipeEnd, pipe};
+use super::settings::{Executed, LayerSettings};
 use super::{Body, HttpBody, Task, cors};
 use crate::asynchronous::{Apart, StoreLead};
 use crate::error::Error;
@@ -69,32 +68,27 @@ pub(super) async fn execute<S: Inner<B>, B: HttpBody>(
     }
     let (mut head, body) = response.into_parts();
     settings.preflight.learn(&head.headers);
-    let (inlet, mut outlet, has_left) = pipe();
     // Of a response without a length, the client has each piece at once, if a task collects it. Events don't wait for their end
     // in any case.
     let has_events = head.headers.get(CONTENT_TYPE).is_some_and(|it| is_events(it.as_bytes()));
     let streams = has_events || goes_on && body.size_hint().exact().is_none();
     let most = unsettled.lead.as_ref().map_or(0, StoreLead::max_response_len);
     let mut room = settings.memory.room_for_outcome();
-    let finish_within = settings.idempotency.rules.finish_within;
-    let mut reading = Box::pin(async move {
-        let pass = |bytes: &Bytes| {
-            if streams {
-                inlet.pass(bytes);
-            }
-        };
-        let is_overdue = async {
-            has_left.await;
-            sleep(finish_within).await;
-        };
-        let end = unless(is_overdue, collect(body, most, &mut room, pass)).await;
-        let overdue = || format!("it went on for {finish_within:?} after its client had left");
-        (end.unwrap_or_else(|| PipeEnd::Broken(overdue().into())), inlet, room)
-    });
     let rules = &settings.idempotency;
-    let (end, _, room) = match poll_fn(|cx| Poll::Ready(reading.as_mut().poll(cx))).await {
-        Poll::Ready(read) => read,
-        Poll::Pending if streams => {
+    let (end, room) = if streams {
+        let (inlet, mut outlet, has_left) = pipe();
+        let finish_within = rules.rules.finish_within;
+        let mut reading = Box::pin(async move {
+            let is_overdue = async {
+                has_left.await;
+                sleep(finish_within).await;
+            };
+            let end = unless(is_overdue, collect(body, most, &mut room, |it| inlet.pass(it))).await;
+            let overdue = || format!("it went on for {finish_within:?} after its client had left");
+            (end.unwrap_or_else(|| PipeEnd::Broken(overdue().into())), inlet, room)
+        });
+        let first_look = poll_fn(|cx| Poll::Ready(reading.as_mut().poll(cx))).await;
+        let Poll::Ready((end, _, room)) = first_look else {
             let told = unsettled.decide(&head, executed, Content::Begun).0.told;
             let first = head.clone();
             let mut rest = Some(Box::pin(async move {
@@ -107,8 +101,10 @@ pub(super) async fn execute<S: Inner<B>, B: HttpBody>(
             outlet.execution = rest.take_if(|_| !goes_on);
             let response = Response::from_parts(first, Body::piped(outlet));
             return Ok(BegunResponse { response: rules.first_with(told, &method, response), rest });
-        }
-        Poll::Pending => reading.await,
+        };
+        (end, room)
+    } else {
+        (collect(body, most, &mut room, |_| {}).await, room)
     };
     let (mut told, settling) = unsettled.settle(&head, executed, &end);
     let settled = settling.await;
@@ -131,16 +127,6 @@ pub(super) async fn execute<S: Inner<B>, B: HttpBody>(
         response.extensions_mut().insert(error);
     }
     Ok(BegunResponse { response: rules.first_with(told, &method, response), rest: None })
-}
-
-/// What `work` comes to. `None`: `end` came first.
-async fn unless<T>(end: impl Future<Output = ()>, work: impl Future<Output = T>) -> Option<T> {
-    let (mut end, mut work) = (pin!(end), pin!(work));
-    poll_fn(|cx| match work.as_mut().poll(cx) {
-        Poll::Ready(done) => Poll::Ready(Some(done)),
-        Poll::Pending => end.as_mut().poll(cx).map(|()| None),
-    })
-    .await
 }
 
 /// Reads a response to its end, if it may be kept. Otherwise the client reads the rest by itself, and the log names the limit.

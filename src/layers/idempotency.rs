@@ -12,59 +12,23 @@ use bytes::Bytes;
 use tower_layer::Layer;
 use tower_service::Service;
 
-use super::background::{Background, Hook, Running};
+use super::background::Background;
 use super::body::{Gathered, gather};
 use super::execution::{BegunExecution, execute};
 use super::fields::announce;
 use super::inner::{Inner, take_ready};
 use super::replay::{self, TakenRoom};
+use super::settings::{Executed, LayerSettings};
 use super::{
     Answer, Body, HttpBody, Memory, Step, StepObserver, Task, asked, can_be_asked, cors, gunzip,
     options, preflight, telemetry,
 };
 use crate::asynchronous::StoreBegin;
 use crate::error::{Error, ErrorKind};
-use crate::http::answer::Doubts;
 use crate::http::preflight::{allow_key, take_key};
 use crate::http::reply::Recipient;
-use crate::http::{Idempotency, Keep, Keyed, Problem, verdict};
+use crate::http::{Idempotency, Keyed, Problem, verdict};
 use crate::table::Role;
-
-/// Whether a request was executed: an inner service can put it into its response's extensions. Without it, the
-/// response's status and headers tell, as for the [middlewares](crate::http).
-///
-/// ```
-/// use http::{Response, StatusCode};
-/// use onceflight::layers::Executed;
-///
-/// let mut response = Response::new("no connection to the bank");
-/// *response.status_mut() = StatusCode::BAD_GATEWAY;
-/// response.extensions_mut().insert(Executed::No); // so the key is free, although the status is a 5xx
-/// ```
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Executed {
-    /// It was: the response is kept and replayed, whatever its status is. After an error there is none, and retries get 409
-    /// `outcome-unknown`.
-    Yes,
-    /// It wasn't, as when no connection was made: the key is free.
-    No,
-    /// Nobody knows, as when the connection broke before the response came: retries execute it again, or get
-    /// 409 `outcome-unknown`; see [`IdempotencyLayer::at_most_once`]. A gateway's 502, 503 or 504
-    /// ([`Keep::is_gateways`]) says the same by itself, unless it is a 503 with `Retry-After`.
-    Unknown,
-}
-
-impl From<Executed> for Keep {
-    fn from(executed: Executed) -> Self {
-        match executed {
-            Executed::Yes => Self::Response,
-            Executed::No => Self::NothingHappened,
-            Executed::Unknown => Self::MayHaveHappened,
-        }
-    }
-}
-
-type Judge = Arc<dyn Fn(&dyn Any) -> Option<Executed> + Send + Sync>;
 
 /// Executes requests with the same `Idempotency-Key` once, by the rules of an [`Idempotency`].
 ///
@@ -104,20 +68,6 @@ type Judge = Arc<dyn Fn(&dyn Any) -> Option<Executed> + Send + Sync>;
 #[derive(Clone)]
 pub struct IdempotencyLayer {
     settings: Arc<LayerSettings>,
-}
-
-#[derive(Clone)]
-pub(super) struct LayerSettings {
-    pub idempotency: Arc<Idempotency>,
-    at_most_once: bool,
-    hold: bool,
-    repeats_failures: bool,
-    pub judge: Option<Judge>,
-    spawn: Option<Hook>,
-    running: Arc<Running>,
-    pub preflight: cors::Asking,
-    pub memory: Memory,
-    observer: StepObserver,
 }
 
 impl IdempotencyLayer {
@@ -210,16 +160,6 @@ impl IdempotencyLayer {
     /// The rules, and the table.
     pub fn idempotency(&self) -> &Arc<Idempotency> {
         &self.settings.idempotency
-    }
-}
-
-impl LayerSettings {
-    pub fn doubts(&self) -> Doubts {
-        Doubts {
-            at_most_once: self.at_most_once || self.idempotency.rules.at_most_once,
-            holds_unanswered: self.hold,
-            repeats_failures: self.repeats_failures,
-        }
     }
 }
 

@@ -31,6 +31,15 @@
 //! | [`Problem`](crate::http::Problem) | the layer refused the request |
 //! | [`Error`](crate::Error) | for the server's log: what the store failed with, or why the request was refused |
 
+// | file | its one idea |
+// |-|-|
+// | `coalesce/` | `CoalesceLayer` |
+// | `idempotency.rs`, `settings.rs` | `IdempotencyLayer`: a request with a key leads, or gets what was kept |
+// | `execution.rs`, `pipe.rs`, `background.rs` | a lead until it is settled; its response on the way; when its client leaves |
+// | `replay.rs`, `gunzip.rs` | a response out of a record |
+// | `cors.rs`, `preflight.rs` | which origins may read such a response |
+// | `body.rs`, `memory.rs`, `inner.rs`, `fields.rs`, `telemetry.rs` | for both layers |
+
 mod background;
 mod body;
 mod coalesce;
@@ -44,6 +53,7 @@ mod memory;
 mod pipe;
 mod preflight;
 mod replay;
+mod settings;
 mod telemetry;
 
 use std::any::{TypeId, type_name};
@@ -61,9 +71,10 @@ use http_body::Frame;
 pub use background::finished;
 pub use body::Body;
 pub use coalesce::{CoalesceLayer, CoalesceService, Identity};
-pub use idempotency::{Executed, IdempotencyLayer, IdempotencyService};
+pub use idempotency::{IdempotencyLayer, IdempotencyService};
 pub use inner::Inner;
 pub use memory::Memory;
+pub use settings::Executed;
 
 /// For the program `onceflight`, and for nobody else: this may change with every release.
 #[doc(hidden)]
@@ -75,6 +86,11 @@ pub mod internal {
     pub use crate::http::defaults::Defaults;
     pub use crate::http::unique::is_random_uuid;
     use crate::http::verdict;
+
+    /// A body as a layer passes it on.
+    pub fn passed<B>(body: B) -> super::Body<B> {
+        super::Body::passed(body)
+    }
 
     /// What a backend says of the key itself counts more than its status.
     pub const KEEP: &str = verdict::HEADER;

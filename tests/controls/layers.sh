@@ -30,31 +30,32 @@ broken shared-private coalesce::what_isnt_for_sharing_goes_to_one_and_parts_the_
     's/it\.name == "private"/it.name == "none"/'
 broken shared-cookie coalesce::what_isnt_for_sharing_goes_to_one_and_parts_the_others coalesce/sharing.rs \
     's/if headers\.contains_key\(SET_COOKIE\)/if false/'
-broken shared-left coalesce::what_isnt_for_sharing_goes_to_nobody_if_its_client_has_left coalesce/flight.rs \
+broken shared-left coalesce::what_isnt_for_sharing_goes_to_nobody_if_its_client_has_left coalesce/reader.rs \
     's/if may \|\| is_first_there/if true || is_first_there/'
-broken shared-old coalesce::a_request_after_a_write_joins_no_older_one coalesce/writes.rs 's/fetch_add\(1, SeqCst\)/fetch_add(0, SeqCst)/'
+broken shared-old coalesce::a_request_after_a_write_joins_no_older_one coalesce/registry.rs 's/fetch_add\(1, SeqCst\)/fetch_add(0, SeqCst)/'
 broken shared-kept window::a_write_ends_what_was_kept coalesce/places.rs 's/fetch_add\(1, Relaxed\)/fetch_add(0, Relaxed)/'
 broken shared-varied visitors::what_browsers_and_gateways_add_counts_if_the_response_says_so coalesce/sharing.rs \
     's/\(_, Counts::As\(aspect\)\) => Some\(aspect\)/(_, Counts::As(_)) => Some(Aspects::NONE)/'
 broken shared-ignored visitors::what_is_ignored_counts_unless_the_server_says_that_its_page_is_for_all coalesce/sharing.rs \
     's/!is_for_all\(headers\)/false/'
-broken shared-key visitors::a_public_page_is_shared_against_no_store_and_against_nothing_else coalesce/public.rs \
+broken shared-key visitors::a_public_page_is_shared_against_no_store_and_against_nothing_else coalesce/pages.rs \
     's/if names_key\(text\)/if false && names_key(text)/'
+broken shared-form visitors::a_page_with_a_key_is_for_the_visitor_who_has_asked coalesce/answer.rs 's/has_key == Some\(false\)/true/'
 broken stream-stampede coalesce::when_a_wait_ends_one_goes_on coalesce/answer.rs 's/\.await else \{ continue \}/.await else { break }/'
 broken shared-stale window::a_response_is_replayed_as_long_as_it_is_fresh coalesce/sharing.rs 's/lifetime\.saturating_sub\(age\)/lifetime/'
 broken stream-last coalesce::the_last_one_that_waits_stays_when_its_time_is_up coalesce/answer.rs \
-    's/if !self\.readers\.last\(\)\.is_some_and\(FlightReader::is_last\)/if true/'
-broken stream-locked coalesce::a_reader_that_leaves_destroys_nothing_of_others_while_the_flight_is_locked coalesce/readers.rs \
+    's/if !self\.readers\.last\(\)\.is_some_and\(FetchReader::is_last\)/if true/'
+broken stream-locked readers::a_reader_that_leaves_destroys_nothing_of_others_while_the_fetch_is_locked coalesce/buffer.rs \
     's/self\.dropped\.waker = left\.waker\.take\(\);/drop(left.waker.take());/'
-broken stream-ended coalesce::no_reader_depends_on_another coalesce/flight.rs \
-    's/let ours = Waker::from\(Arc::clone\(&self\.flight\)\);(\s+let polling = Polling\(self\);\s+let polled)/let ours = cx.waker().clone();$1/'
-broken stream-woken coalesce::nobody_is_woken_in_vain coalesce/flight.rs 's/if was_woken/if false/'
-broken stream-unbounded coalesce::who_is_too_far_behind_is_cut_off_alone_and_delays_nobody coalesce/readers.rs 's/while !self\.fits\(len, most\.saturating_mul\(BEHIND\)\) && self\.cut\(\) \{\}//'
+broken stream-ended readers::no_reader_depends_on_another coalesce/reader.rs \
+    's/let ours = Waker::from\(Arc::clone\(&self\.fetch\)\);(\s+let polling = Polling\(&self\);\s+let polled)/let ours = cx.waker().clone();$1/'
+broken stream-woken readers::nobody_is_woken_in_vain coalesce/reader.rs 's/if was_woken/if false/'
+broken stream-unbounded readers::who_is_too_far_behind_is_cut_off_alone_and_delays_nobody coalesce/buffer.rs 's/while !self\.fits\(len, most\.saturating_mul\(BEHIND\)\) && self\.cut\(\) \{\}//'
 control stream-reset proxy connections::an_upload_by_http_2_that_is_refused_is_told_why \
-    src/bin/onceflight/server/converse.rs 's/let is_http2 = self\.limit\.is_some\(\);/let is_http2 = false;/'
+    src/bin/onceflight/server/upload.rs 's/if !body\.is_end_stream\(\) =>/if false =>/'
 control lost-at-the-end proxy backend::an_order_takes_no_connection_that_the_backend_may_be_closing \
     src/bin/onceflight/proxy/pool.rs 's/let lasts = .*?;/let lasts = true;/'
 control late-from-the-start proxy backend::each_request_has_the_backends_time_for_itself \
     src/bin/onceflight/proxy/backend.rs 's/\*signs\.latest\.lock\(\) = None;//'
 control stream-crowded proxy connections::an_upload_by_http_2_that_nobody_reads_stops_no_other \
-    src/bin/onceflight/server/converse.rs 's/MAX_UNREAD: u32 = 1 << 20/MAX_UNREAD: u32 = 64 << 20/'
+    src/bin/onceflight/server/http2.rs 's/MAX_UNREAD: u32 = 1 << 20/MAX_UNREAD: u32 = 64 << 20/'

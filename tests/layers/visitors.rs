@@ -9,7 +9,7 @@ use http::Request;
 use onceflight::layers::{CoalesceLayer, Identity, Step};
 
 use crate::coalesce::{Sent, Setup};
-use crate::support::{Flow, PATIENCE, read, request, run};
+use crate::support::{Flow, PATIENCE, piece, read, request, run};
 
 fn visit(url: &str, cookies: &str) -> Request<Flow> {
     request("GET", url, &[("cookie", cookies)], "")
@@ -397,4 +397,33 @@ fn a_cookie_and_a_parameter_with_the_same_text_are_different() {
         setup.calls.next().await.say(200, &[], "by cookie");
         assert_eq!(read(second).await.text, "by cookie");
     });
+}
+
+/// The key comes late, and in two pieces. The visitor who has asked gets each piece at once.
+#[test]
+fn a_page_with_a_key_is_for_the_visitor_who_has_asked() {
+    let pages =
+        [("ency_key value=4f2c>", false), ("ency-Key\": draw()", false), ("ent tea>", true)];
+    for (rest, is_shared) in pages {
+        let mut setup = Setup::new(|layer| layer.window(PATIENCE));
+        run(async {
+            let [ada, bob] = two(&mut setup, ["", ""]).await;
+            let source =
+                setup.calls.next().await.stream(&[("content-type", "text/html; charset=utf-8")]);
+            let mut ada = ada.await.unwrap().unwrap().into_body();
+            for text in ["<input name=idempot", rest] {
+                source.send(text);
+                assert_eq!(piece(&mut ada).await.unwrap().unwrap(), text);
+            }
+            drop(source);
+            if !is_shared {
+                assert_eq!(setup.step().await, Step::Alone);
+                setup.calls.next().await.say(200, &[], "his own");
+            }
+            let expected = if is_shared { "<input name=idempotent tea>" } else { "his own" };
+            assert_eq!(read(bob).await.text, expected);
+            let step = if is_shared { Step::Replays } else { Step::Alone };
+            drop(setup.send(visit("/a?page=2", "consent=all"), step).await);
+        });
+    }
 }

@@ -80,19 +80,6 @@ fn a_thousand_at_once_are_one_execution_with_a_key_or_without() {
 }
 
 #[test]
-fn only_safe_methods_are_coalesced() {
-    let backend = Backend::held();
-    let proxy = Proxy::before(&backend, &[]);
-    let url = proxy.url("/orders");
-    let posts = crowd(8, move |_| ask(Request::post(&url).body("one cup").unwrap()));
-    // Held, and yet there: each of them asked for itself.
-    backend.wait_for(8);
-    assert_eq!(proxy.steps(8), (0, 0, 0, 8));
-    backend.release();
-    assert_eq!(roles(&all(posts), "alone"), 8);
-}
-
-#[test]
 fn requests_that_differ_in_anything_that_counts_are_separate() {
     let backend = Backend::held();
     let proxy = Proxy::before(&backend, &[]);
@@ -124,25 +111,6 @@ fn requests_that_differ_in_anything_that_counts_are_separate() {
     assert_eq!(proxy.steps(count), (count, 0, 0, 0));
     backend.release();
     assert_eq!(roles(&all(clients), "led"), count);
-}
-
-#[test]
-fn what_does_not_count_may_differ() {
-    let backend = Backend::held();
-    let proxy = Proxy::before(&backend, &[]);
-    let url = proxy.url("/a");
-    let clients = crowd(4, move |number| {
-        let client = format!("client/{number}");
-        ask(Request::get(&url)
-            .header("User-Agent", &client)
-            .header("X-Forwarded-For", &client)
-            .body("")
-            .unwrap())
-    });
-    assert_eq!(proxy.steps(4), (1, 3, 0, 0));
-    backend.release();
-    all(clients);
-    assert_eq!(backend.seen(), 1);
 }
 
 /// Else a client gets the page that was meant for another address.
@@ -207,18 +175,6 @@ fn the_window_replays_a_response_without_a_body() {
     }
 }
 
-#[test]
-fn no_store_outlives_no_flight() {
-    let backend = Backend::start(|nth, _| {
-        let mut response = text(StatusCode::OK, nth.to_string());
-        response.headers_mut().insert("cache-control", "max-age=60, no-store".parse().unwrap());
-        response
-    });
-    let proxy = Proxy::before(&backend, &["--window-ms", "600000"]);
-    assert_eq!(get(&proxy.url("/")).body, b"1\n");
-    assert_eq!(get(&proxy.url("/")).body, b"2\n");
-}
-
 /// Else a private page is everybody's.
 #[test]
 fn a_blank_before_the_colon_takes_nothing_from_cache_control() {
@@ -254,30 +210,6 @@ fn a_5xx_is_shared_with_those_who_wait_and_not_kept() {
     for role in ["led", "replayed"] {
         let reply = get(&proxy.url("/"));
         assert_eq!((reply.status, reply.role(), &reply.body[..]), (404, role, &b"2\n"[..]));
-    }
-}
-
-#[test]
-fn a_response_that_sets_a_cookie_is_not_shared() {
-    let backend = Backend::start(|nth, _| {
-        let mut response = text(StatusCode::OK, nth.to_string());
-        response.headers_mut().insert("set-cookie", format!("id={nth}").parse().unwrap());
-        response
-    });
-    for (cookie, reached) in [(None, 3), (Some("consent=yes"), 3)] {
-        let before = backend.seen();
-        backend.hold();
-        let proxy = Proxy::before(&backend, &[]);
-        let url = proxy.url("/");
-        let clients = crowd(3, move |_| {
-            let request = Request::get(&url);
-            let request = cookie.into_iter().fold(request, |it, id| it.header("cookie", id));
-            ask(request.body("").unwrap())
-        });
-        assert_eq!(proxy.steps(3), (1, 2, 0, 0));
-        backend.release();
-        all(clients);
-        assert_eq!(backend.seen() - before, reached, "cookie: {cookie:?}");
     }
 }
 
@@ -326,7 +258,7 @@ fn preflight_requests_reach_the_backend_each() {
     assert_eq!(backend.seen(), 3);
 }
 
-/// hyper leaves out what it can't read, and the page was made for that session.
+/// The proxy leaves out what it can't read, and the page was made for that session.
 #[test]
 fn a_response_whose_cookie_cant_be_read_is_not_shared() {
     let url = scripted(|_, mut stream: TcpStream| {

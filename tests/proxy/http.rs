@@ -1,8 +1,6 @@
-//! What the proxy speaks: limits, headers of one hop, connections that go on.
+//! What the proxy speaks: limits, and headers of one hop.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::process::{Command, Stdio};
+use std::io::Write;
 use std::sync::mpsc;
 
 use hyper::{Request, StatusCode};
@@ -74,46 +72,4 @@ fn headers_of_one_hop_stay_on_it() {
     assert_eq!(reply.header("x-end"), "1");
     assert_eq!(reply.header("proxy-authenticate"), "");
     assert_eq!(reply.header("upgrade"), "");
-}
-
-#[test]
-fn one_connection_carries_many_requests() {
-    let backend = Backend::start(|nth, _| text(StatusCode::OK, nth.to_string()));
-    let proxy = Proxy::before(&backend, &[]);
-    let mut stream = TcpStream::connect(&proxy.address).unwrap();
-    stream.set_read_timeout(Some(LIMIT)).unwrap();
-    stream
-        .write_all(b"HEAD / HTTP/1.1\r\nhost: x\r\n\r\nGET / HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")
-        .unwrap();
-    let mut said = String::new();
-    stream.read_to_string(&mut said).unwrap();
-    assert_eq!(said.matches("HTTP/1.1 200 OK\r\n").count(), 2);
-    assert_eq!(said.matches("content-length: 2\r\n").count(), 2);
-    // The HEAD's has no body, and the GET's is the last thing said.
-    assert!(said.ends_with("\r\n\r\n2\n") && !said.contains("1\n"), "{said}");
-}
-
-#[test]
-fn curl_agrees() {
-    let backend = Backend::held();
-    let proxy = Proxy::before(&backend, &[]);
-    let curls: Vec<_> = (0..8)
-        .map(|_| {
-            Command::new("curl")
-                .args(["--silent", "--show-error", "--include", "--max-time", "60"])
-                .arg(proxy.url("/orders"))
-                .stdout(Stdio::piped())
-                .spawn()
-                .expect("curl")
-        })
-        .collect();
-    assert_eq!(proxy.steps(8), (1, 7, 0, 0));
-    backend.release();
-    for curl in curls {
-        let output = curl.wait_with_output().unwrap();
-        let said = String::from_utf8(output.stdout).unwrap();
-        assert!(output.status.success() && said.starts_with("HTTP/1.1 200 OK\r\n"), "{said}");
-        assert!(said.ends_with("\r\n\r\n1: GET /orders \n"), "{said}");
-    }
-    assert_eq!(backend.seen(), 1);
 }

@@ -90,3 +90,48 @@ fn idle_connections_to_the_backend_leave_files_for_clients() {
         clients.push(client);
     }
 }
+
+/// A server may execute a request as soon as it has the head.
+#[test]
+fn a_request_whose_chunks_are_wrong_from_the_start_isnt_sent() {
+    let (sender, heard) = mpsc::channel();
+    let url = scripted(move |_, mut stream| sender.send(stream.read(&mut [0]).unwrap()).unwrap());
+    let proxy = Proxy::start(&["--backend", &url]);
+    for body in ["tea", "3\r\nteapot"] {
+        let start = "POST / HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n";
+        let said = Client::of(&proxy).say([start, body].concat()).rest();
+        assert!(said.starts_with("HTTP/1.1 400 "), "{said}");
+        assert_eq!(heard.recv_timeout(LIMIT), Ok(0), "{body}");
+    }
+}
+
+#[test]
+fn what_a_backend_says_behind_a_response_answers_no_other_request() {
+    let url = scripted(|number, mut stream| {
+        let answer = |text| format!("HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n{text}");
+        while !read_head(&mut stream).is_empty() {
+            stream.write_all((answer(number) + &answer(0)).as_bytes()).unwrap();
+        }
+    });
+    let proxy = Proxy::start(&["--backend", &url]);
+    let mut client = Client::of(&proxy);
+    for connection in ["1", "2", "3"] {
+        let said = client.say("GET / HTTP/1.1\r\nhost: x\r\n\r\n").response();
+        assert!(said.ends_with(connection), "{said}");
+    }
+}
+
+/// A server that stops may wait for that.
+#[test]
+fn an_idle_connection_that_the_backend_has_ended_is_closed() {
+    let (sender, heard) = mpsc::channel();
+    let url = scripted(move |_, mut stream| {
+        read_head(&mut stream);
+        stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").unwrap();
+        stream.shutdown(Shutdown::Write).unwrap();
+        sender.send(stream.read(&mut [0]).unwrap()).unwrap();
+    });
+    let proxy = Proxy::start(&["--backend", &url]);
+    assert_eq!(get(&proxy.url("/")).status, 200);
+    assert_eq!(heard.recv_timeout(LIMIT), Ok(0));
+}

@@ -51,7 +51,7 @@ fn a_web_socket_is_passed_on_and_ends_with_either_side() {
 }
 
 #[test]
-fn a_client_that_offers_http_2_is_answered_as_it_asked() {
+fn a_client_that_offers_http_2_or_cant_switch_is_answered_as_it_asked() {
     let backend = Backend::start(|_, request| {
         text(StatusCode::OK, request.headers().contains_key("upgrade").to_string())
     });
@@ -60,6 +60,8 @@ fn a_client_that_offers_http_2_is_answered_as_it_asked() {
         "connection: Upgrade, HTTP2-Settings\r\nupgrade: h2c\r\nhttp2-settings: AAMAAABk\r\n";
     let request = format!("GET / HTTP/1.1\r\nhost: x\r\n{offer}\r\n");
     assert!(Client::of(&proxy).say(request).response().ends_with("\r\n\r\nfalse\n"));
+    let too_old = "GET / HTTP/1.0\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
+    assert!(Client::of(&proxy).say(too_old).response().ends_with("\r\n\r\nfalse\n"));
 }
 
 /// It isn't a way past the layers: an order stays one order.

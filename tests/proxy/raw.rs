@@ -117,6 +117,11 @@ fn framing_that_can_be_read_two_ways_is_refused_and_the_connection_closed() {
         ("another coding", "transfer-encoding: gzip", "hello"),
         ("a coding before chunks", "transfer-encoding: gzip, chunked", "0\r\n\r\n"),
         ("chunks twice", "transfer-encoding: chunked, chunked", "0\r\n\r\n"),
+        (
+            "two lines of chunks",
+            "transfer-encoding: chunked\r\ntransfer-encoding: chunked",
+            "0\r\n\r\n",
+        ),
         ("two codings", "transfer-encoding: chunked\r\ntransfer-encoding: identity", "0\r\n\r\n"),
         ("a disguised coding", "transfer-encoding: \x0bchunked", "0\r\n\r\n"),
         ("a space before the colon", "content-length : 5", "hello"),
@@ -175,6 +180,7 @@ fn what_is_no_request_is_400() {
     let proxy = Proxy::before(&backend, &[]);
     for request in [
         "nonsense\r\n\r\n",
+        &"\r\n".repeat(17),
         "GET /\r\n\r\n",
         "GET / HTTP/1.1\r\n\r\n",
         "GET / HTTP/2.0\r\nhost: x\r\n\r\n",

@@ -1,7 +1,7 @@
 //! The table "what happens, then" of `docs/run-once.md`: machines and stores are killed.
 
-use std::env;
 use std::time::Duration;
+use std::{env, thread};
 
 use crate::harness::{GATED, Site, Started};
 use crate::patience::pass;
@@ -36,7 +36,7 @@ fn with_at_most_once_nobody_takes_over() {
 #[test]
 fn at_most_once_binds_commands_without_the_flag() {
     let servers = ["POSTGRES", "MYSQL", "REDIS", "MEMCACHED"].map(Site::over_server);
-    for site in servers.into_iter().chain([Site::shared()]) {
+    let binds = |site: Site| {
         let job = "[ $run = 3 ] || gate";
         for signal in [libc::SIGTERM, libc::SIGKILL] {
             let leader = site.leader("a", "--at-most-once --anew --lease 2s", job);
@@ -47,7 +47,13 @@ fn at_most_once_binds_commands_without_the_flag() {
         }
         site.run("--anew", job).is(0, "");
         assert_eq!(site.runs(), 3);
-    }
+    };
+    // Each waits for a lease.
+    thread::scope(|scope| {
+        for site in servers.into_iter().chain([Site::shared()]) {
+            scope.spawn(move || binds(site));
+        }
+    });
 }
 
 #[test]

@@ -9,25 +9,24 @@
 //! | `check/` | `check`: whether a server executes repeated requests once |
 //! | `operate/` | `inspect`, `evict`, `purge`: looking into a store |
 //! | `server/` | an HTTP server with a runtime for each core |
-//! | `origin.rs`, `addresses.rs` | a server by its URL, and connections to it |
-//! | `heads.rs` | no response loses a header that it can't do without |
+//! | `http1/` | HTTP/1 on a connection, for clients and for the backend |
+//! | `net/` | connections, with TLS or without |
 //! | `journal.rs` | what is logged |
 //! | `allocator.rs` | memory goes back to the system |
 //! | `scope.rs` | whose keys they are |
 
 #![deny(unsafe_code)]
 
-mod addresses;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 #[allow(unsafe_code)]
 mod allocator;
 mod amount;
 mod check;
 mod command;
-mod heads;
+mod http1;
 mod journal;
+mod net;
 mod operate;
-mod origin;
 mod proxy;
 mod run;
 mod scope;

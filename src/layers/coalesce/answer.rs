@@ -3,9 +3,9 @@
 //! | a wait ends, and | then |
 //! |-|-|
 //! | the response depends on something in which this request differs | one of each group leads |
-//! | there is no response yet | one leads. All stay with the earlier flight, too, and take the response that comes first |
+//! | there is no response yet | one leads. All stay with the earlier fetch, too, and take the response that comes first |
 //! | the inner service has failed, and that isn't shared | one leads, also after each further failure, until the patience of the others is over |
-//! | the response is for nobody else | each goes alone: theirs won't be shared either |
+//! | the response is for nobody else, or is a page with a key | each goes alone: theirs won't be shared either |
 
 use std::future::poll_fn;
 use std::mem;
@@ -18,16 +18,14 @@ use ::http::request::Parts;
 use ::http::{Request, Response, response};
 use bytes::Bytes;
 
-use super::aspects::Aspects;
 use super::changes::asked_for;
-use super::compared::Compared;
 use super::explain::{self, Leader};
-use super::flight::{
-    CoalescedFlight, FlightReader, InnerAnswer, InnerFailure, ReaderNews, SentRequest,
-};
-use super::readers::Kept;
-use super::sharing::{SharedRequest, obstacles};
-use super::{CoalesceShared, Identity, Sharing, public};
+use super::fetch::{Fetch, InnerAnswer, InnerFailure, ReaderNews, SentRequest};
+use super::identity::{Aspects, Compared, Identity};
+use super::pages;
+use super::reader::FetchReader;
+use super::registry::Registry;
+use super::sharing::{Kept, SharedRequest, Sharing, obstacles};
 use crate::clock;
 use crate::layers::body::{Boxed, Gathered, gather};
 use crate::layers::inner::Inner;
@@ -35,14 +33,14 @@ use crate::layers::memory::BodyRoom;
 use crate::layers::{Body, HttpBody, Step, Task, asked};
 use crate::table::{Begin, Role};
 
-/// A request stays with so many slow flights: the first one, and the latest ones.
-const FLIGHTS: usize = 3;
+/// A request stays with so many slow fetches: the first one, and the latest ones.
+const FETCHES: usize = 3;
 
 type Answered<R, E> = Result<Response<Body<R>>, E>;
 
 /// Each waiting request has this future. So it holds the request once, and what is rare lies in boxes.
 pub(super) fn answer<S: Inner<B>, B: HttpBody>(
-    shared: Arc<CoalesceShared>,
+    registry: Arc<Registry>,
     identity: Arc<Identity>,
     inner: S,
     request: Request<B>,
@@ -52,12 +50,12 @@ pub(super) fn answer<S: Inner<B>, B: HttpBody>(
     async move {
         let (bytes, room) = match body {
             None => (Bytes::new(), None),
-            Some(body) => match Box::pin(read(&shared, *body)).await {
+            Some(body) => match Box::pin(read(&registry, *body)).await {
                 Ok((bytes, room)) => (bytes, Some(room)),
-                Err(body) => return Box::pin(pass(&shared, inner, *head, *body)).await,
+                Err(body) => return Box::pin(pass(&registry, inner, *head, *body)).await,
             },
         };
-        let mut waiter = Waiter::new(&shared, identity, &head, &bytes);
+        let mut waiter = Waiter::new(&registry, identity, &head, &bytes);
         let body = move || match room {
             Some(room) => Body::from(bytes).with(room),
             None => Body::from(bytes),
@@ -68,11 +66,11 @@ pub(super) fn answer<S: Inner<B>, B: HttpBody>(
 
 /// All of a request's body, or the body to pass on if it can't be compared.
 async fn read<B: HttpBody>(
-    shared: &CoalesceShared,
+    registry: &Registry,
     mut body: B,
 ) -> Result<(Bytes, BodyRoom), Box<Body<B>>> {
-    let mut room = shared.settings.memory.room();
-    Err(Box::new(match gather(&mut body, shared.settings.max_body, &mut room, |_| {}).await {
+    let mut room = registry.settings.memory.room();
+    Err(Box::new(match gather(&mut body, registry.settings.max_body, &mut room, |_| {}).await {
         Gathered::Whole(bytes, None) => return Ok((bytes, room)),
         Gathered::Whole(bytes, trailers) => Body::whole(bytes, trailers),
         Gathered::TooLong(start) | Gathered::NoRoom(start) => Body::begun(start, body).with(room),
@@ -86,10 +84,10 @@ async fn join_or_lead<S: Inner<B>, B: HttpBody>(
     head: Box<Parts>,
     body: impl FnOnce() -> Body<B>,
 ) -> Answered<S::Reply, S::Error> {
-    let shared = waiter.shared;
+    let registry = waiter.registry;
     loop {
         // Apart, requests that write would be executed twice.
-        if waiter.reads && shared.places.is_apart(waiter.ours.visitor(), shared.settings.apart) {
+        if waiter.reads && waiter.is_apart() {
             explain::tell(&head, format_args!("the last response to it couldn't be shared"));
             break;
         }
@@ -98,34 +96,41 @@ async fn join_or_lead<S: Inner<B>, B: HttpBody>(
             break;
         }
         let key = waiter.ours.key(waiter.aspects, waiter.changes);
-        let flight = match shared.table.begin_async(&key).await {
+        let fetch = match registry.table.begin_async(&key).await {
             Ok(Begin::Lead(lead)) => {
-                shared.settings.observer.tell(Step::Leads, &head);
+                registry.settings.observer.tell(Step::Leads, &head);
                 let reader = waiter.send(inner, *head, body());
-                // What the callers share is the flight: its response comes while they read. So the lead is over before the request is sent.
-                let _ = lead.complete_for(Arc::clone(reader.flight()), Duration::MAX);
+                // The table's value is the fetch itself, so others get it at once.
+                let _ = lead.complete_for(Arc::clone(reader.fetch()), Duration::MAX);
                 return waiter.lead(reader).await;
             }
-            Ok(Begin::Shared(flight) | Begin::Replayed(flight)) => flight,
+            Ok(Begin::Shared(fetch) | Begin::Replayed(fetch)) => fetch,
             Ok(Begin::Bypass) | Err(_) => break,
         };
-        let Some(reader) = waiter.join(&flight, &head) else {
-            shared.forget(&flight);
+        let Some(reader) = waiter.join(&fetch, &head) else {
+            registry.forget(&fetch);
             continue;
         };
-        let kept = flight.kept();
+        let kept = fetch.kept();
         let step = if kept.is_some() { Step::Replays } else { Step::Waits };
-        shared.settings.observer.tell(step, &head);
+        registry.settings.observer.tell(step, &head);
         let Some((reader, news)) = waiter.wait(reader).await else { continue };
-        let kept = kept.filter(|_| Arc::ptr_eq(reader.flight(), &flight));
-        match waiter.hear(reader, news, kept, &head) {
+        let kept = kept.filter(|_| Arc::ptr_eq(reader.fetch(), &fetch));
+        match waiter.hear(reader, news, &head) {
+            Next::Share(response, reader) if waiter.may_share(&response, &reader).await => {
+                return Ok(shared(&response, reader, kept));
+            }
+            Next::Share(..) => {
+                explain::tell(&head, format_args!("the page may have an idempotency key in it"));
+                break;
+            }
             Next::Answer(answer) => return answer,
             Next::Again => {}
             Next::Alone => break,
         }
     }
-    // A flight that nobody can join. Its response shows whether the next requests should wait for each other.
-    shared.settings.observer.tell(Step::Alone, &head);
+    // A fetch that nobody can join. Its response shows whether the next requests should wait for each other.
+    registry.settings.observer.tell(Step::Alone, &head);
     let reader = waiter.send(inner, *head, body());
     let mut response = waiter.lead(reader).await?;
     response.extensions_mut().insert(Role::Bypassed);
@@ -134,7 +139,7 @@ async fn join_or_lead<S: Inner<B>, B: HttpBody>(
 
 /// A request, until it has its response.
 struct Waiter<'s> {
-    shared: &'s Arc<CoalesceShared>,
+    registry: &'s Arc<Registry>,
     identity: Arc<Identity>,
     ours: Arc<Compared>,
     reads: bool,
@@ -143,16 +148,17 @@ struct Waiter<'s> {
     /// How many writes had succeeded when it came, and how often its resource had been written to.
     writes: u64,
     changes: u64,
-    /// The flights that it waits for, the latest one last.
-    readers: Vec<FlightReader>,
+    /// The fetches that it waits for, the latest one last.
+    readers: Vec<FetchReader>,
     /// Its patience with a service that fails, from the first failure on.
     failing: Option<Task>,
     /// It has waited for a page that was another visitor's alone.
     has_met_private: bool,
 }
 
-/// What a request does when it has heard of a flight's end.
+/// What a request does when it has heard of a fetch's end.
 enum Next<T> {
+    Share(Arc<response::Parts>, FetchReader),
     Answer(T),
     Again,
     Alone,
@@ -160,7 +166,7 @@ enum Next<T> {
 
 impl<'s> Waiter<'s> {
     fn new(
-        shared: &'s Arc<CoalesceShared>,
+        registry: &'s Arc<Registry>,
         identity: Arc<Identity>,
         head: &Parts,
         body: &[u8],
@@ -168,18 +174,18 @@ impl<'s> Waiter<'s> {
         let ours = Arc::new(Compared::new(&identity, head, body));
         // Requests that write are writes themselves, and may still join each other.
         let reads = head.method.is_safe();
-        let changes = if reads && !shared.settings.window.is_zero() {
+        let changes = if reads && !registry.settings.window.is_zero() {
             let cookies = identity.counted_cookies(&head.headers);
             let uri = asked(&head.uri, &head.extensions);
-            shared.places.changes(&asked_for(uri, &head.headers, &cookies))
+            registry.places.changes(&asked_for(uri, &head.headers, &cookies))
         } else {
             0
         };
-        let writes = if reads { shared.writes.count() } else { 0 };
-        let aspects = shared.places.learned(ours.resource());
+        let writes = if reads { registry.writes() } else { 0 };
+        let aspects = registry.places.learned(ours.resource());
         let (readers, failing, has_met_private) = Default::default();
         Self {
-            shared,
+            registry,
             identity,
             ours,
             reads,
@@ -192,35 +198,55 @@ impl<'s> Waiter<'s> {
         }
     }
 
-    /// `None`: another flight has to take this one's place.
-    fn join(&self, flight: &Arc<CoalescedFlight>, head: &Parts) -> Option<FlightReader> {
-        if self.readers.iter().any(|reader| Arc::ptr_eq(reader.flight(), flight)) {
+    /// Whether the last response to such a request couldn't be shared.
+    fn is_apart(&self) -> bool {
+        let Registry { places, settings, .. } = &**self.registry;
+        let marks = [self.ours.visitor(), self.ours.resource().with_key()];
+        marks.into_iter().any(|mark| places.is_apart(mark, settings.apart))
+    }
+
+    /// Whether it may have another's response, whose head allows that.
+    async fn may_share(&mut self, head: &response::Parts, reader: &FetchReader) -> bool {
+        if !self.reads || !pages::is_unsearched(head) {
+            return true;
+        }
+        let Registry { places, settings, .. } = &**self.registry;
+        let has_key = Box::pin(pages::has_key(&head.headers, reader, settings.max_body)).await;
+        if has_key == Some(true) {
+            places.set_apart(self.ours.resource().with_key(), settings.apart);
+        }
+        has_key == Some(false)
+    }
+
+    /// `None`: another fetch has to take this one's place.
+    fn join(&self, fetch: &Arc<Fetch>, head: &Parts) -> Option<FetchReader> {
+        if self.readers.iter().any(|reader| Arc::ptr_eq(reader.fetch(), fetch)) {
             explain::tell(head, format_args!("it has waited too long for the one under way"));
             return None;
         }
-        if flight.sent.writes < self.writes && !flight.kept().is_some_and(|it| it.has_lifetime) {
+        if fetch.sent.writes < self.writes && !fetch.kept().is_some_and(|it| it.has_lifetime) {
             explain::tell(head, format_args!("a write has succeeded since the one before began"));
             return None;
         }
-        flight.join(self.shared)
+        FetchReader::join(self.registry, fetch)
     }
 
-    /// The first news of one of its flights. `None`: its patience is over.
-    async fn wait(&mut self, reader: FlightReader) -> Option<(FlightReader, ReaderNews)> {
-        if self.readers.len() == FLIGHTS {
+    /// The first news of one of its fetches. `None`: its patience is over.
+    async fn wait(&mut self, reader: FetchReader) -> Option<(FetchReader, ReaderNews)> {
+        if self.readers.len() == FETCHES {
             self.readers.remove(1);
         }
         self.readers.push(reader);
-        let mut patience = self.shared.settings.patience.as_ref().map(|sleep| sleep());
+        let mut patience = self.registry.settings.patience.as_ref().map(|sleep| sleep());
         let news = poll_fn(|cx| {
-            if let Poll::Ready(news) = self.poll_flights(cx) {
+            if let Poll::Ready(news) = self.poll_fetches(cx) {
                 return Poll::Ready(Some(news));
             }
             let is_over = |sleep: &mut Task| sleep.as_mut().poll(cx).is_ready();
             if patience.as_mut().is_some_and(is_over) {
                 patience = None;
-                // The last one has the flight for itself, as if it had sent the request.
-                if !self.readers.last().is_some_and(FlightReader::is_last) {
+                // The last one has the fetch for itself, as if it had sent the request.
+                if !self.readers.last().is_some_and(FetchReader::is_last) {
                     return Poll::Ready(None);
                 }
             }
@@ -231,7 +257,7 @@ impl<'s> Waiter<'s> {
         Some(news)
     }
 
-    fn poll_flights(&mut self, cx: &mut Context<'_>) -> Poll<(FlightReader, ReaderNews)> {
+    fn poll_fetches(&mut self, cx: &mut Context<'_>) -> Poll<(FetchReader, ReaderNews)> {
         for at in 0..self.readers.len() {
             if let Poll::Ready(news) = self.readers[at].poll_head(cx) {
                 return Poll::Ready((self.readers.remove(at), news));
@@ -240,11 +266,11 @@ impl<'s> Waiter<'s> {
         Poll::Pending
     }
 
-    /// The aspects for which it can't have the response of a flight that it has joined.
-    fn obstacles(&self, flight: &CoalescedFlight, news: &ReaderNews) -> Aspects {
-        match (flight.sharing.get(), news.headers()) {
+    /// The aspects for which it can't have the response of a fetch that it has joined.
+    fn obstacles(&self, fetch: &Fetch, news: &ReaderNews) -> Aspects {
+        match (fetch.sharing.get(), news.headers()) {
             (Some(Sharing { depends: Ok(depends), .. }), Some(headers)) if self.reads => {
-                obstacles(&self.ours, &flight.sent.compared, headers, *depends)
+                obstacles(&self.ours, &fetch.sent.compared, headers, *depends)
             }
             _ => Aspects::NONE,
         }
@@ -252,13 +278,12 @@ impl<'s> Waiter<'s> {
 
     fn hear<R, E: 'static>(
         &mut self,
-        reader: FlightReader,
+        reader: FetchReader,
         news: ReaderNews,
-        kept: Option<Kept>,
         head: &Parts,
     ) -> Next<Answered<R, E>> {
-        let flight = Arc::clone(reader.flight());
-        let obstacles = self.obstacles(&flight, &news);
+        let fetch = Arc::clone(reader.fetch());
+        let obstacles = self.obstacles(&fetch, &news);
         if !obstacles.is_empty() {
             let advice = if obstacles.meets(Aspects::IGNORED) {
                 " (these count unless the response says Cache-Control: public, or its path is called public)"
@@ -267,25 +292,25 @@ impl<'s> Waiter<'s> {
             };
             let names = obstacles.names();
             explain::tell(head, format_args!("the response may depend on {names}{advice}"));
-            let depends = flight.sharing.get().and_then(|sharing| sharing.depends.ok());
+            let depends = fetch.sharing.get().and_then(|sharing| sharing.depends.ok());
             self.aspects |= obstacles | depends.unwrap_or_default();
             return Next::Again;
         }
         match news {
-            ReaderNews::Shared(head) => Next::Answer(Ok(shared(&head, reader, kept))),
+            ReaderNews::Shared(head) => Next::Share(head, reader),
             // The one whose request was sent has gone.
             ReaderNews::Alone(response, role) => Next::Answer(Ok(own(response, role))),
             ReaderNews::Failed(failure) => match failure.downcast() {
                 Ok(error) => Next::Answer(Err(*error)),
-                Err(_) => self.go_on(&flight, head),
+                Err(_) => self.go_on(&fetch, head),
             },
-            ReaderNews::Apart => self.go_on(&flight, head),
+            ReaderNews::Apart => self.go_on(&fetch, head),
         }
     }
 
-    /// A flight has ended with nothing for others.
-    fn go_on<T>(&mut self, flight: &CoalescedFlight, head: &Parts) -> Next<T> {
-        let (why, waits) = match flight.sharing.get() {
+    /// A fetch has ended with nothing for others.
+    fn go_on<T>(&mut self, fetch: &Fetch, head: &Parts) -> Next<T> {
+        let (why, waits) = match fetch.sharing.get() {
             None => ("didn't come", self.bears_failure()),
             Some(Sharing { depends: Ok(_), .. }) => ("found no room in memory", false),
             Some(Sharing { depends: Err(why), is_failure: true, .. }) => {
@@ -293,7 +318,7 @@ impl<'s> Waiter<'s> {
             }
             Some(Sharing { depends: Err(why), .. }) => {
                 // A newcomer's page sets a cookie, and that of a visitor with a session may not.
-                let theirs = &flight.sent.compared;
+                let theirs = &fetch.sent.compared;
                 if theirs.aspects().meets(Aspects::IGNORED) && !theirs.is_public {
                     self.aspects |= Aspects::IGNORED;
                 }
@@ -307,94 +332,98 @@ impl<'s> Waiter<'s> {
 
     /// Whether it stays in line after a failure. Without a limit, the line before a page that always fails could grow for ever.
     fn bears_failure(&mut self) -> bool {
-        let Some(sleep) = &self.shared.settings.patience else { return true };
+        let Some(sleep) = &self.registry.settings.patience else { return true };
         let patience = self.failing.get_or_insert_with(|| sleep());
         patience.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending()
     }
 
-    /// Begins a flight with this request.
-    fn send<S: Inner<B>, B: HttpBody>(&self, inner: S, head: Parts, body: Body<B>) -> FlightReader {
+    /// Begins a fetch with this request.
+    fn send<S: Inner<B>, B: HttpBody>(&self, inner: S, head: Parts, body: Body<B>) -> FetchReader {
         let sent = SentRequest {
             key: self.ours.key(self.aspects, self.changes),
             compared: Arc::clone(&self.ours),
             asked: SharedRequest::of(&head),
             rules: Arc::clone(&self.identity),
-            writes: self.shared.writes.count(),
+            writes: self.registry.writes(),
         };
         let explained = (self.reads && explain::is_wanted()).then(|| head.clone());
         let asking = self.ask(inner, Request::from_parts(head, body));
-        let (flight, reader) = CoalescedFlight::new(self.shared, sent, asking);
+        let reader = FetchReader::first(self.registry, sent, asking);
         if let Some(head) = explained {
             let leader = Leader::of(&head, self.identity.counted(&head));
-            if let Some(names) = self.shared.latest.begin(leader, &flight) {
+            if let Some(names) = self.registry.latest.begin(leader, reader.fetch()) {
                 explain::tell(&head, format_args!("it differs from one under way in {names}"));
             }
         }
         reader
     }
 
-    /// Has the inner service asked, with its types forgotten: a flight is shared by all services of the layer.
+    /// Has the inner service asked, with its types forgotten: a fetch is shared by all services of the layer.
     fn ask<S: Inner<B>, B: HttpBody>(
         &self,
         mut inner: S,
         mut request: Request<Body<B>>,
     ) -> InnerAnswer {
-        let settings = &self.shared.settings;
+        let settings = &self.registry.settings;
         let reading = self.ours.is_public.then(|| {
-            public::ask_readably(request.headers_mut());
+            pages::ask_readably(request.headers_mut());
             (settings.max_body, settings.memory.room())
         });
         let answer = inner.call(request);
         Box::pin(async move {
             let response = answer.await.map_err(|error| Box::new(error) as InnerFailure)?;
             let response = match reading {
-                Some((most, room)) => Box::pin(public::read(response, most, room)).await,
+                Some((most, room)) => Box::pin(pages::read_public(response, most, room)).await,
                 None => response.map(Body::passed),
             };
             Ok(response.map(|body| Box::pin(body) as Boxed))
         })
     }
 
-    /// Waits for the response to the request that it has sent, or for one of an earlier flight that it may have.
-    async fn lead<R, E: 'static>(&mut self, mut reader: FlightReader) -> Answered<R, E> {
+    /// Waits for the response to the request that it has sent, or for one of an earlier fetch that it may have.
+    async fn lead<R, E: 'static>(&mut self, mut reader: FetchReader) -> Answered<R, E> {
         if !self.reads {
             // Its own execution has begun.
             self.readers.clear();
         }
-        let (earlier, news) = poll_fn(|cx| {
-            while let Poll::Ready((earlier, news)) = self.poll_flights(cx) {
-                if news.headers().is_some() && self.obstacles(earlier.flight(), &news).is_empty() {
-                    return Poll::Ready((Some(earlier), news));
+        loop {
+            let (earlier, news) = poll_fn(|cx| match self.poll_fetches(cx) {
+                Poll::Ready((earlier, news)) => Poll::Ready((Some(earlier), news)),
+                Poll::Pending => reader.poll_head(cx).map(|news| (None, news)),
+            })
+            .await;
+            let Some(earlier) = earlier else { return led(reader, news) };
+            match news {
+                _ if !self.obstacles(earlier.fetch(), &news).is_empty() => {}
+                ReaderNews::Shared(head) if self.may_share(&head, &earlier).await => {
+                    return Ok(shared(&head, earlier, None));
                 }
-            }
-            reader.poll_head(cx).map(|news| (None, news))
-        })
-        .await;
-        match (news, earlier) {
-            (ReaderNews::Shared(head), Some(earlier)) => Ok(shared(&head, earlier, None)),
-            (ReaderNews::Shared(head), None) => {
-                let mut response = shared(&head, reader, None);
-                response.extensions_mut().insert(Role::Led);
-                Ok(response)
-            }
-            (ReaderNews::Alone(response, role), _) => Ok(own(response, role)),
-            (ReaderNews::Failed(failure), _) => {
-                Err(*failure.downcast().expect("it is this service's own error"))
-            }
-            (ReaderNews::Apart, _) => {
-                unreachable!("the first reader has the response, or an error")
+                ReaderNews::Alone(response, role) => return Ok(own(response, role)),
+                _ => {}
             }
         }
     }
 }
 
+/// The answer to the request that was sent.
+fn led<R, E: 'static>(reader: FetchReader, news: ReaderNews) -> Answered<R, E> {
+    match news {
+        ReaderNews::Shared(head) => {
+            let mut response = shared(&head, reader, None);
+            response.extensions_mut().insert(Role::Led);
+            Ok(response)
+        }
+        ReaderNews::Alone(response, role) => Ok(own(response, role)),
+        ReaderNews::Failed(failure) => {
+            Err(*failure.downcast().expect("it is this service's own error"))
+        }
+        ReaderNews::Apart => unreachable!("the first reader has the response, or an error"),
+    }
+}
+
 /// A response that others have, too.
-fn shared<R>(
-    head: &response::Parts,
-    reader: FlightReader,
-    kept: Option<Kept>,
-) -> Response<Body<R>> {
-    let mut response = Response::from_parts(head.clone(), Body::shared(reader));
+fn shared<R>(head: &response::Parts, reader: FetchReader, kept: Option<Kept>) -> Response<Body<R>> {
+    let mut response = Response::from_parts(head.clone(), Body::boxed(Box::pin(reader)));
     if let Some(kept) = kept {
         let resident = Duration::from_nanos(clock::now().saturating_sub(kept.received));
         response.headers_mut().insert(AGE, (kept.age + resident).as_secs().into());
@@ -413,12 +442,12 @@ fn own<R>(response: Response<Boxed>, role: Role) -> Response<Body<R>> {
 
 /// Passes on a request that can't be compared.
 async fn pass<S: Inner<B>, B: HttpBody>(
-    shared: &CoalesceShared,
+    registry: &Registry,
     mut inner: S,
     head: Parts,
     body: Body<B>,
 ) -> Answered<S::Reply, S::Error> {
-    shared.settings.observer.tell(Step::Alone, &head);
+    registry.settings.observer.tell(Step::Alone, &head);
     let mut response = inner.call(Request::from_parts(head, body)).await?.map(Body::passed);
     response.extensions_mut().insert(Role::Bypassed);
     Ok(response)

@@ -7,14 +7,14 @@ use std::sync::{Arc, Weak};
 use ::http::header::{HOST, HeaderValue};
 use ::http::request::Parts;
 
-use super::flight::CoalescedFlight;
+use super::fetch::Fetch;
 use crate::fingerprint::Fingerprint;
 use crate::layers::asked;
 use crate::sync::Mutex;
 
 const TARGET: &str = "onceflight::apart";
 
-/// With more paths, those are forgotten whose flights are over.
+/// With more paths, those are forgotten whose fetches are over.
 const PATHS: usize = 1024;
 
 pub(super) fn is_wanted() -> bool {
@@ -45,26 +45,26 @@ impl Leader {
     }
 }
 
-/// The flight that began last, for each path.
+/// The fetch that began last, for each path.
 #[derive(Default)]
-pub(super) struct LatestFlights(Mutex<HashMap<Fingerprint, (Leader, Weak<CoalescedFlight>)>>);
+pub(super) struct LatestFetches(Mutex<HashMap<Fingerprint, (Leader, Weak<Fetch>)>>);
 
-impl LatestFlights {
-    /// A flight has begun. What keeps it apart from the one before, if that is still under way.
-    pub fn begin(&self, leader: Leader, flight: &Arc<CoalescedFlight>) -> Option<String> {
+impl LatestFetches {
+    /// A fetch has begun. What keeps it apart from the one before, if that is still under way.
+    pub fn begin(&self, leader: Leader, fetch: &Arc<Fetch>) -> Option<String> {
         let ours = leader.parts.clone();
         let (theirs, before) = {
             let mut latest = self.0.lock();
             if latest.len() >= PATHS {
-                latest.retain(|_, (_, flight)| flight.strong_count() > 0);
+                latest.retain(|_, (_, fetch)| fetch.strong_count() > 0);
             }
-            latest.insert(leader.path, (leader, Arc::downgrade(flight)))?
+            latest.insert(leader.path, (leader, Arc::downgrade(fetch)))?
         };
         let before = before.upgrade().filter(|before| before.is_asking())?;
         let names = ours.symmetric_difference(&theirs.parts).map(|(name, _)| name.clone());
         let mut names: Vec<_> = names.collect::<BTreeSet<_>>().into_iter().collect();
-        let differences = flight.sent.compared.differences(&before.sent.compared);
-        let aspects = differences & flight.sent.key.aspects;
+        let differences = fetch.sent.compared.differences(&before.sent.compared);
+        let aspects = differences & fetch.sent.key.aspects;
         names.extend((!aspects.is_empty()).then(|| aspects.names()));
         (!names.is_empty()).then(|| names.join(", "))
     }

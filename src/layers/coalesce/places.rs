@@ -7,9 +7,8 @@ use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use super::aspects::Aspects;
+use super::identity::{Aspects, Resource};
 use crate::clock;
-use crate::fingerprint::Fingerprint;
 use crate::hash::RandomState;
 
 const PLACES: usize = 8192;
@@ -27,22 +26,6 @@ struct Place {
     apart: AtomicU64,
     /// The same 32 bits above the aspects that its latest response depended on.
     aspects: AtomicU64,
-}
-
-/// A URL as somebody asks for it, hashed. A member's page is another resource than the guests'.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Resource(u64);
-
-impl Resource {
-    pub fn of(core: Fingerprint, more: Option<Fingerprint>) -> Self {
-        let half = |hash: Fingerprint| u64::from_le_bytes(hash.as_bytes().as_chunks().0[0]);
-        Self(half(core) ^ more.map_or(0, half))
-    }
-
-    /// The same, as any visitor with an ignored cookie has it.
-    pub fn sessions(self) -> Self {
-        Self(self.0.rotate_left(32))
-    }
 }
 
 impl Places {
@@ -72,7 +55,7 @@ impl Places {
     }
 
     /// From now on its requests don't wait for each other, for that time.
-    pub fn part(&self, resource: Resource, time: Duration) {
+    pub fn set_apart(&self, resource: Resource, time: Duration) {
         let until = self.now().wrapping_add(u32::try_from(time.as_millis()).unwrap_or(u32::MAX));
         self.place(resource).apart.store(tag(resource) | u64::from(until), Relaxed);
     }
@@ -97,7 +80,7 @@ impl Places {
         Aspects(u32::try_from(known ^ tag(resource)).unwrap_or(0))
     }
 
-    /// Whether it was parted, and that time has still to pass.
+    /// Whether it was set apart, and that time has still to pass.
     pub fn is_apart(&self, resource: Resource, time: Duration) -> bool {
         let apart = self.place(resource).apart.load(Relaxed);
         let [until, ours] = [apart & LOW, apart & !LOW];

@@ -11,15 +11,41 @@ use ::http::header::{
 use ::http::request::Parts;
 use ::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, response};
 
-use super::Identity;
-use super::aspects::Aspects;
-use super::choices;
-use super::compared::Compared;
-use super::names::{Counts, cookies, name};
-use super::public::PublicPage;
+use super::identity::counts::{Counts, cookies, name};
+use super::identity::{Aspects, Compared, Identity, choices};
+use crate::clock::Moment;
 use crate::http::grpc::judged;
 use crate::layers::body::is_endless;
 use crate::layers::fields::list;
+
+/// What may be done with a response.
+#[derive(Clone, Copy)]
+pub(super) struct Sharing {
+    /// The aspects in which others have to be equal to get it, or why nobody does.
+    pub depends: Result<Aspects, &'static str>,
+    /// The server has failed, which says nothing about its next response.
+    pub is_failure: bool,
+    pub kept: Option<Kept>,
+}
+
+/// Of a response that is replayed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Kept {
+    /// When it can't be any more.
+    pub until: Moment,
+    pub received: Moment,
+    /// How old it was then.
+    pub age: Duration,
+    /// Its server has said for how long it is fresh.
+    pub has_lifetime: bool,
+}
+
+/// What a public page was found to be (`pages.rs`): in the extensions of its response. One that couldn't be read has none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PublicPage {
+    WithKey,
+    WithoutKey,
+}
 
 /// What matters of a request once its response is there.
 #[derive(Clone, Debug)]

@@ -3,7 +3,6 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::task::{Context, Poll, ready};
 
 use ::http::{Request, Response};
@@ -11,22 +10,13 @@ use bytes::Bytes;
 use http_body::{Body as _, SizeHint};
 
 use super::changes::changed_by;
-use super::{CoalesceShared, Identity};
+use super::identity::Identity;
+use super::registry::Registry;
 use crate::layers::{Body, BoxError, HttpBody, Polled, asked};
-
-/// How many have succeeded, or may have.
-#[derive(Default)]
-pub(super) struct Writes(AtomicU64);
-
-impl Writes {
-    pub fn count(&self) -> u64 {
-        self.0.load(SeqCst)
-    }
-}
 
 /// One that is under way. It counts when it is dropped, which is before its client hears of its end.
 pub(super) struct Write {
-    shared: Arc<CoalesceShared>,
+    registry: Arc<Registry>,
     /// The names of what it changes among the responses that are kept.
     changed: Vec<Vec<u8>>,
     is_refused: bool,
@@ -34,7 +24,7 @@ pub(super) struct Write {
 
 impl Write {
     pub fn of<B>(
-        shared: &Arc<CoalesceShared>,
+        registry: &Arc<Registry>,
         identity: &Identity,
         request: &Request<B>,
     ) -> Option<Self> {
@@ -43,13 +33,13 @@ impl Write {
         }
         let (uri, headers) = (asked(request.uri(), request.extensions()), request.headers());
         identity.is_write(request.method(), uri).then(|| {
-            let changed = if shared.settings.window.is_zero() {
+            let changed = if registry.settings.window.is_zero() {
                 Vec::new()
             } else {
                 changed_by(uri, headers, &identity.counted_cookies(headers))
             };
-            shared.places.changed(&changed);
-            Self { shared: Arc::clone(shared), changed, is_refused: false }
+            registry.places.changed(&changed);
+            Self { registry: Arc::clone(registry), changed, is_refused: false }
         })
     }
 
@@ -65,9 +55,9 @@ impl Write {
     }
 
     fn count(&self) {
-        self.shared.places.changed(&self.changed);
+        self.registry.places.changed(&self.changed);
         if !self.is_refused {
-            self.shared.writes.0.fetch_add(1, SeqCst);
+            self.registry.count_write();
         }
     }
 }

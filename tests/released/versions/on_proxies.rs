@@ -21,9 +21,13 @@ struct Proxy {
 impl Proxy {
     /// It answers 409 at once while another one executes the order.
     fn start(program: &Path, backend: &str, store: &str) -> Self {
+        Self::with(program, backend, store, &[])
+    }
+
+    fn with(program: &Path, backend: &str, store: &str, flags: &[&str]) -> Self {
         let mut command = Command::new(program);
         command.args(["proxy", "--listen", "127.0.0.1:0", "--backend", backend, "--store", store]);
-        command.args(["--wait-ms", "0"]).stdout(Stdio::piped());
+        command.args(["--wait-ms", "0"]).args(flags).stdout(Stdio::piped());
         let mut process = command.spawn().expect("a process");
         let mut line = String::new();
         BufReader::new(process.stdout.as_mut().expect("piped")).read_line(&mut line).unwrap();
@@ -110,6 +114,38 @@ fn side_by_side(store: &str) {
     let _unanswered = orders.recv_timeout(PATIENCE).expect("an execution");
     drop(new);
     assert_eq!(old.order(&key, caller), "409 refused");
+}
+
+/// The site replaces its cookie between an order and its retry. Two old proxies find the order by their badge.
+#[test]
+fn with_badges_an_old_proxy_finds_an_order_after_the_cookie_has_changed() {
+    let build = ["--of", "d6d4f8b", "build", "--locked", "--all-features", "--bin", "onceflight"];
+    run("tests/released/old.sh", &build);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let backend = format!("http://{}", listener.local_addr().unwrap());
+    thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            lines.take_while(|line| !line.is_empty()).for_each(drop);
+            let _ = write!(stream, "HTTP/1.0 201 \r\nset-cookie: sid=a\r\n\r\n");
+        }
+    });
+    let directory = Directory::new("badges");
+    let store = format!("sqlite:{}", directory.0.join("keys.db").display());
+    let tests = env::current_exe().expect("this program");
+    let target = tests.ancestors().nth(3).expect("target/debug/deps");
+    let released = target.join("released-d6d4f8b/target/debug/onceflight");
+    let old = Proxy::start(&released, &backend, &store);
+    let today = Path::new(env!("CARGO_BIN_EXE_onceflight"));
+    let new = Proxy::with(today, &backend, &store, &["--badges"]);
+
+    let page = ureq::get(format!("http://{}/", new.address)).config().proxy(None).build();
+    let page = page.call().expect("a page");
+    let cookies = page.headers().get_all("set-cookie").iter().flat_map(|it| it.to_str());
+    let badge = cookies.flat_map(|it| it.split(';')).find(|it| it.starts_with("onceflight="));
+    let (key, badge) = ("019b57a2-93be-7d07-81c4-0e5b7d28f936", badge.expect("a badge"));
+    assert_eq!(new.order(key, ("cookie", &format!("sid=a; {badge}"))), "201 led");
+    assert_eq!(old.order(key, ("cookie", &format!("sid=b; {badge}"))), "201 replayed");
 }
 
 #[test]

@@ -5,17 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_LENGTH, HOST, RETRY_AFTER};
-use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
+use http::{HeaderMap, HeaderValue, Request, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::TrySendError;
 use tokio::io::AsyncWriteExt;
 use tokio::runtime;
 use tokio::time::timeout;
 
-use super::options::CheckOptions;
-use crate::server::BoxError;
-
-pub const KEY: HeaderName = HeaderName::from_static("idempotency-key");
+use super::options::{CheckOptions, KEY};
+use crate::net::BoxError;
 
 /// Of a body, in bytes: what comes behind isn't compared.
 const MOST: usize = 1 << 20;

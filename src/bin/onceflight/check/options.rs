@@ -7,11 +7,12 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use lexopt::prelude::*;
 
-use super::client::KEY;
 use crate::amount::time;
 use crate::command::Failed;
-use crate::origin::Origin;
+use crate::net::Origin;
 use crate::text;
+
+pub const KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
 /// The most requests at once.
 const MOST_PARALLEL: usize = 100;

@@ -3,42 +3,43 @@
 
 use std::convert::Infallible;
 use std::io;
+use std::mem;
+use std::ops::Deref;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures_util::task::AtomicWaker;
+use futures_util::FutureExt;
 use http::header::{
-    AUTHORIZATION, CACHE_CONTROL, CONNECTION, CONTENT_LENGTH, HOST, LOCATION, RETRY_AFTER, TE,
-    TRANSFER_ENCODING, UPGRADE, WWW_AUTHENTICATE,
+    AUTHORIZATION, CONNECTION, CONTENT_LENGTH, HOST, LOCATION, TE, UPGRADE, WWW_AUTHENTICATE,
 };
 use http::request::Parts;
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version,
+    response,
 };
-use hyper::body::Incoming;
-use hyper::client::conn::TrySendError;
+use http_body_util::BodyExt;
 use hyper::ext::ReasonPhrase;
-use hyper::upgrade::OnUpgrade;
-use onceflight::http::{Execution, Problem};
+use onceflight::http::Execution;
+use onceflight::layers::HttpBody;
 use onceflight::layers::internal::{self, grant, is_endless, preflight};
-use onceflight::layers::{Executed, HttpBody};
-use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tower_service::Service;
 
-use super::download::{BackendFailure, Download, Sending};
-use super::error_page::NoBackend;
+use super::download::Download;
+use super::failure::BackendFailure;
 use super::headers::{HopHeaders, end_to_end, is_grpc, signs_in};
+use super::link::Link;
 use super::metrics::CoreCounts;
 use super::outage::Outage;
-use super::pool::{BackendPool, Habit};
-use super::problem;
-use crate::origin::{Origin, Sender};
-use crate::server::{Client, Patience};
+use super::pool::{BackendLine, BackendPool, Habit};
+use super::sending::RequestBody;
+use crate::http1::ResponseHead;
+use crate::net::Origin;
+use crate::server::Client;
 
 /// The most connections that are kept for later, on each core.
 pub const KEPT: usize = 512;
@@ -53,9 +54,6 @@ const CONNECTING: Duration = Duration::from_secs(30);
 
 /// How long the backend may think about which origins may read a response that isn't its own. That response waits for it.
 const PREFLIGHT: Duration = Duration::from_secs(1);
-
-/// Interim responses ahead of one response. Each says that there is more to come, and there has to be an end.
-const MOST_INTERIM: u32 = 64;
 
 /// Tells the backend of a keyed request's execution: what a resource can refuse lower ones by, and whether
 /// an earlier one was lost.
@@ -99,44 +97,32 @@ pub struct Asker {
 }
 
 /// The backend, with the connections of one core.
-pub struct Backend<B> {
+pub struct Backend(Arc<CoreBackend>);
+
+/// The layers clone their inner service for each request, so all of it is behind one count.
+pub struct CoreBackend {
     site: Arc<Site>,
     counts: Arc<CoreCounts>,
     /// For HTTP/1.1, and for HTTP/2.
-    pools: [Arc<BackendPool<B>>; 2],
+    pools: [Arc<BackendPool>; 2],
 }
 
-/// One connection. It carries one request at a time, also with HTTP/2: so no request waits for a stream that others hold.
-pub struct BackendLine<B> {
-    pub sender: Sender<Sending<B>>,
-    signs: Arc<Signs>,
-    pub patience: Patience,
-    /// Somebody is signed in on it, so it isn't for others.
-    pub is_personal: bool,
-}
-
-/// What happens on a connection while a response is waited for.
-#[derive(Default)]
-pub struct Signs {
-    latest: Mutex<Option<Instant>>,
-    /// The client is the one that is waited for: it has still to send a part of the request.
-    awaits_client: AtomicBool,
-    interim: AtomicU32,
-    task: AtomicWaker,
-}
-
-impl<B> Clone for Backend<B> {
+impl Clone for Backend {
     fn clone(&self) -> Self {
-        Self {
-            site: Arc::clone(&self.site),
-            counts: Arc::clone(&self.counts),
-            pools: self.pools.clone(),
-        }
+        Self(Arc::clone(&self.0))
     }
 }
 
-impl<B: HttpBody> Service<Request<B>> for Backend<B> {
-    type Response = Response<Download<B>>;
+impl Deref for Backend {
+    type Target = CoreBackend;
+
+    fn deref(&self) -> &CoreBackend {
+        &self.0
+    }
+}
+
+impl<B: HttpBody> Service<Request<B>> for Backend {
+    type Response = Response<Download>;
     type Error = Infallible;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Infallible>> + Send>>;
 
@@ -145,20 +131,22 @@ impl<B: HttpBody> Service<Request<B>> for Backend<B> {
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let backend = self.clone();
-        Box::pin(async move { Ok(backend.answer(request).await) })
+        Box::pin(self.answer(request).map(Ok))
     }
 }
 
-impl<B: HttpBody> Backend<B> {
+impl Backend {
     pub fn new(site: &Arc<Site>, counts: &Arc<CoreCounts>) -> Self {
-        let pools = site.habits.each_ref().map(|it| Arc::new(BackendPool::new(site.kept, it)));
-        Self { site: Arc::clone(site), counts: Arc::clone(counts), pools }
+        let pools = site.habits.each_ref().map(|it| BackendPool::new(site.kept, it));
+        Self(Arc::new(CoreBackend { site: Arc::clone(site), counts: Arc::clone(counts), pools }))
     }
 
-    pub async fn answer(&self, request: Request<B>) -> Response<Download<B>> {
-        self.counts.asked();
-        let preflight = preflight(&request);
+    /// What can be done at once is, so that the future is small: it is moved, and each waiting request has one.
+    pub fn answer<B: HttpBody>(
+        &self,
+        request: Request<B>,
+    ) -> impl Future<Output = Response<Download>> + use<B> {
+        let preflight = preflight(&request).map(Box::new);
         let (mut head, body) = request.into_parts();
         let asker = head.extensions.remove::<Asker>();
         let execution = head.extensions.remove::<Execution>();
@@ -175,27 +163,33 @@ impl<B: HttpBody> Backend<B> {
         let host = if rewrites { head.headers.get(HOST).cloned() } else { None };
         let question =
             Asked { asker, is_keyed: execution.is_some(), is_http2, upgrade, patience, host };
-        let _asking = execution.is_none().then(|| self.counts.asking());
-        let body = (!body.is_end_stream()).then_some(body);
-        if let Some(body) = &body
-            && body.size_hint().exact().is_none()
-            && !head.headers.contains_key(CONTENT_LENGTH)
-        {
-            // Without it, hyper leaves out the body of a GET.
-            head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
-        }
-        match self.exchange(head, body, &question).await {
-            Ok(response) => response,
-            Err(failure) => {
-                self.counts.failed(&failure);
-                let mut response = failure.response(question.is_keyed);
-                // Who can't be reached can't be asked, either.
-                if !matches!(failure, BackendFailure::Unreachable(_) | BackendFailure::NoFiles(_)) {
-                    Box::pin(self.admit(preflight, response.headers_mut())).await;
-                }
-                response
+        let body =
+            (!body.is_end_stream()).then(|| Box::pin(body.map_err(Into::into)) as RequestBody);
+        let backend = self.clone();
+        async move {
+            backend.counts.asked();
+            let _asking = (!question.is_keyed).then(|| backend.counts.asking());
+            match backend.exchange(&head, body, &question).await {
+                Ok(response) => response,
+                Err(failure) => Box::pin(backend.failed(failure, &question, preflight)).await,
             }
         }
+    }
+
+    /// The response in place of the backend's.
+    async fn failed(
+        &self,
+        failure: BackendFailure,
+        asked: &Asked,
+        preflight: Option<Box<Request<()>>>,
+    ) -> Response<Download> {
+        self.counts.failed(&failure);
+        let mut response: Response<Download> = failure.response(asked.is_keyed);
+        // Who can't be reached can't be asked, either.
+        if !matches!(failure, BackendFailure::Unreachable(_) | BackendFailure::NoFiles(_)) {
+            self.admit(preflight.map(|it| *it), response.headers_mut()).await;
+        }
+        response
     }
 
     /// Lets a page of another origin read a response that is the proxy's own, if the backend grants that.
@@ -208,7 +202,7 @@ impl<B: HttpBody> Backend<B> {
         let is_http2 = self.site.is_http2;
         let question =
             Asked { asker: None, is_keyed: false, is_http2, upgrade: None, patience, host: None };
-        if let Ok(Ok(said)) = timeout(PREFLIGHT, self.exchange(head, None, &question)).await {
+        if let Ok(Ok(said)) = timeout(PREFLIGHT, self.exchange(&head, None, &question)).await {
             grant(&said, headers);
         }
     }
@@ -222,8 +216,6 @@ impl<B: HttpBody> Backend<B> {
         is_empty: bool,
     ) {
         head.version = Version::HTTP_11;
-        // What is left of a request that came by HTTP/1.1 says how the names of its headers were written.
-        head.extensions.remove::<OnUpgrade>();
         if !self.site.prefix.is_empty()
             && let Ok(uri) = Uri::try_from(format!("{}{}", self.site.prefix, head.uri))
         {
@@ -254,71 +246,74 @@ impl<B: HttpBody> Backend<B> {
 
     async fn exchange(
         &self,
-        mut head: Parts,
-        mut body: Option<B>,
+        head: &Parts,
+        mut body: Option<RequestBody>,
         asked: &Asked,
-    ) -> Result<Response<Download<B>>, BackendFailure> {
+    ) -> Result<Response<Download>, BackendFailure> {
         let is_safe = body.is_none()
             && asked.upgrade.is_none()
             && [Method::GET, Method::HEAD, Method::OPTIONS].contains(&head.method);
-        let habit = &self.pool(asked).habit;
-        // HTTP/2 says when it closes a connection, so any request may take an old one.
-        if let Some(mut line) = self.pool(asked).take(is_safe || asked.is_http2) {
-            let copy = is_safe.then(|| head.clone());
-            match self.send(&mut line, head, body, asked).await? {
-                Ok(response) => {
-                    habit.keeps();
-                    return self.receive(response, line, asked);
-                }
-                Err(mut lost) => match (lost.take_message(), copy) {
-                    (Some(unsent), _) => {
-                        let (parts, sending) = unsent.into_parts();
-                        (head, body) = (parts, sending.into_inner());
-                    }
-                    (None, Some(copy)) => (head, body) = (copy, None),
-                    (None, None) => {
-                        habit.closes();
-                        return Err(BackendFailure::of(&lost.into_error()));
-                    }
-                },
-            }
-        }
         let waits = is_safe && asked.asker.is_some() && self.site.outage.is_bridged();
+        let pool = self.pool(asked);
+        // HTTP/2 says when it closes a connection, so any request may take an old one.
+        let mut kept = pool.take(is_safe || asked.is_http2);
         // Once more if it is lost, since a restart may have cut it off. Not more often: it may be what ends the backend.
-        let mut copy = waits.then(|| head.clone());
+        let mut may_repeat = waits;
         loop {
-            let mut line = Box::pin(self.connect(asked, waits)).await?;
-            let failure = match self.send(&mut line, head, body, asked).await? {
-                Ok(response) => return self.receive(response, line, asked),
-                Err(mut lost) => match lost.take_message() {
-                    // As a port does whose server is just starting behind a load balancer.
-                    Some(_) => BackendFailure::Unreachable(io::ErrorKind::ConnectionAborted.into()),
-                    None => BackendFailure::of(&lost.into_error()),
-                },
+            let is_old = kept.is_some();
+            let mut line = match kept.take() {
+                Some(line) => line,
+                None => Box::pin(self.connect(asked, waits)).await?,
             };
-            match (&failure, copy.take()) {
-                (BackendFailure::Closed(_) | BackendFailure::Unreachable(_), Some(copy)) => {
-                    (head, body) = (copy, None);
+            let sent = if is_old || line.link.is_open() {
+                Self::send(&mut line, head, &mut body, asked).await
+            } else {
+                Err(BackendFailure::unsent())
+            };
+            let failure = match sent {
+                Ok(response) => {
+                    if is_old || response.says_keep_alive {
+                        pool.habit.keeps();
+                    }
+                    return self.receive(response.parts, line, asked);
                 }
-                _ => return Err(failure),
+                Err(failure) => failure,
+            };
+            let goes_on = match failure {
+                BackendFailure::Unreachable(_) if is_old => true,
+                BackendFailure::Closed(_) | BackendFailure::Broken(_) if is_old => {
+                    if !is_safe {
+                        pool.habit.closes();
+                    }
+                    is_safe
+                }
+                BackendFailure::Closed(_) | BackendFailure::Unreachable(_) => {
+                    mem::take(&mut may_repeat)
+                }
+                _ => false,
+            };
+            if !goes_on {
+                return Err(failure);
             }
         }
     }
 
-    fn pool(&self, asked: &Asked) -> &Arc<BackendPool<B>> {
+    fn pool(&self, asked: &Asked) -> &Arc<BackendPool> {
         &self.pools[usize::from(asked.is_http2)]
     }
 
     /// `waits`: for a backend that restarts.
-    async fn connect(&self, asked: &Asked, waits: bool) -> Result<BackendLine<B>, BackendFailure> {
-        let Site { origin, outage, .. } = &*self.site;
-        let sender = loop {
-            let connecting = async {
-                if asked.is_http2 { origin.connect_http2().await } else { origin.connect().await }
-            };
+    async fn connect(
+        &self,
+        asked: &Asked,
+        waits: bool,
+    ) -> Result<Box<BackendLine>, BackendFailure> {
+        let Site { origin, outage, patience, .. } = &*self.site;
+        let link = loop {
+            let connecting = Link::new(origin, asked.is_http2, *patience);
             let connected = timeout(asked.patience.min(CONNECTING), connecting).await;
             let error = match connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-                Ok(sender) => break sender,
+                Ok(link) => break link,
                 Err(error) => error,
             };
             match outage.pause(&error).filter(|_| waits) {
@@ -327,49 +322,37 @@ impl<B: HttpBody> Backend<B> {
             }
         };
         outage.end();
-        Ok(BackendLine {
-            sender,
-            signs: Arc::default(),
-            patience: Patience::default(),
-            is_personal: false,
-        })
+        let (signs, patience) = Default::default();
+        Ok(Box::new(BackendLine { link, signs, patience, is_personal: false }))
     }
 
-    /// Sends a request, and waits for the head of its response.
+    /// Sends a request, and waits for the head of its response. `Unreachable`: nothing was sent, and the body is still there.
     async fn send(
-        &self,
-        line: &mut BackendLine<B>,
-        head: Parts,
-        body: Option<B>,
+        line: &mut BackendLine,
+        head: &Parts,
+        body: &mut Option<RequestBody>,
         asked: &Asked,
-    ) -> Result<Result<Response<Incoming>, TrySendError<Request<Sending<B>>>>, BackendFailure> {
+    ) -> Result<ResponseHead, BackendFailure> {
         line.is_personal |= signs_in(&head.headers, &AUTHORIZATION);
         let signs = &line.signs;
-        signs.interim.store(0, Relaxed);
         *signs.latest.lock() = None;
         signs.await_client(false);
-        let mut request = Request::from_parts(head, Sending::new(body, signs));
-        if let Some(Asker { client, number, .. }) = &asked.asker {
-            let (client, number, signs) = (Arc::clone(client), *number, Arc::clone(signs));
-            hyper::ext::on_informational(&mut request, move |response| {
-                if signs.hint() > MOST_INTERIM {
-                    return;
-                }
-                let mut headers = response.headers().clone();
-                end_to_end(&mut headers);
-                headers.remove(CONTENT_LENGTH);
-                client.hint(number, response.status(), &headers);
-            });
-        }
+        let hint = |mut response: response::Parts| {
+            signs.stir();
+            let Some(Asker { client, number, .. }) = &asked.asker else { return };
+            end_to_end(&mut response.headers);
+            response.headers.remove(CONTENT_LENGTH);
+            client.hint(*number, response.status, &response.headers);
+        };
         let mut late = asked.asker.as_ref().and_then(|asker| asker.late.as_ref());
-        let mut answer = pin!(line.sender.send(request));
+        let mut answer = pin!(line.link.send(head, body, signs, hint));
         line.patience.restart();
         std::future::poll_fn(|cx| {
             if let Poll::Ready(answer) = answer.as_mut().poll(cx) {
-                return Poll::Ready(Ok(answer));
+                return Poll::Ready(answer);
             }
-            if let Some(failure) = signs.poll(cx, &mut line.patience) {
-                return Poll::Ready(Err(failure));
+            if let Some(latest) = signs.latest.lock().take() {
+                line.patience.restart_at(latest);
             }
             if signs.awaits_client.load(Relaxed) {
                 line.patience.restart();
@@ -390,11 +373,10 @@ impl<B: HttpBody> Backend<B> {
 
     fn receive(
         &self,
-        response: Response<Incoming>,
-        mut line: BackendLine<B>,
+        mut head: response::Parts,
+        mut line: Box<BackendLine>,
         asked: &Asked,
-    ) -> Result<Response<Download<B>>, BackendFailure> {
-        let (mut head, body) = response.into_parts();
+    ) -> Result<Response<Download>, BackendFailure> {
         // A client's connection goes on, whatever the backend speaks.
         head.version = Version::HTTP_11;
         line.is_personal |= signs_in(&head.headers, &WWW_AUTHENTICATE);
@@ -405,12 +387,6 @@ impl<B: HttpBody> Backend<B> {
             ));
         }
         let protocol = head.headers.get(UPGRADE).filter(|_| switches).cloned();
-        settle_length(&mut head.headers)?;
-        if line.sender.lost_cookie() {
-            // It was made for one client, and nothing else says so now.
-            head.headers.append(CACHE_CONTROL, HeaderValue::from_static("private"));
-        }
-        self.pool(asked).habit.learn_from(&head.headers);
         end_to_end(&mut head.headers);
         if let Some(host) = &asked.host {
             stay_here(&mut head.headers, host, &self.site);
@@ -430,7 +406,7 @@ impl<B: HttpBody> Backend<B> {
         // Events come when there are some.
         let may_rest = is_endless(&head.headers) || is_grpc(&head.headers);
         let limit = if may_rest { Duration::MAX } else { self.site.patience };
-        let body = Download::new(body, line, self.pool(asked), limit);
+        let body = Download::new(line, self.pool(asked), limit);
         Ok(Response::from_parts(head, body))
     }
 }
@@ -445,20 +421,6 @@ struct Asked {
     patience: Duration,
     /// The `Host` that it was told, if its redirects have to be rewritten.
     host: Option<HeaderValue>,
-}
-
-/// One way to tell the length is left. Chunks count more than a length, as everywhere; any other coding would have to be
-/// undone here.
-fn settle_length(headers: &mut HeaderMap) -> Result<(), BackendFailure> {
-    if let Some(coding) = headers.get(TRANSFER_ENCODING) {
-        if !coding.as_bytes().eq_ignore_ascii_case(b"chunked") {
-            return Err(BackendFailure::Broken("its Transfer-Encoding isn't chunked".into()));
-        }
-        headers.remove(CONTENT_LENGTH);
-    } else if let Some(length) = headers.get(CONTENT_LENGTH).cloned() {
-        headers.insert(CONTENT_LENGTH, length);
-    }
-    Ok(())
 }
 
 /// A backend that redirects to itself, by the name that it was told, redirects to the proxy, where paths have no prefix. With a name of its
@@ -485,100 +447,5 @@ fn stay_here(headers: &mut HeaderMap, told: &HeaderValue, site: &Site) {
     });
     if let Some(here) = here {
         headers.insert(LOCATION, here);
-    }
-}
-
-impl<B> BackendLine<B> {
-    /// Its request is answered.
-    pub fn rest(&mut self) {
-        self.patience.rest();
-        drop(self.signs.task.take());
-    }
-}
-
-impl Signs {
-    /// Whether the rest of the request has still to come from the client.
-    pub fn await_client(&self, awaits: bool) {
-        self.awaits_client.store(awaits, Relaxed);
-    }
-
-    /// A part of the request was sent.
-    pub fn stir(&self) {
-        *self.latest.lock() = Some(Instant::now());
-    }
-
-    /// An interim response has come: how many there were.
-    fn hint(&self) -> u32 {
-        self.stir();
-        let before = self.interim.fetch_add(1, Relaxed);
-        self.task.wake();
-        before + 1
-    }
-
-    /// Lets the backend have its time anew, and finds out if it does nothing else.
-    fn poll(&self, cx: &Context<'_>, patience: &mut Patience) -> Option<BackendFailure> {
-        self.task.register(cx.waker());
-        if let Some(latest) = self.latest.lock().take() {
-            patience.restart_at(latest);
-        }
-        let hints = self.interim.load(Relaxed);
-        (hints > MOST_INTERIM)
-            .then(|| BackendFailure::Broken("its interim responses have no end".into()))
-    }
-}
-
-impl BackendFailure {
-    /// What the client is told, and the layers.
-    fn response<B>(&self, is_keyed: bool) -> Response<Download<B>> {
-        let (status, executed) = match self {
-            Self::NoFiles(_) => (StatusCode::SERVICE_UNAVAILABLE, Executed::No),
-            Self::Unreachable(_) => (StatusCode::BAD_GATEWAY, Executed::No),
-            Self::Closed(_) | Self::Broken(_) => (StatusCode::BAD_GATEWAY, Executed::Unknown),
-            Self::Slow => (StatusCode::GATEWAY_TIMEOUT, Executed::Unknown),
-            // Where the next request begins can't be told.
-            Self::Cut { is_slow: true } => (StatusCode::REQUEST_TIMEOUT, Executed::Unknown),
-            Self::Cut { is_slow: false } => (StatusCode::BAD_REQUEST, Executed::Unknown),
-        };
-        let mut response: Response<Download<B>> = if is_keyed {
-            let (name, title, like) = match self {
-                Self::NoFiles(_) => {
-                    ("overloaded", "Too many requests are in progress", Problem::Overloaded)
-                }
-                Self::Unreachable(_) => {
-                    ("backend-unreachable", "The backend can't be reached", Problem::Unavailable)
-                }
-                _ => (
-                    "no-response",
-                    "There is no response to the request",
-                    Problem::NoResponse(status),
-                ),
-            };
-            let advice = match executed {
-                Executed::No => {
-                    "This request didn't reach the backend. Send it again later, with the same key."
-                }
-                _ => {
-                    "The request may have been executed. Send it again with the same key to find out."
-                }
-            };
-            let detail = format!("{advice} For the proxy's operator: {self}.");
-            problem::response(status, name, title, &detail, like)
-        } else {
-            crate::server::text(status, self.to_string())
-        };
-        response.extensions_mut().insert(executed);
-        if !is_keyed && status.is_server_error() {
-            response.extensions_mut().insert(NoBackend);
-        }
-        match self {
-            Self::NoFiles(_) => {
-                response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
-            }
-            Self::Cut { .. } => {
-                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-            }
-            _ => {}
-        }
-        response
     }
 }

@@ -19,9 +19,9 @@ use tokio::runtime::{self, Runtime};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::Observer;
+use super::route::Observer;
 use crate::command::Failed;
-use crate::origin::Origin;
+use crate::net::Origin;
 use crate::server::{ConnectionRoom, Connections, Server, ServerSettings, Upload, listen, text};
 
 /// What the backend pretends to work for.

@@ -5,13 +5,9 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderValue, Response};
 use parking_lot::Mutex;
 
-use super::route::ProxyReply;
+use super::failure::NoBackend;
 use crate::command::Failed;
 use crate::text;
-
-/// In the extensions of such a line.
-#[derive(Clone, Copy)]
-pub struct NoBackend;
 
 pub struct ErrorPage(Mutex<Option<Bytes>>);
 
@@ -28,8 +24,8 @@ impl ErrorPage {
         *self.0.lock() = new.0.into_inner();
     }
 
-    /// Puts the page into a response, if that is such a line, and its request has asked for HTML.
-    pub fn show(&self, accept: Option<&HeaderValue>, response: &mut Response<ProxyReply>) {
+    /// Puts the page into a response, if that is the proxy's line, and its request has asked for HTML.
+    pub fn show<B: From<Bytes>>(&self, accept: Option<&HeaderValue>, response: &mut Response<B>) {
         let is_browser =
             |accept: &HeaderValue| accept.to_str().is_ok_and(|it| it.contains("text/html"));
         if response.extensions().get::<NoBackend>().is_none() || !accept.is_some_and(is_browser) {
@@ -39,6 +35,6 @@ impl ErrorPage {
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
         headers.remove(CONTENT_LENGTH);
-        *response.body_mut() = ProxyReply::Left(page.into());
+        *response.body_mut() = page.into();
     }
 }

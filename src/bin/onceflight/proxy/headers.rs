@@ -11,6 +11,13 @@ pub const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for")
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
+/// The idempotency key. Many clients say it by the second name.
+pub fn key_of(headers: &HeaderMap) -> Option<&HeaderValue> {
+    static NAMES: [HeaderName; 2] =
+        [HeaderName::from_static("idempotency-key"), HeaderName::from_static("x-idempotency-key")];
+    NAMES.iter().find_map(|name| headers.get(name))
+}
+
 /// Takes out what concerns one connection only: the headers that are made for that, and those that
 /// `Connection` names. The others keep their order, which `HeaderMap::remove` would change.
 pub fn end_to_end(headers: &mut HeaderMap) {
@@ -48,9 +55,10 @@ fn is_of_one_hop(name: &HeaderName) -> bool {
 /// HTTP/2 may have each cookie on a line of its own. One line has them all for keys, for scopes and for the backend (RFC 9113,
 /// 8.2.3).
 pub fn join_cookies(headers: &mut HeaderMap) {
-    let lines: Vec<_> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
-    if lines.len() > 1
-        && let Ok(joined) = HeaderValue::from_bytes(&lines.join(&b"; "[..]))
+    let lines = headers.get_all(COOKIE);
+    let all = || lines.iter().map(HeaderValue::as_bytes);
+    if all().nth(1).is_some()
+        && let Ok(joined) = HeaderValue::from_bytes(&all().collect::<Vec<_>>().join(&b"; "[..]))
     {
         headers.insert(COOKIE, joined);
     }
@@ -104,13 +112,9 @@ impl HopHeaders {
             }
         } else {
             headers.append(FORWARDED_FOR, client.name.clone());
-            if !headers.contains_key(FORWARDED_PROTO) {
-                headers.insert(FORWARDED_PROTO, HeaderValue::from_static(scheme));
-            }
-            if !headers.contains_key(FORWARDED_HOST)
-                && let Some(host) = headers.get(HOST).cloned()
-            {
-                headers.insert(FORWARDED_HOST, host);
+            headers.entry(FORWARDED_PROTO).or_insert(HeaderValue::from_static(scheme));
+            if let Some(host) = headers.get(HOST).cloned() {
+                headers.entry(FORWARDED_HOST).or_insert(host);
             }
         }
         if self.via {

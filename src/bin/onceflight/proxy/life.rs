@@ -11,6 +11,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
+
 use super::error_page::ErrorPage;
 use super::options::ProxyOptions;
 use super::route::Plan;
@@ -73,6 +75,13 @@ pub fn stop(options: &ProxyOptions, plan: &Plan, clients: &Connections) {
     }
     // The table keeps a lead until the store has its response, and goes on trying by itself.
     let unsaved = || plan.keys.idempotency().table().stats().in_flight;
+    // Executions go on without their clients.
+    while plan.keys.finished().now_or_never().is_none() {
+        if left().is_zero() {
+            return log::warn!("stopped, with {} requests still busy", unsaved());
+        }
+        thread::sleep(PAUSE);
+    }
     if unsaved() > 0 {
         log::info!("waiting for the store, which hasn't taken all responses");
     }

@@ -11,8 +11,7 @@ use onceflight::http::Problem;
 use parking_lot::Mutex;
 
 use super::busiest::Busiest;
-use super::download::BackendFailure;
-use super::observe::WOULD;
+use super::failure::BackendFailure;
 
 /// How a response came about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +48,9 @@ impl ResponseOrigin {
         }
     }
 }
+
+/// What `--observe` counts. `part`: writes to this route kept so many GETs from joining an earlier one.
+pub const WOULD: [&str; 3] = ["join", "replay", "part"];
 
 /// The upper bounds of the histogram's buckets, in milliseconds.
 pub const BOUNDS: [u64; 12] = [1, 2, 5, 10, 25, 50, 100, 250, 1_000, 2_500, 10_000, 60_000];

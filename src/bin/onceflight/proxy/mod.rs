@@ -1,30 +1,38 @@
-//! The command `proxy`: what it is told to do, and when to stop.
+//! The command `proxy`. This file builds it from its flags.
 //!
-//! | file | its one idea |
+//! A request comes from `server/`, and goes these steps:
+//!
+//! | step | file | its one idea |
+//! |-|-|-|
+//! | 1 | `route.rs`, `headers.rs` | it is checked, and loses the headers of the client's connection |
+//! | 2 | `cookies/` | if it has a key, its cookies say who has sent it |
+//! | 3 | the library's layers | it waits, is replayed, or goes on. `upgrade.rs` and `observe.rs` go past the layers |
+//! | 4 | `backend.rs` | it is sent, and only a safe request is ever sent again |
+//! | | `pool.rs`, `link.rs` | the idle connections; one connection, with HTTP/1 or HTTP/2 |
+//! | | `sending.rs`, `download.rs` | the request's body, and the response's |
+//! | 5 | `failure.rs`, `outage.rs` | if there is no response: why, and whether to wait for a restart |
+//! | | `problem.rs`, `error_page.rs` | what the proxy answers by itself |
+//!
+//! | for operators | |
 //! |-|-|
 //! | `options.rs`, `help.txt` | the command line |
 //! | `life.rs` | a reload, and the end |
-//! | `route.rs` | what becomes of a request |
-//! | `callers.rs`, `callers/` | who has sent a key, by the cookies |
-//! | `upgrade.rs`, `observe.rs` | those that go past the layers |
 //! | `advice/`, `recipes.txt` | settings for a site: by what was observed, and for common programs |
-//! | `backend.rs`, `pool.rs`, `download.rs` | asking the backend; its connections; the bodies on the way |
-//! | `outage.rs`, `error_page.rs` | a backend that is away |
-//! | `headers.rs` | what is of one connection; who asks |
-//! | `problem.rs` | the problem documents that the proxy itself writes |
-//! | `metrics.rs`, `busiest.rs`, `admin.rs`, `page.html` | what operators see |
+//! | `metrics.rs`, `busiest.rs`, `admin.rs`, `page.html` | what they see |
 //! | `demo.rs` | a slow backend and a crowd of clients |
 
 mod admin;
 mod advice;
 mod backend;
 mod busiest;
-mod callers;
+mod cookies;
 mod demo;
 mod download;
 mod error_page;
+mod failure;
 mod headers;
 mod life;
+mod link;
 mod metrics;
 mod observe;
 mod options;
@@ -32,6 +40,7 @@ mod outage;
 mod pool;
 mod problem;
 mod route;
+mod sending;
 mod upgrade;
 
 use std::ffi::OsString;
@@ -44,38 +53,34 @@ use std::thread;
 use std::time::Duration;
 
 use http::header::HOST;
-use http::request::Parts;
 use http::{HeaderMap, HeaderName, Request};
 use onceflight::http::{Idempotency, Requirement};
 use onceflight::layers::internal::Defaults;
-use onceflight::layers::{CoalesceLayer, IdempotencyLayer, Memory, Step};
+use onceflight::layers::{CoalesceLayer, IdempotencyLayer, Memory};
 use onceflight::store::MemoryStore;
 use onceflight::{IdempotencyTable, OnLeaseExpired};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::command::{Failed, secret};
-use crate::origin::Origin;
-use crate::server::tls::{self, Certificate};
+use crate::net::Origin;
+use crate::net::tls::{self, Certificate};
 use crate::server::{
     ConnectionRoom, Connections, Server, ServerSettings, Upload, check_address, inherited, listen,
 };
 use crate::{journal, scope};
 use backend::{KEPT, Site};
-use callers::Callers;
+use cookies::CallerCookies;
 use error_page::ErrorPage;
 use headers::HopHeaders;
 use metrics::Metrics;
 use observe::Observed;
 use options::ProxyOptions;
 use outage::Outage;
-use route::{Plan, Route};
+use route::{Observer, Plan, Route};
 
 /// How long a request without a key waits for another's response by default. It is longer than a long poll, or the backend would get each one twice.
 const PAGE_WAIT: Duration = Duration::from_secs(60);
-
-/// Told of every step of every request.
-pub type Observer = Arc<dyn Fn(Step, &Parts) + Send + Sync>;
 
 pub fn run(mut arguments: lexopt::Parser) -> Result<ExitCode, Failed> {
     let arguments: Vec<_> = arguments.raw_args()?.collect();
@@ -184,7 +189,7 @@ fn serve(options: &ProxyOptions, demo: Option<&demo::Demo>) -> Result<(Server, A
         None => listen(options.listen.as_deref().unwrap_or(usual), cores)?,
     };
     let connections = Arc::new(Connections::new(files.room(options.max_connections), cores));
-    let callers = Callers::new(options, secret()?, idempotency.table().store());
+    let callers = CallerCookies::new(options, secret()?, idempotency.table().store());
 
     let metrics = Arc::<Metrics>::default();
     let memory = Memory::new(options.max_body_memory);
@@ -201,17 +206,7 @@ fn serve(options: &ProxyOptions, demo: Option<&demo::Demo>) -> Result<(Server, A
         .hold(!options.take_over)
         .at_most_once(options.at_most_once)
         .repeats_failures(!options.at_most_once && !options.take_over)
-        .memory(memory.clone())
-        .spawn({
-            let connections = Arc::clone(&connections);
-            move |task| {
-                let errand = connections.begin_task();
-                tokio::spawn(async move {
-                    task.await;
-                    drop(errand);
-                });
-            }
-        });
+        .memory(memory.clone());
     let observer = observer(demo.map(demo::Demo::observer));
     if let Some(observer) = &observer {
         let observers = [Arc::clone(observer), Arc::clone(observer)];

@@ -21,13 +21,10 @@ use crate::server::Upload;
 /// Routes that are told apart; what comes later is counted as one.
 const ROUTES: usize = 200;
 
-/// What a request would have done, or a write. [`WOULD`] has their names.
+/// What a request would have done, or a write. `metrics::WOULD` has their names.
 const JOIN: usize = 0;
 const REPLAY: usize = 1;
 const PART: usize = 2;
-
-/// `part`: writes to this route kept so many GETs from joining an earlier one.
-pub const WOULD: [&str; 3] = ["join", "replay", "part"];
 
 /// Tables in which nothing is kept but that there was something.
 pub struct Observed {
@@ -90,11 +87,7 @@ impl Observed {
     }
 
     /// Passes a request on, and notes what it and its response show.
-    pub async fn pass(
-        &self,
-        backend: &Backend<Upload>,
-        request: Request<Upload>,
-    ) -> Response<Download<Upload>> {
+    pub async fn pass(&self, backend: &Backend, request: Request<Upload>) -> Response<Download> {
         let (head, body) = request.into_parts();
         let (rules, asked) = (self.layer.identity_now(), head.clone());
         let write = self.write(&head);

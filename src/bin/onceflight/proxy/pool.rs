@@ -9,13 +9,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use http::HeaderMap;
-use http::header::CONNECTION;
-use onceflight::layers::internal::list;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
-use super::backend::BackendLine;
+use super::link::Link;
+use super::sending::Signs;
+use crate::net::Patience;
 
 /// Servers close what is idle after some seconds, the quickest after two.
 const FRESH: Duration = Duration::from_secs(1);
@@ -26,9 +25,18 @@ const FEW: usize = 8;
 /// How long a lost request counts against the backend. It may only have been restarted.
 const REMEMBERED: Duration = Duration::from_secs(60);
 
+/// One connection. It carries one request at a time, also with HTTP/2: so no request waits for a stream that others hold.
+pub struct BackendLine {
+    pub link: Link,
+    pub signs: Arc<Signs>,
+    pub patience: Patience,
+    /// Somebody is signed in on it, so it isn't for others.
+    pub is_personal: bool,
+}
+
 /// Connections without a request, the one that was used last at the end.
-pub struct BackendPool<B> {
-    lines: Mutex<Vec<(Instant, BackendLine<B>)>>,
+pub struct BackendPool {
+    lines: Mutex<Vec<(Instant, Box<BackendLine>)>>,
     most: usize,
     pub habit: Arc<Habit>,
 }
@@ -61,26 +69,28 @@ impl Habit {
             self.keeps();
         }
     }
-
-    pub fn learn_from(&self, response: &HeaderMap) {
-        let says_so = |said: &String| said.eq_ignore_ascii_case("keep-alive");
-        if !self.keeps.load(Relaxed) && list(response, &CONNECTION).iter().any(says_so) {
-            self.keeps();
-        }
-    }
 }
 
-impl<B> BackendPool<B> {
-    /// Keeps so many connections at most.
-    pub fn new(most: usize, habit: &Arc<Habit>) -> Self {
-        Self { lines: Mutex::default(), most, habit: Arc::clone(habit) }
+impl BackendPool {
+    /// Keeps so many connections at most. Nobody reads an idle one, so a task drops those that the backend has closed.
+    pub fn new(most: usize, habit: &Arc<Habit>) -> Arc<Self> {
+        let pool = Arc::new(Self { lines: Mutex::default(), most, habit: Arc::clone(habit) });
+        let weak = Arc::downgrade(&pool);
+        tokio::spawn(async move {
+            while let Some(pool) = weak.upgrade() {
+                pool.lines.lock().retain_mut(|(_, line)| line.link.is_open());
+                drop(pool);
+                sleep(FRESH).await;
+            }
+        });
+        pool
     }
 
     /// The connection that was used last, if it is still there.
-    pub fn take(&self, is_safe: bool) -> Option<BackendLine<B>> {
+    pub fn take(&self, is_safe: bool) -> Option<Box<BackendLine>> {
         let mut kept = self.lines.lock();
         if !self.habit.keeps.load(Relaxed) {
-            kept.retain(|(_, line)| !line.sender.is_closed());
+            kept.retain_mut(|(_, line)| line.link.is_open());
             if kept.first().is_some_and(|(since, _)| since.elapsed() >= FRESH) {
                 self.habit.seems_to_keep();
             }
@@ -89,24 +99,23 @@ impl<B> BackendPool<B> {
         loop {
             let fits =
                 |&mut (since, _): &mut (Instant, _)| is_safe || lasts && since.elapsed() < FRESH;
-            let (_, line) = kept.pop_if(fits)?;
-            // One that isn't ready has an answer, and is still being sent the rest of its request.
-            if line.sender.is_ready() {
+            let (_, mut line) = kept.pop_if(fits)?;
+            if line.link.is_open() {
                 return Some(line);
             }
         }
     }
 
     /// For the next request.
-    pub fn keep(&self, mut line: BackendLine<B>) {
-        if line.is_personal {
+    pub fn keep(&self, mut line: Box<BackendLine>) {
+        if !line.link.rest() || line.is_personal {
             return;
         }
-        line.rest();
+        line.patience.rest();
         let most = if self.habit.keeps.load(Relaxed) { self.most } else { self.most.min(FEW) };
         let mut kept = self.lines.lock();
         if kept.len() >= most {
-            kept.retain(|(_, line)| !line.sender.is_closed());
+            kept.retain_mut(|(_, line)| line.link.is_open());
         }
         if kept.len() < most {
             kept.push((Instant::now(), line));

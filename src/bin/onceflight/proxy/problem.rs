@@ -10,8 +10,6 @@ use onceflight::Error;
 use onceflight::http::{Idempotency, Problem};
 use onceflight::store::MemoryStore;
 
-use super::route::ProxyReply;
-
 /// How an operator frees a key if nobody knows whether its request was executed.
 pub const WAY_OUT: &str = "`onceflight evict` frees a key in a --store. With --take-over, the proxy executes such requests again";
 
@@ -57,11 +55,11 @@ pub fn response<B: From<Bytes>>(
 }
 
 /// Puts a page in the place of a document of the proxy's own, if a request with this `Accept` prefers HTML.
-pub fn for_people(
+pub fn for_people<B: From<Bytes>>(
     keys: &Idempotency,
     accept: Option<HeaderValue>,
-    response: Response<ProxyReply>,
-) -> Response<ProxyReply> {
+    response: Response<B>,
+) -> Response<B> {
     let Some(ToPeople(like)) = response.extensions().get() else { return response };
     let accept = accept.map(|accept| (ACCEPT, accept));
     let page = keys.refusal_to(&HeaderMap::from_iter(accept), like);
@@ -71,7 +69,7 @@ pub fn for_people(
     let (mut head, _) = response.into_parts();
     head.headers.insert(CONTENT_TYPE, page.headers()[CONTENT_TYPE].clone());
     head.headers.remove(CONTENT_LENGTH);
-    Response::from_parts(head, ProxyReply::Left(Bytes::from(page.into_body()).into()))
+    Response::from_parts(head, Bytes::from(page.into_body()).into())
 }
 
 /// Takes the place of the layers' document if the proxy's operator can do something about the problem.

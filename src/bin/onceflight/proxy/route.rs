@@ -8,19 +8,17 @@
 
 use std::any::Any;
 use std::convert::Infallible;
-use std::pin::pin;
+use std::future::ready;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Instant;
 
 use futures_util::future::{Either, select};
-use http::header::{
-    ACCEPT, CONNECTION, CONTENT_LENGTH, EXPECT, HOST, RETRY_AFTER, TE, TRANSFER_ENCODING,
-};
+use http::header::{ACCEPT, CONNECTION, CONTENT_LENGTH, EXPECT, HOST, RETRY_AFTER, TE};
+use http::request::Parts;
 use http::uri::{PathAndQuery, Scheme};
-use http::{
-    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version,
-};
+use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 use hyper::ext::ReasonPhrase;
 use onceflight::http::Problem;
 use onceflight::layers::internal::{self, Defaults, list, preflight};
@@ -33,16 +31,16 @@ use tokio::sync::Notify;
 use tower_layer::Layer;
 use tower_service::Service;
 
-use super::backend::{Asker, Backend, REASON, Site};
-use super::callers::{Badge, Callers};
+use super::backend::{ATTEMPT, Asker, Backend, REASON, Site};
+use super::cookies::{Badge, CallerCookies, SeenRequest};
 use super::download::Download;
 use super::error_page::ErrorPage;
-use super::headers::{end_to_end, join_cookies};
+use super::headers::{end_to_end, join_cookies, key_of};
 use super::metrics::{CoreCounts, Metrics, ResponseOrigin};
 use super::observe::Observed;
-use super::{Observer, problem, upgrade};
+use super::{problem, upgrade};
+use crate::net::tls::Certificate;
 use crate::operate::names;
-use crate::server::tls::Certificate;
 use crate::server::{Client, MAX_HEAD, Upload, text};
 
 /// How a response came about: `led`, `shared`, `replayed`, `alone` or `refused`.
@@ -50,28 +48,36 @@ const ROLE: HeaderName = HeaderName::from_static("x-onceflight");
 
 const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
 
-/// Many clients say it by the second name.
-pub fn key_of(headers: &HeaderMap) -> Option<&HeaderValue> {
-    ["idempotency-key", "x-idempotency-key"].iter().find_map(|name| headers.get(*name))
-}
-
 const KEEP: HeaderName = HeaderName::from_static(internal::KEEP);
 
-/// The body of a request behind both layers.
-type Passed = layers::Body<layers::Body<Upload>>;
+type Layered = IdempotencyService<CoalesceService<Backend>>;
 
-type Layered = IdempotencyService<CoalesceService<Backend<Passed>>>;
+/// The body of a response that has passed both layers.
+type Passed = layers::Body<layers::Body<Download>>;
 
-/// The body of a response: of the layers, or of the backend.
-pub type ProxyReply =
-    http_body_util::Either<layers::Body<layers::Body<Download<Passed>>>, Download<Upload>>;
+/// The same for a response that has gone past them.
+fn as_passed(response: Response<Download>) -> Response<Passed> {
+    response.map(|body| internal::passed(internal::passed(body)))
+}
+
+type Answered = (ResponseOrigin, Response<Passed>);
+
+/// Is called for every step of every request.
+pub type Observer = Arc<dyn Fn(Step, &Parts) + Send + Sync>;
+
+/// How a request goes on. It is small, since it is moved, and each waiting request has one.
+enum Way {
+    /// Through the layers, without a key.
+    Plain(<Layered as Service<Request<Upload>>>::Future, Option<SeenRequest>),
+    Other(Pin<Box<dyn Future<Output = Answered> + Send>>),
+}
 
 /// What all cores share.
 pub struct Plan {
     pub site: Arc<Site>,
     pub keys: IdempotencyLayer,
     pub gets: CoalesceLayer,
-    pub callers: Callers,
+    pub callers: CallerCookies,
     pub memory: Memory,
     pub metrics: Arc<Metrics>,
     pub observer: Option<Observer>,
@@ -90,7 +96,7 @@ pub struct Route {
     plan: Arc<Plan>,
     counts: Arc<CoreCounts>,
     layered: Layered,
-    direct: Backend<Upload>,
+    direct: Backend,
 }
 
 impl Route {
@@ -98,22 +104,22 @@ impl Route {
         let counts = plan.metrics.core();
         let backend = Backend::new(&plan.site, &counts);
         Self {
-            layered: plan.keys.layer(plan.gets.layer(backend)),
-            direct: Backend::new(&plan.site, &counts),
+            layered: plan.keys.layer(plan.gets.layer(backend.clone())),
+            direct: backend,
             plan: Arc::clone(plan),
             counts,
         }
     }
 
     /// Answers one request.
-    pub async fn handle(
+    pub fn handle(
         self: Arc<Self>,
         client: Arc<Client>,
         mut request: Request<Upload>,
-    ) -> Response<ProxyReply> {
+    ) -> impl Future<Output = Response<Passed>> {
         let began = Instant::now();
         let method = request.method().clone();
-        let is_keyed = key_of(request.headers()).is_some() && !method.is_safe();
+        let is_keyed = !method.is_safe() && key_of(request.headers()).is_some();
         let accept = request.headers().get(ACCEPT).cloned();
         let settled = if is_too_long(&request) {
             Err((StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "the head is longer than 64 KiB"))
@@ -121,13 +127,9 @@ impl Route {
             settle_target(&mut request, &client, &self.plan.site.origin.authority)
                 .map_err(|why| (StatusCode::BAD_REQUEST, why))
         };
-        let (role, mut response) = match settled {
-            Ok(()) => {
-                let uri = request.uri().clone();
-                let (role, response) = self.answer(&client, request, is_keyed).await;
-                self.tell(&client, &method, &uri, role, &response, began);
-                (role, response)
-            }
+        let uri = settled.is_ok().then(|| request.uri().clone());
+        let mut way = match settled {
+            Ok(()) => self.way(&client, request, is_keyed),
             Err((status, why)) => {
                 let why = format!("not a request: {why}");
                 let refusal = if is_keyed {
@@ -138,9 +140,37 @@ impl Route {
                 } else {
                     text(status, why)
                 };
-                (ResponseOrigin::Refused, refusal.map(http_body_util::Either::Left))
+                Way::Other(Box::pin(ready((ResponseOrigin::Refused, refusal))))
             }
         };
+        async move {
+            let is_counted = !is_keyed && uri.is_some();
+            let _unanswered = is_counted.then(|| self.counts.unanswered());
+            let (role, response) = match &mut way {
+                Way::Plain(answer, seen) => {
+                    let (callers, rules) = (&self.plan.callers, &self.plan.gets);
+                    let mut answered = self.answered(answer.await);
+                    callers.answer(seen.as_ref(), answered.1.headers_mut(), rules).await;
+                    answered
+                }
+                Way::Other(answer) => answer.await,
+            };
+            if let Some(uri) = &uri {
+                self.tell(&client, &method, uri, role, &response, began);
+            }
+            self.finish(&client, accept, role, response, began)
+        }
+    }
+
+    /// What each response gets, however it has come about.
+    fn finish(
+        &self,
+        client: &Client,
+        accept: Option<HeaderValue>,
+        role: ResponseOrigin,
+        mut response: Response<Passed>,
+        began: Instant,
+    ) -> Response<Passed> {
         self.plan.error_page.show(accept.as_ref(), &mut response);
         let mut response = problem::for_people(self.plan.keys.idempotency(), accept, response);
         let headers = response.headers_mut();
@@ -162,12 +192,12 @@ impl Route {
         response
     }
 
-    async fn answer(
-        &self,
+    fn way(
+        self: &Arc<Self>,
         client: &Arc<Client>,
         mut request: Request<Upload>,
         is_keyed: bool,
-    ) -> (ResponseOrigin, Response<ProxyReply>) {
+    ) -> Way {
         let protocol = upgrade::wanted(&request);
         let headers = request.headers_mut();
         let trailers = list(headers, &TE).iter().any(|it| it == "trailers");
@@ -176,19 +206,13 @@ impl Route {
         let badge = Badge::take(headers);
         headers.remove(EXPECT);
         let late = is_keyed.then(Arc::<Notify>::default);
-        let _unanswered = (!is_keyed).then(|| self.counts.unanswered());
         let number = client.latest();
         let asker = Asker { client: Arc::clone(client), number, trailers, late: late.clone() };
         request.extensions_mut().insert(asker);
         let scheme = if client.is_secure { Scheme::HTTPS } else { Scheme::HTTP };
         request.extensions_mut().insert(scheme);
-        if let Some(protocol) = protocol {
-            let response = Box::pin(upgrade::pass(&self.direct, request, protocol)).await;
-            return (ResponseOrigin::Alone, response.map(http_body_util::Either::Right));
-        }
-        if let Some(observed) = &self.plan.observed {
-            let response = Box::pin(observed.pass(&self.direct, request)).await;
-            return (ResponseOrigin::Alone, response.map(http_body_util::Either::Right));
+        if protocol.is_some() || self.plan.observed.is_some() {
+            return Way::Other(Box::pin(Arc::clone(self).pass(request, protocol)));
         }
         if let Some(observer) = &self.plan.observer
             && !is_keyed
@@ -201,46 +225,57 @@ impl Route {
         let (callers, rules) = (&self.plan.callers, &self.plan.gets);
         let seen = callers.see(&mut request, client, badge, is_keyed, rules);
         let preflight = if is_keyed { preflight(&request) } else { None };
-        let is_from_proxy = is_keyed && request.headers().contains_key(internal::ATTEMPT);
+        let is_from_proxy = is_keyed && request.headers().contains_key(ATTEMPT);
         let answer = self.layered.clone().call(request);
-        let Some(late) = late else {
-            let mut answered = self.answered(answer.await);
-            callers.answer(seen.as_ref(), answered.1.headers_mut(), rules).await;
-            return answered;
-        };
-        match select(answer, pin!(late.notified())).await {
-            Either::Left((answer, _)) => {
-                let mut answered = self.answered(answer);
+        let Some(late) = late else { return Way::Plain(answer, seen) };
+        let (route, preflight) = (Arc::clone(self), preflight.map(Box::new));
+        Way::Other(Box::pin(async move {
+            let (callers, rules) = (&route.plan.callers, &route.plan.gets);
+            if let Either::Left((answer, _)) = select(answer, pin!(late.notified())).await {
+                let mut answered = route.answered(answer);
                 callers.answer(seen.as_ref(), answered.1.headers_mut(), rules).await;
-                answered
+                return answered;
             }
-            // The execution goes on, and its response is kept for whoever asks again.
-            Either::Right(_) => {
-                let mut response = problem::response(
-                    StatusCode::GATEWAY_TIMEOUT,
-                    "in-progress",
-                    "A request with this Idempotency-Key is in progress",
-                    "The backend is still executing this request. To get its response, send the request again later, with the \
-                     same key.",
-                    Problem::InProgress,
-                );
-                Box::pin(self.direct.admit(preflight, response.headers_mut())).await;
-                // A gateway in front would take the status for an unknown outcome.
-                let headers = response.headers_mut();
-                headers.insert(RETRY_AFTER, Defaults::PROXY.retry_after.as_secs().into());
-                if is_from_proxy {
-                    headers.insert(KEEP, HeaderValue::from_static("no"));
-                }
-                (ResponseOrigin::Led, response.map(http_body_util::Either::Left))
-            }
+            Box::pin(route.in_progress(preflight.map(|it| *it), is_from_proxy)).await
+        }))
+    }
+
+    /// Past the layers.
+    async fn pass(
+        self: Arc<Self>,
+        request: Request<Upload>,
+        protocol: Option<HeaderValue>,
+    ) -> Answered {
+        let response = match (protocol, &self.plan.observed) {
+            (Some(protocol), _) => upgrade::pass(&self.direct, request, protocol).await,
+            (None, Some(observed)) => observed.pass(&self.direct, request).await,
+            (None, None) => self.direct.answer(request).await,
+        };
+        (ResponseOrigin::Alone, as_passed(response))
+    }
+
+    /// The execution goes on, and its response is kept for a retry.
+    async fn in_progress(&self, preflight: Option<Request<()>>, is_from_proxy: bool) -> Answered {
+        let mut response = problem::response(
+            StatusCode::GATEWAY_TIMEOUT,
+            "in-progress",
+            "A request with this Idempotency-Key is in progress",
+            "The backend is still executing this request. To get its response, send the request again later, with the \
+             same key.",
+            Problem::InProgress,
+        );
+        self.direct.admit(preflight, response.headers_mut()).await;
+        // A gateway in front would take the status for an unknown outcome.
+        let headers = response.headers_mut();
+        headers.insert(RETRY_AFTER, Defaults::PROXY.retry_after.as_secs().into());
+        if is_from_proxy {
+            headers.insert(KEEP, HeaderValue::from_static("no"));
         }
+        (ResponseOrigin::Led, response)
     }
 
     /// How the layers have come to a response.
-    fn answered(
-        &self,
-        answer: Result<Response<layers::Body<layers::Body<Download<Passed>>>>, Infallible>,
-    ) -> (ResponseOrigin, Response<ProxyReply>) {
+    fn answered(&self, answer: Result<Response<Passed>, Infallible>) -> Answered {
         let Ok(mut response) = answer;
         let store = self.plan.keys.idempotency().table().store();
         if let Some(document) =
@@ -275,7 +310,7 @@ impl Route {
                 _ => ResponseOrigin::Alone,
             }
         };
-        (role, response.map(http_body_util::Either::Left))
+        (role, response)
     }
 
     /// How an operator frees a key.
@@ -371,13 +406,6 @@ fn settle_target(
         }
         // The backend is told so, and what it is told is what counts.
         request.headers_mut().insert(HOST, usual.clone());
-    }
-    // Any other coding would have to be undone here, and chunks may be framed once.
-    let mut codings = request.headers().get_all(TRANSFER_ENCODING).iter();
-    if codings.next().is_some_and(|it| !it.as_bytes().eq_ignore_ascii_case(b"chunked"))
-        || codings.next().is_some()
-    {
-        return Err("the Transfer-Encoding isn't chunked");
     }
     if request.method() == Method::CONNECT || !request.uri().path().starts_with('/') {
         return Err(TARGET);

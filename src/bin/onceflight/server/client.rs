@@ -29,10 +29,6 @@ pub struct Client {
     /// Requests that have begun, and responses that have ended.
     begun: AtomicU32,
     ended: AtomicU32,
-    /// Part of a request was never read.
-    left_unread: AtomicBool,
-    /// The body of a request hasn't been read to its end.
-    in_body: AtomicBool,
     is_leaving: AtomicBool,
     /// Its connection speaks another protocol, such as WebSocket.
     is_tunnel: AtomicBool,
@@ -43,18 +39,16 @@ pub struct Client {
     is_asked: AtomicBool,
     /// Wakes the connection's task.
     pub task: AtomicWaker,
-    /// The connection has written all that it was given since its latest request began.
-    is_clear: AtomicBool,
     has_interim: AtomicBool,
     interim: Mutex<Interim>,
 }
 
-/// Interim responses (1xx), which hyper doesn't send: the socket writes them in between.
+/// Interim responses (1xx), until the connection's task writes them.
 #[derive(Default)]
 struct Interim {
     /// The number of the request that they are for, until its response begins.
     open: Option<u32>,
-    /// That request's. Only HTTP/1.1 has interim responses that the socket can write.
+    /// That request's. HTTP/1.0 has no interim responses, and hyper sends none over HTTP/2.
     version: Version,
     unsent: Vec<u8>,
 }
@@ -69,15 +63,12 @@ impl Client {
             is_secure,
             begun: AtomicU32::new(0),
             ended: AtomicU32::new(0),
-            left_unread: AtomicBool::new(false),
-            in_body: AtomicBool::new(false),
             is_leaving: AtomicBool::new(false),
             is_tunnel: AtomicBool::new(false),
             looked: AtomicU32::new(0),
             quiet: AtomicU32::new(0),
             is_asked: AtomicBool::new(false),
             task: AtomicWaker::new(),
-            is_clear: AtomicBool::new(false),
             has_interim: AtomicBool::new(false),
             interim: Mutex::default(),
         }
@@ -86,16 +77,9 @@ impl Client {
     /// A request begins.
     pub fn begin(&self, version: Version) {
         let number = self.begun.fetch_add(1, Relaxed).wrapping_add(1);
-        self.is_clear.store(false, Relaxed);
         self.quiet.store(0, Relaxed);
         let mut interim = self.interim.lock();
         (interim.open, interim.version) = (Some(number), version);
-    }
-
-    /// The version of its request, if nothing of the response was written yet, and all of earlier ones.
-    pub fn awaits_head(&self) -> Option<Version> {
-        let interim = self.interim.lock();
-        (interim.open.is_some() && self.is_clear.load(Relaxed)).then_some(interim.version)
     }
 
     /// The number of the request that began last.
@@ -132,24 +116,6 @@ impl Client {
 
     pub fn is_tunnel(&self) -> bool {
         self.is_tunnel.load(Relaxed)
-    }
-
-    /// A request's body begins, or has ended.
-    pub fn set_in_body(&self, is_in: bool) {
-        self.in_body.store(is_in, Relaxed);
-    }
-
-    /// Whether what comes next is a request, and neither the rest of one nor another protocol.
-    pub fn is_between(&self) -> bool {
-        !self.is_busy() && !self.is_tunnel() && !self.in_body.load(Relaxed)
-    }
-
-    pub fn leave_unread(&self) {
-        self.left_unread.store(true, Relaxed);
-    }
-
-    pub fn was_left_unread(&self) -> bool {
-        self.left_unread.load(Relaxed)
     }
 
     /// Asks its connection to end after the request that is being served.
@@ -211,7 +177,7 @@ impl Client {
     /// doesn't take is dropped.
     pub fn hint(&self, number: u32, status: StatusCode, headers: &HeaderMap) {
         let mut interim = self.interim.lock();
-        let is_open = interim.open == Some(number) && self.is_clear.load(Relaxed);
+        let is_open = interim.open == Some(number);
         if !is_open || interim.version != Version::HTTP_11 || interim.unsent.len() > UNSENT {
             return;
         }
@@ -228,11 +194,6 @@ impl Client {
         self.has_interim.store(true, Relaxed);
         drop(interim);
         self.task.wake();
-    }
-
-    /// All that hyper has written is on its way.
-    pub fn clear(&self) {
-        self.is_clear.store(true, Relaxed);
     }
 
     /// Interim responses to be written before anything else.
@@ -266,7 +227,6 @@ mod tests {
         let client = Client::new([127, 0, 0, 1].into(), false);
         for (version, has_interim) in [(Version::HTTP_10, false), (Version::HTTP_11, true)] {
             client.begin(version);
-            client.clear();
             client.hint(client.latest(), StatusCode::CONTINUE, &HeaderMap::new());
             assert_eq!(client.take_interim().is_some(), has_interim);
         }

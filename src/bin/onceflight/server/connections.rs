@@ -1,5 +1,6 @@
-//! The clients that are connected: room for more, an end for all, and what is still being done for them.
+//! The clients that are connected: room for more, and an end for all.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -35,7 +36,6 @@ pub struct Connections {
     freed: watch::Sender<()>,
     state: Mutex<State>,
     changed: Condvar,
-    tasks: AtomicUsize,
 }
 
 #[derive(Default)]
@@ -56,7 +56,6 @@ impl Connections {
             freed: watch::Sender::new(()),
             state: Mutex::new(State { listeners, ..State::default() }),
             changed: Condvar::new(),
-            tasks: AtomicUsize::new(0),
         }
     }
 
@@ -104,7 +103,7 @@ impl Connections {
     }
 
     pub fn is_stopping(&self) -> bool {
-        *self.stopping.borrow()
+        *watch::Sender::borrow(&self.stopping)
     }
 
     /// Finds out, for as long as it is polled, which clients don't wait any more.
@@ -153,20 +152,13 @@ impl Connections {
         self.changed.wait_while_for(&mut state, stays, most);
     }
 
-    /// Returns when all have left and nothing is being done, or after `most`: how much is left then.
+    /// Returns when all have left, or after `most`: how many are left then.
     pub fn drain(&self, most: Duration) -> usize {
         let mut state = self.state.lock();
         // Another protocol has no end that could be waited for.
-        let served = |state: &State| state.open.values().filter(|it| !it.is_tunnel()).count();
-        let left = |state: &State| served(state) + self.tasks.load(SeqCst);
+        let left = |state: &State| state.open.values().filter(|it| !it.is_tunnel()).count();
         self.changed.wait_while_for(&mut state, |state| left(state) > 0, most);
         left(&state)
-    }
-
-    /// Work that goes on without its client.
-    pub fn begin_task(self: &Arc<Self>) -> Errand {
-        self.tasks.fetch_add(1, SeqCst);
-        Errand(Arc::clone(self))
     }
 }
 
@@ -226,16 +218,12 @@ impl Drop for ConnectionPlace {
     }
 }
 
-/// Something that is being done, until it is dropped.
-pub struct Errand(Arc<Connections>);
+/// A request that is being served, until its response has ended or its client has left.
+pub struct Answered<P: Borrow<ConnectionPlace>>(pub P);
 
-impl Drop for Errand {
+impl<P: Borrow<ConnectionPlace>> Drop for Answered<P> {
     fn drop(&mut self) {
-        if self.0.tasks.fetch_sub(1, SeqCst) == 1 && self.0.is_stopping() {
-            // Whoever drains has counted, or will count without this one.
-            drop(self.0.state.lock());
-            self.0.changed.notify_all();
-        }
+        self.0.borrow().end();
     }
 }
 

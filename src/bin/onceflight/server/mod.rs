@@ -1,27 +1,23 @@
-//! An HTTP server: a runtime with a single thread for each core, and hyper on it.
+//! An HTTP server: a runtime with a single thread for each core.
 //!
 //! | file | its one idea |
 //! |-|-|
 //! | `listen.rs` | a listening socket for each core |
 //! | `connections.rs` | who is connected: room, and an end |
-//! | `converse.rs` | one connection, from its first byte to its last |
-//! | `client.rs`, `socket.rs`, `patience.rs` | the client, its socket, its time |
-//! | `quotes.rs` | URLs as programs write them |
-//! | `stream.rs`, `tls.rs` | with TLS or without |
+//! | `accept.rs` | a new connection |
+//! | `http1.rs`, `http2.rs` | a connection, from its first request to its last |
+//! | `client.rs`, `upload.rs` | the client, and the body of its request |
 //!
 //! A connection stays on the thread that accepted it, and so do the connections to the backend that its requests use.
 
+mod accept;
 mod client;
 mod connections;
-mod converse;
+mod http1;
+mod http2;
 mod listen;
-mod patience;
-mod quotes;
-mod socket;
-mod stream;
-pub mod tls;
+mod upload;
 
-use std::error::Error;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -36,12 +32,52 @@ use tokio_rustls::TlsAcceptor;
 
 pub use client::Client;
 pub use connections::{ConnectionRoom, Connections};
-pub use converse::{MAX_HEAD, Upload};
 pub use listen::{check_address, inherited, listen};
-pub use patience::Patience;
-pub use stream::ClientStream;
+pub use upload::Upload;
 
-pub type BoxError = Box<dyn Error + Send + Sync>;
+use crate::net::BoxError;
+
+/// The longest head, in bytes.
+pub const MAX_HEAD: usize = 64 << 10;
+
+/// For how long a body is still read that nobody wants, so that its client gets the refusal.
+const LINGER: Duration = Duration::from_secs(30);
+
+/// How long a connection stays open on which nothing is asked. Cloudflare keeps its own for 900 s, load balancers for less, and
+/// a request that one of them sends on a connection that is just being closed fails.
+const IDLE: Duration = Duration::from_secs(920);
+
+/// The body of a response.
+pub trait ReplyBody:
+    Body<Data = Bytes, Error: Into<BoxError> + Send + Unpin> + Send + Unpin + 'static
+{
+}
+
+impl<B: Body<Data = Bytes, Error: Into<BoxError> + Send + Unpin> + Send + Unpin + 'static> ReplyBody
+    for B
+{
+}
+
+/// Answers requests.
+trait Handler: Clone + Send + Sync + 'static {
+    type Reply: ReplyBody;
+    type Answer: Future<Output = Response<Self::Reply>> + Send + 'static;
+
+    fn answer(&self, client: &Arc<Client>, request: Request<Upload>) -> Self::Answer;
+}
+
+impl<H, F, B: ReplyBody> Handler for H
+where
+    H: Fn(Arc<Client>, Request<Upload>) -> F + Clone + Send + Sync + 'static,
+    F: Future<Output = Response<B>> + Send + 'static,
+{
+    type Reply = B;
+    type Answer = F;
+
+    fn answer(&self, client: &Arc<Client>, request: Request<Upload>) -> F {
+        self(Arc::clone(client), request)
+    }
+}
 
 /// What a server allows.
 pub struct ServerSettings {
@@ -66,9 +102,9 @@ impl Server {
     ) -> io::Result<Self>
     where
         M: Fn() -> H + Send + Sync + 'static,
-        H: Fn(Arc<Client>, Request<Upload>) -> F + Clone + Send + 'static,
+        H: Fn(Arc<Client>, Request<Upload>) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = Response<B>> + Send + 'static,
-        B: Body<Data = Bytes, Error: Into<BoxError> + Send + Unpin> + Send + Unpin + 'static,
+        B: ReplyBody,
     {
         let address = listeners[0].local_addr()?;
         let shared = Arc::new((settings, make));
@@ -83,7 +119,7 @@ impl Server {
                         tokio::spawn(async move { connections.look_after().await });
                     }
                     let handler = make();
-                    converse::accept(listener, settings, &connections, handler).await;
+                    accept::accept(listener, settings, &connections, handler).await;
                     connections.close();
                     // What has begun goes on until the process ends.
                     std::future::pending::<()>().await;

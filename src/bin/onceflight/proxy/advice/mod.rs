@@ -25,7 +25,7 @@ use onceflight::layers::Identity;
 use onceflight::layers::internal::{is_endless, list};
 use parking_lot::Mutex;
 
-use super::callers::is_named;
+use super::cookies::is_named;
 use super::download::Tap;
 use words::{LONGEST, Spot, Words};
 

@@ -1,0 +1,46 @@
+//! Sees that no response loses a header that it can't do without.
+//!
+//! A header that can't be read, such as one with a control character, is left out, and the rest is read. Without these few, the
+//! response would end elsewhere, and its rest would answer the next request, or others would get what isn't for them. A response
+//! that loses a cookie goes on, for its own client.
+
+use http::HeaderName;
+
+use super::is_text;
+
+const NEEDED: [&str; 4] = ["cache-control", "content-length", "transfer-encoding", "vary"];
+
+/// Whether a response with this head loses a cookie.
+///
+/// # Errors
+/// It loses one of those few.
+pub fn loses_cookie(head: &[u8]) -> Result<bool, String> {
+    let (mut is_needed, mut is_cookie, mut loses_cookie) = (false, false, false);
+    for (number, line) in head.split(|byte| *byte == b'\n').skip(1).enumerate() {
+        let line = line.strip_suffix(b"\r").unwrap_or(line);
+        let goes_on = number > 0 && matches!(line, [b' ' | b'\t', ..]);
+        if !goes_on {
+            is_needed = NEEDED.iter().any(|name| resembles(line, name));
+            is_cookie = resembles(line, "set-cookie");
+        }
+        if is_text(line) && (goes_on || has_name(line)) {
+            continue;
+        }
+        if is_needed {
+            return Err(format!("a header can't be read: {}", line.escape_ascii()));
+        }
+        loses_cookie |= is_cookie;
+    }
+    Ok(loses_cookie)
+}
+
+/// Whether a line begins with that name, whatever else is in between.
+fn resembles(line: &[u8], name: &str) -> bool {
+    let mut letters = line.iter().filter(|byte| byte.is_ascii_alphanumeric() || **byte == b'-');
+    name.bytes().all(|byte| letters.next().is_some_and(|it| it.eq_ignore_ascii_case(&byte)))
+}
+
+fn has_name(line: &[u8]) -> bool {
+    let colon = line.iter().position(|byte| *byte == b':');
+    colon.is_some_and(|end| HeaderName::from_bytes(line[..end].trim_ascii_end()).is_ok())
+}

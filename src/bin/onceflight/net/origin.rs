@@ -1,0 +1,182 @@
+//! A server by its URL, and connections to it.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::HeaderValue;
+use http::uri::{PathAndQuery, Scheme};
+use http::{Request, Response, Uri};
+use http_body::Body;
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::client::conn::{TrySendError, http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use rustls::pki_types::ServerName;
+use socket2::{SockAddr, SockRef, TcpKeepalive};
+use tokio::net::UnixStream;
+use tokio::time::sleep;
+use tokio_rustls::TlsConnector;
+
+use super::addresses::Addresses;
+use super::tls::{self, Certificate};
+use super::{BoxError, Stream};
+
+/// As many headers as nginx takes from a server, and more.
+const MAX_HEADERS: usize = 512;
+
+/// The longest head of a response over HTTP/2, in bytes.
+const MAX_HEAD: u32 = 256 << 10;
+
+/// Between two tries to get into the queue of a Unix socket.
+const QUEUE: Duration = Duration::from_millis(10);
+
+/// A server: `http://HOST[:PORT][/PATH]`, `https://`, or `unix:SOCKET[:/PATH]`.
+pub struct Origin {
+    place: Place,
+    /// What `Host` says.
+    pub authority: HeaderValue,
+    pub target: PathAndQuery,
+    /// For HTTP/1.1, and for HTTP/2.
+    tls: Option<([TlsConnector; 2], ServerName<'static>)>,
+}
+
+enum Place {
+    Network(Addresses),
+    Socket(PathBuf),
+}
+
+impl Origin {
+    /// # Errors
+    /// The URL is none of these, or there is nobody to trust.
+    pub fn new(url: &str) -> Result<Self, String> {
+        Self::with_certificate(url, None)
+    }
+
+    /// The same for a server that asks its clients for a certificate.
+    pub fn with_certificate(url: &str, ours: Option<Arc<Certificate>>) -> Result<Self, String> {
+        if ours.is_some() && !url.to_ascii_lowercase().starts_with("https://") {
+            return Err("it has to be https:// to be shown a certificate".into());
+        }
+        // nginx writes `http://unix:/run/site.sock`. `http://unix:80` is a host of that name.
+        let rest = url.split_once("://unix:").filter(|(_, rest)| rest.starts_with(['/', '.']));
+        match rest.or_else(|| Some(("http", url.strip_prefix("unix:")?))) {
+            Some(("http", socket)) => Self::at_socket(socket),
+            Some(_) => Err("a Unix socket speaks plain HTTP: write unix:/PATH".into()),
+            None => Self::in_network(url, ours),
+        }
+    }
+
+    fn at_socket(socket: &str) -> Result<Self, String> {
+        let (path, target) = socket.split_once(':').unwrap_or((socket, ""));
+        let target = if target.is_empty() { "/" } else { target };
+        let target = target.parse().ok().filter(|_| target.starts_with('/') && !path.is_empty());
+        let target = target.ok_or("it has to be unix:/PATH, or unix:/PATH:/PREFIX")?;
+        SockAddr::unix(path).map_err(|error| format!("{path}: {error}"))?;
+        let authority = HeaderValue::from_static("localhost");
+        Ok(Self { place: Place::Socket(path.into()), authority, target, tls: None })
+    }
+
+    fn in_network(url: &str, ours: Option<Arc<Certificate>>) -> Result<Self, String> {
+        let url: Uri = url.parse().map_err(|error| format!("{error}"))?;
+        let authority = url.authority().filter(|authority| !authority.host().is_empty());
+        let (Some(scheme @ ("http" | "https")), Some(authority)) = (url.scheme_str(), authority)
+        else {
+            return Err("it has to be http://HOST[:PORT][/PATH], https://, or unix:/PATH".into());
+        };
+        if authority.as_str().contains('@') {
+            return Err("it can't have a user".into());
+        }
+        let port = authority.as_str()[authority.host().len()..].trim_start_matches(':');
+        if !port.is_empty() && authority.port_u16().is_none_or(|port| port == 0) {
+            return Err(format!("{port} is no port: ports are 1 to 65535"));
+        }
+        let host = authority.host().trim_start_matches('[').trim_end_matches(']').to_owned();
+        let tls = if scheme == "https" {
+            let name = ServerName::try_from(host.clone()).map_err(|error| error.to_string())?;
+            Some((tls::connectors(ours)?, name))
+        } else {
+            None
+        };
+        let port = authority.port_u16().unwrap_or(if tls.is_some() { 443 } else { 80 });
+        Ok(Self {
+            place: Place::Network(Addresses::new(host, port)),
+            authority: HeaderValue::from_str(authority.as_str()).map_err(|e| e.to_string())?,
+            target: url.path_and_query().cloned().unwrap_or(PathAndQuery::from_static("/")),
+            tls,
+        })
+    }
+
+    /// A new connection, without anything said on it.
+    pub async fn dial(&self) -> io::Result<Stream> {
+        self.dial_for(false).await
+    }
+
+    async fn dial_for(&self, is_http2: bool) -> io::Result<Stream> {
+        let stream = match &self.place {
+            Place::Network(addresses) => addresses.connect().await?,
+            Place::Socket(path) => loop {
+                match UnixStream::connect(path).await {
+                    // Its queue is full, and nothing tells when there is room.
+                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => sleep(QUEUE).await,
+                    connected => return connected.map(Stream::from),
+                }
+            },
+        };
+        stream.set_nodelay(true)?;
+        // A response may be waited for as long as it takes, but not from a machine that is gone.
+        let probes = TcpKeepalive::new().with_time(Duration::from_secs(60));
+        SockRef::from(&stream).set_tcp_keepalive(&probes)?;
+        let Some((connectors, name)) = &self.tls else { return Ok(stream.into()) };
+        let stream = connectors[usize::from(is_http2)].connect(name.clone(), stream).await?;
+        Ok(Stream::tls(stream))
+    }
+
+    /// A new connection for requests of the program's own, which the current runtime drives.
+    pub async fn connect(&self) -> io::Result<Sender> {
+        // What can be read in one way only is read, as nginx does.
+        let mut http1 = http1::Builder::new();
+        http1
+            .max_headers(MAX_HEADERS)
+            .allow_obsolete_multiline_headers_in_responses(true)
+            .allow_spaces_after_header_name_in_responses(true)
+            .ignore_invalid_headers_in_responses(true);
+        let stream = TokioIo::new(self.dial().await?);
+        let (http1, connection) = http1.handshake(stream).await.map_err(io::Error::other)?;
+        tokio::spawn(connection);
+        Ok(Sender(http1))
+    }
+
+    /// A new connection with HTTP/2, which the server is taken to speak.
+    pub async fn connect_http2<B>(&self) -> io::Result<http2::SendRequest<B>>
+    where
+        B: Body<Data = Bytes, Error: Into<BoxError>> + Send + Unpin + 'static,
+    {
+        let stream = TokioIo::new(self.dial_for(true).await?);
+        let mut http2 = http2::Builder::new(TokioExecutor::new());
+        let handshake = http2.max_header_list_size(MAX_HEAD).handshake(stream);
+        let (http2, connection) = handshake.await.map_err(io::Error::other)?;
+        tokio::spawn(async move {
+            let _ = connection.await;
+        });
+        Ok(http2)
+    }
+
+    pub fn scheme(&self) -> Scheme {
+        if self.tls.is_some() { Scheme::HTTPS } else { Scheme::HTTP }
+    }
+}
+
+/// Sends requests on one connection.
+pub struct Sender(http1::SendRequest<Full<Bytes>>);
+
+impl Sender {
+    pub async fn send(
+        &mut self,
+        request: Request<Full<Bytes>>,
+    ) -> Result<Response<Incoming>, TrySendError<Request<Full<Bytes>>>> {
+        self.0.try_send_request(request).await
+    }
+}

@@ -1,0 +1,79 @@
+//! What a client accepts: the lists of `Accept`, `Accept-Language` and `Accept-Encoding`.
+
+use std::cmp::Reverse;
+
+/// The members of such a list that aren't refused, the favourite first, without their weights.
+pub(crate) fn ranked(list: &[u8]) -> Vec<&[u8]> {
+    let mut members: Vec<_> = weighed(list).filter(|(_, weight)| *weight > 0).collect();
+    members.sort_by_key(|(_, weight)| Reverse(*weight));
+    members.into_iter().map(|(member, _)| member).collect()
+}
+
+/// The first of [`ranked`]; empty if there is none.
+pub(crate) fn favourite(list: &[u8]) -> &[u8] {
+    let members = weighed(list).filter(|(_, weight)| *weight > 0);
+    members.min_by_key(|(_, weight)| Reverse(*weight)).map_or(&[], |(member, _)| member)
+}
+
+/// Whether a list names this, and doesn't refuse it.
+pub(crate) fn names(list: &[u8], wanted: &[u8]) -> bool {
+    weighed(list).any(|(member, weight)| weight > 0 && member.eq_ignore_ascii_case(wanted))
+}
+
+/// Whether a list names that language, of whichever country.
+pub(crate) fn speaks(list: &[u8], language: &[u8]) -> bool {
+    let language = before(language, b'-');
+    weighed(list).any(|(it, weight)| weight > 0 && before(it, b'-').eq_ignore_ascii_case(language))
+}
+
+/// A type without its parameters.
+pub(crate) fn essence(kind: &[u8]) -> &[u8] {
+    before(kind, b';')
+}
+
+fn before(text: &[u8], end: u8) -> &[u8] {
+    text.split(|byte| *byte == end).next().unwrap_or_default().trim_ascii()
+}
+
+/// Each member with its weight in thousandths. A weight that can't be read stays a part of its member.
+fn weighed(list: &[u8]) -> impl Iterator<Item = (&[u8], u32)> {
+    let members = list.split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
+    members.filter(|member| !member.is_empty()).map(|member| {
+        let weighed = member.iter().rposition(|byte| *byte == b';').and_then(|at| {
+            Some((member[..at].trim_ascii(), weight(member[at + 1..].trim_ascii())?))
+        });
+        weighed.unwrap_or((member, 1000))
+    })
+}
+
+fn weight(parameter: &[u8]) -> Option<u32> {
+    let (whole, fraction) = match parameter {
+        [b'q' | b'Q', b'=', whole] => (whole, &[][..]),
+        [b'q' | b'Q', b'=', whole, b'.', fraction @ ..] => (whole, fraction),
+        _ => return None,
+    };
+    let mut digits = [whole].into_iter().chain(fraction).chain(b"000").take(4);
+    digits.try_fold(0, |sum, digit| Some(sum * 10 + char::from(*digit).to_digit(10)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_are_ranked_by_weight_and_then_by_place() {
+        for (list, expected) in [
+            ("", ""),
+            ("en-US,en;q=0.9", "en-US en"),
+            ("en;q=0.25, de ; Q=0.5,fr;q=0.5, it;q=0", "de fr en"),
+            ("a/b;v=2;q=0.1, a/c;v=3", "a/c;v=3 a/b;v=2"),
+            ("gzip;q=0.000, br;q=high", "br;q=high"),
+        ] {
+            let ranked = ranked(list.as_bytes());
+            assert_eq!(ranked.join(&b' '), expected.as_bytes(), "{list}");
+            assert_eq!(favourite(list.as_bytes()), ranked.first().copied().unwrap_or_default());
+        }
+        assert!(names(b"br, GZIP", b"gzip") && !names(b"br, gzip;q=0", b"gzip"));
+        assert!(speaks(b"fr, de-CH;q=0.5", b"de-DE") && !speaks(b"fr, den", b"de"));
+    }
+}

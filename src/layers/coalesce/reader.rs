@@ -1,0 +1,269 @@
+//! A request's seat at a fetch. It gives the response's head, and then is its body.
+//!
+//! A reader that has read all that is there polls the inner service for the next piece. So no reader depends on another one, and
+//! no task is needed. While one polls, the others wait to be woken.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+
+use ::http::Response;
+use bytes::Bytes;
+use http_body::{Body, Frame, SizeHint};
+
+use super::buffer::{FIRST, Piece};
+use super::fetch::{Fetch, InnerAnswer, ReaderNews, SentRequest, Stage};
+use super::registry::Registry;
+use crate::layers::body::Boxed;
+use crate::layers::{BoxError, Polled};
+use crate::table::Role;
+
+pub(super) struct FetchReader {
+    registry: Arc<Registry>,
+    fetch: Arc<Fetch>,
+    seat: usize,
+    /// Of a body that says its length, what is still to read.
+    left: Option<u64>,
+}
+
+/// While the inner service is polled: should that panic, nobody waits for it any more.
+struct Polling<'f>(&'f FetchReader);
+
+impl Drop for Polling<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let FetchReader { registry, fetch, .. } = self.0;
+            let has_head = {
+                let mut state = fetch.lock();
+                state.stage = Stage::Over(Err("the inner service panicked".into()));
+                state.head.is_some()
+            };
+            if has_head { fetch.wake_by_ref() } else { registry.landed(fetch) }
+        }
+    }
+}
+
+impl FetchReader {
+    /// The first reader of a new fetch.
+    pub fn first(registry: &Arc<Registry>, sent: SentRequest, asking: InnerAnswer) -> Self {
+        let fetch = Fetch::new(sent, asking, registry.settings.memory.room());
+        Self { registry: Arc::clone(registry), fetch: Arc::new(fetch), seat: FIRST, left: None }
+    }
+
+    /// One more reader. `None`: it is too late.
+    pub fn join(registry: &Arc<Registry>, fetch: &Arc<Fetch>) -> Option<Self> {
+        Some(Self::at(registry, fetch, fetch.enter()?))
+    }
+
+    /// One that reads ahead of this one, so that the pieces stay in the buffer. `None`: this one was cut off.
+    pub fn scout(&self) -> Option<Self> {
+        let seat = self.fetch.lock().buffer.enter_beside(self.seat)?;
+        Some(Self::at(&self.registry, &self.fetch, seat))
+    }
+
+    fn at(registry: &Arc<Registry>, fetch: &Arc<Fetch>, seat: usize) -> Self {
+        Self { registry: Arc::clone(registry), fetch: Arc::clone(fetch), seat, left: None }
+    }
+
+    /// The data that is there for it. `None`: it was cut off.
+    pub fn unread(&self) -> Option<Vec<Bytes>> {
+        self.fetch.lock().buffer.unread(self.seat)
+    }
+
+    pub fn fetch(&self) -> &Arc<Fetch> {
+        &self.fetch
+    }
+
+    /// The first thing that a reader waits for.
+    pub fn poll_head(&mut self, cx: &mut Context<'_>) -> Poll<ReaderNews> {
+        let waker = cx.waker().clone();
+        let (asking, before) = {
+            let mut state = self.fetch.lock();
+            let Stage::Asking(asking) = &mut state.stage else {
+                let news = state.news(self.seat);
+                self.left = state.buffer.len;
+                return Poll::Ready(news);
+            };
+            let asking = asking.take();
+            state.was_woken &= asking.is_none();
+            (asking, state.buffer.seat(self.seat).waker.replace(waker))
+        };
+        drop(before);
+        let Some(mut asking) = asking else { return Poll::Pending };
+        let ours = Waker::from(Arc::clone(&self.fetch));
+        let polling = Polling(self);
+        let answered = asking.as_mut().poll(&mut Context::from_waker(&ours));
+        drop(polling);
+        let Poll::Ready(answer) = answered else {
+            self.put_back(Stage::Asking(Some(asking)));
+            return Poll::Pending;
+        };
+        drop(asking);
+        Poll::Ready(match answer {
+            Ok(response) => self.land(response),
+            Err(failure) => self.hand_over(ReaderNews::Failed(failure), true),
+        })
+    }
+
+    /// Puts back what had nothing yet. Who was woken meanwhile found it taken, and is woken again: this reader may leave.
+    fn put_back(&self, polled: Stage) {
+        let was_woken = {
+            let mut state = self.fetch.lock();
+            state.stage = polled;
+            state.was_woken
+        };
+        if was_woken {
+            self.fetch.wake_by_ref();
+        }
+    }
+
+    /// The response has come: for all who wait, or for the one whose request was sent.
+    fn land(&mut self, response: Response<Boxed>) -> ReaderNews {
+        let (head, body) = response.into_parts();
+        let head = Arc::new(head);
+        let len = body.size_hint();
+        // Nobody reads an empty one to its end.
+        let is_over = body.is_end_stream();
+        let sharing = self.registry.judge(&self.fetch.sent, &head, len.lower());
+        let may = self.fetch.sharing.get_or_init(|| sharing).depends.is_ok();
+        let (mut body, mut empty, mut mine) = (Some(body), None, None);
+        {
+            let mut state = self.fetch.lock();
+            let is_wanted = state.buffer.present > 1 || sharing.kept.is_some();
+            if may && is_wanted && state.buffer.takes(len.exact()) {
+                state.head = Some(Arc::clone(&head));
+                state.buffer.keeps = sharing.kept;
+                state.stage = if is_over {
+                    empty = body.take();
+                    Stage::Over(Ok(()))
+                } else {
+                    Stage::Streaming(body.take())
+                };
+                mine = state.buffer.seat(self.seat).waker.take();
+            }
+        }
+        let Some(body) = body else {
+            self.left = len.exact();
+            self.registry.landed(&self.fetch);
+            drop((mine, empty));
+            if let Some(kept) = sharing.kept.filter(|_| is_over) {
+                self.registry.keep(&self.fetch, kept);
+            }
+            return ReaderNews::Shared(head);
+        };
+        let role = if may { Role::Led } else { Role::Bypassed };
+        let head = Arc::into_inner(head).expect("nobody else has it");
+        self.hand_over(ReaderNews::Alone(Response::from_parts(head, body), role), may)
+    }
+
+    /// What doesn't go to all goes to the first reader. If that has left, it is this one's, provided that it `may` have it.
+    fn hand_over(&mut self, news: ReaderNews, may: bool) -> ReaderNews {
+        let mut news = Some(news);
+        let (mine, nobodys) = {
+            let mut state = self.fetch.lock();
+            state.stage = Stage::Over(Err("it was another's".into()));
+            let is_first_there = state.buffer.has_first();
+            if self.seat != FIRST && is_first_there {
+                state.parcel = news.take();
+            }
+            let nobodys = if may || is_first_there { None } else { news.take() };
+            (state.buffer.seat(self.seat).waker.take(), nobodys)
+        };
+        self.registry.landed(&self.fetch);
+        drop((mine, nobodys));
+        news.unwrap_or(ReaderNews::Apart)
+    }
+
+    fn count(&mut self, read: Result<Piece, BoxError>) -> Result<Frame<Bytes>, BoxError> {
+        let piece = read?;
+        self.left = self.left.map(|left| left.saturating_sub(piece.len() as u64));
+        Ok(piece.into())
+    }
+
+    /// Whether nobody else reads this.
+    pub fn is_last(&self) -> bool {
+        self.fetch.lock().buffer.present == 1
+    }
+}
+
+impl Body for FetchReader {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
+        let waker = cx.waker().clone();
+        let (body, before) = {
+            let mut state = self.fetch.lock();
+            if let Some(read) = state.buffer.read(self.seat) {
+                drop(state);
+                if let Err(why) = &read {
+                    log::warn!(target: "onceflight", "a shared response breaks off for one of its readers: {why}");
+                }
+                return Poll::Ready(Some(self.count(read)));
+            }
+            match &mut state.stage {
+                Stage::Streaming(body) => {
+                    let body = body.take();
+                    state.was_woken &= body.is_none();
+                    (body, state.buffer.seat(self.seat).waker.replace(waker))
+                }
+                Stage::Over(Err(why)) => return Poll::Ready(Some(Err(why.to_string().into()))),
+                Stage::Over(Ok(())) | Stage::Asking(_) => return Poll::Ready(None),
+            }
+        };
+        drop(before);
+        let Some(mut body) = body else { return Poll::Pending };
+        let ours = Waker::from(Arc::clone(&self.fetch));
+        let polling = Polling(&self);
+        let polled = body.as_mut().poll_frame(&mut Context::from_waker(&ours));
+        let is_over = body.is_end_stream();
+        drop(polling);
+        let Poll::Ready(polled) = polled else {
+            self.put_back(Stage::Streaming(Some(body)));
+            return Poll::Pending;
+        };
+        let read = polled.map(|frame| frame.map(Piece::from));
+        // hyper asks for nothing behind them.
+        let is_over = is_over || matches!(read, Some(Ok(Piece::Trailers(_))));
+        let mut body = Some(body);
+        let (kept, mine) = {
+            let mut state = self.fetch.lock();
+            if let Some(Ok(piece)) = &read {
+                state.buffer.push(piece.clone(), self.seat, self.registry.settings.max_body);
+            }
+            state.stage = match &read {
+                Some(Ok(_)) if !is_over => Stage::Streaming(body.take()),
+                Some(Err(error)) => Stage::Over(Err(error.to_string().into())),
+                _ => Stage::Over(Ok(())),
+            };
+            let kept = if state.is_kept() { state.buffer.keeps } else { None };
+            (kept, state.buffer.seat(self.seat).waker.take())
+        };
+        drop(mine);
+        drop(body);
+        if let Some(kept) = kept {
+            self.registry.keep(&self.fetch, kept);
+        }
+        self.fetch.wake_by_ref();
+        Poll::Ready(read.map(|read| self.count(read)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        let mut state = self.fetch.lock();
+        matches!(state.stage, Stage::Over(Ok(()))) && state.buffer.has_read_all(self.seat)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.left.map_or_else(SizeHint::new, SizeHint::with_exact)
+    }
+}
+
+impl Drop for FetchReader {
+    fn drop(&mut self) {
+        let last = self.fetch.lock().leave(self.seat);
+        if matches!(last, Some((Stage::Asking(_), _))) {
+            self.registry.landed(&self.fetch);
+        }
+        drop(last); // the inner service's future, or its body
+    }
+}

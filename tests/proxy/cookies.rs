@@ -1,0 +1,565 @@
+//! Whose key it is, where people are known by cookies.
+
+mod unique;
+
+use std::collections::BTreeMap;
+
+use hyper::{Request, StatusCode};
+
+use crate::harness::{Backend, Proxy, Reply, Scratch, ask, run};
+use crate::keyed::HOST;
+use crate::raw::Client;
+use crate::server::text;
+
+const BY_SID: [&str; 2] = ["--caller-cookie", "sid"];
+
+/// Says how often it was asked to execute something, and sets the cookies that the request asks for.
+fn shop() -> Backend {
+    Backend::start(|nth, request| {
+        let mut response = text(StatusCode::CREATED, nth.to_string());
+        for wanted in request.headers().get_all("x-set") {
+            response.headers_mut().append("set-cookie", wanted.clone());
+        }
+        for (from, to) in [("cookie", "x-got"), ("x-cache", "cache-control"), ("x-to", "location")]
+        {
+            if let Some(value) = request.headers().get(from) {
+                response.headers_mut().insert(to, value.clone());
+            }
+        }
+        response
+    })
+}
+
+/// With this cookie; the answer sets that one. Empty: none.
+fn send(request: hyper::http::request::Builder, [has, gets]: [&str; 2]) -> Reply {
+    let headers = [("cookie", has), ("x-set", gets)].into_iter().filter(|it| !it.1.is_empty());
+    let request = headers.fold(request, |it, (name, value)| it.header(name, value));
+    ask(request.header("host", HOST).body("").unwrap())
+}
+
+/// The order with that key: how it was answered.
+fn order(proxy: &Proxy, key: &str, cookies: [&str; 2]) -> String {
+    let request = Request::post(proxy.url("/orders")).header("idempotency-key", key);
+    let reply = send(request, cookies);
+    assert_eq!(reply.status, 201);
+    reply.role().into()
+}
+
+fn visit(proxy: &Proxy, path: &str, cookies: [&str; 2]) {
+    send(Request::get(proxy.url(path)), cookies);
+}
+
+/// Keeps all cookies that it gets.
+#[derive(Clone, Default)]
+struct Browser(BTreeMap<String, String>);
+
+impl Browser {
+    fn cookies(&self) -> String {
+        let cookies = self.0.iter().map(|(name, value)| format!("{name}={value}"));
+        cookies.collect::<Vec<_>>().join("; ")
+    }
+
+    /// The answer sets these cookies.
+    fn send(&mut self, request: hyper::http::request::Builder, gets: &str) -> String {
+        let reply = send(request, [&self.cookies(), gets]);
+        assert!(!reply.header("x-got").contains("onceflight"), "the site's cookies are its own");
+        self.keep(&reply);
+        reply.role().into()
+    }
+
+    fn keep(&mut self, reply: &Reply) {
+        for set in reply.headers.get_all("set-cookie") {
+            let set = set.to_str().unwrap();
+            let (name, rest) = set.split_once('=').unwrap();
+            let value = rest.split(';').next().unwrap();
+            if value.is_empty() {
+                self.0.remove(name);
+            } else {
+                self.0.insert(name.into(), value.into());
+            }
+        }
+    }
+
+    fn order(&mut self, proxy: &Proxy, key: &str, gets: &str) -> String {
+        self.send(Request::post(proxy.url("/orders")).header("idempotency-key", key), gets)
+    }
+
+    fn visit(&mut self, proxy: &Proxy, path: &str, gets: &str) {
+        self.send(Request::get(proxy.url(path)), gets);
+    }
+
+    /// Sends a form without a key.
+    fn post(&mut self, proxy: &Proxy, path: &str, gets: &str) {
+        self.send(Request::post(proxy.url(path)), gets);
+    }
+}
+
+#[test]
+fn two_customers_with_one_key_order_twice() {
+    let backend = shop();
+    for flags in [&BY_SID[..], &[]] {
+        let proxy = Proxy::before(&backend, flags);
+        for (cookie, role) in
+            [("_ga=1; sid=ada", "led"), ("sid=ada; _ga=2", "replayed"), ("sid=bob; _ga=1", "led")]
+        {
+            assert_eq!(order(&proxy, "1", [cookie, ""]), role, "{cookie} {flags:?}");
+        }
+        let visits = order(&proxy, "1", ["sid=ada; visits=2", ""]);
+        assert_eq!(visits, if flags.is_empty() { "led" } else { "replayed" });
+    }
+    let proxy = Proxy::before(&backend, &[]);
+    order(&proxy, "1", ["sid=ada; visits=1", ""]);
+    proxy.wait_for(|line| line.contains("(sid, visits)") && line.contains("--caller-cookie"));
+}
+
+/// As Flask and Rails do, whose cookie has the session's content.
+#[test]
+fn a_key_is_found_when_an_answer_has_replaced_the_cookie() {
+    let backend = shop();
+    let scratch = Scratch::new();
+    let stored = ["--store", &scratch.store()];
+    for flags in [&[][..], &BY_SID, &stored] {
+        let proxy = Proxy::before(&backend, flags);
+        // By the answer to the key, which is the first cookie for a guest; then by that to another request.
+        assert_eq!(order(&proxy, "1", ["", "sid=a; path=/"]), "led");
+        assert_eq!(order(&proxy, "1", ["sid=a", ""]), "replayed");
+        assert_eq!(order(&proxy, "2", ["sid=a", "sid=b"]), "led");
+        visit(&proxy, "/cart", ["sid=b", "sid=c; Max-Age=60"]);
+        for cookie in ["sid=a", "sid=b", "sid=c"] {
+            for key in ["1", "2"] {
+                assert_eq!(
+                    order(&proxy, key, [cookie, ""]),
+                    "replayed",
+                    "{key} {cookie} {flags:?}"
+                );
+            }
+        }
+        assert_eq!(order(&proxy, "1", ["sid=d", ""]), "led");
+    }
+}
+
+/// Also after a restart: that is another proxy.
+#[test]
+fn a_browser_finds_its_keys_whatever_becomes_of_its_cookies() {
+    let backend = shop();
+    for flags in [&[][..], &BY_SID] {
+        let scratch = Scratch::new();
+        let store = scratch.store();
+        let flags = [flags, &["--store", &store]].concat();
+        let [one, other] = [(); 2].map(|()| Proxy::before(&backend, &flags));
+        let mut ada = Browser::default();
+        assert_eq!(ada.order(&one, "1", "sid=a"), "led", "{flags:?}");
+        ada.visit(&one, "/cart", "sid=b");
+        assert_eq!(ada.order(&other, "1", "sid=c"), "replayed", "sent before she had a cookie");
+        assert_eq!(ada.order(&other, "2", "sid=d"), "led");
+        // A page was on its way when she ordered, and its answer is the last one.
+        let mut late = ada.clone();
+        late.visit(&one, "/news", "sid=e");
+        assert_eq!(ada.order(&one, "3", "sid=f"), "led");
+        assert_eq!(late.order(&other, "3", ""), "replayed");
+        assert_eq!(late.order(&other, "2", ""), "replayed");
+
+        let mut bob = Browser::default();
+        ada.send(
+            Request::get(one.url("/logo.png")).header("x-cache", "public, max-age=9"),
+            "sid=g",
+        );
+        assert_eq!(ada.order(&other, "3", ""), "replayed", "{flags:?}");
+        ada.send(Request::post(one.url("/create-checkout-session")), "sid=h");
+        assert_eq!(ada.order(&one, "3", ""), "replayed", "{flags:?}");
+        bob.visit(&one, "/", "sid=guest");
+        assert_eq!(bob.order(&one, "2", ""), "led");
+        late.visit(&other, "/", "sid=guest"); // it has expired, and all guests have this one
+        assert_eq!(late.order(&one, "2", ""), "replayed");
+        late.visit(&one, "/account/customer-logout/", "sid=next");
+        assert_eq!(late.order(&one, "2", ""), "led", "somebody else may sit there");
+        late.visit(&one, "/bye", "sid=; Max-Age=0");
+        assert!(late.0.is_empty(), "{:?}", late.0);
+    }
+}
+
+/// A login may be another server's.
+#[test]
+fn a_badge_counts_beside_its_own_value() {
+    let backend = shop();
+    let proxy = Proxy::before(&backend, &BY_SID);
+    let mut browser = Browser::default();
+    assert_eq!(browser.order(&proxy, "1", "sid=ada"), "led");
+    browser.0.insert("sid".into(), "bob".into());
+    assert_eq!(browser.order(&proxy, "1", ""), "led");
+    browser.0.insert("sid".into(), "ada".into());
+    assert_eq!(browser.order(&proxy, "1", ""), "replayed");
+}
+
+/// On the day that the proxy comes, all customers who are logged in are such.
+#[test]
+fn answers_on_their_way_give_a_customer_one_badge() {
+    let backend = shop();
+    let proxy = Proxy::before(&backend, &BY_SID);
+    assert_eq!(order(&proxy, "0", ["", ""]), "led");
+    let mut ada = Browser([("sid".into(), "a-session-of-before".into())].into());
+    let mut late = ada.clone();
+    ada.visit(&proxy, "/form", "sid=a-session-of-the-form");
+    assert_eq!(ada.order(&proxy, "1", ""), "led");
+    late.visit(&proxy, "/slow", "sid=a-session-of-the-slow-page");
+    assert_eq!(late.order(&proxy, "1", ""), "replayed");
+}
+
+#[test]
+fn a_caller_cookie_that_never_comes_is_named() {
+    let backend = shop();
+    let proxy = Proxy::before(&backend, &["--caller-cookie", "sessionid"]);
+    order(&proxy, "1", ["session=ada; _ga=1", ""]);
+    proxy.wait_for(|line| line.contains("the cookies session, and without sessionid"));
+}
+
+#[test]
+fn a_customer_gets_the_own_answer_though_others_have_the_key() {
+    let backend = shop();
+    let proxy = Proxy::before(&backend, &BY_SID);
+    let mut ada = Browser::default();
+    assert_eq!(ada.order(&proxy, "1", "sid=ada"), "led");
+    assert_eq!(ada.order(&proxy, "2", ""), "led");
+    assert_eq!(order(&proxy, "2", ["", ""]), "led");
+    let again = Request::post(proxy.url("/orders")).header("idempotency-key", "2");
+    assert_eq!(send(again, [&ada.cookies(), ""]).body, b"2\n");
+}
+
+#[test]
+fn a_badge_lasts_as_long_as_the_sites_cookie() {
+    let backend = shop();
+    let proxy = Proxy::before(&backend, &BY_SID);
+    let count = |reply: &Reply| reply.headers.get_all("set-cookie").iter().count();
+    let first = send(Request::get(proxy.url("/")), ["", "sid=a"]);
+    assert_eq!(count(&first), 1, "no keys are used here");
+    order(&proxy, "1", ["", ""]);
+    // At the same host, another application may have such a cookie, too.
+    let site =
+        "sid=a; Path=/shop; Max-Age=60; Secure; httponly; SameSite=None; Domain=shop.example";
+    let reply = send(Request::get(proxy.url("/")), ["", site]);
+    let cookies: Vec<_> = reply.headers.get_all("set-cookie").iter().collect();
+    let (badge, rest) = cookies[1].to_str().unwrap().split_once(';').unwrap();
+    assert_eq!((cookies[0].to_str().unwrap(), badge.len()), (site, "onceflight-sid=".len() + 80));
+    assert_eq!(
+        rest,
+        " HttpOnly; Path=/shop; Max-Age=60; Secure; SameSite=None; Domain=shop.example"
+    );
+    // Who has no value needs none, and neither does who keeps it. A cache would give it to others.
+    for (cookies, cached) in [
+        (["", "lang=de"], "no-cache"),
+        (["sid=a", "sid=a"], "no-cache"),
+        (["", "sid=b"], "public, max-age=60"),
+    ] {
+        let reply = send(Request::get(proxy.url("/")).header("x-cache", cached), cookies);
+        assert_eq!(count(&reply), 1, "{cookies:?}");
+    }
+}
+
+#[test]
+fn a_guest_whose_first_cookie_comes_with_another_answer_orders_once() {
+    let (backend, scratch) = (shop(), Scratch::new());
+    for flags in [&[][..], &BY_SID, &["--store", &scratch.store()]] {
+        let proxy = Proxy::before(&backend, flags);
+        assert_eq!(order(&proxy, "1", ["", ""]), "led");
+        visit(&proxy, "/cart", ["", "sid=a"]);
+        visit(&proxy, "/cart", ["sid=a", "sid=b"]);
+        for (cookie, role) in [("sid=b", "replayed"), ("sid=ada", "led")] {
+            assert_eq!(order(&proxy, "1", [cookie, ""]), role, "{cookie} {flags:?}");
+        }
+        assert_eq!(order(&proxy, "2", ["sid=b", ""]), "led");
+        assert_eq!(order(&proxy, "2", ["", ""]), "led", "the guest with a cookie has sent it");
+    }
+}
+
+/// Whoever comes back from the bank may click again.
+#[test]
+fn only_logins_come_between_a_client_and_its_keys() {
+    let backend = shop();
+    let proxy = Proxy::before(&backend, &BY_SID);
+    assert_eq!(order(&proxy, "1", ["sid=a", ""]), "led");
+    visit(&proxy, "/payment/callback", ["sid=a", "sid=b"]);
+    visit(&proxy, "/payment/auth", ["sid=b", "sid=c"]);
+    visit(&proxy, "/register", ["sid=c", "sid=d"]);
+    assert_eq!(order(&proxy, "1", ["sid=d", ""]), "replayed");
+    for (cookies, role) in [(["sid=d", "sid=e"], "led"), (["sid=e", ""], "replayed")] {
+        let seat = Request::post(proxy.url("/sessions/7/seats")).header("idempotency-key", "2");
+        assert_eq!(send(seat, cookies).role(), role);
+    }
+    visit(&proxy, "/oauth/callback", ["sid=e", "sid=f"]);
+    assert_eq!(order(&proxy, "1", ["sid=f", ""]), "led");
+}
+
+/// What it knows of a customer who orders all day was each key with each value.
+#[cfg(target_os = "linux")]
+#[test]
+fn a_customer_with_many_orders_takes_little_memory() {
+    let backend = shop();
+    let proxy = Proxy::quiet(&[&["--backend", &backend.url][..], &BY_SID].concat());
+    let mut client = Client::of(&proxy);
+    let mut till = |orders: std::ops::Range<usize>| {
+        for nth in orders {
+            let next = nth + 1;
+            let said = client.say(format!(
+                "POST / HTTP/1.1\r\nhost: {HOST}\r\nidempotency-key: {nth}\r\ncookie: sid={nth}\r\nx-set: sid={next}\r\n\r\n"
+            ));
+            assert!(said.response().starts_with("HTTP/1.1 201 "));
+        }
+    };
+    till(0..100);
+    let before = proxy.resident();
+    till(100..2000);
+    let more = proxy.resident().saturating_sub(before);
+    assert!(more < 30_000_000, "{more} bytes");
+}
+
+/// The first answer may still be on its way when the order is sent.
+#[test]
+fn a_key_is_found_that_was_sent_with_a_cookie_just_replaced() {
+    let backend = shop();
+    let proxy = Proxy::before(&backend, &BY_SID);
+    visit(&proxy, "/", ["sid=a", "sid=b"]);
+    visit(&proxy, "/", ["sid=b", "sid=c"]);
+    assert_eq!(order(&proxy, "1", ["sid=a", ""]), "led");
+    assert_eq!(order(&proxy, "1", ["sid=c", ""]), "replayed");
+}
+
+#[test]
+fn nobody_finds_the_keys_of_somebody_else() {
+    let backend = shop();
+    let scratch = Scratch::new();
+    let store = scratch.store();
+    let stored = [&BY_SID[..], &["--store", &store]].concat();
+    let own = [&BY_SID[..], &["--login-pages", "enter"]].concat();
+    for flags in [&own[..], &stored] {
+        let proxy = Proxy::before(&backend, flags);
+        let door = if flags == own { "/enter" } else { "/account/login.php" };
+        // Whoever knew the cookie before the login finds nothing of the customer's, and the customer nothing of theirs.
+        assert_eq!(order(&proxy, "1", ["sid=guest", ""]), "led");
+        send(Request::post(proxy.url(door)), ["sid=guest", "sid=ada"]);
+        assert_eq!(order(&proxy, "1", ["sid=ada", ""]), "led");
+        assert_eq!(order(&proxy, "2", ["sid=ada", "sid=ada2"]), "led");
+        assert_eq!(order(&proxy, "2", ["sid=guest", ""]), "led");
+        // After a logout, somebody else sits there.
+        visit(&proxy, "/logout", ["sid=ada2", "sid=next"]);
+        assert_eq!(order(&proxy, "2", ["sid=next", ""]), "led");
+        visit(&proxy, "/", ["sid=ada2", "sid=; Max-Age=0"]);
+        assert_eq!(order(&proxy, "2", ["", ""]), "led");
+        // A cookie that was Ada's is given to Bob.
+        visit(&proxy, "/", ["sid=ada2", "sid=ada3"]);
+        visit(&proxy, "/", ["sid=bob", "sid=ada3"]);
+        assert_eq!(order(&proxy, "2", ["sid=ada3", ""]), "led");
+    }
+}
+
+/// Most begin with the same cookies, before they have a session.
+#[test]
+fn visitors_with_a_common_past_have_keys_of_their_own() {
+    let (backend, scratch) = (shop(), Scratch::new());
+    for flags in [&[][..], &["--store", &scratch.store()]] {
+        let proxy = Proxy::before(&backend, flags);
+        for who in ["ada", "bob"] {
+            visit(&proxy, "/", ["", "lang=de"]);
+            visit(&proxy, "/", ["lang=de", &format!("sid={who}")]);
+            let cookies = format!("lang=de; sid={who}");
+            assert_eq!(order(&proxy, "1", [&cookies, ""]), "led", "{who} {flags:?}");
+            assert_eq!(order(&proxy, "1", [&cookies, ""]), "replayed", "{who} {flags:?}");
+        }
+    }
+}
+
+/// Some sites give all guests one value, and customers whose login has expired, too.
+#[test]
+fn a_guest_doesnt_find_the_keys_of_an_expired_customer() {
+    let backend = shop();
+    for flags in [&[][..], &BY_SID] {
+        let proxy = Proxy::before(&backend, flags);
+        visit(&proxy, "/", ["sid=guest", "sid=guest"]);
+        assert_eq!(order(&proxy, "1", ["sid=ada", ""]), "led");
+        visit(&proxy, "/", ["sid=ada", "sid=guest"]);
+        assert_eq!(order(&proxy, "1", ["sid=guest", ""]), "led", "{flags:?}");
+    }
+}
+
+/// The log and `inspect` print what records are called.
+#[test]
+fn the_name_of_a_record_makes_no_badge() {
+    let (backend, scratch) = (shop(), Scratch::new());
+    let store = scratch.store();
+    let proxy = Proxy::before(&backend, &["--store", &store]);
+    assert_eq!(order(&proxy, "1", ["sid=ada", ""]), "led");
+    let url = format!("http://{HOST}/orders");
+    let listed = run(&["inspect", "--store", &store, "--url", &url]).stdout;
+    let listed = String::from_utf8(listed).unwrap();
+    let name = &listed[listed.find(&format!("1@{HOST}@")).expect(&listed)..];
+    let id: String = name[HOST.len() + 3..].chars().take_while(char::is_ascii_hexdigit).collect();
+    assert_eq!(id.len(), 32, "{listed}");
+    let badge = format!("sid=eve; onceflight={:032x}{:08x}{id}{:08x}", 7, 0, u32::MAX);
+    assert_eq!(order(&proxy, "1", [&badge, ""]), "led");
+    let badge = format!("sid=eve; onceflight={id}{:08x}", 0);
+    assert_eq!(order(&proxy, "1", [&badge, ""]), "led");
+}
+
+/// Nobody needs to know a customer's cookie for that.
+#[test]
+fn the_key_of_a_customer_is_evicted_by_its_url() {
+    let backend = shop();
+    let scratch = Scratch::new();
+    let store = scratch.store();
+    let proxy = Proxy::before(&backend, &["--store", &store]);
+    let url = format!("http://{HOST}/orders");
+    let by_url = ["--url", &url, "--key", "1"];
+    let operate = |verb: &str, flags: &[&str]| {
+        let output = run(&[&[verb, "--store", &store][..], flags].concat());
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    order(&proxy, "1", ["sid=ada", "sid=ada2"]);
+    assert_eq!(operate("evict", &by_url), "evicted\n");
+    assert_eq!(order(&proxy, "1", ["sid=ada2", ""]), "led");
+    // Two customers may have sent it. Then each is named.
+    order(&proxy, "1", ["sid=bob", ""]);
+    let said = operate("evict", &by_url);
+    let name = said.split_whitespace().find(|word| word.starts_with("1@")).expect(&said);
+    assert_eq!(operate("evict", &["--url", &url, "--key", name]), "evicted\n");
+    let listed = operate("inspect", &by_url[..2]);
+    assert_eq!(listed.matches("completed").count(), 1, "{listed}");
+}
+
+/// Rails and Flask give a new cookie with each page that looks into the session.
+#[test]
+fn a_look_at_the_login_page_repeats_no_order() {
+    let backend = shop();
+    for flags in [&["--login-pages", "my-account"][..], &BY_SID] {
+        let proxy = Proxy::before(&backend, flags);
+        let mut ada = Browser::default();
+        ada.visit(&proxy, "/", "sid=a");
+        assert_eq!(ada.order(&proxy, "1", "sid=b"), "led");
+        ada.visit(&proxy, "/login", "sid=c");
+        ada.visit(&proxy, "/my-account", "sid=d");
+        assert_eq!(ada.order(&proxy, "1", ""), "replayed", "{flags:?}");
+        // A link in a mail, which logs in whoever follows it.
+        ada.send(Request::get(proxy.url("/login/7")).header("x-to", "/"), "sid=e");
+        assert_eq!(ada.order(&proxy, "1", ""), "led", "{flags:?}");
+    }
+}
+
+#[test]
+fn the_session_of_a_payment_is_no_login() {
+    let backend = shop();
+    let proxy = Proxy::before(&backend, &BY_SID);
+    let mut ada = Browser::default();
+    assert_eq!(ada.order(&proxy, "1", "sid=a"), "led");
+    for path in ["/apple-pay/session", "/checkout/session", "/api/payment/sessions"] {
+        ada.post(&proxy, path, &format!("sid={path}"));
+        assert_eq!(ada.order(&proxy, "1", ""), "replayed", "{path}");
+    }
+    for path in ["/session", "/sessions/", "/users/session", "/api/v1/sessions", "/de/session"] {
+        ada.post(&proxy, path, &format!("sid={path}"));
+        assert_eq!(ada.order(&proxy, "1", ""), "led", "{path}");
+    }
+}
+
+/// As Passport, Devise and Auth.js name the pages to which others send their users back.
+#[test]
+fn a_login_at_another_site_begins_anew() {
+    let backend = shop();
+    let proxy = Proxy::before(&backend, &BY_SID);
+    let mut browser = Browser::default();
+    assert_eq!(browser.order(&proxy, "1", "sid=a"), "led");
+    for path in
+        ["/auth/google/callback", "/users/auth/facebook/callback", "/api/auth/callback/github"]
+    {
+        browser.visit(&proxy, path, &format!("sid={path}"));
+        assert_eq!(browser.order(&proxy, "1", ""), "led", "{path}");
+    }
+}
+
+#[test]
+fn two_applications_at_one_host_leave_each_other_their_badges() {
+    let backend = shop();
+    let shop = Proxy::before(&backend, &BY_SID);
+    let forum = Proxy::before(&backend, &["--caller-cookie", "forum"]);
+    let mut ada = Browser::default();
+    ada.order(&shop, "1", "sid=a");
+    assert_eq!(ada.order(&shop, "2", ""), "led");
+    ada.order(&forum, "1", "forum=a");
+    assert_eq!(ada.order(&forum, "2", ""), "led");
+    assert_eq!(ada.order(&shop, "2", ""), "replayed");
+    assert_eq!(ada.order(&forum, "2", ""), "replayed");
+    // Builds before this one named all badges alike.
+    let badge = ada.0.remove("onceflight-sid").unwrap();
+    ada.0.insert("onceflight".into(), badge);
+    assert_eq!(ada.order(&shop, "2", ""), "replayed");
+}
+
+/// Pages may be the same for all of them; orders aren't.
+#[test]
+fn customers_have_their_own_keys_though_pages_ignore_their_cookie() {
+    let backend = shop();
+    let proxy = Proxy::before(&backend, &["--ignore-cookie", "session"]);
+    for cookie in ["session=ada; _ga=1", "session=bob; _ga=1"] {
+        assert_eq!(order(&proxy, "1", [cookie, ""]), "led", "{cookie}");
+    }
+    assert_eq!(order(&proxy, "1", ["session=ada; _ga=2", ""]), "replayed");
+}
+
+/// That of `WordPress` ends in a hash of the site's address.
+#[test]
+fn the_cookie_may_be_named_by_its_beginning() {
+    let proxy = Proxy::before(&shop(), &["--caller-cookie", "logged_in_*"]);
+    for (cookies, role) in [
+        ("logged_in_5c01=ada; theme=dark", "led"),
+        ("logged_in_5c01=bob; theme=dark", "led"),
+        ("logged_in_5c01=ada; theme=light", "replayed"),
+    ] {
+        assert_eq!(order(&proxy, "1", [cookies, ""]), role, "{cookies}");
+    }
+}
+
+#[test]
+fn a_badge_has_same_site_and_over_https_is_secure() {
+    let proxy = Proxy::before(&shop(), &[]);
+    order(&proxy, "1", ["", ""]);
+    for (name, value, end) in [
+        ("x-forwarded-proto", "http", "; SameSite=Lax"),
+        ("x-forwarded-proto", "https", "; SameSite=Lax; Secure"),
+        ("forwarded", "for=192.0.2.1;proto=https", "; SameSite=Lax; Secure"),
+    ] {
+        let reply = send(Request::get(proxy.url("/")).header(name, value), ["", "sid=a"]);
+        let badge = reply.headers.get_all("set-cookie").iter().next_back().unwrap();
+        assert!(badge.to_str().unwrap().ends_with(end), "{badge:?}");
+    }
+}
+
+#[test]
+fn a_late_answer_brings_no_earlier_badge_back() {
+    let backend = shop();
+    let proxy = Proxy::before(&backend, &[]);
+    let mut ada = Browser::default();
+    ada.order(&proxy, "1", "sid=guest");
+    let before = ada.cookies();
+    ada.post(&proxy, "/login", "sid=ada");
+    assert_eq!(ada.order(&proxy, "2", ""), "led");
+    // This page was asked for before the login.
+    let late = send(Request::get(proxy.url("/slow")), [&before, "seen=slow"]);
+    ada.keep(&late);
+    assert_eq!(ada.order(&proxy, "2", ""), "replayed");
+}
+
+/// Two pages were asked for without cookies, and the slow one is answered after the order.
+#[test]
+fn a_slow_answer_of_the_first_visit_repeats_no_order() {
+    let backend = shop();
+    for flags in [&[][..], &BY_SID] {
+        for late in ["sid=b", "lang=de"] {
+            let proxy = Proxy::before(&backend, flags);
+            order(&proxy, "0", ["", ""]);
+            let mut ada = Browser::default();
+            ada.visit(&proxy, "/", "sid=a");
+            assert_eq!(ada.order(&proxy, "1", ""), "led");
+            ada.keep(&send(Request::get(proxy.url("/slow")), ["", late]));
+            assert_eq!(ada.order(&proxy, "1", ""), "replayed", "{late} {flags:?}");
+            ada.visit(&proxy, "/logout", "sid=next");
+            assert_eq!(ada.order(&proxy, "1", ""), "led", "somebody else may sit there");
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! Keys that name their operation.
+
+use hyper::{Request, Response, StatusCode};
+
+use super::{BY_SID, Browser, send, shop};
+use crate::harness::{Backend, Proxy, Scratch, all, ask, crowd, get, run};
+use crate::keyed::HOST;
+use crate::server::text;
+
+const KEY: &str = "019b57a2-93be-7d07-81c4-0e5b7d28f936";
+
+/// How the order was answered, or the name of its problem.
+fn order(proxy: &Proxy, key: &str, cookies: &str) -> String {
+    let request = Request::post(proxy.url("/orders")).header("idempotency-key", key);
+    let reply = send(request, [cookies, ""]);
+    if reply.role() == "refused" { reply.header("onceflight-problem") } else { reply.role() }.into()
+}
+
+#[test]
+fn an_order_is_executed_once_whatever_becomes_of_the_cookies() {
+    let scratch = Scratch::new();
+    for flags in [&[][..], &BY_SID, &["--store", &scratch.store()]] {
+        let backend = shop();
+        let proxy = Proxy::before(&backend, flags);
+        assert_eq!(order(&proxy, KEY, "sid=ada; balancer=1"), "led");
+        let moved = if flags == BY_SID { "replayed" } else { "carried-out" };
+        assert_eq!(order(&proxy, KEY, "sid=ada; balancer=2"), moved);
+        for cookies in ["sid=next; balancer=1", "balancer=1", ""] {
+            assert_eq!(order(&proxy, KEY, cookies), "carried-out", "{cookies} {flags:?}");
+        }
+        assert_eq!(order(&proxy, KEY, "balancer=1; _ga=2; sid=ada"), "replayed");
+        assert_eq!(backend.seen(), 1);
+    }
+}
+
+/// A badge outlasts a logout on a page whose name says nothing.
+#[test]
+fn a_badge_reads_no_answer_to_a_unique_key() {
+    let scratch = Scratch::new();
+    let proxy = Proxy::before(&shop(), &["--store", &scratch.store()]);
+    let mut browser = Browser::default();
+    browser.order(&proxy, "1", "sid=ada");
+    assert_eq!(browser.order(&proxy, KEY, ""), "led");
+    browser.visit(&proxy, "/leave", "sid=next");
+    assert_eq!(browser.order(&proxy, "1", ""), "replayed", "it has the badge");
+    assert_eq!(order(&proxy, KEY, &browser.cookies()), "carried-out");
+}
+
+#[test]
+fn a_site_with_unique_keys_gets_no_cookie_of_ours() {
+    let (backend, scratch) = (shop(), Scratch::new());
+    let store = scratch.store();
+    let quoted = format!("\"{KEY}\"");
+    for (key, flags) in [(&*quoted, &[][..]), ("x7Qm", &["--unique-keys"])] {
+        let proxy = Proxy::before(&backend, &[flags, &["--store", &store]].concat());
+        let mut ada = Browser::default();
+        ada.visit(&proxy, "/", "sid=a");
+        assert_eq!(ada.order(&proxy, key, "sid=b"), "led");
+        ada.post(&proxy, "/login", "sid=c");
+        assert_eq!(ada.cookies(), "sid=c");
+        assert_eq!(order(&proxy, key, "sid=c"), "carried-out");
+    }
+}
+
+/// Proxies that know a UUID only with its caller find the order by the badge.
+#[test]
+fn for_an_update_a_site_with_unique_keys_gets_badges() {
+    let scratch = Scratch::new();
+    let start =
+        |flags: &[&str]| Proxy::before(&shop(), &[flags, &["--store", &scratch.store()]].concat());
+    for (flags, has_badge) in [(&["--badges"][..], true), (&[], false)] {
+        let mut ada = Browser::default();
+        ada.visit(&start(flags), "/", "sid=a");
+        assert_eq!(ada.cookies().contains("onceflight="), has_badge);
+    }
+}
+
+/// The page comes through a proxy that has never seen a key: one that ran before the order, or one that starts after it.
+#[test]
+fn all_proxies_of_a_store_give_badges_once_a_key_is_not_unique() {
+    for flags in [&[][..], &BY_SID] {
+        let (backend, scratch) = (shop(), Scratch::new());
+        let store = scratch.store();
+        let start = || Proxy::before(&backend, &[flags, &["--store", &store]].concat());
+        let (first, beside) = (start(), start());
+        let mut ada = Browser::default();
+        ada.visit(&beside, "/", "sid=a");
+        assert_eq!(ada.cookies(), "sid=a");
+        assert_eq!(ada.order(&first, "order-7", ""), "led");
+        for other in [&beside, &start()] {
+            let mut ada = ada.clone();
+            ada.visit(other, "/cart", "sid=b");
+            assert_eq!(ada.order(&first, "order-7", ""), "replayed", "{flags:?}");
+        }
+    }
+}
+
+/// Another cookie may be a guest's session.
+#[test]
+fn without_the_callers_cookie_all_cookies_say_who_reads() {
+    let proxy = Proxy::before(&shop(), &BY_SID);
+    let told = ["cart=1", "cart=2", "cart=1; _ga=2"].map(|cookies| order(&proxy, KEY, cookies));
+    assert_eq!(told, ["led", "carried-out", "replayed"]);
+}
+
+#[test]
+fn an_operator_frees_a_unique_key_without_knowing_its_caller() {
+    let backend = Backend::start(|_, _| text(StatusCode::INTERNAL_SERVER_ERROR, "sorry"));
+    let scratch = Scratch::new();
+    let (store, url) = (scratch.store(), format!("http://{HOST}/orders"));
+    let proxy = Proxy::before(&backend, &["--store", &store, "--at-most-once"]);
+    let operate = |verb: &str, flags: &[&str]| {
+        let output = run(&[&[verb, "--store", &store][..], flags].concat());
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    let pay = || {
+        let request = Request::post(proxy.url("/orders")).header("idempotency-key", KEY);
+        send(request.header("authorization", "Bearer ada"), ["", ""]).status
+    };
+    let large = KEY.to_uppercase();
+    for place in [["--url", &url], ["--path", "/orders"]] {
+        assert_eq!([pay(), pay()], [500, 409]);
+        assert_eq!(operate("inspect", &["--unknown"]).lines().count(), 1);
+        assert_eq!(operate("evict", &[&place[..], &["--key", &large]].concat()), "evicted\n");
+        assert_eq!(order(&proxy, KEY, "sid=ada"), "led");
+        assert_eq!(order(&proxy, KEY, "sid=next"), "outcome-unknown");
+        assert_eq!(operate("evict", &[&place[..], &["--key", KEY]].concat()), "evicted\n");
+    }
+}
+
+/// The server draws the key. The form's page says `private`, as our template tags do; or it says nothing; or the operator has called it
+/// public.
+#[test]
+fn sixty_visitors_who_load_a_form_at_once_place_sixty_orders() {
+    for (cached, flags) in
+        [(Some("private"), &[][..]), (None, &[]), (Some("no-store"), &["--public", "/form"])]
+    {
+        let shop = Backend::start(move |nth, _| {
+            let key = format!("019b57a2-93be-7d07-81c4-{nth:012}");
+            let form = format!("<input name=idempotency_key value={key}");
+            let page = Response::builder().header("content-type", "text/html");
+            let page = cached.iter().fold(page, |page, said| page.header("cache-control", *said));
+            page.body(form.into()).unwrap()
+        });
+        let proxy = Proxy::before(&shop, flags);
+        let [form, orders] = ["/form", "/orders"].map(|path| proxy.url(path));
+        shop.hold();
+        let visitors = crowd(60, move |_| {
+            let page = String::from_utf8(get(&form).body).unwrap();
+            let key = page.rsplit('=').next().unwrap();
+            ask(Request::post(&orders).header("idempotency-key", key).body("tea").unwrap())
+        });
+        proxy.steps(60);
+        shop.release();
+        assert!(all(visitors).iter().all(|order| order.role() == "led"), "{flags:?}");
+        assert_eq!(shop.seen(), 120);
+    }
+}

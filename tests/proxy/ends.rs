@@ -1,0 +1,199 @@
+//! Messages that end early, or while the other direction goes on. Nobody takes half of one for the whole.
+
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::sync::mpsc::{self, Receiver};
+use std::thread;
+
+use crate::harness::{LIMIT, Proxy, read_head, scripted};
+use crate::raw::Client;
+
+/// More than the sockets hold.
+const LEN: usize = 32 << 20;
+
+/// A proxy, and the connections that it makes to its backend.
+fn by_hand(flags: &[&str]) -> (Proxy, Receiver<TcpStream>) {
+    let (sender, streams) = mpsc::channel();
+    let url = scripted(move |_, stream| sender.send(stream).unwrap());
+    (Proxy::start(&[&["--backend", &url], flags].concat()), streams)
+}
+
+/// The next of them, which gets a head and says this.
+fn answer(streams: &Receiver<TcpStream>, bytes: &str) -> TcpStream {
+    let mut stream = streams.recv_timeout(LIMIT).unwrap();
+    read_head(&mut stream);
+    stream.write_all(bytes.as_bytes()).unwrap();
+    stream
+}
+
+/// Returns what it has read.
+fn until(stream: &mut TcpStream, end: &[u8]) -> String {
+    let (mut heard, mut byte) = (Vec::new(), [0]);
+    stream.set_read_timeout(Some(LIMIT)).unwrap();
+    while !heard.ends_with(end) {
+        stream.read_exact(&mut byte).unwrap();
+        heard.push(byte[0]);
+    }
+    String::from_utf8_lossy(&heard).into()
+}
+
+#[test]
+fn a_response_without_a_length_isnt_whole_when_its_upload_breaks_off() {
+    let (proxy, streams) = by_hand(&[]);
+    let mut client = Client::of(&proxy);
+    client.say("POST / HTTP/1.1\r\nhost: x\r\ncontent-length: 4\r\n\r\nab");
+    let _backend = answer(&streams, "HTTP/1.0 200 OK\r\n\r\nhalf");
+    let head = until(&mut client.0, b"half\r\n");
+    assert!(head.contains("connection: close\r\n"), "its upload may never be read: {head}");
+    assert_eq!(client.finish(), "", "no last chunk");
+}
+
+/// Only the write of the upload meets the reset: the proxy doesn't read while its client doesn't.
+#[test]
+fn a_response_without_a_length_isnt_whole_when_its_connection_was_reset() {
+    let (proxy, streams) = by_hand(&[]);
+    let mut client = Client::of(&proxy);
+    client.say(format!("POST / HTTP/1.1\r\nhost: x\r\ncontent-length: {LEN}\r\n\r\nab"));
+    let mut backend = answer(&streams, "HTTP/1.0 200 OK\r\n\r\n");
+    backend.set_write_timeout(Some(LIMIT / 200)).unwrap();
+    while backend.write_all(&vec![b'y'; 1 << 20]).is_ok() {}
+    drop(backend); // with the upload unread
+    client.say("cd");
+    let mut said = Vec::new();
+    let _ = client.0.read_to_end(&mut said);
+    assert!(said.starts_with(b"HTTP/1.1 200 ") && !said.ends_with(b"0\r\n\r\n"));
+}
+
+#[test]
+fn a_client_with_http_1_0_is_reset_when_its_response_breaks_off() {
+    let (proxy, streams) = by_hand(&[]);
+    let mut client = Client::of(&proxy);
+    client.say("GET / HTTP/1.0\r\n\r\n");
+    let backend =
+        answer(&streams, "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n4\r\nhalf");
+    until(&mut client.0, b"half");
+    drop(backend);
+    assert_eq!(
+        client.0.read(&mut [0]).map_err(|it| it.kind()),
+        Err(io::ErrorKind::ConnectionReset)
+    );
+}
+
+#[test]
+fn an_upload_ends_with_its_refusal_though_the_backend_stays() {
+    let (proxy, streams) = by_hand(&[]);
+    let mut client = Client::of(&proxy);
+    client.0.set_write_timeout(Some(LIMIT)).unwrap();
+    client.say(format!("POST / HTTP/1.1\r\nhost: x\r\ncontent-length: {LEN}\r\n\r\n"));
+    let _backend =
+        answer(&streams, "HTTP/1.1 413 No\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
+    client.0.write_all(&vec![b'x'; LEN]).unwrap();
+    assert_eq!(client.hear(12), "HTTP/1.1 413");
+}
+
+#[test]
+fn a_tunnel_ends_when_its_client_takes_nothing() {
+    let (proxy, streams) = by_hand(&["--client-timeout-ms", "1000"]);
+    let mut client = Client::of(&proxy);
+    client.say("GET / HTTP/1.1\r\nhost: x\r\nconnection: upgrade\r\nupgrade: a\r\n\r\n");
+    let mut backend = answer(&streams, "HTTP/1.1 101 Yes\r\nupgrade: a\r\n\r\n");
+    backend.set_write_timeout(Some(LIMIT)).unwrap();
+    let error = io::copy(&mut io::repeat(b'y'), &mut backend).unwrap_err();
+    assert_ne!(error.kind(), io::ErrorKind::WouldBlock);
+}
+
+/// Many clients read nothing before they have sent all.
+#[test]
+fn an_upload_goes_on_while_nobody_reads_its_response() {
+    let url = scripted(|_, mut stream| {
+        read_head(&mut stream);
+        let mut upload = stream.try_clone().unwrap().take(LEN as u64);
+        let reading = thread::spawn(move || io::copy(&mut upload, &mut io::sink()).unwrap());
+        write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n", LEN + 1).unwrap();
+        stream.write_all(&vec![b'y'; LEN]).unwrap();
+        assert_eq!(reading.join().unwrap(), LEN as u64);
+        stream.write_all(b"!").unwrap();
+    });
+    let proxy = Proxy::start(&["--backend", &url]);
+    let mut client = Client::of(&proxy);
+    client.0.set_write_timeout(Some(LIMIT)).unwrap();
+    client.say(format!("POST / HTTP/1.1\r\nhost: x\r\ncontent-length: {LEN}\r\n\r\n"));
+    client.0.write_all(&vec![b'x'; LEN]).unwrap();
+    assert!(client.response().ends_with("y!"));
+}
+
+/// With HTTP/1.0, only the end of the connection says where such a response ends.
+#[test]
+fn a_response_ends_though_its_upload_goes_on() {
+    let url = scripted(|_, mut stream| {
+        read_head(&mut stream);
+        let answer =
+            "HTTP/1.1 403 Forbidden\r\ntransfer-encoding: chunked\r\n\r\n2\r\nno\r\n0\r\n\r\n";
+        stream.write_all(answer.as_bytes()).unwrap();
+        let _ = io::copy(&mut stream, &mut io::sink());
+    });
+    let proxy = Proxy::start(&["--backend", &url, "--client-timeout-ms", "600000"]);
+    let said = Client::of(&proxy).say("POST / HTTP/1.0\r\ncontent-length: 4\r\n\r\nab").rest();
+    assert!(said.starts_with("HTTP/1.0 403 ") && said.ends_with("\r\n\r\nno"), "{said}");
+}
+
+/// The response has said that the connection goes on, so the next request may be on its way.
+#[test]
+fn a_proxy_that_stops_during_a_response_answers_the_next_request() {
+    let (sender, streams) = mpsc::channel();
+    let url = scripted(move |_, mut stream| {
+        read_head(&mut stream);
+        let head = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\na";
+        stream.write_all(head.as_bytes()).unwrap();
+        sender.send(stream).unwrap();
+    });
+    let proxy = Proxy::start(&["--backend", &url]);
+    let (mut client, mut idle) = (Client::of(&proxy), Client::of(&proxy));
+    let order = "POST / HTTP/1.1\r\nhost: x\r\n\r\n";
+    let end_response = || streams.recv_timeout(LIMIT).unwrap().write_all(b"b").unwrap();
+    idle.say(order);
+    end_response();
+    idle.response();
+    assert_eq!(client.say(order.repeat(2)).hear(12), "HTTP/1.1 200");
+    proxy.signal("TERM");
+    assert_eq!(idle.rest(), "", "all clients were dismissed");
+    end_response();
+    assert!(client.response().ends_with("ab"));
+    end_response();
+    let last = client.rest();
+    assert!(last.contains("connection: close\r\n") && last.ends_with("ab"), "{last}");
+}
+
+/// A frame of HTTP/2 on the first stream.
+fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
+    [&[0, 0, u8::try_from(payload.len()).unwrap(), kind, flags, 0, 0, 0, 1], payload].concat()
+}
+
+const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+
+/// Its reset says `NO_ERROR`, and nothing says how long the body was to be.
+#[test]
+fn half_a_body_by_http_2_isnt_taken_for_a_whole_one() {
+    let reset = frame(3, 0, &[0; 4]);
+    let (proxy, streams) = by_hand(&[]);
+    let mut client = Client::of(&proxy);
+    client.say("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").say(SETTINGS);
+    // POST http://x/
+    client.say(frame(1, 4, b"\x83\x86\x84\x01\x01x")).say(frame(0, 0, b"half"));
+    let mut backend = streams.recv_timeout(LIMIT).unwrap();
+    until(&mut backend, b"half\r\n");
+    client.say(&reset);
+    assert_eq!(Client(backend).rest(), "", "no last chunk");
+
+    let (proxy, streams) = by_hand(&["--backend-http2"]);
+    let mut client = Client::of(&proxy);
+    client.say("GET / HTTP/1.1\r\nhost: x\r\n\r\n");
+    let mut backend = streams.recv_timeout(LIMIT).unwrap();
+    // The end of the head of the request's frame.
+    until(&mut backend, &frame(1, 5, b"")[3..]);
+    let half = [&SETTINGS[..], &frame(1, 4, b"\x88"), &frame(0, 0, b"half")].concat();
+    backend.write_all(&half).unwrap();
+    until(&mut client.0, b"half\r\n");
+    backend.write_all(&reset).unwrap();
+    assert_eq!(client.finish(), "", "no last chunk");
+}
