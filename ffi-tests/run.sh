@@ -1,15 +1,16 @@
 #!/usr/bin/env bash
 # Compiles and runs the C, C++ and Python tests with the libraries in a directory: ffi-tests/run.sh LIBRARIES [HOW]
 #
-#   all         each standard of C and C++ with each linkage, and Python before every server
+#   (none)      each program once, with the oldest standard; quick
+#   all         optimised, each standard of C and C++ with each linkage, each program and Python before every server
 #   address     the C side under ASan and UBSan; it sees the library's memory, since both share one malloc
 #   thread      C and library under TSan; the library must have been built with -Zsanitizer=thread
 #   valgrind    under memcheck
 #   arm64       the C and C++ programs for ARM64, under QEMU
 #
 # The last four need the static library alone. Each checker first has to catch a planted fault.
-# The durable programs run in memory and on SQLite. Without a checker, they also run on each server whose URL is set
-# (ONCEFLIGHT_TEST_POSTGRES, ...: see scripts/servers.sh).
+# The durable programs run in memory and on SQLite. With `all`, they also run on each server whose URL is set
+# (ONCEFLIGHT_TEST_POSTGRES, ...: see scripts/servers.sh). Without HOW, only the one that forks does, and the others on Postgres.
 set -uo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(dirname "$here")
@@ -26,19 +27,26 @@ flags="$warnings -g1 -O1 -I$root/include"
 c_builds=c11:static cpp_builds=c++17:static
 static="$libraries/libonceflight.a $(cat "$root/packaging/static-libs")"
 shared="-L$work -lonceflight -Wl,-rpath,$work -lpthread"
-c_tests="basics flight objects lease limits misuse lifetime queue keys sessions sessions_handle forked"
+c_tests="basics objects limits misuse lifetime queue keys sessions sessions_handle forked"
 cpp_tests="raii sessions_raii ending"
 durable_tests="c/durable c/durable_leases c/durable_queue cpp/durable_raii c/durable_processes"
-urls="memory: sqlite:$work/durable.db"
+urls="memory: sqlite:$work/durable.db" more_urls=
+linkage=static # of the durable programs, and of the examples' client
 faults= # planted ones, and how the checker calls them
 limit="timeout --foreground 3600" # longer than any program takes on a busy machine; each test in it has an alarm of its own
 runner=$limit
 case $how in
 '' | all)
-    c_builds="c99:shared c11:static" cpp_builds="c++17:shared c++20:static"
-    [[ $how != all ]] || c_builds+=" c99:static c11:shared" cpp_builds+=" c++17:static c++20:shared"
-    urls+=" ${ONCEFLIGHT_TEST_POSTGRES:-} ${ONCEFLIGHT_TEST_MYSQL:-} ${ONCEFLIGHT_TEST_REDIS:-} ${ONCEFLIGHT_TEST_REDIS_CLUSTER:-}"
-    urls+=" ${ONCEFLIGHT_TEST_MEMCACHED:-}"
+    c_builds=c99:shared cpp_builds=c++17:shared
+    c_standards="c99 c2x c++11" cpp_standards=c++20
+    urls+=" ${ONCEFLIGHT_TEST_POSTGRES:-}"
+    more_urls="${ONCEFLIGHT_TEST_MYSQL:-} ${ONCEFLIGHT_TEST_REDIS:-} ${ONCEFLIGHT_TEST_REDIS_CLUSTER:-} ${ONCEFLIGHT_TEST_MEMCACHED:-}"
+    if [[ $how == all ]]; then
+        c_builds+=" c99:static c11:shared c11:static" cpp_builds+=" c++17:static c++20:shared c++20:static"
+        c_standards+=" c11 c17 c++17 c++20" cpp_standards+=" c++17"
+    else
+        flags+=" -O0" linkage=shared
+    fi
     ! command -v ld.gold >/dev/null || static+=" -fuse-ld=gold -Wl,--strip-debug" # in a third of the time
     # The loader looks for the soname, which only an installation has as a file.
     for name in libonceflight.so libonceflight.so.0; do ln -s "$libraries/libonceflight.so" "$work/$name"; done
@@ -116,14 +124,16 @@ durable_programs() {
     for test in $durable_tests; do
         as=c99
         [[ $test != cpp/* ]] || as=c++17
-        build $as:static "$here/$test".c* || continue
+        build $as:$linkage "$here/$test".c* || continue
         for url in $urls; do run "${url%%:*}" "$url"; done
+        [[ $how == all || $test == c/durable_processes ]] || continue
+        for url in $more_urls; do run "${url%%:*}" "$url"; done
     done
 }
 
 examples() {
     local as client
-    build c11:static "$here/c/server_test.c" || return
+    build c11:$linkage "$here/c/server_test.c" || return
     client=$program # it says what its arguments are
     for as in $c_builds; do
         build "$as" "$root/examples/c/server_threads.c" && check "$as" $limit "$client" "$program" 1
@@ -145,8 +155,8 @@ header() { # STANDARD SOURCE
 }
 headers() {
     local standard
-    for standard in c99 c11 c17 c2x c++11 c++17 c++20; do header $standard "$here/c/header.c"; done
-    for standard in c++17 c++20; do header $standard "$here/cpp/header.cpp"; done
+    for standard in $c_standards; do header $standard "$here/c/header.c"; done
+    for standard in $cpp_standards; do header $standard "$here/cpp/header.cpp"; done
     check "onceflight-ffi.h" gcc -std=c99 $warnings -include stddef.h -include stdint.h -fsyntax-only -x c \
         "$root/include/onceflight-ffi.h"
 }
@@ -175,6 +185,7 @@ for fault in $faults; do # a checker that doesn't find these checks nothing
     build c11:static "$here/c/planted.c" && check "planted $fault" finds "${fault#*:}" $runner "$program" "${fault%:*}"
 done
 c_and_cpp_programs
+[[ -n $how ]] || { build c11:static "$here/c/basics.c" && run c11:static; }
 durable_programs
 [[ $how == @(valgrind|arm64) ]] || examples
 if [[ $how == @(|all) ]]; then

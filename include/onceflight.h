@@ -42,7 +42,8 @@
 #define ONCEFLIGHT_HTTP_DEFAULTS_INIT { sizeof(onceflight_http_defaults), 0, 0, 0, 0 }
 #define ONCEFLIGHT_HTTP_VERDICT_INIT { sizeof(onceflight_http_verdict), 0, NULL, 0, 0, { 0 } }
 #define ONCEFLIGHT_HTTP_NAME_INIT \
-    { sizeof(onceflight_http_name), 0, 0, 0, { 0 }, { 0 }, { 0 }, 0, { 0 }, 0, 0, { { 0 } }, { 0 }, 0, { 0 }, 0, { 0 } }
+    { sizeof(onceflight_http_name), 0, 0, 0, { 0 }, { 0 }, { 0 }, 0, { 0 }, 0, 0, { { 0 } }, { 0 }, 0, { 0 }, 0, { 0 }, \
+      0, { 0 } }
 
 // The call succeeded.
 #define ONCEFLIGHT_OK 0
@@ -358,6 +359,10 @@ typedef struct onceflight_http_name {
     size_t marked_len;
     // If the key is unique: fingerprint, and who may read the response. For the library.
     uint8_t marked_fingerprint[40];
+    // The length of note, in bytes.
+    size_t note_len;
+    // The host, the path and a verified user, for onceflight_undecided after a crash. For the library.
+    uint8_t note[768];
 } onceflight_http_name;
 
 // A request to begin; start from ONCEFLIGHT_REQUEST_INIT. The library reads it only during the call.

@@ -55,6 +55,8 @@ mod runtime;
 pub mod session;
 mod signals;
 #[cfg(feature = "store")]
+mod slot;
+#[cfg(feature = "store")]
 pub mod store;
 mod sync;
 mod table;

@@ -284,6 +284,75 @@ static void statistics_add_up(void)
     onceflight_table_free(table);
 }
 
+static void a_checkpoint_reaches_the_successor(void)
+{
+    onceflight_table *table = new_table(NULL);
+    onceflight_lead lead = lead_of(table, "key");
+    onceflight_lead_info info;
+    EXPECT(ONCEFLIGHT_OK, onceflight_checkpoint(table, lead, BYTES("step 1")));
+    EXPECT(ONCEFLIGHT_OK, onceflight_checkpoint(table, lead, BYTES("step 2")));
+    EXPECT(ONCEFLIGHT_OK, onceflight_abandon(table, lead));
+    EXPECT(ONCEFLIGHT_E_STALE, onceflight_checkpoint(table, lead, BYTES("too late")));
+    lead = lead_of(table, "key");
+    info = details_of(table, lead);
+    CHECK(info.attempt == 2 && response_is(info.checkpoint, onceflight_response_status(info.checkpoint), "step 2"));
+    onceflight_response_free(info.checkpoint);
+    /* A checkpoint of no bytes is one. */
+    EXPECT(ONCEFLIGHT_OK, onceflight_checkpoint(table, lead, NULL, 0));
+    info = details_of(table, lead);
+    CHECK(info.checkpoint != NULL && onceflight_response_len(info.checkpoint) == 0);
+    onceflight_response_free(info.checkpoint);
+    EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 0, NULL, 0));
+    lead = lead_of(table, "key");
+    info = details_of(table, lead);
+    CHECK(info.attempt == 1 && info.checkpoint == NULL);
+    onceflight_table_free(table);
+}
+
+static void a_response_that_is_dropped_takes_no_later_one_along(void)
+{
+    onceflight_table *table = table_with(onceflight_options_set_completed_ttl_ms, HOUR_MS, NULL, 0);
+    onceflight_response *first = NULL, *second = NULL;
+    onceflight_lead lead = 0;
+    EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead_of(table, "key"), 1, NULL, 0));
+    EXPECT(ONCEFLIGHT_REPLAYED, onceflight_begin(table, BYTES("key"), 0, &lead, &first));
+    EXPECT(ONCEFLIGHT_OK, onceflight_forget_response(table, BYTES("other"), first));
+    EXPECT(ONCEFLIGHT_OK, onceflight_forget_response(table, BYTES("key"), first));
+    lead = lead_of(table, "key");
+    /* A second caller with the same response comes late. The key is in flight, and then has a new response. */
+    EXPECT(ONCEFLIGHT_OK, onceflight_forget_response(table, BYTES("key"), first));
+    EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 1, NULL, 0));
+    EXPECT(ONCEFLIGHT_OK, onceflight_forget_response(table, BYTES("key"), first));
+    EXPECT(ONCEFLIGHT_REPLAYED, onceflight_begin(table, BYTES("key"), 0, &lead, &second));
+    onceflight_response_free(first);
+    onceflight_response_free(second);
+    onceflight_table_free(table);
+}
+
+static void the_ttl_of_a_request_and_of_a_completion_override_the_tables(void)
+{
+    onceflight_table *table = table_with(onceflight_options_set_completed_ttl_ms, HOUR_MS, NULL, 0);
+    onceflight_request brief = request_for("brief");
+    onceflight_lead lead = lead_of(table, "key");
+    onceflight_response *response = NULL;
+    caller follower;
+    caller_join_line(&follower, table, "key", 0);
+    EXPECT(ONCEFLIGHT_OK, onceflight_complete_for(table, lead, 3, BYTES("shared, not kept"), 0));
+    CHECK(caller_got(&follower, ONCEFLIGHT_SHARED, 3, "shared, not kept"));
+    EXPECT(ONCEFLIGHT_LEAD, probe(table, "key"));
+
+    brief.ttl_ms = 0;
+    EXPECT(ONCEFLIGHT_LEAD, onceflight_begin_request(table, &brief, &lead, &response));
+    EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 0, NULL, 0));
+    EXPECT(ONCEFLIGHT_LEAD, probe(table, "brief"));
+    EXPECT(ONCEFLIGHT_LEAD, onceflight_begin_request(table, &brief, &lead, &response));
+    EXPECT(ONCEFLIGHT_OK, onceflight_complete_for(table, lead, 0, NULL, 0, FOREVER));
+    EXPECT(ONCEFLIGHT_REPLAYED, probe(table, "brief"));
+    EXPECT(ONCEFLIGHT_OK, onceflight_complete_for(table, lead_of(table, "key"), 0, NULL, 0, ONCEFLIGHT_DEFAULT));
+    EXPECT(ONCEFLIGHT_REPLAYED, probe(table, "key"));
+    onceflight_table_free(table);
+}
+
 int main(void)
 {
     RUN(the_header_and_the_library_are_one_version);
@@ -298,6 +367,9 @@ int main(void)
     RUN(without_a_window_a_completed_key_is_vacant);
     RUN(empty_and_binary_keys_and_bodies_are_values_like_others);
     RUN(a_response_lives_until_its_last_handle_is_freed);
+    RUN(a_checkpoint_reaches_the_successor);
+    RUN(a_response_that_is_dropped_takes_no_later_one_along);
+    RUN(the_ttl_of_a_request_and_of_a_completion_override_the_tables);
     RUN(leads_never_repeat_and_never_are_zero);
     RUN(statistics_add_up);
     return check_done("basics");

@@ -1,4 +1,5 @@
-/* The queue: begin_async's outcomes, its file descriptor under poll and epoll, deadlines, leases, offers, leaving. */
+/* The queue: its file descriptor under poll and epoll, several readers, and deadlines that meet offers.
+ * durable_queue.c has the outcomes, over memory and every store. */
 #define _POSIX_C_SOURCE 200809L
 #include <sys/epoll.h>
 
@@ -125,99 +126,6 @@ static void the_host_may_read_the_descriptor(void)
     onceflight_table_free(table);
 }
 
-static void every_other_settlement_arrives_too(void)
-{
-    onceflight_table *table = new_table(NULL);
-    onceflight_table *failing = table_with(onceflight_options_set_on_cancel, ONCEFLIGHT_FAIL_ALL, NULL, 0);
-    onceflight_queue *queue = new_queue();
-    onceflight_lead lead = lead_of(table, "key");
-    onceflight_event event;
-
-    pend(table, "key", queue, 1);
-    EXPECT(ONCEFLIGHT_OK, onceflight_decline(table, lead));
-    event = polled_event(queue);
-    CHECK(event.tag == 1 && event.outcome == ONCEFLIGHT_BYPASS && event.lead == 0 && event.response == NULL);
-
-    lead = lead_of(table, "key");
-    pend(table, "key", queue, 2);
-    EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
-    event = polled_event(queue);
-    CHECK(event.tag == 2 && event.outcome == ONCEFLIGHT_LEAD && event.lead != 0 && event.response == NULL);
-    CHECK(details_of(table, event.lead).attempt == 2);
-
-    pend(table, "key", queue, 3);
-    EXPECT(ONCEFLIGHT_OK, onceflight_abandon(table, event.lead));
-    event = polled_event(queue);
-    CHECK(event.tag == 3 && event.outcome == ONCEFLIGHT_LEAD && details_of(table, event.lead).attempt == 3);
-
-    pend(table, "key", queue, 4);
-    EXPECT(ONCEFLIGHT_OK, onceflight_table_close(table));
-    CHECK(event.lead != 0);
-    EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, event.lead, 0, NULL, 0));
-    event = polled_event(queue);
-    CHECK(event.tag == 4 && event.outcome == ONCEFLIGHT_E_CLOSED && event.lead == 0 && event.response == NULL);
-
-    lead = lead_of(failing, "key");
-    pend(failing, "key", queue, 5);
-    EXPECT(ONCEFLIGHT_OK, onceflight_cancel(failing, lead));
-    event = polled_event(queue);
-    CHECK(event.tag == 5 && event.outcome == ONCEFLIGHT_E_CANCELLED);
-    CHECK(is_empty(queue));
-    onceflight_queue_free(queue);
-    onceflight_table_free(table);
-    onceflight_table_free(failing);
-}
-
-static void a_deadline_makes_the_descriptor_readable(void)
-{
-    onceflight_table *table = new_table(NULL);
-    onceflight_queue *queue = new_queue();
-    onceflight_lead lead = lead_of(table, "key");
-    onceflight_request request = request_for("key");
-    onceflight_event event;
-    double start = now_ms();
-    request.timeout_ms = 30;
-    pend_request(table, request, queue, 1);
-    event = polled_event(queue);
-    CHECK(event.tag == 1 && event.outcome == ONCEFLIGHT_E_TIMEOUT && event.lead == 0 && event.response == NULL);
-    CHECK(now_ms() - start >= 29);
-    CHECK(stats_of(table).waiting == 0 && stats_of(table).timeouts == 1 && is_empty(queue));
-    EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 0, NULL, 0));
-    CHECK(is_empty(queue));
-    onceflight_queue_free(queue);
-    onceflight_table_free(table);
-}
-
-static void a_passed_lease_makes_the_descriptor_readable(void)
-{
-    onceflight_table *table = table_with(onceflight_options_set_lease_ms, 30, NULL, 0);
-    onceflight_queue *queue = new_queue();
-    onceflight_lead late = lead_of(table, "key");
-    onceflight_event event;
-    pend(table, "key", queue, 1);
-    event = polled_event(queue);
-    CHECK(event.tag == 1 && event.outcome == ONCEFLIGHT_LEAD && event.lead != 0);
-    EXPECT(ONCEFLIGHT_E_STALE, onceflight_complete(table, late, 0, NULL, 0));
-    CHECK(stats_of(table).takeovers == 1);
-    EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, event.lead));
-    onceflight_queue_free(queue);
-    onceflight_table_free(table);
-}
-
-static void under_hold_a_passed_lease_arrives_as_unknown(void)
-{
-    onceflight_table *table = table_with(onceflight_options_set_lease_ms, 30, onceflight_options_set_on_lease_expired,
-                                         ONCEFLIGHT_HOLD);
-    onceflight_queue *queue = new_queue();
-    onceflight_event event;
-    lead_of(table, "key");
-    pend(table, "key", queue, 1);
-    event = polled_event(queue);
-    CHECK(event.tag == 1 && event.outcome == ONCEFLIGHT_E_UNKNOWN && event.lead == 0);
-    onceflight_queue_free(queue);
-    onceflight_table_free(table);
-}
-
 static void the_descriptor_works_with_epoll(void)
 {
     onceflight_table *table = new_table(NULL);
@@ -259,28 +167,6 @@ static void next_waits_as_long_as_it_is_told(void)
 static onceflight_table *offering_table(void)
 {
     return table_with(onceflight_options_set_offer_ms, 30, NULL, 0);
-}
-
-static void an_offer_nobody_reads_passes_on(void)
-{
-    onceflight_table *table = offering_table();
-    onceflight_queue *idle = new_queue();
-    onceflight_lead lead = lead_of(table, "key");
-    onceflight_event event;
-    caller next;
-    pend(table, "key", idle, 1);
-    caller_join_line(&next, table, "key", 1);
-    EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
-    EXPECT(ONCEFLIGHT_LEAD, caller_outcome(&next));
-    CHECK(is_empty(idle));
-    EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, next.lead, 3, BYTES("next")));
-    /* It lost its turn, not its wait. */
-    event = polled_event(idle);
-    CHECK(event.tag == 1 && event.outcome == ONCEFLIGHT_SHARED && response_is(event.response, 3, "next"));
-    onceflight_response_free(event.response);
-    CHECK(is_empty(idle));
-    onceflight_queue_free(idle);
-    onceflight_table_free(table);
 }
 
 static void an_offer_nobody_reads_passes_to_who_comes(void)
@@ -429,72 +315,6 @@ static void under_hold_nobody_waits_for_a_recovery_that_timed_out(void)
     onceflight_table_free(table);
 }
 
-static void a_freed_queue_passes_its_unread_lead_on(void)
-{
-    onceflight_table *table = new_table(NULL);
-    onceflight_queue *gone = new_queue(), *next = new_queue();
-    onceflight_lead lead = lead_of(table, "key");
-    onceflight_event event;
-    caller blocking;
-    pend(table, "key", gone, 1);
-    pend(table, "key", next, 2);
-    caller_join_line(&blocking, table, "key", 2);
-    EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
-    CHECK(readable(onceflight_queue_fd(gone), HANG_MS));
-    onceflight_queue_free(gone);
-    event = polled_event(next);
-    CHECK(event.tag == 2 && event.outcome == ONCEFLIGHT_LEAD);
-    EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, event.lead));
-    EXPECT(ONCEFLIGHT_LEAD, caller_outcome(&blocking));
-    EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, blocking.lead));
-    onceflight_queue_free(next);
-    onceflight_table_free(table);
-}
-
-static void a_freed_queue_without_successor_leaves_no_lead_behind(void)
-{
-    onceflight_table *table = new_table(NULL);
-    onceflight_queue *queue = new_queue();
-    onceflight_lead lead = lead_of(table, "key");
-    pend(table, "key", queue, 1);
-    EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
-    CHECK(readable(onceflight_queue_fd(queue), HANG_MS));
-    onceflight_queue_free(queue);
-    EXPECT(ONCEFLIGHT_LEAD, probe(table, "key"));
-    onceflight_table_free(table);
-}
-
-static void who_leaves_hears_nothing(void)
-{
-    onceflight_table *table = new_table(NULL);
-    onceflight_queue *queue = new_queue();
-    onceflight_lead lead = lead_of(table, "key");
-    onceflight_event event;
-    pend(table, "key", queue, 1);
-    pend(table, "key", queue, 2);
-    EXPECT(ONCEFLIGHT_OK, onceflight_queue_leave(queue, 1));
-    CHECK(stats_of(table).waiting == 1);
-    EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 5, BYTES("x")));
-    event = polled_event(queue);
-    CHECK(event.tag == 2 && event.outcome == ONCEFLIGHT_SHARED);
-    onceflight_response_free(event.response);
-    CHECK(is_empty(queue));
-
-    /* Leaving is also for what has arrived and wasn't read; a lead among it passes on. */
-    lead = lead_of(table, "key");
-    pend(table, "key", queue, 3);
-    pend(table, "key", queue, 4);
-    EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, lead));
-    CHECK(readable(onceflight_queue_fd(queue), HANG_MS));
-    EXPECT(ONCEFLIGHT_OK, onceflight_queue_leave(queue, 3));
-    event = polled_event(queue);
-    CHECK(event.tag == 4 && event.outcome == ONCEFLIGHT_LEAD);
-    EXPECT(ONCEFLIGHT_OK, onceflight_cancel(table, event.lead));
-    CHECK(is_empty(queue));
-    onceflight_queue_free(queue);
-    onceflight_table_free(table);
-}
-
 typedef struct {
     pthread_t thread;
     const onceflight_queue *queue;
@@ -594,22 +414,14 @@ int main(void)
     RUN(what_needs_no_waiting_is_answered_at_once);
     RUN(a_completion_arrives_as_an_event);
     RUN(the_host_may_read_the_descriptor);
-    RUN(every_other_settlement_arrives_too);
-    RUN(a_deadline_makes_the_descriptor_readable);
-    RUN(a_passed_lease_makes_the_descriptor_readable);
-    RUN(under_hold_a_passed_lease_arrives_as_unknown);
     RUN(the_descriptor_works_with_epoll);
     RUN(next_waits_as_long_as_it_is_told);
-    RUN(an_offer_nobody_reads_passes_on);
     RUN(an_offer_nobody_reads_passes_to_who_comes);
     RUN(an_offer_that_was_read_does_not_lapse);
     RUN(a_deadline_that_passes_during_an_unread_offer_is_told);
     RUN(a_deadline_that_passes_after_a_lapsed_offer_is_told);
     RUN(a_timeout_that_is_read_late_is_still_one);
     RUN(under_hold_nobody_waits_for_a_recovery_that_timed_out);
-    RUN(a_freed_queue_passes_its_unread_lead_on);
-    RUN(a_freed_queue_without_successor_leaves_no_lead_behind);
-    RUN(who_leaves_hears_nothing);
     RUN(an_event_goes_to_one_reader);
     RUN(every_wait_ends_in_exactly_one_event);
     return check_done("queue");

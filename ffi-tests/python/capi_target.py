@@ -31,6 +31,8 @@ class Name(capi.HttpName):
         ("operation", c_char * 544),
         ("marked_len", c_size_t),
         ("marked_fingerprint", c_char * 40),
+        ("note_len", c_size_t),
+        ("note", c_char * 768),
     )
 
 

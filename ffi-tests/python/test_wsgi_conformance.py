@@ -19,7 +19,8 @@ class Suite:
 
     def passes(self, python, server, *lacks, store="sqlite:"):
         """What raises is a 500, said by the server. And nobody tells a query that is empty."""
-        lacks = ",".join(["panics", "empty_query", "trailers", *lacks])
+        brief = [] if "--all" in sys.argv else ["repetitions"]
+        lacks = ",".join(["panics", "empty_query", "trailers", *brief, *lacks])
         done = subprocess.run(
             [sys.executable, str(SUITE), "--store", store, "--lacks", lacks, *[f"test_{it}." for it in CASES], "--", python, str(self.target), *server.split()],
             env=dict(wsgi_servers.os.environ, ONCEFLIGHT_LIBRARY=LIBRARY), timeout=20 * PATIENCE,

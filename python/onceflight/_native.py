@@ -61,6 +61,8 @@ class HttpName(ctypes.Structure):
         ("operation", c_ubyte * 544),
         ("marked_len", c_size_t),
         ("marked_fingerprint", c_ubyte * 40),
+        ("note_len", c_size_t),
+        ("note", c_ubyte * 768),
     ]
 
 

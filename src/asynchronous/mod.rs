@@ -77,22 +77,16 @@ mod memory;
 #[cfg(feature = "store")]
 mod run;
 #[cfg(feature = "store")]
-mod slot;
-#[cfg(feature = "store")]
 mod store;
 
 pub use memory::{OwnedBegin, OwnedLead, OwnedRefused};
-#[cfg(feature = "tower")]
-pub(crate) use slot::Giver;
-#[cfg(feature = "store")]
-pub(crate) use slot::slot;
-#[cfg(feature = "store")]
-pub(crate) use store::{Apart, apart};
 #[cfg(feature = "store")]
 pub use store::{StoreBegin, StoreLead, StoreRefused};
 
 use std::task;
 
+#[cfg(feature = "tower")]
+pub(crate) use crate::idempotency::internal::Apart;
 use crate::signals::survive;
 use crate::table::internal::Waker;
 

@@ -3,8 +3,7 @@
 use std::borrow::Cow;
 use std::sync::LazyLock;
 
-use super::policy;
-use super::retry::HEADER;
+use super::policy::{self, HEADER};
 use ureq::Agent;
 use ureq::http::header::CONTENT_TYPE;
 use ureq::http::request::Parts;

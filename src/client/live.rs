@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use ureq::http::Response;
 use ureq::{Body, BodyReader};
 
-use super::flight::SentFlight;
+use super::exchange::Exchange;
 use super::shared::{Broken, ResponseHead};
 use crate::clock::NEVER;
 use crate::signals::{spawn, survive};
@@ -24,13 +24,13 @@ impl LiveBodies {
     pub fn respond(
         &self,
         hash: u64,
-        flight: SentFlight,
+        exchange: Exchange,
         head: ResponseHead,
         reader: BodyReader<'static>,
     ) -> Response<Body> {
         let state = State {
             reader: Some(reader),
-            flight: Some((flight, head.clone())),
+            exchange: Some((exchange, head.clone())),
             body: Vec::new(),
             had: 0,
             end: None,
@@ -45,7 +45,7 @@ impl LiveBodies {
         head.respond(Reading(body))
     }
 
-    /// For one who has just joined the flight: returns whether a thread reads the response.
+    /// For one who has just joined the exchange: returns whether a thread reads the response.
     pub fn read_on(&self, hash: u64) -> bool {
         let body = self.0.lock().get(&hash).and_then(Weak::upgrade);
         body.is_some_and(|body| body.read_on())
@@ -61,8 +61,8 @@ struct State {
     /// `None` while somebody reads.
     reader: Option<BodyReader<'static>>,
     /// `None` once the others have what they wait for.
-    flight: Option<(SentFlight, ResponseHead)>,
-    /// What has come. Without a flight: what of that is left for the caller.
+    exchange: Option<(Exchange, ResponseHead)>,
+    /// What has come. Without an exchange: what of that is left for the caller.
     body: Vec<u8>,
     /// How much of it the caller has had.
     had: usize,
@@ -73,12 +73,12 @@ struct State {
 impl LiveBody {
     fn read_on(self: &Arc<Self>) -> bool {
         let mut state = self.state.lock();
-        let Some((flight, _)) = &state.flight else { return false };
-        if !state.is_read_on && flight.lead.followers() > 0 {
+        let Some((exchange, _)) = &state.exchange else { return false };
+        if !state.is_read_on && exchange.lead.followers() > 0 {
             let body = Arc::clone(self);
             let read = move || {
                 let mut state = body.state.lock();
-                while state.flight.is_some() {
+                while state.exchange.is_some() {
                     state = body.advance(state);
                 }
             };
@@ -104,8 +104,8 @@ impl LiveBody {
             Err(error) => Some(Err(ureq::Error::from(error))),
         };
         let len = state.body.len();
-        let is_over = |(flight, _): &mut (SentFlight, _)| end.is_some() || len > flight.most();
-        if let Some((flight, head)) = state.flight.take_if(is_over) {
+        let is_over = |(exchange, _): &mut (Exchange, _)| end.is_some() || len > exchange.most();
+        if let Some((exchange, head)) = state.exchange.take_if(is_over) {
             let body = match &end {
                 None => Vec::new(),
                 Some(_) if state.had < len => state.body.clone(),
@@ -116,8 +116,8 @@ impl LiveBody {
             };
             drop(state);
             survive(|| match &end {
-                None => flight.decline(),
-                Some(end) => flight.end(head.with(body, end.as_ref().err().map(Broken::of))),
+                None => exchange.decline(),
+                Some(end) => exchange.end(head.with(body, end.as_ref().err().map(Broken::of))),
             });
             state = self.state.lock();
         }
@@ -134,7 +134,7 @@ impl Read for Reading {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut state = self.0.state.lock();
         while state.had == state.body.len() && !buffer.is_empty() {
-            if state.flight.is_none() {
+            if state.exchange.is_none() {
                 state.body.clear();
                 state.had = 0;
             }
@@ -155,14 +155,14 @@ impl Drop for Reading {
         self.0.read_on(); // A follower may have joined, and not have called this yet.
         let mut state = self.0.state.lock();
         let is_read_on = state.is_read_on;
-        let left = state.flight.take_if(|(flight, _)| flight.call.repeatable || !is_read_on);
-        let Some((flight, head)) = left else { return };
+        let left = state.exchange.take_if(|(exchange, _)| exchange.call.repeatable || !is_read_on);
+        let Some((exchange, head)) = left else { return };
         let body = mem::take(&mut state.body);
         drop(state);
-        if flight.call.repeatable {
-            flight.cancel();
+        if exchange.call.repeatable {
+            exchange.cancel();
         } else {
-            flight.complete(head.with(body, Some(Broken::left())));
+            exchange.complete(head.with(body, Some(Broken::left())));
         }
     }
 }

@@ -26,11 +26,11 @@
 //! | `operation.rs`, `retry.rs` | an operation with a name; keys for requests that are sent again |
 //! | `options.rs`, this file | the middleware and its options |
 //! | `policy.rs`, `identity.rs`, `changes.rs` | what may be sent again; which requests are identical, and until when |
-//! | `flight.rs`, `live.rs`, `stream.rs`, `shared.rs` | how others get a response, also while its caller reads it, or as it comes; what they share |
+//! | `exchange.rs`, `live.rs`, `stream.rs`, `shared.rs` | how others get a response, also while its caller reads it, or as it comes; what they share |
 //! | `settings.rs` | what each caller has set for itself |
 
 mod changes;
-mod flight;
+mod exchange;
 mod identity;
 mod live;
 mod operation;
@@ -64,7 +64,7 @@ use crate::error::{Error, ErrorKind};
 use crate::fingerprint::Fingerprint;
 use crate::table::{Begin, DedupTable, Follower, Stats, TryBegin};
 use changes::{Changes, RequestPlace};
-use flight::SentFlight;
+use exchange::Exchange;
 use live::LiveBodies;
 use options::OnEvent;
 use settings::CallSettings;
@@ -243,7 +243,7 @@ impl Middleware for Coalesce {
             let caller = wish.caller.as_deref().filter(|_| !reads);
             identity::of(&parts, &sent, settings.own, agent, caller, |name| options.ignores(name))
         };
-        let has_key = parts.headers.contains_key(retry::HEADER);
+        let has_key = parts.headers.contains_key(policy::HEADER);
         let is_named = wish.key.is_some() || has_key;
         let written = (!reads).then(|| self.inner.changes.hash(&key));
         // An operation with a name is the same, whatever was written since.
@@ -266,7 +266,7 @@ impl Middleware for Coalesce {
             renew_before: of_read(wish.renew_before, self.inner.renew_before),
             key,
             turn,
-            readers: shared::For::Flight { is_get: parts.method == Method::GET },
+            readers: shared::For::Followers { is_get: parts.method == Method::GET },
             repeatable: reads || policy::is_repeatable(&parts.method, &parts.headers),
             reads,
             has_key,
@@ -360,7 +360,7 @@ impl Call {
             Ok(OwnedBegin::Lead(lead)) => {
                 let (old, settings) =
                     (lead.stale().filter(|old| old.turn >= self.turn), self.settings);
-                let answer = SentFlight { lead, call: self }.land(send());
+                let answer = Exchange { lead, call: self }.land(send());
                 match old {
                     Some(old) if has_failed(&answer) => old.outcome.give(&settings),
                     _ => answer,

@@ -10,7 +10,8 @@ use ureq::http::request::Parts;
 use ureq::http::{Request, Response};
 use ureq::{Agent, AsSendBody, Body};
 
-use super::retry::{self, HEADER, IdempotencyKey};
+use super::policy::HEADER;
+use super::retry::{self, IdempotencyKey};
 use super::settings;
 use super::shared::{self, For, TakenResponse};
 use super::{identity, policy};

@@ -6,7 +6,7 @@ use ureq::http::header::RETRY_AFTER;
 use ureq::http::request::Parts;
 use ureq::http::{HeaderMap, HeaderName, Method};
 
-use super::retry::HEADER;
+pub(super) const HEADER: HeaderName = HeaderName::from_static("idempotency-key");
 
 /// They number or trace a request, and say nothing of what it asks for.
 const TRACES: [&str; 16] = [

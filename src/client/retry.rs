@@ -8,13 +8,11 @@ use std::thread;
 use std::time::{Duration, SystemTime};
 
 use ureq::http::header::RETRY_AFTER;
-use ureq::http::{HeaderMap, HeaderName, HeaderValue, Request};
+use ureq::http::{HeaderMap, HeaderValue, Request};
 use ureq::{SendBody, Timeout};
 
-use super::policy;
+use super::policy::{self, HEADER};
 use crate::error::{Error, ErrorKind};
-
-pub(super) const HEADER: HeaderName = HeaderName::from_static("idempotency-key");
 
 /// The key of one operation, for programs that send its attempts themselves. Send [`as_str`](Self::as_str) as the header
 /// `Idempotency-Key` of each attempt. [`Operation`](super::Operation) does that for you.

@@ -85,7 +85,7 @@ pub(super) enum For {
     /// One who may have to repeat the request.
     Operation,
     /// All callers with the same request.
-    Flight { is_get: bool },
+    Followers { is_get: bool },
 }
 
 /// Reads a response to its end, if it is short or a document. Of any other, the leader gets each piece as it comes.
@@ -108,7 +108,7 @@ pub(super) fn take(
         parts.headers.get_all("cache-control").iter().filter_map(|it| it.to_str().ok());
     let is_public =
         directives.flat_map(|it| it.split(',')).any(|it| it.trim().eq_ignore_ascii_case("public"));
-    let is_for_all = matches!(purpose, For::Flight { is_get } if !is_get || is_public);
+    let is_for_all = matches!(purpose, For::Followers { is_get } if !is_get || is_public);
     let is_stream = (is_events || is_lines) && is_for_all && parts.status.is_success();
     let is_long = body.content_length().is_some_and(|len| len > longest as u64);
     if !is_stream && (is_long || is_events) {

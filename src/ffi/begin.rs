@@ -6,7 +6,7 @@ use super::backend::Next;
 use super::code::{
     CallFailure, ONCEFLIGHT_BYPASS, ONCEFLIGHT_LEAD, ONCEFLIGHT_REPLAYED, ONCEFLIGHT_SHARED, entry,
 };
-use super::queue::onceflight_event;
+use super::queue_event::onceflight_event;
 use super::request::{key_bytes, onceflight_request, parse, timeout};
 use super::response::{into_handle, onceflight_response};
 use super::table::{onceflight_lead, onceflight_table, table_ref};

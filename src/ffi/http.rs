@@ -6,18 +6,17 @@ use std::time::Duration;
 
 use http::{HeaderName, Method, StatusCode};
 
-use super::code::{CallFailure, ONCEFLIGHT_BYPASS, ONCEFLIGHT_OK, ONCEFLIGHT_REFUSED, entry};
-use super::http_reply::message;
-use super::http_request::{HttpRequest, onceflight_http_request};
+use super::code::{CallFailure, ONCEFLIGHT_OK, entry};
 use super::key::text;
 use super::options::ONCEFLIGHT_DEFAULT;
 use super::out::Out;
 use super::request::{OutFields, Versioned, read};
-use super::response::onceflight_response;
+use super::response::{into_handle, onceflight_response};
 use crate::http::defaults::Defaults;
 use crate::http::internal::{LatestCallers, Rules};
-use crate::http::reply::Recipient;
-use crate::http::{Keep, Problem, Requirement, key};
+use crate::http::reply::Reply;
+use crate::http::{Keep, Requirement};
+use crate::response::Response;
 
 /// The usual rule: the method decides whether a request needs a key, and the status decides whether a
 /// response is kept.
@@ -235,7 +234,7 @@ unsafe fn rules(options: *const onceflight_http_options) -> Result<Rules, CallFa
 
 /// # Safety
 /// As for `text`.
-unsafe fn optional<'a>(
+pub(super) unsafe fn optional<'a>(
     from: *const c_char,
     what: &'static str,
 ) -> Result<Option<&'a str>, CallFailure> {
@@ -273,7 +272,7 @@ pub(super) unsafe fn method<'a>(name: *const c_char) -> Result<&'a str, CallFail
     method.map_err(|_| CallFailure::invalid("the method isn't UTF-8"))
 }
 
-fn requirement(method: &str) -> Requirement {
+pub(super) fn requirement(method: &str) -> Requirement {
     // Invalid text isn't a method that needs a key.
     Method::from_bytes(method.as_bytes()).map_or(Requirement::Off, |it| Requirement::usual(&it))
 }
@@ -307,108 +306,15 @@ pub(super) fn code_of(keep: Keep) -> i32 {
     }
 }
 
-/// Decides whether to read the body of a request. ONCEFLIGHT_OK: read it, and call onceflight_http_identify.
-/// ONCEFLIGHT_BYPASS: the request needs no key; execute it as it is. ONCEFLIGHT_REFUSED: *response is the
-/// answer, in the form that onceflight_http_replay describes.
-///
-/// requirement is ONCEFLIGHT_HTTP_USUAL, _OFF, _OPTIONAL or _REQUIRED. key is the header Idempotency-Key,
-/// with commas between several; NULL: there is none. content_length is that header; NULL or empty: there is
-/// none.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn onceflight_http_check(
-    http: *const onceflight_http,
-    requirement: i32,
-    method: *const c_char,
-    key: *const u8,
-    key_len: usize,
-    content_length: *const c_char,
-    response: *mut *mut onceflight_response,
-) -> i32 {
-    let struct_size = size_of::<onceflight_http_request>();
-    let request =
-        onceflight_http_request { struct_size, method, key, key_len, ..Versioned::zeroed() };
-    // SAFETY: the caller's pointers, for this call.
-    unsafe {
-        onceflight_http_check_for(http, requirement, &raw const request, content_length, response)
+/// A reply as C gets it: see `http_reply.rs`.
+pub(super) fn message(reply: &Reply<'_>) -> *mut onceflight_response {
+    let mut text = Vec::with_capacity(512 + reply.body.len());
+    for (name, value) in reply.fields() {
+        for part in [name, b": ", value, b"\r\n"] {
+            text.extend_from_slice(part);
+        }
     }
-}
-
-/// onceflight_http_check for a server that has the request: where its accept prefers HTML, as browsers do, a refusal
-/// is a page for people. A call of gRPC needs no key, unless requirement says so. The payload isn't read.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn onceflight_http_check_for(
-    http: *const onceflight_http,
-    requirement: i32,
-    request: *const onceflight_http_request,
-    content_length: *const c_char,
-    response: *mut *mut onceflight_response,
-) -> i32 {
-    // SAFETY: the caller's pointers, for this call.
-    unsafe {
-        refusable(http, response, |http| {
-            let request = HttpRequest::read(request)?;
-            let requirement = match requirement {
-                ONCEFLIGHT_HTTP_USUAL => {
-                    self::requirement(request.asked.method).of(&request.asked.recipient)
-                }
-                ONCEFLIGHT_HTTP_OFF => Requirement::Off,
-                ONCEFLIGHT_HTTP_OPTIONAL => Requirement::Optional,
-                ONCEFLIGHT_HTTP_REQUIRED => Requirement::Required,
-                other => {
-                    return Err(CallFailure::invalid(format!(
-                        "{other} isn't a requirement; pass an ONCEFLIGHT_HTTP_ constant"
-                    )));
-                }
-            };
-            let checked = match (requirement, request.key) {
-                (Requirement::Off, _) | (Requirement::Optional, None) => Ok(ONCEFLIGHT_BYPASS),
-                (Requirement::Required, None) => Err(Problem::KeyMissing),
-                (_, Some(key)) => {
-                    let length = optional(content_length, "content_length")?.unwrap_or_default();
-                    key::read(key, http.rules.strict)
-                        .and_then(|_| check_length(&http.rules, length))
-                        .map(|()| ONCEFLIGHT_OK)
-                }
-            };
-            Ok(checked.map_err(|problem| (problem, request.asked.recipient)))
-        })
-    }
-}
-
-fn check_length(rules: &Rules, content_length: &str) -> Result<(), Problem> {
-    if content_length.is_empty() {
-        return Ok(());
-    }
-    if !content_length.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(Problem::RequestIncomplete);
-    }
-    check_len(rules, content_length.parse().unwrap_or(usize::MAX))
-}
-
-pub(super) fn check_len(rules: &Rules, len: usize) -> Result<(), Problem> {
-    let most = rules.max_request;
-    if len > most { Err(Problem::RequestTooLarge { len, most }) } else { Ok(()) }
-}
-
-/// Runs a call that returns an outcome, or a problem, which becomes the response.
-///
-/// # Safety
-/// As for `http_ref`; `response` is NULL or the caller's to write.
-pub(super) unsafe fn refusable(
-    http: *const onceflight_http,
-    response: *mut *mut onceflight_response,
-    call: impl FnOnce(&onceflight_http) -> Result<Result<i32, (Problem, Recipient)>, CallFailure>,
-) -> i32 {
-    entry(|| {
-        // SAFETY: the caller's promise.
-        let (out, http) =
-            unsafe { (Out::reset(response, std::ptr::null_mut(), "response")?, http_ref(http)?) };
-        Ok(match call(http)? {
-            Ok(code) => code,
-            Err((problem, to)) => {
-                out.put(message(&http.rules.refusal(&to, &problem)));
-                ONCEFLIGHT_REFUSED
-            }
-        })
-    })
+    text.extend_from_slice(b"\r\n");
+    text.extend_from_slice(&reply.body);
+    into_handle(Response::new(reply.status.as_u16().into(), &text))
 }

@@ -21,7 +21,8 @@ use super::table::{self, onceflight_lead, onceflight_table};
 use crate::error::Error;
 use crate::http::Keep;
 use crate::http::answer::{AppAnswer, Content, Doubts, Signs};
-use crate::http::record::{self, HeaderField, NOT_KEPT};
+use crate::http::internal::HeaderField;
+use crate::http::record::{self, NOT_KEPT};
 use crate::http::settlement::{Settlement, Settles};
 use crate::response::Response;
 use crate::table::internal::Settle;
@@ -300,7 +301,7 @@ unsafe fn decide(
         Some(((_, trailers), body)) => Content::Whole { body, trailers },
         None => Content::TooLarge,
     };
-    let asked = request.map(|request| rules.remember(&request.asked));
+    let request = request.map(|request| rules.remember(&request.received));
     let headers = fields.as_ref().map_or(&[][..], |(headers, _)| headers);
     let status = status(it.status);
     let answer = AppAnswer {
@@ -315,7 +316,7 @@ unsafe fn decide(
         doubts: Doubts { at_most_once: has(ONCEFLIGHT_HTTP_AT_MOST_ONCE), ..Doubts::default() },
         // What is no status counts as a success.
         ..AppAnswer::new(
-            asked.as_ref(),
+            request.as_ref(),
             status.as_ref().copied().unwrap_or_default(),
             headers,
             content,

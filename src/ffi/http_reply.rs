@@ -11,16 +11,15 @@ use super::code::{
     ONCEFLIGHT_E_NOT_KEPT, ONCEFLIGHT_E_OVERLOADED, ONCEFLIGHT_E_TIMEOUT, ONCEFLIGHT_E_TOO_LARGE,
     ONCEFLIGHT_E_UNKNOWN, ONCEFLIGHT_E_WOULD_DEADLOCK, ONCEFLIGHT_OK, entry,
 };
-use super::http::{http_ref, method, onceflight_http};
+use super::http::{http_ref, message, method, onceflight_http};
 use super::http_request::{HttpRequest, onceflight_http_request};
 use super::key::bytes;
 use super::out::Out;
-use super::response::{borrow, into_handle, onceflight_response};
+use super::response::{borrow, onceflight_response};
 use crate::error::{Error, ErrorKind};
 use crate::http::internal::Rules;
-use crate::http::reply::{Recipient, Reply};
+use crate::http::reply::Recipient;
 use crate::http::{Problem, cookies};
-use crate::response::Response;
 
 /// For onceflight_http_refuse: the body ended too early.
 pub const ONCEFLIGHT_HTTP_INCOMPLETE: i32 = 400;
@@ -97,9 +96,9 @@ fn replayed_for(
     request: &HttpRequest<'_>,
     kept: (i32, &[u8]),
 ) -> *mut onceflight_response {
-    let asked = &request.asked;
-    let client = cookies::client(&rules.secret, &asked.cookies);
-    message(&rules.replay(&asked.recipient, client, &parsed(asked.method), kept))
+    let received = &request.received;
+    let client = cookies::client(&rules.secret, &received.cookies);
+    message(&rules.replay(&received.recipient, client, &parsed(received.method), kept))
 }
 
 fn parsed(method: &str) -> Method {
@@ -137,7 +136,7 @@ pub unsafe extern "C" fn onceflight_http_refuse_for(
     unsafe {
         answering(http, response, |rules| {
             Ok(message(
-                &rules.refusal(&HttpRequest::read(request)?.asked.recipient, &problem(reason)?),
+                &rules.refusal(&HttpRequest::read(request)?.received.recipient, &problem(reason)?),
             ))
         })
     }
@@ -202,16 +201,4 @@ unsafe fn answering(
         out.put(call(&http.rules)?);
         Ok(ONCEFLIGHT_OK)
     })
-}
-
-pub(super) fn message(reply: &Reply<'_>) -> *mut onceflight_response {
-    let mut text = Vec::with_capacity(512 + reply.body.len());
-    for (name, value) in reply.fields() {
-        for part in [name, b": ", value, b"\r\n"] {
-            text.extend_from_slice(part);
-        }
-    }
-    text.extend_from_slice(b"\r\n");
-    text.extend_from_slice(&reply.body);
-    into_handle(Response::new(reply.status.as_u16().into(), &text))
 }

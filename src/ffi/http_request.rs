@@ -1,23 +1,22 @@
-//! Requests with an `Idempotency-Key`, and the names of their records.
+//! A request with an `Idempotency-Key`: whether it can be used, and what its record is called.
 
 use std::borrow::Cow;
 use std::ffi::c_char;
-use std::marker::PhantomData;
-use std::ptr::NonNull;
-use std::sync::Arc;
 
-use super::code::{CallFailure, ONCEFLIGHT_OK};
-use super::http::{check_len, method, onceflight_http, refusable};
+use super::code::{CallFailure, ONCEFLIGHT_BYPASS, ONCEFLIGHT_OK, ONCEFLIGHT_REFUSED, entry};
+use super::http::{
+    ONCEFLIGHT_HTTP_OFF, ONCEFLIGHT_HTTP_OPTIONAL, ONCEFLIGHT_HTTP_REQUIRED, ONCEFLIGHT_HTTP_USUAL,
+    http_ref, message, method, onceflight_http, optional, requirement,
+};
+use super::http_name::onceflight_http_name;
 use super::key::{bytes, text};
+use super::out::Out;
 use super::request::{OutFields, Versioned, read};
 use super::response::onceflight_response;
-use crate::error::Error;
 use crate::fingerprint::Fingerprint;
-use crate::http::internal::{HttpRecords, ReceivedRequest};
+use crate::http::internal::{ReceivedRequest, Rules};
 use crate::http::reply::Recipient;
-use crate::http::{Problem, key};
-use crate::idempotency::internal::{Former, UniqueKey};
-use crate::store::RecordKey;
+use crate::http::{Problem, Requirement, key};
 
 /// An HTTP request with its body; start from ONCEFLIGHT_HTTP_REQUEST_INIT. The library reads it only during
 /// the call.
@@ -97,57 +96,77 @@ unsafe impl Versioned for onceflight_http_request {
     const FIRST: usize = std::mem::offset_of!(Self, host);
 }
 
-/// The longest name: a scope in hexadecimal digits, a key, and a host.
-const LONGEST_NAME: usize = 32 + key::LONGEST + 1 + key::LONGEST_HOST;
-
-/// What the record of an HTTP request is called; start from ONCEFLIGHT_HTTP_NAME_INIT.
-#[repr(C)]
-#[derive(Clone, Copy)]
-pub struct onceflight_http_name {
-    /// sizeof(onceflight_http_name).
-    pub struct_size: usize,
-    /// The length of key, in bytes.
-    pub key_len: usize,
-    /// 1: two callers have sent the same key and payload, and each request is executed. Usually this is one
-    /// caller whose credentials have changed: log a warning.
-    pub is_from_another: u32,
-    /// 1: if a begin with fingerprint returns ONCEFLIGHT_E_MISMATCH, begin again with earlier_fingerprint. An
-    /// earlier version may have stored that one. A begin with http_name does so by itself.
-    pub has_earlier: u32,
-    /// What identifies the payload.
-    pub fingerprint: [u8; 16],
-    /// See has_earlier.
-    pub earlier_fingerprint: [u8; 16],
-    /// 32 hexadecimal digits for the caller, the method and the path, and then the client's key without quotes.
-    /// Programs that don't set http_name in their onceflight_request begin with it.
-    pub key: [u8; 288],
-    /// The length of name, in bytes.
-    pub name_len: usize,
-    /// The record's name, as onceflight inspect and evict take it: the digits, the client's key, and the host. See also operation.
-    pub name: [u8; 544],
-    /// 1: it is the name of release 0.1. For the library.
-    pub is_old: u32,
-    /// How many of former_scopes there are.
-    pub former_count: u32,
-    /// What release 0.1 may have written in place of those digits. For the library.
-    pub former_scopes: [[u8; 16]; 2],
-    /// What its first builds may have stored in place of fingerprint. For the library.
-    pub first_fingerprint: [u8; 16],
-    /// The length of operation, in bytes. 0: the key belongs to its caller.
-    pub operation_len: usize,
-    /// If the key is unique: the record's name, which has no caller in it.
-    pub operation: [u8; 544],
-    /// The length of marked_fingerprint, in bytes.
-    pub marked_len: usize,
-    /// If the key is unique: fingerprint, and who may read the response. For the library.
-    pub marked_fingerprint: [u8; 40],
-}
-
-const _: () = assert!(LONGEST_NAME <= 544);
-
 // SAFETY: repr(C), struct_size first, integers and bytes only.
 unsafe impl Versioned for onceflight_http_name {
     const FIRST: usize = std::mem::offset_of!(Self, name_len);
+}
+
+/// Decides whether to read the body of a request. ONCEFLIGHT_OK: read it, and call onceflight_http_identify.
+/// ONCEFLIGHT_BYPASS: the request needs no key; execute it as it is. ONCEFLIGHT_REFUSED: *response is the
+/// answer, in the form that onceflight_http_replay describes.
+///
+/// requirement is ONCEFLIGHT_HTTP_USUAL, _OFF, _OPTIONAL or _REQUIRED. key is the header Idempotency-Key,
+/// with commas between several; NULL: there is none. content_length is that header; NULL or empty: there is
+/// none.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn onceflight_http_check(
+    http: *const onceflight_http,
+    requirement: i32,
+    method: *const c_char,
+    key: *const u8,
+    key_len: usize,
+    content_length: *const c_char,
+    response: *mut *mut onceflight_response,
+) -> i32 {
+    let struct_size = size_of::<onceflight_http_request>();
+    let request =
+        onceflight_http_request { struct_size, method, key, key_len, ..Versioned::zeroed() };
+    // SAFETY: the caller's pointers, for this call.
+    unsafe {
+        onceflight_http_check_for(http, requirement, &raw const request, content_length, response)
+    }
+}
+
+/// onceflight_http_check for a server that has the request: where its accept prefers HTML, as browsers do, a refusal
+/// is a page for people. A call of gRPC needs no key, unless requirement says so. The payload isn't read.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn onceflight_http_check_for(
+    http: *const onceflight_http,
+    requirement: i32,
+    request: *const onceflight_http_request,
+    content_length: *const c_char,
+    response: *mut *mut onceflight_response,
+) -> i32 {
+    // SAFETY: the caller's pointers, for this call.
+    unsafe {
+        refusable(http, response, |http| {
+            let request = HttpRequest::read(request)?;
+            let requirement = match requirement {
+                ONCEFLIGHT_HTTP_USUAL => {
+                    self::requirement(request.received.method).of(&request.received.recipient)
+                }
+                ONCEFLIGHT_HTTP_OFF => Requirement::Off,
+                ONCEFLIGHT_HTTP_OPTIONAL => Requirement::Optional,
+                ONCEFLIGHT_HTTP_REQUIRED => Requirement::Required,
+                other => {
+                    return Err(CallFailure::invalid(format!(
+                        "{other} isn't a requirement; pass an ONCEFLIGHT_HTTP_ constant"
+                    )));
+                }
+            };
+            let checked = match (requirement, request.key) {
+                (Requirement::Off, _) | (Requirement::Optional, None) => Ok(ONCEFLIGHT_BYPASS),
+                (Requirement::Required, None) => Err(Problem::KeyMissing),
+                (_, Some(key)) => {
+                    let length = optional(content_length, "content_length")?.unwrap_or_default();
+                    key::read(key, http.rules.strict)
+                        .and_then(|_| check_length(&http.rules, length))
+                        .map(|()| ONCEFLIGHT_OK)
+                }
+            };
+            Ok(checked.map_err(|problem| (problem, request.received.recipient)))
+        })
+    }
 }
 
 /// Returns what the record of a request is called: begin with http_name = name. ONCEFLIGHT_REFUSED: as with
@@ -169,7 +188,9 @@ pub unsafe extern "C" fn onceflight_http_identify(
             if named.is_ok() {
                 out.put(&made);
             }
-            Ok(named.map(|()| ONCEFLIGHT_OK).map_err(|problem| (problem, request.asked.recipient)))
+            Ok(named
+                .map(|()| ONCEFLIGHT_OK)
+                .map_err(|problem| (problem, request.received.recipient)))
         })
     }
 }
@@ -178,7 +199,7 @@ pub unsafe extern "C" fn onceflight_http_identify(
 pub(super) struct HttpRequest<'a> {
     /// `None`: it has no such header.
     pub key: Option<&'a [u8]>,
-    pub asked: ReceivedRequest<'a>,
+    pub received: ReceivedRequest<'a>,
     former_principal: Option<&'a [u8]>,
     body_len: usize,
 }
@@ -204,7 +225,7 @@ impl HttpRequest<'_> {
         let origin = some(it.origin, it.origin_len, "origin")?;
         Ok(Self {
             key: some(it.key, it.key_len, "key")?,
-            asked: ReceivedRequest {
+            received: ReceivedRequest {
                 // SAFETY: the caller's promise.
                 method: unsafe { method(it.method) }?,
                 host: some(it.host, it.host_len, "host")?,
@@ -244,21 +265,18 @@ impl onceflight_http {
         name: &mut onceflight_http_name,
     ) -> Result<(), Problem> {
         let rules = &self.rules;
-        let HttpRequest { key, asked, former_principal, body_len } = request;
+        let HttpRequest { key, received, former_principal, body_len } = request;
         let key = key::read(key.unwrap_or_default(), rules.strict)?;
         check_len(rules, *body_len)?;
-        let named = rules.name(&key, asked);
-        let fields =
-            [key.as_bytes(), asked.method.as_bytes(), asked.path, named.fingerprint.as_bytes()];
-        let operation = rules.operation(&key, asked, &named);
-        let may_repeat = operation.is_none() && !asked.is_verified;
+        let named = rules.name(&key, received);
+        let operation = rules.operation(&key, received, &named);
         name.is_from_another =
-            (may_repeat && self.callers.differ(&rules.secret, fields, &named.scope)).into();
+            (operation.is_none() && self.callers.differ(rules, &key, received, &named)).into();
         name.fingerprint = *named.fingerprint.as_bytes();
-        let [earlier, first] = rules.former_fingerprints(asked);
+        let [earlier, first] = rules.former_fingerprints(received);
         // There are two places, and the latest releases count most.
         let [earlier, first] = named.fuller.map_or([earlier, first], |fuller| [fuller, earlier]);
-        let is_old = asked.host.is_none() || rules.old_names;
+        let is_old = received.host.is_none() || rules.old_names;
         let has_earlier = !is_old || earlier != first;
         name.is_old = is_old.into();
         name.has_earlier = has_earlier.into();
@@ -280,11 +298,14 @@ impl onceflight_http {
             name.marked_fingerprint[..name.marked_len].copy_from_slice(&operation.fingerprint);
             name.operation_len = put(&mut name.operation, &operation.scope, &operation.key);
         }
-        for principal in [Some(asked.principal), *former_principal].into_iter().flatten() {
-            let scope = rules.scope(principal, asked.method, asked.path);
+        for principal in [Some(received.principal), *former_principal].into_iter().flatten() {
+            let scope = rules.scope(principal, received.method, received.path);
             name.former_scopes[name.former_count as usize] = *scope.as_bytes();
             name.former_count += 1;
         }
+        let note = received.to_string();
+        name.note_len = note.len();
+        name.note[..note.len()].copy_from_slice(note.as_bytes());
         Ok(())
     }
 }
@@ -296,118 +317,40 @@ fn put(name: &mut [u8], scope: &Fingerprint, key: &str) -> usize {
     text.len()
 }
 
-/// What a begin reads of a name. It is no reference, since the struct of an earlier header is shorter.
-#[derive(Clone, Copy)]
-pub(super) struct HttpName<'a>(NonNull<onceflight_http_name>, PhantomData<&'a ()>);
-
-/// A field of a name.
-macro_rules! field {
-    ($name:expr, $field:ident) => {
-        // SAFETY: `read` has checked the size for the fields before `operation_len`, and `is_unique` does for the others.
-        unsafe { &(*$name.0.as_ptr()).$field }
-    };
+fn check_length(rules: &Rules, content_length: &str) -> Result<(), Problem> {
+    if content_length.is_empty() {
+        return Ok(());
+    }
+    if !content_length.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err(Problem::RequestIncomplete);
+    }
+    check_len(rules, content_length.parse().unwrap_or(usize::MAX))
 }
 
-impl<'a> HttpName<'a> {
-    /// # Safety
-    /// `name` is NULL, or was written by `onceflight_http_identify`, and lives as long as the result.
-    pub unsafe fn read(name: *const onceflight_http_name) -> Result<Option<Self>, CallFailure> {
-        let Some(name) = NonNull::new(name.cast_mut()) else { return Ok(None) };
-        let name = Self(name, PhantomData);
-        let fits = |len: &usize| (DIGITS..=544).contains(len);
-        let is_whole = *field!(name, struct_size)
-            >= std::mem::offset_of!(onceflight_http_name, operation_len)
-            && fits(field!(name, name_len))
-            && (!name.is_unique()
-                || fits(field!(name, operation_len)) && *field!(name, marked_len) <= 40);
-        if !is_whole {
-            return Err(CallFailure::invalid(
-                "http_name wasn't written by onceflight_http_identify",
-            ));
-        }
-        Ok(Some(name))
-    }
-
-    /// Whether the key names its operation. For a program with an earlier header, none does.
-    pub fn is_unique(self) -> bool {
-        *field!(self, struct_size) >= size_of::<onceflight_http_name>()
-            && *field!(self, operation_len) > 0
-    }
-
-    /// As a table in memory has it.
-    pub fn text(self) -> &'a [u8] {
-        if self.is_unique() {
-            &field!(self, operation)[..*field!(self, operation_len)]
-        } else {
-            self.own_text()
-        }
-    }
-
-    /// The same with the caller.
-    pub fn own_text(self) -> &'a [u8] {
-        &field!(self, name)[..*field!(self, name_len)]
-    }
-
-    pub fn fingerprint(self) -> &'a [u8] {
-        if self.is_unique() {
-            &field!(self, marked_fingerprint)[..*field!(self, marked_len)]
-        } else {
-            self.payload()
-        }
-    }
-
-    /// The fingerprint without the caller's mark.
-    pub fn payload(self) -> &'a [u8] {
-        field!(self, fingerprint)
-    }
-
-    /// As a store has it.
-    pub fn record(self, table_scope: &[u8]) -> Result<RecordKey, Error> {
-        self.in_store(self.text(), table_scope)
-    }
-
-    /// A table with a scope of its own keeps that.
-    fn in_store(self, text: &[u8], table_scope: &[u8]) -> Result<RecordKey, Error> {
-        let is_common = table_scope.is_empty() && *field!(self, is_old) == 0;
-        match digits(text).filter(|_| is_common) {
-            Some(scope) => RecordKey::new(scope, &text[DIGITS..]),
-            None => RecordKey::new(table_scope, text),
-        }
-    }
-
-    pub fn unique(self, table_scope: &[u8]) -> Result<Option<UniqueKey>, Error> {
-        if !self.is_unique() {
-            return Ok(None);
-        }
-        let own = self.in_store(self.own_text(), table_scope)?;
-        Ok(Some(UniqueKey { own: Some(Arc::new(own)), format: &HttpRecords }))
-    }
-
-    pub fn former(self, table_scope: &[u8]) -> Result<Arc<Former>, Error> {
-        let (key, len) = (field!(self, key), *field!(self, key_len));
-        let key = &key[DIGITS.min(len)..len.min(key.len())];
-        let scopes = field!(self, former_scopes).iter().take(*field!(self, former_count) as usize);
-        let mut names = Vec::new();
-        for &scope in scopes {
-            let scope = Fingerprint::from(scope).to_string();
-            names.push(RecordKey::new(table_scope, [scope.as_bytes(), key].concat())?);
-        }
-        let today = self.record(table_scope)?;
-        names.retain(|name| *name != today);
-        let fingerprints = [field!(self, earlier_fingerprint), field!(self, first_fingerprint)];
-        Ok(Arc::new(Former {
-            earlier: Vec::new(),
-            names,
-            fingerprints: fingerprints.iter().map(|it| Arc::from(&it[..])).collect(),
-        }))
-    }
+fn check_len(rules: &Rules, len: usize) -> Result<(), Problem> {
+    let most = rules.max_request;
+    if len > most { Err(Problem::RequestTooLarge { len, most }) } else { Ok(()) }
 }
 
-/// The hexadecimal digits of a scope.
-pub(super) const DIGITS: usize = 32;
-
-/// The scope that a name begins with.
-pub(super) fn digits(name: &[u8]) -> Option<[u8; 16]> {
-    let text = str::from_utf8(name.get(..DIGITS)?).ok()?;
-    u128::from_str_radix(text, 16).ok().map(u128::to_be_bytes)
+/// Runs a call that returns an outcome, or a problem, which becomes the response.
+///
+/// # Safety
+/// As for `http_ref`; `response` is NULL or the caller's to write.
+unsafe fn refusable(
+    http: *const onceflight_http,
+    response: *mut *mut onceflight_response,
+    call: impl FnOnce(&onceflight_http) -> Result<Result<i32, (Problem, Recipient)>, CallFailure>,
+) -> i32 {
+    entry(|| {
+        // SAFETY: the caller's promise.
+        let (out, http) =
+            unsafe { (Out::reset(response, std::ptr::null_mut(), "response")?, http_ref(http)?) };
+        Ok(match call(http)? {
+            Ok(code) => code,
+            Err((problem, to)) => {
+                out.put(message(&http.rules.refusal(&to, &problem)));
+                ONCEFLIGHT_REFUSED
+            }
+        })
+    })
 }

@@ -6,10 +6,10 @@
 //! | files | what they have |
 //! |-|-|
 //! | `table`, `begin`, `lead`, `settle`, `stale`, `stored`, `stats` | the calls of a table, on threads that may block |
-//! | `queue`, `settle_async` | the same for event loops |
+//! | `queue`, `queue_event`, `settle_async` | the same for event loops |
 //! | `many` | many keys in one call |
 //! | `sessions` | the sessions of a replicated state machine |
-//! | `http`, `http_request`, `http_answer`, `http_reply` | the rules for `Idempotency-Key` |
+//! | `http`, `http_request`, `http_name`, `http_answer`, `http_reply` | the rules for `Idempotency-Key` |
 //! | `key`, `sql`, `steps`, `events` | keys and fingerprints, SQL statements and steps, the log |
 //! | `operate` | what operators do with records |
 //! | `backend` | a table in memory and one over a store, behind the same functions |
@@ -30,6 +30,7 @@ mod events;
 mod file_locks;
 mod http;
 mod http_answer;
+mod http_name;
 mod http_reply;
 mod http_request;
 mod key;
@@ -39,6 +40,7 @@ mod operate;
 mod options;
 mod out;
 mod queue;
+mod queue_event;
 mod request;
 mod response;
 mod sessions;
@@ -54,6 +56,7 @@ mod turn;
 
 pub use self::http::*;
 pub use self::http_answer::*;
+pub use self::http_name::*;
 pub use self::http_reply::*;
 pub use self::http_request::*;
 pub use begin::*;
@@ -65,6 +68,7 @@ pub use many::*;
 pub use operate::*;
 pub use options::*;
 pub use queue::*;
+pub use queue_event::*;
 pub use request::*;
 pub use response::*;
 pub use sessions::*;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::code::{CallFailure, ONCEFLIGHT_E_TOO_LARGE, ONCEFLIGHT_E_UNSUPPORTED};
-use super::http_request::{HttpName, onceflight_http_name};
+use super::http_name::{HttpName, onceflight_http_name};
 use super::key::bytes;
 use super::options::{Lengths, ONCEFLIGHT_DEFAULT, ONCEFLIGHT_FOREVER, duration};
 use crate::clock::{FOREVER, span};

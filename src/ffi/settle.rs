@@ -8,7 +8,7 @@ use super::code::{CallFailure, ONCEFLIGHT_OK, entry};
 use super::key::bytes;
 use super::options::{ONCEFLIGHT_DEFAULT, duration};
 use super::out::Out;
-use super::queue::onceflight_event;
+use super::queue_event::onceflight_event;
 use super::table::{onceflight_lead, onceflight_table, table_ref, with_verbs};
 use crate::error::{Error, ErrorKind};
 use crate::module;

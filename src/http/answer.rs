@@ -2,15 +2,15 @@
 
 use http::StatusCode;
 
-use super::asked::Remembered;
+use super::head::{HeaderField, find, is_type};
 use super::policy::Keep;
-use super::record::HeaderField;
+use super::received::Remembered;
 
 /// An application's answer to a request with a key.
 #[derive(Clone, Copy)]
 pub(crate) struct AppAnswer<'a> {
     /// `None`: the server doesn't know any more. Then redirects and calls count by their status alone.
-    pub asked: Option<&'a Remembered>,
+    pub request: Option<&'a Remembered>,
     pub status: StatusCode,
     pub headers: &'a [HeaderField<'a>],
     pub content: Content<'a>,
@@ -68,13 +68,13 @@ pub(crate) struct Doubts {
 impl<'a> AppAnswer<'a> {
     /// One of which the server knows nothing more.
     pub fn new(
-        asked: Option<&'a Remembered>,
+        request: Option<&'a Remembered>,
         status: StatusCode,
         headers: &'a [HeaderField<'a>],
         content: Content<'a>,
     ) -> Self {
         let (signs, doubts) = (Signs::default(), Doubts::default());
-        Self { asked, status, headers, content, chosen: None, known: None, signs, doubts }
+        Self { request, status, headers, content, chosen: None, known: None, signs, doubts }
     }
 
     pub fn header(&self, name: &str) -> Option<&'a [u8]> {
@@ -85,18 +85,6 @@ impl<'a> AppAnswer<'a> {
     pub fn content_type(&self) -> &'a [u8] {
         self.header("content-type").unwrap_or_default()
     }
-}
-
-/// The first field of that name.
-pub(super) fn find<'f>(fields: &[HeaderField<'f>], name: &str) -> Option<&'f [u8]> {
-    let field = fields.iter().find(|(found, _)| found.eq_ignore_ascii_case(name.as_bytes()));
-    field.map(|&(_, value)| value)
-}
-
-/// Whether a `Content-Type` is one of these, whatever its parameters are.
-pub(super) fn is_type(content_type: &[u8], types: &[&str]) -> bool {
-    let essence = content_type.split(|&byte| byte == b';').next().unwrap_or_default().trim_ascii();
-    types.iter().any(|kind| essence.eq_ignore_ascii_case(kind.as_bytes()))
 }
 
 /// Whether a body of this type is a row of events. Its head is sent before the work is done, and says only that the work has

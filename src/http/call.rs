@@ -4,8 +4,7 @@ use http::StatusCode;
 use memchr::memmem;
 use serde_json::Value;
 
-use super::answer::is_type;
-use super::{same, status};
+use super::head::{is_type, status};
 
 /// How a request is answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,9 +29,7 @@ impl HttpCall {
         if content_type.starts_with(b"application/graphql") {
             return Self::GraphQl;
         }
-        // An upload of GraphQL is a form that has the call in this field.
-        let operations = same::field(content_type, body, "operations");
-        let Some(parsed) = parse(operations.as_deref().unwrap_or(body)) else { return Self::Plain };
+        let Some(parsed) = parse(body) else { return Self::Plain };
         if each(&parsed).any(|call| call["jsonrpc"].is_string() && call["method"].is_string()) {
             Self::JsonRpc
         } else if each(&parsed).any(is_graphql) {

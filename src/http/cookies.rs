@@ -1,19 +1,10 @@
 //! Which client sent a request, by its cookies: a `Set-Cookie` that was kept is for no other. The caller wouldn't do: guests have
 //! none, and a late retry mustn't log a caller in again.
 
-use super::policy::Rules;
 use crate::fingerprint::Fingerprint;
 
 /// In a record: the client that sent the request, if the response sets cookies. Release 0.1 passes this header on.
 pub(crate) const CLIENT: &str = "onceflight-client";
-
-impl Rules {
-    /// What a record that sets cookies says of its client. `None`: that doesn't matter.
-    pub fn mark(&self, client: Option<Fingerprint>) -> Option<String> {
-        let matters = !self.strips(b"set-cookie") && !self.old_names;
-        matters.then(|| client.map_or_else(|| "none".into(), |client| client.to_string()))
-    }
-}
 
 /// Whether a record with this mark is of that client.
 pub(crate) fn is_of(mark: &[u8], client: Option<Fingerprint>) -> bool {

@@ -15,16 +15,13 @@ use std::borrow::Cow;
 use http::{HeaderMap, StatusCode};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
-use super::answer::{AppAnswer, Content, find};
+use super::answer::{AppAnswer, Content};
+use super::head::{find, status};
 use super::policy::Keep;
-use super::{Problem, record, status};
+use super::problem::Problem;
+use super::record;
 
 const STATUS: &str = "grpc-status";
-
-/// Whether a request or a response with this `Content-Type` belongs to a call.
-pub(crate) fn is_type(content_type: &[u8]) -> bool {
-    content_type.starts_with(b"application/grpc")
-}
 
 /// The status that a response is judged by before its body has come.
 #[cfg_attr(not(feature = "tower"), allow(dead_code))]

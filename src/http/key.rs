@@ -10,9 +10,6 @@ pub(super) const HEADER: &str = "idempotency-key";
 pub(super) const X_HEADER: &str = "x-idempotency-key";
 /// In characters, unquoted.
 pub(crate) const LONGEST: usize = 255;
-/// What is longer is no name that DNS has.
-#[cfg_attr(not(feature = "capi"), allow(dead_code))]
-pub(crate) const LONGEST_HOST: usize = 253;
 
 /// Whether a header of that name has the key.
 #[cfg_attr(not(feature = "tower"), allow(dead_code))]

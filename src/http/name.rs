@@ -11,14 +11,12 @@
 //! The host isn't hashed, so operators see it. Records of release 0.1 aren't renamed, since its processes may still have them: a
 //! request looks under both names.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::asked::{ReceivedRequest, first};
-use super::key::LONGEST_HOST;
-use super::multipart;
+use super::host::LONGEST_HOST;
 use super::policy::Rules;
-use super::same::{self, LeftOut};
+use super::received::ReceivedRequest;
+use super::same::{self, LeftOut, multipart};
 use crate::fingerprint::{Fingerprint, Fingerprinter};
 use crate::idempotency::internal::Former;
 use crate::store::RecordKey;
@@ -34,17 +32,18 @@ pub(crate) struct NamedRequest {
 }
 
 impl Rules {
-    pub fn name(&self, key: &str, asked: &ReceivedRequest<'_>) -> NamedRequest {
-        let Some(host) = asked.host.filter(|_| !self.old_names) else {
-            let [fingerprint, _] = self.former_fingerprints(asked);
-            let scope = self.scope(asked.principal, asked.method, asked.path);
+    pub fn name(&self, key: &str, received: &ReceivedRequest<'_>) -> NamedRequest {
+        let Some(host) = received.host.filter(|_| !self.old_names) else {
+            let [fingerprint, _] = self.former_fingerprints(received);
+            let scope = self.scope(received.principal, received.method, received.path);
             return NamedRequest { scope, key: key.into(), fingerprint, fuller: None };
         };
-        let scope = self.scope(asked.principal, asked.method, &asked.decoded_path());
-        let key = self.key_at(key, host, asked.caller.map_or("", |it| &it.name));
+        let scope = self.scope(received.principal, received.method, &received.decoded_path());
+        let key = self.key_at(key, host, received.caller.map_or("", |it| &it.name));
         let left_out = LeftOut::with(&self.ignored_fields);
-        let fingerprint = self.fingerprint(asked, &left_out);
-        let fuller = left_out.has_more().then(|| self.fingerprint(asked, &LeftOut::as_at_first()));
+        let fingerprint = self.fingerprint(received, &left_out);
+        let fuller =
+            left_out.has_more().then(|| self.fingerprint(received, &LeftOut::as_at_first()));
         NamedRequest { scope, key, fingerprint, fuller }
     }
 
@@ -67,11 +66,11 @@ impl Rules {
     pub fn earlier(
         &self,
         key: &str,
-        asked: &ReceivedRequest<'_>,
+        received: &ReceivedRequest<'_>,
         named: &NamedRequest,
     ) -> Vec<RecordKey> {
-        let host = asked.host.filter(|_| !self.old_names);
-        let keys = host.zip(asked.caller).into_iter().flat_map(|(host, caller)| {
+        let host = received.host.filter(|_| !self.old_names);
+        let keys = host.zip(received.caller).into_iter().flat_map(|(host, caller)| {
             caller.earlier.iter().map(move |earlier| self.key_at(key, host, earlier))
         });
         keys.filter_map(|key| RecordKey::new(named.scope, key).ok()).collect()
@@ -83,19 +82,19 @@ impl Rules {
     }
 
     /// What says "the same request".
-    fn fingerprint(&self, asked: &ReceivedRequest<'_>, left_out: &LeftOut<'_>) -> Fingerprint {
+    fn fingerprint(&self, received: &ReceivedRequest<'_>, left_out: &LeftOut<'_>) -> Fingerprint {
         let mut fingerprinter = Fingerprinter::keyed(&self.secret);
         // `/a` and `/a?` aren't the same.
-        let asks: &[u8] = if asked.query.is_some() { b"?" } else { b"" };
-        fingerprinter.field(b"same").field(asks).field(asked.query.unwrap_or_default());
-        match asked.content_type {
+        let asks: &[u8] = if received.query.is_some() { b"?" } else { b"" };
+        fingerprinter.field(b"same").field(asks).field(received.query.unwrap_or_default());
+        match received.content_type {
             Some(kind) => {
                 let kind = Some(kind).filter(|kind| !kind.is_empty());
-                let (coding, most) = (asked.content_encoding, self.max_request);
-                same::write(&mut fingerprinter, kind, coding, asked.payload, most, left_out);
+                let (coding, most) = (received.content_encoding, self.max_request);
+                same::write(&mut fingerprinter, kind, coding, received.payload, most, left_out);
             }
             None => {
-                fingerprinter.field(b"chosen").field(asked.payload);
+                fingerprinter.field(b"chosen").field(received.payload);
             }
         }
         fingerprinter.finish()
@@ -103,14 +102,14 @@ impl Rules {
 
     /// What release 0.1 took for the payload: the parts of a multipart body, and in its first builds all bytes. Of any other
     /// body both are the same.
-    pub fn former_fingerprints(&self, asked: &ReceivedRequest<'_>) -> [Fingerprint; 2] {
-        let asks: &[u8] = if asked.query.is_some() { b"?" } else { b"" };
+    pub fn former_fingerprints(&self, received: &ReceivedRequest<'_>) -> [Fingerprint; 2] {
+        let asks: &[u8] = if received.query.is_some() { b"?" } else { b"" };
         let of = |payload: &[&[u8]]| {
-            let fields = [b"payload", asks, asked.query.unwrap_or_default()];
+            let fields = [b"payload", asks, received.query.unwrap_or_default()];
             Fingerprint::keyed(&self.secret, fields.iter().chain(payload))
         };
-        let bytes = of(&[asked.payload]);
-        let parts = asked.content_type.and_then(|kind| multipart::parts(kind, asked.payload));
+        let bytes = of(&[received.payload]);
+        let parts = received.content_type.and_then(|kind| multipart::parts(kind, received.payload));
         [parts.map_or(bytes, |parts| of(&parts)), bytes]
     }
 
@@ -118,52 +117,20 @@ impl Rules {
     pub fn former(
         &self,
         key: &str,
-        asked: &ReceivedRequest<'_>,
+        received: &ReceivedRequest<'_>,
         principal: &[u8],
         named: &NamedRequest,
     ) -> Arc<Former> {
-        let scope = self.scope(principal, asked.method, asked.path);
+        let scope = self.scope(principal, received.method, received.path);
         let is_other = scope != named.scope || key != named.key;
         let name = is_other.then(|| RecordKey::new(scope, key).expect("the scope is short"));
-        let fingerprints = self.former_fingerprints(asked).into_iter().chain(named.fuller);
+        let fingerprints = self.former_fingerprints(received).into_iter().chain(named.fuller);
         Arc::new(Former {
-            earlier: self.earlier(key, asked, named),
+            earlier: self.earlier(key, received, named),
             names: name.into_iter().collect(),
             fingerprints: fingerprints.map(|it| Arc::from(&it.as_bytes()[..])).collect(),
         })
     }
-
-    pub fn alias(&mut self, hosts: impl IntoIterator<Item: AsRef<str>>) {
-        let name = |host: &[u8]| host.strip_prefix(b"www.").unwrap_or(host).to_vec();
-        self.aliases.extend(hosts.into_iter().map(|it| name(&bare(it.as_ref().as_bytes()))));
-    }
-
-    /// One name for all hosts of a service. It is empty if the host doesn't count: an address names a machine, and a retry may
-    /// come to another one.
-    pub fn service_of(&self, host: &[u8]) -> Vec<u8> {
-        let host = bare(host);
-        let host = host.strip_prefix(b"www.").unwrap_or(&host);
-        if is_machine(host) || self.aliases.iter().any(|alias| alias == b"*") {
-            return Vec::new();
-        }
-        let alias = self.aliases.first().filter(|_| self.aliases.iter().any(|it| it == host));
-        alias.map_or(host, Vec::as_slice).to_vec()
-    }
-}
-
-fn is_machine(host: &[u8]) -> bool {
-    let Ok(host) = str::from_utf8(host) else { return false };
-    let name = host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
-    let name = if host.parse::<IpAddr>().is_ok() { host } else { name.map_or(host, |it| it.0) };
-    name == "localhost" || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
-}
-
-/// A host in lower case, without what needn't be said: the usual port, and the dot at the end.
-pub(super) fn bare(host: &[u8]) -> Vec<u8> {
-    let host = first(host);
-    let host = &host[..host.len().min(LONGEST_HOST)];
-    let name = host.strip_suffix(b":443").or(host.strip_suffix(b":80")).unwrap_or(host);
-    name.strip_suffix(b".").unwrap_or(name).to_vec()
 }
 
 #[cfg(test)]
@@ -178,7 +145,7 @@ mod tests {
         call: impl FnOnce(&ReceivedRequest<'_>) -> T,
     ) -> T {
         let (path, body) = (request.uri().path(), request.body().as_bytes());
-        rules.asked(request, path, Some(body), call)
+        rules.receive(request, path, Some(body), call)
     }
 
     fn request(
@@ -224,41 +191,27 @@ mod tests {
         }
     }
 
-    #[test]
-    fn aliases_are_one_service() {
-        let mut rules = Rules::default();
-        assert_ne!(rules.service_of(b"shop.example"), rules.service_of(b"shop.example.org"));
-        rules.alias(["www.Shop.example", "shop.example.org:443"]);
-        assert_eq!(rules.service_of(b"shop.example"), rules.service_of(b"www.shop.example.org"));
-        assert_eq!(rules.service_of(b"bakery.example"), b"bakery.example");
-        for machine in ["10.0.0.7", "10.0.0.8:8080", "[::1]:8080", "[::1]", "localhost:3000", ""] {
-            assert_eq!(rules.service_of(machine.as_bytes()), b"", "{machine}");
-        }
-        rules.alias(["*"]);
-        assert_eq!(rules.service_of(b"bakery.example"), b"");
-    }
-
     /// What deployments have stored is found by these bytes.
     #[test]
     fn stored_records_keep_their_names() {
         let rules = Rules::default();
         let request = request("POST", "/orders?a=1", "Bearer ada", "tea");
-        with(&rules, &request, |asked| {
-            let named = rules.name("7", asked);
+        with(&rules, &request, |received| {
+            let named = rules.name("7", received);
             assert_eq!(named.scope.to_string(), "f4c062cebd957d46837a48c7aacdfbf1");
             assert_eq!(named.key, "7@shop.example");
-            let former = rules.former("7", asked, asked.principal, &named);
+            let former = rules.former("7", received, received.principal, &named);
             assert_eq!(former.names, [RecordKey::new(named.scope, "7").unwrap()]);
-            let [payload, first] = rules.former_fingerprints(asked);
+            let [payload, first] = rules.former_fingerprints(received);
             assert_eq!(payload.to_string(), "f17f25837543e4207d50755da3d45044");
             assert_eq!(payload, first);
         });
         let old = Rules { old_names: true, ..Rules::default() };
-        with(&old, &request, |asked| {
-            let named = old.name("7", asked);
+        with(&old, &request, |received| {
+            let named = old.name("7", received);
             assert_eq!(named.key, "7");
             assert_eq!(named.fingerprint.to_string(), "f17f25837543e4207d50755da3d45044");
-            assert!(old.former("7", asked, asked.principal, &named).names.is_empty());
+            assert!(old.former("7", received, received.principal, &named).names.is_empty());
         });
     }
 

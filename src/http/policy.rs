@@ -1,12 +1,12 @@
-//! What can be chosen, and what is if nobody does.
+//! What a server can choose, and the defaults. Other files add their rules to [`Rules`] as methods.
 
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, Method, StatusCode, Uri};
 
 use super::defaults::Defaults;
-use super::reply::Recipient;
-use super::{redirect, status, verdict};
+use super::head::status;
+use super::recipient::Recipient;
 use crate::fingerprint::Fingerprint;
 
 /// Whether a request must have a key.
@@ -90,6 +90,10 @@ impl Keep {
     }
 }
 
+/// The last parts of paths that lead to a login. `Builder::login_pages` replaces them.
+const LOGIN: [&str; 8] =
+    ["login", "log-in", "log_in", "signin", "sign-in", "sign_in", "sign-on", "sso"];
+
 type Require = dyn Fn(&Method, &Uri) -> Requirement + Send + Sync;
 type Principal = dyn Fn(&HeaderMap) -> Vec<u8> + Send + Sync;
 type Payload = dyn Fn(&Uri, &HeaderMap, &[u8]) -> Vec<u8> + Send + Sync;
@@ -148,24 +152,6 @@ pub(super) fn authorization(headers: &HeaderMap) -> Vec<u8> {
 }
 
 impl Rules {
-    /// Headers that are of the connection or of the moment, and those that were chosen.
-    pub fn strips(&self, name: &[u8]) -> bool {
-        let is = |other: &str| name.eq_ignore_ascii_case(other.as_bytes());
-        let ours = [
-            "connection",
-            "content-length",
-            "date",
-            "keep-alive",
-            "proxy-authenticate",
-            "te",
-            "trailer",
-            "transfer-encoding",
-            "upgrade",
-            verdict::HEADER,
-        ];
-        ours.into_iter().any(is) || self.strip.iter().any(|it| is(it.as_str()))
-    }
-
     /// The status of a method's first response.
     pub fn first(&self, method: &Method, status: StatusCode) -> StatusCode {
         self.success(method, status).map_or(status, |(first, _)| first)
@@ -198,7 +184,7 @@ impl Default for Rules {
             keep: Box::new(Keep::usual),
             replay_all: false,
             at_most_once: false,
-            login_pages: redirect::LOGIN.map(Into::into).into(),
+            login_pages: LOGIN.map(Into::into).into(),
             aliases: Vec::new(),
             old_names: false,
             strip: Vec::new(),

@@ -1,12 +1,8 @@
 //! Refusals, as problem details (RFC 9457).
 
-use std::fmt::Write;
-
 use http::StatusCode;
 
-use super::page::Format;
-use super::policy::Rules;
-use super::status;
+use super::head::status;
 use crate::error::{Error, ErrorKind};
 
 /// Why a request was refused.
@@ -148,7 +144,7 @@ impl Problem {
         }
     }
 
-    fn title(&self) -> &'static str {
+    pub(super) fn title(&self) -> &'static str {
         match self {
             Self::KeyMissing => "An Idempotency-Key is required",
             Self::KeyInvalid(_) => "The Idempotency-Key is invalid",
@@ -251,96 +247,5 @@ impl Problem {
                 | Self::CommitFailed
                 | Self::NothingHappened
         )
-    }
-
-    pub(super) fn body(&self, rules: &Rules, format: Format) -> Vec<u8> {
-        if format == Format::Page {
-            return self.page(rules.page.as_deref()).into_bytes();
-        }
-        let kind = format!("{}{}", rules.problems, self.name());
-        let body = format!(
-            r#"{{"type":{},"title":{},"status":{},"detail":{}}}"#,
-            json(&kind),
-            json(self.title()),
-            self.status().as_u16(),
-            json(&self.detail())
-        );
-        body.into_bytes()
-    }
-}
-
-/// A text as JSON has it.
-fn json(text: &str) -> String {
-    let mut json = String::with_capacity(text.len() + 2);
-    json.push('"');
-    for character in text.chars() {
-        match character {
-            '"' | '\\' => json.extend(['\\', character]),
-            control if control.is_control() => {
-                let _ = write!(json, "\\u{:04x}", u32::from(control));
-            }
-            _ => json.push(character),
-        }
-    }
-    json.push('"');
-    json
-}
-
-#[cfg(test)]
-mod tests {
-    use http::header::{CONTENT_TYPE, LINK, RETRY_AFTER};
-
-    use super::*;
-    use crate::http::reply::Recipient;
-
-    /// The table of [`Problem`], row by row; names are stable.
-    #[test]
-    fn what_a_client_is_told() {
-        let rules = Rules { docs: Some("https://example.org/keys".into()), ..Rules::default() };
-        let not_kept = Problem::ResponseNotKept(status(202));
-        let too_large = Problem::RequestTooLarge { len: 2, most: 1 };
-        for (problem, code, name, passes) in [
-            (Problem::KeyMissing, 400, "key-missing", false),
-            (Problem::KeyInvalid("a \"reason\""), 400, "key-invalid", false),
-            (Problem::RequestIncomplete, 400, "request-incomplete", false),
-            (Problem::LengthRequired, 411, "length-required", false),
-            (Problem::KeyReused, 422, "key-reused", false),
-            (Problem::InProgress, 409, "in-progress", true),
-            (Problem::OutcomeUnknown, 409, "outcome-unknown", false),
-            (not_kept, 409, "response-not-kept", false),
-            (Problem::CarriedOut, 409, "carried-out", false),
-            (too_large, 413, "request-too-large", false),
-            (Problem::Unavailable, 503, "unavailable", true),
-            (Problem::Overloaded, 503, "overloaded", true),
-            (Problem::CommitFailed, 503, "commit-failed", true),
-            (Problem::NothingHappened, 503, "nothing-happened", true),
-            (Problem::RecordCorrupt, 500, "record-corrupt", false),
-            (Problem::NoResponse(status(502)), 502, "no-response", false),
-        ] {
-            let told = rules.refusal(&Recipient::default(), &problem).into_response();
-            assert_eq!(told.status(), code);
-            assert_eq!(told.headers()[CONTENT_TYPE], "application/problem+json");
-            assert_eq!(told.headers().contains_key(RETRY_AFTER), passes, "{name}");
-            assert_eq!(told.headers()["onceflight-problem"], name);
-            assert_eq!(told.headers()[LINK], "<https://example.org/keys>; rel=\"help\"");
-            let body: serde_json::Value = serde_json::from_slice(told.body()).unwrap();
-            assert_eq!(body["type"], format!("urn:onceflight:problem:{name}"));
-            assert_eq!(body["status"], code);
-            assert_eq!(body["title"], problem.title());
-            assert_eq!(body["detail"], problem.detail());
-        }
-    }
-
-    #[test]
-    fn json_escapes() {
-        let text = "a\"b\\c\n\u{1}\u{7f}\u{e4}\u{2028}";
-        assert_eq!(serde_json::from_str::<String>(&json(text)).unwrap(), text);
-    }
-
-    #[test]
-    fn what_cant_be_a_header_is_left_out() {
-        let rules = Rules { docs: Some("a\nb".into()), ..Rules::default() };
-        let told = rules.refusal(&Recipient::default(), &Problem::KeyMissing);
-        assert!(told.fields().all(|(name, _)| name != b"Link"));
     }
 }

@@ -12,8 +12,8 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
+use super::head::HeaderField;
 use super::problem::Problem;
-use super::unique::COPY;
 use crate::idempotency::internal::SEALED;
 
 const FORMAT: u8 = 1;
@@ -24,8 +24,11 @@ pub(crate) const NOT_KEPT: &[u8] = &[WITHOUT_BODY];
 
 pub(crate) const TRAILER: &str = "onceflight-trailer-";
 
-/// A header's name and value.
-pub(crate) type HeaderField<'f> = (&'f [u8], &'f [u8]);
+/// What marks a response that was given before.
+pub(super) const REPLAYED: &str = "Idempotent-Replayed";
+
+/// The first field of a copy. Earlier releases replace it when they replay.
+pub(super) const COPY: HeaderField<'static> = (REPLAYED.as_bytes(), b"copy");
 
 /// The data of a record.
 pub(crate) fn write<'f>(fields: impl IntoIterator<Item = HeaderField<'f>>, body: &[u8]) -> Vec<u8> {

@@ -3,13 +3,9 @@
 use http::StatusCode;
 use percent_encoding::percent_decode;
 
-use super::asked::Remembered;
-use super::name::bare;
+use super::host::bare;
 use super::policy::Rules;
-
-/// The last parts of paths that lead to a login. `Builder::login_pages` replaces them.
-pub(super) const LOGIN: [&str; 8] =
-    ["login", "log-in", "log_in", "signin", "sign-in", "sign_in", "sign-on", "sso"];
+use super::received::Remembered;
 
 /// A `Location`, as far as it matters here. What it doesn't say is as in the request.
 struct Target<'t> {
@@ -22,16 +18,16 @@ struct Target<'t> {
 
 impl Rules {
     /// Whether a redirect says that the request wasn't executed.
-    pub fn sends_away(&self, asked: &Remembered, status: StatusCode, location: &[u8]) -> bool {
+    pub fn sends_away(&self, request: &Remembered, status: StatusCode, location: &[u8]) -> bool {
         let target = Target::of(location);
         match status.as_u16() {
-            301 => self.is_same_elsewhere(asked, &target),
+            301 => self.is_same_elsewhere(request, &target),
             302 => {
                 // With another query, it is the page after the order.
-                target.query == asked.query && self.is_same_elsewhere(asked, &target)
-                    || self.is_login(asked, &target)
+                target.query == request.query && self.is_same_elsewhere(request, &target)
+                    || self.is_login(request, &target)
             }
-            303 => self.is_login(asked, &target),
+            303 => self.is_login(request, &target),
             _ => false,
         }
     }
@@ -40,26 +36,26 @@ impl Rules {
     ///
     /// A server behind a proxy may not know how it was asked. If it then leads to http, or to a host that only the proxy knows,
     /// that is the page to show after an order.
-    fn is_same_elsewhere(&self, asked: &Remembered, target: &Target<'_>) -> bool {
+    fn is_same_elsewhere(&self, request: &Remembered, target: &Target<'_>) -> bool {
         let Some(path) = target.path.map(decoded) else { return false };
-        let is_here = asked.host.is_empty() || self.is_here(asked, target);
-        if trimmed(&path) != trimmed(&asked.path) || !is_here {
+        let is_here = request.host.is_empty() || self.is_here(request, target);
+        if trimmed(&path) != trimmed(&request.path) || !is_here {
             return false;
         }
-        let is_secured = asked.scheme == b"http"
+        let is_secured = request.scheme == b"http"
             && target.scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"https"));
         let is_renamed =
-            !asked.host.is_empty() && target.host.is_some_and(|it| bare(it) != asked.host);
-        path != asked.path || is_secured || is_renamed
+            !request.host.is_empty() && target.host.is_some_and(|it| bare(it) != request.host);
+        path != request.path || is_secured || is_renamed
     }
 
-    fn is_here(&self, asked: &Remembered, target: &Target<'_>) -> bool {
-        target.host.is_none_or(|host| self.service_of(host) == self.service_of(&asked.host))
+    fn is_here(&self, request: &Remembered, target: &Target<'_>) -> bool {
+        target.host.is_none_or(|host| self.service_of(host) == self.service_of(&request.host))
     }
 
     /// A login page of the same site, which leads back here.
-    fn is_login(&self, asked: &Remembered, target: &Target<'_>) -> bool {
-        let Some(path) = target.path.map(decoded).filter(|_| self.is_here(asked, target)) else {
+    fn is_login(&self, request: &Remembered, target: &Target<'_>) -> bool {
+        let Some(path) = target.path.map(decoded).filter(|_| self.is_here(request, target)) else {
             return false;
         };
         let is_page = |page: &String| match page.strip_prefix('/') {
@@ -73,8 +69,8 @@ impl Rules {
                 let value = pair.splitn(2, |&byte| byte == b'=').nth(1).unwrap_or_default();
                 let value = decoded(value);
                 let back = Target::of(&value);
-                self.is_here(asked, &back)
-                    && back.path.is_some_and(|path| decoded(path) == asked.path)
+                self.is_here(request, &back)
+                    && back.path.is_some_and(|path| decoded(path) == request.path)
             })
     }
 }
@@ -125,7 +121,7 @@ mod tests {
             .body("")
             .unwrap();
         let rules = Rules::default();
-        let asked = rules.asked(&request, "/orders", Some(b""), |asked| rules.remember(asked));
+        let request = rules.receive(&request, "/orders", Some(b""), |it| rules.remember(it));
         for (location, is_away) in [
             ("https://shop.example/orders", false),
             ("http://shop.example/orders", false),
@@ -135,7 +131,7 @@ mod tests {
             ("https://shop.example/orders/", true),
         ] {
             assert_eq!(
-                rules.sends_away(&asked, StatusCode::FOUND, location.as_bytes()),
+                rules.sends_away(&request, StatusCode::FOUND, location.as_bytes()),
                 is_away,
                 "{location}"
             );

@@ -2,49 +2,20 @@
 
 use std::borrow::Cow;
 
-use http::header::{ACCEPT, CONTENT_TYPE, ORIGIN};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
+use http::{Method, Response, StatusCode};
+use serde_json::Value;
 
-use super::answer::find;
+use super::head::{HeaderField, find};
 use super::page::Format;
 use super::policy::Rules;
-use super::record::{self, HeaderField};
-use super::{Problem, cookies, grpc, verdict};
+use super::problem::Problem;
+pub(crate) use super::recipient::Recipient;
+use super::record::{self, REPLAYED};
+use super::{cookies, grpc, verdict};
 use crate::fingerprint::Fingerprint;
-
-/// What marks a response that was given before.
-pub(super) const REPLAYED: &str = "Idempotent-Replayed";
 
 /// Names a refusal's problem, for scripts that get a page.
 const PROBLEM: &str = "Onceflight-Problem";
-
-/// The parts of a request that say how its client wants to be answered.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Recipient {
-    pub format: Format,
-    /// A proxy of ours sent the request. No other client gets the header `Onceflight-Keep`.
-    pub is_proxy: bool,
-    /// Of the page that sent the request.
-    pub origin: Option<Vec<u8>>,
-    /// The `Content-Type`, if it is a call of gRPC.
-    pub grpc: Option<Vec<u8>>,
-}
-
-impl Recipient {
-    pub fn of(request: &HeaderMap) -> Self {
-        let header = |name: HeaderName| request.get(name).map(HeaderValue::as_bytes);
-        Self::new(verdict::is_for_proxy(request), [ACCEPT, ORIGIN, CONTENT_TYPE].map(header))
-    }
-
-    pub fn new(is_proxy: bool, [accept, origin, content_type]: [Option<&[u8]>; 3]) -> Self {
-        Self {
-            format: accept.map_or(Format::Document, Format::preferred),
-            is_proxy,
-            origin: origin.map(Into::into),
-            grpc: content_type.filter(|kind| grpc::is_type(kind)).map(Into::into),
-        }
-    }
-}
 
 pub(crate) struct Reply<'k> {
     pub status: StatusCode,
@@ -116,7 +87,7 @@ impl Rules {
             reply.add("grpc-message", message);
         } else {
             reply.add("Content-Type", to.format.content_type());
-            reply.body = problem.body(self, to.format).into();
+            reply.body = self.body(problem, to.format).into_bytes().into();
         }
         if problem.is_passing() {
             // Rounded up, so that nobody tries earlier.
@@ -135,6 +106,16 @@ impl Rules {
             reply.add("Link", format!("<{docs}>; rel=\"help\""));
         }
         reply
+    }
+
+    fn body(&self, problem: &Problem, format: Format) -> String {
+        if format == Format::Page {
+            return problem.page(self.page.as_deref());
+        }
+        let kind = format!("{}{}", self.problems, problem.name());
+        let [kind, title, detail] = [&*kind, problem.title(), &problem.detail()].map(Value::from);
+        let status = problem.status().as_u16();
+        format!(r#"{{"type":{kind},"title":{title},"status":{status},"detail":{detail}}}"#)
     }
 }
 
@@ -166,4 +147,57 @@ impl Reply<'_> {
 /// Whether a header tells a browser what a page of another origin may do (CORS).
 pub(crate) fn is_grant(name: &[u8]) -> bool {
     name.get(..15).is_some_and(|start| start.eq_ignore_ascii_case(b"access-control-"))
+}
+
+#[cfg(test)]
+mod tests {
+    use http::header::{CONTENT_TYPE, LINK, RETRY_AFTER};
+
+    use super::*;
+    use crate::http::head::status;
+
+    /// The table of [`Problem`], row by row; names are stable.
+    #[test]
+    fn what_a_client_is_told() {
+        let rules = Rules { docs: Some("https://example.org/keys".into()), ..Rules::default() };
+        let not_kept = Problem::ResponseNotKept(status(202));
+        let too_large = Problem::RequestTooLarge { len: 2, most: 1 };
+        for (problem, code, name, passes) in [
+            (Problem::KeyMissing, 400, "key-missing", false),
+            (Problem::KeyInvalid("a \"reason\""), 400, "key-invalid", false),
+            (Problem::RequestIncomplete, 400, "request-incomplete", false),
+            (Problem::LengthRequired, 411, "length-required", false),
+            (Problem::KeyReused, 422, "key-reused", false),
+            (Problem::InProgress, 409, "in-progress", true),
+            (Problem::OutcomeUnknown, 409, "outcome-unknown", false),
+            (not_kept, 409, "response-not-kept", false),
+            (Problem::CarriedOut, 409, "carried-out", false),
+            (too_large, 413, "request-too-large", false),
+            (Problem::Unavailable, 503, "unavailable", true),
+            (Problem::Overloaded, 503, "overloaded", true),
+            (Problem::CommitFailed, 503, "commit-failed", true),
+            (Problem::NothingHappened, 503, "nothing-happened", true),
+            (Problem::RecordCorrupt, 500, "record-corrupt", false),
+            (Problem::NoResponse(status(502)), 502, "no-response", false),
+        ] {
+            let told = rules.refusal(&Recipient::default(), &problem).into_response();
+            assert_eq!(told.status(), code);
+            assert_eq!(told.headers()[CONTENT_TYPE], "application/problem+json");
+            assert_eq!(told.headers().contains_key(RETRY_AFTER), passes, "{name}");
+            assert_eq!(told.headers()["onceflight-problem"], name);
+            assert_eq!(told.headers()[LINK], "<https://example.org/keys>; rel=\"help\"");
+            let body: serde_json::Value = serde_json::from_slice(told.body()).unwrap();
+            assert_eq!(body["type"], format!("urn:onceflight:problem:{name}"));
+            assert_eq!(body["status"], code);
+            assert_eq!(body["title"], problem.title());
+            assert_eq!(body["detail"], problem.detail());
+        }
+    }
+
+    #[test]
+    fn what_cant_be_a_header_is_left_out() {
+        let rules = Rules { docs: Some("a\nb".into()), ..Rules::default() };
+        let told = rules.refusal(&Recipient::default(), &Problem::KeyMissing);
+        assert!(told.fields().all(|(name, _)| name != b"Link"));
+    }
 }

@@ -8,13 +8,15 @@ use std::time::Duration;
 use http::{HeaderValue, StatusCode};
 
 use super::answer::{AppAnswer, Content, Doubts};
-use super::asked::Remembered;
+use super::cookies;
 use super::policy::{Keep, Rules};
+use super::problem::Problem;
+use super::received::Remembered;
+use super::recipient::Recipient;
 use super::record::{self, NOT_KEPT, TRAILER};
-use super::reply::Recipient;
 use super::verdict::{self, Verdict};
-use super::{Problem, cookies};
 use crate::error::{Error, ErrorKind};
+use crate::fingerprint::Fingerprint;
 
 pub(crate) struct Settlement {
     pub verdict: Verdict,
@@ -62,7 +64,7 @@ impl Rules {
             ending,
             status: status.as_u16().into(),
             record,
-            note: answer.asked.filter(|_| is_in_doubt).map(Remembered::without_outcome),
+            note: answer.request.filter(|_| is_in_doubt).map(Remembered::to_string),
             checkpoint: is_repeated.then_some(answer.status),
             told: answer.told(verdict, at_most_once || is_held),
         }
@@ -71,13 +73,37 @@ impl Rules {
     /// The data of an answer's record. `None`: the answer isn't whole.
     pub(super) fn record(&self, answer: &AppAnswer<'_>) -> Option<Vec<u8>> {
         let Content::Whole { body, trailers } = answer.content else { return None };
-        let client = answer.asked.and_then(|asked| asked.client);
+        let client = answer.request.and_then(|request| request.client);
         let mark = answer.header("set-cookie").and_then(|_| self.mark(client));
         let mark = mark.as_ref().map(|mark| (cookies::CLIENT.as_bytes(), mark.as_bytes()));
         let names: Vec<_> = trailers.iter().map(|it| [TRAILER.as_bytes(), it.0].concat()).collect();
         let trailers = names.iter().zip(trailers).map(|(name, &(_, value))| (&name[..], value));
         let headers = answer.headers.iter().copied().filter(|(name, _)| !self.strips(name));
         Some(record::write(headers.chain(trailers).chain(mark), body))
+    }
+
+    /// Headers that are of the connection or of the moment, and those that were chosen.
+    fn strips(&self, name: &[u8]) -> bool {
+        let is = |other: &str| name.eq_ignore_ascii_case(other.as_bytes());
+        let ours = [
+            "connection",
+            "content-length",
+            "date",
+            "keep-alive",
+            "proxy-authenticate",
+            "te",
+            "trailer",
+            "transfer-encoding",
+            "upgrade",
+            verdict::HEADER,
+        ];
+        ours.into_iter().any(is) || self.strip.iter().any(|it| is(it.as_str()))
+    }
+
+    /// What a record that sets cookies says of its client. `None`: that doesn't matter.
+    fn mark(&self, client: Option<Fingerprint>) -> Option<String> {
+        let matters = !self.strips(b"set-cookie") && !self.old_names;
+        matters.then(|| client.map_or_else(|| "none".into(), |client| client.to_string()))
     }
 
     /// The record of an execution with an unknown outcome. It is a whole refusal, so that older releases can replay it.

@@ -15,18 +15,16 @@
 //!
 //! `idempotency/claim/unique.rs` says what all others get.
 
-use super::answer::find;
-use super::asked::ReceivedRequest;
+use super::head::find;
 use super::name::NamedRequest;
 use super::policy::Rules;
-use super::reply::REPLAYED;
-use super::{Problem, cookies, record, verdict};
+use super::problem::Problem;
+use super::received::ReceivedRequest;
+use super::record::{self, COPY};
+use super::{cookies, verdict};
 use crate::fingerprint::Fingerprint;
 use crate::idempotency::internal::{ReaderMark, ResponseFormat};
 use crate::response::Response;
-
-/// The first field of a copy. Earlier releases replace it when they replay.
-pub(super) const COPY: record::HeaderField<'static> = (REPLAYED.as_bytes(), b"copy");
 
 /// What an operation's record is called.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,16 +45,16 @@ impl Rules {
     pub fn operation(
         &self,
         key: &str,
-        asked: &ReceivedRequest<'_>,
+        received: &ReceivedRequest<'_>,
         own: &NamedRequest,
     ) -> Option<OperationName> {
-        let host = asked.host.filter(|_| self.is_unique(key))?;
-        let scope = if asked.principal == self.nobody {
+        let host = received.host.filter(|_| self.is_unique(key))?;
+        let scope = if received.principal == self.nobody {
             own.scope
         } else {
-            self.scope(&self.nobody, asked.method, &asked.decoded_path())
+            self.scope(&self.nobody, received.method, &received.decoded_path())
         };
-        let mark = self.reader(asked);
+        let mark = self.reader(received);
         let fingerprint = [&own.fingerprint.as_bytes()[..], mark.as_ref().map_or(&[][..], |it| it)];
         Some(OperationName {
             scope,
@@ -74,16 +72,16 @@ impl Rules {
     }
 
     /// `None`: the caller has no credentials.
-    fn reader(&self, asked: &ReceivedRequest<'_>) -> Option<ReaderMark> {
-        let has_principal = asked.principal != self.nobody;
-        let cookies = match asked.caller {
+    fn reader(&self, received: &ReceivedRequest<'_>) -> Option<ReaderMark> {
+        let has_principal = received.principal != self.nobody;
+        let cookies = match received.caller {
             Some(caller) => Some(caller.value),
             None if has_principal => None,
-            None => Some(*cookies::client(&self.secret, &asked.cookies)?.as_bytes()),
+            None => Some(*cookies::client(&self.secret, &received.cookies)?.as_bytes()),
         };
         let fields: [&[u8]; 3] =
-            [b"reader", asked.principal, cookies.as_ref().map_or(&[], |it| it)];
-        let mut mark = [u8::from(asked.is_verified && has_principal); _];
+            [b"reader", received.principal, cookies.as_ref().map_or(&[], |it| it)];
+        let mut mark = [u8::from(received.is_verified && has_principal); _];
         mark[1..].copy_from_slice(Fingerprint::keyed(&self.secret, fields).as_bytes());
         Some(mark)
     }

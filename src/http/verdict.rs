@@ -35,7 +35,9 @@ use http::{HeaderMap, HeaderValue, StatusCode};
 use super::answer::{AppAnswer, Content, is_events};
 use super::call::HttpCall;
 use super::grpc;
+use super::head::is_grpc;
 use super::policy::{Keep, Rules};
+pub(crate) use super::recipient::{ATTEMPT, is_for_proxy};
 use crate::error::{Error, ErrorKind};
 
 /// What an application sets on a response to decide about its key. It isn't passed on to the client.
@@ -43,9 +45,6 @@ pub(crate) const HEADER: &str = "onceflight-keep";
 
 /// The response isn't, and the same request may be sent again.
 pub(crate) const NO: HeaderValue = HeaderValue::from_static("no");
-
-/// What a proxy of ours sends with each execution of a key.
-pub(crate) const ATTEMPT: &str = "onceflight-attempt";
 
 /// A view that has written and tells of an error may have noted a declined card, or lost a mail after the payment. With this ttl
 /// a second click doesn't pay, and another card can be tried later.
@@ -84,8 +83,8 @@ impl Rules {
         let status = answer.judged();
         let keep = answer.chosen.unwrap_or_else(|| (self.keep)(status));
         let sends_away = || {
-            let redirect = answer.asked.zip(answer.header("location"));
-            redirect.is_some_and(|(asked, location)| self.sends_away(asked, status, location))
+            let redirect = answer.request.zip(answer.header("location"));
+            redirect.is_some_and(|(request, location)| self.sends_away(request, status, location))
         };
         if self.replay_all {
             Keep::Response
@@ -100,7 +99,7 @@ impl Rules {
     /// the key: the next attempt may succeed.
     pub fn commits(&self, answer: &AppAnswer<'_>) -> bool {
         // A failed call with status 200 may have noted something.
-        let answer = &AppAnswer { asked: None, ..*answer };
+        let answer = &AppAnswer { request: None, ..*answer };
         let verdict = self.verdict(answer);
         let status = answer.judged();
         let has_done_nothing =
@@ -134,7 +133,8 @@ impl AppAnswer<'_> {
     }
 
     fn call(&self) -> HttpCall {
-        self.asked.map_or(HttpCall::Plain, |asked| asked.call.answered_as(self.content_type()))
+        self.request
+            .map_or(HttpCall::Plain, |request| request.call.answered_as(self.content_type()))
     }
 
     fn wants_it_again(&self, status: StatusCode) -> bool {
@@ -149,10 +149,8 @@ impl AppAnswer<'_> {
         let shows_errors = signs.shows_errors && self.status == StatusCode::OK;
         let kind = self.content_type();
         let is_certain = self.known.is_some() || self.said().is_some();
-        let tells_at_its_end = || {
-            !is_certain
-                && (is_events(kind) || grpc::is_type(kind) || self.call() != HttpCall::Plain)
-        };
+        let tells_at_its_end =
+            || !is_certain && (is_events(kind) || is_grpc(kind) || self.call() != HttpCall::Plain);
         let is_broken = matches!(self.content, Content::Broken);
         if shows_errors || signs.tells_of_an_error && !signs.has_written {
             Keep::NothingHappened.into()
@@ -180,7 +178,7 @@ impl AppAnswer<'_> {
     /// What a proxy of ours in front hears of the key. Unless the response is kept here, the proxy has to ask again. But a doubt
     /// that this server doesn't `hold` is left to the proxy's own options, so the stricter of the two counts.
     pub(super) fn told(&self, verdict: Verdict, holds: bool) -> Option<HeaderValue> {
-        self.asked.filter(|asked| asked.recipient.is_proxy)?;
+        self.request.filter(|request| request.recipient.is_proxy)?;
         let is_open = matches!(self.content, Content::Begun) && verdict.keep == Keep::Response;
         let is_in_doubt = is_open || verdict.keep == Keep::MayHaveHappened;
         let verdict = match (is_in_doubt, holds) {
@@ -211,11 +209,6 @@ impl AppAnswer<'_> {
             ),
         ))
     }
-}
-
-/// Whether a proxy of ours sent this request.
-pub(crate) fn is_for_proxy(request: &HeaderMap) -> bool {
-    request.contains_key(ATTEMPT)
 }
 
 /// Of the response to a request without a key, takes out what only proxies of ours understand. One in front may know a key.
@@ -255,7 +248,7 @@ fn parse_time(text: &str) -> Option<Duration> {
 mod tests {
     use super::*;
     use crate::http::answer::Signs;
-    use crate::http::asked::Remembered;
+    use crate::http::received::Remembered;
 
     #[test]
     fn what_an_application_can_say() {
@@ -281,8 +274,8 @@ mod tests {
             let expected = verdict
                 .map(|(keep, ms)| Verdict { ttl: ms.map(Duration::from_millis), ..keep.into() });
             assert_eq!(parse(value.as_bytes()), expected, "{value:?}");
-            let (asked, headers) = (asked(), [(HEADER.as_bytes(), value.as_bytes())]);
-            let answer = AppAnswer::new(Some(&asked), StatusCode::OK, &headers, EMPTY);
+            let (request, headers) = (remembered(), [(HEADER.as_bytes(), value.as_bytes())]);
+            let answer = AppAnswer::new(Some(&request), StatusCode::OK, &headers, EMPTY);
             assert_eq!(answer.check().is_ok(), verdict.is_some(), "{value:?}");
             // A proxy in front reads it as it was meant.
             if let Some(said) = expected {
@@ -294,10 +287,10 @@ mod tests {
     const EMPTY: Content<'_> = Content::Whole { body: b"", trailers: &[] };
 
     /// By a proxy of ours.
-    fn asked() -> Remembered {
+    fn remembered() -> Remembered {
         let request = http::Request::post("/orders").header(ATTEMPT, 1).body("").unwrap();
         let rules = Rules::default();
-        rules.asked(&request, request.uri().path(), Some(b""), |asked| rules.remember(asked))
+        rules.receive(&request, request.uri().path(), Some(b""), |it| rules.remember(it))
     }
 
     fn answered(code: u16) -> AppAnswer<'static> {

@@ -1,16 +1,17 @@
-//! What a caller asks for and gets; and what the callers of this process share: a *flight* for each key and fingerprint. One of its
+//! What a caller asks for and gets; and what the callers of this process share: a *group* for each key and fingerprint. One of its
 //! callers asks the store, and the others follow that one.
 //!
 //! The leads of this process know their callers by two calls: [`pass_on`](LocalCallers::pass_on) and [`answer`](LocalCallers::answer).
 //!
-//! The fingerprint is part of a flight's key: only the store knows which of two is right, and a
+//! The fingerprint is part of a group's key: only the store knows which of two is right, and a
 //! caller with another one mustn't be refused by what was never claimed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::claim::unique::UniqueKey;
+use super::duties::UniqueKey;
+use super::duties::note::RequestNote;
 use crate::error::{Error, ErrorKind};
 use crate::store::{RecordKey, Response};
 use crate::table::internal::{
@@ -38,6 +39,8 @@ pub(crate) struct Asking {
     pub is_found: bool,
     /// `None`: the key belongs to its caller.
     pub unique: Option<UniqueKey>,
+    /// `None`: it leaves operators none.
+    pub note: Option<RequestNote>,
     /// The thread that will settle; or the mark of the caller's thread, if another one asks for it; or 0.
     pub thread: u32,
 }
@@ -48,8 +51,8 @@ impl Asking {
         self.recover || !self.at_most_once
     }
 
-    /// What its flight is known by. Scope, key and fingerprint as one string of bytes: lengths first, so that no two are alike.
-    pub fn flight(&self) -> Box<[u8]> {
+    /// What its group is known by. Scope, key and fingerprint as one string of bytes: lengths first, so that no two are alike.
+    pub fn group(&self) -> Box<[u8]> {
         let key = &self.key;
         let mark = self.fingerprint.as_deref();
         let len = 17 + key.scope().len() + key.key().len() + mark.map_or(0, <[u8]>::len);
@@ -100,45 +103,45 @@ pub(crate) fn remembered(ttl: Duration) -> Duration {
 }
 
 /// What the callers of this process share: one of them asks the store, the others follow it.
-pub(crate) type Flights = MemoryTable<BytesKey, SharedValue<DatedAnswer>>;
+pub(crate) type Groups = MemoryTable<BytesKey, SharedValue<DatedAnswer>>;
 
 /// An answer for those who began before the store was asked. Whoever began later may have done so after a `forget`, in
 /// this process or another one, had dropped that very response: they ask anew.
 pub(crate) struct DatedAnswer {
-    pub answer: FlightAnswer,
-    pub asked: Question,
+    pub answer: GroupAnswer,
+    pub stamp: Stamp,
     /// The lead whose outcome this is. Who asks anew has waited for it.
     pub epoch: Option<u64>,
 }
 
 impl DatedAnswer {
     /// An answer that isn't out of a record, so that no `forget` drops it.
-    pub fn always(answer: FlightAnswer) -> Self {
-        Self { answer, asked: NOT_FROM_STORE, epoch: None }
+    pub fn always(answer: GroupAnswer) -> Self {
+        Self { answer, stamp: NOT_FROM_STORE, epoch: None }
     }
 
     /// The same if the key was forgotten then, while that lead worked: who began since follows its successor.
-    pub fn forgotten(self, at: Option<Question>) -> Self {
+    pub fn forgotten(self, at: Option<Stamp>) -> Self {
         match at {
             Some(at) => {
                 let epoch = self.epoch.map(|epoch| epoch + 1);
-                Self { asked: self.asked.min(at), epoch, ..self }
+                Self { stamp: self.stamp.min(at), epoch, ..self }
             }
             None => self,
         }
     }
 }
 
-/// The number of a question to the store. See [`LocalCallers::question`].
+/// The number of a question to the store. See [`LocalCallers::stamp`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Question(pub u64);
+pub(crate) struct Stamp(pub u64);
 
 /// Later than any.
-pub(crate) const NOT_FROM_STORE: Question = Question(u64::MAX);
+pub(crate) const NOT_FROM_STORE: Stamp = Stamp(u64::MAX);
 
-/// What a flight here ends with.
+/// What a group here ends with.
 #[derive(Clone)]
-pub(crate) enum FlightAnswer {
+pub(crate) enum GroupAnswer {
     /// The leader was followed, here or elsewhere.
     Shared(Response),
     /// The store had it.
@@ -146,7 +149,7 @@ pub(crate) enum FlightAnswer {
     Failed(Error),
 }
 
-impl FlightAnswer {
+impl GroupAnswer {
     /// Whether nobody knows the outcome, and whoever asked mustn't do the work again.
     pub fn is_unknown(&self) -> bool {
         matches!(self, Self::Failed(error) if error.kind() == ErrorKind::Unknown)
@@ -168,9 +171,9 @@ pub(crate) fn kept(response: &Response) -> Result<Response, Error> {
 }
 
 pub(crate) struct LocalCallers {
-    pub flights: Arc<Flights>,
+    pub groups: Arc<Groups>,
     /// How many questions were put to the store, by some bits of their keys' ids.
-    questions: [AtomicU64; 64],
+    stamps: [AtomicU64; 64],
 }
 
 impl LocalCallers {
@@ -182,41 +185,41 @@ impl LocalCallers {
             log_wait_after: config.log_wait_after,
             ..internal::TableConfig::default()
         };
-        Self { flights: MemoryTable::new(config), questions: [const { AtomicU64::new(0) }; 64] }
+        Self { groups: MemoryTable::new(config), stamps: [const { AtomicU64::new(0) }; 64] }
     }
 
     /// Numbers a question about that key, before it is sent.
-    pub fn question(&self, key: &RecordKey) -> Question {
-        Question(self.questions(key).fetch_add(1, Ordering::SeqCst) + 1)
+    pub fn stamp(&self, key: &RecordKey) -> Stamp {
+        Stamp(self.stamps(key).fetch_add(1, Ordering::SeqCst) + 1)
     }
 
     /// The last question that may have been sent before now. The answers to later ones are for who begins now.
-    pub fn last_question(&self, key: &RecordKey) -> Question {
-        Question(self.questions(key).load(Ordering::SeqCst))
+    pub fn last_stamp(&self, key: &RecordKey) -> Stamp {
+        Stamp(self.stamps(key).load(Ordering::SeqCst))
     }
 
-    fn questions(&self, key: &RecordKey) -> &AtomicU64 {
-        &self.questions[usize::from(key.id().0[0] % 64)]
+    fn stamps(&self, key: &RecordKey) -> &AtomicU64 {
+        &self.stamps[usize::from(key.id().0[0] % 64)]
     }
 
-    /// Ends a local flight with what all its followers get.
-    pub fn answer(&self, flight: u64, answer: DatedAnswer) {
+    /// Ends a local group with what all its followers get.
+    pub fn answer(&self, group: u64, answer: DatedAnswer) {
         let response = Some(SharedValue::new(answer));
         let completion = Completion { response, weight: 0, keep: false, ttl: None };
         // Refused only if it was closed or handed on meanwhile: then nobody here waits for it.
-        let _ = self.flights.complete(LeadRef::numbered(flight), completion);
+        let _ = self.groups.complete(LeadRef::numbered(group), completion);
     }
 
-    /// Has the next follower of a local flight ask the store, for the outcome of that epoch or a later
+    /// Has the next follower of a local group ask the store, for the outcome of that epoch or a later
     /// one: it has waited for it.
-    pub fn pass_on(&self, (flight, epoch): (u64, u64)) {
-        let flight = LeadRef::numbered(flight);
-        let _ = self.flights.set_note(flight, [epoch, NOT_FROM_STORE.0]);
-        let _ = self.flights.settle(flight, Settle::Cancel);
+    pub fn pass_on(&self, (group, epoch): (u64, u64)) {
+        let group = LeadRef::numbered(group);
+        let _ = self.groups.set_note(group, [epoch, NOT_FROM_STORE.0]);
+        let _ = self.groups.settle(group, Settle::Cancel);
     }
 
     /// How many follow.
-    pub fn followers(&self, flight: u64) -> usize {
-        self.flights.waiting(LeadRef::numbered(flight))
+    pub fn followers(&self, group: u64) -> usize {
+        self.groups.waiting(LeadRef::numbered(group))
     }
 }

@@ -4,9 +4,9 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use super::apart::apart;
 use super::callers::Led;
 use super::table::StoreTable;
-use crate::asynchronous::apart;
 use crate::error::{Error, ErrorKind};
 use crate::store::Response;
 use crate::table::internal::Settle;

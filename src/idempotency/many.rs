@@ -67,10 +67,10 @@ impl IdempotencyTable {
             request.same_thread().asking()
         };
         let all: Vec<_> = requests.into_iter().map(asking).collect();
-        let flights = all.iter().enumerate().map(|(at, it)| {
+        let groups = all.iter().enumerate().map(|(at, it)| {
             it.as_ref().map(|it| (it.key.scope(), it.key.key(), &it.fingerprint)).map_err(|_| at)
         });
-        let firsts = many::firsts(flights);
+        let firsts = many::firsts(groups);
         let (mut open, mut refused) = (Vec::new(), Vec::new());
         for (place, asking) in all.into_iter().enumerate().filter(|(at, _)| firsts[*at] == *at) {
             match asking {

@@ -4,26 +4,32 @@
 //! | part | its one job | knows |
 //! |-|-|-|
 //! | `claim/` | one caller's way to its outcome | the table |
-//! | `name.rs` | what a refusal says that its record is called | the table |
+//! | `locate.rs` | which record a request has now, for a refusal that names it | the table |
+//! | `former.rs` | records that earlier releases have named otherwise | the table |
+//! | `apart.rs` | calls that block, for a task that mustn't | the table |
 //! | `work.rs` | where callers of `run_async` find the work for their key | the table |
 //! | `table.rs` | puts together what follows | |
 //! | `held/` | the leads of this process. Here a lost lease is noticed | `callers`, by two calls: pass on, answer |
 //! | `stale.rs` | copies of results, which callers get while a result is renewed | the store |
 //! | `callers.rs` | what a caller asks for and gets, and what the callers of this process share | the table in memory |
+//! | `duties/` | what the lead of an HTTP request does beside settling its record | the store |
 //! | `watch.rs` | news of what other processes have settled | the store |
 //! | `pool.rs` | threads, and the schedule that says when | work and alarms, nothing of tables |
 //!
 //! The other files are the public interface: `request.rs`, `lead.rs`, `many.rs`, `tenants.rs`, `transaction.rs`, `builder.rs`, this file.
 //! No file knows one that stands above it here.
 
+mod apart;
 mod builder;
 mod callers;
 mod claim;
+mod duties;
+mod former;
 mod held;
 mod lead;
-mod many;
 #[cfg(feature = "tower")]
-mod name;
+mod locate;
+mod many;
 mod pool;
 mod request;
 mod stale;
@@ -51,10 +57,11 @@ use table::StoreTable;
 
 pub(crate) mod internal {
     //! What the C ABI and asynchronous callers build on.
+    pub(crate) use super::apart::{Apart, apart};
     pub(crate) use super::callers::{Asking, Begun, Former, Led};
-    #[cfg(feature = "http")]
-    pub(crate) use super::claim::unique::*;
     pub(crate) use super::claim::{ClaimAttempt, ClaimBatch, PendingBegin};
+    #[cfg(feature = "http")]
+    pub(crate) use super::duties::{UniqueKey, format::ResponseFormat, reader::*};
     pub(crate) use super::request::publish;
     pub(crate) use super::stale::Renewal;
     pub(crate) use super::table::StoreTable;
@@ -185,12 +192,6 @@ impl IdempotencyTable {
         self.shared.failure_of(&key)
     }
 
-    /// The record of an HTTP request whose key is given without the host that stands behind it. For our program.
-    #[doc(hidden)]
-    pub fn find(&self, key: impl AsRef<[u8]>) -> Result<RecordKey, Error> {
-        self.shared.found(&self.shared.config.scope, key.as_ref())
-    }
-
     /// For operators: at most `max` records of the table's scope, in the order of their ids, starting after `after`.
     pub fn list(&self, after: Option<RecordId>, max: usize) -> Result<Vec<Record>, Error> {
         self.ask(|store, deadline| store.list(&self.shared.config.scope, after, max, deadline))
@@ -253,11 +254,11 @@ impl IdempotencyTable {
         self.shared.may_have_former()
     }
 
-    fn record_key(&self, key: &[u8]) -> Result<RecordKey, Error> {
+    pub(crate) fn record_key(&self, key: &[u8]) -> Result<RecordKey, Error> {
         RecordKey::new(&self.shared.config.scope, key)
     }
 
-    fn ask<T>(
+    pub(crate) fn ask<T>(
         &self,
         question: impl FnOnce(&dyn Store, Instant) -> Result<T, Error>,
     ) -> Result<T, Error> {

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use super::callers::{Asking, Begun, Former};
 use super::claim::ClaimAttempt;
-use super::claim::unique::UniqueKey;
+use super::duties::UniqueKey;
+use super::duties::format::ResponseFormat;
 use super::lead::{Lead, Refused};
 use super::stale::Renewal;
 use super::table::StoreTable;
@@ -78,6 +79,7 @@ pub struct Request<'t, 'r> {
     at_most_once: bool,
     former: Option<Arc<Former>>,
     unique: Option<UniqueKey>,
+    note: Option<(&'r (dyn fmt::Display + Sync), &'static dyn ResponseFormat)>,
     same_thread: bool,
 }
 
@@ -96,6 +98,7 @@ impl<'t, 'r> Request<'t, 'r> {
             at_most_once: shared.config.on_lease_expired == OnLeaseExpired::Hold,
             former: None,
             unique: None,
+            note: None,
             same_thread: false,
         }
     }
@@ -158,6 +161,17 @@ impl<'t, 'r> Request<'t, 'r> {
     #[cfg(feature = "http")]
     pub(crate) fn unique(mut self, unique: UniqueKey) -> Self {
         self.unique = Some(unique);
+        self
+    }
+
+    /// Which request it is, for operators. The text is made only if it may be stored.
+    #[cfg(feature = "http")]
+    pub(crate) fn note(
+        mut self,
+        text: &'r (dyn fmt::Display + Sync),
+        format: &'static dyn ResponseFormat,
+    ) -> Self {
+        self.note = Some((text, format));
         self
     }
 
@@ -230,6 +244,7 @@ impl<'t, 'r> Request<'t, 'r> {
             former: self.former.clone(),
             is_found: self.unique.is_some(), // only its leader looks under other names
             unique: self.unique.clone(),
+            note: self.note.and_then(|(text, it)| self.shared.note(self.at_most_once, text, it)),
             thread: if self.same_thread { thread::serial() } else { 0 },
         })
     }

@@ -10,12 +10,14 @@
 mod sharing;
 
 use std::collections::HashMap;
+use std::fmt::Display;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use super::callers::Asking;
+use super::duties::format::ResponseFormat;
+use super::duties::note::{self, RequestNote};
 use super::held::HeldLeads;
 use super::pool::WorkPool;
 use super::watch::RecordWatch;
@@ -23,7 +25,7 @@ use super::work::WorkByKey;
 use crate::clock;
 use crate::error::{Error, ErrorKind};
 use crate::hash::RandomState;
-use crate::store::{self, MemoryStore, Record, RecordKey, RecordState, Store, Undecided};
+use crate::store::{self, MemoryStore, RecordKey, Store, Undecided};
 use crate::sync::Mutex;
 use crate::table::Stats;
 use crate::table::internal::TableConfig;
@@ -79,9 +81,6 @@ impl Deref for StoreTable {
 
 /// Between two tries to save what is left at the table's end.
 const PAUSE: Duration = Duration::from_millis(20);
-
-/// For so long at most a response is kept: it may say so by itself.
-const LONGEST: Duration = Duration::from_secs(31 * 24 * 3600);
 
 impl StoreTable {
     pub fn new(store: Arc<dyn Store>, config: TableConfig) -> Arc<Self> {
@@ -145,50 +144,6 @@ impl StoreTable {
         self.holds.fetch_sub(1, Ordering::AcqRel) == 1
     }
 
-    /// The record that an operator means. Those of HTTP requests have the host behind the client's key, and may be
-    /// named without it.
-    pub fn found(&self, scope: &[u8], key: &[u8]) -> Result<RecordKey, Error> {
-        const PAGE: usize = 1000;
-        self.check_fork()?;
-        let exact = RecordKey::new(scope, key)?;
-        if scope.len() != 16 || self.store.read(&exact, self.deadline())?.is_some() {
-            return Ok(exact);
-        }
-        let beginning = [key, b"@"].concat();
-        let (mut found, mut after, until) = (Vec::new(), None, self.deadline());
-        loop {
-            let page = match self.store.list(scope, after, PAGE, until) {
-                // It goes on where it stopped.
-                Err(error) if error.kind() == ErrorKind::Timeout && Instant::now() < until => {
-                    continue;
-                }
-                page => page?,
-            };
-            let (is_last, last) = (page.len() < PAGE, page.last().map(|record| record.key.id()));
-            found.extend(
-                page.into_iter().map(|it| it.key).filter(|it| it.key().starts_with(&beginning)),
-            );
-            if is_last {
-                break;
-            }
-            after = last;
-        }
-        // The record of a unique key has no customer in its name. Those of its copies have.
-        let is_copy = |it: &RecordKey| super::claim::is_copy_of(&*self.store, it, &found, until);
-        let found: Vec<_> = found.iter().filter(|it| !is_copy(it)).cloned().collect();
-        match &found[..] {
-            [] => Ok(exact),
-            [record] => Ok(record.clone()),
-            [one, other, ..] => {
-                let [one, other] = [one, other].map(|it| it.key().escape_ascii().to_string());
-                let detail = format!(
-                    "this key is there for several hosts or customers; write {one} or {other}"
-                );
-                Err(Error::new(ErrorKind::Invalid, detail))
-            }
-        }
-    }
-
     /// Whether calls to the store take no longer than the memory they touch.
     pub fn is_in_memory(&self) -> bool {
         let store: &dyn std::any::Any = &*self.store;
@@ -237,14 +192,33 @@ impl StoreTable {
         };
         for one in &mut all {
             one.last_failure = self.failure_of(&one.key)?;
+            note::read_into(one, &*self.store, self.deadline())?;
         }
         Ok(all)
+    }
+
+    /// The note of a request, if a crash would leave its key to an operator.
+    pub fn note(
+        &self,
+        at_most_once: bool,
+        text: &dyn Display,
+        format: &'static dyn ResponseFormat,
+    ) -> Option<RequestNote> {
+        let is_needed = at_most_once && !self.is_in_memory();
+        is_needed.then(|| RequestNote { text: text.to_string().into(), format })
+    }
+
+    /// Drops the record with its note, and what of it is led here.
+    pub fn evict(&self, key: &RecordKey) -> Result<bool, Error> {
+        // The note goes first: once the record is gone, the next leader may have written its own.
+        self.ask(|store, deadline| store.evict(&note::key_of(key), deadline))?;
+        self.held.evict(key)
     }
 
     /// Whoever begins from here on, in any process, isn't given what was there before.
     pub fn forget(&self, key: &RecordKey) -> Result<bool, Error> {
         let forgotten = self.held.forget(key)?;
-        self.watch.forget(key.id(), self.callers.question(key));
+        self.watch.forget(key.id(), self.callers.stamp(key));
         Ok(forgotten)
     }
 
@@ -253,7 +227,7 @@ impl StoreTable {
         if self.forked() {
             return;
         }
-        self.callers.flights.close();
+        self.callers.groups.close();
         self.watch.close();
         let pending = self.pending.lock().take().into_iter().flatten();
         pending.filter_map(|(_, caller)| caller.upgrade()).for_each(PendingCaller::close);
@@ -285,7 +259,7 @@ impl StoreTable {
         }
         self.book.lock().abolished = true;
         self.book.numbers().into_iter().for_each(|number| self.clear_up(number, deadline));
-        self.callers.flights.abolish();
+        self.callers.groups.abolish();
         self.tidy.finish(deadline);
         self.close_file();
     }
@@ -303,7 +277,7 @@ impl StoreTable {
         if self.forked() {
             return Stats::default();
         }
-        let local = self.callers.flights.stats();
+        let local = self.callers.groups.stats();
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Stats {
             leads: read(&self.tally.leads),
@@ -319,106 +293,5 @@ impl StoreTable {
             waiting: local.waiting,
             ..Stats::default()
         }
-    }
-}
-
-/// Records that an earlier release has stored under another name, or with another fingerprint.
-///
-/// Nobody renames what is stored. Before a request claims a key, it looks for a record under the earlier name, and goes on with what it
-/// finds. Any process may be the first one of its service that has today's names, so each looks for as long as such records last. A
-/// fingerprint of an earlier release costs nothing until the store answers that the payload is another one.
-impl StoreTable {
-    /// Called before the store is asked for a key: from here on the caller asks for the record that there is.
-    pub(crate) fn find_former_name(
-        &self,
-        asking: &mut Asking,
-        deadline: Instant,
-    ) -> Result<(), Error> {
-        let Some(former) = asking.former.clone().filter(|_| !asking.is_found) else {
-            return Ok(());
-        };
-        // This process has its response, and can give it though the store is away.
-        if self.book.unrecorded(&asking.key).is_some() {
-            asking.is_found = true;
-            return Ok(());
-        }
-        let old = if self.may_have_former() { &former.names[..] } else { &[] };
-        // Somebody else may have sent the same key under an earlier name.
-        let own = (!former.earlier.is_empty()).then(|| RecordKey::clone(&asking.key));
-        for name in own.iter().chain(&former.earlier).chain(old) {
-            if self.store.read(name, deadline)?.is_some_and(|record| binds(&record)) {
-                asking.key = Arc::new(name.clone());
-                break;
-            }
-        }
-        asking.is_found = true;
-        Ok(())
-    }
-
-    /// Called when the store has the key with another fingerprint. True: it is the same payload after all, and the caller
-    /// asks again.
-    pub(crate) fn find_former_fingerprint(
-        &self,
-        asking: &mut Asking,
-        deadline: Instant,
-    ) -> Result<bool, Error> {
-        let Some(former) = asking.former.take() else { return Ok(false) };
-        let record = self.store.read(&asking.key, deadline)?;
-        let stored = record.as_ref().and_then(|record| record.fingerprint.as_deref());
-        let known = former.fingerprints.iter().find(|&known| Some(&**known) == stored);
-        asking.fingerprint = known.or(asking.fingerprint.as_ref()).cloned();
-        // It may have expired meanwhile.
-        Ok(known.is_some() || record.is_none())
-    }
-
-    /// Whether the store may have such records.
-    pub fn may_have_former(&self) -> bool {
-        match self.looks_back.load(Ordering::Relaxed) {
-            0 if self.is_in_memory() => false, // no earlier process has written to it
-            0 => {
-                let lasting = clock::span(self.config.ttl.max(LONGEST));
-                self.looks_back.store(clock::after(lasting).max(1), Ordering::Relaxed);
-                true
-            }
-            until => !clock::passed(until),
-        }
-    }
-}
-
-/// What a cancelled attempt has left binds nobody, unless there is a checkpoint.
-pub(super) fn binds(record: &Record) -> bool {
-    record.state != RecordState::Released || record.checkpoint.is_some()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::error::ErrorKind;
-    use crate::idempotency::callers::Former;
-    use crate::idempotency::{Begin, IdempotencyTable};
-    use crate::store::{MemoryStore, RecordKey, Response};
-
-    /// Catches a payment that is made again after an upgrade, since its record has another name.
-    #[test]
-    fn a_record_is_found_under_its_earlier_name() {
-        let table = IdempotencyTable::over(Arc::new(MemoryStore::new())).unwrap();
-        table.shared.looks_back.store(u64::MAX, Ordering::Relaxed);
-        let begin = |payload: &str| {
-            let former = Former {
-                earlier: Vec::new(),
-                names: vec![RecordKey::new("", "old").unwrap()],
-                fingerprints: ["other", payload].map(|it| Arc::from(it.as_bytes())).into(),
-            };
-            let request = table.request("new").fingerprint("anew").former(Some(Arc::new(former)));
-            request.begin().map(|begun| matches!(begun, Begin::Replayed(_)))
-        };
-        assert_eq!(begin("3 teas"), Ok(false), "there is none");
-        assert!(table.evict("new").unwrap());
-
-        let work = || Response::new(201, b"paid");
-        table.request("old").fingerprint("3 teas").run(work).unwrap();
-        assert_eq!(begin("3 teas"), Ok(true));
-        assert_eq!(begin("3 cups").map_err(|it| it.kind()), Err(ErrorKind::Mismatch));
-        assert!(table.look_up("new").unwrap().is_none(), "it has one record");
     }
 }

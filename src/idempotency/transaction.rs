@@ -2,7 +2,7 @@
 //!
 //! | step | in this process | in the database |
 //! |-|-|-|
-//! | `claim_in` | joins the flight, or speaks for it | the claim, which nobody sees yet; others wait for its row |
+//! | `claim_in` | joins the group, or speaks for it | the claim, which nobody sees yet; others wait for its row |
 //! | `complete_in` | nothing | the response, which nobody sees yet |
 //! | `commit` | the followers have the response | all of it |
 //! | any of them dropped | the next follower has its turn | the caller's rollback |
@@ -14,9 +14,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::callers::{Begun, FlightAnswer, NOT_FROM_STORE, kept, remembered};
-use super::claim::unique::LeadDuties;
+use super::callers::{Begun, GroupAnswer, NOT_FROM_STORE, kept, remembered};
 use super::claim::{ClaimAttempt, ClaimTurn, Turned};
+use super::duties::LeadDuties;
 use super::request::Request;
 use super::table::StoreTable;
 use crate::clock;
@@ -136,11 +136,11 @@ impl<'t> Request<'t, '_> {
         // Not for long: the caller's transaction may have locked what this writes.
         let deadline = clock::instant_after(Duration::from_millis(250));
         shared.find_former_name(&mut asking, deadline)?;
-        if let Some((asked, answer)) = shared.unrecorded_answer(&asking, turn.awaited, deadline) {
+        if let Some((stamp, answer)) = shared.unrecorded_answer(&asking, turn.awaited, deadline) {
             let begun = answer.outcome();
             // The store had less time than others give it: after an error the next follower asks.
-            if asked != NOT_FROM_STORE {
-                turn.answer_all(shared, asked, answer);
+            if stamp != NOT_FROM_STORE {
+                turn.answer_all(shared, stamp, answer);
             }
             return begun.map(BeginIn::without_lead);
         }
@@ -284,7 +284,7 @@ impl Uncommitted<'_> {
         let Self { claimed, response, is_free } = self;
         let Inside { shared, mut turn, key, held, ttl, duties, .. } = *claimed;
         turn.wait_for(held.epoch);
-        let asked = shared.callers.question(&key);
+        let stamp = shared.callers.stamp(&key);
         if let Err(error) = tx.commit() {
             if is_free {
                 return Err(error); // no record would tell
@@ -298,7 +298,7 @@ impl Uncommitted<'_> {
                 return Err(error);
             }
         }
-        turn.answer_or_pass_on(shared, asked, FlightAnswer::Shared(response));
+        turn.answer_or_pass_on(shared, stamp, GroupAnswer::Shared(response));
         Ok(())
     }
 }

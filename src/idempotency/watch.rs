@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::callers::Question;
+use super::callers::Stamp;
 use super::pool::WorkPool;
 use crate::clock::{self, Moment};
 use crate::error::{Error, ErrorKind};
@@ -85,7 +85,7 @@ struct WatchEar {
     closed: Arc<AtomicBool>,
     heard: Mutex<bool>,
     /// When this process has forgotten the key.
-    forgotten: Mutex<Option<Question>>,
+    forgotten: Mutex<Option<Stamp>>,
     bell: Condvar,
     waker: Option<Arc<dyn Waker>>,
 }
@@ -158,7 +158,7 @@ impl RecordWatch {
     }
 
     /// This process has forgotten the key of that record: callers that begin from now on don't get what was waited for before.
-    pub fn forget(&self, id: RecordId, at: Question) {
+    pub fn forget(&self, id: RecordId, at: Stamp) {
         // Each table numbers its own questions.
         for ear in self.0.ears(id).iter().filter(|ear| Arc::ptr_eq(&ear.closed, &self.1)) {
             *ear.forgotten.lock() = Some(at);
@@ -203,7 +203,7 @@ impl WeakWatch {
 
 impl RecordWatcher {
     /// When the key was forgotten in this process, since it has been watched.
-    pub fn forgotten(&self) -> Option<Question> {
+    pub fn forgotten(&self) -> Option<Stamp> {
         *self.ear.forgotten.lock()
     }
 

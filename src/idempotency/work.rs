@@ -10,26 +10,26 @@ use super::table::StoreTable;
 use crate::error::Error;
 use crate::table::internal::SharedWork;
 
-/// By the name of a flight: its work, and how many callers it has.
+/// By the name of a group: its work, and how many callers it has.
 pub(super) type WorkByKey = HashMap<Box<[u8]>, (Arc<SharedWork>, usize)>;
 
 /// Keeps the work for a key where other callers find it.
 pub(crate) struct WorkOfKey {
     shared: Arc<StoreTable>,
-    flight: Box<[u8]>,
+    group: Box<[u8]>,
     work: Arc<SharedWork>,
 }
 
 impl WorkOfKey {
     pub fn new(shared: Arc<StoreTable>, asking: &Asking) -> Result<Self, Error> {
         shared.check_fork()?;
-        let flight = asking.flight();
+        let group = asking.group();
         let mut all = shared.work.lock();
-        let (work, callers) = all.entry(flight.clone()).or_default();
+        let (work, callers) = all.entry(group.clone()).or_default();
         *callers += 1;
         let work = Arc::clone(work);
         drop(all);
-        Ok(Self { shared, flight, work })
+        Ok(Self { shared, group, work })
     }
 
     pub fn work(&self) -> Arc<SharedWork> {
@@ -43,9 +43,9 @@ impl Drop for WorkOfKey {
             return;
         }
         let mut all = self.shared.work.lock();
-        match all.get_mut(&self.flight) {
+        match all.get_mut(&self.group) {
             Some((_, callers)) if *callers > 1 => *callers -= 1,
-            _ => drop(all.remove(&self.flight)),
+            _ => drop(all.remove(&self.group)),
         }
     }
 }

@@ -22,8 +22,8 @@ use tokio::runtime::Handle;
 
 use super::telemetry::{self, RequestSpan};
 use super::{Body, Task};
-use crate::asynchronous::{Giver, slot};
 use crate::clock;
+use crate::slot::{Giver, slot};
 use crate::sync::Mutex;
 use crate::timer::{Alarm, AlarmKind, Alarmed, Timer};
 

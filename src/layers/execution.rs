@@ -119,7 +119,7 @@ pub(super) async fn execute<S: Inner<B>, B: HttpBody>(
         PipeEnd::Broken(error) => {
             log::warn!(target: "onceflight", "a response broke off before any of it was sent: {error}");
             // This document isn't the response of the key.
-            told = keyed.asked.recipient.is_proxy.then_some(verdict::NO);
+            told = keyed.request.recipient.is_proxy.then_some(verdict::NO);
             lost(rules, &keyed, head).map(|text| Body::from(Bytes::from(text)))
         }
     };
@@ -161,7 +161,7 @@ async fn collect<R: HttpBody>(
 /// What the client gets in place of a response that broke off.
 fn lost(rules: &Idempotency, keyed: &Keyed, head: response::Parts) -> Response<Vec<u8>> {
     let mut lost =
-        rules.refuse(&keyed.asked.recipient, &Problem::NoResponse(StatusCode::BAD_GATEWAY));
+        rules.refuse(&keyed.request.recipient, &Problem::NoResponse(StatusCode::BAD_GATEWAY));
     cors::inherit(&head.headers, lost.headers_mut());
     *lost.extensions_mut() = head.extensions;
     lost
@@ -188,7 +188,7 @@ impl Unsettled {
         let answer = AppAnswer {
             known: executed.map(Keep::from),
             doubts: self.settings.doubts(),
-            ..AppAnswer::new(Some(&self.keyed.asked), head.status, &headers, content)
+            ..AppAnswer::new(Some(&self.keyed.request), head.status, &headers, content)
         };
         (self.settings.idempotency.rules.settlement(&answer), answer.check())
     }
@@ -201,7 +201,7 @@ impl Unsettled {
 
     /// Ends the lead without a response: nobody executes the request again.
     fn hold(&mut self) -> Apart<Result<(), Error>> {
-        let (asked, status) = (Some(&self.keyed.asked), StatusCode::INTERNAL_SERVER_ERROR);
+        let (asked, status) = (Some(&self.keyed.request), StatusCode::INTERNAL_SERVER_ERROR);
         let answer = AppAnswer {
             known: Some(Keep::MayHaveHappened),
             doubts: Doubts { holds_unanswered: true, ..self.settings.doubts() },

@@ -14,7 +14,7 @@ use http_body::Frame;
 
 use super::memory::BodyRoom;
 use super::{BoxError, HttpBody, Polled, Task};
-use crate::asynchronous::{Giver, slot};
+use crate::slot::{Giver, slot};
 use crate::sync::Mutex;
 
 type Shared<B> = Arc<Mutex<State<B>>>;

@@ -14,9 +14,9 @@
 //! waits for each reply has room for one.
 
 use super::incarnation::marked;
-use super::name::Name;
 use super::reply::SessionReply;
 use super::ring::Ring;
+use super::short_bytes::Name;
 use crate::error::{Error, ErrorKind};
 use crate::fingerprint::Fingerprint;
 

@@ -30,7 +30,7 @@
 //! | `refusal.rs` | why a call is refused |
 //! | `entry.rs`, `expiry.rs` | the request that has begun; sessions that end by time |
 //! | `incarnation.rs` | the numbers that registrations get |
-//! | `client.rs`, `ring.rs`, `reply.rs`, `name.rs` | one session: its window, and its replies |
+//! | `client.rs`, `ring.rs`, `reply.rs`, `short_bytes.rs` | one session: its window, and its replies |
 //! | `roster.rs` | all sessions, by name and in the order of their use |
 //! | `snapshot.rs`, `codec.rs`, `save.rs` | snapshots, their format, and rows for a database |
 //! | `node.rs`, `clock.rs`, `sqlite.rs` | the leader's callers, its time, and `DurableSessions` |
@@ -43,7 +43,6 @@ mod entry;
 mod execute;
 mod expiry;
 mod incarnation;
-mod name;
 mod node;
 mod peek;
 mod refusal;
@@ -52,6 +51,7 @@ mod request;
 mod ring;
 mod roster;
 mod save;
+mod short_bytes;
 mod snapshot;
 #[cfg(feature = "sqlite")]
 mod sqlite;

@@ -17,8 +17,8 @@
 use super::SessionTable;
 use super::client::Session;
 use super::codec::{Header, MANY, SessionReader, format_error, read_session, seal, write_session};
-use super::name::Name;
 use super::roster::ClientSlot;
+use super::short_bytes::Name;
 use crate::error::Error;
 
 /// Where the rows of a [`SessionTable`] are written: a transaction on your database.

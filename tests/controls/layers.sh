@@ -13,7 +13,7 @@ control once-broken layers unknown::work_whose_success_was_told_isnt_executed_ag
 broken once-trailers answers::each_answer_says_what_becomes_of_the_key execution.rs 's/trailers: &trailers/trailers: \&trailers[..0]/'
 broken once-only answers::each_answer_says_what_becomes_of_the_key idempotency.rs 's/if settings\.at_most_once \{/if false {/'
 control once-forgotten layers keys::a_proxy_in_front_is_told_what_becomes_of_the_key src/http/verdict.rs \
-    's/asked\.recipient\.is_proxy/asked.path.is_empty()/'
+    's/request\.recipient\.is_proxy/request.path.is_empty()/'
 broken once-coalesced coalesce::writes_that_are_coalesced_are_one_whatever_the_response_says coalesce/sharing.rs \
     's/asked\.writes && /false && /'
 broken late-cut-off unknown::an_execution_goes_on_when_its_client_leaves background.rs \

@@ -148,9 +148,9 @@ broken stale-is-told-that-it-is-done crash stale::sqlite::two_stale_leaders_chan
 broken stale-is-told-of-the-store idempotency causes::a_replaced_leader_hears_of_it_though_the_store_takes_nothing \
     src/idempotency/held/settle.rs 's/if told\.is_err\(\)/if false/'
 broken forgotten-here-told-elsewhere idempotency forget::a_replay_on_its_way_is_not_told_to_who_came_since \
-    src/idempotency/claim/attempt.rs 's/found\.asked > self\.before/true/' src/idempotency/claim/turn.rs 's/if self\.is_first/if false/'
+    src/idempotency/claim/attempt.rs 's/found\.stamp > self\.before/true/' src/idempotency/claim/turn.rs 's/if self\.is_first/if false/'
 broken forgotten-while-completed idempotency forget::a_completion_on_its_way_is_not_told_to_who_came_since \
-    src/idempotency/claim/attempt.rs 's/found\.asked > self\.before/true/'
+    src/idempotency/claim/attempt.rs 's/found\.stamp > self\.before/true/'
 broken forgotten-but-in-memory idempotency forget::a_response_that_a_leader_could_not_confirm_is_forgotten_too \
     src/idempotency/held/forget.rs 's/if forgotten \{/if false {/'
 broken corrupt-state-is-in-progress crash corrupt::sqlite::spoiled_records_are_noticed $sqlite/row.rs \

@@ -1,8 +1,6 @@
-//! What an execution leaves for the next one.
+//! Checkpoints that are refused. `conformance/test_checkpoints.py` has those that the next execution finds.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::time::Duration;
 
 use onceflight::http::Idempotency;
 use onceflight::store::Store;
@@ -23,43 +21,6 @@ fn pay(idempotency: &Idempotency, key: &str) -> (u32, Option<Vec<u8>>) {
         answer(201)
     });
     found.expect("executed")
-}
-
-#[test]
-fn the_next_execution_finds_it_whatever_became_of_this_one() {
-    over_stores("checkpoints-left", |store| {
-        let idempotency = idempotency(store);
-        // 429 says that nothing happened; what was left says otherwise.
-        for status in [500, 503, 429] {
-            let key = status.to_string();
-            idempotency.handle(request(&key, "100 cents"), |request| {
-                let execution = execution(&request);
-                assert_eq!((execution.attempt, &execution.checkpoint), (1, &None));
-                for data in ["reserved", "charged"] {
-                    execution.set_checkpoint(data.as_bytes()).unwrap();
-                }
-                answer(status)
-            });
-            let other = idempotency.handle(request(&key, "900 cents"), |_| answer(201));
-            assert_eq!(other.status(), 422, "{status}: bound to its payload");
-            assert_eq!(pay(&idempotency, &key), (2, Some(b"charged".to_vec())), "{status}");
-        }
-    });
-}
-
-#[test]
-fn a_panic_leaves_it_too() {
-    over_stores("checkpoints-panic", |store| {
-        let idempotency = idempotency(store);
-        let panicked = catch_unwind(AssertUnwindSafe(|| {
-            idempotency.handle(request("k", "100 cents"), |request| {
-                execution(&request).set_checkpoint(b"charged").unwrap();
-                panic!("after the charge")
-            })
-        }));
-        assert!(panicked.is_err());
-        assert_eq!(pay(&idempotency, "k"), (2, Some(b"charged".to_vec())));
-    });
 }
 
 /// Left by a thread of the handler's, and refused once the request is answered.
@@ -90,35 +51,6 @@ fn what_comes_after_the_answer_is_refused() {
             let told = late.set_checkpoint(b"later still").unwrap_err();
             assert_eq!(told.kind(), ErrorKind::Stale, "{status}: without a table");
         }
-    });
-}
-
-/// Another process took over: what the first one leaves now isn't the third one's to find.
-#[test]
-fn an_execution_that_was_overtaken_leaves_nothing() {
-    const LEASE: Duration = Duration::from_millis(20);
-    over_stores("checkpoints-overtaken", |store| {
-        let mortal = IdempotencyTable::builder().lease(LEASE).heartbeat(false);
-        let mortal = Idempotency::new(mortal.over(Arc::clone(store)).unwrap());
-        let other = idempotency(store);
-        mortal.handle(request("k", "100 cents"), |first| {
-            let first = execution(&first);
-            first.set_checkpoint(b"of the first").unwrap();
-            other.handle(request("k", "100 cents"), |second| {
-                let second = execution(&second);
-                assert_eq!(
-                    (second.attempt, second.checkpoint.as_deref()),
-                    (2, Some(&b"of the first"[..]))
-                );
-                assert!(second.fence > first.fence);
-                second.set_checkpoint(b"of the second").unwrap();
-                let told = first.set_checkpoint(b"of the first, late").unwrap_err();
-                assert_eq!(told.kind(), ErrorKind::Stale);
-                answer(500)
-            });
-            answer(500)
-        });
-        assert_eq!(pay(&other, "k"), (3, Some(b"of the second".to_vec())));
     });
 }
 

@@ -262,3 +262,12 @@ fn a_refusal_is_for_all_who_wait_at_any_server() {
     });
     assert!(was_shared, "each of two who wait was executed");
 }
+
+#[test]
+fn a_key_too_long_for_the_table_isnt_the_stores_fault() {
+    let table =
+        IdempotencyTable::builder().max_key_len(16).over(Arc::new(MemoryStore::new())).unwrap();
+    let idempotency = Idempotency::new(table);
+    let had = idempotency.handle(request("0123456789abcdef0", ""), |_| answer(201));
+    assert_eq!(had.status(), 400, "{}", String::from_utf8_lossy(had.body()));
+}

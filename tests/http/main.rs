@@ -10,12 +10,12 @@
 //! | `<store>` | the whole suite over that store, by http.client |
 //! | `by_curl` | the same by curl, over SQLite |
 //! | `layer` | the same with the handler behind the layer of `tower` |
-//! | `attempts` | what a key remembers of attempts that came to nothing |
-//! | `checkpoints` | what an execution leaves for the next one |
+//! | `checkpoints` | what an execution can't leave for the next one |
 //! | `handlers` | what a handler finds, and may do with its request |
 //! | `transactions`, `postgres` | a handler's rows and its request's record in one transaction |
 //! | `unique` | a UUID that several callers send |
 //! | `operators` | what an operator can do with the record of a request |
+//! | `killed` | what an operator reads of a request after a crash |
 //! | `payments` | the example, killed in the midst of things |
 //!
 //! `tests/controls/http.sh` breaks `src/http` in many places and demands that the suite fails.
@@ -23,11 +23,12 @@
 
 #![cfg(unix)]
 
-mod attempts;
 mod checkpoints;
 #[path = "../support/example.rs"]
 mod example;
 mod handlers;
+#[cfg(feature = "sqlite")]
+mod killed;
 #[cfg(feature = "sqlite")]
 mod operators;
 #[cfg(feature = "sqlite")]

@@ -382,16 +382,17 @@ fn a_refusal_does_not_wait_for_a_store_that_hangs() {
         let first = send(&service, order(&[], "tea"));
         calls.next().await.fail(Broken::Lost);
         let _ = first.await;
+        let before = store.begun(Verb::Claim);
         let answer = store.hold_next_answer(Verb::Claim);
         let retry = send(&service, order(&[], "tea"));
-        until(|| store.begun(Verb::Claim) == 2).await;
+        until(|| store.begun(Verb::Claim) == before + 1).await;
         let hung = store.freeze();
         for key in 0..20 {
             let mut order = order(&[], "tea");
             order.headers_mut().insert("idempotency-key", HeaderValue::from(key));
             drop(send(&service, order));
         }
-        until(|| store.begun(Verb::Claim) == 17).await; // that is all there is room for
+        until(|| store.begun(Verb::Claim) == before + 16).await; // that is all there is room for
         answer.open();
         assert_eq!(read(retry).await.problem, Some(Problem::OutcomeUnknown));
         hung.send_back();

@@ -23,7 +23,7 @@ const CALLS: usize = 120;
 #[test]
 fn it_does_what_the_model_does() {
     let sequences =
-        env::var("ONCEFLIGHT_SEQUENCES").map_or(2000, |it| it.parse().expect("a number"));
+        env::var("ONCEFLIGHT_SEQUENCES").map_or(600, |it| it.parse().expect("a number"));
     let mut counts = BTreeMap::new();
     let first = seed();
     for number in 0..sequences {

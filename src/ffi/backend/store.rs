@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use crate::clock::ending;
 use crate::error::Error;
+use crate::ffi::http_name::HttpName;
 use crate::ffi::options::{Lengths, onceflight_options};
 use crate::ffi::request::Parsed;
+use crate::http::internal::HttpRecords;
 use crate::idempotency::internal::{Asking, Renewal, StoreTable};
 use crate::store::RecordKey;
 use crate::table::OnLeaseExpired;
@@ -39,6 +41,7 @@ impl Durable {
         let staleness = parsed.staleness(config).unwrap_or(config.staleness);
         let unique = parsed.http.map(|name| name.unique(scope)).transpose()?.flatten();
         let at_most_once = config.on_lease_expired == OnLeaseExpired::Hold;
+        let note = parsed.http.and_then(HttpName::note);
         Ok(Asking {
             key: Arc::new(key),
             fingerprint: parsed.fingerprint.map(Into::into),
@@ -51,6 +54,7 @@ impl Durable {
             former,
             is_found: unique.is_some(),
             unique,
+            note: note.and_then(|text| self.shared.note(at_most_once, &text, &HttpRecords)),
             thread: if parsed.same_thread { thread::serial() } else { 0 },
         })
     }

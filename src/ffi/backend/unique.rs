@@ -7,7 +7,7 @@ use super::Next;
 use super::memory::MemoryBackend;
 use crate::error::{Error, ErrorKind};
 use crate::ffi::code::CallFailure;
-use crate::ffi::http_request::HttpName;
+use crate::ffi::http_name::HttpName;
 use crate::ffi::request::Parsed;
 use crate::idempotency::internal::{Met, carried_out, is_verified, meet};
 use crate::table::internal::{Arrived, Granted, LeadRef, Settle, Waker};

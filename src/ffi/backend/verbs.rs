@@ -7,7 +7,7 @@ use super::memory::MemoryBackend;
 use super::wait::{EventFollower, PendingSettle};
 use crate::clock;
 use crate::error::{Error, ErrorKind};
-use crate::ffi::http_request::{DIGITS, digits};
+use crate::ffi::http_name::{DIGITS, digits};
 use crate::idempotency::internal::StoreTable;
 use crate::response::{Object, Response};
 use crate::store::RecordKey;

@@ -5,6 +5,7 @@
 //! | `unpack.rs` | bodies with a `Content-Encoding` |
 //! | `json.rs` | JSON |
 //! | `form.rs` | forms, as URLs are encoded and as `multipart/form-data` |
+//! | `multipart.rs` | the parts of a multipart body |
 //! | `fields.rs` | the order of their fields |
 //! | `left_out.rs` | fields and members that don't count |
 //!
@@ -15,6 +16,7 @@ mod fields;
 mod form;
 mod json;
 mod left_out;
+pub(super) mod multipart;
 #[cfg(test)]
 mod tests;
 mod unpack;
@@ -24,7 +26,6 @@ use std::borrow::Cow;
 pub(super) use left_out::LeftOut;
 pub(super) use unpack::unpack;
 
-use super::multipart;
 use crate::fingerprint::Fingerprinter;
 
 /// Adds what a body means to a fingerprint, as its last fields. Two bodies add the same if they mean the same, and

@@ -1,11 +1,11 @@
 //! One caller's begin, from its first look to its outcome.
 //!
-//! A *flight* is the callers of this process that have the same key and fingerprint. One of them has the *turn*: it asks the store, and
+//! A *group* is the callers of this process that have the same key and fingerprint. One of them has the *turn*: it asks the store, and
 //! answers the others, who follow it.
 //!
 //! | state | what the caller does in it | what comes next |
 //! |-|-|-|
-//! | joining | looks for a flight of its key | following, if there is one; otherwise it begins one: claiming |
+//! | joining | looks for a group of its key | following, if there is one; otherwise it begins one: claiming |
 //! | following | waits for the caller that has the turn | its answer is this caller's outcome; or the turn passes on to this one: claiming |
 //! | claiming | asks the store for the lead | it leads, or the store has the response: an outcome; another process leads: watching |
 //! | watching | waits until that process has settled, or its lease has ended; also while the store is away, until its timeout; or for a moment, if another connection's transaction holds the key | claiming |
@@ -17,21 +17,26 @@
 //! when a waker is called (`pending.rs`).
 
 pub(super) mod many;
+mod review;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use self::review::Review;
 use super::turn::{ClaimTurn, LockedLook};
-use super::unique::{LeadDuties, Met, Reviewed, give_back, meet};
 use crate::clock::{self, Moment, NEVER, from_now};
 use crate::error::{Error, ErrorKind};
 use crate::idempotency::callers::{
-    Asking, Begun, DatedAnswer, FlightAnswer, NOT_FROM_STORE, Question, kept,
+    Asking, Begun, DatedAnswer, GroupAnswer, NOT_FROM_STORE, Stamp, kept,
 };
+use crate::idempotency::duties::LeadDuties;
+use crate::idempotency::duties::reader::{Met, meet};
 use crate::idempotency::held::LeadPlace;
 use crate::idempotency::table::StoreTable;
 use crate::runtime;
-use crate::store::{Claim, Claimed, RecordKey, RecordState, Token};
+use crate::store::{Claimed, RecordKey, RecordState, Token};
 use crate::table::internal::{
     Arrived, BytesKey, BytesQuery, Follow, Granted, MemoryAsk, MemoryBegun, SharedValue, Terms,
     Waiter, Waker,
@@ -45,8 +50,8 @@ pub(crate) struct ClaimAttempt {
     left: Option<Box<Asking>>,
     /// The key by which questions to the store are numbered. (`asking.key` may become an earlier name of the record.)
     numbered_by: Arc<RecordKey>,
-    /// What its flight is known by: scope, key and fingerprint in one string of bytes.
-    flight: Box<[u8]>,
+    /// What its group is known by: scope, key and fingerprint in one string of bytes.
+    group: Box<[u8]>,
     hash: u64,
     deadline: Moment,
     /// The timeout and the deadline of a caller that takes stale results, while it asks without waiting.
@@ -55,10 +60,10 @@ pub(crate) struct ClaimAttempt {
     long_from: Moment,
     /// The last question about its key that was sent before this caller came. Answers to that one and to earlier ones aren't for it: the
     /// key may have been forgotten since.
-    before: Question,
+    before: Stamp,
     /// The epoch of the lead whose outcome it has waited for.
     awaited: Option<u64>,
-    /// Whether it has followed another flight before, whose answer was too old for it.
+    /// Whether it has followed another group before, whose answer was too old for it.
     has_rejoined: bool,
     /// Of a caller that doesn't block: called when the attempt can go on.
     waker: Option<Arc<dyn Waker>>,
@@ -74,11 +79,11 @@ pub(crate) enum Turned {
 }
 
 /// A caller that follows another one of this process.
-type FlightFollower = Waiter<BytesKey, SharedValue<DatedAnswer>>;
+type GroupFollower = Waiter<BytesKey, SharedValue<DatedAnswer>>;
 
 enum ClaimState {
     Joining,
-    Following(Box<FlightFollower>),
+    Following(Box<GroupFollower>),
     Claiming(ClaimTurn),
     /// Until when, at the latest.
     Watching(ClaimTurn, Moment),
@@ -93,20 +98,20 @@ impl ClaimAttempt {
     ) -> Self {
         let asks_first = asking.renewal.is_some() && !asking.timeout.is_zero();
         let timeout = asks_first.then(|| std::mem::take(&mut asking.timeout));
-        let flight = asking.flight();
+        let group = asking.group();
         Self {
-            hash: shared.hasher.hash(&flight),
+            hash: shared.hasher.hash(&group),
             deadline: clock::after(clock::span(asking.timeout)),
             patience: timeout.map(|timeout| (timeout, from_now(timeout))),
             long_from: from_now(shared.config.log_wait_after),
-            before: shared.callers.last_question(&asking.key),
+            before: shared.callers.last_stamp(&asking.key),
             awaited: None,
             has_rejoined: false,
             shared: Arc::clone(shared),
             numbered_by: Arc::clone(&asking.key),
             asking,
             left: None,
-            flight,
+            group,
             waker,
             state: ClaimState::Joining,
             is_idle: false,
@@ -155,8 +160,8 @@ impl ClaimAttempt {
     pub fn waits_for_others(&self) -> bool {
         match &self.state {
             ClaimState::Joining => {
-                let query = BytesQuery { key: &self.flight, hash: self.hash };
-                self.shared.callers.flights.is_in_flight(query)
+                let query = BytesQuery { key: &self.group, hash: self.hash };
+                self.shared.callers.groups.is_in_flight(query)
             }
             // Not if its answer or its turn has come.
             ClaimState::Following(waiter) => !waiter.is_told() || waiter.has_timed_out(),
@@ -173,10 +178,10 @@ impl ClaimAttempt {
         }
     }
 
-    /// Whether the answer of its flight is for this caller, too.
+    /// Whether the answer of its group is for this caller, too.
     fn may_have(&self, found: &DatedAnswer) -> bool {
         // Otherwise it may be what was forgotten before this caller came; or whoever asked mustn't recover, and this caller may.
-        found.asked > self.before && !(self.asking.recover && found.answer.is_unknown())
+        found.stamp > self.before && !(self.asking.recover && found.answer.is_unknown())
     }
 
     /// Whether another process leads, as far as is known.
@@ -228,14 +233,14 @@ impl ClaimAttempt {
             return done(Err(error));
         }
         let ask = self.ask();
-        let query = BytesQuery { key: &self.flight, hash: self.hash };
-        match self.shared.callers.flights.begin(query, &ask, self.waker.as_ref()) {
+        let query = BytesQuery { key: &self.group, hash: self.hash };
+        match self.shared.callers.groups.begin(query, &ask, self.waker.as_ref()) {
             Ok(MemoryBegun::Lead(granted)) => self.take_turn(granted),
             Ok(MemoryBegun::Follow(joined)) => {
                 let waiter = Waiter::new(joined, self.hash, &ask, self.waker.clone());
                 (ClaimState::Following(Box::new(waiter)), ClaimStep::Go)
             }
-            Ok(MemoryBegun::Replayed(_)) => unreachable!("flights here are never kept"),
+            Ok(MemoryBegun::Replayed(_)) => unreachable!("groups here are never kept"),
             Err(error) if error.kind() == ErrorKind::Timeout => done(self.peek()),
             Err(error) => done(Err(error)),
         }
@@ -247,7 +252,7 @@ impl ClaimAttempt {
             (false, true) => Follow::Blocking,
             (false, false) => Follow::Later,
         };
-        let terms = Terms { thread: self.asking.thread, ..self.shared.callers.flights.defaults };
+        let terms = Terms { thread: self.asking.thread, ..self.shared.callers.groups.defaults };
         let deadline = if follow == Follow::Later { self.deadline } else { NEVER };
         MemoryAsk { terms, fingerprint: None, staleness: None, follow, deadline }
     }
@@ -276,7 +281,7 @@ impl ClaimAttempt {
         }
     }
 
-    fn follow(&mut self, mut waiter: Box<FlightFollower>) -> (ClaimState, ClaimStep) {
+    fn follow(&mut self, mut waiter: Box<GroupFollower>) -> (ClaimState, ClaimStep) {
         let arrived = if self.blocks() {
             waiter.wait(self.deadline, true)
         } else {
@@ -326,14 +331,14 @@ impl ClaimAttempt {
         if matches!(look, Some(None)) && may_wait && !clock::passed(self.deadline) {
             return (ClaimState::Watching(turn, from_now(PAUSE)), pause);
         }
-        let asked = shared.callers.question(&self.numbered_by);
+        let stamp = shared.callers.stamp(&self.numbered_by);
         let time_limit = |turn: &ClaimTurn| self.store_deadline(turn.watcher.is_some());
         let unrecorded = shared.unrecorded_answer(asking, turn.awaited, time_limit(&turn));
-        if let Some((asked, answer)) = unrecorded {
+        if let Some((stamp, answer)) = unrecorded {
             let begun = answer.outcome();
             // If only this caller's time was up, the store may still answer the next follower, who asks.
-            if asked != NOT_FROM_STORE || !may_wait || !clock::passed(self.deadline) {
-                turn.answer_all(shared, asked, answer);
+            if stamp != NOT_FROM_STORE || !may_wait || !clock::passed(self.deadline) {
+                turn.answer_all(shared, stamp, answer);
             }
             return done(begun);
         }
@@ -371,7 +376,7 @@ impl ClaimAttempt {
             }
             Err(error) => (Err(error), LeadDuties::default()),
         };
-        self.take_answer(turn, place, (asked, sent), claimed, duties)
+        self.take_answer(turn, place, (stamp, sent), claimed, duties)
     }
 
     /// Goes on with the store's answer to a claim that has that number, and was sent then.
@@ -379,7 +384,7 @@ impl ClaimAttempt {
         &mut self,
         mut turn: ClaimTurn,
         place: LeadPlace<'_>,
-        (asked, sent): (Question, Moment),
+        (stamp, sent): (Stamp, Moment),
         claimed: Result<Claimed, Error>,
         duties: LeadDuties,
     ) -> (ClaimState, ClaimStep) {
@@ -392,8 +397,7 @@ impl ClaimAttempt {
         match claimed {
             Ok(Claimed::Lead(grant)) => {
                 let granted = (grant, duties);
-                let Some(led) =
-                    shared.lead(place, asking, (turn.token, turn.flight), granted, sent)
+                let Some(led) = shared.lead(place, asking, (turn.token, turn.group), granted, sent)
                 else {
                     shared.tidy.give_back_now(asking, turn.token, sent, time_limit(&turn));
                     return done(Err(ErrorKind::Closed.into()));
@@ -404,55 +408,32 @@ impl ClaimAttempt {
             }
             Ok(Claimed::Completed(response)) => {
                 let answer = if turn.awaited.is_some() {
-                    FlightAnswer::Shared(response)
+                    GroupAnswer::Shared(response)
                 } else {
-                    FlightAnswer::Replayed(response)
+                    GroupAnswer::Replayed(response)
                 };
                 let begun = answer.outcome();
-                turn.answer_or_pass_on(shared, asked, answer);
+                turn.answer_or_pass_on(shared, stamp, answer);
                 done(begun)
             }
             Ok(Claimed::InProgress { epoch, lease_left }) => {
                 if clock::passed(self.deadline) {
                     return done(Err(ErrorKind::Timeout.into()));
                 }
-                turn.note_leader(epoch, asked, self.before);
+                turn.note_leader(epoch, stamp, self.before);
                 self.listen(turn, lease_left)
             }
             Ok(Claimed::Mismatch) => {
                 let until = time_limit(&turn);
                 match self.shared.find_former_fingerprint(&mut self.asking, until) {
                     Ok(true) => (ClaimState::Claiming(turn), ClaimStep::Go),
-                    Ok(false) => fail(&self.shared, turn, asked, ErrorKind::Mismatch.into()),
+                    Ok(false) => fail(&self.shared, turn, stamp, ErrorKind::Mismatch.into()),
                     Err(error) => fail(&self.shared, turn, NOT_FROM_STORE, error),
                 }
             }
-            Ok(Claimed::Unknown) => fail(shared, turn, asked, ErrorKind::Unknown.into()),
+            Ok(Claimed::Unknown) => fail(shared, turn, stamp, ErrorKind::Unknown.into()),
             Err(error) => self.not_claimed(turn, sent, error),
         }
-    }
-
-    /// What the store's answer means, if the key is unique.
-    fn review(&self, claim: &Claim<'_>, claimed: Claimed, limit: Instant) -> Result<Review, Error> {
-        let (asking, mut place) = (&self.asking, (&*self.shared.store, limit));
-        // The earlier release has given the request up. It is executed under the name that all callers find.
-        if let (Some(left), Claimed::Lead(grant)) = (&self.left, &claimed)
-            && left.can_lead_instead(asking, grant)
-        {
-            give_back(&mut place, asking, claim, grant)?;
-            return Ok(Review::Moves { to: left.clone(), left: None });
-        }
-        let moves = |name, left| {
-            let mut to = Box::new(asking.clone());
-            to.go_to(name);
-            Review::Moves { to, left }
-        };
-        Ok(match self.shared.review(&mut place, asking, (claim, claimed), limit)? {
-            Reviewed::Claimed(claimed, duties) => Review::Stands(claimed, duties),
-            Reviewed::Again => Review::Again,
-            Reviewed::Elsewhere(name) => moves(name, None),
-            Reviewed::Earlier(name) => moves(name, Some(Box::new(asking.clone()))),
-        })
     }
 
     /// A claim that was sent then has failed.
@@ -566,16 +547,6 @@ const A_LOOK: Duration = Duration::from_millis(250);
 /// How long a caller waits before it asks again for a key that another connection's transaction holds.
 const PAUSE: Duration = Duration::from_millis(50);
 
-enum Review {
-    Stands(Claimed, LeadDuties),
-    Again,
-    /// The caller asks for another record.
-    Moves {
-        to: Box<Asking>,
-        left: Option<Box<Asking>>,
-    },
-}
-
 enum ClaimStep {
     Go,
     Wait,
@@ -589,10 +560,10 @@ fn done(outcome: Result<Begun, Error>) -> (ClaimState, ClaimStep) {
 fn fail(
     shared: &StoreTable,
     turn: ClaimTurn,
-    asked: Question,
+    stamp: Stamp,
     error: Error,
 ) -> (ClaimState, ClaimStep) {
-    turn.answer_or_pass_on(shared, asked, FlightAnswer::Failed(error.clone()));
+    turn.answer_or_pass_on(shared, stamp, GroupAnswer::Failed(error.clone()));
     done(Err(error))
 }
 
@@ -601,53 +572,4 @@ fn too_many(most: usize) -> Error {
         "this process leads {most} keys, as many as max_in_flight allows; raise it, or try again later"
     );
     Error::new(ErrorKind::Overloaded, detail)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::thread;
-
-    use super::*;
-    use crate::idempotency::IdempotencyTable;
-    use crate::store::{MemoryStore, Response};
-
-    /// Catches a response that callers get who began after a `forget` had dropped it and returned, because another
-    /// caller had asked the store before.
-    #[test]
-    fn callers_that_begin_after_a_forget_ask_anew() {
-        let table = IdempotencyTable::over(Arc::new(MemoryStore::new())).unwrap();
-        let shared = &table.shared;
-        // The timeout ends the test if it fails.
-        let asking = || table.request("k").timeout(Duration::from_secs(60)).asking().unwrap();
-        let turn = || match ClaimAttempt::new(shared, asking(), None).until_turn() {
-            Ok(Turned::Turn(turn)) => turn,
-            _ => panic!("nobody has asked yet"),
-        };
-        let wait_in_line = |count| {
-            while shared.stats().waiting < count {
-                thread::yield_now();
-            }
-        };
-        thread::scope(|scope| {
-            // The second to speak for the flight: callers may follow it that began before it asks.
-            let first = turn();
-            let second = scope.spawn(turn);
-            wait_in_line(1);
-            drop(first);
-            let turn = second.join().unwrap();
-            let before = scope.spawn(|| ClaimAttempt::new(shared, asking(), None).run());
-            wait_in_line(1);
-            let asked = shared.callers.question(&asking().key);
-            table.forget("k").unwrap();
-            let after = scope.spawn(|| ClaimAttempt::new(shared, asking(), None).run());
-            wait_in_line(2);
-            turn.answer_or_pass_on(
-                shared,
-                asked,
-                FlightAnswer::Replayed(Response::new(1, b"forgotten")),
-            );
-            assert!(matches!(before.join().unwrap(), Ok(Begun::Replayed(_))));
-            assert!(matches!(after.join().unwrap(), Ok(Begun::Lead(_))));
-        });
-    }
 }

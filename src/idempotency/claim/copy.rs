@@ -17,21 +17,17 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::unique::{ClaimPlace, ResponseFormat, UniqueKey, is_verified, split};
+use super::unique::ClaimPlace;
 use crate::error::Error;
 use crate::idempotency::callers::{Asking, remembered};
-use crate::idempotency::table::{StoreTable, binds};
-use crate::store::{
-    Claim, Claimed, Grant, Held, Record, RecordKey, RecordState, Release, Response, Store, Token,
-};
+use crate::idempotency::duties::format::ResponseFormat;
+use crate::idempotency::duties::reader::{is_verified, split};
+use crate::idempotency::duties::{RecordCopy, UniqueKey};
+use crate::idempotency::former::binds;
+use crate::idempotency::table::StoreTable;
+use crate::store::{Claim, Claimed, Grant, Held, Record, RecordKey, RecordState, Release, Token};
 
 const LEASE: Duration = Duration::from_secs(28 * 24 * 3600);
-
-pub(crate) struct RecordCopy {
-    pub key: Arc<RecordKey>,
-    pub held: Held,
-    format: &'static dyn ResponseFormat,
-}
 
 /// What a leader has found under the names of earlier releases.
 pub(super) enum Reserved {
@@ -103,22 +99,6 @@ impl StoreTable {
     }
 }
 
-/// Whether one of these names is that of a marked record, and this one is the same with a caller behind it.
-pub(crate) fn is_copy_of(
-    store: &dyn Store,
-    name: &RecordKey,
-    all: &[RecordKey],
-    deadline: Instant,
-) -> bool {
-    let is_marked = |record: Record| record.fingerprint.is_some_and(|it| !split(&it).1.is_empty());
-    let begins = |it: &&RecordKey| {
-        name.key().strip_prefix(it.key()).is_some_and(|rest| rest.starts_with(b"@"))
-    };
-    all.iter()
-        .filter(begins)
-        .any(|it| store.read(it, deadline).is_ok_and(|it| it.is_some_and(is_marked)))
-}
-
 /// What the copy under this name is claimed with.
 fn token_of(name: &RecordKey) -> Token {
     Token(name.id().0)
@@ -151,20 +131,4 @@ fn is_copy(
         let _ = place.release(&record.key, Held { token, epoch: grant.epoch }, cancel)?;
     }
     Ok(!is_new)
-}
-
-impl RecordCopy {
-    /// What it is completed with. `None`: it stays in progress, so that operators have one record to decide about.
-    pub fn of(&self, response: &Response) -> Option<Response> {
-        (!self.format.is_undecided(response)).then(|| self.format.copy(response))
-    }
-
-    /// How it ends if its record ends so. `None`: it stays in progress. If it were abandoned, it would lose the token that tells it
-    /// from a record.
-    pub fn release(how: Release) -> Option<Release> {
-        match how {
-            Release::Abandon => None,
-            Release::Cancel { keep, .. } => Some(Release::Cancel { successor: false, keep }),
-        }
-    }
 }

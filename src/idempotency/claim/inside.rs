@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use super::copy::RecordCopy;
 use super::turn::ClaimTurn;
-use super::unique::{ClaimPlace, LeadDuties, Reviewed};
+use super::unique::{ClaimPlace, Reviewed};
 use crate::clock;
 use crate::error::{Error, ErrorKind};
 use crate::idempotency::callers::Asking;
+use crate::idempotency::duties::LeadDuties;
 use crate::idempotency::table::StoreTable;
-use crate::store::{Claim, Claimed, Held, RecordKey, Release, Response, Settled, Transaction};
+use crate::store::{Claim, Claimed, Held, RecordKey, Release, Settled, Transaction};
 
 /// A transaction, and the store of its database.
 type Inside<'a, T> = (&'a mut T, &'a <T as Transaction>::Store);
@@ -69,39 +69,5 @@ impl StoreTable {
                 Reviewed::Claimed(claimed, duties) => return Ok((claimed, duties)),
             }
         }
-    }
-}
-
-impl LeadDuties {
-    /// Does what [`Transaction::complete`] does, for the record and its copy.
-    pub(crate) fn complete_in<T: Transaction>(
-        &self,
-        (tx, store): Inside<'_, T>,
-        (key, held): (&RecordKey, Held),
-        response: &Response,
-        ttl: Duration,
-    ) -> Result<Settled, Error> {
-        let settled = tx.complete(store, key, held, &self.sealed(response), ttl)?;
-        if let Some(copy) = self.copy.as_ref().filter(|_| settled == Settled::Done)
-            && let Some(response) = copy.of(response)
-            && let Err(error) = tx.complete(store, &copy.key, copy.held, &response, ttl)
-            && error.kind() != ErrorKind::TooLarge
-        {
-            return Err(error);
-        }
-        Ok(settled)
-    }
-
-    /// Does what [`Transaction::release`] does, for the record and its copy.
-    pub(crate) fn release_in<T: Transaction>(
-        &self,
-        (tx, store): Inside<'_, T>,
-        (key, held): (&RecordKey, Held),
-        how: Release,
-    ) -> Result<Settled, Error> {
-        if let Some((copy, how)) = self.copy.as_ref().zip(RecordCopy::release(how)) {
-            let _ = tx.release(store, &copy.key, copy.held, how)?;
-        }
-        tx.release(store, key, held, how)
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! | file | its one job |
 //! |-|-|
-//! | `attempt.rs` | the way, as a table of states: join a flight here, follow it, ask the store, watch another process's lead |
-//! | `turn.rs` | the right to ask the store for a flight, and to answer its followers |
+//! | `attempt.rs` | the way, as a table of states: join a group here, follow it, ask the store, watch another process's lead |
+//! | `turn.rs` | the right to ask the store for a group, and to answer its followers |
 //! | `pending.rs` | the same for callers that don't block: the table's threads take the steps |
 //! | `inside.rs` | the claim inside a caller's transaction |
 //! | `unique.rs`, `copy.rs` | a key that names its operation: who reads its response, and what earlier releases find of it |
@@ -15,11 +15,10 @@ mod copy;
 mod inside;
 mod pending;
 mod turn;
-pub(crate) mod unique;
+mod unique;
 
 pub(crate) use attempt::ClaimAttempt;
 pub(super) use attempt::Turned;
 pub(crate) use attempt::many::ClaimBatch;
-pub(super) use copy::is_copy_of;
 pub(crate) use pending::PendingBegin;
 pub(super) use turn::ClaimTurn;

@@ -12,7 +12,7 @@
 //! passed on. If nobody is known to lead at the deadline, "in progress" would be untrue. Then the store has [a moment more](A_MOMENT), as
 //! in a call that blocks.
 //!
-//! Lock order: a begin → the pool, a lock of the flights, or the list of those that wait. A waker is called with none of them held.
+//! Lock order: a begin → the pool, a lock of the groups, or the list of those that wait. A waker is called with none of them held.
 
 use std::mem;
 use std::sync::{Arc, Weak};

@@ -1,4 +1,4 @@
-//! The turn of a flight. The caller that has it asks the store, and answers the followers.
+//! The turn of a group. The caller that has it asks the store, and answers the followers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -6,26 +6,26 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::clock::Moment;
 use crate::error::Error;
 use crate::idempotency::callers::{
-    Asking, DatedAnswer, FlightAnswer, Flights, NOT_FROM_STORE, Question, remembered,
+    Asking, DatedAnswer, GroupAnswer, Groups, NOT_FROM_STORE, Stamp, remembered,
 };
 use crate::idempotency::table::StoreTable;
 use crate::idempotency::watch::RecordWatcher;
 use crate::store::{Claim, Token};
 use crate::table::internal::{Granted, LeadRef, Settle};
 
-/// If it is dropped before the flight has an answer, the next follower has the turn.
+/// If it is dropped before the group has an answer, the next follower has the turn.
 pub(crate) struct ClaimTurn {
-    flights: Arc<Flights>,
+    groups: Arc<Groups>,
     /// Its number; 0 once it has an answer, or a leader.
-    pub flight: u64,
+    pub group: u64,
     pub token: Token,
-    /// The epoch of the lead whose outcome the flight waits for.
+    /// The epoch of the lead whose outcome the group waits for.
     pub awaited: Option<u64>,
     /// The last question to which the store answered that the awaited lead is in progress.
-    last_in_progress: Question,
+    last_in_progress: Stamp,
     /// Whether the store has named a later lead since. Then the awaited one was replaced, or its key was forgotten.
     has_successor: bool,
-    /// Whether nobody has asked the store for this flight before.
+    /// Whether nobody has asked the store for this group before.
     is_first: bool,
     pub watcher: Option<RecordWatcher>,
     /// Whether another connection's transaction held the key at the last look.
@@ -37,12 +37,12 @@ pub(crate) struct ClaimTurn {
 }
 
 impl ClaimTurn {
-    /// `again`: its caller has followed another flight before, and others may have come here from there.
+    /// `again`: its caller has followed another group before, and others may have come here from there.
     pub fn new(shared: &Arc<StoreTable>, granted: Granted, again: bool) -> Result<Self, Error> {
-        // Before anything that can fail: from here on the flight isn't lost.
+        // Before anything that can fail: from here on the group isn't lost.
         let mut turn = Self {
-            flights: Arc::clone(&shared.callers.flights),
-            flight: granted.id.get(),
+            groups: Arc::clone(&shared.callers.groups),
+            group: granted.id.get(),
             token: Token::NOBODY,
             awaited: None,
             last_in_progress: NOT_FROM_STORE,
@@ -54,10 +54,10 @@ impl ClaimTurn {
             long_from: None,
         };
         if granted.attempt > 1
-            && let Ok(details) = turn.flights.details(LeadRef::numbered(turn.flight))
-            && let Some([epoch, asked]) = details.note
+            && let Ok(details) = turn.groups.details(LeadRef::numbered(turn.group))
+            && let Some([epoch, stamp]) = details.note
         {
-            (turn.awaited, turn.last_in_progress) = (Some(epoch), Question(asked));
+            (turn.awaited, turn.last_in_progress) = (Some(epoch), Stamp(stamp));
         }
         turn.token = Token::draw()?;
         shared.start()?;
@@ -77,7 +77,7 @@ impl ClaimTurn {
         }
     }
 
-    /// From here on this flight waits for the outcome of that epoch, whichever of its callers has the turn.
+    /// From here on this group waits for the outcome of that epoch, whichever of its callers has the turn.
     pub fn wait_for(&mut self, epoch: u64) {
         if self.awaited.is_none() {
             self.awaited = Some(epoch);
@@ -87,13 +87,13 @@ impl ClaimTurn {
 
     /// The store's answer to a question: that epoch leads. If it is a later one than before, the key was taken over or forgotten. `before`:
     /// the last question that was sent before its caller came.
-    pub fn note_leader(&mut self, epoch: u64, asked: Question, before: Question) {
+    pub fn note_leader(&mut self, epoch: u64, stamp: Stamp, before: Stamp) {
         if self.last_in_progress <= before {
             // Nobody has named the awaited lead since this caller came. So that may have been after a `forget`.
             self.awaited = self.awaited.filter(|awaited| *awaited >= epoch);
         }
         if *self.awaited.get_or_insert(epoch) == epoch {
-            self.last_in_progress = asked;
+            self.last_in_progress = stamp;
             self.leave_note(epoch);
         } else {
             self.has_successor = true;
@@ -103,57 +103,57 @@ impl ClaimTurn {
     /// For the log: its caller waits for another process, and that wait is long from then on.
     pub fn waits_for_others(&mut self, long_from: Moment) {
         if self.long_from.replace(long_from).is_none() {
-            self.flights.set_elsewhere(LeadRef::numbered(self.flight), Some(long_from));
+            self.groups.set_elsewhere(LeadRef::numbered(self.group), Some(long_from));
         }
     }
 
     /// For the log: the store has granted the lead. This caller, or one that had the turn before, may have waited for another process.
     pub fn leads_here(&self) {
         if self.long_from.is_some() || !self.is_first {
-            self.flights.set_elsewhere(LeadRef::numbered(self.flight), None);
+            self.groups.set_elsewhere(LeadRef::numbered(self.group), None);
         }
     }
 
     /// For the next caller that has the turn.
     fn leave_note(&self, epoch: u64) {
         let note = [epoch, self.last_in_progress.0];
-        let _ = self.flights.set_note(LeadRef::numbered(self.flight), note);
+        let _ = self.groups.set_note(LeadRef::numbered(self.group), note);
     }
 
-    /// Answers the flight with what the store has said. The answer is for callers that came before the question was sent.
-    pub fn answer_or_pass_on(self, shared: &StoreTable, asked: Question, answer: FlightAnswer) {
+    /// Answers the group with what the store has said. The answer is for callers that came before the question was sent.
+    pub fn answer_or_pass_on(self, shared: &StoreTable, stamp: Stamp, answer: GroupAnswer) {
         if self.is_first
             && self.awaited.is_none()
-            && asked != NOT_FROM_STORE
-            && (shared.callers.followers(self.flight) > 0)
+            && stamp != NOT_FROM_STORE
+            && (shared.callers.followers(self.group) > 0)
         {
             // The followers came after the question, so its answer isn't for them. The turn is dropped: it passes on to one of them, who asks
             // anew, and the others needn't wake up.
             return;
         }
-        self.answer_all(shared, asked, answer);
+        self.answer_all(shared, stamp, answer);
     }
 
     /// Answers all followers, also where `answer_or_pass_on` would let the next one ask: the store is away, and each question takes long.
-    pub fn answer_all(self, shared: &StoreTable, asked: Question, answer: FlightAnswer) {
+    pub fn answer_all(self, shared: &StoreTable, stamp: Stamp, answer: GroupAnswer) {
         let forgotten_here = self.watcher.as_ref().and_then(RecordWatcher::forgotten);
         // Another process may have forgotten the key at any time since the store last named the awaited lead.
         let forgotten_elsewhere = self.has_successor.then_some(self.last_in_progress);
         let forgotten_at = [forgotten_here, forgotten_elsewhere].into_iter().flatten().min();
-        let dated = DatedAnswer { answer, asked, epoch: self.awaited };
+        let dated = DatedAnswer { answer, stamp, epoch: self.awaited };
         shared.callers.answer(self.use_up(), dated.forgotten(forgotten_at));
     }
 
-    /// Gives the flight away, to the code that answers it later.
+    /// Gives the group away, to the code that answers it later.
     pub fn use_up(mut self) -> u64 {
-        std::mem::take(&mut self.flight)
+        std::mem::take(&mut self.group)
     }
 }
 
 impl Drop for ClaimTurn {
     fn drop(&mut self) {
-        if self.flight != 0 {
-            let _ = self.flights.settle(LeadRef::numbered(self.flight), Settle::Cancel);
+        if self.group != 0 {
+            let _ = self.groups.settle(LeadRef::numbered(self.group), Settle::Cancel);
         }
     }
 }

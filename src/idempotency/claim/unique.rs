@@ -1,7 +1,7 @@
 //! The claim of a unique key: one record for all callers, whose response only one of them reads.
 //!
-//! The record's fingerprint is that of the payload, and a [`ReaderMark`] behind it. So the store itself keeps a response from
-//! other callers, and they never share a flight. To them it answers `Mismatch`, and [`meet`] says what that means:
+//! The record's fingerprint is that of the payload, and its reader's mark behind it (`duties/reader.rs`). So the store itself keeps a response from
+//! other callers, and they never share a group. To them it answers `Mismatch`, and [`meet`] says what that means:
 //!
 //! | the record | another caller |
 //! |-|-|
@@ -12,45 +12,19 @@
 //! | may be repeated otherwise | leads, with the record's fingerprint. So its response and checkpoint are *sealed* with its own mark |
 //!
 //! The caller that leads also claims the name that earlier releases look under: see `copy.rs`.
-#![cfg_attr(not(feature = "http"), allow(dead_code))]
 
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::copy::{RecordCopy, Reserved};
+use super::copy::Reserved;
 use crate::error::{Error, ErrorKind};
 use crate::idempotency::callers::{Asking, remembered};
+use crate::idempotency::duties::reader::{Met, carried_out, meet, open, split, unseal};
+use crate::idempotency::duties::{LeadDuties, UniqueKey};
 use crate::idempotency::table::StoreTable;
 use crate::store::{
     Claim, Claimed, Grant, Held, Record, RecordKey, RecordState, Release, Response, Settled, Store,
 };
-
-/// Begins a response or a checkpoint that is for another reader. No record of `http` begins so. The mark's length and the mark follow.
-pub(crate) const SEALED: &[u8] = b"\x02sealed";
-
-/// So many bytes of a fingerprint are the payload's.
-const PAYLOAD: usize = 16;
-
-/// Who may read a response: whether the server has verified the caller, and a hash of its credentials.
-pub(crate) type ReaderMark = [u8; 17];
-
-/// What a caller with a unique key asks for, beside its record.
-#[derive(Clone)]
-pub(crate) struct UniqueKey {
-    /// The name with the caller. `None`: the caller isn't verified, and no earlier release has used this store.
-    pub own: Option<Arc<RecordKey>>,
-    pub format: &'static dyn ResponseFormat,
-}
-
-/// What this folder has to know of the responses that `http` stores.
-pub(crate) trait ResponseFormat: Sync {
-    /// The response with a mark that says: its own record has another name.
-    fn copy(&self, response: &Response) -> Response;
-    fn is_copy(&self, response: &Response) -> bool;
-    /// Whether it says that nobody knows the outcome.
-    fn is_undecided(&self, response: &Response) -> bool;
-}
 
 /// Where claims are made: at the store, or inside a caller's transaction.
 pub(crate) trait ClaimPlace {
@@ -78,72 +52,6 @@ pub(crate) enum Reviewed {
     Earlier(Arc<RecordKey>),
     /// The record has gone since the claim. The caller asks again.
     Again,
-}
-
-/// What the lead of a unique key does beside settling its record.
-#[derive(Clone, Default)]
-pub(crate) struct LeadDuties {
-    /// The leader's mark, if the record has another one.
-    seal: Option<(Arc<[u8]>, &'static dyn ResponseFormat)>,
-    pub(super) copy: Option<Arc<RecordCopy>>,
-}
-
-impl LeadDuties {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.seal.is_none() && self.copy.is_none()
-    }
-}
-
-/// A record with another fingerprint, as a caller meets it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Met {
-    /// It is this caller's, so the payload is another one.
-    Own,
-    /// Both are verified users, and not the same.
-    AnotherUser,
-    /// It may be the same person.
-    Unsure { is_same_payload: bool },
-}
-
-/// How a caller with one fingerprint stands to a record with another.
-pub(crate) fn meet(mine: &[u8], stored: &[u8]) -> Met {
-    let ((payload, mark), (stored_payload, stored_mark)) = (split(mine), split(stored));
-    match (mark, stored_mark) {
-        _ if mark == stored_mark => Met::Own,
-        ([1, ..], [1, ..]) => Met::AnotherUser,
-        _ => Met::Unsure { is_same_payload: payload == stored_payload },
-    }
-}
-
-/// Whether the caller with this fingerprint is a verified user.
-pub(crate) fn is_verified(fingerprint: &[u8]) -> bool {
-    matches!(split(fingerprint).1, [1, ..])
-}
-
-/// The payload's part of a fingerprint, and the mark. A caller without credentials has an empty one.
-pub(super) fn split(fingerprint: &[u8]) -> (&[u8], &[u8]) {
-    fingerprint.split_at(PAYLOAD.min(fingerprint.len()))
-}
-
-/// What a caller gets in place of a response that isn't for it.
-pub(crate) fn carried_out() -> Response {
-    Response::new(409, &[SEALED, &[0]].concat())
-}
-
-/// The mark of a sealed response, and the response.
-pub(crate) fn unseal(sealed: &Response) -> Option<(&[u8], Response)> {
-    let (mark, data) = open(sealed.data())?;
-    (!data.is_empty()).then(|| (mark, Response::new(sealed.status(), data)))
-}
-
-fn seal(mark: &[u8], data: &[u8]) -> Vec<u8> {
-    [SEALED, &[u8::try_from(mark.len()).expect("a mark is short")], mark, data].concat()
-}
-
-/// The mark and the data, if they are sealed.
-fn open(sealed: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (len, rest) = sealed.strip_prefix(SEALED)?.split_first()?;
-    rest.split_at_checked(usize::from(*len))
 }
 
 /// The data of a checkpoint in a record with the fingerprint `stored`. `None`: another caller has left it.
@@ -323,66 +231,4 @@ pub(super) fn give_back(
     let cancel = Release::Cancel { successor: false, keep: remembered(asking.ttl) };
     let how = if grant.taken_over { Release::Abandon } else { cancel };
     place.release(&asking.key, Held { token: claim.token, epoch: grant.epoch }, how).map(drop)
-}
-
-impl LeadDuties {
-    /// The response as the record has it.
-    pub(crate) fn sealed(&self, response: &Response) -> Response {
-        match &self.seal {
-            // Without an answer there is nothing to hide, and operators have to see that.
-            Some((mark, format)) if response.is_kept() && !format.is_undecided(response) => {
-                Response::new(response.status(), &seal(mark, response.data()))
-            }
-            _ => response.clone(),
-        }
-    }
-
-    /// The checkpoint as the record has it.
-    pub(crate) fn sealed_checkpoint<'c>(&self, data: &'c [u8]) -> Cow<'c, [u8]> {
-        self.seal.as_ref().map_or(data.into(), |(mark, _)| seal(mark, data).into())
-    }
-
-    /// Does what [`Store::complete`] does, for the record and its copy.
-    pub(crate) fn complete(
-        &self,
-        store: &dyn Store,
-        (key, held): (&RecordKey, Held),
-        response: &Response,
-        ttl: Duration,
-        deadline: Instant,
-    ) -> Result<Settled, Error> {
-        if ttl.is_zero() {
-            self.release_copy(store, Release::Cancel { successor: false, keep: ttl }, deadline);
-        }
-        let settled = match self.seal {
-            Some(_) => store.complete(key, held, &self.sealed(response), ttl, deadline),
-            None => store.complete(key, held, response, ttl, deadline),
-        }?;
-        if let Some(copy) =
-            self.copy.as_ref().filter(|_| settled == Settled::Done && !ttl.is_zero())
-            && let Some(response) = copy.of(response)
-        {
-            let _stays_in_progress = store.complete(&copy.key, copy.held, &response, ttl, deadline);
-        }
-        Ok(settled)
-    }
-
-    /// Does what [`Store::release`] does, for the record and its copy.
-    pub(crate) fn release(
-        &self,
-        store: &dyn Store,
-        (key, held): (&RecordKey, Held),
-        how: Release,
-        deadline: Instant,
-    ) -> Result<Settled, Error> {
-        self.release_copy(store, how, deadline);
-        store.release(key, held, how, deadline)
-    }
-
-    /// Before the record is free: from then on the next leader has the copy.
-    fn release_copy(&self, store: &dyn Store, how: Release, deadline: Instant) {
-        if let Some((copy, how)) = self.copy.as_ref().zip(RecordCopy::release(how)) {
-            let _stays_in_progress = store.release(&copy.key, copy.held, how, deadline);
-        }
-    }
 }

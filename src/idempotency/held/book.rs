@@ -11,8 +11,8 @@
 //! To its caller, a lead that is `Unrecorded` is stale. In any phase a settle may be under way, or have failed without a word of
 //! whether the store has done it.
 //!
-//! A lead has followers here through its *flight*. It loses that once its lease has passed: from then on they ask the store, like
-//! anybody else. The number is that of the flight, which no other lead of the process has.
+//! A lead has followers here through its *group*. It loses that once its lease has passed: from then on they ask the store, like
+//! anybody else. The number is that of the group, which no other lead of the process has.
 //!
 //! Lock order: this lock is a leaf.
 
@@ -22,8 +22,8 @@ use std::time::Duration;
 
 use crate::clock::{self, FOREVER, Moment, NEVER, from_now};
 use crate::error::{Error, ErrorKind};
-use crate::idempotency::callers::{Asking, Question, remembered};
-use crate::idempotency::claim::unique::LeadDuties;
+use crate::idempotency::callers::{Asking, Stamp, remembered};
+use crate::idempotency::duties::LeadDuties;
 use crate::idempotency::pool::PoolAlarm;
 use crate::store::{Grant, Held, RecordId, RecordKey, Response, Token};
 use crate::sync::{Mutex, MutexGuard};
@@ -40,8 +40,8 @@ pub(crate) struct HeldLead {
     pub checkpoint: Option<Arc<[u8]>>,
     /// What its leader says went wrong.
     pub failure: Option<Arc<str>>,
-    /// The lead of the local flight; `None` once that was handed on.
-    pub flight: Option<u64>,
+    /// The lead of the local group; `None` once that was handed on.
+    pub group: Option<u64>,
     pub lease: Option<Duration>,
     pub ttl: Duration,
     pub renewal: Option<Arc<crate::idempotency::stale::Renewal>>,
@@ -54,7 +54,7 @@ pub(crate) struct HeldLead {
     /// The store remembers it until somebody decides.
     pub at_most_once: bool,
     /// Its key was forgotten then: callers that have begun since don't get its response.
-    pub forgotten: Option<Question>,
+    pub forgotten: Option<Stamp>,
     pub phase: LeadPhase,
     pub settling: bool,
     /// A settle failed, and may have reached the store all the same: only the store knows.
@@ -399,7 +399,7 @@ impl LeadBook {
     }
 
     /// The key of a live lead was forgotten.
-    pub fn forget(&self, key: &RecordKey, at: Question) {
+    pub fn forget(&self, key: &RecordKey, at: Stamp) {
         for lead in self.lock().leads.values_mut().filter(|lead| *lead.key == *key) {
             lead.forgotten = Some(at);
         }
@@ -423,13 +423,13 @@ impl LeadBook {
         self.schedule(state, at, number);
     }
 
-    /// Takes a lead's local flight from it. Answers that, and its epoch.
+    /// Takes a lead's local group from it. Answers that, and its epoch.
     pub fn part(&self, number: u64) -> Option<(u64, u64)> {
         let mut state = self.lock();
         let lead = state.leads.get_mut(&number)?;
-        let flight = lead.flight();
-        lead.flight = None;
-        flight
+        let group = lead.group();
+        lead.group = None;
+        group
     }
 
     /// All of them, for the table's end.
@@ -507,8 +507,8 @@ impl LeadBookState {
 }
 
 impl HeldLead {
-    /// What the store has granted to a caller of that flight.
-    pub fn new(asking: &Asking, token: Token, flight: u64, grant: Grant) -> Self {
+    /// What the store has granted to a caller of that group.
+    pub fn new(asking: &Asking, token: Token, group: u64, grant: Grant) -> Self {
         Self {
             key: Arc::clone(&asking.key),
             fingerprint: asking.fingerprint.clone(),
@@ -517,7 +517,7 @@ impl HeldLead {
             attempt: grant.attempt,
             checkpoint: grant.checkpoint.map(Arc::from),
             failure: None,
-            flight: Some(flight),
+            group: Some(group),
             lease: asking.lease,
             ttl: asking.ttl,
             renewal: asking.renewal.clone(),
@@ -539,9 +539,9 @@ impl HeldLead {
         remembered(self.ttl)
     }
 
-    /// Its local flight, and its epoch.
-    pub fn flight(&self) -> Option<(u64, u64)> {
-        self.flight.map(|flight| (flight, self.held.epoch))
+    /// Its local group, and its epoch.
+    pub fn group(&self) -> Option<(u64, u64)> {
+        self.group.map(|group| (group, self.held.epoch))
     }
 
     /// Whether the table is to settle it now.

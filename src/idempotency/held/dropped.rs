@@ -65,7 +65,7 @@ impl HeldLeads {
                 .book
                 .part(number)
                 .into_iter()
-                .for_each(|flight| self.callers.pass_on(flight));
+                .for_each(|group| self.callers.pass_on(group));
         }
         self.drop_lead(number);
         if is_done {

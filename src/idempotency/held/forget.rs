@@ -31,7 +31,7 @@ impl HeldLeads {
                 self.drop_lead(number);
             }
         }
-        self.book.forget(key, self.callers.question(key));
+        self.book.forget(key, self.callers.stamp(key));
         let was_stale = self.store.evict(&stale::key_of(key), self.deadline())?;
         Ok(forgotten || was_unrecorded || was_stale)
     }
@@ -40,8 +40,8 @@ impl HeldLeads {
     pub fn evict(&self, key: &RecordKey) -> Result<bool, Error> {
         self.check_fork()?;
         let evicted = self.store.evict(key, self.deadline())?;
-        for flight in self.book.evict(key).iter().filter_map(HeldLead::flight) {
-            self.callers.pass_on(flight);
+        for group in self.book.evict(key).iter().filter_map(HeldLead::group) {
+            self.callers.pass_on(group);
         }
         self.store.evict(&failure::key_of(key), self.deadline())?;
         self.store.evict(&stale::key_of(key), self.deadline())?;

@@ -9,7 +9,7 @@ use super::HeldLeads;
 use super::book::HeldLead;
 use crate::clock;
 use crate::error::{Error, ErrorKind};
-use crate::idempotency::callers::{DatedAnswer, FlightAnswer, Question};
+use crate::idempotency::callers::{DatedAnswer, GroupAnswer, Stamp};
 use crate::idempotency::pool::Lane;
 use crate::signals::survive;
 use crate::store::many::parts;
@@ -26,7 +26,7 @@ struct Saving<'a> {
     number: u64,
     lead: HeldLead,
     response: &'a Response,
-    asked: Question,
+    stamp: Stamp,
 }
 
 impl Drop for Saving<'_> {
@@ -50,10 +50,10 @@ impl Saving<'_> {
     fn share(self) {
         self.leads.tidy.count_completion(self.lead.ttl);
         let Some(last) = self.leads.book.remove(self.number) else { return };
-        let Some((flight, epoch)) = last.flight() else { return };
-        let answer = FlightAnswer::Shared(self.response.clone());
-        let dated = DatedAnswer { answer, asked: self.asked, epoch: Some(epoch) };
-        self.leads.callers.answer(flight, dated.forgotten(last.forgotten));
+        let Some((group, epoch)) = last.group() else { return };
+        let answer = GroupAnswer::Shared(self.response.clone());
+        let dated = DatedAnswer { answer, stamp: self.stamp, epoch: Some(epoch) };
+        self.leads.callers.answer(group, dated.forgotten(last.forgotten));
     }
 }
 
@@ -110,8 +110,8 @@ impl HeldLeads {
         let taken = self.book.completes(number, response.clone(), None);
         let taken = taken.and_then(|_| self.book.take(number, false));
         let lead = taken.inspect_err(|_| super::up(&self.tally.stale))?;
-        let asked = self.callers.question(&lead.key);
-        Ok(Saving { leads: self, at, number, lead, response, asked })
+        let stamp = self.callers.stamp(&lead.key);
+        Ok(Saving { leads: self, at, number, lead, response, stamp })
     }
 
     /// Leaves those that the store hasn't completed. The error: it has taken all its time.

@@ -34,7 +34,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use super::callers::{Asking, Begun, Led, LocalCallers};
-use super::claim::unique::LeadDuties;
+use super::duties::LeadDuties;
 use super::pool::{Lane, OnAlarm, PoolAlarm, WorkPool};
 use crate::clock::{self, Moment};
 use crate::error::{Error, ErrorKind};
@@ -166,26 +166,26 @@ impl HeldLeads {
         }
     }
 
-    /// Takes the lead that the store has granted to a caller of that flight, and cares for it from now on. `None`: the table was closed
+    /// Takes the lead that the store has granted to a caller of that group, and cares for it from now on. `None`: the table was closed
     /// meanwhile, and nobody could settle it.
     pub fn lead(
         &self,
         place: LeadPlace<'_>,
         asking: &Asking,
-        (token, flight): (Token, u64),
+        (token, group): (Token, u64),
         (grant, duties): (Grant, LeadDuties),
         sent: Moment,
     ) -> Option<Led> {
-        let mut lead = HeldLead::new(asking, token, flight, grant);
+        let mut lead = HeldLead::new(asking, token, group, grant);
         lead.duties = duties;
         let (fence, attempt, taken_over) = (lead.held.epoch, lead.attempt, lead.taken_over);
         let checkpoint = lead.checkpoint.clone();
         let max_lead = self.config.heartbeat.then_some(self.config.max_lead);
-        if !place.take(flight, lead, sent, max_lead) {
+        if !place.take(group, lead, sent, max_lead) {
             return None;
         }
         self.count_lead(attempt, taken_over);
-        Some(Led { number: flight, fence, attempt, checkpoint })
+        Some(Led { number: group, fence, attempt, checkpoint })
     }
 
     /// What a caller is given. (Leads are counted when they are granted.)
@@ -218,8 +218,8 @@ impl HeldLeads {
         if self.forked() {
             return 0;
         }
-        let flight = self.book.led(lead).ok().and_then(|lead| lead.flight);
-        flight.map_or(0, |flight| self.callers.followers(flight))
+        let group = self.book.led(lead).ok().and_then(|lead| lead.group);
+        group.map_or(0, |group| self.callers.followers(group))
     }
 }
 

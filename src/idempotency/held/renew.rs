@@ -2,7 +2,7 @@
 //!
 //! A heartbeat comes after a quarter of the lease and is repeated every eighth of it if the store didn't
 //! answer, so that one failed renewal is survived. It ends when the lead is settled, or after
-//! `max_lead` if that is set. A lead whose lease has passed for certain hands on its flight here: those who waited
+//! `max_lead` if that is set. A lead whose lease has passed for certain hands on its group here: those who waited
 //! for it look at the store like anybody else, where it may still renew or complete until another
 //! takes over.
 
@@ -39,7 +39,7 @@ impl HeldLeads {
             || !clock::passed(lead.beats_until) && self.spares_until(lead.lease).is_some();
         if overdue && !is_spared() {
             self.hand_on(number);
-            if lead.flight.is_some() && clock::now() < lead.beats_until {
+            if lead.group.is_some() && clock::now() < lead.beats_until {
                 log::warn!(target: "onceflight", "a lease has ended, because no heartbeat reached the store; another process may do the same work");
             }
         }
@@ -104,7 +104,7 @@ impl HeldLeads {
                 }
             }
             Some(lead) => {
-                lead.flight().into_iter().for_each(|flight| self.callers.pass_on(flight)); // first, as in `hand_on`
+                lead.group().into_iter().for_each(|group| self.callers.pass_on(group)); // first, as in `hand_on`
                 self.book.remove(number);
                 log::warn!(target: "onceflight", "another process took over from a leader in this process, or its record was dropped");
             }
@@ -114,11 +114,11 @@ impl HeldLeads {
 
     /// The lease has passed: followers here needn't wait for this lead any more.
     ///
-    /// The flight ends before the lead is parted from it. From then on nobody else would end it, and a leader that learns that it was
+    /// The group ends before the lead is parted from it. From then on nobody else would end it, and a leader that learns that it was
     /// overtaken may begin again at once: it would seem to wait for itself.
     fn hand_on(&self, number: u64) {
-        if let Some(flight) = self.book.get(number).and_then(|lead| lead.flight()) {
-            self.callers.pass_on(flight);
+        if let Some(group) = self.book.get(number).and_then(|lead| lead.group()) {
+            self.callers.pass_on(group);
             self.book.part(number);
         }
     }

@@ -8,7 +8,7 @@ use super::book::HeldLead;
 use super::failure;
 use super::{HeldLeads, up};
 use crate::error::{Error, ErrorKind};
-use crate::idempotency::callers::{DatedAnswer, FlightAnswer, Question};
+use crate::idempotency::callers::{DatedAnswer, GroupAnswer, Stamp};
 use crate::store::{Record, Release, Response, Settled, Store};
 use crate::table::OnCancel;
 use crate::table::internal::{LeadRef, Settle};
@@ -29,12 +29,12 @@ const TEXT_TRIES: u32 = 3;
 
 /// A lead that was settled.
 struct SettledLead {
-    /// The local flight it led, and its epoch.
-    flight: Option<(u64, u64)>,
+    /// The local group it led, and its epoch.
+    group: Option<(u64, u64)>,
     /// Whether it was tried before.
     unsure: bool,
     /// When its key was forgotten meanwhile.
-    forgotten: Option<Question>,
+    forgotten: Option<Stamp>,
 }
 
 impl HeldLeads {
@@ -62,9 +62,9 @@ impl HeldLeads {
         match settled {
             Ok(Settled::Done) => {
                 let last = self.book.remove(number);
-                let flight = last.as_ref().and_then(HeldLead::flight);
+                let group = last.as_ref().and_then(HeldLead::group);
                 let forgotten = last.and_then(|lead| lead.forgotten);
-                Ok(SettledLead { flight, unsure: lead.unsure, forgotten })
+                Ok(SettledLead { group, unsure: lead.unsure, forgotten })
             }
             Ok(Settled::Stale) => Err(self.stale(number)),
             Err(error) => {
@@ -102,8 +102,8 @@ impl HeldLeads {
 
     /// It is over, and its followers here ask the store.
     pub(super) fn drop_lead(&self, number: u64) {
-        if let Some(flight) = self.book.remove(number).and_then(|lead| lead.flight()) {
-            self.callers.pass_on(flight);
+        if let Some(group) = self.book.remove(number).and_then(|lead| lead.group()) {
+            self.callers.pass_on(group);
         }
     }
 
@@ -140,7 +140,7 @@ impl HeldLeads {
         // Noted first. If the store fails, or its driver panics, this is what it is told once the caller gives up.
         let noted = self.book.completes(number, response.clone(), ttl);
         let (key, ttl) = noted.inspect_err(|_| up(&self.tally.stale))?;
-        let asked = self.callers.question(&key);
+        let stamp = self.callers.stamp(&key);
         let settled = self.end(
             number,
             |_| false,
@@ -153,14 +153,14 @@ impl HeldLeads {
             },
         )?;
         self.tidy.count_completion(ttl);
-        let Some((flight, epoch)) = settled.flight else { return Ok(()) };
+        let Some((group, epoch)) = settled.group else { return Ok(()) };
         // What the store has may be the response of an earlier try, whose answer was lost. They look.
         if settled.unsure {
-            self.callers.pass_on((flight, epoch));
+            self.callers.pass_on((group, epoch));
         } else {
-            let answer = FlightAnswer::Shared(response.clone());
-            let dated = DatedAnswer { answer, asked, epoch: Some(epoch) };
-            self.callers.answer(flight, dated.forgotten(settled.forgotten));
+            let answer = GroupAnswer::Shared(response.clone());
+            let dated = DatedAnswer { answer, stamp, epoch: Some(epoch) };
+            self.callers.answer(group, dated.forgotten(settled.forgotten));
         }
         Ok(())
     }
@@ -182,8 +182,8 @@ impl HeldLeads {
             number,
             |lead| lead.taken_over,
             |store, lead, deadline| {
-                let successor = promotes
-                    && lead.flight.is_some_and(|flight| self.callers.followers(flight) > 0);
+                let successor =
+                    promotes && lead.group.is_some_and(|group| self.callers.followers(group) > 0);
                 let keep = lead.remembered();
                 let release = if lead.taken_over {
                     // An earlier attempt may have taken effect, so the key is as that one left it.
@@ -240,22 +240,22 @@ impl HeldLeads {
         if matches!(how, Settle::Cancel | Settle::CancelWith(_) | Settle::Refuse(_)) {
             up(&self.tally.cancels);
         }
-        let Some((flight, epoch)) = is_over.flight else { return Ok(()) };
+        let Some((group, epoch)) = is_over.group else { return Ok(()) };
         let answer = match how {
-            Settle::Cancel if !promotes => FlightAnswer::Failed(ErrorKind::Cancelled.into()),
+            Settle::Cancel if !promotes => GroupAnswer::Failed(ErrorKind::Cancelled.into()),
             Settle::Cancel | Settle::Abandon => {
-                self.callers.pass_on((flight, epoch));
+                self.callers.pass_on((group, epoch));
                 return Ok(());
             }
             Settle::CancelWith(response)
             | Settle::Refuse(response)
-            | Settle::AbandonWith(response) => FlightAnswer::Shared(response),
+            | Settle::AbandonWith(response) => GroupAnswer::Shared(response),
             Settle::Decline => {
-                let _ = self.callers.flights.settle(LeadRef::numbered(flight), Settle::Decline);
+                let _ = self.callers.groups.settle(LeadRef::numbered(group), Settle::Decline);
                 return Ok(());
             }
         };
-        self.callers.answer(flight, DatedAnswer::always(answer));
+        self.callers.answer(group, DatedAnswer::always(answer));
         Ok(())
     }
 
@@ -305,7 +305,7 @@ mod tests {
                 released
             },
         );
-        assert!(settled.unwrap().flight.is_some(), "whoever settles has the followers");
+        assert!(settled.unwrap().group.is_some(), "whoever settles has the followers");
     }
 
     /// Catches a second attempt that is the third: a caller's time was up while the store let it take over, and what

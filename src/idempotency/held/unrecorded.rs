@@ -11,7 +11,7 @@ use super::HeldLeads;
 use super::book::HeldLead;
 use crate::clock;
 use crate::error::{Error, ErrorKind};
-use crate::idempotency::callers::{Asking, FlightAnswer, NOT_FROM_STORE, Question};
+use crate::idempotency::callers::{Asking, GroupAnswer, NOT_FROM_STORE, Stamp};
 use crate::store::{Response, Settled};
 
 impl HeldLeads {
@@ -22,7 +22,7 @@ impl HeldLeads {
         asking: &Asking,
         following: Option<u64>,
         deadline: Instant,
-    ) -> Option<(Question, FlightAnswer)> {
+    ) -> Option<(Stamp, GroupAnswer)> {
         let (number, lead) = self.book.unrecorded(&asking.key)?;
         let Err(error) = self.record_result(&lead, deadline) else {
             self.drop_lead(number);
@@ -30,21 +30,21 @@ impl HeldLeads {
         };
         // The store may have taken long. The answer is for all who have come meanwhile, since it is looked up only now: what
         // was forgotten isn't there.
-        let asked = self.callers.question(&asking.key);
+        let stamp = self.callers.stamp(&asking.key);
         // It may have been renewed meanwhile, or recorded.
         let lead = self.book.get(number)?;
         let result = lead.phase.result()?.clone();
         let follows = following.is_some_and(|epoch| lead.held.epoch >= epoch);
         Some(if clock::passed(lead.lease_until) {
-            (NOT_FROM_STORE, FlightAnswer::Failed(error))
+            (NOT_FROM_STORE, GroupAnswer::Failed(error))
         } else if lead.fingerprint != asking.fingerprint {
-            (asked, FlightAnswer::Failed(ErrorKind::Mismatch.into()))
+            (stamp, GroupAnswer::Failed(ErrorKind::Mismatch.into()))
         } else if follows {
-            (asked, FlightAnswer::Shared(result.response))
+            (stamp, GroupAnswer::Shared(result.response))
         } else if !clock::passed(result.until) && lead.forgotten.is_none() {
-            (asked, FlightAnswer::Replayed(result.response))
+            (stamp, GroupAnswer::Replayed(result.response))
         } else {
-            (NOT_FROM_STORE, FlightAnswer::Failed(error))
+            (NOT_FROM_STORE, GroupAnswer::Failed(error))
         })
     }
 

@@ -13,6 +13,17 @@ from origin import PATIENCE, Answer, Origin
 # What clients call the service, whichever of its servers they get to.
 HOST = "service.example"
 
+# Options that don't disturb each other's cases. One server has them all, since a start takes longer than most cases.
+TOGETHER = {
+    "docs": "https://example.org/keys",
+    "strict": True,
+    "strip": ["x-secret"],
+    "ignore_fields": ["sent_at"],
+    "keep": {"402": "nothing", "404": "response", "409": "maybe", "500": "response"},
+    "max_request": 1000,
+    "max_response": 1000,
+}
+
 __all__ = ["Answer", "Case", "PATIENCE", "World", "needs"]
 
 
@@ -81,9 +92,15 @@ class Case(unittest.TestCase):
             if not self.has(feature):
                 self.skipTest(f"no {feature}")
 
+    def some(self, values):
+        """All values of a rule; the first and the last for a server that only passes them on."""
+        return values if self.has("repetitions") else [values[0], values[-1]]
+
     def server(self, **options):
         """One with these options, that other cases use too."""
         self.skip_without(*options)
+        if options and options.items() <= TOGETHER.items():
+            options = {name: value for name, value in TOGETHER.items() if self.has(name)}
         return self.world.shared(options)
 
     def own_server(self, **options):

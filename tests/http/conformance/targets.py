@@ -32,6 +32,9 @@ what it answers itself), `required` (a POST needs a key), `keyless_put` (a PUT o
 option says otherwise), `shares_failures` (requests that wait get an answer that isn't kept), `any_case` (a UUID
 in other letters gets its answer), `any_header` (a handler can
 answer with every header).
+
+A binding may say that it lacks `repetitions`. That leaves out the cases and values that only repeat a rule of the
+library, which its own server is tested for.
 """
 
 import json
@@ -110,7 +113,7 @@ class Server:
         self.errors = tempfile.TemporaryFile()
         self.process = subprocess.Popen(
             command,
-            env={**os.environ, **environment},
+            env={**os.environ, "RUST_BACKTRACE": "0", **environment},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=self.errors,

@@ -18,6 +18,19 @@ from case import Answer, Case, needs
 FILE = json.loads(Path(__file__).with_name("answers.json").read_text())
 
 
+def one_of_each_kind():
+    """Rows that differ in what a server has to pass on to the library: the request, headers, a body, trailers."""
+    kinds = {}
+    for row in FILE["answers"]:
+        answer, request = row["answer"], row.get("request", FILE["request"])
+        headers = [(name, name == "Location" and value) for name, value in answer["headers"].items()]
+        parts = [request["url"], request["type"], headers, bool(answer["body"]), "trailers" in answer]
+        # The first row of a call is a success, which a server that passes nothing on would replay, too.
+        if row["key"] != "replayed" or "request" not in row:
+            kinds.setdefault(repr([parts, "request" in row or row["key"]]), row)
+    return list(kinds.values())
+
+
 class Answers(Case):
     @needs("repeats")
     def test_what_becomes_of_the_key(self):
@@ -28,7 +41,8 @@ class Answers(Case):
         self.each(self.server(at_most_once=True), at_most_once=True)
 
     def each(self, server, at_most_once=False):
-        for number, row in enumerate(FILE["answers"]):
+        rows = FILE["answers"] if self.has("repetitions") else one_of_each_kind()
+        for number, row in enumerate(rows):
             if "trailers" in row["answer"] and not self.has("trailers"):
                 continue
             with self.subTest(row["why"]):

@@ -35,7 +35,7 @@ class Checkpoints(Case):
         self.told(self.post(), body=b"execution 2")
         self.found(None, "charged")
 
-    @needs("checkpoints", "lasting")
+    @needs("checkpoints", "lasting", "repetitions")
     def test_a_dead_process_leaves_it(self):
         mortal, other = self.own_server(lease_ms=LEASE), self.server(lease_ms=LEASE)
         with self.origin.holding(self.path):
@@ -55,7 +55,7 @@ class Checkpoints(Case):
         self.told(self.post(), body=b"execution 4")
         self.found(None, "one", "one", "two")
 
-    @needs("checkpoints", "lasting")
+    @needs("checkpoints", "lasting", "repetitions")
     def test_26_a_late_execution_leaves_nothing(self):
         """It was frozen, and another took over, which failed in its turn."""
         self.origin.answers(self.path, Answer(201), Answer(500), Answer(201))

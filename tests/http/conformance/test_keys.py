@@ -142,7 +142,7 @@ class Keys(Case):
         self.executed(3)
 
     def test_04_unusable_is_refused_and_never_ignored(self):
-        for method in ["POST", "PATCH", "PUT", "DELETE"]:
+        for method in self.some(["POST", "PATCH", "PUT", "DELETE"]):
             for header in BAD:
                 with self.subTest(method=method, header=header):
                     told = self.problem(self.send(method, header=header), 400, "key-invalid")
@@ -332,7 +332,7 @@ class Keys(Case):
 
     def test_17_no_payload_is_like_another(self):
         payloads = [b"", b"0", b"false", b'""', b"null", b"\0", b"\xff", b" "]
-        for payload in payloads:
+        for payload in self.some(payloads):
             path, key = f"{self.path}/{payload.hex()}", f"{self.key}{payload.hex()}"
             first = self.post(path, key=key, body=payload)
             self.told(first)

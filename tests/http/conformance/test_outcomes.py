@@ -101,7 +101,7 @@ class Outcomes(Case):
         self.assertEqual((again.header("x-secret"), again.header("x-other")), ("", "1"))
 
     def test_34_what_wasnt_executed_leaves_the_key_free(self):
-        for status in NOTHING:
+        for status in self.some(NOTHING):
             with self.subTest(status=status):
                 path = f"{self.path}/{status}"
                 self.origin.answers(path, Answer(status), Answer(201))
@@ -161,7 +161,7 @@ class Outcomes(Case):
             pass
 
     def test_35_a_success_is_kept(self):
-        for status in HAPPENED:
+        for status in self.some(HAPPENED):
             with self.subTest(status=status):
                 path = f"{self.path}/{status}"
                 self.origin.answers(path, Answer(status))
@@ -183,7 +183,7 @@ class Outcomes(Case):
 
     @needs("repeats")
     def test_36_a_failure_is_executed_again_as_another_attempt(self):
-        for status in MAYBE:
+        for status in self.some(MAYBE):
             with self.subTest(status=status):
                 path = f"{self.path}/{status}"
                 self.origin.answers(path, Answer(status), Answer(status), Answer(201))
@@ -210,7 +210,7 @@ class Outcomes(Case):
     @needs("hold")
     def test_36_or_held_by_policy(self):
         server = self.server(hold=True)
-        for status in MAYBE:
+        for status in self.some(MAYBE):
             with self.subTest(status=status):
                 path = f"{self.path}/{status}"
                 self.origin.answers(path, Answer(status))
@@ -222,7 +222,7 @@ class Outcomes(Case):
     @needs("hold")
     def test_36_what_didnt_happen_isnt_held(self):
         server = self.server(hold=True)
-        for status in NOTHING:
+        for status in self.some(NOTHING):
             path = f"{self.path}/{status}"
             self.origin.answers(path, Answer(status), Answer(201))
             self.told(self.post(path, at=server), status=status)

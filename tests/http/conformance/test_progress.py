@@ -67,7 +67,7 @@ class Progress(Case):
             self.passes(self.post(at=server), seconds=7)
         self.told(first.result())
 
-    @needs("shared")
+    @needs("shared", "repetitions")
     def test_19_and_20_in_progress_elsewhere(self):
         here, there = self.server(wait_ms=20), self.own_server(wait_ms=20)
         with self.origin.holding(self.path):
@@ -116,7 +116,7 @@ class Progress(Case):
         self.executed(2)
         self.rises()
 
-    @needs("lasting", "hold")
+    @needs("lasting", "hold", "repetitions")
     def test_24_or_for_ever_if_it_is_held(self):
         mortal = self.own_server(lease_ms=LEASE, hold=True)
         other = self.server(lease_ms=LEASE, hold=True)
@@ -129,7 +129,7 @@ class Progress(Case):
         self.problem(self.post(at=other, body=b"999"), 422, "key-reused")
         self.executed(1)
 
-    @needs("lasting")
+    @needs("lasting", "repetitions")
     def test_26_a_late_leader_changes_nothing(self):
         """It was frozen, and another took over. Its client has what it did; everybody else what is kept."""
         late, other = self.own_server(lease_ms=LEASE), self.server(lease_ms=LEASE)

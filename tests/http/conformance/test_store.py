@@ -61,7 +61,7 @@ class Store(Case):
 
     @needs("can_be_down", "store_timeout_ms")
     def test_44_a_store_that_is_down(self):
-        server = self.brief()
+        server = self.brief(optional=True)
         with self.store.down():
             reply = self.post(at=server)
             self.problem(reply, 503, "unavailable")

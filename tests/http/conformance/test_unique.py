@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import uuid
 
-from case import Case, needs
+from case import Answer, Case, needs
 
 from client import Reply
 
@@ -44,6 +44,18 @@ class Unique(Case):
         self.replays(self.order(("Cookie", "_ga=2; sid=ada")), first)
         for headers in [("Cookie", "sid=next")], []:
             self.problem(self.order(*headers), 409, "carried-out")
+        self.executed(1)
+
+    def test_a_guest_without_cookies_needs_the_whole_request_and_gets_no_session(self) -> None:
+        """Nothing tells such a guest from another one who sends the same bytes."""
+        self.origin.answers(self.path, Answer(headers=[(b"set-cookie", b"sid=ada")], body=b"for Ada"))
+        self.assertIn("sid=ada", self.order().header("set-cookie"))
+        refused = self.order(body=b"a guess")
+        self.problem(refused, 422, "key-reused")
+        self.assertNotIn(b"Ada", refused.body)
+        again = self.order()
+        self.told(again, replayed=True, body=b"for Ada")
+        self.assertNotIn("sid=ada", again.header("set-cookie"))
         self.executed(1)
 
     def test_of_many_callers_at_once_one_has_the_answer(self) -> None:

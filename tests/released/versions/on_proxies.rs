@@ -82,8 +82,8 @@ fn side_by_side(store: &str) {
     let target = tests.ancestors().nth(3).expect("target/debug/deps");
     let (backend, orders) = shop();
     let start = |program: &Path| Proxy::start(program, &backend, store);
-    let old = start(&target.join("released-d6d4f8b/target/debug/onceflight"));
-    let new = start(today);
+    let released = target.join("released-d6d4f8b/target/debug/onceflight");
+    let (old, new) = (start(&released), start(today));
 
     let began = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() & 0xffff_ffff;
     let mut keys = (0..).map(|nth| format!("{began:08x}-{nth:04}-4d07-a1c4-{:012}", process::id()));
@@ -103,6 +103,31 @@ fn side_by_side(store: &str) {
             for at in [second, first] {
                 assert_eq!(at.order(&key, caller), "201 replayed", "{caller:?}");
             }
+        }
+    }
+
+    // A token is renewed between an order and its retry. Only two of today's know that it is the same order, so each pair with an old
+    // one does what two old ones do.
+    let (other_old, other_new) = (start(&released), start(today));
+    for (first, second, is_repeated) in [
+        (&old, &other_old, true),
+        (&old, &new, true),
+        (&new, &old, true),
+        (&new, &other_new, false),
+    ] {
+        let key = keys.next().unwrap();
+        let execute = |at: &Proxy, token| {
+            thread::scope(|scope| {
+                let told = scope.spawn(|| at.order(&key, ("authorization", token)));
+                orders.recv_timeout(PATIENCE).expect("an execution").send(201).unwrap();
+                assert_eq!(told.join().unwrap(), "201 led");
+            });
+        };
+        execute(first, "Bearer ada");
+        if is_repeated {
+            execute(second, "Bearer renewed");
+        } else {
+            assert_eq!(second.order(&key, ("authorization", "Bearer renewed")), "409 refused");
         }
     }
 

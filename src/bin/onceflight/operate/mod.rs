@@ -106,7 +106,11 @@ fn list_unknown(chosen: &Chosen, out: &mut impl Write) -> Result<ExitCode, Faile
         let since = since.and_then(|since| SystemTime::now().checked_sub(since));
         let since =
             since.map(|since| format!("since {}, ", humantime::format_rfc3339_seconds(since)));
-        let why = note.as_deref().or(last_failure.as_deref()).unwrap_or("its process said nothing");
+        let why = match (note, last_failure) {
+            (Some(note), Some(failure)) if note != failure => format!("{note}: {failure}"),
+            (Some(text), _) | (_, Some(text)) => text.clone(),
+            (None, None) => "its process said nothing".into(),
+        };
         writeln!(
             out,
             "{}\t{}attempt {attempt}\t{}",

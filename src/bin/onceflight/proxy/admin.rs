@@ -134,8 +134,11 @@ async fn unknown(plan: Arc<Plan>) -> Value {
     let listing = spawn_blocking(move || plan.keys.idempotency().table().undecided(UNKNOWN));
     match listing.await {
         Ok(Ok(found)) => {
-            let one =
-                |it: Undecided| json!({ "key": names::options(&it.key), "why": it.last_failure });
+            let one = |it: Undecided| {
+                let since = it.since.and_then(|ago| std::time::SystemTime::now().checked_sub(ago));
+                let since = since.map(|time| humantime::format_rfc3339_seconds(time).to_string());
+                json!({ "key": names::options(&it.key), "why": it.last_failure, "since": since })
+            };
             json!({ "keys": found.into_iter().map(one).collect::<Vec<_>>() })
         }
         Ok(Err(error)) => json!({ "keys": [], "error": error.to_string() }),

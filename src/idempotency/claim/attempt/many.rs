@@ -1,6 +1,6 @@
 //! The attempts of a batch (`table/many.rs`), whose claims go to the store together.
 //!
-//! Each request is an ordinary attempt. It takes the turn of its flight, and gets the store's answer as a single caller does. A batch keeps no
+//! Each request is an ordinary attempt. It takes the turn of its group, and gets the store's answer as a single caller does. A batch keeps no
 //! turn while it works, or waits for another key, since other callers would wait for it. It remembers the epoch that it follows instead.
 
 use std::collections::VecDeque;
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use super::{ClaimAttempt, ClaimState, ClaimStep, LeadDuties, done};
 use crate::clock::{self, Moment, NEVER};
 use crate::error::{Error, ErrorKind};
-use crate::idempotency::callers::{Asking, Begun, Question, kept};
+use crate::idempotency::callers::{Asking, Begun, Stamp, kept};
 use crate::idempotency::claim::ClaimTurn;
 use crate::idempotency::held::LeadPlace;
 use crate::idempotency::table::StoreTable;
@@ -48,7 +48,7 @@ struct OpenClaim<'a> {
     at: usize,
     turn: ClaimTurn,
     room: LeadPlace<'a>,
-    asked: Question,
+    stamp: Stamp,
     /// When the store may have got it first.
     sent: Option<Moment>,
 }
@@ -255,7 +255,7 @@ impl Drop for ClaimBatch {
 }
 
 impl Member {
-    /// The turn of its flight, unless it follows another caller or has an outcome.
+    /// The turn of its group, unless it follows another caller or has an outcome.
     fn turn(&mut self) -> Option<ClaimTurn> {
         while self.outcome.is_none() && !mem::take(&mut self.attempt.is_idle) {
             match mem::replace(&mut self.attempt.state, ClaimState::Over) {
@@ -283,7 +283,7 @@ impl Member {
         turn: ClaimTurn,
     ) -> Result<OpenClaim<'a>, ClaimTurn> {
         let asking = &self.attempt.asking;
-        let asked = shared.callers.question(&self.attempt.numbered_by);
+        let stamp = shared.callers.stamp(&self.attempt.numbered_by);
         let is_plain = asking.former.is_none()
             && asking.unique.is_none()
             && asking.renewal.is_none()
@@ -292,7 +292,7 @@ impl Member {
             return Err(turn);
         }
         match shared.book.reserve(shared.config.max_in_flight) {
-            Some(room) => Ok(OpenClaim { at, turn, room, asked, sent: None }),
+            Some(room) => Ok(OpenClaim { at, turn, room, stamp, sent: None }),
             None => Err(turn),
         }
     }
@@ -335,7 +335,7 @@ impl Member {
     }
 
     fn take(&mut self, claim: OpenClaim<'_>, claimed: Result<Claimed, Error>, waits: bool) {
-        let OpenClaim { turn, room, asked, sent, .. } = claim;
+        let OpenClaim { turn, room, stamp, sent, .. } = claim;
         let next = match claimed {
             // The turn passes on without an answer: other callers may have begun after a `forget` of that lead.
             Ok(Claimed::Completed(response)) if self.follows.is_some() => {
@@ -350,7 +350,7 @@ impl Member {
             claimed => {
                 let sent = sent.unwrap_or_else(clock::now);
                 self.attempt.shared.log_old_key(&self.attempt.asking, &claimed);
-                self.attempt.take_answer(turn, room, (asked, sent), claimed, LeadDuties::default())
+                self.attempt.take_answer(turn, room, (stamp, sent), claimed, LeadDuties::default())
             }
         };
         self.go(next);

@@ -4,6 +4,9 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::name::NamedRequest;
+use super::policy::Rules;
+use super::received::ReceivedRequest;
 use crate::fingerprint::Fingerprint;
 
 const SLOTS: usize = 1024;
@@ -13,9 +16,18 @@ const SLOTS: usize = 1024;
 pub(crate) struct LatestCallers(Box<[AtomicU64]>);
 
 impl LatestCallers {
-    /// Whether a key and payload came from another caller before. `request` has what tells them from others.
-    pub fn differ(&self, secret: &[u8; 16], request: [&[u8]; 4], scope: &Fingerprint) -> bool {
-        self.is_new(&Fingerprint::keyed(secret, request), scope)
+    /// Whether a key that belongs to its caller came with this payload from another caller before. A verified user is never mistaken.
+    pub fn differ(
+        &self,
+        rules: &Rules,
+        key: &str,
+        received: &ReceivedRequest<'_>,
+        named: &NamedRequest,
+    ) -> bool {
+        let (method, payload) = (received.method.as_bytes(), named.fingerprint.as_bytes());
+        let fields = [key.as_bytes(), method, received.path, payload];
+        !received.is_verified
+            && self.is_new(&Fingerprint::keyed(&rules.secret, fields), &named.scope)
     }
 
     /// Whether the request came from another caller before.

@@ -12,12 +12,12 @@ use super::{Call, EventKind};
 use crate::asynchronous::OwnedLead;
 use crate::error::Error;
 
-pub(super) struct SentFlight {
+pub(super) struct Exchange {
     pub call: Call,
     pub lead: OwnedLead<Vec<u8>, Arc<GivenOutcome>>,
 }
 
-impl SentFlight {
+impl Exchange {
     /// Returns the leader's response, and sees to it that the others have theirs.
     pub fn land(
         self,

@@ -2,10 +2,12 @@
 
 use http::{HeaderMap, HeaderValue, Method, Response};
 
-use super::reply::Recipient;
-use super::{Idempotency, Keyed, Problem, verdict};
+use super::{Idempotency, Keyed};
 use crate::error::{Error, ErrorKind};
 use crate::fingerprint::Fingerprint;
+use crate::http::problem::Problem;
+use crate::http::recipient::Recipient;
+use crate::http::verdict;
 use crate::response::Response as Kept;
 
 impl Idempotency {
@@ -48,7 +50,7 @@ impl Idempotency {
     /// The response to send to a retry: the one that was kept, with `Idempotent-Replayed: true`. It has a `Set-Cookie` only if
     /// the retry has the cookies of the first request.
     pub fn replay_for(&self, keyed: &Keyed, method: &Method, kept: &Kept) -> Response<Vec<u8>> {
-        self.replay_with(&keyed.asked.recipient, keyed.asked.client, method, kept)
+        self.replay_with(&keyed.request.recipient, keyed.request.client, method, kept)
     }
 
     fn replay_with(

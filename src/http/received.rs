@@ -1,6 +1,7 @@
 //! What the rules know of a request, whatever server received it, and what they remember until its response comes.
 
 use std::borrow::Cow;
+use std::fmt;
 
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE, COOKIE, HOST};
 use http::uri::Scheme;
@@ -8,9 +9,9 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request};
 use percent_encoding::percent_decode;
 
 use super::call::HttpCall;
-use super::name::bare;
+use super::host::{bare, first};
 use super::policy::Rules;
-use super::reply::Recipient;
+use super::recipient::Recipient;
 use super::{cookies, same};
 use crate::fingerprint::Fingerprint;
 
@@ -73,23 +74,47 @@ pub(crate) struct Remembered {
     pub query: Vec<u8>,
     /// By its cookies. `None`: it has sent none that tells it from others.
     pub client: Option<Fingerprint>,
-    /// Who the server has verified. Empty: nobody; credentials don't belong into a store.
+    /// The user that the server has verified. Empty: there is none.
     pub user: Vec<u8>,
     pub call: HttpCall,
     pub recipient: Recipient,
 }
 
-impl Remembered {
-    /// What operators read of a request of which nobody knows whether it was executed. Without it, they see the key alone.
-    pub fn without_outcome(&self) -> String {
-        let [host, path] = [&self.host, &self.path].map(|part| String::from_utf8_lossy(part));
-        let of = if self.user.is_empty() { "" } else { ", user " };
-        let user = String::from_utf8_lossy(&self.user).replace('\0', "");
-        format!("nobody knows the outcome of the request to {host}{path}{of}{user}")
+/// The most bytes that [`write_note`] writes.
+pub(crate) const LONGEST_NOTE: usize = 768;
+
+/// What operators read of a request whose outcome nobody knows. Without it, they see the key alone.
+fn write_note(out: &mut impl fmt::Write, host: &[u8], path: &[u8], user: &[u8]) -> fmt::Result {
+    let cut = |bytes: &[u8], most: usize| {
+        let mut text = String::from_utf8_lossy(bytes).replace('\0', "");
+        text.truncate((0..=most).rfind(|&end| text.is_char_boundary(end)).unwrap_or_default());
+        text
+    };
+    let of = if user.is_empty() { "" } else { ", user " };
+    let (place, user) = (cut(&[host, path].concat(), 512), cut(user, 200));
+    write!(out, "nobody knows the outcome of the request to {place}{of}{user}")
+}
+
+/// Its note for operators.
+impl fmt::Display for Remembered {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_note(f, &self.host, &self.path, &self.user)
+    }
+}
+
+/// Its note for operators.
+impl fmt::Display for ReceivedRequest<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_note(f, &self.host.map(bare).unwrap_or_default(), &self.decoded_path(), self.user())
     }
 }
 
 impl ReceivedRequest<'_> {
+    /// Empty, unless the server has verified the caller: credentials don't belong into a store.
+    fn user(&self) -> &[u8] {
+        if self.is_verified { self.principal } else { b"" }
+    }
+
     pub fn decoded_path(&self) -> Cow<'_, [u8]> {
         if self.path_is_decoded {
             Cow::Borrowed(self.path)
@@ -101,30 +126,31 @@ impl ReceivedRequest<'_> {
 
 impl Rules {
     /// What is to be remembered of a request.
-    pub fn remember(&self, asked: &ReceivedRequest<'_>) -> Remembered {
+    pub fn remember(&self, received: &ReceivedRequest<'_>) -> Remembered {
         Remembered {
-            host: asked.host.map(bare).unwrap_or_default(),
-            scheme: asked.scheme.map(first).unwrap_or_default(),
-            path: asked.decoded_path().into_owned(),
-            query: asked.query.unwrap_or_default().to_vec(),
-            client: cookies::client(&self.secret, &asked.cookies),
-            user: if asked.is_verified { asked.principal.to_vec() } else { Vec::new() },
-            call: self.call(asked).unwrap_or(HttpCall::Plain),
-            recipient: asked.recipient.clone(),
+            host: received.host.map(bare).unwrap_or_default(),
+            scheme: received.scheme.map(first).unwrap_or_default(),
+            path: received.decoded_path().into_owned(),
+            query: received.query.unwrap_or_default().to_vec(),
+            client: cookies::client(&self.secret, &received.cookies),
+            user: received.user().to_vec(),
+            call: self.call(received).unwrap_or(HttpCall::Plain),
+            recipient: received.recipient.clone(),
         }
     }
 
-    fn call(&self, asked: &ReceivedRequest<'_>) -> Option<HttpCall> {
-        let (kind, coding) = (asked.content_type?, asked.content_encoding.unwrap_or_default());
-        Some(HttpCall::of(
-            kind,
-            &same::unpack(coding.trim_ascii(), asked.payload, self.max_request)?,
-        ))
+    fn call(&self, received: &ReceivedRequest<'_>) -> Option<HttpCall> {
+        let (kind, coding) =
+            (received.content_type?, received.content_encoding.unwrap_or_default());
+        let body = same::unpack(coding.trim_ascii(), received.payload, self.max_request)?;
+        // An upload of GraphQL is a form that has the call in this field.
+        let operations = same::field(kind, &body, "operations");
+        Some(HttpCall::of(kind, operations.as_deref().unwrap_or(&body)))
     }
 
     /// Calls `with` with a request of the crate `http`, for this path. `body`: `None` if the payload doesn't matter. A server may
     /// say in the extensions by which [`Scheme`] it was asked.
-    pub fn asked<B, T>(
+    pub fn receive<B, T>(
         &self,
         request: &Request<B>,
         path: &str,
@@ -166,12 +192,6 @@ impl Rules {
             recipient: Recipient::of(headers),
         })
     }
-}
-
-/// Each proxy on the way may have added its own; the first one was written by the client.
-pub(super) fn first(forwarded: &[u8]) -> Vec<u8> {
-    let first = forwarded.split(|&byte| byte == b',').next().unwrap_or_default();
-    first.trim_ascii().to_ascii_lowercase()
 }
 
 /// HTTP/2 sends them in several lines.

@@ -7,8 +7,8 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderName, Method, StatusCode, Uri};
 
 use super::Idempotency;
-use super::callers::LatestCallers;
-use super::policy::{CREATED_THEN_OK, Keep, Requirement, Rules};
+use crate::http::policy::{CREATED_THEN_OK, Keep, Requirement, Rules};
+use crate::http::two_credentials::LatestCallers;
 use crate::idempotency::IdempotencyTable;
 
 /// The options of an [`Idempotency`].
@@ -23,7 +23,7 @@ use crate::idempotency::IdempotencyTable;
 /// | [`payload`](Self::payload) | what the body means, and the query |
 /// | [`ignore_fields`](Self::ignore_fields) | tokens against forgery and robots, in forms |
 /// | [`at_most_once`](Self::at_most_once) | no: what may have happened is executed again |
-/// | [`keep`](Self::keep), [`replay_all`](Self::replay_all) | by the response: see the [module](super) |
+/// | [`keep`](Self::keep), [`replay_all`](Self::replay_all) | by the response: see the [module](crate::http) |
 /// | [`login_pages`](Self::login_pages) | `login`, `signin`, `sso` and the like |
 /// | [`strip`](Self::strip) | headers of the connection, `Date`, `Content-Length` |
 /// | [`wait`](Self::wait), [`retry_after`](Self::retry_after), [`finish_within`](Self::finish_within) | see `docs/http.md` |
@@ -94,7 +94,7 @@ impl Builder {
     }
 
     /// Returns who calls: credentials, or nothing for a guest. Only a retry with the same ones gets the response. With others,
-    /// a unique key gets [`CarriedOut`](super::Problem::CarriedOut), and any other key is executed again.
+    /// a unique key gets [`CarriedOut`](crate::http::Problem::CarriedOut), and any other key is executed again.
     pub fn principal(
         mut self,
         principal: impl Fn(&HeaderMap) -> Vec<u8> + Send + Sync + 'static,
@@ -266,7 +266,7 @@ impl Builder {
 
     /// The page for people who are refused something, in place of the usual one. Browsers ask for HTML and get it; programs get
     /// the problem document. These parts are filled in: `{title}` says what happened, `{payment}` whether they have paid, and
-    /// `{advice}` what to do; `{status}` is the status, and `{name}` the last part of the [problem's](super::Problem) type.
+    /// `{advice}` what to do; `{status}` is the status, and `{name}` the last part of the [problem's](crate::http::Problem) type.
     pub fn page(mut self, template: impl Into<String>) -> Self {
         self.rules.page = Some(template.into());
         self

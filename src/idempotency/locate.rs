@@ -1,16 +1,17 @@
-//! What a request's record is called now, for an operator. Whoever is told so waits for it, so a quarter of a second has to do.
+//! What a request's record is called now, for an operator. A refused client waits for this, so a quarter of a second has to do.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use super::callers::Asking;
-use super::claim::unique::{Met, meet};
+use super::duties::reader::{Met, meet};
+use super::former::binds;
 use super::pool::{Lane, OnAlarm, PoolAlarm};
 use super::request::Request;
-use super::table::{StoreTable, binds};
-use crate::asynchronous::{Giver, slot};
+use super::table::StoreTable;
 use crate::clock;
 use crate::error::Error;
+use crate::slot::{Giver, slot};
 use crate::store::RecordKey;
 use crate::sync::Mutex;
 

@@ -3,7 +3,7 @@
 
 /// The parts, each with its headers, between what stands before the first and behind the last one. `None`: it is
 /// no multipart body, or not a whole one.
-pub(super) fn parts<'b>(content_type: &[u8], body: &'b [u8]) -> Option<Vec<&'b [u8]>> {
+pub fn parts<'b>(content_type: &[u8], body: &'b [u8]) -> Option<Vec<&'b [u8]>> {
     let boundary = boundary(str::from_utf8(content_type).ok()?)?;
     let delimiter = [b"--", boundary.as_bytes()].concat();
     let mut parts = Vec::new();

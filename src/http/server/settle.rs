@@ -4,16 +4,17 @@ use std::time::Duration;
 
 use http::{Response, StatusCode};
 
-use super::answer::{AppAnswer, Content, Doubts};
-use super::policy::Keep;
-use super::settlement::{Settlement, Settles};
-use super::{Idempotency, Keyed, record};
+use super::{Idempotency, Keyed};
 use crate::error::{Error, ErrorKind};
+use crate::http::answer::{AppAnswer, Content, Doubts};
+use crate::http::policy::Keep;
+use crate::http::record;
+use crate::http::settlement::{Settlement, Settles};
 use crate::idempotency::Lead;
 use crate::response::Response as Kept;
 
 impl Idempotency {
-    /// Settles the lead by the response: see the table of the [module](super).
+    /// Settles the lead by the response: see the table of the [module](crate::http).
     ///
     /// # Errors
     /// If the store can't be reached, the client can have the response anyway, and the next attempt learns that there was one.
@@ -58,7 +59,7 @@ impl Idempotency {
         self.conclude(None, lead, response, Content::TooLarge).1
     }
 
-    /// What a response says about its request, by these rules: see the table of the [module](super).
+    /// What a response says about its request, by these rules: see the table of the [module](crate::http).
     pub fn keep_of(&self, keyed: &Keyed, response: &Response<impl AsRef<[u8]>>) -> Keep {
         self.read(Some(keyed), response, whole(response), |it| self.rules.verdict(it).keep)
     }
@@ -92,9 +93,9 @@ impl Idempotency {
         content: Content<'_>,
         with: impl FnOnce(&AppAnswer<'_>) -> T,
     ) -> T {
-        let (asked, headers) = (keyed.map(|it| &it.asked), record::fields(response.headers()));
+        let (request, headers) = (keyed.map(|it| &it.request), record::fields(response.headers()));
         let doubts = Doubts { at_most_once: self.rules.at_most_once, ..Doubts::default() };
-        with(&AppAnswer { doubts, ..AppAnswer::new(asked, response.status(), &headers, content) })
+        with(&AppAnswer { doubts, ..AppAnswer::new(request, response.status(), &headers, content) })
     }
 }
 

@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use http::{Request, Response};
 
-use super::record::NOT_KEPT;
-use super::reply::Recipient;
 use super::settle::whole;
-use super::settlement::Settles;
-use super::{Execution, Idempotency, Keyed, Problem, verdict};
+use super::{Execution, Idempotency, Keyed};
 use crate::error::{Error, ErrorKind};
+use crate::http::problem::Problem;
+use crate::http::recipient::Recipient;
+use crate::http::record::NOT_KEPT;
+use crate::http::settlement::Settles;
+use crate::http::verdict;
 use crate::idempotency::{BeginIn, LeadIn, RefusedIn, Uncommitted};
 use crate::response::Response as Kept;
 use crate::store::Transaction;
@@ -20,7 +22,7 @@ impl Idempotency {
     ///
     /// | the handler answers | the transaction | the key |
     /// |-|-|-|
-    /// | with a response that is kept: [`Keep::Response`](super::Keep::Response) | commits | replays it |
+    /// | with a response that is kept: [`Keep::Response`](crate::http::Keep::Response) | commits | replays it |
     /// | with another 3xx, or a 4xx such as 402, 409 or 422 | commits | is free |
     /// | with 200 and a call of GraphQL or JSON-RPC that failed on the way | commits | is free. With `at_most_once` it refuses for its ttl |
     /// | with 401, 403, 404, 405, 408, 412, 421, 425, 428, 429, or a 5xx; or it panics | is rolled back: nothing happened | is as before; the next caller that waits is executed |
@@ -71,7 +73,7 @@ impl Idempotency {
         handler: impl FnOnce(Request<B>, &mut T) -> Response<Vec<u8>>,
     ) -> Response<Vec<u8>> {
         request.extensions_mut().insert(Execution::inside(&keyed.key, &lead));
-        let (method, to) = (request.method().clone(), &keyed.asked.recipient);
+        let (method, to) = (request.method().clone(), &keyed.request.recipient);
         let response = handler(request, &mut tx);
         let (commits, settlement) = self.read(Some(keyed), &response, whole(&response), |it| {
             (self.rules.commits(it), self.rules.settlement(it))

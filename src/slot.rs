@@ -1,9 +1,10 @@
-//! One value, from whoever makes it to the future that awaits it.
+//! One value, from the code that makes it to the future that awaits it.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use crate::signals::survive;
 use crate::sync::Mutex;
 
 type Shared<T> = Arc<Mutex<State<T>>>;
@@ -38,7 +39,7 @@ impl<T> Giver<T> {
             std::mem::replace(&mut *state, State::Given(value))
         };
         if let State::Awaited(Some(waker)) = before {
-            super::wake(&waker);
+            let _ = survive(|| waker.wake_by_ref()); // its runtime may panic
         }
     }
 }

@@ -1,0 +1,337 @@
+//! [`Idempotency`]: the rules of the folder above, carried out on a table and on the types of the crate `http`.
+//!
+//! | file | its one job |
+//! |-|-|
+//! | this file | `handle`, and its first steps: identify and begin |
+//! | `execution.rs` | what a handler finds in its request |
+//! | `settle.rs`, `replay.rs` | the last steps: settle the lead, and answer each client |
+//! | `transaction.rs` | `handle_in`: the same inside the handler's transaction |
+//! | `operate.rs` | how operators find a request's record |
+//! | `builder.rs` | the options |
+
+mod builder;
+mod execution;
+mod operate;
+mod replay;
+mod settle;
+mod transaction;
+
+use std::fmt;
+use std::sync::Arc;
+
+use http::{HeaderMap, Request, Response};
+
+pub use builder::Builder;
+pub use execution::Execution;
+
+use super::name::NamedRequest;
+use super::policy::{Requirement, Rules};
+use super::problem::Problem;
+use super::received::{ReceivedRequest, Remembered};
+use super::recipient::{Recipient, is_for_proxy};
+use super::two_credentials::LatestCallers;
+use super::unique::{HttpRecords, OperationName};
+use super::{key, verdict};
+use crate::asynchronous::StoreBegin;
+use crate::error::{Error, ErrorKind};
+use crate::idempotency::internal::{Former, UniqueKey};
+use crate::idempotency::{self, Begin, IdempotencyTable};
+use crate::store::RecordKey;
+
+/// Executes requests with the same `Idempotency-Key` once.
+///
+/// Share it by reference or in an `Arc`, and call it from any thread. It blocks for the store, and for other requests with the
+/// same key.
+///
+/// | your server | use |
+/// |-|-|
+/// | has whole requests and responses | [`handle`](Self::handle) |
+/// | writes to the database that has the records | [`handle_in`](Self::handle_in) |
+/// | is built on `tower` | `onceflight::layers::IdempotencyLayer` |
+/// | streams | the steps of `handle`: [`identify`](Self::identify), [`begin`](Self::begin), [`settle_for`](Self::settle_for), [`first_to`](Self::first_to), [`replay_for`](Self::replay_for), [`refusal`](Self::refusal) |
+///
+/// ```
+/// use http::{Request, Response, StatusCode};
+/// use onceflight::http::Idempotency;
+/// use onceflight::IdempotencyTable;
+/// # use onceflight::store::MemoryStore;
+/// # use std::sync::Arc;
+///
+/// // IdempotencyTable::open("sqlite:payments.db"), with the feature `sqlite`
+/// let table = IdempotencyTable::over(Arc::new(MemoryStore::new()))?;
+/// let idempotency = Idempotency::builder().at_most_once(true).over(table);
+/// let pay = || {
+///     let request = Request::post("/payments")
+///         .header("idempotency-key", "\"4f2c81\"")
+///         .body("100 cents to Ada")
+///         .unwrap();
+///     idempotency.handle(request, |_| {
+///         Response::builder().status(201).body(b"paid".to_vec()).unwrap()
+///     })
+/// };
+/// let (first, retry) = (pay(), pay());
+/// assert_eq!(first.status(), StatusCode::CREATED);
+/// assert_eq!((retry.status(), retry.body()), (first.status(), first.body()));
+/// assert_eq!(retry.headers()["idempotent-replayed"], "true");
+/// # Ok::<(), onceflight::Error>(())
+/// ```
+pub struct Idempotency {
+    table: IdempotencyTable,
+    pub(crate) rules: Rules,
+    callers: LatestCallers,
+}
+
+/// The identity of a request with a key: see [`Idempotency::identify`].
+///
+/// ```
+/// use http::Request;
+/// use onceflight::IdempotencyTable;
+/// use onceflight::http::{Idempotency, Problem};
+/// use onceflight::store::MemoryStore;
+/// use std::sync::Arc;
+///
+/// let idempotency = Idempotency::new(IdempotencyTable::over(Arc::new(MemoryStore::new())).unwrap());
+/// let request = Request::post("/payments").header("idempotency-key", "\"4f2c81\"").body("100 cents").unwrap();
+/// let keyed = idempotency.identify(&request)?.expect("it has a key");
+/// assert_eq!(keyed.key, "4f2c81");
+/// # Ok::<(), Problem>(())
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Keyed {
+    /// The client's key, without quotes.
+    pub key: String,
+    named: NamedRequest,
+    /// `None`: the key belongs to its caller.
+    operation: Option<OperationName>,
+    /// Whether a record may be under the name with the caller, though the key is unique.
+    needs_own: bool,
+    /// What release 0.1 may have called it.
+    former: Option<Arc<Former>>,
+    pub(crate) request: Remembered,
+    /// It came under other credentials before.
+    is_from_another: bool,
+}
+
+impl Keyed {
+    /// A warning for the server's log: the same key and payload came with other credentials before, so both requests are
+    /// executed.
+    pub fn warning(&self) -> Option<Error> {
+        let text = "an Idempotency-Key came with one payload under two credentials, so both requests are executed; if they \
+                    are from one caller, send a UUID as the key, or choose a principal that a retry doesn't change";
+        self.is_from_another.then(|| Error::new(ErrorKind::Invalid, text))
+    }
+
+    /// What its record is called.
+    #[cfg(feature = "tower")]
+    pub(crate) fn record(&self) -> Result<RecordKey, Error> {
+        match &self.operation {
+            Some(operation) => RecordKey::new(operation.scope, &operation.key),
+            None => RecordKey::new(self.named.scope, &self.named.key),
+        }
+    }
+}
+
+impl Idempotency {
+    /// Uses this table, with the defaults of [`Builder`].
+    pub fn new(table: IdempotencyTable) -> Self {
+        Self::builder().over(table)
+    }
+
+    /// Sets the options.
+    pub fn builder() -> Builder {
+        Builder::default()
+    }
+
+    /// Answers a request. It calls `handler` if the request is to be executed. A request without a key that needs none is
+    /// executed, and the store isn't asked.
+    ///
+    /// If `handler` panics, the panic continues, and the key is settled as after a 500. If the store doesn't take the response,
+    /// the client gets it anyway.
+    ///
+    /// The response's extensions have an [`Error`] for the server's log if the table failed, if a request was refused (409,
+    /// 422), or if there is a [`warning`](Keyed::warning).
+    pub fn handle<B: AsRef<[u8]>>(
+        &self,
+        mut request: Request<B>,
+        handler: impl FnOnce(Request<B>) -> Response<Vec<u8>>,
+    ) -> Response<Vec<u8>> {
+        let keyed = match self.identify(&request) {
+            Ok(Some(keyed)) => keyed,
+            Ok(None) => {
+                let is_for_proxy = is_for_proxy(request.headers());
+                let mut response = self.unkeyed(request, handler);
+                verdict::forget(is_for_proxy, response.headers_mut());
+                return response;
+            }
+            Err(problem) => return self.refusal_to(request.headers(), &problem),
+        };
+        let (method, to) = (request.method().clone(), &keyed.request.recipient);
+        match self.begin(&keyed) {
+            Ok(Begin::Lead(lead)) => {
+                request.extensions_mut().insert(Execution::of(&keyed.key, &lead));
+                let mut response = handler(request);
+                let content = settle::whole(&response);
+                let (settlement, settled) = self.conclude(Some(&keyed), lead, &response, content);
+                if let Some(error) = settled.err().or_else(|| keyed.warning()) {
+                    response.extensions_mut().insert(error);
+                }
+                self.first_with(settlement.told, &method, response)
+            }
+            Ok(Begin::Shared(kept) | Begin::Replayed(kept)) => {
+                self.replay_for(&keyed, &method, &kept)
+            }
+            // Not by us: a table of the same keys that declines leaves nothing to answer with.
+            Ok(Begin::Bypass) => self.refuse(to, &Problem::InProgress),
+            Err(error) => self.refused(to, &Problem::of(&error), error),
+        }
+    }
+
+    /// Has a request executed that goes without a key.
+    fn unkeyed<B>(
+        &self,
+        mut request: Request<B>,
+        handler: impl FnOnce(Request<B>) -> Response<Vec<u8>>,
+    ) -> Response<Vec<u8>> {
+        let Some(execution) = self.unrecorded(&request) else { return handler(request) };
+        request.extensions_mut().insert(execution);
+        let method = request.method().clone();
+        self.first_to(&method, handler(request))
+    }
+
+    /// With keys disabled: what a handler finds that expects an execution.
+    pub(crate) fn unrecorded<B>(&self, request: &Request<B>) -> Option<Execution> {
+        if !self.rules.disabled {
+            return None;
+        }
+        let key = key::of(request.headers(), &self.rules);
+        match ((self.rules.require)(request.method(), request.uri()), key) {
+            (Requirement::Off, _) | (Requirement::Optional, Ok(None)) => None,
+            (_, key) => Some(Execution::unrecorded(key.ok().flatten())),
+        }
+    }
+
+    /// Finds out which key, scope and payload a request has. `None`: the request has no key and needs none, so execute it.
+    ///
+    /// # Errors
+    /// The problem to answer with. [`refusal`](Self::refusal) makes the response.
+    pub fn identify<B: AsRef<[u8]>>(&self, request: &Request<B>) -> Result<Option<Keyed>, Problem> {
+        let Some(key) = self.key_of(request)? else { return Ok(None) };
+        let (len, most) = (request.body().as_ref().len(), self.max_request());
+        if len > most {
+            return Err(Problem::RequestTooLarge { len, most });
+        }
+        Ok(Some(self.known_by(key, request, request.uri().path())))
+    }
+
+    /// The key that counts for a request, of whose body nothing has to be there.
+    pub(crate) fn key_of<B>(&self, request: &Request<B>) -> Result<Option<String>, Problem> {
+        let requirement = (self.rules.require)(request.method(), request.uri());
+        if requirement == Requirement::Off || self.rules.disabled {
+            return Ok(None);
+        }
+        match key::of(request.headers(), &self.rules)? {
+            None if requirement == Requirement::Required => {
+                let usual = requirement.of(&Recipient::of(request.headers()));
+                let is_missed = self.rules.requires_calls || usual == Requirement::Required;
+                if is_missed { Err(Problem::KeyMissing) } else { Ok(None) }
+            }
+            key => Ok(key),
+        }
+    }
+
+    /// The longest body of a request with a key.
+    pub(crate) fn max_request(&self) -> usize {
+        self.rules.max_request
+    }
+
+    /// What a request with this key, for this path, is known by.
+    pub(crate) fn known_by<B: AsRef<[u8]>>(
+        &self,
+        key: String,
+        request: &Request<B>,
+        path: &str,
+    ) -> Keyed {
+        self.rules.receive(request, path, Some(request.body().as_ref()), |received| {
+            let named = self.rules.name(&key, received);
+            let operation = self.rules.operation(&key, received, &named);
+            let is_from_another =
+                operation.is_none() && self.callers.differ(&self.rules, &key, received, &named);
+            let may_have_former = self.table.may_have_former();
+            let needs_own = may_have_former || received.is_verified;
+            let former = if may_have_former {
+                Some(self.former(&key, request.headers(), received, &named))
+            } else if operation.is_some() {
+                None
+            } else {
+                let earlier = self.rules.earlier(&key, received, &named);
+                let any = !earlier.is_empty();
+                any.then(|| Arc::new(Former { earlier, ..Former::default() }))
+            };
+            let request = self.rules.remember(received);
+            Keyed { key, named, operation, needs_own, former, request, is_from_another }
+        })
+    }
+
+    fn former(
+        &self,
+        key: &str,
+        headers: &HeaderMap,
+        received: &ReceivedRequest<'_>,
+        named: &NamedRequest,
+    ) -> Arc<Former> {
+        let principal = self.rules.former_principal.as_ref().map(|of| of(headers));
+        self.rules.former(key, received, principal.as_deref().unwrap_or(received.principal), named)
+    }
+
+    /// Begins a request on this thread: leads, waits for the leader, or gets a response that was kept.
+    ///
+    /// # Errors
+    /// Those of the table. [`Problem::of`] turns them into answers.
+    pub fn begin(&self, keyed: &Keyed) -> Result<Begin<'_>, Error> {
+        self.request(keyed).same_thread().begin()
+    }
+
+    /// Does what [`begin`](Self::begin) does, without blocking the thread. It is for asynchronous servers that call the steps
+    /// themselves. Others use the layer (`onceflight::layers`, feature `tower`).
+    ///
+    /// # Errors
+    /// Those of [`begin`](Self::begin).
+    pub async fn begin_async(&self, keyed: &Keyed) -> Result<StoreBegin, Error> {
+        self.request(keyed).begin_async().await
+    }
+
+    /// The table's request for a key, if you need more options than [`begin`](Self::begin) has.
+    pub fn request<'t, 'r>(&'t self, keyed: &'r Keyed) -> idempotency::Request<'t, 'r> {
+        let NamedRequest { scope, key, .. } = &keyed.named;
+        let request = match &keyed.operation {
+            Some(OperationName { scope: for_all, key: name, fingerprint: marked }) => {
+                let own = keyed.needs_own.then(|| RecordKey::new(scope, key).ok()).flatten();
+                let unique = UniqueKey { own: own.map(Arc::new), format: &HttpRecords };
+                self.table
+                    .request(name)
+                    .scope(for_all.as_bytes())
+                    .fingerprint(marked)
+                    .unique(unique)
+            }
+            None => self
+                .table
+                .request(key)
+                .scope(scope.as_bytes())
+                .fingerprint(keyed.named.fingerprint.as_bytes()),
+        };
+        let request = request.former(keyed.former.clone()).timeout(self.rules.wait);
+        let request = request.note(&keyed.request, &HttpRecords);
+        if self.rules.at_most_once { request.at_most_once() } else { request }
+    }
+
+    /// The table with the records.
+    pub fn table(&self) -> &IdempotencyTable {
+        &self.table
+    }
+}
+
+impl fmt::Debug for Idempotency {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Idempotency").field("table", &self.table).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,107 @@
+//! How operators find the record of a request.
+
+use std::time::Instant;
+
+use http::Request;
+
+use super::Idempotency;
+use crate::error::{Error, ErrorKind};
+use crate::fingerprint::Fingerprint;
+use crate::idempotency::IdempotencyTable;
+use crate::idempotency::internal::has_mark;
+use crate::store::{RecordKey, Store};
+
+impl Idempotency {
+    /// For operators: the scope in the store of a caller's keys, for this method and path. Unique keys are in the scope of a
+    /// request without credentials.
+    pub fn scope_of<B>(&self, request: &Request<B>) -> Fingerprint {
+        let path = request.uri().path();
+        self.rules.receive(request, path, None, |received| self.rules.name("", received).scope)
+    }
+
+    /// For operators: what the record of a client's key may be called in the store. Today's name comes first, then those of
+    /// earlier releases.
+    ///
+    /// ```
+    /// # use onceflight::{IdempotencyTable, http::Idempotency, store::MemoryStore};
+    /// # let idempotency = Idempotency::new(IdempotencyTable::over(std::sync::Arc::new(MemoryStore::new()))?);
+    /// let request = http::Request::post("https://shop.example/orders").body(()).unwrap();
+    /// let names = idempotency.records_of("4f2c81", &request);
+    /// assert_eq!(names[0].key(), b"4f2c81@shop.example");
+    /// assert_eq!(names[0].scope(), idempotency.scope_of(&request).as_bytes());
+    /// # Ok::<(), onceflight::Error>(())
+    /// ```
+    pub fn records_of<B>(&self, key: &str, request: &Request<B>) -> Vec<RecordKey> {
+        self.rules.receive(request, request.uri().path(), None, |received| {
+            let named = self.rules.name(key, received);
+            let former = self.former(key, request.headers(), received, &named);
+            let operation =
+                self.rules.operation(key, received, &named).map(|it| (it.scope, it.key));
+            let today = operation.into_iter().chain([(named.scope, named.key)]);
+            let today = today.filter_map(|(scope, key)| RecordKey::new(scope, key).ok());
+            let mut all: Vec<_> = today.chain(former.names.iter().cloned()).collect();
+            all.dedup();
+            all
+        })
+    }
+}
+
+impl IdempotencyTable {
+    /// The record of an HTTP request whose key is given without the host that stands behind it. For our program.
+    #[doc(hidden)]
+    pub fn find(&self, key: impl AsRef<[u8]>) -> Result<RecordKey, Error> {
+        let exact = self.record_key(key.as_ref())?;
+        let may_be_of_request = exact.scope().len() == size_of::<Fingerprint>();
+        if !may_be_of_request || self.look_up(key)?.is_some() {
+            return Ok(exact);
+        }
+        match &self.ask(|store, deadline| with_host(store, &exact, deadline))?[..] {
+            [] => Ok(exact),
+            [record] => Ok(record.clone()),
+            [one, other, ..] => {
+                let [one, other] = [one, other].map(|it| it.key().escape_ascii().to_string());
+                let detail = format!(
+                    "this key is there for several hosts or customers; write {one} or {other}"
+                );
+                Err(Error::new(ErrorKind::Invalid, detail))
+            }
+        }
+    }
+}
+
+/// The records whose names continue this one, without copies.
+fn with_host(
+    store: &dyn Store,
+    name: &RecordKey,
+    deadline: Instant,
+) -> Result<Vec<RecordKey>, Error> {
+    const PAGE: usize = 1000;
+    let (mut found, mut after) = (Vec::new(), None);
+    loop {
+        let page = match store.list(name.scope(), after, PAGE, deadline) {
+            // It goes on where it stopped.
+            Err(error) if error.kind() == ErrorKind::Timeout && Instant::now() < deadline => {
+                continue;
+            }
+            page => page?,
+        };
+        let is_last = page.len() < PAGE;
+        after = page.last().map(|record| record.key.id());
+        found.extend(page.into_iter().map(|it| it.key).filter(|it| continues(it, name)));
+        if is_last {
+            break;
+        }
+    }
+    // The record of a unique key has no customer in its name. Those of its copies have.
+    let is_unique = |name: &RecordKey| {
+        let record = store.read(name, deadline).ok().flatten();
+        record.and_then(|it| it.fingerprint).is_some_and(|it| has_mark(&it))
+    };
+    let is_copy = |name: &RecordKey| found.iter().any(|it| continues(name, it) && is_unique(it));
+    Ok(found.iter().filter(|it| !is_copy(it)).cloned().collect())
+}
+
+/// Whether a name is another one with a host or a caller behind it.
+fn continues(name: &RecordKey, other: &RecordKey) -> bool {
+    name.key().strip_prefix(other.key()).is_some_and(|rest| rest.starts_with(b"@"))
+}
