@@ -1,4 +1,4 @@
-//! A shop that takes each order once, whatever becomes of its clients, and of itself. `docs/axum.md` has this program, too.
+//! A shop that takes each order once, whatever becomes of its clients, and of itself. `docs/axum.md` explains it.
 //!
 //! ```sh
 //! export DATABASE_URL=postgres://localhost/postgres

@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
-"""Checks the README and the pages in docs/: their C, C++ and Python examples run, and their links lead somewhere, those
-of the README also in the published crate.
+"""Checks the pages at the root and in docs/: their C, C++ and Python examples run, and their links lead somewhere,
+those of the README also in the published crate.
 
     scripts/check_docs.py [--lib-dir DIR] [PAGE...]
 
@@ -22,10 +22,16 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parent.parent
-PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md")), ROOT / "python" / "README.md"]
+PAGES = [
+    *(ROOT / name for name in ("README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "python/README.md")),
+    *sorted((ROOT / "docs").rglob("*.md")),
+]
 PYTHON = ROOT / "target" / "tools" / "bin" / "python"  # has the libraries that examples import
 # Its examples without "prints:" are parts of programs.
-MAY_HAVE_FRAGMENTS = {ROOT / "python" / "README.md", ROOT / "docs" / "pay-once.md"}
+MAY_HAVE_FRAGMENTS = {
+    ROOT / "python" / "README.md",
+    *(ROOT / "docs" / f"{name}.md" for name in ("pay-once", "django", "flask", "fastapi")),
+}
 
 EXAMPLE = re.compile(r"^```(c|cpp|python)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 PRINTS = re.compile(r"^(?://|#|/\*) prints: (.*?)(?: \*/)?$", re.MULTILINE)

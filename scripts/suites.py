@@ -1,5 +1,5 @@
 """What each suite runs. A suite is a list of stages, a stage a list of lanes, a lane a list of steps (see suite.py).
-docs/testing.md says what each is for.
+`make help` says what each is for.
 """
 
 from __future__ import annotations

@@ -91,19 +91,14 @@ pub mod model {
 mod pages {
     #[doc = include_str!("../README.md")]
     struct Readme;
-    #[doc = include_str!("../docs/keys.md")]
-    struct Keys;
     #[doc = include_str!("../docs/sessions.md")]
     struct Sessions;
     #[cfg(feature = "sqlite")]
     #[doc = include_str!("../docs/stores.md")]
     struct Stores;
     #[cfg(feature = "sqlite")]
-    #[doc = include_str!("../docs/run-once.md")]
-    struct RunOnce;
-    #[cfg(feature = "sqlite")]
-    #[doc = include_str!("../docs/pay-once.md")]
-    struct PayOnce;
+    #[doc = include_str!("../docs/rust.md")]
+    struct Rust;
     #[cfg(feature = "ureq")]
     #[doc = include_str!("../docs/http-clients.md")]
     struct HttpClients;

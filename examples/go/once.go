@@ -1,6 +1,6 @@
 // Callers with the same key get what one of them makes. Copy this file; server.go shows how to use it.
 //
-// pkg-config has to find onceflight: see docs/c-and-cpp.md.
+// pkg-config has to find onceflight: see docs/other-languages.md.
 package main
 
 // #cgo pkg-config: onceflight

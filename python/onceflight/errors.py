@@ -102,8 +102,8 @@ class StoreFailed(OnceflightError):
 
 
 class Unknown(OnceflightError):
-    """An earlier attempt may have taken effect, and the table has ``on_lease_expired="hold"``. Check its effect. Then
-    begin with ``recover=True``.
+    """An earlier attempt may have taken effect, and the table has ``at_most_once``. Check its effect. If there is none,
+    free the key by ``table.evict(key)``, in memory by ``table.forget(key)``; or begin with ``recover=True``.
     """
 
     code = -14

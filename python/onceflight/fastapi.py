@@ -8,7 +8,7 @@ app.add_middleware(IdempotencyMiddleware)
 @once
 def order(item: Item, user: CurrentUser, session: SessionDep): ...
 
-The route's dependencies have found the user and the session before the work begins. docs/pay-once.md has the rest.
+The route's dependencies have found the user and the session before the work begins. docs/fastapi.md has the rest.
 """
 
 from __future__ import annotations

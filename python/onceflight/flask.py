@@ -9,7 +9,7 @@ Idempotency(app)                                <form method="post">{{ idempoten
 @once
 def pay(order): ...
 
-docs/pay-once.md has the rest.
+docs/flask.md has the rest.
 """
 
 from __future__ import annotations

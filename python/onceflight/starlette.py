@@ -7,7 +7,7 @@ app.add_middleware(IdempotencyMiddleware)
 @once
 async def pay(request): ...
 
-`onceflight.fastapi` is the same for FastAPI. docs/pay-once.md has the rest.
+`onceflight.fastapi` is the same for FastAPI. docs/fastapi.md has the rest.
 """
 
 from __future__ import annotations

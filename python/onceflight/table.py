@@ -335,7 +335,7 @@ class Table(Many, Operators):
     ) -> Begun:
         """Returns a Lead (do the work and settle it), a Response, or BYPASS (do your own work).
 
-        ``timeout`` None waits as long as it takes, and 0 not at all. Under the policy "hold", a key whose leader was
+        ``timeout`` None waits as long as it takes, and 0 not at all. With ``at_most_once``, a key whose leader was
         lost can only be led with ``recover``. With ``same_thread`` you promise to settle the lead on this thread.
         Then a wait that would never end is found: WouldDeadlock.
 

@@ -74,7 +74,7 @@ class Idempotency(Middleware[App, Environ]):
     | ``aliases``: hosts that are one service; ``"*"`` is any | each host has its own keys |
     | ``at_most_once``: what may have been executed is never repeated, as money wants it | no |
     | ``keep(status)``: what an answer says about its request | ``Keep.usual`` |
-    | ``login_pages``: paths, or parts of them. A redirect there says that nothing was executed | ``login``, ``signin``, ``auth``, ... |
+    | ``login_pages``: paths, or parts of them. A redirect there says that nothing was executed | ``login``, ``signin``, ``sso``, ... |
     | ``replay_all``: replays every answer, whatever it says | no |
     | ``strip``: names of headers that aren't kept | what is of the connection, ``Date``, ``Content-Length`` |
     | ``wait``: seconds a request waits for another with its key; 0: it is answered 409 at once | see docs/http.md |
@@ -87,7 +87,7 @@ class Idempotency(Middleware[App, Environ]):
     | ``problems``, ``docs``: what the type of a problem begins with; where clients read about keys | |
     | ``page``: what people read who are refused something: a template, or a function of a ``Problem`` | a plain one |
     | ``document``: a function that turns the problem document, a dict, into the JSON that programs get | the document |
-    | ``old_names``: for as long as processes of release 0.1.0 serve the same store | no |
+    | ``old_names``: while builds up to commit 0fa65cf serve the same store | no |
     | ``disabled``: for tests that want no keys | no |
 
     What remains is given to the ``Table``: ``completed_ttl`` (a day; with ``at_most_once`` in a store for good), ``lease``, ``max_response_len``,

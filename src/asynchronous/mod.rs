@@ -44,7 +44,7 @@
 //!
 //! # With axum
 //!
-//! The feature `tower` has layers for `Idempotency-Key` and for coalescing GETs; `docs/axum.md` shows a whole service. In a handler of
+//! The feature `tower` has layers for `Idempotency-Key` and for coalescing GETs; `examples/axum.rs` is a whole service. In a handler of
 //! your own, the table is part of the state, as in `examples/tokio_service.rs`.
 //!
 //! # Calls that block

@@ -47,7 +47,7 @@ pub const ONCEFLIGHT_E_CLOSED: i32 = -11;
 pub const ONCEFLIGHT_E_FORKED: i32 = -12;
 /// The store failed, or can't be reached. A begin that returns this has given no lead.
 pub const ONCEFLIGHT_E_STORE: i32 = -13;
-/// An earlier attempt may have taken effect, and the table's on_lease_expired is ONCEFLIGHT_HOLD.
+/// An earlier attempt may have taken effect, and the table has at_most_once (or ONCEFLIGHT_HOLD).
 pub const ONCEFLIGHT_E_UNKNOWN: i32 = -14;
 /// The buffer is too small. *size is the size that is needed.
 pub const ONCEFLIGHT_E_BUFFER: i32 = -15;

@@ -70,12 +70,12 @@ pub struct onceflight_http_options {
     pub strict_keys: u32,
     /// Hosts that are one service, separated by spaces; "*" is any. NULL: each host is a service of its own.
     pub aliases: *const c_char,
-    /// Parts of paths, or whole paths, that are login pages, separated by spaces. NULL: login, signin, auth and
+    /// Parts of paths, or whole paths, that are login pages, separated by spaces. NULL: login, signin, sso and
     /// the like.
     pub login_pages: *const c_char,
     /// 1: every answer is kept and replayed, whatever it says.
     pub replay_all: u32,
-    /// 1: records are named as in release 0.1. Set it while processes of both releases serve one store.
+    /// 1: records are named as by builds up to commit 0fa65cf. Set it while such a build serves the same store.
     pub old_names: u32,
     /// The page for people who are refused something: HTML with {title}, which says what happened, {payment},
     /// which says whether they have paid, and {advice}, which says what to do; also {status}, and {name}, the last

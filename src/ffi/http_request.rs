@@ -55,7 +55,7 @@ pub struct onceflight_http_request {
     pub payload_len: usize,
     /// The body's length, in bytes.
     pub body_len: usize,
-    /// The header X-Forwarded-Host, if there is one, or Host, or an empty one. NULL: hosts aren't told apart, and records are named as in release 0.1.
+    /// The header X-Forwarded-Host, if there is one, or Host, or an empty one. NULL: hosts aren't told apart, and records are named as with old_names.
     pub host: *const u8,
     /// In bytes.
     pub host_len: usize,
@@ -69,7 +69,7 @@ pub struct onceflight_http_request {
     pub content_encoding: *const u8,
     /// In bytes.
     pub content_encoding_len: usize,
-    /// Who calls, as this server has said it with release 0.1, if that differs. NULL: the principal.
+    /// Who calls, as this server has said it with builds up to commit 0fa65cf, if that differs. NULL: the principal.
     pub former_principal: *const u8,
     /// In bytes.
     pub former_principal_len: usize,

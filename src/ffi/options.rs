@@ -304,7 +304,7 @@ pub unsafe extern "C" fn onceflight_options_set_max_waiters(
     unsafe { set(options, "max_waiters", value) }
 }
 
-/// How many responses are kept. To make room, the one that would expire soonest goes. Default: 1048576. No
+/// How many responses are kept. To make room, one that would expire soon goes. Default: 1048576. No
 /// effect over a store.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_max_completed(
@@ -367,8 +367,8 @@ pub unsafe extern "C" fn onceflight_options_set_on_lease_expired(
 
 /// 1: work that may have happened is never repeated, as money wants it. After a leader was lost, callers get
 /// ONCEFLIGHT_E_UNKNOWN until somebody has decided: the leader completes after all, a request with
-/// ONCEFLIGHT_RECOVER does, or the key is forgotten or evicted. Such a key has no ttl. Over a store, responses
-/// are kept for good, unless completed_ttl_ms is set. This is another name for on_lease_expired with ONCEFLIGHT_HOLD.
+/// ONCEFLIGHT_RECOVER does, or the key is evicted (in memory: forgotten). Such a key has no ttl. Over a store,
+/// responses are kept for good, unless completed_ttl_ms is set. This is another name for on_lease_expired with ONCEFLIGHT_HOLD.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_at_most_once(
     options: *mut onceflight_options,

@@ -29,8 +29,8 @@ pub unsafe extern "C" fn onceflight_stored(
     })
 }
 
-/// Drops a response that is kept. If the key is in flight in memory, its followers still get the outcome, and
-/// the next caller leads anew. Over a store, a key in flight is left as it is. If there is nothing to drop,
+/// Drops a response that is kept. If the key is in flight, its followers still get the outcome, but it isn't kept.
+/// In memory the next caller leads at once; over a store it waits for the leader first. If there is nothing to drop,
 /// the result is ONCEFLIGHT_OK too.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_forget(

@@ -1,4 +1,4 @@
-//! `examples/axum.rs`, which `docs/axum.md` shows: a whole service, run as a program.
+//! `examples/axum.rs`, which `docs/axum.md` links to: a whole service, run as a program.
 //!
 //! `ONCEFLIGHT_STOPS` says how often it is stopped under load (default: 3).
 
@@ -208,20 +208,11 @@ fn a_server_that_is_updated_under_load_takes_each_order_once() {
     assert_eq!(orders.len(), sent);
 }
 
-/// The guide shows the program that runs here, with the versions of its crates that it runs with.
+/// The guide names the versions of the crates that the program runs with here.
 #[test]
-fn the_guide_has_the_example() {
+fn the_guide_has_the_dependencies_of_the_example() {
     let read = |path: &str| fs::read_to_string(format!("{}/{path}", env!("CARGO_MANIFEST_DIR")));
-    let (guide, example, manifest) = (
-        read("docs/axum.md").unwrap(),
-        read("examples/axum.rs").unwrap(),
-        read("Cargo.toml").unwrap(),
-    );
-    let code = example.split_once("\n\n").unwrap().1;
-    assert!(
-        guide.contains(&format!("```rust,ignore\n{code}```\n")),
-        "copy examples/axum.rs into docs/axum.md"
-    );
+    let (guide, manifest) = (read("docs/axum.md").unwrap(), read("Cargo.toml").unwrap());
     let (_, crates) = guide.split_once("```toml\n[dependencies]\n").unwrap();
     for line in crates.lines().take_while(|line| !line.starts_with("```")) {
         let (name, said) = line.split_once(" = ").unwrap();

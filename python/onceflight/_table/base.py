@@ -101,8 +101,9 @@ class Base:
         self._start()
 
     def forget(self, key: object) -> None:
-        """Drops a result that is kept. If the key is in flight in memory, callers that wait still get its result, and
-        the next caller leads anew. Over a store, a key in flight stays as it is, and its result is kept.
+        """Drops a result that is kept. If the key is in flight, its followers still get the result, but it isn't kept.
+        Over a store, a new caller may get that result too: in the leader's process until the work ends, and elsewhere
+        for a second.
 
         A function with ``@dedupe`` has keys of its own, and its own ``forget``.
         """

@@ -9,7 +9,7 @@ MIDDLEWARE = [..., "onceflight.django.IdempotencyMiddleware"]    # the last one
   {% csrf_token %}{% idempotency_key %}         @once
   ...                                           def pay(request, order): ...
 
-docs/pay-once.md has the rest.
+docs/django.md has the rest.
 """
 
 from ..errors import NothingHappened

@@ -207,8 +207,8 @@ impl Builder {
         self
     }
 
-    /// Names records as release 0.1 does, and compares payloads by their bytes. Set it while processes of both releases serve one
-    /// store. Without it, records of release 0.1 are found, too, but its processes don't find today's.
+    /// Names records as builds up to commit 0fa65cf do, and compares payloads by their bytes. Set it while such a build serves the
+    /// same store. Without it, this build finds the old one's records, but the old one doesn't find this one's.
     pub fn old_names(mut self, old: bool) -> Self {
         self.rules.old_names = old;
         self
