@@ -141,6 +141,7 @@ examples() {
         build "c++17:${as#*:}" "$root/examples/cpp/server.cpp" && check "$as" $limit "$client" "$program" 1
         build "c++17:${as#*:}" "$root/examples/cpp/game_server.cpp" && check "$as" $limit "$program"
         build "$as" "$root/examples/c/replicated_bank.c" && check "$as" $limit "$program"
+        build "$as" "$root/examples/c/idempotency_key.c" && check "$as" $limit "$program"
         [[ $how != thread ]] || continue # which would have to see into libmicrohttpd
         build "$as" "$root/examples/c/server_microhttpd.c" -lmicrohttpd &&
             check "$as" $limit python3 "$here/c/server_microhttpd_test.py" "$program"

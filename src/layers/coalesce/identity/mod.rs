@@ -36,7 +36,7 @@ use paths::Paths;
 /// |-|-|
 /// | what may say who asks: `Authorization`, cookies, any header that isn't known | always |
 /// | what browsers and gateways add: `User-Agent`, `Referer`, `Sec-Fetch-Site`, `X-Forwarded-For`, ids of traces | if `Vary` names it, and for redirects and refusals |
-/// | `Accept`, `Accept-Language`, `Accept-Encoding` | by the first choice, and wholly if the response may not suit another client |
+/// | `Accept`, `Accept-Language`, `Accept-Encoding` | by the first choice (encodings: by gzip), and wholly if the response may not suit another client |
 /// | what you [ignore](Self::ignore) | unless the response says `Cache-Control: public`, or its page is [`public`](Self::public) |
 /// | parameters of analytics, such as `utm_source` | for redirects and refusals |
 /// | cookies of analytics and load balancers, such as `_ga` | never |
