@@ -654,6 +654,28 @@ class Sessions(Case):
     def test_asynchronous_sessions(self):
         self.check_async(create_async_engine(self.url.replace("sqlite:", "sqlite+aiosqlite:")))
 
+    def test_an_asynchronous_session_that_says_begin_has_the_lock_from_its_first_write(self):
+        engine = create_async_engine(self.url.replace("sqlite:", "sqlite+aiosqlite:"), poolclass=NullPool)
+        event.listen(engine.sync_engine, "connect", lambda driver, _: setattr(driver, "isolation_level", None))
+        event.listen(engine.sync_engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
+
+        async def get_session():
+            async with AsyncSession(engine) as session:
+                yield session
+
+        @self.app.post("/")
+        @once
+        async def order(session: Annotated[AsyncSession, Depends(get_session)]):
+            await session.execute(select(Order))
+            with closing(sqlite3.connect(engine.url.database, timeout=0)) as other, other:
+                other.execute("INSERT INTO orders (what) VALUES ('another'), ('a third')")
+            seen = (await session.scalars(select(Order.what))).all()
+            await session.execute(text("DELETE FROM orders RETURNING id").columns(Order.id))
+            await session.rollback()
+            return seen
+
+        self.assertEqual([self.post().json(), self.orders()], [["another", "a third"]] * 2)
+
     def test_asynchronous_sessions_over_postgres(self):
         if "ONCEFLIGHT_TEST_POSTGRES" not in os.environ:
             self.skipTest("no Postgres")

@@ -802,6 +802,24 @@ class Transactions(Case):
         self.assertEqual([self.post(path).text for path in ("/atomic/slow", "/slow", "/savepoints")], ["ordered"] * 3)
         self.assertEqual(self.orders(), ["another", "slow", "another", "slow", "another", "savepoints"])
 
+    def test_a_write_that_looks_like_a_read_can_be_undone(self):
+        insert = "INSERT INTO 'order' (what) VALUES ('undone')"
+
+        def write(how):
+            orders = self.db.session
+            orders.query(self.Order).all()
+            if how == "columns":
+                orders.execute(self.db.text(f"{insert} RETURNING id").columns(self.Order.id)).all()
+            else:
+                orders.connection().connection.cursor().execute(insert)
+            orders.query(self.Order).all()
+            orders.rollback()
+            return "undone"
+
+        self.app.post("/looks/<how>")(once(atomic=True)(write))
+        self.assertEqual([self.post(f"/looks/{how}").text for how in ("columns", "cursor")], ["undone"] * 2)
+        self.assertEqual(self.orders(), [])
+
     def test_commits_are_final_at_once_unless_told_otherwise(self):
         self.assertEqual([answer.text for answer in self.twice("/seen")], ["1", "1"])
         self.assertEqual([answer.text for answer in self.twice("/atomic/seen")], ["1", "1"])
@@ -872,6 +890,57 @@ class TransactionsThatTheAppBegins(Transactions):
         self.post("/tea")
         event.listen(engine, "after_cursor_execute", overtake)
         self.assertEqual(self.post("/milk").text, "ordered")
+
+    def test_a_late_worker_commits_no_write_that_looks_like_a_read(self):
+        insert = "INSERT INTO 'order' (what) VALUES ('late')"
+
+        @self.app.post("/looks/<how>")
+        @once
+        def write(how):
+            orders = self.db.session
+            orders.query(self.Order).all()
+            if how == "columns":
+                orders.execute(self.db.text(f"{insert} RETURNING id").columns(self.Order.id)).all()
+            else:
+                orders.connection().connection.cursor().execute(insert)
+            orders.commit()
+            return "ordered"
+
+        with mock.patch.object(_work.Work, "mark", side_effect=_work.Lost):
+            for how in "columns", "cursor":
+                self.post(f"/looks/{how}", how)
+        self.assertEqual(self.orders(), [])
+
+    def test_asking_for_the_lock_never_takes_it(self):
+        with self.app.app_context(), self.db.engine.connect() as connection:
+            other = sqlite3.connect(self.db.engine.url.database, timeout=0, isolation_level=None)
+            self.addCleanup(other.close)
+            other.execute("BEGIN IMMEDIATE")
+            connection.begin()
+            # The other writer ends just as the question is asked.
+            connection.connection.set_trace_callback(lambda sql: "_version" in sql and other.rollback())
+            self.assertFalse(database.has_sqlites_lock(connection))
+            other.execute("BEGIN IMMEDIATE")
+            other.rollback()
+            connection.exec_driver_sql("DELETE FROM 'order'")
+            self.assertTrue(database.has_sqlites_lock(connection))
+
+    def test_with_the_lock_no_balance_is_spent_twice(self):
+        def spend():
+            if not self.db.session.query(self.Order).count():
+                with closing(sqlite3.connect(self.db.engine.url.database, timeout=0)) as other:
+                    self.assertRaisesRegex(sqlite3.OperationalError, "locked", other.execute, "BEGIN IMMEDIATE")
+                self.add()
+            return "spent"
+
+        ways = {"BEGIN": DATABASE, "BEGIN IMMEDIATE": {}}
+        for number, terms in enumerate(ways.values()):
+            self.app.post(f"/spend/{number}", endpoint=str(number))(once(**terms)(spend))
+        for number, begin in enumerate(ways):
+            self.begin = begin
+            self.assertEqual((self.post(f"/spend/{number}", str(number)).text, self.orders()), ("spent", ["tea"]))
+            with self.app.app_context(), self.db.engine.begin() as connection:
+                connection.exec_driver_sql("DELETE FROM 'order'")
 
     def test_a_lock_that_the_view_has_asked_for_stays(self):
         def write():

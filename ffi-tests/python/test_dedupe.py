@@ -7,9 +7,10 @@ import sys
 import threading
 import unittest
 import warnings
+from unittest import mock
 
 from onceflight import Mismatch, Table, dedupe
-from onceflight._dedupe import owners
+from onceflight._dedupe import moves, owners
 
 from stores import Sqlite
 from support import PATIENCE, Thread, until_waiting
@@ -371,8 +372,9 @@ class OverAStore(Sqlite, unittest.TestCase):
         def deploy(module, kind="", table=None, **options):
             space = {"__name__": module}
             exec(f"{kind}def load(day): return __name__", space)
-            called = once(table or self.table(), **options)(space["load"])("monday")
-            return asyncio.run(called) if kind else called
+            with table or self.table() as table:  # whose end waits for the check
+                called = once(table, **options)(space["load"])("monday")
+                return asyncio.run(called) if kind else called
 
         with self.assertLogs("onceflight") as logged:
             self.assertEqual([deploy("jobs"), deploy("jobs"), deploy("sales")], ["jobs", "jobs", "sales"])
@@ -381,6 +383,21 @@ class OverAStore(Sqlite, unittest.TestCase):
             self.assertEqual(deploy("moved", scope="jobs.load"), "jobs")
         told = [record.args[:3] for record in logged.records]
         self.assertEqual(told, [(f"{module}.load", "jobs.load", "jobs.load") for module in ("sales", "tasks")])
+
+    def test_no_call_waits_for_the_check_of_a_move_or_fails_by_it(self):
+        checks, go = [], threading.Event()
+
+        def open_notes(*_, **__):
+            checks.append(threading.current_thread())
+            go.wait(PATIENCE)
+            raise MemoryError
+
+        with mock.patch.object(moves, "_Notes", open_notes), mock.patch("threading.excepthook") as hook:
+            with self.table() as table:
+                copies = [once(table)(plain) for _ in range(2)]  # as tasks bring them to a worker
+                self.assertEqual([copy(7) for copy in copies], ["plain 7"] * 2)
+                go.set()
+        self.assertEqual(([check.daemon for check in checks], hook.called), ([True], False))
 
     def test_objects_that_share_results_are_a_warning(self):
         class Shop:

@@ -138,6 +138,28 @@ class Steps(Sqlite, unittest.TestCase):
 
         self.assertEqual((after("k1", 200).body, after("k2", 402), after("k3", None).code), (b"paid", None, 409))
 
+    def test_no_renewal_meets_a_transaction_that_completes_the_record(self):
+        """On another node of a cluster, it would abort that transaction."""
+        self.file, renewals = None, []
+
+        def states():
+            return self.execute("SELECT state FROM onceflight_records ORDER BY state", {})
+
+        with mock.patch.object(_work, "chores"):
+            work = self.begin(key="k1", only_database=True)
+            work.note(Answer(200, [], b"paid"))
+            self.in_background = renewals.append
+            work._life._beat()
+            work.mark(self.execute)
+            work._life._beat()
+            self.assertEqual((len(renewals), states()), (1, [(2,)]))
+
+            work = self.begin(key="k2", only_database=True)
+            work.note(Answer(200, [], b"paid"))
+            self.in_background = lambda _: work.mark(self.execute)  # while a renewal is on its way
+            work._life._beat()
+            self.assertEqual((work._has_mark, states()[0]), (True, (1,)))
+
     def test_staff_see_what_nobody_knows_and_decide(self):
         self.begin()
         self.assertEqual(self.listed(), [], "it may still be going on")

@@ -4,18 +4,6 @@ from onceflight import Table
 
 with Table(completed_ttl=0.5) as table:
     page = table.run("GET /", lambda: fetch("/"))
-
-| public | its inside |
-|-|-|
-| ``table``, ``aio``, ``outcome`` | ``_table/``, ``_values/``; ``_request``, ``_objects`` (results in memory), ``_records`` (in a store) |
-| ``dedupe`` | ``_dedupe/`` |
-| ``sessions`` | ``_sessions_turn`` |
-| ``wsgi``, ``asgi``: middlewares over a table | ``_http/``; ``_http_middleware``, ``_wsgi_response``, ``_asgi_response`` |
-| ``django``, ``flask``, ``fastapi``, ``starlette``, ``sqlalchemy``: ``@once`` | ``_once/``, ``_http/`` |
-| ``client``, ``httpx``, ``requests`` | ``_client/`` |
-
-All stand on ``_native``, the C library, and on ``_common/``. Pickles and installed metadata name ``_operators``,
-``_travel``, ``_client_call``, ``_client_options`` and ``_alembic``, so these keep their place.
 """
 
 from ._native import Key

@@ -117,7 +117,7 @@ class Names:
         self.prefix = f"{scope}\0".encode() if scope else b""
         self.owners: Optional[Owners] = None
         self.check: Optional[Callable[[], None]] = None
-        """Is due after the first call that the store has answered."""
+        """Is due with the first call."""
         self._key, self._scope = key, scope
 
     def check_once(self) -> None:
@@ -160,9 +160,8 @@ def _for_threads(table: Table, fn: Callable[..., Any], names: Names, terms: Term
         name = names.of(args, kwargs)
         if ttl_ms is not None and len(name) <= KEY_LEN:
             return call(table, name, fn, args, kwargs, ttl_ms)
-        result = table.run(name, partial(fn, *args, **kwargs), **terms(args, kwargs))
         names.check_once()
-        return result
+        return table.run(name, partial(fn, *args, **kwargs), **terms(args, kwargs))
 
     def forget(*args: Any, **kwargs: Any) -> None:
         table._forget(table._name(names.of(args, kwargs)))
@@ -181,10 +180,8 @@ def _for_threads(table: Table, fn: Callable[..., Any], names: Names, terms: Term
 
 def _for_tasks(table: Table, fn: Callable[..., Any], names: Names, terms: Terms) -> Any:
     async def once(*args: Any, **kwargs: Any) -> Any:
-        result = await table.aio.run(names.of(args, kwargs), partial(fn, *args, **kwargs), **terms(args, kwargs))
-        if names.check is not None:
-            await aside(names.check_once)
-        return result
+        names.check_once()
+        return await table.aio.run(names.of(args, kwargs), partial(fn, *args, **kwargs), **terms(args, kwargs))
 
     async def forget(*args: Any, **kwargs: Any) -> None:
         name = table._name(names.of(args, kwargs))
@@ -207,8 +204,8 @@ def _for_tasks(table: Table, fn: Callable[..., Any], names: Names, terms: Terms)
 
 def _for_generators(table: Table, fn: Callable[..., Any], names: Names, terms: Terms) -> Any:
     def once(*args: Any, **kwargs: Any) -> Any:
-        yield from read(table, names.of(args, kwargs), partial(fn, *args, **kwargs), terms(args, kwargs))
         names.check_once()
+        yield from read(table, names.of(args, kwargs), partial(fn, *args, **kwargs), terms(args, kwargs))
 
     def forget(*args: Any, **kwargs: Any) -> None:
         name = names.of(args, kwargs)
@@ -224,14 +221,13 @@ def _for_generators(table: Table, fn: Callable[..., Any], names: Names, terms: T
 
 def _for_async_generators(table: Table, fn: Callable[..., Any], names: Names, terms: Terms) -> Any:
     async def once(*args: Any, **kwargs: Any) -> Any:
+        names.check_once()
         items: Any = read_async(table, names.of(args, kwargs), partial(fn, *args, **kwargs), terms(args, kwargs))
         try:
             async for item in items:
                 yield item
         finally:
             await items.aclose()
-        if names.check is not None:
-            await aside(names.check_once)
 
     async def forget(*args: Any, **kwargs: Any) -> None:
         name = names.of(args, kwargs)

@@ -413,6 +413,8 @@ class Table(Many, Operators):
         core = self.__dict__.get("_core")
         code = lib.table_close(core.pointer) if core is not None else 0
         self._objects.clear()
+        for thread in self._file_users:
+            thread.join()
         check(code)
 
     def __enter__(self) -> Table:

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
+from threading import Thread
+from typing import Dict, Tuple
 
-from ..errors import OnceflightError
 from ..fingerprint import fingerprint
 from ..table import Table
 
@@ -28,9 +29,24 @@ class _Notes(Table):
     _checks_store = False
 
 
+_checks: Dict[Tuple[str, bytes, str], Thread] = {}
+"""Those that this process has begun. A function that is pickled by value arrives anew with each task."""
+
+
 def check_module(table: Table, name: str, scope: str) -> None:
-    """``scope`` is the module and the ``name`` of a function. No call fails because of this."""
-    with suppress(OnceflightError), _Notes(table._recipe[0], scope=SCOPE, store_timeout=1, open_timeout=0) as notes:
+    """Begins the check on a thread that no call waits for, nor the end of the process. ``scope`` is the module and the
+    ``name`` of a function."""
+    url = table._recipe[0]
+    thread = Thread(target=_check, args=(table, name, scope), name="onceflight-moves", daemon=True)
+    if not table._closed and _checks.setdefault((url, table._scope, scope), thread) is thread:
+        with suppress(RuntimeError):  # no more threads, or Python is ending
+            thread.start()
+            if url.startswith("sqlite:"):
+                table._file_users.append(thread)
+
+
+def _check(table: Table, name: str, scope: str) -> None:
+    with suppress(Exception), _Notes(table._recipe[0], scope=SCOPE, store_timeout=1, open_timeout=0) as notes:
         key = fingerprint(table._scope, name.encode(errors="replace")).hex()
         first = notes.run(key, lambda: scope, ttl=KEPT_FOR, timeout=1)
         if first != scope:

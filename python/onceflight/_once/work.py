@@ -1,7 +1,8 @@
 """The life of a request with a key, in any framework: who leads, what the view commits, what becomes of the key.
 
 An adapter gives it two things. A `Database` runs our own short transactions. A `Transaction` is the view's, which stays
-as the view has it, but for one statement before each commit: the lead's mark (see ``steps``).
+as the view has it, except that we write one row before each commit. That is the lead's mark (see ``steps``). With
+``only_database``, it is the record itself where the transaction can change that; the renewals stop first.
 """
 
 from __future__ import annotations
@@ -246,14 +247,18 @@ class Work:
     def _complete(self, lead: SqlLead, verdict: Verdict, execute: Execute) -> Optional[bool]:
         """Writes the answer into the record itself. An earlier release knows no marks, and repeats such work if its
         record is still open. None: this transaction can't change the record."""
-        records = self.once.records
-        if self._database.file == "" or not run(records.sees_renewals(), execute):
+        records, life = self.once.records, self._life
+        if life is None or self._database.file == "" or not run(records.sees_renewals(), execute):
+            return None
+        # On another node of a cluster, a renewal wouldn't wait for this transaction: it would abort it.
+        if not life.stop_renewals():
             return None
         try:
             return run(records.settle(lead, verdict, self.once.ttl(self.asked), has_mark=False), execute)
         except Exception as error:
             if OLDER_THAN_THE_TABLE not in _codes(error.__cause__):
                 raise
+            life.resume_renewals()
             return None
 
     def is_final(self) -> None:
@@ -374,7 +379,8 @@ class _Life:
         self._work, self._records, self._database, self._lead = weakref.ref(work), work.once.records, database, lead
         self._long = time.monotonic() + LONG
         self._lock: Optional[leases.Lock] = None
-        self._is_over = False
+        self._is_over = self._is_stopped = False
+        self._renewals, self._turn = 0, Lock()  # how many are on their way
         if database.file:
             try:
                 self._lock = leases.Lock(database.file, lead.epoch)
@@ -393,12 +399,31 @@ class _Life:
         if self._database.file is None:
             # Also if this one hangs on a connection that has died without a word.
             chores.add(self._beat, leases.LEASE / 3)
-            try:
-                self._database.in_background(lambda: self._records.renew(self._lead, leases.LEASE))
-            except Exception as error:
-                self._database.log.warning("%s can't renew its lease: %s", work.what, error)
+            self._renew(work.what)
             return None
         return leases.LEASE / 3
+
+    def _renew(self, what: str) -> None:
+        with self._turn:
+            if self._is_stopped:
+                return
+            self._renewals += 1
+        try:
+            self._database.in_background(lambda: self._records.renew(self._lead, leases.LEASE))
+        except Exception as error:
+            self._database.log.warning("%s can't renew its lease: %s", what, error)
+        finally:
+            with self._turn:
+                self._renewals -= 1
+
+    def stop_renewals(self) -> bool:
+        """False: one is on its way, and they go on. It may need the caller's event loop, so this doesn't wait."""
+        with self._turn:
+            self._is_stopped = not self._renewals
+            return self._is_stopped
+
+    def resume_renewals(self) -> None:
+        self._is_stopped = False
 
     def end(self) -> None:
         self._is_over = True

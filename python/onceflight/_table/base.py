@@ -8,7 +8,7 @@ import weakref
 from collections import deque
 from ctypes import byref
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Dict, Optional, Tuple, Type, cast
+from typing import TYPE_CHECKING, Any, Dict, List, Optional, Tuple, Type, cast
 
 from .. import _native
 from .._common import fork
@@ -93,6 +93,8 @@ class Base:
         self._failed: Tuple[float, int, str] = 0, 0, ""
         """When it couldn't be opened last, and why."""
         self._spares = deque()
+        self._file_users: List[threading.Thread] = []
+        """Threads that have SQLite's file open beside the table. After ``close``, a program may move it, or fork."""
 
     def _start_in_child(self) -> None:
         """What the parent has stays as it is: freeing it here could end connections that both have."""

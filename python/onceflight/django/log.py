@@ -1,4 +1,4 @@
-"""Takes care of SQLite's write-ahead log: see ``_sqlite_log``."""
+"""Takes care of SQLite's write-ahead log: see ``_once/sqlite_log``."""
 
 from __future__ import annotations
 

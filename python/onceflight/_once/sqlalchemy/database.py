@@ -12,7 +12,7 @@ import logging
 import os
 import sqlite3
 from concurrent.futures import wait
-from contextlib import closing, contextmanager, nullcontext, suppress
+from contextlib import closing, contextmanager, nullcontext
 from functools import lru_cache
 from threading import Lock
 from traceback import walk_stack
@@ -23,7 +23,7 @@ from sqlalchemy import Connection, Engine, MetaData, TextClause, event, inspect,
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.exc import TimeoutError as PoolTimeout
 from sqlalchemy.pool import ConnectionPoolEntry, Pool
-from sqlalchemy.util import greenlet_spawn
+from sqlalchemy.util import await_only, greenlet_spawn
 
 from ..._common import fork
 from ..sqlite_log import Log
@@ -33,6 +33,7 @@ from ..work import Away, Contention, Execute, is_contention
 T = TypeVar("T")
 
 MYSQL = ("mysql", "mariadb")
+SQLITE_REFUSES = (5, 6)  # SQLITE_BUSY, SQLITE_LOCKED
 STUCK = 2.0
 """Seconds without an end of any transaction, after which the spare connection gets a successor."""
 
@@ -70,24 +71,52 @@ def holds_sqlite(connection: Connection) -> bool:
     return bool(driver.in_transaction)
 
 
+def rows_changed(connection: Connection) -> int:
+    """By a connection to SQLite since it was opened, also past SQLAlchemy. 0 for any other."""
+    if connection.dialect.name != "sqlite" or connection.closed or connection.invalidated:
+        return 0
+    driver: Any = connection.connection.driver_connection
+    return int(driver.total_changes)
+
+
 def has_sqlites_lock(connection: Connection) -> bool:
-    """Whether it is the file's writer. Python doesn't tell, so another connection tries to be, and then this one."""
-    file = file_of(connection)
-    if not file or not holds_sqlite(connection):
+    """Whether it is the file's writer. Its transaction has read afterwards."""
+    return holds_sqlite(connection) and bool(file_of(connection)) and _writes(connection, "main")
+
+
+def writes_to_sqlite(connection: Connection) -> bool:
+    """The same for any of its databases, attached and temporary ones included."""
+    return any(_writes(connection, name) for _, name, _ in unseen(connection, "PRAGMA database_list"))
+
+
+class _Stepped(Exception):
+    """Ends a backup after its first step, with SQLite's status."""
+
+
+def _writes(connection: Connection, database: str) -> bool:
+    """Python doesn't tell. But SQLite refuses a step of a backup from a connection that writes, and a backup only
+    reads: https://sqlite.org/c3ref/backup_finish.html#sqlite3backupstep."""
+
+    def stop(status: int, *_: int) -> None:
+        raise _Stepped(status)
+
+    dialect = connection.dialect
+    driver: Any = connection.connection.driver_connection
+    module: Any = sqlite3 if dialect.is_async else dialect.loaded_dbapi
+    try:  # once it has read, no other writer can be the reason for a refusal
+        unseen(connection, f"PRAGMA {dialect.identifier_preparer.quote_identifier(database)}.schema_version")
+    except module.OperationalError:  # another writer keeps it from reading
         return False
-    with closing(sqlite3.connect(file, timeout=0, isolation_level=None)) as other:
-        with suppress(sqlite3.OperationalError):
-            other.execute("BEGIN IMMEDIATE")
-            return False
-    ((patience,),) = unseen(connection, "PRAGMA busy_timeout")
-    try:  # without a wait, which would end in a lock that it didn't have
-        ((version,),) = unseen(connection, "PRAGMA busy_timeout = 0", "PRAGMA user_version")
-        unseen(connection, f"PRAGMA user_version = {version:d}")
-    except connection.dialect.loaded_dbapi.OperationalError:  # it is somebody else
-        return False
-    finally:
-        unseen(connection, f"PRAGMA busy_timeout = {patience:d}")
-    return True
+    with closing(module.connect(":memory:", check_same_thread=False)) as target:
+        try:
+            backup = driver.backup(target, pages=1, progress=stop, name=database)
+            if dialect.is_async:
+                await_only(backup)
+        except _Stepped as step:
+            return step.args[0] in SQLITE_REFUSES
+        except module.OperationalError:  # SQLCipher makes no such backup
+            pass
+    return True  # it may be, so its transaction has to stay
 
 
 def is_away(error: BaseException) -> bool:

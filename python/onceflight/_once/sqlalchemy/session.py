@@ -9,7 +9,14 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any, Callable, List, Optional, Tuple
 
-from sqlalchemy import Connection, ReleaseSavepointClause, RollbackToSavepointClause, SavepointClause, event
+from sqlalchemy import (
+    Connection,
+    GenerativeSelect,
+    ReleaseSavepointClause,
+    RollbackToSavepointClause,
+    SavepointClause,
+    event,
+)
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin
 
@@ -24,6 +31,7 @@ from .database import (
     holds_sqlite,
     is_away,
     on,
+    rows_changed,
     unseen,
 )
 from .late_begin import LateBegin
@@ -124,6 +132,16 @@ def _version_of(connection: Connection) -> int:
     return int(connection.exec_driver_sql("PRAGMA data_version").scalar_one())
 
 
+def _is_read(compiled: Any, sql: str) -> bool:
+    """``is_select`` only says that rows come back, as from ``text("UPDATE … RETURNING id").columns(…)``."""
+    statement = getattr(compiled, "statement", None)
+    if not getattr(statement, "is_select", False):
+        return False
+    if sql.lstrip()[:6].upper() == "SELECT":
+        return True
+    return all(isinstance(it, GenerativeSelect) for it in (statement, *(cte.element for cte in compiled.ctes or ())))
+
+
 class ViewSession:
     """It is the `Transaction` of its work."""
 
@@ -141,6 +159,7 @@ class ViewSession:
         self._held = HeldCommits(session, self._connect) if holds and not is_begun else None
         self._connection: Optional[Connection] = None
         self._late_begin: Optional[LateBegin] = None
+        self._rows_changed = 0  # as the transaction began
         self._listeners: List[Tuple[Any, str, Callable[..., None]]] = []
         self._has_changes = self._has_committed = False
         self._has_only_read = True  # since its last commit, as far as statements show it
@@ -169,7 +188,15 @@ class ViewSession:
         if self._connection is None or self.holds_commits:
             return False
         # A view that hasn't committed may leave that to a dependency, also for what a function has written.
-        return not self._has_ever_committed or self._connection is self._bind or holds_sqlite(self._connection)
+        if not self._has_ever_committed or self._connection is self._bind:
+            return True
+        is_empty = self._late_begin is not None and self._late_begin.is_empty and not self._has_changed_rows
+        return holds_sqlite(self._connection) and not is_empty
+
+    @property
+    def _has_changed_rows(self) -> bool:
+        """SQLite also counts what the driver's own cursor has written."""
+        return self._connection is not None and rows_changed(self._connection) > self._rows_changed
 
     @property
     def _has_changes_left(self) -> bool:
@@ -201,8 +228,6 @@ class ViewSession:
         finally:
             while self._listeners and not goes_on:
                 event.remove(*self._listeners.pop())
-            if self._late_begin is not None and not goes_on:
-                self._late_begin.begin()
 
     def _listen(self, target: Any, name: str, listener: Callable[..., None]) -> None:
         if not event.contains(target, name, listener):
@@ -217,16 +242,18 @@ class ViewSession:
             is_new, self._connection = connection is not self._connection, connection
             self._listen(connection, "after_cursor_execute", self._has_executed)
             self._listen(connection, "commit", self._commits)
+            if is_new:
+                self._rows_changed = rows_changed(connection)
             if is_new and self._work.begins_late:
                 self._late_begin = late = LateBegin(connection)
-                self._listen(connection, "before_cursor_execute", late.before)
-                self._listen(connection, "commit", late.begin)
-                self._listen(connection, "rollback", late.begin)
+                self._listen(connection, "after_cursor_execute", late.after)
+                self._listen(connection, "commit", late.stay)
+                self._listen(connection, "rollback", late.stay)
 
     def _has_executed(self, connection: Connection, cursor: Any, sql: str, values: Any, context: Any, *_: Any) -> None:
         """A text may do anything. One that only returns rows is no reason to keep an answer waiting."""
-        statement = getattr(getattr(context, "compiled", None), "statement", None)
-        if getattr(statement, "is_select", False) or isinstance(statement, SAVEPOINTS) or self._is_marked:
+        compiled = getattr(context, "compiled", None)
+        if self._is_marked or _is_read(compiled, sql) or isinstance(getattr(compiled, "statement", None), SAVEPOINTS):
             return
         self._has_changes = True
         if cursor.description is None or "RETURNING" in sql.upper():
@@ -245,7 +272,7 @@ class ViewSession:
         session.flush()
         connection = self._connection
         is_held = self._holds and connection is not None and not commits_by_itself(connection)
-        if self._has_changes or is_held or self.is_committing and connection is not None:
+        if self._has_changes or self._has_changed_rows or is_held or self.is_committing and connection is not None:
             self._is_marked = True
             self._work.mark(on(self._connect()))
 
