@@ -38,9 +38,9 @@ broken shared-varied visitors::what_browsers_and_gateways_add_counts_if_the_resp
     's/\(_, Counts::As\(aspect\)\) => Some\(aspect\)/(_, Counts::As(_)) => Some(Aspects::NONE)/'
 broken shared-ignored visitors::what_is_ignored_counts_unless_the_server_says_that_its_page_is_for_all coalesce/sharing.rs \
     's/!is_for_all\(headers\)/false/'
-broken shared-key visitors::a_public_page_is_shared_against_no_store_and_against_nothing_else coalesce/pages.rs \
-    's/if names_key\(text\)/if false && names_key(text)/'
-broken shared-form visitors::a_page_with_a_key_is_for_the_visitor_who_has_asked coalesce/answer.rs 's/has_key == Some\(false\)/true/'
+broken shared-key visitors::a_public_page_is_shared_against_no_store_and_against_nothing_else coalesce/search.rs \
+    's/self\.has_key \|= names_key/self.has_key &= names_key/'
+broken shared-form visitors::a_page_with_a_key_is_for_the_visitor_who_has_asked coalesce/answer.rs 's/if page == Page::WithoutKey/if true/'
 broken stream-stampede coalesce::when_a_wait_ends_one_goes_on coalesce/answer.rs 's/\.await else \{ continue \}/.await else { break }/'
 broken shared-stale window::a_response_is_replayed_as_long_as_it_is_fresh coalesce/sharing.rs 's/lifetime\.saturating_sub\(age\)/lifetime/'
 broken stream-last coalesce::the_last_one_that_waits_stays_when_its_time_is_up coalesce/answer.rs \

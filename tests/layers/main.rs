@@ -16,6 +16,7 @@ mod flaky;
 mod grpc;
 mod keys;
 mod nested;
+mod pages;
 mod readers;
 #[cfg(feature = "postgres")]
 mod shop;

@@ -80,6 +80,20 @@ fn a_client_with_http_1_0_is_reset_when_its_response_breaks_off() {
 }
 
 #[test]
+fn a_client_with_http_1_0_is_reset_when_the_proxy_ends_within_its_response() {
+    let (mut proxy, streams) = by_hand(&["--drain-ms", "50"]);
+    let mut client = Client::of(&proxy);
+    client.say("GET / HTTP/1.0\r\n\r\n");
+    let _backend =
+        answer(&streams, "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n4\r\nhalf");
+    until(&mut client.0, b"half");
+    proxy.signal("TERM");
+    assert_eq!(proxy.exit().code(), Some(0));
+    let read = client.0.read(&mut [0]);
+    assert_eq!(read.map_err(|it| it.kind()), Err(io::ErrorKind::ConnectionReset));
+}
+
+#[test]
 fn an_upload_ends_with_its_refusal_though_the_backend_stays() {
     let (proxy, streams) = by_hand(&[]);
     let mut client = Client::of(&proxy);

@@ -5,7 +5,8 @@
 //! | the response depends on something in which this request differs | one of each group leads |
 //! | there is no response yet | one leads. All stay with the earlier fetch, too, and take the response that comes first |
 //! | the inner service has failed, and that isn't shared | one leads, also after each further failure, until the patience of the others is over |
-//! | the response is for nobody else, or is a page with a key | each goes alone: theirs won't be shared either |
+//! | the response is a page in an encoding that can't be searched | one leads, and asks for gzip |
+//! | the response is for nobody else, or is a page that may have a key | each goes alone: theirs won't be shared either |
 
 use std::future::poll_fn;
 use std::mem;
@@ -25,8 +26,10 @@ use super::identity::{Aspects, Compared, Identity};
 use super::pages;
 use super::reader::FetchReader;
 use super::registry::Registry;
+use super::search::Page;
 use super::sharing::{Kept, SharedRequest, Sharing, obstacles};
 use crate::clock;
+use crate::layers::background::unless;
 use crate::layers::body::{Boxed, Gathered, gather};
 use crate::layers::inner::Inner;
 use crate::layers::memory::BodyRoom;
@@ -35,6 +38,10 @@ use crate::table::{Begin, Role};
 
 /// A request stays with so many slow fetches: the first one, and the latest ones.
 const FETCHES: usize = 3;
+
+/// How long requests don't wait for each other after a page that may have a key. It is short, since nobody searches their pages
+/// meanwhile.
+const AFTER_KEY: Duration = Duration::from_secs(5);
 
 type Answered<R, E> = Result<Response<Body<R>>, E>;
 
@@ -108,7 +115,7 @@ async fn join_or_lead<S: Inner<B>, B: HttpBody>(
             Ok(Begin::Bypass) | Err(_) => break,
         };
         let Some(reader) = waiter.join(&fetch, &head) else {
-            registry.forget(&fetch);
+            registry.forget(&key, &fetch);
             continue;
         };
         let kept = fetch.kept();
@@ -117,12 +124,16 @@ async fn join_or_lead<S: Inner<B>, B: HttpBody>(
         let Some((reader, news)) = waiter.wait(reader).await else { continue };
         let kept = kept.filter(|_| Arc::ptr_eq(reader.fetch(), &fetch));
         match waiter.hear(reader, news, &head) {
-            Next::Share(response, reader) if waiter.may_share(&response, &reader).await => {
-                return Ok(shared(&response, reader, kept));
-            }
-            Next::Share(..) => {
-                explain::tell(&head, format_args!("the page may have an idempotency key in it"));
-                break;
+            Next::Share(response, reader) => {
+                let page = waiter.examine(&response, &reader).await;
+                if page == Page::WithoutKey {
+                    return Ok(shared(&response, reader, kept));
+                }
+                // If it is kept, it stands in the way of a later page without a key.
+                registry.forget(&key, reader.fetch());
+                if !waiter.waits_after(page, &response, &head) {
+                    break;
+                }
             }
             Next::Answer(answer) => return answer,
             Next::Again => {}
@@ -154,6 +165,8 @@ struct Waiter<'s> {
     failing: Option<Task>,
     /// It has waited for a page that was another visitor's alone.
     has_met_private: bool,
+    /// It has waited for a page in an encoding that can't be searched.
+    has_met_encoded: bool,
 }
 
 /// What a request does when it has heard of a fetch's end.
@@ -183,7 +196,7 @@ impl<'s> Waiter<'s> {
         };
         let writes = if reads { registry.writes() } else { 0 };
         let aspects = registry.places.learned(ours.resource());
-        let (readers, failing, has_met_private) = Default::default();
+        let (readers, failing, has_met_private, has_met_encoded) = Default::default();
         Self {
             registry,
             identity,
@@ -195,6 +208,7 @@ impl<'s> Waiter<'s> {
             readers,
             failing,
             has_met_private,
+            has_met_encoded,
         }
     }
 
@@ -205,17 +219,35 @@ impl<'s> Waiter<'s> {
         marks.into_iter().any(|mark| places.is_apart(mark, settings.apart))
     }
 
-    /// Whether it may have another's response, whose head allows that.
-    async fn may_share(&mut self, head: &response::Parts, reader: &FetchReader) -> bool {
+    /// What another's response is, whose head allows it to be shared.
+    async fn examine(&mut self, head: &response::Parts, reader: &FetchReader) -> Page {
         if !self.reads || !pages::is_unsearched(head) {
-            return true;
+            return Page::WithoutKey;
         }
+        Box::pin(pages::examine(&head.headers, reader)).await
+    }
+
+    /// Whether it waits for another fetch, after a page that it can't have.
+    fn waits_after(&mut self, page: Page, response: &response::Parts, head: &Parts) -> bool {
         let Registry { places, settings, .. } = &**self.registry;
-        let has_key = Box::pin(pages::has_key(&head.headers, reader, settings.max_body)).await;
-        if has_key == Some(true) {
-            places.set_apart(self.ours.resource().with_key(), settings.apart);
+        let (why, waits) = match page {
+            Page::Encoded => {
+                places.ask_readably(self.ours.resource());
+                let is_first = !mem::replace(&mut self.has_met_encoded, true);
+                ("is in an encoding that can't be searched for an idempotency key", is_first)
+            }
+            Page::Broken => ("broke off", self.bears_failure()),
+            Page::NoRoom => ("found no room in memory", false),
+            Page::Unsearchable => ("is too long or too slow to be searched for a key", false),
+            Page::WithKey | Page::WithoutKey => ("may have an idempotency key in it", false),
+        };
+        explain::tell(head, format_args!("the page that it waited for {why}"));
+        // A failure says nothing about the next page.
+        let is_failure = response.status.is_server_error() || page == Page::Broken;
+        if !waits && !is_failure {
+            places.set_apart(self.ours.resource().with_key(), settings.apart.min(AFTER_KEY));
         }
-        has_key == Some(false)
+        waits
     }
 
     /// `None`: another fetch has to take this one's place.
@@ -365,10 +397,10 @@ impl<'s> Waiter<'s> {
         mut request: Request<Body<B>>,
     ) -> InnerAnswer {
         let settings = &self.registry.settings;
-        let reading = self.ours.is_public.then(|| {
+        if self.ours.is_public || self.registry.places.asks_readably(self.ours.resource()) {
             pages::ask_readably(request.headers_mut());
-            (settings.max_body, settings.memory.room())
-        });
+        }
+        let reading = self.ours.is_public.then(|| (settings.max_body, settings.memory.room()));
         let answer = inner.call(request);
         Box::pin(async move {
             let response = answer.await.map_err(|error| Box::new(error) as InnerFailure)?;
@@ -395,8 +427,16 @@ impl<'s> Waiter<'s> {
             let Some(earlier) = earlier else { return led(reader, news) };
             match news {
                 _ if !self.obstacles(earlier.fetch(), &news).is_empty() => {}
-                ReaderNews::Shared(head) if self.may_share(&head, &earlier).await => {
-                    return Ok(shared(&head, earlier, None));
+                ReaderNews::Shared(head) => {
+                    let mut ours = None;
+                    let answered = poll_fn(|cx| reader.poll_head(cx).map(|news| ours = Some(news)));
+                    let page = Box::pin(unless(answered, self.examine(&head, &earlier))).await;
+                    if let Some(news) = ours {
+                        return led(reader, news);
+                    }
+                    if page == Some(Page::WithoutKey) {
+                        return Ok(shared(&head, earlier, None));
+                    }
                 }
                 ReaderNews::Alone(response, role) => return Ok(own(response, role)),
                 _ => {}

@@ -32,6 +32,8 @@ pub(super) struct Buffer {
     /// The length of the body, if the response says it.
     pub len: Option<u64>,
     room: BodyRoom,
+    /// A scout has brought a piece that found no room. The log holds that one, and all scouts stop.
+    is_full: bool,
     pub keeps: Option<Kept>,
     /// What nobody needs any more, until the lock is open.
     pub dropped: Dropped,
@@ -57,6 +59,8 @@ pub(super) struct Seat {
     pub waker: Option<Waker>,
     /// It fell too far behind.
     is_cut: bool,
+    /// It reads ahead for a search, at no client's pace. So nobody is cut off for it.
+    is_scout: bool,
 }
 
 impl Buffer {
@@ -71,6 +75,7 @@ impl Buffer {
             reserved: 0,
             len: None,
             room,
+            is_full: false,
             keeps: None,
             dropped: Dropped::default(),
         }
@@ -88,23 +93,18 @@ impl Buffer {
         seat
     }
 
-    /// One more, who reads what the reader in that seat has still to read. `None`: that one was cut off.
+    /// A scout, who reads what the reader in that seat has still to read. `None`: that one was cut off.
     pub fn enter_beside(&mut self, other: usize) -> Option<usize> {
         let next = self.next_of(other)?;
         self.log.iter_mut().skip(next - self.gone).for_each(|entry| entry.left += 1);
         let seat = self.enter();
-        self.seat(seat).next = next;
+        *self.seat(seat) = Seat { next, is_scout: true, ..Seat::default() };
         Some(seat)
     }
 
-    /// The data that is there for a reader. `None`: it was cut off.
-    pub fn unread(&mut self, seat: usize) -> Option<Vec<Bytes>> {
-        let next = self.next_of(seat)?;
-        let data = |entry: &Entry| match &entry.piece {
-            Piece::Data(bytes) => Some(bytes.clone()),
-            Piece::Trailers(_) => None,
-        };
-        Some(self.log.iter().skip(next - self.gone).filter_map(data).collect())
+    /// Whether the scout of the reader in that seat may read on.
+    pub fn may_scout(&mut self, seat: usize) -> bool {
+        !self.is_full && !self.seat(seat).is_cut
     }
 
     fn next_of(&mut self, seat: usize) -> Option<usize> {
@@ -183,7 +183,11 @@ impl Buffer {
             self.keeps = None;
             self.forget_read();
         }
-        while !self.fits(len, most.saturating_mul(BEHIND)) && self.cut() {}
+        if self.seat(seat).is_scout {
+            self.is_full |= !self.fits(len, most.saturating_mul(BEHIND));
+        } else {
+            while !self.fits(len, most.saturating_mul(BEHIND)) && self.cut() {}
+        }
         self.seat(seat).next += 1;
         let left = self.present - 1;
         if left == 0 && self.keeps.is_none() {

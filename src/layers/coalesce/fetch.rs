@@ -19,6 +19,7 @@ use ::http::{HeaderMap, Response, response};
 
 use super::buffer::{Buffer, FIRST};
 use super::identity::{Compared, FetchKey, Identity};
+use super::search::Search;
 use super::sharing::{Kept, SharedRequest, Sharing};
 use crate::layers::body::Boxed;
 use crate::layers::memory::BodyRoom;
@@ -36,8 +37,8 @@ pub(super) struct Fetch {
     pub sent: SentRequest,
     /// What may be done with its response, before any reader hears of that.
     pub sharing: OnceLock<Sharing>,
-    /// Whether its page names an idempotency key, once a reader has looked.
-    pub has_key: OnceLock<bool>,
+    /// For an idempotency key in its page, once a reader looks.
+    pub search: Mutex<Option<Box<Search>>>,
     state: Mutex<State>,
 }
 
@@ -130,7 +131,7 @@ impl Fetch {
             was_woken: false,
             parcel: None,
         };
-        Self { sent, sharing: OnceLock::new(), has_key: OnceLock::new(), state: Mutex::new(state) }
+        Self { sent, sharing: OnceLock::new(), search: Mutex::new(None), state: Mutex::new(state) }
     }
 
     /// A seat for one more reader. `None`: it is too late.

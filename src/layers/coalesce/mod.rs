@@ -7,7 +7,7 @@
 //! | 1 | `identity/` | the request gets a key, from what always counts of it |
 //! | 2 | `answer.rs`, `registry.rs` | it joins the fetch with that key, or begins one |
 //! | 3 | `fetch.rs`, `reader.rs` | it waits for the response's head. Any reader polls the inner service for all |
-//! | 4 | `sharing.rs`, `pages.rs` | the response says who may have it. All others go back to step 2, or ask alone |
+//! | 4 | `sharing.rs`, `pages.rs`, `search.rs` | the response says who may have it. All others go back to step 2, or ask alone |
 //! | 5 | `buffer.rs` | each reader takes the body at its own pace |
 //!
 //! | beside these | |
@@ -26,6 +26,7 @@ mod pages;
 mod places;
 mod reader;
 mod registry;
+mod search;
 mod sharing;
 mod writes;
 
@@ -55,9 +56,12 @@ use writes::Write;
 /// response is streamed to all who wait.
 ///
 /// If the response isn't for some of them, as by its `Vary`, one of each group goes on, and the others wait for that one. After a
-/// write has succeeded, no request joins one from before it. An HTML page that names an idempotency key isn't shared, so those who
-/// have joined get a page when it is complete, or after 10 seconds. The target `onceflight::apart` of the crate `log` says at the level
-/// `debug` why requests weren't joined.
+/// write has succeeded, no request joins one from before it. The target `onceflight::apart` of the crate `log` says at the
+/// level `debug` why requests weren't joined.
+///
+/// An HTML page is shared only if all of it was searched, and it names no idempotency key. So those who have joined get a page when
+/// it is complete. If its body outlasts their [`patience`](Self::patience), or 30 seconds without one, each asks for itself. If it is
+/// in another encoding than gzip, one of them asks again for gzip, and so do later requests for its URL.
 ///
 /// Clones, and all services made with them, share their requests, also from one runtime to another.
 ///
@@ -113,7 +117,8 @@ impl CoalesceLayer {
         /// (RFC 9111).
         window: Duration,
         /// After a response that couldn't be shared, requests with its URL and credentials don't wait for each other: until
-        /// one of their responses can be shared, and for so long at most.
+        /// one of their responses can be shared, and for so long at most. After a page that may have an idempotency key, for
+        /// 5 seconds at most.
         apart: Duration,
         /// Different requests at once that others can join. More go to the inner service by themselves.
         max_in_flight: usize,

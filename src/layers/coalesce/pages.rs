@@ -1,31 +1,32 @@
 //! A page with an idempotency key in it is never shared: all its readers would order with one key, and one order would be executed.
 //!
+//! So a page is shared only when all of it was searched (`search.rs`). A page that nobody joins isn't searched.
+//!
 //! | page | who reads it first | if it can't be read to its end |
 //! |-|-|-|
 //! | one that the operator calls public, of any type | the fetch, for all its readers | the operator's word doesn't count |
-//! | any other in HTML | the readers that have joined. The first one gets it as it comes | what has come counts |
+//! | any other in HTML | the readers that have joined. The first one gets it as it comes | only the first one has it |
 
 use std::future::poll_fn;
-use std::io::Read;
 use std::pin::Pin;
+use std::task::{Poll, ready};
 use std::time::Duration;
 
-use ::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE};
+use ::http::header::{ACCEPT_ENCODING, CONTENT_TYPE};
 use ::http::{HeaderMap, HeaderValue, Response, response};
-use bytes::Bytes;
-use flate2::read::MultiGzDecoder;
 use http_body::Body as _;
 
 use super::identity::choices;
 use super::reader::FetchReader;
+use super::search::{Page, Search, is_gzip};
 use super::sharing::{PublicPage, personal};
 use crate::layers::background::{sleep, unless};
 use crate::layers::body::{Gathered, gather};
 use crate::layers::memory::BodyRoom;
 use crate::layers::{Body, HttpBody};
 
-/// How long readers wait for the end of a page. It may have none.
-const LONGEST: Duration = Duration::from_secs(10);
+/// How long readers wait for the end of a page, if the layer sets no patience. A page may have no end.
+const LONGEST: Duration = Duration::from_secs(30);
 
 /// Whether it is a page that nobody has searched for a key.
 pub(super) fn is_unsearched(head: &response::Parts) -> bool {
@@ -35,29 +36,48 @@ pub(super) fn is_unsearched(head: &response::Parts) -> bool {
         && head.extensions.get::<PublicPage>().is_none()
 }
 
-/// Whether the first `most` bytes of a reader's page name a key. `None`: the reader has lost its page, for want of memory.
-pub(super) async fn has_key(
-    headers: &HeaderMap,
-    reader: &FetchReader,
-    most: usize,
-) -> Option<bool> {
-    let known = &reader.fetch().has_key;
-    if let Some(has_key) = known.get() {
-        return Some(*has_key);
+/// Whether it is such a page, in an encoding that can't be read here.
+pub(super) fn is_encoded(head: &response::Parts) -> bool {
+    is_gzip(&head.headers).is_none() && is_unsearched(head)
+}
+
+/// Reads ahead of a reader until its page is known. All readers of a fetch feed one search, so a piece is unpacked once.
+pub(super) async fn examine(headers: &HeaderMap, reader: &FetchReader) -> Page {
+    let settings = reader.settings();
+    if reader.is_end_stream() {
+        return Page::WithoutKey;
     }
-    let (mut scout, mut len) = (reader.scout()?, 0);
-    let reading = async {
-        while len <= most
-            && let Some(Ok(frame)) = poll_fn(|cx| Pin::new(&mut scout).poll_frame(cx)).await
-        {
-            len += frame.data_ref().map_or(0, Bytes::len);
+    let new = || Box::new(Search::new(headers, settings.max_body));
+    let search = &reader.fetch().search;
+    if let Some(page) = search.lock().get_or_insert_with(new).found() {
+        return page;
+    }
+    let Some(mut scout) = reader.scout() else { return Page::NoRoom };
+    let mut number = 0;
+    let reading = poll_fn(|cx| {
+        while reader.may_scout() {
+            let frame = ready!(Pin::new(&mut scout).poll_frame(cx));
+            let Ok(frame) = frame.transpose() else {
+                return Poll::Ready(if reader.may_scout() { Page::Broken } else { Page::NoRoom });
+            };
+            let mut search = search.lock();
+            let search = search.get_or_insert_with(new);
+            match frame.as_ref().and_then(|frame| frame.data_ref()) {
+                Some(piece) => search.take(number, piece),
+                None => return Poll::Ready(search.end()),
+            }
+            number += 1;
+            if let Some(page) = search.found() {
+                return Poll::Ready(page);
+            }
         }
+        Poll::Ready(Page::NoRoom)
+    });
+    let patience = match &settings.patience {
+        Some(sleep) => sleep(),
+        None => Box::pin(sleep(LONGEST)),
     };
-    unless(sleep(LONGEST), reading).await;
-    let pieces = reader.unread()?;
-    Some(
-        *known.get_or_init(|| search(headers, &pieces.concat(), most) == Some(PublicPage::WithKey)),
-    )
+    unless(patience, reading).await.unwrap_or(Page::Unsearchable)
 }
 
 /// Has a request ask for no encoding that can't be read here.
@@ -96,32 +116,10 @@ pub(super) async fn read_public<R: HttpBody>(
 
 /// `None`: not all of it can be read, and what can names no key.
 fn search(headers: &HeaderMap, body: &[u8], most: usize) -> Option<PublicPage> {
-    let mut unpacked = Vec::new();
-    let (text, is_whole) = match headers.get_all(CONTENT_ENCODING).iter().collect::<Vec<_>>()[..] {
-        _ if body.is_empty() => (body, true),
-        [] => (body, true),
-        [coding] if coding.as_bytes().eq_ignore_ascii_case(b"gzip") => {
-            let limit = (most as u64).saturating_add(1);
-            let read = MultiGzDecoder::new(body).take(limit).read_to_end(&mut unpacked);
-            (&unpacked[..], read.is_ok_and(|len| len <= most))
-        }
-        _ => return None,
-    };
-    if names_key(text) {
-        Some(PublicPage::WithKey)
-    } else {
-        is_whole.then_some(PublicPage::WithoutKey)
+    let mut search = Search::new(headers, most);
+    search.take(0, body);
+    match search.end() {
+        Page::WithKey => Some(PublicPage::WithKey),
+        page => (page == Page::WithoutKey || body.is_empty()).then_some(PublicPage::WithoutKey),
     }
-}
-
-/// Whether it has `idempotency_key`, `Idempotency-Key` or `idempotencyKey`, in any case.
-fn names_key(text: &[u8]) -> bool {
-    const WORD: &[u8] = b"idempotency";
-    let mut ends = memchr::memchr2_iter(b'y', b'Y', text).map(|at| text.split_at(at + 1));
-    ends.any(|(before, after)| {
-        let word = &before[before.len().saturating_sub(WORD.len())..];
-        let after = after.strip_prefix(b"_").or(after.strip_prefix(b"-")).unwrap_or(after);
-        word.eq_ignore_ascii_case(WORD)
-            && after.get(..3).is_some_and(|key| key.eq_ignore_ascii_case(b"key"))
-    })
 }

@@ -26,6 +26,8 @@ struct Place {
     apart: AtomicU64,
     /// The same 32 bits above the aspects that its latest response depended on.
     aspects: AtomicU64,
+    /// The same 32 bits, if its requests ask for an encoding that can be searched.
+    readably: AtomicU64,
 }
 
 impl Places {
@@ -78,6 +80,15 @@ impl Places {
         let known = self.place(resource).aspects.load(Relaxed);
         // It fits only if the upper bits were this resource's.
         Aspects(u32::try_from(known ^ tag(resource)).unwrap_or(0))
+    }
+
+    /// From now on its requests ask for an encoding that can be searched.
+    pub fn ask_readably(&self, resource: Resource) {
+        self.place(resource).readably.store(tag(resource) | 1, Relaxed);
+    }
+
+    pub fn asks_readably(&self, resource: Resource) -> bool {
+        self.place(resource).readably.load(Relaxed) == tag(resource) | 1
     }
 
     /// Whether it was set apart, and that time has still to pass.

@@ -13,7 +13,7 @@ use http_body::{Body, Frame, SizeHint};
 
 use super::buffer::{FIRST, Piece};
 use super::fetch::{Fetch, InnerAnswer, ReaderNews, SentRequest, Stage};
-use super::registry::Registry;
+use super::registry::{Registry, Settings};
 use crate::layers::body::Boxed;
 use crate::layers::{BoxError, Polled};
 use crate::table::Role;
@@ -65,9 +65,13 @@ impl FetchReader {
         Self { registry: Arc::clone(registry), fetch: Arc::clone(fetch), seat, left: None }
     }
 
-    /// The data that is there for it. `None`: it was cut off.
-    pub fn unread(&self) -> Option<Vec<Bytes>> {
-        self.fetch.lock().buffer.unread(self.seat)
+    /// Whether its scout may read on: this one wasn't cut off, and there is room.
+    pub fn may_scout(&self) -> bool {
+        self.fetch.lock().buffer.may_scout(self.seat)
+    }
+
+    pub fn settings(&self) -> &Settings {
+        &self.registry.settings
     }
 
     pub fn fetch(&self) -> &Arc<Fetch> {

@@ -10,6 +10,7 @@ use ::http::response;
 use super::explain::LatestFetches;
 use super::fetch::{Fetch, SentRequest};
 use super::identity::{Aspects, FetchKey, Identity};
+use super::pages;
 use super::places::Places;
 use super::sharing::{
     Freshness, Kept, Sharing, depends, freshness, has_lifetime, is_one_execution,
@@ -83,7 +84,13 @@ impl Registry {
         if !is_failure {
             self.remember(sent, depends);
         }
-        let kept = (depends.is_ok() && !settings.window.is_zero()).then(|| {
+        let mut keeps = depends.is_ok() && !settings.window.is_zero();
+        if keeps && !sent.asked.writes && pages::is_encoded(response) {
+            // Nobody could have this page. The next one can be searched.
+            self.places.ask_readably(sent.compared.resource());
+            keeps = false;
+        }
+        let kept = keeps.then(|| {
             let Freshness { age, left } = freshness(&sent.asked, response, SystemTime::now());
             let (until, has_lifetime) = (clock::from_now(left), has_lifetime(&response.headers));
             Kept { until, received: clock::now(), age, has_lifetime }
@@ -122,13 +129,13 @@ impl Registry {
 
     /// Nobody joins it any more. Called soon after its stage is past asking.
     pub fn landed(&self, fetch: &Arc<Fetch>) {
-        self.forget(fetch);
+        self.forget(&fetch.sent.key, fetch);
         fetch.wake_by_ref();
     }
 
-    /// Another fetch with its key may have taken its place, and stays.
-    pub fn forget(&self, fetch: &Arc<Fetch>) {
-        let _ = self.table.forget_if(&fetch.sent.key, |kept| Arc::ptr_eq(kept, fetch));
+    /// Another fetch with that key may have taken its place, and stays.
+    pub fn forget(&self, key: &FetchKey, fetch: &Arc<Fetch>) {
+        let _ = self.table.forget_if(key, |kept| Arc::ptr_eq(kept, fetch));
     }
 
     /// All of a response is there, and is replayed from now on.

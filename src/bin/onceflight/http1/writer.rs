@@ -52,7 +52,8 @@ pub struct Writer {
     is_ahead: bool,
     /// Of what is left of the body.
     framing: Framing,
-    ends_by_close: bool,
+    /// The connection ends with a reset, since its end would pass for that of the body.
+    resets: bool,
     /// The trailers that the head has announced.
     trailers: Vec<HeaderName>,
     is_request: bool,
@@ -77,7 +78,7 @@ impl Writer {
             tail: b"",
             is_ahead: false,
             framing: Framing::Length(0),
-            ends_by_close: false,
+            resets: false,
             trailers: Vec::new(),
             is_request: false,
             broken: None,
@@ -141,8 +142,10 @@ impl Writer {
         };
         self.framing = said.filter(|_| !terms.is_head).unwrap_or(Framing::Length(0));
         let seen = self.headers(&head.headers, &head.extensions, said, terms.takes_trailers);
-        self.ends_by_close = self.framing == Framing::UntilClose;
-        let keeps = terms.keeps && !seen.close && !self.ends_by_close;
+        let ends_by_close = self.framing == Framing::UntilClose;
+        // Now, since the process may end at any time.
+        self.resets = ends_by_close && self.writes.stream.set_reset(true);
+        let keeps = terms.keeps && !seen.close && !ends_by_close;
         match (keeps, is_old) {
             _ if seen.close || head.status == StatusCode::SWITCHING_PROTOCOLS => {}
             (true, true) => self.put(b"connection: keep-alive\r\n"),
@@ -229,6 +232,9 @@ impl Writer {
             let Some(coming) = body.as_mut().filter(|_| has_room) else {
                 ready!(self.poll_flush(cx))?;
                 if body.is_none() {
+                    if self.broken.is_none() && mem::take(&mut self.resets) {
+                        self.writes.stream.set_reset(false);
+                    }
                     return Poll::Ready(self.broken.take().map(Unsent::Body).map_or(Ok(()), Err));
                 }
                 continue;
@@ -329,8 +335,9 @@ impl Writer {
 
     /// Ends the connection so that the other side knows its message to be cut off.
     pub fn cut(&self) {
-        let stream = &self.writes.stream;
-        if self.ends_by_close { stream.reset() } else { stream.cut() }
+        if !self.resets {
+            self.writes.stream.cut();
+        }
     }
 }
 

@@ -61,15 +61,13 @@ impl Stream {
         };
     }
 
-    /// The same for a message that ends with its connection. Without TLS, only a reset says that it was cut off. That goes out with
-    /// the last clone.
-    pub fn reset(&self) {
-        let resets = match &self.0.lock().kind {
-            Kind::Plain(stream) => SockRef::from(stream).set_linger(Some(Duration::ZERO)).is_ok(),
+    /// Has the connection end with a reset, or no longer: with the last clone, or with the process. Without TLS, only a reset says
+    /// that a message without a length was cut off. Returns whether this connection needs that, and has taken it.
+    pub fn set_reset(&self, resets: bool) -> bool {
+        let linger = resets.then_some(Duration::ZERO);
+        match &self.0.lock().kind {
+            Kind::Plain(stream) => SockRef::from(stream).set_linger(linger).is_ok(),
             _ => false,
-        };
-        if !resets {
-            self.cut();
         }
     }
 

@@ -1,4 +1,12 @@
 //! The body of a request.
+//!
+//! An upload's life with HTTP/1:
+//!
+//! 1. `server/http1.rs` reads the head. If the body has still to come, it lends its reader (`http1/reader.rs`) to an [`Upload`].
+//! 2. The first read of the `Upload` sends 100 (Continue), if the client waits for that. A client that is silent too long is cut off.
+//! 3. `proxy/sending.rs` wraps it, and notes whether the client or the backend is waited for.
+//! 4. `proxy/link.rs` writes it to the backend. If the response begins first, a task writes the rest.
+//! 5. When the `Upload` ends or is dropped, the reader goes back. The connection takes another request only if all of the body was read.
 
 use std::io;
 use std::mem;

@@ -210,6 +210,16 @@ impl CallerCookies {
     }
 
     /// The cookies that give or clear a badge, if this answer changes the client's value.
+    ///
+    /// It applies the answer's `Set-Cookie` to the request's cookies, as the browser will, and compares the value `before` and `after`.
+    /// `given` and `taken` are the site's first cookies that count, and that the answer sets or clears. The first row that fits decides:
+    ///
+    /// | the answer | the badge |
+    /// |-|-|
+    /// | sets a cookie at a login | is drawn anew: somebody else may sit there now |
+    /// | sets a cookie, with `--caller-cookie`, and the client has a badge | is set again, beside that cookie |
+    /// | changes the value of a client without a badge | is given for the first time |
+    /// | only clears cookies, and leaves no value or is a login | is cleared |
     pub(super) fn cookies_for(
         &self,
         seen: &SeenRequest,
