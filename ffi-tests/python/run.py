@@ -95,6 +95,8 @@ def main(arguments):
     if not patterns:
         return in_processes(arguments)
     sys.path.insert(0, str(HERE))
+    import support  # a file's first import may be the package
+
     file = f"{patterns[0].partition('.')[0]}.py"
     files = file if "." in patterns[0] and file.startswith("test_") and (HERE / file).exists() else "test_*.py"
     found = [

@@ -64,7 +64,9 @@ fn the_store_has_the_programs_name_and_no_argument() {
     site.shell("$PROGRAM run --ttl 1h -- /bin/true --password sesame").is(0, "");
     site.shell("$PROGRAM run -- 'curl -u ada:sesame'").is(127, "").said("sh -c");
     let listed = site.shell("$PROGRAM inspect").out;
-    assert!(listed.starts_with("true ") && listed.contains("completed"), "{listed}");
+    // On a slow machine, the second command has left its record, too.
+    let is_completed = |line: &str| line.starts_with("true ") && line.contains("completed");
+    assert!(listed.lines().any(is_completed), "{listed}");
     site.shell("grep -rl sesame a").is(1, "");
 }
 

@@ -104,8 +104,9 @@ class Origin:
 
     def execute(self, connection):
         length = int(connection.headers.get("content-length", 0))
-        body = connection.rfile.read(length)
-        if len(body) < length:
+        is_chunked = "transfer-encoding" in connection.headers
+        body = read_chunks(connection.rfile) if is_chunked else connection.rfile.read(length)
+        if body is None or len(body) < length:
             connection.close_connection = True
             return  # no server executes half a request
         path = urlsplit(connection.path).path
@@ -136,6 +137,19 @@ class Origin:
 
 def chunk(piece):
     return b"%x\r\n%s\r\n" % (len(piece), piece) if piece else b""
+
+
+def read_chunks(file):
+    """A chunked body, or None if it breaks off."""
+    body = b""
+    while (line := file.readline()).endswith(b"\n"):
+        size = int(line, 16)
+        body += file.read(size)
+        if not file.readline().endswith(b"\n"):
+            break
+        if size == 0:
+            return body
+    return None
 
 
 def render(answer, usual):

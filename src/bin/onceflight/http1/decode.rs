@@ -131,10 +131,11 @@ mod tests {
         for piece in bytes.as_bytes().chunks(at_once) {
             read = [&read[..], piece].concat().into();
             while let Some(frame) = decoder.next(&mut read).ok()? {
-                text += &match frame.into_data() {
+                let more = match frame.into_data() {
                     Ok(data) => String::from_utf8(data.into()).unwrap(),
                     Err(last) => format!("{:?}", last.trailers_ref().unwrap()),
                 };
+                text += &more;
             }
         }
         matches!(decoder, Decoder::Ended).then(|| (text, String::from_utf8(read.into()).unwrap()))

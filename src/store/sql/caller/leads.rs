@@ -10,8 +10,9 @@
 //! | `settle` | a short one, after the work | keeps the answer, frees the key or holds it |
 //! | `recover`, `decide` | a short one | ends a lead that has fallen silent: see `staff.rs` |
 //!
-//! The work's transaction never touches the record, which renewals change. It inserts the lead's *mark*, a row with a unique id. A
-//! successor, or staff, insert the same row first. So one of the two fails, at every isolation level and on every node of a cluster.
+//! The work's transaction leaves the record to the renewals. It inserts the lead's *mark*, a row with a unique id. A successor, or
+//! staff, insert the same row first. So one of the two fails, at every isolation level and on every node of a cluster. Only repeatable
+//! work that knows its answer completes the record there instead, after its renewals have stopped: an earlier release knows no marks.
 //!
 //! A *signpost* is a row that leads from a second name to a record. By it, a key is found that comes back under another name: from
 //! another caller, or at a view that has moved.
