@@ -27,7 +27,7 @@ pub(crate) struct NamedRequest {
     pub scope: Fingerprint,
     pub key: String,
     pub fingerprint: Fingerprint,
-    /// What a release has stored for this payload that left out less of it.
+    /// The fingerprint with the fields that earlier releases counted and this one leaves out. `None`: the payload has no such field.
     pub fuller: Option<Fingerprint>,
 }
 

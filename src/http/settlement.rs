@@ -26,8 +26,8 @@ pub(crate) struct Settlement {
     pub status: i32,
     /// What is stored, or shared with the callers that wait. `None`: the answer isn't whole.
     pub record: Option<Vec<u8>>,
-    /// What operators read, if nobody knows the outcome.
-    note: Option<String>,
+    /// The text of the lead's failure, if nobody knows the outcome. It has the words of the request's note.
+    failure: Option<String>,
     /// Binds the key to its payload, although the lead is given back.
     checkpoint: Option<StatusCode>,
     /// The header `Onceflight-Keep` of the first response. `None`: it has none.
@@ -64,7 +64,7 @@ impl Rules {
             ending,
             status: status.as_u16().into(),
             record,
-            note: answer.request.filter(|_| is_in_doubt).map(Remembered::to_string),
+            failure: answer.request.filter(|_| is_in_doubt).map(Remembered::to_string),
             checkpoint: is_repeated.then_some(answer.status),
             told: answer.told(verdict, at_most_once || is_held),
         }
@@ -116,8 +116,8 @@ impl Rules {
 
 impl Settlement {
     pub fn carry_out(&self, lead: &mut impl Settles) -> Result<(), Error> {
-        if let Some(note) = &self.note {
-            lead.explain(note);
+        if let Some(failure) = &self.failure {
+            lead.explain(failure);
         }
         let is_bound = self.checkpoint.is_some_and(|status| lead.leave(status.as_str().as_bytes()));
         let (status, record) = (self.status, self.record.as_deref());

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::duties::UniqueKey;
-use super::duties::note::RequestNote;
+use super::duties::format::ResponseFormat;
 use crate::error::{Error, ErrorKind};
 use crate::store::{RecordKey, Response};
 use crate::table::internal::{
@@ -65,6 +65,13 @@ impl Asking {
         framed.extend_from_slice(mark.unwrap_or_default());
         framed.into()
     }
+}
+
+/// What a caller writes for operators if it leads. See `held/notes.rs`.
+#[derive(Clone)]
+pub(crate) struct RequestNote {
+    pub text: Arc<str>,
+    pub format: &'static dyn ResponseFormat,
 }
 
 /// What a request's record may be called otherwise.

@@ -10,14 +10,11 @@
 mod sharing;
 
 use std::collections::HashMap;
-use std::fmt::Display;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use super::duties::format::ResponseFormat;
-use super::duties::note::{self, RequestNote};
 use super::held::HeldLeads;
 use super::pool::WorkPool;
 use super::watch::RecordWatch;
@@ -192,27 +189,9 @@ impl StoreTable {
         };
         for one in &mut all {
             one.last_failure = self.failure_of(&one.key)?;
-            note::read_into(one, &*self.store, self.deadline())?;
+            self.read_note(one)?;
         }
         Ok(all)
-    }
-
-    /// The note of a request, if a crash would leave its key to an operator.
-    pub fn note(
-        &self,
-        at_most_once: bool,
-        text: &dyn Display,
-        format: &'static dyn ResponseFormat,
-    ) -> Option<RequestNote> {
-        let is_needed = at_most_once && !self.is_in_memory();
-        is_needed.then(|| RequestNote { text: text.to_string().into(), format })
-    }
-
-    /// Drops the record with its note, and what of it is led here.
-    pub fn evict(&self, key: &RecordKey) -> Result<bool, Error> {
-        // The note goes first: once the record is gone, the next leader may have written its own.
-        self.ask(|store, deadline| store.evict(&note::key_of(key), deadline))?;
-        self.held.evict(key)
     }
 
     /// Whoever begins from here on, in any process, isn't given what was there before.

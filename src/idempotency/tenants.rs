@@ -60,6 +60,10 @@ impl StoreTable {
         self.each_of(&super::stale::scope_of(scope), usize::MAX, |copy| {
             self.evict(&copy.key).map(drop)
         })?;
+        // So does a note that the store has failed to drop.
+        self.each_of(&super::held::notes::scope_of(scope), usize::MAX, |note| {
+            self.ask(|store, until| store.evict(&note.key, until)).map(drop)
+        })?;
         Ok(count)
     }
 

@@ -210,6 +210,16 @@ broken released-before-the-replica store redis_replicas::a_key_is_given_back_onl
     's/release: vital\(record, /release: verb(/'
 broken given-back-behind-a-retry store redis_replicas::a_retry_that_hangs_keeps_no_other_claim_from_being_given_back_at_the_end \
     src/idempotency/held/tidy.rs 's/if state\.telling == Some\(Try::Again\)/$& \&\& false/'
+broken given-back-once-at-the-end idempotency close::a_claim_whose_first_try_fails_at_the_end_is_given_back_later \
+    src/idempotency/held/tidy.rs 's/if !matches!\(told, Some\(Ok\(\(\)\)\)\)/$& \&\& false/'
+broken heartbeat-waits-for-the-index store redis_topology::a_leader_does_not_wait_for_an_index_that_moves $redis/script.rs \
+    's/Some\(Box::new\(unindexed\)\)/$&.filter(|_| false)/'
+broken note-unwritten http killed::each_kind_of_server_on_sqlite src/idempotency/held/notes.rs \
+    's/at_most_once && self\.has_notes\(\)/$& \&\& false/'
+broken note-waited-for idempotency notes::a_lead_is_cared_for_while_its_note_is_written src/idempotency/held/notes.rs \
+    's/Duration::from_millis\(250\)/Duration::from_secs(250)/'
+broken note-stays idempotency notes::a_note_goes_although_a_call_has_failed src/idempotency/held/notes.rs \
+    's/drop_it\)\.is_none\(\)/$& \&\& false/'
 
 rule late-checkpoint late::%::a_late_checkpoint_replaces_no_later_one
 at redis lua/checkpoint.lua 's/if number < /if false and number < /'

@@ -6,18 +6,22 @@ use std::time::{Duration, Instant};
 use std::{env, thread};
 
 use http::{Request, Response};
-use onceflight::IdempotencyTable;
 use onceflight::http::{Builder, Idempotency};
 use onceflight::store::Undecided;
+use onceflight::{Fingerprint, IdempotencyTable};
 
 use crate::support::{Dir, answer};
 use crate::unique::order;
 
 const PATIENCE: Duration = Duration::from_secs(60);
-const LEASE_MS: u64 = 300;
+/// A note has an eighth of it.
+const LEASE_MS: u64 = 2000;
 const TOKEN: &str = "Bearer s3cret";
 const NOTE: &str = "nobody knows the outcome of the request to shop.example/pay";
-const NOTES: &[u8] = b"\0onceflight: notes";
+
+fn notes_of(scope: &[u8]) -> Vec<u8> {
+    [&b"\0onceflight: notes"[..], Fingerprint::of([scope]).as_bytes()].concat()
+}
 
 /// The kind of server, its store, and the key of its order.
 const TASK: &str = "ONCEFLIGHT_TEST_KILLED";
@@ -174,7 +178,8 @@ fn is_named(url: &str, kinds: &[&str]) {
         assert_eq!((found.note.as_ref(), found.last_failure.as_ref()), (Some(&note), Some(&note)));
         assert!(found.since.is_some(), "{kind}");
 
-        let of_notes = IdempotencyTable::builder().scope(NOTES).open(url).unwrap();
+        let of_notes =
+            IdempotencyTable::builder().scope(notes_of(found.key.scope())).open(url).unwrap();
         let has_note = || of_notes.look_up(found.key.id().0).unwrap().is_some();
         let operator = IdempotencyTable::builder().scope(found.key.scope()).open(url).unwrap();
         assert!(has_note() && operator.evict(found.key.key()).unwrap() && !has_note(), "{kind}");
@@ -196,10 +201,13 @@ fn each_kind_of_server_on_sqlite() {
 #[test]
 #[cfg(all(feature = "postgres", feature = "mysql", feature = "redis"))]
 fn on_each_server_that_lists() {
-    for server in ["POSTGRES", "MYSQL", "REDIS", "REDIS_CLUSTER"] {
-        let url = env::var(format!("ONCEFLIGHT_TEST_{server}"));
-        is_named(&url.expect("run this under `scripts/servers.sh run`"), &["handle"]);
-    }
+    thread::scope(|scope| {
+        for server in ["POSTGRES", "MYSQL", "REDIS", "REDIS_CLUSTER"] {
+            let url = env::var(format!("ONCEFLIGHT_TEST_{server}"));
+            let url = url.expect("run this under `scripts/servers.sh run`");
+            scope.spawn(move || is_named(&url, &["handle"]));
+        }
+    });
 }
 
 #[test]
@@ -236,9 +244,12 @@ fn the_proxy_by_its_command() {
 #[test]
 fn a_note_is_there_only_while_somebody_may_have_to_decide() {
     let dir = Dir::new("killed-notes");
-    let open = || IdempotencyTable::open(&file(&dir)).unwrap();
-    let operator = open();
-    let notes = || operator.list_scope(NOTES, 9).unwrap().len();
+    let url = file(&dir);
+    let open = || IdempotencyTable::open(&url).unwrap();
+    let _makes_the_file = open();
+    let file = rusqlite::Connection::open(dir.0.join("records.db")).unwrap();
+    let count = "SELECT count(*) FROM onceflight_records WHERE instr(scope, CAST('onceflight: notes' AS BLOB))";
+    let notes = || file.query_row(count, [], |row| row.get::<_, i64>(0)).unwrap();
     for (at_most_once, status, during, after) in
         [(false, 500, 0, 0), (true, 201, 1, 0), (true, 402, 1, 0), (true, 500, 1, 1)]
     {
@@ -268,4 +279,22 @@ fn the_next_leader_has_a_note_of_its_own() {
         // As an earlier release does it, which knows no notes.
         assert!(server.table().store().evict(&found.key, Instant::now() + PATIENCE).unwrap());
     }
+}
+
+/// Catches two more writes, and a user's id, in a store that can't list what waits for a decision.
+#[test]
+#[cfg(feature = "memcached")]
+fn memcached_gets_no_notes() {
+    let url =
+        env::var("ONCEFLIGHT_TEST_MEMCACHED").expect("run this under `scripts/servers.sh run`");
+    let server =
+        Idempotency::builder().at_most_once(true).over(IdempotencyTable::open(&url).unwrap());
+    let key = format!("unnoted-{}", process::id());
+    let record = server.records_of(&key, &order(&key, TOKEN)).remove(0);
+    let notes = IdempotencyTable::builder().scope(notes_of(record.scope())).open(&url).unwrap();
+    let response = server.handle(order(&key, TOKEN), |_| {
+        assert!(notes.look_up(record.id().0).unwrap().is_none());
+        answer(201)
+    });
+    assert_eq!(response.status(), 201);
 }

@@ -222,3 +222,28 @@ fn a_response_that_the_store_has_not_taken_is_sent_until_the_end() {
     let two = Process::new(&store, usual);
     assert_eq!(1, two.begin("k").replayed());
 }
+
+/// Catches an order that stays locked on a distant store, because a dropped table gave its claim one short try.
+#[test]
+fn a_claim_whose_first_try_fails_at_the_end_is_given_back_later() {
+    let store = MemoryStore::new();
+    let [one, two] = [(); 2].map(|()| Process::new(&store, usual));
+    let wire = Arc::clone(&one.wire);
+    let lose = |key| {
+        wire.next(Verb::Claim, Fault::LoseAnswer);
+        assert_eq!(ErrorKind::Store, kind(one.request(key).at_most_once().begin()));
+    };
+    // The table's thread hangs in its second try of another claim.
+    wire.next(Verb::Release, Fault::Fail);
+    let retry = wire.hold_next(Verb::Release);
+    lose("first");
+    retry.wait_arrived(1);
+    lose("second");
+    wire.next(Verb::Release, Fault::Fail);
+    thread::scope(|scope| {
+        scope.spawn(|| drop(one));
+        wire.wait_ended(Verb::Release, 2);
+        retry.open();
+    });
+    wait_until("the claim's end", || two.look_up("second").unwrap().is_none());
+}

@@ -26,6 +26,8 @@ mod leases;
 mod limits;
 mod logs;
 mod news;
+#[cfg(feature = "http")]
+mod notes;
 #[cfg(all(feature = "postgres", feature = "redis"))]
 mod opening;
 mod operators;

@@ -97,6 +97,23 @@ fn an_index_moves_with_its_partition() {
     assert_eq!(store.0.list(b"scope", None, 10, soon()).expect("a list").len(), 2);
 }
 
+/// Catches work that runs twice, because its heartbeats and its completion wait for a move that outlasts the lease.
+#[test]
+fn a_leader_does_not_wait_for_an_index_that_moves() {
+    let (members, url) = cluster(3, 0);
+    let (store, key) = (open(&format!("{url}?scopes=index")), key(0));
+    let held = store.lead(&key, &claim()).held;
+    let (record, _, slot) = names(&members, &key);
+    let moving = Move::begin(&members, slot);
+    moving.carry(&record);
+
+    let set = format!("onceflight:scope:{{{:02x}}}:scope", key.id().0[0]);
+    let hours = || (moving.from.ask::<i64>(&format!("PTTL {set}")) + 1_800_000) / 3_600_000;
+    assert_eq!((store.renew(&key, held, Some(4 * LONG)), hours()), (Settled::Done, 5));
+    assert_eq!((store.complete(&key, held, b"paid", 9 * LONG), hours()), (Settled::Done, 9));
+    assert_eq!(store.0.list(b"scope", None, 10, soon()).expect("a list").len(), 1);
+}
+
 #[test]
 fn a_partition_may_move_while_it_is_used() {
     let (members, url) = cluster(3, 0);

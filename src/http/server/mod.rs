@@ -104,8 +104,8 @@ pub struct Keyed {
     /// `None`: the key belongs to its caller.
     operation: Option<OperationName>,
     /// Whether a record may be under the name with the caller, though the key is unique.
-    needs_own: bool,
-    /// What release 0.1 may have called it.
+    may_have_own_record: bool,
+    /// Other names and fingerprints that its record may have.
     former: Option<Arc<Former>>,
     pub(crate) request: Remembered,
     /// It came under other credentials before.
@@ -244,7 +244,14 @@ impl Idempotency {
         self.rules.max_request
     }
 
-    /// What a request with this key, for this path, is known by.
+    /// What a request with this key, for this path, is known by. Its record may have one of four names:
+    ///
+    /// | name | what it is |
+    /// |-|-|
+    /// | `named` | the key with its caller: the caller's *own* record |
+    /// | `operation` | a unique key without its caller. It comes first, if there is one |
+    /// | `former.earlier` | the key with what our proxy has called the same caller before |
+    /// | `former.names` | what release 0.1 has called the record. It is looked up only while such records may exist |
     pub(crate) fn known_by<B: AsRef<[u8]>>(
         &self,
         key: String,
@@ -257,7 +264,7 @@ impl Idempotency {
             let is_from_another =
                 operation.is_none() && self.callers.differ(&self.rules, &key, received, &named);
             let may_have_former = self.table.may_have_former();
-            let needs_own = may_have_former || received.is_verified;
+            let may_have_own_record = may_have_former || received.is_verified;
             let former = if may_have_former {
                 Some(self.former(&key, request.headers(), received, &named))
             } else if operation.is_some() {
@@ -268,7 +275,7 @@ impl Idempotency {
                 any.then(|| Arc::new(Former { earlier, ..Former::default() }))
             };
             let request = self.rules.remember(received);
-            Keyed { key, named, operation, needs_own, former, request, is_from_another }
+            Keyed { key, named, operation, may_have_own_record, former, request, is_from_another }
         })
     }
 
@@ -305,7 +312,8 @@ impl Idempotency {
         let NamedRequest { scope, key, .. } = &keyed.named;
         let request = match &keyed.operation {
             Some(OperationName { scope: for_all, key: name, fingerprint: marked }) => {
-                let own = keyed.needs_own.then(|| RecordKey::new(scope, key).ok()).flatten();
+                let own =
+                    keyed.may_have_own_record.then(|| RecordKey::new(scope, key).ok()).flatten();
                 let unique = UniqueKey { own: own.map(Arc::new), format: &HttpRecords };
                 self.table
                     .request(name)

@@ -404,6 +404,10 @@ impl ClaimAttempt {
                 };
                 turn.leads_here();
                 turn.use_up();
+                if asking.note.as_ref().is_some_and(|note| !shared.leave_note(led.number, note)) {
+                    // The table has closed, or the key was evicted. A new begin finds out which.
+                    return (ClaimState::Joining, ClaimStep::Go);
+                }
                 done(Ok(Begun::Lead(led)))
             }
             Ok(Claimed::Completed(response)) => {

@@ -2,14 +2,12 @@
 //!
 //! | file | its one job |
 //! |-|-|
-//! | this file | settles a record together with its copy (see `claim/copy.rs`) and its note |
+//! | this file | settles a record together with its copy (see `claim/copy.rs`) |
 //! | `reader.rs` | who may read the response to a unique key |
-//! | `note.rs` | which request a lead is for, so that operators know it after a crash |
 //! | `format.rs` | what all of these know of a response |
 #![cfg_attr(not(feature = "http"), allow(dead_code))]
 
 pub(crate) mod format;
-pub(crate) mod note;
 pub(crate) mod reader;
 
 use std::borrow::Cow;
@@ -19,7 +17,6 @@ use std::time::{Duration, Instant};
 use crate::error::{Error, ErrorKind};
 use crate::store::{Held, RecordKey, Release, Response, Settled, Store, Transaction};
 use format::ResponseFormat;
-use note::StoredNote;
 use reader::seal;
 
 /// What a caller with a unique key asks for, beside its record.
@@ -36,7 +33,6 @@ pub(crate) struct LeadDuties {
     /// The leader's mark, if the record has another one.
     pub(super) seal: Option<(Arc<[u8]>, &'static dyn ResponseFormat)>,
     pub(super) copy: Option<Arc<RecordCopy>>,
-    pub(super) note: Option<Arc<StoredNote>>,
 }
 
 /// The record under a caller's own name, for earlier releases.
@@ -48,7 +44,7 @@ pub(crate) struct RecordCopy {
 
 impl LeadDuties {
     pub(crate) fn is_empty(&self) -> bool {
-        self.seal.is_none() && self.copy.is_none() && self.note.is_none()
+        self.seal.is_none() && self.copy.is_none()
     }
 
     /// The response as the record has it.
@@ -67,7 +63,7 @@ impl LeadDuties {
         self.seal.as_ref().map_or(data.into(), |(mark, _)| seal(mark, data).into())
     }
 
-    /// Does what [`Store::complete`] does, for the record, its copy and its note.
+    /// Does what [`Store::complete`] does, for the record and its copy.
     pub(crate) fn complete(
         &self,
         store: &dyn Store,
@@ -89,13 +85,10 @@ impl LeadDuties {
         {
             let _stays_in_progress = store.complete(&copy.key, copy.held, &response, ttl, deadline);
         }
-        if let Some(note) = &self.note {
-            note.completed(store, response, ttl, deadline);
-        }
         Ok(settled)
     }
 
-    /// Does what [`Store::release`] does, for the record, its copy and its note.
+    /// Does what [`Store::release`] does, for the record and its copy.
     pub(crate) fn release(
         &self,
         store: &dyn Store,
@@ -104,11 +97,7 @@ impl LeadDuties {
         deadline: Instant,
     ) -> Result<Settled, Error> {
         self.release_copy(store, how, deadline);
-        let settled = store.release(key, held, how, deadline)?;
-        if let Some(note) = self.note.as_ref().filter(|_| how != Release::Abandon) {
-            note.remove(store, deadline);
-        }
-        Ok(settled)
+        store.release(key, held, how, deadline)
     }
 
     /// Does what [`Transaction::complete`] does, for the record and its copy.

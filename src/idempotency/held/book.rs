@@ -24,18 +24,20 @@ use crate::clock::{self, FOREVER, Moment, NEVER, from_now};
 use crate::error::{Error, ErrorKind};
 use crate::idempotency::callers::{Asking, Stamp, remembered};
 use crate::idempotency::duties::LeadDuties;
+use crate::idempotency::duties::format::ResponseFormat;
 use crate::idempotency::pool::PoolAlarm;
 use crate::store::{Grant, Held, RecordId, RecordKey, Response, Token};
 use crate::sync::{Mutex, MutexGuard};
 
 /// A lead that the store granted.
 #[derive(Clone)]
-#[allow(clippy::struct_excessive_bools)] // two are the claim's, and two the settle's
+#[allow(clippy::struct_excessive_bools)] // three are the claim's, and two the settle's
 pub(crate) struct HeldLead {
     pub key: Arc<RecordKey>,
     pub fingerprint: Option<Arc<[u8]>>,
     pub held: Held,
     pub duties: LeadDuties,
+    pub note: Option<SentNote>,
     pub attempt: u32,
     pub checkpoint: Option<Arc<[u8]>>,
     /// What its leader says went wrong.
@@ -51,6 +53,8 @@ pub(crate) struct HeldLead {
     pub beats_until: Moment,
     /// Whether it succeeded a lead that was lost.
     pub taken_over: bool,
+    /// Whether it did so by `recover`.
+    pub has_recovered: bool,
     /// The store remembers it until somebody decides.
     pub at_most_once: bool,
     /// Its key was forgotten then: callers that have begun since don't get its response.
@@ -60,6 +64,14 @@ pub(crate) struct HeldLead {
     /// A settle failed, and may have reached the store all the same: only the store knows.
     pub unsure: bool,
     care_at: Moment,
+}
+
+/// A note that a leader has sent to the store, with the lead's token. See `notes.rs`.
+#[derive(Clone, Copy)]
+pub(crate) struct SentNote {
+    /// `None`: the store hasn't answered, and may have the note or not.
+    pub epoch: Option<u64>,
+    pub format: &'static dyn ResponseFormat,
 }
 
 #[derive(Clone)]
@@ -514,6 +526,7 @@ impl HeldLead {
             fingerprint: asking.fingerprint.clone(),
             held: Held { token, epoch: grant.epoch },
             duties: LeadDuties::default(),
+            note: None,
             attempt: grant.attempt,
             checkpoint: grant.checkpoint.map(Arc::from),
             failure: None,
@@ -525,6 +538,7 @@ impl HeldLead {
             beats_until: 0,
             // Of a claim that was sent twice, a store may say so though it isn't true.
             taken_over: grant.taken_over && asking.takes_over(),
+            has_recovered: grant.taken_over && asking.recover,
             at_most_once: asking.at_most_once,
             forgotten: None,
             phase: LeadPhase::Led,

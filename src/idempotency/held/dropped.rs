@@ -58,6 +58,7 @@ impl HeldLeads {
         // A drop that unwinds while its thread does would end the process.
         let released = Instant::now() < deadline && matches!(survive(release), Some(Ok(())));
         if released {
+            self.end_note_later(lead);
             return self.drop_lead(number);
         }
         if self.book.keep_unrecorded(number) {
@@ -72,6 +73,9 @@ impl HeldLeads {
             log::warn!(target: "onceflight", "a table was closed before the store had taken the response of a leader; the work may run again");
         }
         self.tidy.give_back_lead(lead);
+        if !is_done {
+            self.end_note_later(lead);
+        }
     }
 
     /// For a lead that its caller never saw, which the book knows: the next in line leads.

@@ -18,6 +18,7 @@ impl HeldLeads {
                 let release = Release::Cancel { successor: false, keep: Duration::ZERO };
                 let ended = self.store.release(key, lead.held, release, self.deadline())?;
                 self.drop_lead(number);
+                self.end_note_later(&lead);
                 ended == Settled::Done
             }
             None => false,
@@ -28,6 +29,7 @@ impl HeldLeads {
         let forgotten = self.store.forget(key, self.deadline())?;
         if forgotten {
             for number in unsure {
+                self.book.get(number).inspect(|lead| self.end_note_later(lead));
                 self.drop_lead(number);
             }
         }
@@ -36,9 +38,11 @@ impl HeldLeads {
         Ok(forgotten || was_unrecorded || was_stale)
     }
 
-    /// Drops the record, and what of it is led here.
+    /// Drops the record with its note, and what of it is led here.
     pub fn evict(&self, key: &RecordKey) -> Result<bool, Error> {
         self.check_fork()?;
+        // The note goes first: once the record is gone, the next leader may have written its own.
+        self.evict_note(key);
         let evicted = self.store.evict(key, self.deadline())?;
         for group in self.book.evict(key).iter().filter_map(HeldLead::group) {
             self.callers.pass_on(group);

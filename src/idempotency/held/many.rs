@@ -39,9 +39,11 @@ impl Saving<'_> {
     /// Whether the store gets the response and nothing else: no text of a failure has to be written first.
     fn is_plain(&self) -> bool {
         let lead = &self.lead;
-        let needs_one_call = lead.renewal.is_none() && lead.duties.is_empty();
+        let needs_one_call =
+            lead.renewal.is_none() && lead.duties.is_empty() && lead.note.is_none();
         needs_one_call
             && !lead.unsure
+            && !lead.has_recovered
             && lead.failure.is_none()
             && (lead.attempt == 1 || !lead.at_most_once)
     }

@@ -12,6 +12,7 @@
 //! | `unrecorded.rs` | responses that the store hasn't taken |
 //! | `tidy.rs` | purges, and claims and leads that nobody holds any more |
 //! | `failure.rs` | why an attempt failed |
+//! | `notes.rs` | which request a lead is for, so that operators know it after a crash |
 //! | `standstill.rs` | time for other leaders after this process has stood still |
 //! | `for_good.rs` | the ttl of `at_most_once` |
 
@@ -21,6 +22,7 @@ mod failure;
 pub(super) mod for_good;
 mod forget;
 mod many;
+pub(super) mod notes;
 mod renew;
 mod result;
 mod settle;
@@ -45,6 +47,7 @@ use crate::table::internal::TableConfig;
 pub(super) use book::LeadPlace;
 use book::{HeldLead, LeadBook};
 use for_good::AgeLooks;
+use notes::NotePauses;
 use tidy::Tidy;
 
 pub(crate) struct HeldLeads {
@@ -59,6 +62,7 @@ pub(crate) struct HeldLeads {
     pub(super) tally: TableTally,
     pub(super) health: Arc<StoreHealth>,
     age_looks: AgeLooks,
+    note_pauses: NotePauses,
     generation: u64,
 }
 
@@ -96,6 +100,7 @@ impl HeldLeads {
             tally: TableTally::default(),
             health,
             age_looks: AgeLooks::default(),
+            note_pauses: NotePauses::default(),
             generation: fork::enrol(),
             pool,
         })

@@ -64,6 +64,7 @@ impl HeldLeads {
                 let last = self.book.remove(number);
                 let group = last.as_ref().and_then(HeldLead::group);
                 let forgotten = last.and_then(|lead| lead.forgotten);
+                self.end_note(&lead);
                 Ok(SettledLead { group, unsure: lead.unsure, forgotten })
             }
             Ok(Settled::Stale) => Err(self.stale(number)),

@@ -65,6 +65,8 @@ pub(super) enum LeadEnd {
     Withdrawn(Token),
     /// It may have taken effect.
     Abandoned(Held),
+    /// Its record goes, whatever its token is. Only notes end so.
+    Evicted,
 }
 
 impl LeadEnd {
@@ -89,6 +91,7 @@ impl LeadEnd {
         let (token, keep) = match self {
             Self::Cancelled(token, keep) => (token, keep),
             Self::Withdrawn(token) => return store.withdraw(key, token, deadline),
+            Self::Evicted => return store.evict(key, deadline).map(drop),
             Self::Abandoned(held) => {
                 return store.release(key, held, Release::Abandon, deadline).map(drop);
             }
@@ -212,7 +215,12 @@ impl Tidy {
         self.give_back(&lead.key, end, lead.at_most_once, until, usize::MAX);
     }
 
-    /// Unless so many wait for that server already.
+    /// Drops a note. Notes stand behind all claims and leads, and leave most of the room to them.
+    pub(super) fn drop_note(self: &Arc<Self>, key: &Arc<RecordKey>, end: LeadEnd) {
+        let key = Arc::clone(key);
+        self.queue(Remainder { key, end, until: NEVER, was_tried: true }, MOST / 4);
+    }
+
     fn give_back(
         self: &Arc<Self>,
         key: &Arc<RecordKey>,
@@ -224,15 +232,20 @@ impl Tidy {
         // Once its lease has passed, a lead counts as abandoned. With `at_most_once`, nobody leads then.
         let is_held = at_most_once && !matches!(end, LeadEnd::Abandoned(_));
         let until = if is_held { NEVER } else { lease_until };
-        let (server, key) = (self.store.server_of(key), Arc::clone(key));
+        self.queue(Remainder { key: Arc::clone(key), end, until, was_tried: false }, most);
+    }
+
+    /// Unless so many wait for that server already.
+    fn queue(self: &Arc<Self>, remainder: Remainder, most: usize) {
+        let server = self.store.server_of(&remainder.key);
         let mut state = self.state.lock();
         let remainders = state.remainders.entry(server).or_default();
         if remainders.queue.is_empty() {
             remainders.at = clock::now();
         }
         if remainders.queue.len() < most {
-            let place = remainders.queue.partition_point(|it| !it.was_tried);
-            remainders.queue.insert(place, Remainder { key, end, until, was_tried: false });
+            let place = remainders.queue.partition_point(|it| remainder.was_tried || !it.was_tried);
+            remainders.queue.insert(place, remainder);
         }
         let is_closed = state.closed;
         drop(state);
@@ -267,18 +280,23 @@ impl Tidy {
     }
 
     /// Blocks until that is done, or `deadline`: the program may end then, and its threads with it.
-    pub fn finish(&self, deadline: Instant) {
+    pub fn finish(self: &Arc<Self>, deadline: Instant) {
         let left = deadline.saturating_duration_since(Instant::now());
         let until = clock::after(clock::span(left));
         let mut state = self.state.lock();
         while (state.telling.is_some() || state.remainders_at() != NEVER) && !clock::passed(until) {
             // A retry may wait for replicas for longer than a close lasts. So this thread gives the others their first try.
             if state.telling == Some(Try::Again)
-                && let Some(Remainder { key, end, .. }) = state.take_untried()
+                && let Some((server, remainder)) = state.take_untried()
             {
                 drop(state);
                 let soon = deadline.min(clock::instant_after(FIRST_TRY));
-                let _ = survive(|| end.tell(&*self.store, &key, soon));
+                let told = survive(|| remainder.end.tell(&*self.store, &remainder.key, soon));
+                if !matches!(told, Some(Ok(()))) {
+                    // A distant store needs longer.
+                    self.state.lock().unconfirmed(server, remainder);
+                    self.try_once_more();
+                }
                 state = self.state.lock();
             } else {
                 state = self.told.wait(state, until);
@@ -314,9 +332,11 @@ impl TidyState {
         TidyStep::Wait(self.remainders_at().min(self.purge_at).min(self.keep_up_at))
     }
 
-    fn take_untried(&mut self) -> Option<Remainder> {
-        let mut queues = self.remainders.values_mut().map(|it| &mut it.queue);
-        queues.find(|queue| queue.front().is_some_and(|it| !it.was_tried))?.pop_front()
+    fn take_untried(&mut self) -> Option<(u64, Remainder)> {
+        self.remainders.iter_mut().find_map(|(server, Remainders { queue, .. })| {
+            queue.front().filter(|it| !it.was_tried)?;
+            Some((*server, queue.pop_front()?))
+        })
     }
 
     /// When the next remainder is tried.

@@ -26,6 +26,7 @@ impl HeldLeads {
         let (number, lead) = self.book.unrecorded(&asking.key)?;
         let Err(error) = self.record_result(&lead, deadline) else {
             self.drop_lead(number);
+            self.end_note_later(&lead);
             return None;
         };
         // The store may have taken long. The answer is for all who have come meanwhile, since it is looked up only now: what

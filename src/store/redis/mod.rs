@@ -204,10 +204,14 @@ impl RedisStore {
         let id = key.id();
         let names = Names::of(self.servers.settings(), id, key.scope());
         let mut reply = self.send(script, id, &names, args, deadline)?;
-        // Only claims have two keys, and so can find them apart.
-        if reply.as_ref().is_err_and(|refusal| refusal.code() == "TRYAGAIN") {
-            let counter =
-                Names { record: names.epochs.clone(), epochs: Vec::new(), index: Vec::new() };
+        let are_apart = reply.as_ref().is_err_and(|refusal| refusal.code() == "TRYAGAIN");
+        if are_apart && let Some(unindexed) = &script.unindexed {
+            // A move may outlast a lease, so a heartbeat or a completion can't wait for the index.
+            reply = self.send(unindexed, id, &names, args, deadline)?;
+            let _the_verb_counts_more = self.index_apart(id, &names, deadline);
+        } else if are_apart {
+            // Of the others, only claims have two keys.
+            let counter = Names::only(&names.epochs);
             let taken = self.send(&self.scripts.take, id, &counter, &[], deadline)?;
             let taken = taken.map_err(|refusal| reply::refusal(id, &refusal))?;
             let taken = reply::epoch(id, &taken)?.to_string();
@@ -216,6 +220,16 @@ impl RedisStore {
             reply = self.send(claim, id, &names, &args, deadline)?;
         }
         reply.map_err(|refusal| reply::refusal(id, &refusal))
+    }
+
+    /// Brings a record's entry in its scope's set up to date, by commands that have one key each.
+    fn index_apart(&self, id: RecordId, names: &Names, deadline: Instant) -> Result<(), Error> {
+        let question = redis::cmd("PTTL").arg(&names.record).get_packed_command();
+        let left = self.servers.call(id.0[0], Ask::plain(&question), Duration::ZERO, deadline)?;
+        let Ok(Value::Int(left)) = left else { return Ok(()) };
+        let (set, left) = (Names::only(&names.index), left.to_string());
+        let args = [&id.digits()[..], left.as_bytes()];
+        self.send(&self.scripts.index_apart, id, &set, &args, deadline).map(drop)
     }
 
     fn send(
@@ -231,6 +245,7 @@ impl RedisStore {
             self.servers.call(
                 id.0[0],
                 Ask { command, replicas, early: false, timed: script.timed },
+                script.patience,
                 deadline,
             )
         };

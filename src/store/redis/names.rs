@@ -20,6 +20,11 @@ impl Names {
         let index = if settings.has_index { index(settings, id.0[0], scope) } else { Vec::new() };
         Self { record: name(&digits), epochs: name(b"epoch"), index }
     }
+
+    /// For a script whose one key is no record.
+    pub fn only(name: &[u8]) -> Self {
+        Self { record: name.into(), epochs: Vec::new(), index: Vec::new() }
+    }
 }
 
 /// The sorted set with the ids of a scope's records. A cluster has one in each partition. No name fits the pattern of records.

@@ -282,7 +282,7 @@ impl Walk {
     ) -> Result<u64, Error> {
         let scan =
             redis::cmd("ZSCAN").arg(set).arg(cursor).arg("COUNT").arg(STEP).get_packed_command();
-        let answer = store.servers.call(partition, Ask::plain(&scan), deadline)?;
+        let answer = store.servers.call(partition, Ask::plain(&scan), Duration::ZERO, deadline)?;
         let answer = answer.ok().and_then(|answer| from_redis_value(answer).ok());
         let (next, entries): (u64, Vec<String>) =
             answer.ok_or_else(|| Error::store("an answer of Redis to ZSCAN can't be read"))?;

@@ -1,5 +1,7 @@
 //! The verbs, as scripts that the server runs: each is one atomic step there.
 
+use std::time::Duration;
+
 use redis::Script as Hashed;
 
 use super::layout::{FORMAT, HEAD};
@@ -13,6 +15,9 @@ use crate::store::grace::grace;
 /// A full server takes responses that aren't longer, so that no finished work runs again. In bytes.
 const SMALL: usize = 4096;
 
+/// So long a claim waits for a partition that is on its way: most arrive sooner.
+const ARRIVAL: Duration = Duration::from_millis(250);
+
 /// A script is sent by its hash, and as a whole when the server doesn't know it yet.
 pub(super) struct Script {
     text: String,
@@ -22,6 +27,10 @@ pub(super) struct Script {
     keys: usize,
     /// Whether it keeps the index of scopes. Then the scope's set is its last key.
     has_index: bool,
+    /// How long it waits for keys that a cluster has on two servers.
+    pub patience: Duration,
+    /// The same verb without the index, for after that time.
+    pub unindexed: Option<Box<Script>>,
     /// Whether the replicas that a URL asks for must have what it wrote before it counts.
     pub vital: bool,
     /// Whether its last argument ends with [`TILL`](super::connection::TILL).
@@ -41,6 +50,8 @@ pub(super) struct Scripts {
     pub forget: Script,
     pub evict: Script,
     pub read: Script,
+    /// Adds a record to its scope's set, after a verb that went without the index.
+    pub index_apart: Script,
 }
 
 impl Scripts {
@@ -65,6 +76,8 @@ impl Scripts {
             claim: Script {
                 vital: true,
                 timed: true,
+                // With an index it doesn't give up, or a list would miss its record.
+                patience: if settings.has_index { Duration::MAX } else { ARRIVAL },
                 ..Script::new([&*constants, record, fresh, claim].concat(), 2)
             },
             take: Script::new(include_str!("lua/take.lua").to_owned(), 1),
@@ -79,13 +92,14 @@ impl Scripts {
             forget: vital(record, include_str!("lua/forget.lua")),
             evict: vital("", include_str!("lua/evict.lua")),
             read: verb(include_str!("lua/read.lua")),
+            index_apart: Script::new(include_str!("lua/index_apart.lua").to_owned(), 1),
         };
         if settings.has_index {
             let Self { claim, renew, complete, release, forget, evict, .. } = &mut all;
-            for script in [claim, renew, complete, release, forget, evict] {
-                let text = include_str!("lua/index.lua").replace("{verb}", &script.text);
-                let Script { text, hash, .. } = Script::new(text, 0);
-                *script = Script { text, hash, has_index: true, ..*script };
+            *claim = claim.indexed();
+            for script in [renew, complete, release, forget, evict] {
+                let unindexed = std::mem::replace(script, script.indexed());
+                script.unindexed = Some(Box::new(unindexed));
             }
         }
         all
@@ -95,7 +109,15 @@ impl Scripts {
 impl Script {
     fn new(text: String, keys: usize) -> Self {
         let hash = Hashed::new(&text).get_hash().to_owned();
-        Self { text, hash, keys, has_index: false, vital: false, timed: false }
+        let (patience, unindexed) = (Duration::ZERO, None);
+        Self { text, hash, keys, has_index: false, patience, unindexed, vital: false, timed: false }
+    }
+
+    /// The same verb, and then the update of the index.
+    fn indexed(&self) -> Self {
+        let text = include_str!("lua/index.lua").replace("{verb}", &self.text);
+        let Self { text, hash, .. } = Self::new(text, 0);
+        Self { text, hash, has_index: true, unindexed: None, ..*self }
     }
 
     /// The command that runs it.

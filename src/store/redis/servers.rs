@@ -12,7 +12,7 @@
 //! | a server can't be reached | goes on if the partition has another server now, else fails |
 //! | a server didn't answer in time | fails; the next one begins by asking who has what |
 //! | a server isn't ready (CLUSTERDOWN, LOADING, TRYAGAIN) | is sent again in a moment, until the deadline |
-//! | a partition is on its way for longer (TRYAGAIN) | is refused: a claim can do without the keys that are elsewhere. With an index of scopes it waits, or a list would miss its record |
+//! | a partition is on its way for longer than the script waits (TRYAGAIN) | is refused: its caller can do without the keys that are elsewhere |
 //!
 //! Behind sentinels all partitions are the primary's. They are asked which server that is, and anew when it fails.
 //!
@@ -34,8 +34,6 @@ use crate::error::Error;
 use crate::store::hosts::any_of;
 use crate::sync::Mutex;
 
-/// So long a partition that is on its way is waited for: most arrive sooner.
-const ARRIVAL: Duration = Duration::from_millis(250);
 /// Before a server that isn't ready is asked again.
 const PAUSE: Duration = Duration::from_millis(20);
 /// So many redirections are followed at once: more, and the servers disagree at the moment.
@@ -84,7 +82,8 @@ impl RedisServers {
         &self.settings
     }
 
-    /// Has the server of a partition run a command, which may happen more than once.
+    /// Has the server of a partition run a command, which may happen more than once. `patience`: how long it waits for keys that are on two
+    /// servers.
     ///
     /// # Errors
     /// No reply until the deadline; a refusal that isn't a script's own, nor TRYAGAIN.
@@ -92,6 +91,7 @@ impl RedisServers {
         &self,
         partition: u8,
         mut ask: Ask<'_>,
+        patience: Duration,
         deadline: Instant,
     ) -> Result<RedisReply, Error> {
         let mut server = self.owner(partition, deadline)?;
@@ -106,8 +106,7 @@ impl RedisServers {
                 }
             };
             if refusal.kind() == Some(ServerErrorKind::TryAgain)
-                && !self.settings.has_index
-                && on_its_way.get_or_insert_with(Instant::now).elapsed() > ARRIVAL
+                && on_its_way.get_or_insert_with(Instant::now).elapsed() >= patience
             {
                 return Ok(Err(refusal));
             }

@@ -1,6 +1,5 @@
-//! What the store's answer to a claim means for an HTTP request. A unique key may lead to another record, and a leader may have to leave a note.
+//! What the store's answer to a claim means for an HTTP request. A unique key may lead to another record.
 
-use std::sync::Arc;
 use std::time::Instant;
 
 use super::ClaimAttempt;
@@ -21,7 +20,7 @@ pub(super) enum Review {
 }
 
 impl ClaimAttempt {
-    /// For a plain key without a note, the answer stands as it is.
+    /// For a plain key, the answer stands as it is.
     pub(super) fn review(
         &self,
         claim: &Claim<'_>,
@@ -42,14 +41,7 @@ impl ClaimAttempt {
             Review::Moves { to, left }
         };
         Ok(match self.shared.review(&mut place, asking, (claim, claimed), limit)? {
-            Reviewed::Claimed(claimed, mut duties) => {
-                if let (Claimed::Lead(_), Some(note)) = (&claimed, &asking.note) {
-                    let limit = self.store_deadline(false);
-                    duties.note =
-                        note.write(place.0, &asking.key, claim.token, limit).map(Arc::new);
-                }
-                Review::Stands(claimed, duties)
-            }
+            Reviewed::Claimed(claimed, duties) => Review::Stands(claimed, duties),
             Reviewed::Again => Review::Again,
             Reviewed::Elsewhere(name) => moves(name, None),
             Reviewed::Earlier(name) => moves(name, Some(Box::new(asking.clone()))),

@@ -1,0 +1,18 @@
+-- In place of index.lua, while a cluster has a record and its scope's set on two servers. Another verb may have come since the record
+-- was read, so this never shortens an entry. A list skips the ids whose records are gone.
+--
+-- KEYS  the set
+-- left  what PTTL has said of the record
+
+local set, id, left, time = KEYS[1], ARGV[1], tonumber(ARGV[2]), redis.call('TIME')
+local known = redis.call('ZSCORE', set, id)
+if left == -2 or known == 'inf' then
+  return 0
+end
+local ends = time[1] * 1000 + math.floor(time[2] / 1000) + left
+redis.call('ZADD', set, left == -1 and 'inf' or math.max(ends, tonumber(known) or 0), id)
+local last = redis.call('ZRANGE', set, -1, -1, 'WITHSCORES')[2]
+if last == 'inf' then
+  return redis.call('PERSIST', set)
+end
+return redis.call('PEXPIREAT', set, tonumber(last) + 1)
