@@ -105,7 +105,7 @@
 // The store failed, or can't be reached. A begin that returns this has given no lead.
 #define ONCEFLIGHT_E_STORE -13
 
-// An earlier attempt may have taken effect, and the table's on_lease_expired is ONCEFLIGHT_HOLD.
+// An earlier attempt may have taken effect, and the table has at_most_once (or ONCEFLIGHT_HOLD).
 #define ONCEFLIGHT_E_UNKNOWN -14
 
 // The buffer is too small. *size is the size that is needed.
@@ -475,12 +475,12 @@ typedef struct onceflight_http_options {
     uint32_t strict_keys;
     // Hosts that are one service, separated by spaces; "*" is any. NULL: each host is a service of its own.
     const char *aliases;
-    // Parts of paths, or whole paths, that are login pages, separated by spaces. NULL: login, signin, auth and
+    // Parts of paths, or whole paths, that are login pages, separated by spaces. NULL: login, signin, sso and
     // the like.
     const char *login_pages;
     // 1: every answer is kept and replayed, whatever it says.
     uint32_t replay_all;
-    // 1: records are named as in release 0.1. Set it while processes of both releases serve one store.
+    // 1: records are named as by builds up to commit 0fa65cf. Set it while such a build serves the same store.
     uint32_t old_names;
     // The page for people who are refused something: HTML with {title}, which says what happened, {payment},
     // which says whether they have paid, and {advice}, which says what to do; also {status}, and {name}, the last
@@ -542,7 +542,7 @@ typedef struct onceflight_http_request {
     size_t payload_len;
     // The body's length, in bytes.
     size_t body_len;
-    // The header X-Forwarded-Host, if there is one, or Host, or an empty one. NULL: hosts aren't told apart, and records are named as in release 0.1.
+    // The header X-Forwarded-Host, if there is one, or Host, or an empty one. NULL: hosts aren't told apart, and records are named as with old_names.
     const uint8_t *host;
     // In bytes.
     size_t host_len;
@@ -556,7 +556,7 @@ typedef struct onceflight_http_request {
     const uint8_t *content_encoding;
     // In bytes.
     size_t content_encoding_len;
-    // Who calls, as this server has said it with release 0.1, if that differs. NULL: the principal.
+    // Who calls, as this server has said it with builds up to commit 0fa65cf, if that differs. NULL: the principal.
     const uint8_t *former_principal;
     // In bytes.
     size_t former_principal_len;
@@ -754,7 +754,7 @@ int32_t onceflight_options_set_max_in_flight(struct onceflight_options *options,
 // How many followers a key may have at once. Default: 16384.
 int32_t onceflight_options_set_max_waiters(struct onceflight_options *options, uint64_t value);
 
-// How many responses are kept. To make room, the one that would expire soonest goes. Default: 1048576. No
+// How many responses are kept. To make room, one that would expire soon goes. Default: 1048576. No
 // effect over a store.
 int32_t onceflight_options_set_max_completed(struct onceflight_options *options, uint64_t value);
 
@@ -775,8 +775,8 @@ int32_t onceflight_options_set_on_lease_expired(struct onceflight_options *optio
 
 // 1: work that may have happened is never repeated, as money wants it. After a leader was lost, callers get
 // ONCEFLIGHT_E_UNKNOWN until somebody has decided: the leader completes after all, a request with
-// ONCEFLIGHT_RECOVER does, or the key is forgotten or evicted. Such a key has no ttl. Over a store, responses
-// are kept for good, unless completed_ttl_ms is set. This is another name for on_lease_expired with ONCEFLIGHT_HOLD.
+// ONCEFLIGHT_RECOVER does, or the key is evicted (in memory: forgotten). Such a key has no ttl. Over a store,
+// responses are kept for good, unless completed_ttl_ms is set. This is another name for on_lease_expired with ONCEFLIGHT_HOLD.
 int32_t onceflight_options_set_at_most_once(struct onceflight_options *options,
                                             uint64_t value);
 
@@ -989,10 +989,12 @@ int32_t onceflight_last_failure(const struct onceflight_table *table,
 // than a begin. 0 for a table in memory.
 int32_t onceflight_stored(const struct onceflight_table *table, const uint8_t *key, size_t key_len);
 
-// Drops a response that is kept. If the key is in flight in memory, its followers still get the outcome, and
-// the next caller leads anew. Over a store, a key in flight is left as it is. If there is nothing to drop,
+// Drops a response that is kept. If the key is in flight, its followers still get the outcome, but it isn't kept.
+// In memory the next caller leads at once; over a store it waits for the leader first. If there is nothing to drop,
 // the result is ONCEFLIGHT_OK too.
-int32_t onceflight_forget(const struct onceflight_table *table, const uint8_t *key, size_t key_len);
+int32_t onceflight_forget(const struct onceflight_table *table,
+                          const uint8_t *key,
+                          size_t key_len);
 
 // onceflight_forget that drops only this response. If the key is in flight, or has a newer response, nothing
 // changes. So two callers that find the same response useless can't drop what a third one has begun.
