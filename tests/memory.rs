@@ -12,6 +12,11 @@ use std::time::{Duration, Instant};
 use onceflight::session::{Node, SessionRequest};
 use onceflight::{Begin, DedupTable, ErrorKind, SessionTable, TryBegin};
 
+#[path = "support/patience.rs"]
+#[allow(dead_code, reason = "shared")]
+mod patience;
+use patience::wait_until;
+
 /// The system's, counting for all threads: bytes that are held, and pieces ever asked for.
 struct Counting;
 
@@ -172,6 +177,36 @@ fn a_burst_is_given_back_when_it_expires() {
     assert!(left < 5 * 100_000, "{left} bytes");
     let unmerged = unmerged_blocks() - unmerged;
     assert!(unmerged < 10_000, "the next large allocation has to merge {unmerged} blocks");
+}
+
+/// Catches a table of few responses that comes to have room for some in every shard.
+#[test]
+fn a_small_table_stays_small() {
+    let _alone = alone();
+    let evicting = Table::builder().completed_ttl(Duration::MAX).max_completed(1).build();
+    let left = left_by(|round| lead(&evicting, round as u64).complete(1).unwrap());
+    assert!(left < SLACK, "{left} bytes");
+
+    let expiring = Table::builder().completed_ttl(Duration::from_millis(1)).build();
+    let before = HELD.load(Relaxed);
+    (0..1500).for_each(|key| lead(&expiring, key).complete(1).unwrap());
+    wait_until("the memory", || HELD.load(Relaxed) < before + SLACK);
+}
+
+#[test]
+fn evicted_responses_give_their_room_back() {
+    const MANY: usize = 30_000;
+    let _alone = alone();
+    let builder = Table::builder().completed_ttl(Duration::MAX).max_completed(MANY);
+    let table =
+        builder.max_bytes(MANY).weigher(|_, value| usize::try_from(*value).unwrap()).build();
+    let before = HELD.load(Relaxed);
+    (1..=MANY as u64).for_each(|key| lead(&table, key).complete(1).unwrap());
+    let peak = HELD.load(Relaxed) - before;
+    // Most shards keep a response or two.
+    lead(&table, 0).complete(MANY as u64 - 500).unwrap();
+    let left = HELD.load(Relaxed).saturating_sub(before);
+    assert!(left < peak / 4, "{left} of {peak} bytes");
 }
 
 /// Small blocks that are free, and that glibc hasn't merged with their neighbours yet.

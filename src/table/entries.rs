@@ -77,6 +77,19 @@ impl<K, R> Entries<K, R> {
         self.others.find_bucket_index(spread(hash), |entry| is(entry)).map(Slot)
     }
 
+    /// Any entry that `is` one. The search goes once around from `hand`, and leaves that where it ends. So a series of searches
+    /// doesn't read the same entries again and again.
+    pub fn search(&self, hand: &mut usize, is: impl Fn(&Entry<K, R>) -> bool) -> Option<Slot> {
+        if self.first.as_deref().is_some_and(&is) {
+            return Some(FIRST);
+        }
+        let buckets = self.others.num_buckets();
+        let start = buckets.min(*hand);
+        let mut around = (start..buckets).chain(0..start);
+        *hand = around.find(|bucket| self.others.get_bucket(*bucket).is_some_and(|it| is(it)))?;
+        Some(Slot(*hand))
+    }
+
     #[inline(always)]
     pub fn at(&mut self, slot: Slot) -> &mut Entry<K, R> {
         let entry = if slot.0 == FIRST.0 {
@@ -123,5 +136,38 @@ impl<K, R> Entries<K, R> {
             self.others.shrink_to(2 * needed, |entry| spread(entry.hash));
         }
         Some(entry)
+    }
+}
+
+#[cfg(all(test, not(onceflight_shuttle)))]
+mod tests {
+    use std::cell::Cell;
+
+    use super::{Entries, Entry};
+    use crate::response::Response;
+    use crate::table::bytes::BytesKey;
+
+    /// Catches a full table whose every begin reads half a shard to find a lost flight.
+    #[test]
+    fn a_series_of_searches_reads_each_entry_about_once() {
+        let mut entries = Entries::<BytesKey, Response>::new(0);
+        for hash in 1..=4000 {
+            let mut entry = Entry::new();
+            entry.hash = hash;
+            entries.insert(entry);
+        }
+        // From the middle, so that the hand has to go around.
+        let (mut hand, mut found, reads) = (4000, 0, Cell::new(0));
+        let is_lost = |entry: &Entry<_, _>| {
+            reads.set(reads.get() + 1);
+            entry.hash % 100 == 0
+        };
+        while let Some(slot) = entries.search(&mut hand, is_lost) {
+            entries.remove(slot);
+            found += 1;
+        }
+        assert_eq!(40, found);
+        // The last search finds nothing, and reads all once more.
+        assert!(reads.get() < 3 * 4000, "{} entries read", reads.get());
     }
 }

@@ -7,7 +7,7 @@ use super::entry::{Entry, StoredKey, StoredResponse};
 use super::flight::{FlightEvent, LeadId};
 use super::kept::Kept;
 use super::shards::{SHARDS, Shard};
-use super::table::{After, MemoryTable};
+use super::table::{After, Hand, MemoryTable};
 use super::window::Window;
 use crate::clock::{self, Moment, NEVER, Span};
 use crate::error::{Error, ErrorKind};
@@ -97,10 +97,10 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         }
         self.lost_from.store(NEVER, Ordering::Relaxed);
         let (mut found, mut next) = (None, NEVER);
-        let start = *hand;
+        let start = hand.shard;
         for number in (start..SHARDS).chain(0..start) {
-            *hand = number;
-            next = next.min(self.reclaim(number, now, &mut found));
+            hand.shard = number;
+            next = next.min(self.reclaim(&mut hand, now, &mut found));
             if found.is_some() {
                 break;
             }
@@ -123,13 +123,12 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         }
     }
 
-    /// Ends an abandoned flight of a shard, if there is one. Returns when the next one may be lost.
-    fn reclaim(&self, number: usize, now: Moment, found: &mut Option<After<K, R>>) -> Moment {
+    /// Ends an abandoned flight of the shard at `hand`, if there is one. Returns when the next one may be lost.
+    fn reclaim(&self, hand: &mut Hand, now: Moment, found: &mut Option<After<K, R>>) -> Moment {
         let mine = self.parts.mine();
-        let mut shard = self.shards.lock_number(number);
+        let mut shard = self.shards.lock_number(hand.shard);
         let is_abandoned = |entry: &Entry<K, R>| entry.is_abandoned(now, self.policy);
-        let hash = shard.entries.iter().find(|entry| is_abandoned(entry)).map(|entry| entry.hash);
-        let Some(slot) = hash.and_then(|hash| shard.entries.find(hash, is_abandoned)) else {
+        let Some(slot) = shard.entries.search(&mut hand.entry, is_abandoned) else {
             return shard.entries.iter().map(|entry| entry.flight.until()).min().unwrap_or(NEVER);
         };
         let after = found.insert(After::default());

@@ -7,7 +7,7 @@
 //! | `work.rs` | asynchronous work that all its callers poll | nothing |
 //! | `waiters.rs`, `deadlock.rs` | how followers sleep and wake; waits that would never end | `flight.rs`, `work.rs` |
 //! | `entry.rs`, `entries.rs` | a key in flight; those of a shard, and the numbers of leads | the files above |
-//! | `kept.rs`, `slab.rs`, `heap.rs` | a response that is kept; those of a shard; what their end needs of the allocator | `entry.rs` |
+//! | `kept.rs`, `slab.rs`, `places.rs`, `heap.rs` | a response that is kept; those of a shard; their index; what their end needs of the allocator | `entry.rs` |
 //! | `shards.rs` | where a key is, and its lock | `entries.rs`, `slab.rs` |
 //! | `stats.rs`, `threads.rs` | counters; what each thread has of its own | `entry.rs` |
 //! | `window.rs` | how many responses are kept, and when they expire | `shards.rs` |
@@ -38,6 +38,7 @@ mod lead;
 mod long_waits;
 mod maintenance;
 pub(crate) mod many;
+mod places;
 mod policy;
 mod request;
 mod run_async;

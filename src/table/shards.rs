@@ -5,8 +5,8 @@
 //!
 //! | a call | reads, of memory that grows with the table | writes there |
 //! |-|-|-|
-//! | a new key | 16 tags of the slab's index, which has one byte for each place | nothing, unless its response is kept |
-//! | a replay | the tags, a place, the `Kept`, the response | the response's count of holders |
+//! | a new key | a few neighbouring words of the slab's index | nothing, unless its response is kept |
+//! | a replay | a word of the index, the `Kept`, the response | the response's count of holders |
 //!
 //! Each shard grows and shrinks by itself, under its lock. No thread holds the locks of two shards.
 

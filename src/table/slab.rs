@@ -1,35 +1,27 @@
-//! The responses of a shard: an array without gaps, and a hash table of places in it. A key has one response at most.
+//! The responses of a shard: an array without gaps, and an index of places in it. A key has one response at most.
 //!
-//! A hash table of the responses themselves would be half empty after each doubling. Here only the places are, which take five
+//! A hash table of the responses themselves would be half empty after each doubling. Here only the places are, which take four
 //! bytes each, and the array grows by an eighth. A walk for expired responses reads the array from end to end.
 
-use std::mem::replace;
-
-use hashbrown::HashTable;
+use std::mem::{replace, take};
 
 use super::heap::Foothold;
 use super::kept::Kept;
+use super::places::Places;
 
 /// The array grows by so many at least, and keeps this room when it shrinks.
 const FEW: usize = 4;
 
 pub(super) struct Slab<K, R> {
-    places: HashTable<u32>,
+    places: Places,
     all: Vec<Kept<K, R>>,
     /// From the thread that has grown the array last.
     pub foothold: Foothold,
 }
 
-/// What `places` goes by: it takes its tags from the first bits, and its positions from the last. The last eight bits of a hash
-/// have chosen the shard.
-#[inline(always)]
-fn spread(hash: u32) -> u64 {
-    u64::from(hash) << 32 | u64::from(hash) >> 8
-}
-
 impl<K, R> Default for Slab<K, R> {
     fn default() -> Self {
-        Self { places: HashTable::new(), all: Vec::new(), foothold: Foothold::default() }
+        Self { places: Places::default(), all: Vec::new(), foothold: Foothold::default() }
     }
 }
 
@@ -46,16 +38,10 @@ impl<K, R> Slab<K, R> {
         hash: u32,
         is: impl Fn(&Kept<K, R>) -> bool,
     ) -> Option<(usize, &Kept<K, R>)> {
-        if self.all.is_empty() {
-            return None;
-        }
-        let mut found = None;
-        self.places.find(spread(hash), |place| {
-            let kept = &self.all[*place as usize];
-            found = Some((*place as usize, kept));
-            kept.hash() == hash && is(kept)
-        })?;
-        found
+        self.places.find(hash, |place| {
+            let kept = &self.all[place];
+            (kept.hash() == hash && is(kept)).then_some((place, kept))
+        })
     }
 
     pub fn insert(&mut self, kept: Kept<K, R>) {
@@ -63,20 +49,26 @@ impl<K, R> Slab<K, R> {
             self.all.reserve_exact(FEW.max(self.all.len() / 8));
             self.foothold = Foothold::here();
         }
-        let place = u32::try_from(self.all.len()).expect("256 shards of 2^32 outgrow all memory");
-        let hash = spread(kept.hash());
+        let (hash, place) = (kept.hash(), self.all.len());
         self.all.push(kept);
-        self.places.insert_unique(hash, place, |place| spread(self.all[*place as usize].hash()));
+        if place < self.places.capacity() {
+            self.places.insert(hash, place);
+        } else {
+            self.index_anew();
+        }
+    }
+
+    /// Returns the old index.
+    #[cold]
+    fn index_anew(&mut self) -> Places {
+        replace(&mut self.places, Places::of(self.all.iter().map(Kept::hash)))
     }
 
     pub fn remove(&mut self, place: usize) -> Kept<K, R> {
+        self.places.remove(place, |place| self.all[place].hash());
         let kept = self.all.swap_remove(place);
-        let own = self.places.find_entry(spread(kept.hash()), |it| *it as usize == place);
-        let (place, _) = own.expect("each response has a place").remove();
-        if let Some(moved) = self.all.get(place as usize) {
-            let last = self.all.len();
-            let its = self.places.find_mut(spread(moved.hash()), |it| *it as usize == last);
-            *its.expect("each response has a place") = place;
+        if let Some(moved) = self.all.get(place) {
+            self.places.change(moved.hash(), self.all.len(), place);
         }
         kept
     }
@@ -88,13 +80,17 @@ impl<K, R> Slab<K, R> {
         (self.all.capacity() > 4 * self.all.len().max(FEW)).then(|| self.moved())
     }
 
+    /// `trim`, and an empty slab keeps nothing. Otherwise a table of one response would come to have room in every shard.
+    pub fn trim_fully(&mut self) -> Option<Self> {
+        if self.all.is_empty() && self.all.capacity() > 0 { Some(take(self)) } else { self.trim() }
+    }
+
     #[cold]
     fn moved(&mut self) -> Self {
         let room = self.all.len() + FEW;
         let mut all = replace(&mut self.all, Vec::with_capacity(room));
-        let places = replace(&mut self.places, HashTable::with_capacity(room));
-        all.drain(..).for_each(|kept| self.insert(kept));
-        Self { places, all, foothold: Foothold::default() }
+        self.all.append(&mut all);
+        Self { places: self.index_anew(), all, foothold: Foothold::default() }
     }
 }
 
@@ -107,7 +103,12 @@ mod tests {
     #[test]
     fn every_response_is_found_wherever_it_has_moved() {
         // Neighbours share a hash.
-        let hash = |key: u32| (key / 2).wrapping_mul(0x9e37_79b9);
+        check(|key| (key / 2).wrapping_mul(0x9e37_79b9));
+        // All searches begin near the end of the index, and go on at its start.
+        check(|key| !((key % 7) << 8));
+    }
+
+    fn check(hash: fn(u32) -> u32) {
         let place = |slab: &Slab<u32, ()>, key| Some(slab.find(hash(key), |it| it.key == key)?.0);
         let mut slab = Slab::default();
         for key in 0..200 {

@@ -41,8 +41,8 @@ pub(crate) struct MemoryTable<K: StoredKey, R: StoredResponse> {
     pub(super) walk: Mutex<Option<AlarmKey>>,
     /// Before that moment no flight has lost its leader, so a search for one would find nothing.
     pub(super) lost_from: AtomicU64,
-    /// One thread at a time searches for lost flights, from this shard on.
-    pub(super) reclaiming: Mutex<usize>,
+    /// One thread at a time searches for lost flights, from there on.
+    pub(super) reclaiming: Mutex<Hand>,
     /// Set before the shards are emptied, and read under their locks.
     pub(super) closed: AtomicBool,
     /// See `stale.rs`. It is never reset.
@@ -54,6 +54,13 @@ pub(crate) struct MemoryTable<K: StoredKey, R: StoredResponse> {
 }
 
 type Called<K, R> = (Arc<Waiters<K, R>>, Arc<FollowerState>);
+
+/// Where the last search for a lost flight has ended.
+#[derive(Default)]
+pub(super) struct Hand {
+    pub shard: usize,
+    pub entry: usize,
+}
 
 /// What an event has left to do once the shard is unlocked.
 pub(super) struct After<K, R> {

@@ -20,9 +20,8 @@ use crate::sync::{AtomicU64, AtomicUsize, Mutex, yield_now};
 
 const MILLISECOND: u64 = 1_000_000;
 
-/// How many responses a walk looks at while it holds a lock, and how many of them it removes. Callers of the shard wait meanwhile.
+/// How many responses a walk looks at while it holds a lock. Callers of the shard wait meanwhile.
 const STEP: usize = if cfg!(onceflight_shuttle) { 1 } else { 128 };
-const REMOVED: usize = 16;
 
 /// Expired responses whose blocks are merged at once. The allocator holds a lock meanwhile, so they are few.
 const MERGED: usize = 32;
@@ -187,7 +186,10 @@ impl Window {
         let (expires, number, place) = first?;
         let mut shard = shards.lock_number(number);
         let is_there = shard.kept.all().get(place).is_some_and(|kept| kept.expires <= expires);
-        is_there.then(|| self.remove(&mut shard.kept, place))
+        let evicted = is_there.then(|| self.remove(&mut shard.kept, place));
+        let unused = shard.kept.trim_fully();
+        drop((shard, unused));
+        evicted
     }
 
     /// Whether a walk has to be planned for a response that expires then.
@@ -205,24 +207,25 @@ impl Window {
 
     /// Drops the responses that have expired. Returns when the next one expires.
     ///
-    /// The walk takes one short step in each shard in turn, so that a caller never waits for two steps.
+    /// The walk takes one short step in each shard in turn, so that a caller never waits for two steps. A step takes out one
+    /// response at most. So while a destructor is slow, all others are still in their shards, where another walk finds them.
     pub fn walk<K: StoredKey, R: StoredResponse>(&self, shards: &Shards<K, R>) -> Moment {
         self.soonest.store(NEVER, Ordering::Relaxed);
         let (began, mut elsewhere) = (clock::now(), 0);
-        let (mut next, mut unmerged, mut due) = (NEVER, 0, Vec::new());
+        let (mut next, mut unmerged) = (NEVER, 0);
         let mut ahead: Vec<_> = (0..SHARDS).map(|number| (number, usize::MAX)).collect();
         while !ahead.is_empty() {
             let now = clock::now();
             ahead.retain_mut(|(number, unseen)| {
                 let mut shard = shards.lock_number(*number);
-                next = next.min(self.step(&mut shard.kept, unseen, now, &mut due));
-                let unused = (*unseen == 0).then(|| shard.kept.trim());
+                let due = self.step(&mut shard.kept, unseen, now, &mut next);
+                let unused = (*unseen == 0).then(|| shard.kept.trim_fully());
                 drop((shard, unused));
-                if !due.is_empty() {
+                if let Some(kept) = due {
                     let left = clock::now();
-                    unmerged += due.len();
+                    unmerged += 1;
                     // A destructor that panics mustn't keep others from being dropped.
-                    due.drain(..).for_each(|kept| _ = survive(|| drop(kept)));
+                    _ = survive(|| drop(kept));
                     if unmerged >= MERGED {
                         merge_beside(shards, *number);
                         unmerged = 0;
@@ -240,7 +243,8 @@ impl Window {
         next
     }
 
-    /// Looks at some responses below the place `unseen`, and takes out the expired ones. Returns when the next of them expires.
+    /// Looks at some responses below the place `unseen`, until it can take out an expired one. Lowers `next` to when the others
+    /// expire.
     ///
     /// It goes from the end of the slab to its start. Between two steps a response can move only towards the start, so none escapes.
     fn step<K: StoredKey, R: StoredResponse>(
@@ -248,18 +252,18 @@ impl Window {
         slab: &mut Slab<K, R>,
         unseen: &mut usize,
         now: Moment,
-        due: &mut Vec<Kept<K, R>>,
-    ) -> Moment {
+        next: &mut Moment,
+    ) -> Option<Kept<K, R>> {
         *unseen = slab.all().len().min(*unseen);
-        let (end, mut next) = (unseen.saturating_sub(STEP), NEVER);
-        while *unseen > end && due.len() < REMOVED {
+        let end = unseen.saturating_sub(STEP);
+        while *unseen > end {
             *unseen -= 1;
             match slab.all()[*unseen].expires {
-                expires if expires <= now => due.push(self.remove(slab, *unseen)),
-                expires => next = next.min(expires),
+                expires if expires <= now => return Some(self.remove(slab, *unseen)),
+                expires => *next = expires.min(*next),
             }
         }
-        next
+        None
     }
 }
 

@@ -80,7 +80,7 @@ broken room-held-while-destructors-run window::a_destructor_needs_room_too src/t
 broken replayed-at-its-end window::replay_or_expiry src/clock.rs \
     's/(fn before\b.*?)now\(\) < deadline/$1now() <= deadline/s'
 broken found-by-the-walk-forgotten window::a_long_walk src/table/window.rs \
-    's/expires => next = next\.min\(expires\),/_ => next = next.min(NEVER),/'
+    's/expires => \*next = expires\.min\(\*next\),/_ => *next = NEVER.min(*next),/'
 broken walk-begun-too-late shard::kept_during_a_walk src/table/window.rs \
     's/(self\.soonest\.store\(NEVER, Ordering::Relaxed\);)(.*?)(self\.walk_from\.store)/$2$1\n$3/s'
 broken walk-ends-after-a-step shard::moved_during_a_walk src/table/window.rs \
@@ -95,5 +95,5 @@ broken moved-response-lost shard::never_lost_and_never_twice src/table/slab.rs \
     's/if (let Some\(moved\) = )/if false \&\& $1/'
 broken only-the-first-flight-found shard::never_lost_and_never_twice src/table/entries.rs \
     's/if self\.others\.is_empty\(\)/if true/'
-broken only-the-first-flight-reclaimed shard::reclaimed_among_others src/table/maintenance.rs \
-    's/\.iter\(\)\.find\(\|entry\| is_abandoned/.iter().take(1).find(|entry| is_abandoned/'
+broken only-the-first-flight-reclaimed shard::reclaimed_among_others src/table/entries.rs \
+    's/\(start\.\.buckets\)\.chain\(0\.\.start\)/(start..start)/'

@@ -124,3 +124,14 @@ fn a_lead_on_offer_after_a_cancel_is_not_unknown() {
     assert_eq!(ErrorKind::Timeout, kind(table.begin_timeout("k", Duration::ZERO)));
     assert_eq!(2, offered.wait_timeout(PATIENCE).lead().attempt());
 }
+
+/// Catches a full table that forgets work which may still run: the next caller would run it again.
+#[test]
+fn a_leader_past_its_lease_is_not_reclaimed_for_room() {
+    let table = Table::builder().on_lease_expired(OnLeaseExpired::Hold).max_in_flight(1).build();
+    let late = table.request("a").lease(Duration::ZERO).begin().lead();
+    assert_eq!(ErrorKind::Overloaded, kind(table.begin("b")));
+    assert_eq!(ErrorKind::Unknown, kind(table.begin("a")));
+    late.complete(1).unwrap();
+    table.begin("b").lead().complete(2).unwrap();
+}

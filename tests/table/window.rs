@@ -268,30 +268,35 @@ fn the_bounds_hold_at_every_instant_of_a_storm() {
     }
 }
 
-/// Holds up whoever drops it, until its channel is closed.
+/// The first one that is dropped takes the channel, and holds up its thread until that is closed.
 #[derive(Debug)]
-struct Slow(Option<Mutex<mpsc::Receiver<()>>>);
+struct Slow {
+    gate: Arc<Mutex<Option<mpsc::Receiver<()>>>>,
+    _alive: Counted,
+}
 
 impl Drop for Slow {
     fn drop(&mut self) {
-        if let Some(go_on) = &self.0 {
-            let _ = go_on.lock().unwrap().recv();
-        }
+        let go_on = self.gate.lock().unwrap().take();
+        let _ = go_on.map(|go_on| go_on.recv());
     }
 }
 
-/// Catches a destructor that stops expiry in all tables of the process.
+/// Catches a destructor that stops expiry in all tables of the process, or keeps its neighbours from the next walk.
 #[test]
 fn a_slow_destructor_holds_up_no_other_response() {
-    let expiring =
-        || DedupTable::<u64, Arc<Slow>>::builder().completed_ttl(Duration::from_millis(1));
-    let (slow, other) = (expiring().build(), expiring().build());
+    let expiring = || DedupTable::<u64, Arc<Slow>>::builder().hasher(OneShard).build();
+    let (slow, other, census) = (expiring(), expiring(), Census::default());
     let (release, go_on) = mpsc::channel();
-    slow.begin(&1).lead().complete(Arc::new(Slow(Some(Mutex::new(go_on))))).unwrap();
-    wait_until("the response has left its table", || slow.stats().completed == 0);
-    for table in [&other, &slow] {
-        table.begin(&2).lead().complete(Arc::new(Slow(None))).unwrap();
-        wait_until("another one expires", || table.stats().completed == 0);
-    }
+    let gate = Arc::new(Mutex::new(Some(go_on)));
+    let keep = |table: &DedupTable<_, _, _>, key: u64| {
+        let response = Arc::new(Slow { gate: Arc::clone(&gate), _alive: census.member(key) });
+        table.begin(&key).lead().complete_for(response, Duration::from_millis(1)).unwrap();
+    };
+    (0..8).for_each(|key| keep(&slow, key));
+    wait_until("a destructor runs", || gate.lock().unwrap().is_none());
+    keep(&other, 8);
+    keep(&slow, 8);
+    wait_until("all others are dropped", || census.alive() == 1);
     drop(release);
 }
