@@ -94,10 +94,14 @@ fn hasty(sql: &mut Sql) -> Transaction<'_> {
 fn tenants_with_equal_keys_do_not_wait_for_each_other() {
     let (one, other) = (Schema::new(), Schema::new());
     let (mut first, mut second) = (one.connect(), other.connect());
-    let mut transactions = [first.transaction().expect("a transaction"), hasty(&mut second)];
+    let mut transactions =
+        [&mut first, &mut second].map(|sql| sql.transaction().expect("a transaction"));
+    transactions[1].batch_execute("SET LOCAL lock_timeout = '10s'").expect("a setting");
+    // The released function, which another test calls, locks its key in the whole database.
+    let key = RecordKey::new("tenants", "order 7").expect("a short scope");
     for (schema, tx) in [&one, &other].into_iter().zip(&mut transactions) {
         let claim = claim();
-        led(&claim, schema.open().claim_in(tx, &key(), &claim).expect("a claim"));
+        led(&claim, schema.open().claim_in(tx, &key, &claim).expect("a claim"));
     }
 }
 
