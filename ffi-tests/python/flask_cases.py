@@ -820,6 +820,23 @@ class Transactions(Case):
         self.assertEqual([self.post(f"/looks/{how}").text for how in ("columns", "cursor")], ["undone"] * 2)
         self.assertEqual(self.orders(), [])
 
+    def test_a_default_that_the_database_computes_reaches_its_row(self):
+        db = self.db
+        number = db.Column("id", db.Integer, primary_key=True, default=db.func.abs(-77))
+        tickets = db.Table("ticket", number, implicit_returning=False)
+        with self.app.app_context():
+            tickets.create(db.engine)
+
+        @self.app.post("/tickets")
+        @once
+        def sell():
+            db.session.execute(tickets.insert())
+            sold = db.session.scalar(db.select(number))
+            db.session.commit()
+            return str(sold)
+
+        self.assertEqual(self.post("/tickets").text, "77")
+
     def test_commits_are_final_at_once_unless_told_otherwise(self):
         self.assertEqual([answer.text for answer in self.twice("/seen")], ["1", "1"])
         self.assertEqual([answer.text for answer in self.twice("/atomic/seen")], ["1", "1"])

@@ -40,6 +40,8 @@ struct Remainder {
     until: Moment,
     /// Those that weren't come first. A primary whose replicas are away takes each at once, but confirms none.
     was_tried: bool,
+    /// Notes come last: a key may stay locked for want of any other remainder.
+    is_note: bool,
 }
 
 /// Those of one of the store's servers: while it is away, they hold up no others.
@@ -48,6 +50,15 @@ struct Remainders {
     queue: VecDeque<Remainder>,
     /// When the first of them is tried.
     at: Moment,
+}
+
+impl Remainders {
+    /// Behind all that are as urgent.
+    fn put(&mut self, new: Remainder) {
+        let rank = |it: &Remainder| (it.is_note, it.was_tried);
+        let place = self.queue.partition_point(|it| rank(it) <= rank(&new));
+        self.queue.insert(place, new);
+    }
 }
 
 #[derive(PartialEq, Eq)]
@@ -218,7 +229,7 @@ impl Tidy {
     /// Drops a note. Notes stand behind all claims and leads, and leave most of the room to them.
     pub(super) fn drop_note(self: &Arc<Self>, key: &Arc<RecordKey>, end: LeadEnd) {
         let key = Arc::clone(key);
-        self.queue(Remainder { key, end, until: NEVER, was_tried: true }, MOST / 4);
+        self.queue(Remainder { key, end, until: NEVER, was_tried: true, is_note: true }, MOST / 4);
     }
 
     fn give_back(
@@ -232,7 +243,10 @@ impl Tidy {
         // Once its lease has passed, a lead counts as abandoned. With `at_most_once`, nobody leads then.
         let is_held = at_most_once && !matches!(end, LeadEnd::Abandoned(_));
         let until = if is_held { NEVER } else { lease_until };
-        self.queue(Remainder { key: Arc::clone(key), end, until, was_tried: false }, most);
+        self.queue(
+            Remainder { key: Arc::clone(key), end, until, was_tried: false, is_note: false },
+            most,
+        );
     }
 
     /// Unless so many wait for that server already.
@@ -244,8 +258,7 @@ impl Tidy {
             remainders.at = clock::now();
         }
         if remainders.queue.len() < most {
-            let place = remainders.queue.partition_point(|it| remainder.was_tried || !it.was_tried);
-            remainders.queue.insert(place, remainder);
+            remainders.put(remainder);
         }
         let is_closed = state.closed;
         drop(state);
@@ -352,7 +365,7 @@ impl TidyState {
             // The server is away: what is left ends with its leases.
             remainders.queue.clear();
         } else {
-            remainders.queue.push_back(Remainder { was_tried: true, ..remainder });
+            remainders.put(Remainder { was_tried: true, ..remainder });
             remainders.queue.retain(|it| !clock::passed(it.until));
             remainders.at = from_now(if self.closed { Duration::ZERO } else { AGAIN });
         }
@@ -360,8 +373,7 @@ impl TidyState {
 
     /// The server has answered with an error. The remainders that it hasn't seen yet get no pause for that.
     fn unconfirmed(&mut self, server: u64, remainder: Remainder) {
-        let queue = &mut self.remainders.entry(server).or_default().queue;
-        queue.push_back(Remainder { was_tried: true, ..remainder });
+        self.remainders.entry(server).or_default().put(Remainder { was_tried: true, ..remainder });
     }
 
     /// A purge has come. The next one does so after `pause`, or when it was asked for; not before `rest`.
@@ -477,112 +489,4 @@ fn next_pause(pause: Duration, dropped: usize, took: Duration) -> Duration {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-    use std::time::Duration;
-
-    use super::*;
-    use crate::idempotency::IdempotencyTable;
-    use crate::store::{MemoryStore, Response};
-    use crate::table::Role;
-
-    const HOUR: Duration = Duration::from_secs(3600);
-
-    /// Catches a file that grows while many records expire, because there was nothing to drop for an hour.
-    #[test]
-    fn many_records_that_expire_soon_are_purged_soon() {
-        let table = IdempotencyTable::over(Arc::new(MemoryStore::new())).unwrap();
-        let tidy = &table.shared.tidy.state;
-        let complete = |ttl| {
-            for number in 0..MANY {
-                let request =
-                    table.request(&number.to_le_bytes()).ttl(ttl).run(|| Response::new(1, b""));
-                assert_eq!(Role::Led, request.unwrap().role);
-                table.evict(number.to_le_bytes()).unwrap();
-            }
-            tidy.lock().purge_at
-        };
-        drop(table.begin("k").unwrap());
-        let hour = from_now(HOUR);
-        tidy.lock().purge_at = hour;
-        assert_eq!(hour, complete(HOUR));
-        let soon = complete(Duration::from_secs(1));
-        assert!(soon <= from_now(Duration::from_secs(5)), "{}", hour - soon);
-    }
-
-    /// Catches a log that says that Redis answers again while it is stopped.
-    #[test]
-    fn a_purge_that_asked_nobody_does_not_say_that_the_store_answers() {
-        let table = IdempotencyTable::over(Arc::new(MemoryStore::new())).unwrap();
-        let (tidy, health) = (&table.shared.tidy, &table.shared.health);
-        let is_away_after = |purged| {
-            health.note(&Err::<(), _>(Error::store("it is stopped")));
-            tidy.note_purge(&purged);
-            health.is_away_for(Duration::ZERO)
-        };
-        assert!(is_away_after(Ok(0)));
-        assert!(!is_away_after(Ok(1)));
-        assert!(is_away_after(Err(Error::store("it is stopped"))));
-        assert!(!is_away_after(Ok(0)), "this store asks its server");
-    }
-
-    /// Catches records that stay for a minute after they have expired, because a purge came just before.
-    #[test]
-    fn a_purge_that_was_asked_for_comes_after_an_earlier_one_too() {
-        let table = IdempotencyTable::over(Arc::new(MemoryStore::new())).unwrap();
-        let hours = |count: u32| from_now(count * HOUR);
-        let (tidy, early, wish) = (&table.shared.tidy, hours(1), hours(2));
-        tidy.purge_by(early);
-        tidy.purge_by(wish);
-        let mut state = tidy.state.lock();
-        assert_eq!(early, state.purge_at);
-        state.purged(hours(3), early);
-        assert_eq!(wish, state.purge_at);
-    }
-
-    /// Catches orders that stay locked for an hour, because thousands of others wait for a server that is away, and each is tried first.
-    #[test]
-    fn a_server_that_is_away_holds_up_nothing_of_the_others() {
-        let table = IdempotencyTable::over(Arc::new(MemoryStore::new())).unwrap();
-        let mut state = table.shared.tidy.state.lock();
-        for server in [1, 2] {
-            let queue = [remainder(NEVER), remainder(NEVER)].into();
-            state.remainders.insert(server, Remainders { queue, at: 0 });
-        }
-        let mut next = || match state.next() {
-            TidyStep::Remainder(server, remainder) => {
-                if server == 1 {
-                    state.refused(server, remainder, false);
-                }
-                Some(server)
-            }
-            _ => None,
-        };
-        let mut tried = [next(), next(), next(), next()];
-        tried.sort();
-        assert_eq!([None, Some(1), Some(2), Some(2)], tried);
-    }
-
-    /// Catches orders that stay locked because other servers hang: each was due again after the next one's try, or at once.
-    #[test]
-    fn servers_that_hang_are_tried_in_turn() {
-        let table = IdempotencyTable::over(Arc::new(MemoryStore::new())).unwrap();
-        let mut state = table.shared.tidy.state.lock();
-        for server in 0..20 {
-            // The leases of every other one's have passed.
-            let queue = [server % 2 * NEVER, NEVER].map(remainder).into();
-            state.remainders.insert(server, Remainders { queue, at: server });
-        }
-        for server in 0..20 {
-            let TidyStep::Remainder(tried, remainder) = state.next() else { panic!("all are due") };
-            assert_eq!(server, tried);
-            state.refused(server, remainder, false);
-        }
-        assert!(matches!(state.next(), TidyStep::Wait(_)));
-    }
-
-    fn remainder(until: Moment) -> Remainder {
-        let key = Arc::new(RecordKey::new("", "k").unwrap());
-        Remainder { key, end: LeadEnd::Withdrawn(Token::NOBODY), until, was_tried: false }
-    }
-}
+mod tests;

@@ -37,7 +37,9 @@ class LateBegin:
             return self._note(*savepoint.groups())
         if not holds_sqlite(connection):
             return
-        if cursor.description is None or context is None or not self._opening or writes_to_sqlite(connection):
+        # SQLAlchemy reads a column's default from the cursor itself, and writes next.
+        is_read = context is not None and not context.is_crud and cursor.description is not None
+        if not is_read or not self._opening or writes_to_sqlite(connection):
             return self.stay()
         # A cursor with rows left would take its read lock into the new transaction.
         context.cursor_fetch_strategy = FullyBufferedCursorFetchStrategy(cursor, cursor.description, cursor.fetchall())
