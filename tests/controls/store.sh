@@ -213,7 +213,7 @@ broken given-back-behind-a-retry store redis_replicas::a_retry_that_hangs_keeps_
 broken given-back-once-at-the-end idempotency close::a_claim_whose_first_try_fails_at_the_end_is_given_back_later \
     src/idempotency/held/tidy.rs 's/if !matches!\(told, Some\(Ok\(\(\)\)\)\)/$& \&\& false/'
 broken heartbeat-waits-for-the-index store redis_topology::a_leader_does_not_wait_for_an_index_that_moves $redis/script.rs \
-    's/Some\(Box::new\(unindexed\)\)/$&.filter(|_| false)/'
+    's/Some\(Box::new\(unindexed\)\)/Some(Box::new(unindexed.indexed()))/'
 broken note-unwritten http killed::each_kind_of_server_on_sqlite src/idempotency/held/notes.rs \
     's/at_most_once && self\.has_notes\(\)/$& \&\& false/'
 broken note-waited-for idempotency notes::a_lead_is_cared_for_while_its_note_is_written src/idempotency/held/notes.rs \

@@ -109,7 +109,8 @@ fn a_leader_does_not_wait_for_an_index_that_moves() {
 
     let set = format!("onceflight:scope:{{{:02x}}}:scope", key.id().0[0]);
     let hours = || (moving.from.ask::<i64>(&format!("PTTL {set}")) + 1_800_000) / 3_600_000;
-    assert_eq!((store.renew(&key, held, Some(4 * LONG)), hours()), (Settled::Done, 5));
+    let renewed = store.0.renew(&key, held, Some(4 * LONG), soon()).ok();
+    assert_eq!((renewed, hours()), (Some(Settled::Done), 5));
     assert_eq!((store.complete(&key, held, b"paid", 9 * LONG), hours()), (Settled::Done, 9));
     assert_eq!(store.0.list(b"scope", None, 10, soon()).expect("a list").len(), 1);
 }
