@@ -27,8 +27,8 @@ fn stale_tables() -> [Table; 2] {
 fn one_caller_renews_and_the_others_get_the_old_value() {
     for table in stale_tables() {
         let lead = table.begin("k").lead();
-        assert_eq!((lead.stale(), table.begin("k").replayed()), (Some(1), 1));
         assert_eq!(table.begin_timeout("k", Duration::ZERO).replayed(), 1);
+        assert_eq!((lead.stale(), table.begin("k").replayed()), (Some(1), 1));
         lead.complete_for(2, 2 * LONG).unwrap();
         assert_eq!(table.begin("k").replayed(), 2);
         let stats = table.stats();
