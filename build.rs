@@ -48,7 +48,7 @@ fn capi() {
         println!("cargo::rustc-link-arg=-Wl,-soname,libonceflight.so.{major}");
     }
     // The library's threads, and what threads clean up as they end, outlive a dlclose. (Apple's linker has no such
-    // flag: there src/module.rs does it.)
+    // flag: there src/platform/dylib.rs does it.)
     if var("CARGO_CFG_TARGET_VENDOR").as_deref() != Ok("apple") {
         println!("cargo::rustc-link-arg=-Wl,-z,nodelete");
     }

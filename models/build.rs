@@ -1,4 +1,4 @@
-//! Has `src/sync.rs` take the model checker's locks, threads and clock.
+//! Has `src/platform/sync.rs` take the model checker's locks, threads and clock.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

@@ -34,11 +34,8 @@
 pub mod asynchronous;
 #[cfg(feature = "ureq")]
 pub mod client;
-mod clock;
 mod error;
-mod exit;
 mod fingerprint;
-mod fork;
 mod hash;
 #[cfg(feature = "http")]
 pub mod http;
@@ -46,23 +43,15 @@ pub mod http;
 pub mod idempotency;
 #[cfg(feature = "tower")]
 pub mod layers;
-#[cfg(feature = "capi")]
-mod module;
+mod platform;
 // Responses are blocks of memory that C holds by a pointer.
 #[allow(unsafe_code)]
 mod response;
-mod runtime;
 #[cfg(not(onceflight_shuttle))] // it has no model, and would only take time to compile
 pub mod session;
-mod signals;
-#[cfg(feature = "store")]
-mod slot;
 #[cfg(feature = "store")]
 pub mod store;
-mod sync;
 mod table;
-mod thread;
-mod timer;
 
 #[cfg(feature = "capi")]
 pub mod ffi;
@@ -72,9 +61,9 @@ pub use fingerprint::{Fingerprint, Fingerprinter, RequestKey};
 pub use hash::{KeyHasher, RandomState};
 #[cfg(feature = "store")]
 pub use idempotency::IdempotencyTable;
-pub use response::Response;
 #[cfg(feature = "rayon")]
-pub use runtime::isolate;
+pub use platform::runtime::isolate;
+pub use response::Response;
 #[cfg(not(onceflight_shuttle))]
 pub use session::SessionTable;
 pub use table::{
@@ -85,7 +74,7 @@ pub use table::{
 /// The model checker's clock.
 #[cfg(onceflight_shuttle)]
 pub mod model {
-    pub use crate::clock::model::{advance, reset};
+    pub use crate::platform::clock::model::{advance, reset};
 }
 
 /// The Rust of the README and of the pages in docs/ runs as tests.

@@ -87,7 +87,7 @@ use std::task;
 
 #[cfg(feature = "tower")]
 pub(crate) use crate::idempotency::internal::Apart;
-use crate::signals::survive;
+use crate::platform::signals::survive;
 use crate::table::internal::Waker;
 
 /// A task's runtime may panic, and that must not keep others from being woken.

@@ -7,10 +7,10 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use super::{StoreBegin, StoreLead};
-use crate::clock::FOREVER;
 use crate::error::{Error, RunError};
 use crate::idempotency::internal::WorkOfKey;
 use crate::idempotency::{IdempotencyTable, Request};
+use crate::platform::clock::FOREVER;
 use crate::store::Response;
 use crate::table::internal::{Share, SharedWork, renew_async};
 use crate::table::{Outcome, Role};

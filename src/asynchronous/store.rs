@@ -14,9 +14,9 @@ use crate::idempotency::internal::{
     Apart, Asking, Begun, ClaimAttempt, Led, PendingBegin, StoreTable, apart, publish,
 };
 use crate::idempotency::{Begin, Lead, Refused, Request};
-use crate::signals;
+use crate::platform::signals;
+use crate::platform::sync::Mutex;
 use crate::store::Response;
-use crate::sync::Mutex;
 use crate::table::internal::{Waker, renew_on_thread};
 use crate::table::{Outcome, Role};
 

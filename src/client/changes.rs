@@ -13,7 +13,7 @@ use std::mem;
 use ureq::http::header::{AUTHORIZATION, COOKIE, PROXY_AUTHORIZATION};
 use ureq::http::request::Parts;
 
-use crate::sync::Mutex;
+use crate::platform::sync::Mutex;
 
 /// So many of the last hosts and callers are known at least. A request to any other is a new one.
 const MOST: usize = 10_000;

@@ -12,9 +12,9 @@ use ureq::{Body, BodyReader};
 use super::exchange::Exchange;
 use super::outcome::SentOutcome;
 use super::parts::{Broken, ResponseHead};
-use crate::clock::NEVER;
-use crate::signals::{spawn, survive};
-use crate::sync::{Condvar, Mutex, MutexGuard};
+use crate::platform::clock::NEVER;
+use crate::platform::signals::{spawn, survive};
+use crate::platform::sync::{Condvar, Mutex, MutexGuard};
 
 /// The responses that are read so, by the hash of the request's key.
 #[derive(Default)]

@@ -15,9 +15,9 @@ use super::policy::HEADER;
 use super::retry::{self, IdempotencyKey};
 use super::settings;
 use super::{identity, policy};
-use crate::clock;
 use crate::error::{Error, ErrorKind};
 use crate::fingerprint::Fingerprint;
+use crate::platform::clock;
 
 /// The longest response, in bytes, that is read at once, so that the request can be sent again if it breaks off.
 const LONGEST: usize = 1 << 20;

@@ -11,9 +11,9 @@ use ureq::http::Response;
 use ureq::{Body, BodyReader};
 
 use super::parts::{Broken, ResponseHead};
-use crate::clock::NEVER;
-use crate::signals::{spawn, survive};
-use crate::sync::{Condvar, Mutex, MutexGuard};
+use crate::platform::clock::NEVER;
+use crate::platform::signals::{spawn, survive};
+use crate::platform::sync::{Condvar, Mutex, MutexGuard};
 
 pub(super) struct SharedStream {
     head: ResponseHead,

@@ -13,8 +13,8 @@ use super::code::{
     CallFailure, ONCEFLIGHT_E_TIMEOUT, ONCEFLIGHT_E_UNSUPPORTED, ONCEFLIGHT_OK, entry, write_text,
 };
 use super::options::duration;
-use crate::clock;
-use crate::sync::{Condvar, Mutex, StaticMutex, static_mutex};
+use crate::platform::clock;
+use crate::platform::sync::{Condvar, Mutex, StaticMutex, static_mutex};
 
 /// The longest that the queue gets. Then the oldest event is dropped.
 const KEPT: usize = 256;

@@ -34,7 +34,7 @@ use std::sync::atomic::Ordering;
 use libc::{F_OFD_GETLK, F_OFD_SETLK, F_OFD_SETLKW, F_RDLCK, F_UNLCK, F_WRLCK};
 use rusqlite::ffi::sqlite3_vfs_find;
 
-use crate::sync::{AtomicBool, Mutex, MutexGuard, thread_local};
+use crate::platform::sync::{AtomicBool, Mutex, MutexGuard, thread_local};
 
 static OPEN: Mutex<Open> = Mutex::new(Open { installed: false, files: Vec::new() });
 

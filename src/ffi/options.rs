@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::code::{CallFailure, ONCEFLIGHT_OK, entry};
 use super::key::{bytes, text};
-use crate::clock::{FOREVER, span};
+use crate::platform::clock::{FOREVER, span};
 use crate::table::internal::TableConfig;
 use crate::{OnCancel, OnLeaseExpired};
 

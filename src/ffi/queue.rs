@@ -29,13 +29,13 @@ use super::queue_event::onceflight_event;
 use super::request::{OutFields, Parsed, Versioned, key_bytes, onceflight_request, parse, timeout};
 use super::response::{onceflight_response, onceflight_response_free};
 use super::table::{onceflight_lead, onceflight_table, table_ref};
-use crate::clock::{self, Moment, NEVER};
 use crate::error::{Error, ErrorKind};
-use crate::fork;
+use crate::platform::clock::{self, Moment, NEVER};
+use crate::platform::fork;
+use crate::platform::sync::{Condvar, Mutex, MutexGuard};
+use crate::platform::timer::{AlarmKind, Timer};
 use crate::response::Response;
-use crate::sync::{Condvar, Mutex, MutexGuard};
 use crate::table::internal::{Arrived, Waker};
-use crate::timer::{AlarmKind, Timer};
 
 /// Receives the outcomes of calls that don't block, from any number of tables. You may call its functions
 /// from any thread. Only onceflight_queue_free has to wait until all other calls have returned or are
@@ -301,7 +301,7 @@ unsafe fn make(
     entry(|| {
         // SAFETY: the caller's promise.
         let out = unsafe { Out::reset(queue, std::ptr::null_mut(), "queue") }?;
-        crate::module::keep_this();
+        crate::platform::dylib::keep_this();
         let made = CompletionQueue {
             state: Mutex::new(State::default()),
             arrived: Condvar::default(),
@@ -506,7 +506,7 @@ mod tests {
     use crate::ffi::options::ONCEFLIGHT_FOREVER;
     use crate::ffi::request::plain;
     use crate::ffi::table::{onceflight_table_free, onceflight_table_new};
-    use crate::signals::refused;
+    use crate::platform::signals::refused;
 
     /// Catches a wait that never ends, for a leader whose lease no thread watches. (Where a table of another test has started
     /// that thread, this shows nothing: nextest gives each test a process.)

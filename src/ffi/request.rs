@@ -6,7 +6,7 @@ use super::code::{CallFailure, ONCEFLIGHT_E_TOO_LARGE, ONCEFLIGHT_E_UNSUPPORTED}
 use super::http_name::{HttpName, onceflight_http_name};
 use super::key::bytes;
 use super::options::{Lengths, ONCEFLIGHT_DEFAULT, ONCEFLIGHT_FOREVER, duration};
-use crate::clock::{FOREVER, span};
+use crate::platform::clock::{FOREVER, span};
 use crate::table::internal::{Staleness, TableConfig};
 
 /// The thread that begins will also settle the lead. Then the library finds waits that would never end.

@@ -11,7 +11,7 @@ use super::out::Out;
 use super::queue_event::onceflight_event;
 use super::table::{onceflight_lead, onceflight_table, table_ref, with_verbs};
 use crate::error::{Error, ErrorKind};
-use crate::module;
+use crate::platform::dylib;
 use crate::response::{Object, Response};
 use crate::table::internal::Settle;
 
@@ -134,7 +134,7 @@ pub unsafe extern "C" fn onceflight_keep_loaded(code: *const c_void) -> i32 {
 }
 
 fn keep_loaded(code: *const c_void) -> Result<(), CallFailure> {
-    if module::keep(code) {
+    if dylib::keep(code) {
         return Ok(());
     }
     let detail = "the loader can't keep this plugin, so its objects can't be shared: a dlclose would take their code away";
@@ -233,7 +233,7 @@ pub unsafe extern "C" fn onceflight_abandon_with_object(
         let reached = table.verbs().abandon_with_object(lead, status, data, object)?;
         // Only now: the loader may be waiting for a follower. The plugin is still there, since its call hasn't returned.
         if let Some(destroy) = destroy.filter(|_| reached > 0) {
-            module::keep(destroy as *const c_void);
+            dylib::keep(destroy as *const c_void);
         }
         out.put(reached as u64);
         Ok(ONCEFLIGHT_OK)

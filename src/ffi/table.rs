@@ -61,7 +61,7 @@ unsafe fn open<'a>(
         let out = unsafe { Out::reset(table, std::ptr::null_mut(), "table") }?;
         // SAFETY: NULL, or options that the caller hasn't freed and doesn't change meanwhile.
         let options = unsafe { options.as_ref() }.cloned().unwrap_or_default();
-        crate::module::keep_this();
+        crate::platform::dylib::keep_this();
         let opened = onceflight_table(Table::open(url()?, &options)?);
         out.put(Box::into_raw(Box::new(opened)));
         Ok(ONCEFLIGHT_OK)

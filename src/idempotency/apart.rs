@@ -7,11 +7,11 @@ use std::task::{Context, Poll};
 use std::thread;
 
 use super::table::StoreTable;
-use crate::slot::{Taker, slot};
-use crate::sync::Mutex;
+use crate::platform::oneshot;
+use crate::platform::sync::Mutex;
 
 /// The result of work that may block.
-pub(crate) struct Apart<T>(Taker<thread::Result<T>>);
+pub(crate) struct Apart<T>(oneshot::Receiver<thread::Result<T>>);
 
 /// Does the work for a lead on a thread of the table, after what was left to one for that lead before; here, if the store is in
 /// memory, or if there is no other thread.
@@ -20,8 +20,8 @@ pub(crate) fn apart<T: Send + 'static>(
     lead: u64,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Apart<T> {
-    let (giver, taker) = slot();
-    let work = move || giver.give(catch_unwind(AssertUnwindSafe(work)));
+    let (sender, receiver) = oneshot::channel();
+    let work = move || sender.send(catch_unwind(AssertUnwindSafe(work)));
     if shared.is_in_memory() {
         work();
     } else {
@@ -36,7 +36,7 @@ pub(crate) fn apart<T: Send + 'static>(
             once();
         }
     }
-    Apart(taker)
+    Apart(receiver)
 }
 
 impl<T> Future for Apart<T> {

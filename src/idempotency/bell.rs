@@ -2,8 +2,8 @@
 
 use std::mem;
 
-use crate::clock::{self, Moment};
-use crate::sync::{Condvar, Mutex};
+use crate::platform::clock::{self, Moment};
+use crate::platform::sync::{Condvar, Mutex};
 use crate::table::internal::Waker;
 
 #[derive(Default)]

@@ -99,7 +99,7 @@ pub(crate) type Begun = Arrived<Response, Led>;
 
 pub(super) const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// The ttl of `at_most_once` (`held/for_good.rs`). 500 years: a [`Span`](crate::clock::Span) has room for 584.
+/// The ttl of `at_most_once` (`held/for_good.rs`). 500 years: a [`Span`](crate::platform::clock::Span) has room for 584.
 pub(super) const FOR_GOOD: Duration = Duration::from_secs(500 * 365 * 24 * 3600);
 
 /// How long a lead that was lost or cancelled is remembered for its successor: as long as a response

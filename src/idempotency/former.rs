@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use super::callers::Asking;
 use super::table::StoreTable;
-use crate::clock;
 use crate::error::Error;
+use crate::platform::clock;
 use crate::store::{Record, RecordKey, RecordState};
 
 /// For so long at most a response is kept: it may say so by itself.

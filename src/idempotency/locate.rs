@@ -9,16 +9,16 @@ use super::former::binds;
 use super::pool::{Lane, OnAlarm, PoolAlarm};
 use super::request::Request;
 use super::table::StoreTable;
-use crate::clock;
 use crate::error::Error;
-use crate::slot::{Giver, slot};
+use crate::platform::clock;
+use crate::platform::oneshot;
+use crate::platform::sync::Mutex;
 use crate::store::RecordKey;
-use crate::sync::Mutex;
 
 const SOON: Duration = Duration::from_millis(250);
 
 /// Who waits for the name, until the alarm rings.
-struct NameAsker(Mutex<Option<Giver<RecordKey>>>);
+struct NameAsker(Mutex<Option<oneshot::Sender<RecordKey>>>);
 
 impl OnAlarm for NameAsker {
     fn ring(self: Arc<Self>) {
@@ -48,8 +48,8 @@ impl StoreTable {
 impl Request<'_, '_> {
     /// Threads of the table ask the store. `None`: it doesn't answer in time, or they are all busy.
     pub(crate) fn record(&self) -> impl Future<Output = Option<RecordKey>> + Send + use<> {
-        let (giver, taker) = slot();
-        let asker = Arc::new(NameAsker(Mutex::new(Some(giver))));
+        let (sender, receiver) = oneshot::channel();
+        let asker = Arc::new(NameAsker(Mutex::new(Some(sender))));
         let (shared, asking) = (Arc::clone(self.shared()), self.asking());
         let alarm = PoolAlarm::new(&shared.pool, Arc::downgrade(&asker) as Weak<dyn OnAlarm>);
         let (until, pool) = (clock::instant_after(SOON), shared.pool.clone());
@@ -60,9 +60,9 @@ impl Request<'_, '_> {
                 Some(_) => shared.find_unique_name(&mut asking, until),
                 None => shared.find_former_name(&mut asking, until),
             };
-            let giver = asker.0.lock().take();
-            if let (Ok(()), Some(giver)) = (found, giver) {
-                giver.give(RecordKey::clone(&asking.key));
+            let sender = asker.0.lock().take();
+            if let (Ok(()), Some(sender)) = (found, sender) {
+                sender.send(RecordKey::clone(&asking.key));
             }
         };
         if is_in_memory {
@@ -72,7 +72,7 @@ impl Request<'_, '_> {
             pool.run(Lane::Ask, look);
         }
         async move {
-            let name = taker.await;
+            let name = receiver.await;
             drop(alarm);
             name
         }

@@ -22,11 +22,11 @@ use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use crate::clock::{self, Moment, NEVER, Span};
 use crate::error::{Error, ErrorKind};
-use crate::signals::{self, survive};
-use crate::sync::{Condvar, Mutex};
-use crate::thread::serial;
+use crate::platform::clock::{self, Moment, NEVER, Span};
+use crate::platform::signals::{self, survive};
+use crate::platform::sync::{Condvar, Mutex};
+use crate::platform::thread::serial;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lane {

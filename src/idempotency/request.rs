@@ -12,12 +12,12 @@ use super::duties::format::ResponseFormat;
 use super::lead::{Lead, Refused};
 use super::stale::Renewal;
 use super::table::StoreTable;
-use crate::clock::{FOREVER, ending};
 use crate::error::{Error, ErrorKind};
+use crate::platform::clock::{FOREVER, ending};
+use crate::platform::thread;
 use crate::store::{RecordKey, Response};
 use crate::table::internal::{Staleness, stale_options};
 use crate::table::{OnLeaseExpired, Outcome, Role};
-use crate::thread;
 
 /// What [`begin`](Request::begin) returns.
 ///

@@ -10,10 +10,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use super::side::{Side, own_claim};
-use crate::clock::{self, ENDLESS, FOREVER};
 use crate::error::Error;
+use crate::platform::clock::{self, ENDLESS, FOREVER};
+use crate::platform::sync::Mutex;
 use crate::store::{Claim, Claimed, Held, RecordKey, Response, Store, Token};
-use crate::sync::Mutex;
 use crate::table::internal::{Staleness, log_failed_renewal};
 
 /// The lease of the claims that are made here. Each is settled within a few calls.

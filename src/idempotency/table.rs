@@ -18,11 +18,11 @@ use std::time::{Duration, Instant};
 use super::held::HeldLeads;
 use super::pool::WorkPool;
 use super::watch::RecordWatch;
-use crate::clock::from_now;
 use crate::error::{Error, ErrorKind};
 use crate::hash::RandomState;
+use crate::platform::clock::from_now;
+use crate::platform::sync::Mutex;
 use crate::store::{self, MemoryStore, RecordKey, Store, Undecided};
-use crate::sync::Mutex;
 use crate::table::Stats;
 use crate::table::internal::{SharedWork, TableConfig};
 

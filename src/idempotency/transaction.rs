@@ -19,8 +19,8 @@ use super::claim::{ClaimAttempt, ClaimTurn, Turned};
 use super::duties::LeadDuties;
 use super::request::Request;
 use super::table::StoreTable;
-use crate::clock;
 use crate::error::{Error, ErrorKind};
+use crate::platform::clock;
 use crate::store::{Claimed, Held, RecordKey, Release, Response, Settled, Transaction};
 
 /// What [`Request::claim_in`] returns.

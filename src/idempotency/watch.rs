@@ -25,11 +25,11 @@ use std::time::Duration;
 use super::bell::Bell;
 use super::callers::Stamp;
 use super::pool::WorkPool;
-use crate::clock::{self, Moment};
 use crate::error::{Error, ErrorKind};
-use crate::signals::survive;
+use crate::platform::clock::{self, Moment};
+use crate::platform::signals::survive;
+use crate::platform::sync::{Condvar, Mutex};
 use crate::store::{Heard, News, RecordId, Store};
-use crate::sync::{Condvar, Mutex};
 use crate::table::internal::Waker;
 
 /// How often a watcher looks by itself though it would be told: what tells may have been restarted.

@@ -22,10 +22,10 @@ use tokio::runtime::Handle;
 
 use super::telemetry::{self, RequestSpan};
 use super::{Body, Task};
-use crate::clock;
-use crate::slot::{Giver, slot};
-use crate::sync::Mutex;
-use crate::timer::{Alarm, AlarmKind, Alarmed, Timer};
+use crate::platform::clock;
+use crate::platform::oneshot;
+use crate::platform::sync::Mutex;
+use crate::platform::timer::{Alarm, AlarmKind, Alarmed, Timer};
 
 /// How long [`finished`] waits, at most. Docker kills a server 10 seconds after it was told to stop, and then no record could say
 /// that an execution was cut off.
@@ -74,26 +74,26 @@ pub(super) struct Running(Mutex<State>);
 struct State {
     count: usize,
     /// Each is dropped when the count is 0, which ends a wait.
-    waiting: Vec<Giver<()>>,
+    waiting: Vec<oneshot::Sender<()>>,
 }
 
-struct Sleeper(Mutex<Option<Giver<()>>>);
+struct Sleeper(Mutex<Option<oneshot::Sender<()>>>);
 
 impl Alarmed for Sleeper {
     /// It has only one alarm, which says that it has waited for long enough.
     fn ring(&self, _: Alarm) {
-        let giver = self.0.lock().take();
-        drop(giver);
+        let sender = self.0.lock().take();
+        drop(sender);
     }
 }
 
 /// Waits for that long, on any runtime.
 pub(super) async fn sleep(time: Duration) {
-    let (giver, taker) = slot();
-    let sleeper = Arc::new(Sleeper(Mutex::new(Some(giver))));
+    let (sender, receiver) = oneshot::channel();
+    let sleeper = Arc::new(Sleeper(Mutex::new(Some(sender))));
     let (timer, alarmed) = (Timer::shared(AlarmKind::Transition), Arc::downgrade(&sleeper));
     timer.set(clock::from_now(time), alarmed, Alarm::Expiry);
-    taker.await;
+    receiver.await;
 }
 
 /// What `work` comes to. `None`: `end` came first.
@@ -124,15 +124,15 @@ impl Running {
 
     /// Until there is none.
     pub async fn finished(&self) {
-        let (giver, taker) = slot();
+        let (sender, receiver) = oneshot::channel();
         {
             let mut state = self.0.lock();
             if state.count == 0 {
                 return;
             }
-            state.waiting.push(giver);
+            state.waiting.push(sender);
         }
-        taker.await;
+        receiver.await;
     }
 }
 
@@ -210,18 +210,18 @@ impl Background {
         if let Runtime::Tokio(_) = self.runtime {
             return Some(Attended(Some((execution, self))).await);
         }
-        let (giver, taker) = slot();
+        let (sender, receiver) = oneshot::channel();
         self.spawn(async move {
             let (answer, rest) = match execution.await {
                 Ok(BegunResponse { response, rest }) => (Ok(response), rest),
                 Err(error) => (Err(error), None),
             };
-            giver.give(answer);
+            sender.send(answer);
             if let Some(rest) = rest {
                 rest.await;
             }
         });
-        taker.await
+        receiver.await
     }
 }
 

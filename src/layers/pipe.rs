@@ -14,8 +14,8 @@ use http_body::{Body as _, Frame};
 use super::body::Gathered;
 use super::memory::BodyRoom;
 use super::{Body, HttpBody, Polled, Task};
-use crate::slot::{Giver, slot};
-use crate::sync::Mutex;
+use crate::platform::oneshot;
+use crate::platform::sync::Mutex;
 
 type Shared<B> = Arc<Mutex<State<B>>>;
 
@@ -37,14 +37,14 @@ pub(super) struct Outlet<B> {
     end: Option<Body<B>>,
     /// The rest of the execution, if no runtime has it: then it goes on while the client reads.
     pub execution: Option<Task>,
-    _reader: Giver<()>,
+    _reader: oneshot::Sender<()>,
 }
 
 /// The future ends when the client's side is dropped.
 pub(super) fn pipe<B>() -> (Inlet<B>, Outlet<B>, impl Future<Output = Option<()>> + Send + use<B>) {
     let state = State { pieces: VecDeque::new(), end: None, room: None, waker: None };
     let shared = Arc::new(Mutex::new(state));
-    let (inlet, (reader, has_left)) = (Inlet(Arc::clone(&shared)), slot());
+    let (inlet, (reader, has_left)) = (Inlet(Arc::clone(&shared)), oneshot::channel());
     (inlet, Outlet { shared, end: None, execution: None, _reader: reader }, has_left)
 }
 

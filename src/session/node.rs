@@ -28,8 +28,8 @@ use super::{
     Applied, Builder, ClusterClock, Save, SessionBegin, SessionRequest, SessionTable, Snapshot,
 };
 use crate::error::{Error, ErrorKind};
+use crate::platform::sync::{AtomicBool, Mutex};
 use crate::response::Response;
-use crate::sync::{AtomicBool, Mutex};
 use crate::table::{Begin, DedupTable};
 
 /// A [`SessionTable`] on one node of a cluster, with the callers that wait for its log.

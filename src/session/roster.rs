@@ -18,7 +18,7 @@ use triomphe::Arc;
 
 use super::client::Session;
 use crate::hash::RandomState;
-use crate::sync::Order;
+use crate::platform::sync::Order;
 
 /// Sessions a chunk: what is copied at once, and how many a snapshot takes by one pointer.
 const CHUNK: usize = 32;

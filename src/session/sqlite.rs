@@ -26,7 +26,7 @@ use rusqlite::{Connection, OptionalExtension, Transaction, TransactionBehavior};
 
 use super::{Applied, Builder, Save, SessionBegin, SessionRequest, SessionTable};
 use crate::error::{Error, ErrorKind};
-use crate::fork;
+use crate::platform::fork;
 use crate::store::sqlite::{self, FLAGS, InsideSqlite, Listing, Own, SqliteFault};
 
 /// How long a call waits for another process that writes.

@@ -3,7 +3,7 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::sync::AtomicU64;
+use crate::platform::sync::AtomicU64;
 
 /// Grows with each call in this process, which is where a lead's calls come from. At most 2^31 - 1.
 pub(super) fn next_checkpoint() -> i32 {

@@ -4,9 +4,9 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::clock;
 use crate::error::{Error, ErrorKind};
-use crate::sync::AtomicU64;
+use crate::platform::clock;
+use crate::platform::sync::AtomicU64;
 
 #[derive(Default)]
 pub(crate) struct StoreHealth {

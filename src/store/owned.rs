@@ -5,7 +5,7 @@ use std::mem;
 use std::ops::{Deref, DerefMut};
 
 use crate::error::{Error, ErrorKind};
-use crate::fork;
+use crate::platform::fork;
 
 pub(super) struct Owned<T> {
     /// `None` only while it is dropped.

@@ -38,10 +38,10 @@ use std::time::{Duration, Instant};
 use super::owned::Owned;
 #[cfg(feature = "servers")]
 use super::stream::put_off;
-use crate::clock::{self, Moment, NEVER, from_now};
 use crate::error::Error;
-use crate::sync::{Condvar, Mutex, MutexGuard};
-use crate::timer::{Alarm, AlarmKind, Alarmed, Timer};
+use crate::platform::clock::{self, Moment, NEVER, from_now};
+use crate::platform::sync::{Condvar, Mutex, MutexGuard};
+use crate::platform::timer::{Alarm, AlarmKind, Alarmed, Timer};
 
 /// How many connections a store has at most, if nothing else is said.
 pub(crate) const MAX_CONNECTIONS: usize = 16;

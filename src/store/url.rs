@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 #[cfg(feature = "memcached")]
 use super::MemcachedStore;
 use super::{MemoryStore, Store};
-use crate::clock;
 use crate::error::{Error, ErrorKind};
+use crate::platform::clock;
 
 /// What opens a store by its whole URL, and how long the store may take to answer meanwhile; `None`: as long as
 /// that store's `open` says.

@@ -14,9 +14,9 @@ use super::stale::Beside;
 use super::table::{After, MemoryTable};
 use super::threads::ThreadPart;
 use super::waiters::{FollowerState, Waiters, Waker};
-use crate::clock::{self, Moment, NEVER};
 use crate::error::{Error, ErrorKind};
-use crate::thread::{has_promised, mark, serial_of};
+use crate::platform::clock::{self, Moment, NEVER};
+use crate::platform::thread::{has_promised, mark, serial_of};
 
 /// A caller's key.
 pub(crate) trait Query<K>: Copy {

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::flight::Staleness;
 use super::policy::{OnCancel, OnLeaseExpired};
-use crate::clock::{self, FOREVER, Span};
 use crate::error::Error;
+use crate::platform::clock::{self, FOREVER, Span};
 
 /// Methods of a builder that set one field of its `config`: `method(argument: Type) = field`.
 macro_rules! config_options {
@@ -28,14 +28,14 @@ macro_rules! stale_options {
         /// With `run_detached`, and with `run_async` in tokio, that first caller doesn't wait either. A ttl of zero keeps nothing.
         /// `at_most_once` refuses this option.
         pub fn stale_for(mut $this, time: std::time::Duration) -> Self {
-            $staleness.stale_for = $crate::clock::span(time);
+            $staleness.stale_for = $crate::platform::clock::span(time);
             $this
         }
 
         /// How long before the end of its ttl a result is [stale](Self::stale_for). So a result that is in demand is renewed before it
         /// expires.
         pub fn renew_before(mut $this, time: std::time::Duration) -> Self {
-            $staleness.renew_before = $crate::clock::span(time);
+            $staleness.renew_before = $crate::platform::clock::span(time);
             $this
         }
     };
@@ -127,7 +127,7 @@ impl TableConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock::ENDLESS;
+    use crate::platform::clock::ENDLESS;
 
     /// Catches a job of eleven minutes that two servers do at once.
     #[test]

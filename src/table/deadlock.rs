@@ -16,15 +16,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use crate::sync::{StaticMutex, static_mutex};
-use crate::thread::{has_promised, serial};
+use crate::platform::sync::{StaticMutex, static_mutex};
+use crate::platform::thread::{has_promised, serial};
 
 static EDGES: StaticMutex<Edges> = static_mutex!(BTreeMap::new());
 
 /// Thread → the leader of the flight that it waits for (a cell: leaders change).
 type Edges = BTreeMap<u32, Arc<AtomicU32>>;
 
-crate::sync::thread_local! {
+crate::platform::sync::thread_local! {
     static LEADING: Cell<usize> = const { Cell::new(0) };
 }
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use super::flight::{Flight, FlightStage, FollowerQueue, LeadId, Staleness};
 use super::policy::Policy;
 use super::waiters::{FollowerState, Waiters};
-use crate::clock::{Moment, NEVER, Span};
-use crate::timer::AlarmKey;
+use crate::platform::clock::{Moment, NEVER, Span};
+use crate::platform::timer::AlarmKey;
 
 /// A key as the table stores it. Its default value stands for none.
 pub(crate) trait StoredKey: Eq + Default + Send + Sync + 'static {
@@ -37,7 +37,7 @@ pub(super) struct Entry<K, R> {
     pub flight: Flight,
     pub extras: Option<Box<Extras<K, R>>>,
     pub hash: u32,
-    /// The mark of the thread that began the lead: see `crate::thread`, and `deadlock.rs`.
+    /// The mark of the thread that began the lead: see `crate::platform::thread`, and `deadlock.rs`.
     pub thread: u32,
 }
 

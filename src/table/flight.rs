@@ -21,8 +21,8 @@
 use std::num::NonZero;
 
 use super::policy::{Policy, Reason};
-use crate::clock::{Moment, NEVER, Span};
 use crate::error::{Error, ErrorKind};
+use crate::platform::clock::{Moment, NEVER, Span};
 
 /// Names a lead, and the follower that may become it. No two leads of a table have the same.
 pub(crate) type LeadId = NonZero<u64>;

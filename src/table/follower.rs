@@ -17,12 +17,12 @@ use super::values::TypedKey;
 use super::waiters::{FollowerOutcome, FollowerState, Waiters, Waker};
 use super::work::SharedWork;
 use super::{Begin, DedupTable, Key, Value};
-use crate::clock::{self, Moment, NEVER, Span};
 use crate::error::{Error, ErrorKind};
 use crate::hash::RandomState;
-use crate::runtime;
-use crate::sync::yield_now;
-use crate::timer::{Alarm, AlarmKey};
+use crate::platform::clock::{self, Moment, NEVER, Span};
+use crate::platform::runtime;
+use crate::platform::sync::yield_now;
+use crate::platform::timer::{Alarm, AlarmKey};
 
 /// How often a thread yields before it sleeps. A yield on an idle core takes a third of a microsecond, and eight take less than
 /// one wake-up.
@@ -425,7 +425,7 @@ impl<K: Key, V: Value, S> fmt::Debug for Follower<'_, K, V, S> {
 #[cfg(all(test, not(onceflight_shuttle)))]
 mod tests {
     use super::*;
-    use crate::signals::refused;
+    use crate::platform::signals::refused;
 
     /// Catches a follower that waits for ever for a lease that no thread watches. (Where a table of another test has
     /// started that thread, this shows nothing: nextest gives each test a process.)

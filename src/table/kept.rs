@@ -2,7 +2,7 @@
 
 use super::entry::{StoredKey, StoredResponse};
 use super::flight::LeadId;
-use crate::clock::{self, Moment, Span};
+use crate::platform::clock::{self, Moment, Span};
 
 const CENTURY: Span = 100 * 365 * 24 * 60 * 60 * 1_000_000_000;
 

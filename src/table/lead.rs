@@ -12,8 +12,8 @@ use super::shared::SharedValue;
 use super::values::{Hooks, ValueTable};
 use super::work::SharedWork;
 use super::{DedupTable, Key, Value};
-use crate::clock::{self, Span};
 use crate::error::{Error, ErrorKind};
+use crate::platform::clock::{self, Span};
 
 /// A leader's right to settle its flight: do the work, then call one of the settling methods.
 ///

@@ -14,10 +14,10 @@ use super::entry::{Entry, StoredKey, StoredResponse};
 use super::flight::FlightStage;
 use super::shards::SHARDS;
 use super::table::MemoryTable;
-use crate::clock::{self, ENDLESS, Moment, NEVER, Span};
-use crate::sync::Mutex;
-use crate::thread;
-use crate::timer::{Alarm, AlarmKey};
+use crate::platform::clock::{self, ENDLESS, Moment, NEVER, Span};
+use crate::platform::sync::Mutex;
+use crate::platform::thread;
+use crate::platform::timer::{Alarm, AlarmKey};
 
 pub(super) struct LongWaits {
     /// After how long a wait is logged.

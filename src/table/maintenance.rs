@@ -9,9 +9,9 @@ use super::kept::Kept;
 use super::shards::{SHARDS, Shard};
 use super::table::{After, Hand, MemoryTable};
 use super::window::Window;
-use crate::clock::{self, Moment, NEVER, Span};
 use crate::error::{Error, ErrorKind};
-use crate::timer::{Alarm, Alarmed};
+use crate::platform::clock::{self, Moment, NEVER, Span};
+use crate::platform::timer::{Alarm, Alarmed};
 
 impl<K: StoredKey, R: StoredResponse> Alarmed for MemoryTable<K, R> {
     fn ring(&self, alarm: Alarm) {
@@ -202,7 +202,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     #[cfg(not(onceflight_shuttle))]
     pub fn wait_for_destructors(&self, timeout: std::time::Duration) -> Result<(), Error> {
         let this = std::ptr::from_ref(self).addr();
-        crate::timer::wait_while_ringing(Some(this), clock::after(clock::span(timeout)))
+        crate::platform::timer::wait_while_ringing(Some(this), clock::after(clock::span(timeout)))
     }
 
     /// The owner of the table drops it.

@@ -16,8 +16,8 @@ use super::flight::LeadId;
 use super::follower::Waiter;
 use super::table::MemoryTable;
 use super::{Outcome, Role};
-use crate::clock::Moment;
 use crate::error::{Error, ErrorKind};
+use crate::platform::clock::Moment;
 
 /// Some requests of a batch, by their places, and their outcomes.
 pub(crate) type Round<T> = Vec<(usize, Result<T, Error>)>;

@@ -1,6 +1,6 @@
 //! Who may lead after a leader that didn't complete.
 
-use crate::clock::Span;
+use crate::platform::clock::Span;
 
 /// What happens to the followers when a leader cancels.
 ///

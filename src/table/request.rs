@@ -15,9 +15,9 @@ use super::lead::{DetachedLead, Lead, Refused};
 use super::stale::renew_on_thread;
 use super::values::Borrowed;
 use super::{Begin, DedupTable, Key, Outcome, Role, TryBegin, Value};
-use crate::clock::{self, FOREVER, NEVER};
 use crate::error::Error;
-use crate::thread;
+use crate::platform::clock::{self, FOREVER, NEVER};
+use crate::platform::thread;
 
 /// A request with its own timeout, lease, ttl, fingerprint and flags. What you don't set is as the table has it.
 ///

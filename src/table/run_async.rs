@@ -14,8 +14,8 @@ use super::request::publish;
 use super::stale::renew_async;
 use super::work::{Share, SharedWork};
 use super::{Begin, DedupTable, Follower, Key, Outcome, Request, Role, TryBegin, Value};
-use crate::clock::FOREVER;
 use crate::error::{Error, RunError};
+use crate::platform::clock::FOREVER;
 
 impl<K, V, S> DedupTable<K, V, S>
 where

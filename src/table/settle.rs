@@ -16,8 +16,8 @@ use super::table::{After, MemoryTable};
 use super::threads::{Counters, Mine, ThreadPart};
 use super::waiters::FollowerOutcome;
 use super::work::SharedWork;
-use crate::clock::{self, Moment, NEVER, Span};
 use crate::error::{Error, ErrorKind};
+use crate::platform::clock::{self, Moment, NEVER, Span};
 
 /// How a lead ends, in any table, if not with a response that is kept.
 pub(crate) enum Settle<R> {

@@ -12,7 +12,7 @@
 
 use super::entries::Entries;
 use super::slab::Slab;
-use crate::sync::{ByteGuard, ByteMutex};
+use crate::platform::sync::{ByteGuard, ByteMutex};
 
 /// The last bits of a hash, which choose its shard.
 pub(super) const SHARD_BITS: u32 = if cfg!(onceflight_shuttle) { 1 } else { 8 };

@@ -12,8 +12,8 @@ use super::shards::Shard;
 use super::slab::Slab;
 use super::table::MemoryTable;
 use super::{Outcome, Role};
-use crate::clock::{self, Span};
 use crate::error::{Error, ErrorKind};
+use crate::platform::clock::{self, Span};
 
 /// What a caller finds beside the flight of its key.
 pub(super) struct Beside<R> {

@@ -22,11 +22,11 @@ use super::stats::Stats;
 use super::threads::{Mine, Parts, ThreadPart};
 use super::waiters::{FollowerOutcome, FollowerState, Waiters};
 use super::window::Window;
-use crate::clock::{self, Moment, NEVER};
 use crate::error::{Error, ErrorKind};
-use crate::fork;
-use crate::sync::{AtomicBool, AtomicU64, Mutex};
-use crate::timer::{Alarm, AlarmKey, AlarmKind, Alarmed, Timer};
+use crate::platform::clock::{self, Moment, NEVER};
+use crate::platform::fork;
+use crate::platform::sync::{AtomicBool, AtomicU64, Mutex};
+use crate::platform::timer::{Alarm, AlarmKey, AlarmKind, Alarmed, Timer};
 
 /// A table of keys `K`, whose responses callers share as `R`.
 pub(crate) struct MemoryTable<K: StoredKey, R: StoredResponse> {

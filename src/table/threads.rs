@@ -3,7 +3,7 @@
 //! So a cycle of begin and complete writes to no cache line that another thread writes to, except the one of the key's
 //! shard. The counters of all threads together are the table's.
 //!
-//! A part belongs to the thread that has its number (see `crate::thread`). When a thread ends, its number and its part pass on
+//! A part belongs to the thread that has its number (see `crate::platform::thread`). When a thread ends, its number and its part pass on
 //! to a later thread.
 
 use std::cell::Cell;
@@ -13,8 +13,8 @@ use once_cell::sync::OnceCell;
 
 use super::entry::{Entry, StoredKey};
 use super::stats::Stats;
-use crate::sync::{AtomicUsize, ByteGuard, ByteMutex};
-use crate::{fork, thread};
+use crate::platform::sync::{AtomicUsize, ByteGuard, ByteMutex};
+use crate::platform::{fork, thread};
 
 /// On cache lines of its own, so that threads don't slow each other down.
 #[repr(align(128))]

@@ -10,8 +10,8 @@ use super::flight::LeadId;
 use super::settle::Completion;
 use super::shared::SharedValue;
 use super::table::MemoryTable;
-use crate::clock::Span;
 use crate::error::Error;
+use crate::platform::clock::Span;
 
 /// What can be a key: any owned type that can be compared and shared between threads. Its `Eq` must not call the table, because
 /// other callers may wait until it returns. Keys are compared whole: two with the same hash are two keys.

@@ -19,9 +19,9 @@ use once_cell::sync::OnceCell;
 
 use super::flight::LeadId;
 use super::work::SharedWork;
-use crate::clock::{self, Moment};
 use crate::error::ErrorKind;
-use crate::sync::{Condvar, Mutex};
+use crate::platform::clock::{self, Moment};
+use crate::platform::sync::{Condvar, Mutex};
 
 /// How a flight ended for its followers.
 pub(crate) enum FollowerOutcome<K, R> {

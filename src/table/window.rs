@@ -14,9 +14,9 @@ use super::entry::{StoredKey, StoredResponse};
 use super::kept::Kept;
 use super::shards::{SHARDS, Shards, folded, shard_of};
 use super::slab::Slab;
-use crate::clock::{self, Moment, NEVER};
-use crate::signals::survive;
-use crate::sync::{AtomicU64, AtomicUsize, Mutex, yield_now};
+use crate::platform::clock::{self, Moment, NEVER};
+use crate::platform::signals::survive;
+use crate::platform::sync::{AtomicU64, AtomicUsize, Mutex, yield_now};
 
 const MILLISECOND: u64 = 1_000_000;
 

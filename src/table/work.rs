@@ -20,10 +20,10 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 use std::{mem, thread};
 
-use crate::clock::FOREVER;
 use crate::error::{Error, ErrorKind};
-use crate::signals::survive;
-use crate::sync::{AtomicBool, Mutex, StaticMutex, static_mutex};
+use crate::platform::clock::FOREVER;
+use crate::platform::signals::survive;
+use crate::platform::sync::{AtomicBool, Mutex, StaticMutex, static_mutex};
 
 /// The work for one key, and its callers. Without callers it is empty.
 #[derive(Default)]
@@ -249,7 +249,7 @@ impl Wake for Bell {
     }
 }
 
-crate::sync::thread_local! {
+crate::platform::sync::thread_local! {
     /// The work that this thread is polling.
     static POLLED: Cell<Option<usize>> = const { Cell::new(None) };
 }

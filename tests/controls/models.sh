@@ -77,7 +77,7 @@ broken room-held-while-destructors-run window::a_destructor_needs_room_too src/t
     's/self\.settle\(false\);/self._evicted.clear();\n self.settle(false);/'
 
 # The window. `before` decides about every replay.
-broken replayed-at-its-end window::replay_or_expiry src/clock.rs \
+broken replayed-at-its-end window::replay_or_expiry src/platform/clock.rs \
     's/(fn before\b.*?)now\(\) < deadline/$1now() <= deadline/s'
 broken found-by-the-walk-forgotten window::a_long_walk src/table/window.rs \
     's/expires => \*next = expires\.min\(\*next\),/_ => *next = NEVER.min(*next),/'

@@ -200,7 +200,7 @@ broken waits-in-groups layers asynchronous::all_hear_of_a_store_that_hangs_in_th
 # The first purge would wake the same thread.
 broken slept-heartbeat-late crash slept::sqlite::a_lead_is_renewed_soon src/idempotency/pool.rs 's/at\.min\(slice\)/at/' \
     src/idempotency/held/tidy.rs 's/FIRST_PURGE: Duration = Duration::from_secs\(5\)/FIRST_PURGE: Duration = Duration::from_secs(5000)/'
-broken slept-response-replayed crash slept::sqlite::no_response_outlives_its_time src/clock.rs 's/now\(\)\.saturating_sub\(awake\)/0/'
+broken slept-response-replayed crash slept::sqlite::no_response_outlives_its_time src/platform/clock.rs 's/now\(\)\.saturating_sub\(awake\)/0/'
 
 broken slept-leader-replaced crash slept::sqlite::a_leader_that_has_slept_too_keeps_its_lead src/idempotency/held/standstill.rs \
     's/lease \/ 4/lease * 4/'

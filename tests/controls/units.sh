@@ -35,7 +35,7 @@ broken promoted-lease-not-watched table::table::tests::the_lease_of_every_leader
     's/let waited_for = !over && /let waited_for = !over \&\& flight.attempt() == 1 \&\& /'
 
 # Forks.
-broken parked-among-the-parents-threads sync::tests::threads_of_a_child_wait_for_each_other src/sync.rs \
+broken parked-among-the-parents-threads platform::sync::tests::threads_of_a_child_wait_for_each_other src/platform/sync.rs \
     's/if fork::generation\(\) == 0 \{ self\.0\.lock\(\)/if true { self.0.lock()/'
 
 # Numbers.
@@ -43,7 +43,7 @@ broken fence-of-the-leads-number table::settle::tests::fences_grow_where_a_shard
     's/LAST\.fetch_add\(1, Ordering::Relaxed\) \+ 1/lead.get()/'
 broken fence-with-the-keys-hash table::settle::tests::keys_have_consecutive_fences src/table/settle.rs \
     's/LAST\.fetch_add\(1, Ordering::Relaxed\) \+ 1/lead.get()/'
-broken thread-numbers-begin-anew thread::tests::no_two_threads_have_one_number_when_they_are_used_up src/thread.rs \
+broken thread-numbers-begin-anew platform::thread::tests::no_two_threads_have_one_number_when_they_are_used_up src/platform/thread.rs \
     's/number\.checked_add\(1\)/Some(number.wrapping_add(1))/'
 
 # What a write changes.

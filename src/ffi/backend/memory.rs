@@ -4,18 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Next;
-use crate::clock::{self, NEVER};
 use crate::error::Error;
 use crate::ffi::code::CallFailure;
 use crate::ffi::options::{Lengths, onceflight_options};
 use crate::ffi::request::Parsed;
 use crate::hash::RandomState;
+use crate::platform::clock::{self, NEVER};
+use crate::platform::thread;
 use crate::response::{Object, Response};
 use crate::table::internal::{
     Arrived, BytesKey, BytesQuery, Completion, Follow, MemoryAsk, MemoryBegun, MemoryTable, Settle,
     TableConfig, Terms, Waiter, Waker, lead_id,
 };
-use crate::thread;
 
 pub struct MemoryBackend {
     pub table: Arc<MemoryTable<BytesKey, Response>>,

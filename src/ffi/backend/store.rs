@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use crate::clock::ending;
 use crate::error::Error;
 use crate::ffi::http_name::HttpName;
 use crate::ffi::options::{Lengths, onceflight_options};
 use crate::ffi::request::Parsed;
 use crate::http::record::HttpRecords;
 use crate::idempotency::internal::{Asking, Renewal, StoreTable};
+use crate::platform::clock::ending;
+use crate::platform::thread;
 use crate::store::RecordKey;
 use crate::table::OnLeaseExpired;
 use crate::table::internal::TableConfig;
-use crate::thread;
 
 pub struct Durable {
     pub shared: Arc<StoreTable>,

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use super::memory::MemoryBackend;
 use super::wait::PendingSettle;
-use crate::clock;
 use crate::error::{Error, ErrorKind};
 use crate::ffi::http_name::{DIGITS, digits};
 use crate::idempotency::internal::StoreTable;
+use crate::platform::clock;
 use crate::response::{Object, Response};
 use crate::store::RecordKey;
 use crate::table::internal::{Settle, Waker, lead_id};

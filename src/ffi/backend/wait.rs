@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock;
 use crate::error::Error;
 use crate::idempotency::internal::{Begun, ClaimAttempt, PendingBegin, StoreTable};
+use crate::platform::clock;
+use crate::platform::signals::survive;
+use crate::platform::sync::Mutex;
 use crate::response::Response;
-use crate::signals::survive;
-use crate::sync::Mutex;
 use crate::table::internal::{Arrived, BytesKey, Granted, Waiter, Waker, lead_id};
 
 /// The outcome of a begin, or a place in a queue. It needs nothing of the table's handle, which may be freed meanwhile.

@@ -20,10 +20,10 @@ use super::out::Out;
 use super::request::{OutFields, Versioned, read};
 use super::response::{into_handle, onceflight_response};
 use crate::error::ErrorKind;
-use crate::fork;
+use crate::platform::fork;
+use crate::platform::sync::{Mutex, MutexGuard};
 use crate::response::Response;
 use crate::session::{ClusterClock, MAX_NAME, SessionTable};
-use crate::sync::{Mutex, MutexGuard};
 
 /// The sessions of a replicated state machine: which requests were executed, and with which responses. They
 /// are a part of the state machine. Each replica applies the same log to its own table, and so has the same

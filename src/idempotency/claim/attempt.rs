@@ -26,7 +26,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::turn::{ClaimTurn, LockedLook};
-use crate::clock::{self, Moment, NEVER, from_now};
 use crate::error::{Error, ErrorKind};
 use crate::idempotency::callers::{
     Asking, Begun, DatedAnswer, GroupAnswer, NOT_FROM_STORE, Stamp, kept,
@@ -36,7 +35,8 @@ use crate::idempotency::duties::reader::{Met, meet};
 use crate::idempotency::former::binds;
 use crate::idempotency::held::LeadPlace;
 use crate::idempotency::table::StoreTable;
-use crate::runtime;
+use crate::platform::clock::{self, Moment, NEVER, from_now};
+use crate::platform::runtime;
 use crate::store::{Claimed, RecordKey, RecordState, Token};
 use crate::table::internal::{
     Arrived, BytesKey, BytesQuery, Follow, Granted, MemoryAsk, MemoryBegun, SharedValue, Terms,

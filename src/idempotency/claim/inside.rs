@@ -5,11 +5,11 @@ use std::time::Duration;
 use super::place::ClaimPlace;
 use super::turn::ClaimTurn;
 use super::unique::Reviewed;
-use crate::clock;
 use crate::error::{Error, ErrorKind};
 use crate::idempotency::callers::Asking;
 use crate::idempotency::duties::LeadDuties;
 use crate::idempotency::table::StoreTable;
+use crate::platform::clock;
 use crate::store::{Claim, Claimed, Held, RecordKey, Release, Settled, Transaction};
 
 /// A transaction, and the store of its database.

@@ -19,13 +19,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::attempt::{A_MOMENT, ClaimAttempt};
-use crate::clock::{self, FOREVER, Moment, NEVER, from_now};
 use crate::error::{Error, ErrorKind};
 use crate::idempotency::callers::{Asking, Begun};
 use crate::idempotency::pool::{Lane, OnAlarm, PoolAlarm};
 use crate::idempotency::table::{PendingCaller, StoreTable};
-use crate::signals::survive;
-use crate::sync::{Mutex, MutexGuard};
+use crate::platform::clock::{self, FOREVER, Moment, NEVER, from_now};
+use crate::platform::signals::survive;
+use crate::platform::sync::{Mutex, MutexGuard};
 use crate::table::internal::Waker;
 
 /// A begin whose outcome arrives on a queue. Dropping it leaves; a lead that wasn't read passes on.
@@ -86,7 +86,7 @@ impl PendingBegin {
     ) -> Result<Self, Error> {
         shared.check_fork()?;
         if asking.thread == 0 {
-            asking.thread = crate::thread::mark_for_others();
+            asking.thread = crate::platform::thread::mark_for_others();
         }
         // A caller that doesn't wait isn't cut short: it has one look.
         let until = if asking.timeout.is_zero() { NEVER } else { from_now(asking.timeout) };

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::clock::Moment;
 use crate::error::Error;
 use crate::idempotency::callers::{
     Asking, DatedAnswer, GroupAnswer, Groups, NOT_FROM_STORE, Stamp, remembered,
 };
 use crate::idempotency::table::StoreTable;
 use crate::idempotency::watch::RecordWatcher;
+use crate::platform::clock::Moment;
 use crate::store::{Claim, Token};
 use crate::table::internal::{Granted, Settle, lead_id};
 

@@ -20,14 +20,14 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock::{self, FOREVER, Moment, NEVER, from_now};
 use crate::error::{Error, ErrorKind};
 use crate::idempotency::callers::{Asking, Led, Stamp, remembered};
 use crate::idempotency::duties::LeadDuties;
 use crate::idempotency::duties::format::ResponseFormat;
 use crate::idempotency::pool::PoolAlarm;
+use crate::platform::clock::{self, FOREVER, Moment, NEVER, from_now};
+use crate::platform::sync::{Mutex, MutexGuard};
 use crate::store::{Grant, Held, RecordId, RecordKey, Response, Token};
-use crate::sync::{Mutex, MutexGuard};
 
 /// A lead that the store granted.
 #[derive(Clone)]

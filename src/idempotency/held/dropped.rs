@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use super::book::{HeldLead, LeadPhase};
 use super::tidy::LeadEnd;
 use super::{A_TRY, HeldLeads, failure};
-use crate::clock;
-use crate::signals::survive;
+use crate::platform::clock;
+use crate::platform::signals::survive;
 use crate::table::internal::Settle;
 
 impl HeldLeads {

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::book::HeldLead;
-use crate::clock::ending;
 use crate::error::{Error, ErrorKind};
 use crate::idempotency::side::{Side, own_claim};
+use crate::platform::clock::ending;
 use crate::store::{Claim, Claimed, Held, RecordKey, Response, Store, Token};
 
 /// The most bytes that are kept of a text.

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::HeldLeads;
-use crate::clock::{self, NEVER};
 use crate::error::Error;
 use crate::idempotency::callers::{Asking, DAY, FOR_GOOD};
+use crate::platform::clock::{self, NEVER};
 use crate::store::Claimed;
 
 /// A look at a record's age is a round trip more. A table looks once a second, and up to 16 times in a row.

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use super::HeldLeads;
 use super::book::HeldLead;
-use crate::clock;
 use crate::error::{Error, ErrorKind};
 use crate::idempotency::callers::Stamp;
 use crate::idempotency::pool::Lane;
-use crate::signals::survive;
+use crate::platform::clock;
+use crate::platform::signals::survive;
 use crate::store::many::parts;
 use crate::store::{Completion, RecordKey, Response};
 

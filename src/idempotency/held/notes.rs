@@ -23,16 +23,16 @@ use std::time::{Duration, Instant, SystemTime};
 use super::HeldLeads;
 use super::book::{HeldLead, LeadPhase, SentNote};
 use super::tidy::LeadEnd;
-use crate::clock::{self, Moment, from_now};
 use crate::error::Error;
 use crate::idempotency::callers::RequestNote;
 use crate::idempotency::duties::format::ResponseFormat;
 use crate::idempotency::side::{Side, own_claim};
-use crate::signals::survive;
+use crate::platform::clock::{self, Moment, from_now};
+use crate::platform::signals::survive;
+use crate::platform::sync::Mutex;
 use crate::store::{
     Claim, Claimed, Held, MemoryStore, RecordKey, Release, Store, Token, Undecided,
 };
-use crate::sync::Mutex;
 
 /// A note that nobody drops ends by itself: earlier releases evict a record without its note.
 const LONGEST: Duration = Duration::from_secs(366 * 24 * 3600);

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use super::HeldLeads;
 use super::book::HeldLead;
-use crate::clock::{self, NEVER, from_now};
-use crate::signals::survive;
+use crate::platform::clock::{self, NEVER, from_now};
+use crate::platform::signals::survive;
 use crate::store::Settled;
 
 /// How long after a heartbeat that failed the next one comes.

@@ -7,9 +7,9 @@ use std::thread;
 use std::time::Duration;
 
 use super::HeldLeads;
-use crate::clock::{self, Moment};
 use crate::idempotency::callers::Asking;
 use crate::idempotency::pool::WorkPool;
+use crate::platform::clock::{self, Moment};
 use crate::store::RecordState;
 
 /// The leader gets half a lease, and no more than this. Its process needs up to a second to notice that the machine has slept.

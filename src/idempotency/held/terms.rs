@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::book::HeldLead;
 use super::{HeldLeads, failure, up};
-use crate::clock::{self, NEVER, ending};
 use crate::error::{Error, ErrorKind};
 use crate::idempotency::callers::Led;
 use crate::idempotency::checks::{check_lease, check_len};
+use crate::platform::clock::{self, NEVER, ending};
 use crate::store::{RecordKey, Response, Settled};
 
 impl HeldLeads {

@@ -7,14 +7,14 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use super::book::{HeldLead, LeadPhase, lease_end};
-use crate::clock::{self, Moment, NEVER, from_now};
 use crate::error::Error;
 use crate::idempotency::callers::{Asking, remembered};
 use crate::idempotency::pool::{Lane, OnAlarm, PoolAlarm, WorkPool};
-use crate::signals::survive;
+use crate::platform::clock::{self, Moment, NEVER, from_now};
+use crate::platform::signals::survive;
+use crate::platform::sync::{Condvar, Mutex};
 use crate::store::health::StoreHealth;
 use crate::store::{Held, RecordKey, Release, Settled, Store, Token};
-use crate::sync::{Condvar, Mutex};
 
 /// Records dropped at once, and the pauses between two purges: while there is more, and at most.
 const BATCH: usize = 4000;

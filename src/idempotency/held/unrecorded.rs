@@ -9,9 +9,9 @@ use std::time::Instant;
 
 use super::HeldLeads;
 use super::book::HeldLead;
-use crate::clock;
 use crate::error::{Error, ErrorKind};
 use crate::idempotency::callers::{Asking, GroupAnswer, NOT_FROM_STORE, Stamp};
+use crate::platform::clock;
 use crate::store::{Response, Settled};
 
 impl HeldLeads {

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::{env, fs};
 
 use crate::fingerprint::Fingerprint;
-use crate::fork;
 use crate::idempotency::watch::{RecordWatch, WeakWatch};
+use crate::platform::fork;
+use crate::platform::sync::{StaticMutex, static_mutex};
 use crate::store::Store;
-use crate::sync::{StaticMutex, static_mutex};
 
 static OPEN: StaticMutex<Vec<(Fingerprint, WeakWatch)>> = static_mutex!(Vec::new());
 

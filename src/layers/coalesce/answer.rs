@@ -22,12 +22,12 @@ use super::reader::FetchReader;
 use super::registry::Registry;
 use super::search::Page;
 use super::sharing::{Kept, RequestFacts, Sharing, obstacles};
-use crate::clock;
 use crate::layers::background::unless;
 use crate::layers::body::{Boxed, Gathered, gather};
 use crate::layers::inner::Inner;
 use crate::layers::memory::BodyRoom;
 use crate::layers::{Body, HttpBody, Step, Task, asked};
+use crate::platform::clock;
 use crate::table::{Begin, Role};
 
 /// A request stays with so many slow fetches: the first one, and the latest ones.

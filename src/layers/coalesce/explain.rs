@@ -10,7 +10,7 @@ use ::http::request::Parts;
 use super::fetch::Fetch;
 use crate::fingerprint::Fingerprint;
 use crate::layers::asked;
-use crate::sync::Mutex;
+use crate::platform::sync::Mutex;
 
 const TARGET: &str = "onceflight::apart";
 

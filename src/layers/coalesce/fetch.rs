@@ -23,7 +23,7 @@ use super::search::Search;
 use super::sharing::{Kept, RequestFacts, Sharing};
 use crate::layers::body::Boxed;
 use crate::layers::memory::BodyRoom;
-use crate::sync::{Mutex, MutexGuard};
+use crate::platform::sync::{Mutex, MutexGuard};
 use crate::table::Role;
 
 /// The inner service's error, whatever its type.

@@ -22,8 +22,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use super::identity::{Aspects, Compared, Resource, Visitor};
-use crate::clock;
 use crate::hash::RandomState;
+use crate::platform::clock;
 
 const PLACES: usize = 8192;
 

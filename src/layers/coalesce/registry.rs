@@ -15,9 +15,9 @@ use super::places::Places;
 use super::sharing::{
     Freshness, Kept, Sharing, depends, freshness, has_lifetime, is_one_execution,
 };
-use crate::clock;
 use crate::layers::{Memory, StepObserver, Task};
-use crate::sync::Mutex;
+use crate::platform::clock;
+use crate::platform::sync::Mutex;
 use crate::table::{DedupTable, TryBegin};
 
 type Sleep = Arc<dyn Fn() -> Task + Send + Sync>;

@@ -21,11 +21,11 @@ use ::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, response};
 
 use super::identity::counts::{Counts, cookies, name};
 use super::identity::{Aspects, Compared, Identity, choices};
-use crate::clock::Moment;
 use crate::http::answer::grpc;
 use crate::http::headers::essence;
 use crate::layers::body::is_endless;
 use crate::layers::fields::list;
+use crate::platform::clock::Moment;
 
 /// What may be done with a response.
 #[derive(Clone, Copy)]

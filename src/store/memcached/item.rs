@@ -22,8 +22,8 @@
 use std::time::Duration;
 
 use super::wall;
-use crate::clock::{self, ENDLESS, Span};
 use crate::fingerprint::Fingerprint;
+use crate::platform::clock::{self, ENDLESS, Span};
 use crate::store::grace::grace;
 use crate::store::{Held, RecordKey, RecordState, Response, Token};
 

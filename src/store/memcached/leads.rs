@@ -10,9 +10,9 @@
 use std::collections::HashMap;
 
 use super::wire::FoundItem;
-use crate::clock::Moment;
+use crate::platform::clock::Moment;
+use crate::platform::sync::Mutex;
 use crate::store::Held;
-use crate::sync::Mutex;
 
 const MOST: usize = 8192;
 /// In bytes.

@@ -56,8 +56,8 @@ use super::{
     Claim, Claimed, Held, News, Record, RecordId, RecordKey, RecordState, Release, Response,
     Settled, Store, Token,
 };
-use crate::clock::{self, Moment, Span};
 use crate::error::{Error, ErrorKind};
+use crate::platform::clock::{self, Moment, Span};
 
 /// Records on one or several memcached servers: for work where doing it twice now and then is no harm.
 ///

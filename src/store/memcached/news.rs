@@ -5,11 +5,11 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::clock::{self, Moment, Span};
 use crate::error::Error;
+use crate::platform::clock::{self, Moment, Span};
+use crate::platform::sync::{Condvar, Mutex};
 use crate::store::owned::Owned;
 use crate::store::{Heard, News};
-use crate::sync::{Condvar, Mutex};
 
 const FIRST: Span = 2_000_000;
 const LAST: Span = 8_000_000;

@@ -10,9 +10,9 @@
 
 use std::collections::HashMap;
 
-use crate::clock::{self, Moment, Span};
+use crate::platform::clock::{self, Moment, Span};
+use crate::platform::sync::Mutex;
 use crate::store::RecordId;
-use crate::sync::Mutex;
 
 const MOST: usize = 16_384;
 

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use crate::clock::{self, ENDLESS, Moment, Span};
+use crate::platform::clock::{self, ENDLESS, Moment, Span};
 
 /// Microseconds since 1970.
 pub(super) type Time = u64;

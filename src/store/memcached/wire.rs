@@ -16,8 +16,8 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Instant;
 
 use super::wall::{ServerClock, Time};
-use crate::clock::{self, Moment};
 use crate::error::{Error, ErrorKind};
+use crate::platform::clock::{self, Moment};
 use crate::store::pool::{ConnectionFailure, Lent};
 use crate::store::stream::{Stream, Tls};
 

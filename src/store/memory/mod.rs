@@ -17,8 +17,8 @@ use super::{
     Settled, Store, Token, Undecided,
 };
 use crate::error::{Error, ErrorKind};
-use crate::fork;
-use crate::sync::{Condvar, Mutex};
+use crate::platform::fork;
+use crate::platform::sync::{Condvar, Mutex};
 
 /// A store in the memory of one process, for tests, and for tables that share records. Clones share their records.
 ///

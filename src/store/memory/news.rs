@@ -4,9 +4,9 @@ use std::time::Instant;
 
 use super::MemoryStore;
 use super::state::{MemoryRecords, after};
-use crate::clock;
 use crate::error::{Error, ErrorKind};
-use crate::fork;
+use crate::platform::clock;
+use crate::platform::fork;
 use crate::store::{Heard, News, RecordId};
 
 pub(super) struct MemoryListener {

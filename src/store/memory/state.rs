@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::time::Duration;
 
-use crate::clock::{self, FOREVER, Moment, NEVER};
 use crate::error::{Error, ErrorKind};
+use crate::platform::clock::{self, FOREVER, Moment, NEVER};
 use crate::store::grace::grace;
 use crate::store::rules::{Standing, is_undecided};
 use crate::store::{

@@ -69,8 +69,8 @@ use super::{
     Claim, Claimed, Held, MysqlStatement, News, Record, RecordId, RecordKey, RecordState, Release,
     Response, Settled, Store, Token, Undecided,
 };
-use crate::clock;
 use crate::error::Error;
+use crate::platform::clock;
 
 /// How long [`MysqlStore::open`] waits for an answer, and any opening for its tables to be made.
 const OPENING: Duration = Duration::from_secs(10);

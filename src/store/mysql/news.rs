@@ -9,12 +9,12 @@ use std::time::{Duration, Instant};
 
 use super::connection::{MysqlConnection, MysqlServer};
 use super::wire::value;
-use crate::clock::{self, Moment, Span};
 use crate::error::Error;
+use crate::platform::clock::{self, Moment, Span};
+use crate::platform::sync::{Condvar, Mutex};
 use crate::store::owned::Owned;
 use crate::store::pool::spare;
 use crate::store::{Heard, News, RecordId};
-use crate::sync::{Condvar, Mutex};
 
 /// Between two looks, at least and at most.
 const SOON: Span = 1_000_000;

@@ -14,8 +14,8 @@ use mysql::prelude::Queryable;
 use mysql::{Params, Row, Transaction, Value};
 
 use super::{MORE, MysqlStore, OPENING, fault};
-use crate::clock;
 use crate::error::{Error, ErrorKind};
+use crate::platform::clock;
 use crate::store::sql::claim::ClaimOrder;
 use crate::store::sql::steps::SqlReply;
 use crate::store::sql::{SqlParam, SqlParams, SqlRun, verbs};

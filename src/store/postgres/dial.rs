@@ -21,7 +21,7 @@ use super::executor::Executor;
 #[cfg(unix)]
 use super::parameters::usual_host;
 use super::wire::Wire;
-use crate::{clock, signals};
+use crate::platform::{clock, signals};
 
 const A_WHILE: Duration = Duration::from_secs(60);
 

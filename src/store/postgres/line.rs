@@ -23,9 +23,9 @@ use super::server::PostgresServer;
 use super::wire::{Driver, Moved};
 use super::{fault, passfile};
 use crate::error::Error;
+use crate::platform::sync::Mutex;
 use crate::store::sql::retry::SqlFault;
 use crate::store::stream::{LOOK, put_off};
-use crate::sync::Mutex;
 
 /// After so long, a connection that has served before is taken for one that a firewall forgot.
 const SILENCE: Duration = Duration::from_secs(1);

@@ -91,8 +91,8 @@ use super::{
     Claim, Claimed, Held, News, PostgresStatement, Record, RecordId, RecordKey, RecordState,
     Release, Response, Settled, Store, Token, Undecided,
 };
-use crate::clock;
 use crate::error::Error;
+use crate::platform::clock;
 
 /// How long [`PostgresStore::open`] waits for an answer, and any opening for its tables to be made.
 const OPENING: Duration = Duration::from_secs(10);

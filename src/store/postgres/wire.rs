@@ -9,8 +9,8 @@ use std::time::Instant;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::AsyncMessage;
 
+use crate::platform::sync::Mutex;
 use crate::store::stream::{Flow, SystemSocket};
-use crate::sync::Mutex;
 
 /// How much is read at once: room for it is cleared before.
 const PIECE: usize = 64 << 10;

@@ -99,8 +99,8 @@ use super::{
     Claim, Claimed, Held, News, Record, RecordId, RecordKey, Release, Response, Settled, Store,
     Token, Undecided,
 };
-use crate::clock;
 use crate::error::{Error, ErrorKind};
+use crate::platform::clock;
 
 /// So long [`RedisStore::open`] waits for a server.
 const OPENING: Duration = Duration::from_secs(5);

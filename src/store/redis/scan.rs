@@ -18,9 +18,9 @@ use super::names;
 use super::server::{Ask, RedisServer};
 use super::url::Topology;
 use crate::error::{Error, ErrorKind};
+use crate::platform::sync::Mutex;
 use crate::store::rules::{UNDECIDED, is_undecided};
 use crate::store::{Record, RecordId, Undecided};
-use crate::sync::Mutex;
 
 /// So many names are looked at in one step of the server's.
 const STEP: usize = 1000;

@@ -31,8 +31,8 @@ use super::sentinel;
 use super::server::{Ask, RedisServer};
 use super::url::{RedisSettings, Topology};
 use crate::error::Error;
+use crate::platform::sync::Mutex;
 use crate::store::hosts::{Address, any_of};
-use crate::sync::Mutex;
 
 /// Before a server that isn't ready is asked again.
 const PAUSE: Duration = Duration::from_millis(20);

@@ -5,8 +5,8 @@
 use std::time::{Duration, Instant};
 
 use crate::error::{Error, ErrorKind};
+use crate::platform::sync::Mutex;
 use crate::store::Undecided;
-use crate::sync::Mutex;
 
 /// For how long a search that was broken off can go on.
 const FRESH: Duration = Duration::from_secs(60);

@@ -12,12 +12,12 @@ use super::rows::{self, Cells, SqlFound, SqlRow};
 use super::steps::{Blocking, finish};
 use super::{SqlParam, SqlParams, SqlRun, lead};
 use crate::error::{Error, ErrorKind};
+use crate::platform::sync::AtomicU64;
 use crate::store::checkpoints::next_checkpoint;
 use crate::store::rules::judge_settle;
 use crate::store::{
     Claim, Claimed, Held, Record, RecordId, RecordKey, RecordState, Release, Response, Settled,
 };
-use crate::sync::AtomicU64;
 
 /// The methods of `Store` that are one verb each, for a store whose method `until` gives a [`SqlRun`].
 #[rustfmt::skip]

@@ -19,12 +19,12 @@ use super::query::RecordVerbs;
 use super::registry::{self, CountedConnection, InsideSqlite, Known};
 use super::schema;
 use super::times::Times;
-use crate::clock::{self, Moment};
 use crate::error::Error;
-use crate::fork;
+use crate::platform::clock::{self, Moment};
+use crate::platform::fork;
+use crate::platform::sync::AtomicU64;
 use crate::store::owned::Owned;
 use crate::store::pool::{ConnectionFailure, Lent};
-use crate::sync::AtomicU64;
 
 /// Copies the log back into the file from so many pages on, which is earlier than other programs do it. Those with an SQLite before 3.51.3
 /// can damage the file by it, unless they leave it to this one: see [`CONNECTION`](super::statements::CONNECTION).

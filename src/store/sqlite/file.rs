@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use super::connection::{Db, FilePlace};
 use super::registry;
 use super::writer::Writer;
+use crate::platform::sync::{AtomicUsize, Mutex};
 use crate::store::pool::Pool;
-use crate::sync::{AtomicUsize, Mutex};
 
 /// A file that is open.
 pub(super) struct File {

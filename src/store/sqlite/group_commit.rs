@@ -15,8 +15,8 @@ use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
 
-use crate::clock::{self, Moment, NEVER};
-use crate::sync::{Condvar, Mutex};
+use crate::platform::clock::{self, Moment, NEVER};
+use crate::platform::sync::{Condvar, Mutex};
 
 /// A line of threads that each want a `J` done.
 pub(super) struct CommitLine<J>(Mutex<State<J>>);

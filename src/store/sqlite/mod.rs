@@ -106,10 +106,10 @@ use super::{
     Claim, Claimed, Held, News, Record, RecordId, RecordKey, Release, Response, Settled, Store,
     Token, Undecided,
 };
-use crate::clock;
 use crate::error::{Error, ErrorKind};
-use crate::fork;
-use crate::sync::{AtomicUsize, Mutex};
+use crate::platform::clock;
+use crate::platform::fork;
+use crate::platform::sync::{AtomicUsize, Mutex};
 
 /// How long [`SqliteStore::open`] waits while another process holds the write lock.
 const OPENING: Duration = Duration::from_secs(5);

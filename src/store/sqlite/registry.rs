@@ -22,8 +22,8 @@ use super::fault::{FLAGS, SqliteFault};
 #[cfg(unix)]
 use super::{names, rights};
 use crate::error::{Error, ErrorKind};
-use crate::fork;
-use crate::sync::{AtomicUsize, MutexGuard, StaticMutex, static_mutex};
+use crate::platform::fork;
+use crate::platform::sync::{AtomicUsize, MutexGuard, StaticMutex, static_mutex};
 
 static OPEN: StaticMutex<Vec<Listed>> = static_mutex!(Vec::new());
 

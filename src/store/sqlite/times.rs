@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::clock;
+use crate::platform::clock;
 
 /// Longer spans count as endless: 285,000 years in milliseconds. Sums of them don't overflow.
 pub(super) const LONGEST: i64 = 1 << 53;

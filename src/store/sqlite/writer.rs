@@ -18,11 +18,11 @@ use super::connection::{Db, moment};
 use super::fault::SqliteFault;
 use super::group_commit::{Along, CommitLine, CommitTurn, Waited};
 use super::query::RecordVerbs;
-use crate::clock;
 use crate::error::Error;
+use crate::platform::clock;
+use crate::platform::sync::Mutex;
 use crate::store::owned::Owned;
 use crate::store::pool::Pool;
-use crate::sync::Mutex;
 
 /// So many changes are made in one transaction at most: all of them wait for the last one.
 const TOGETHER: usize = 32;

@@ -6,15 +6,15 @@ use std::convert::Infallible;
 use std::hash::{BuildHasher, Hash};
 
 use super::{Request, publish};
-use crate::clock::{self, NEVER};
 use crate::error::Error;
+use crate::platform::clock::{self, NEVER};
+use crate::platform::thread;
 use crate::table::begin::{Arrived, Follow, MemoryAsk, MemoryBegun};
 use crate::table::follower::Waiter;
 use crate::table::many::{self, Batch, Followers, Following, Round};
 use crate::table::shared::SharedValue;
 use crate::table::values::TypedKey;
 use crate::table::{DedupTable, Key, Lead, Outcome, Role, Value};
-use crate::thread;
 
 impl<K, V, S> DedupTable<K, V, S>
 where

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::{ClaimAttempt, ClaimState, ClaimStep, LeadDuties, done};
-use crate::clock::{self, Moment, NEVER};
 use crate::error::{Error, ErrorKind};
 use crate::idempotency::bell::Bell;
 use crate::idempotency::callers::{Asking, Begun, Stamp, kept};
 use crate::idempotency::claim::ClaimTurn;
 use crate::idempotency::held::LeadPlace;
 use crate::idempotency::table::StoreTable;
-use crate::runtime;
+use crate::platform::clock::{self, Moment, NEVER};
+use crate::platform::runtime;
 use crate::store::many::parts;
 use crate::store::{Claim, Claimed};
 use crate::table::many::Round;

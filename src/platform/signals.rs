@@ -41,7 +41,7 @@ pub(crate) fn blocked<T>(start: impl FnOnce() -> T) -> T {
 pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
     #[cfg(test)]
     refused::check(name)?;
-    crate::thread::ordinary::spawn(name, work)
+    crate::platform::thread::ordinary::spawn(name, work)
 }
 
 /// A system that has no more threads to give, for tests.

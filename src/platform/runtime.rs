@@ -6,7 +6,7 @@
 //! | the last one that its runtime has | the wait is refused, if the leader is a task there | nothing can run that task any more |
 //! | a worker of rayon | parallel work gets threads of its own, by `isolate` | rayon can't hand on what lies lower on a thread's stack |
 
-use crate::clock::Moment;
+use crate::platform::clock::Moment;
 
 /// Blocks until `until` at the latest. `sleep` blocks until the moment that it gets, or until the thread is woken.
 ///
@@ -70,10 +70,10 @@ mod worker {
     use tokio::runtime::{Handle, Id, RuntimeFlavor};
     use tokio::task::{JoinHandle, block_in_place};
 
-    use crate::clock::{self, Moment, Span};
-    use crate::signals::survive;
-    use crate::sync::{StaticMutex, static_mutex};
-    use crate::thread;
+    use crate::platform::clock::{self, Moment, Span};
+    use crate::platform::signals::survive;
+    use crate::platform::sync::{StaticMutex, static_mutex};
+    use crate::platform::thread;
 
     const PATIENCE: Span = 1_000_000_000;
 

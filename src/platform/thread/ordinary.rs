@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{Builder, park};
 
-use crate::signals;
+use crate::platform::signals;
 
 /// Starts a thread that takes no signals, and leaves it to itself.
 pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
@@ -107,7 +107,7 @@ mod tests {
     fn a_thread_inherits_neither_policy_nor_cores() {
         let usual = of_a_new_thread();
         let starter = thread::spawn(|| {
-            let id = crate::thread::system::id().to_string();
+            let id = crate::platform::thread::system::id().to_string();
             let core: String = scheduling().1.chars().take_while(char::is_ascii_digit).collect();
             // Every user may choose this policy.
             for words in [["chrt", "--batch", "-p", "0"], ["taskset", "-c", "-p", &core]] {

@@ -22,7 +22,7 @@ mod real {
     pub(crate) use std::thread_local;
     use std::time::Duration;
 
-    use crate::fork;
+    use crate::platform::fork;
 
     pub(crate) type ByteGuard<'a, T> = parking_lot::MutexGuard<'a, T>;
 
@@ -75,7 +75,9 @@ mod real {
     /// A [`StaticMutex`] over a constant.
     macro_rules! static_mutex {
         ($value:expr) => {
-            $crate::sync::StaticMutex([const { $crate::sync::Mutex::new($value) }; 8])
+            $crate::platform::sync::StaticMutex(
+                [const { $crate::platform::sync::Mutex::new($value) }; 8],
+            )
         };
     }
     pub(crate) use static_mutex;
@@ -87,7 +89,7 @@ mod blocking {
 
     pub(crate) use std::sync::MutexGuard;
 
-    use crate::clock::{self, Moment, NEVER};
+    use crate::platform::clock::{self, Moment, NEVER};
 
     /// `std`'s, which keeps nothing outside itself and so works in the child of a fork.
     #[derive(Debug, Default)]
@@ -150,7 +152,7 @@ mod blocking {
 mod blocking {
     pub(crate) use parking_lot::MutexGuard;
 
-    use crate::clock::{self, Moment, NEVER};
+    use crate::platform::clock::{self, Moment, NEVER};
 
     #[derive(Debug, Default)]
     pub(crate) struct Mutex<T>(parking_lot::Mutex<T>);
@@ -209,8 +211,8 @@ mod model {
     pub(crate) use shuttle::thread::yield_now;
     pub(crate) use shuttle::thread_local;
 
-    use crate::clock::model::Sleeper;
-    use crate::clock::{Moment, NEVER, now};
+    use crate::platform::clock::model::Sleeper;
+    use crate::platform::clock::{Moment, NEVER, now};
 
     pub(crate) type ByteMutex<T> = Mutex<T>;
     pub(crate) type ByteGuard<'a, T> = MutexGuard<'a, T>;
@@ -228,7 +230,7 @@ mod model {
 
     macro_rules! static_mutex {
         ($value:expr) => {
-            $crate::sync::StaticMutex(std::sync::Mutex::new($value))
+            $crate::platform::sync::StaticMutex(std::sync::Mutex::new($value))
         };
     }
     pub(crate) use static_mutex;
@@ -305,7 +307,7 @@ impl Order {
 #[cfg(all(test, target_os = "linux", not(any(onceflight_shuttle, onceflight_tsan))))]
 mod tests {
     use super::ByteMutex;
-    use crate::fork;
+    use crate::platform::fork;
     use std::os::unix::process::ExitStatusExt;
     use std::path::Path;
     use std::process::ExitStatus;

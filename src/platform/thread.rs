@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::num::NonZero;
 use std::sync::atomic::{AtomicI32, Ordering};
 
-use crate::fork;
+use crate::platform::fork;
 
 struct Numbers {
     free: BTreeSet<u32>,
@@ -46,7 +46,7 @@ impl Numbers {
 
 #[cfg(not(onceflight_shuttle))]
 fn numbers<T>(with: impl FnOnce(&mut Numbers) -> T) -> T {
-    use crate::sync::{StaticMutex, static_mutex};
+    use crate::platform::sync::{StaticMutex, static_mutex};
     static NUMBERS: StaticMutex<Numbers> = static_mutex!(Numbers::NONE_YET);
     with(&mut NUMBERS.lock())
 }
@@ -74,12 +74,12 @@ struct Own {
     mark: Cell<u32>,
 }
 
-crate::sync::thread_local! {
+crate::platform::sync::thread_local! {
     /// Without a destructor, so that it can always be read.
     static OWN: Own = const { Own { number: Cell::new(NONE), serial: Cell::new(0), mark: Cell::new(0) } };
 }
 
-crate::sync::thread_local! {
+crate::platform::sync::thread_local! {
     static RETURN: Return = const { Return(Cell::new(NONE)) };
 }
 

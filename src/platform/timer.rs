@@ -19,8 +19,8 @@
 //!
 //! Lock order: the lock of the alarms → the list of those whose destructors run. Neither is held while an alarm rings.
 
-use crate::clock::{self, Moment, Span};
-use crate::sync::{Condvar, Mutex};
+use crate::platform::clock::{self, Moment, Span};
+use crate::platform::sync::{Condvar, Mutex};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -94,7 +94,7 @@ const RETRY: Span = 1_000_000_000;
 impl Timer {
     fn new(kind: AlarmKind) -> Self {
         Self(Arc::new(Book {
-            generation: crate::fork::generation(),
+            generation: crate::platform::fork::generation(),
             kind,
             page: Mutex::default(),
             changed: Condvar::default(),
@@ -187,10 +187,10 @@ impl Book {
 #[cfg(not(onceflight_shuttle))]
 mod service {
     use super::{AlarmKind, Alarmed, Arc, Book, Span, Timer, Weak};
-    use crate::clock::{self, Moment, NEVER};
     use crate::error::{Error, ErrorKind};
-    use crate::sync::{Condvar, StaticMutex, static_mutex};
-    use crate::{exit, signals};
+    use crate::platform::clock::{self, Moment, NEVER};
+    use crate::platform::sync::{Condvar, StaticMutex, static_mutex};
+    use crate::platform::{exit, signals};
     use std::cell::Cell;
     use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -278,7 +278,8 @@ mod service {
                 AlarmKind::Reaping => REAPING.lock(),
             };
             // The locks of generations take turns, so it may be an old one's.
-            let ours = |timer: &Arc<Self>| timer.0.generation == crate::fork::generation();
+            let ours =
+                |timer: &Arc<Self>| timer.0.generation == crate::platform::fork::generation();
             shared.upgrade().filter(ours).unwrap_or_else(|| {
                 let timer = Arc::new(Self::new(kind));
                 *shared = Arc::downgrade(&timer);
@@ -361,8 +362,8 @@ mod tests {
     use std::sync::atomic::AtomicUsize;
 
     use super::*;
-    use crate::clock::NEVER;
-    use crate::signals::refused;
+    use crate::platform::clock::NEVER;
+    use crate::platform::signals::refused;
 
     #[derive(Default)]
     struct Bell(AtomicUsize);

@@ -1,0 +1,17 @@
+//! The library's interface to the operating system and to async runtimes.
+//!
+//! Other modules take their locks, threads and clocks from here, so that the model checker can
+//! replace them. Of the rest of the crate, this module uses only the error type.
+
+pub(crate) mod clock;
+#[cfg(feature = "capi")]
+pub(crate) mod dylib;
+mod exit;
+pub(crate) mod fork;
+#[cfg(feature = "store")]
+pub(crate) mod oneshot;
+pub(crate) mod runtime;
+pub(crate) mod signals;
+pub(crate) mod sync;
+pub(crate) mod thread;
+pub(crate) mod timer;
