@@ -18,7 +18,7 @@ pub(crate) fn block(
     sleep: impl Fn(Moment),
 ) -> bool {
     #[cfg(feature = "tokio")]
-    if tokio::runtime::worker_index().is_some()
+    if compat::is_worker()
         && let Ok(runtime) = tokio::runtime::Handle::try_current()
     {
         return worker::block(&runtime, until, leader, sleep);
@@ -59,6 +59,46 @@ pub fn isolate<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
+/// Uses tokio's newer functions where they exist, without requiring a version that has them.
+///
+/// Before 1.54, stable tokio cannot tell a worker from a thread that drives a `LocalSet`, where
+/// `block_in_place` panics. With those versions no thread counts as a worker, so a wait blocks its
+/// thread like any other blocking call.
+#[cfg(feature = "tokio")]
+#[allow(dead_code, unused_imports)] // Which fallbacks are used depends on tokio's version.
+mod compat {
+    use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
+    use tokio::runtime::Handle;
+
+    /// The fallback for `tokio::runtime::worker_index`, which was added in 1.54.
+    fn worker_index() -> Option<usize> {
+        None
+    }
+
+    /// The fallback for `Handle::id`, which was added in 1.49. An inherent method takes precedence.
+    trait FallbackId {
+        fn id(&self) -> u64 {
+            0
+        }
+    }
+
+    impl FallbackId for Handle {}
+
+    /// Returns whether the current thread is known to run the tasks of a tokio runtime.
+    pub(super) fn is_worker() -> bool {
+        #[allow(clippy::wildcard_imports)]
+        // The glob shadows the fallback if tokio has the function.
+        use tokio::runtime::*;
+        worker_index().is_some()
+    }
+
+    /// Returns a number that identifies the runtime.
+    pub(super) fn runtime_id(runtime: &Handle) -> u64 {
+        BuildHasherDefault::<DefaultHasher>::default().hash_one(runtime.id())
+    }
+}
+
 #[cfg(feature = "tokio")]
 mod worker {
     //! A lead may have been sent to another thread, and nothing tells. So a wait is refused only if the thread that began the lead waits,
@@ -67,9 +107,10 @@ mod worker {
     use std::cell::RefCell;
     use std::collections::BTreeMap;
 
-    use tokio::runtime::{Handle, Id, RuntimeFlavor};
+    use tokio::runtime::{Handle, RuntimeFlavor};
     use tokio::task::{JoinHandle, block_in_place};
 
+    use super::compat::runtime_id;
     use crate::platform::clock::{self, Moment, Span};
     use crate::platform::signals::survive;
     use crate::platform::sync::{StaticMutex, static_mutex};
@@ -81,7 +122,7 @@ mod worker {
     static BLOCKED: StaticMutex<BTreeMap<u32, Blocked>> = static_mutex!(BTreeMap::new());
 
     struct Blocked {
-        runtime: Id,
+        runtime: u64,
         /// The thread that began the lead, at the last look.
         leader: Option<u32>,
         is_refused: bool,
@@ -110,7 +151,7 @@ mod worker {
         let has_threads = runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
         let wait = || loop {
             if leader_waits(me, leader()) && stands_still(runtime, has_threads) {
-                refuse_all(runtime.id());
+                refuse_all(runtime_id(runtime));
             }
             if BLOCKED.lock().get(&me).is_some_and(|own| own.is_refused) {
                 return false;
@@ -125,7 +166,7 @@ mod worker {
                 return true;
             }
         };
-        let blocked = Blocked { runtime: runtime.id(), leader: None, is_refused: false };
+        let blocked = Blocked { runtime: runtime_id(runtime), leader: None, is_refused: false };
         BLOCKED.lock().insert(me, blocked);
         // It panics if the system has no thread to give.
         let handed_on = has_threads.then(|| survive(|| block_in_place(wait))).flatten();
@@ -149,7 +190,7 @@ mod worker {
     }
 
     /// All at once: the next task would take a single thread that came free, and the runtime would run one task a second.
-    fn refuse_all(runtime: Id) {
+    fn refuse_all(runtime: u64) {
         let mut blocked = BLOCKED.lock();
         let of_runtime = blocked.iter().filter(|(_, it)| it.runtime == runtime).map(|(at, _)| *at);
         let stuck: Vec<_> = of_runtime.filter(|worker| is_stuck(&blocked, *worker)).collect();
