@@ -25,7 +25,7 @@ lib:
 	$(CARGO) build --release --package onceflight-c
 
 header:
-	$(CARGO) check --package onceflight-c
+	ONCEFLIGHT_HEADER_DIR='$(CURDIR)/include' $(CARGO) check --locked --no-default-features --features header
 
 # Root often has no cargo, as under sudo. Then this installs what `make lib` has built.
 install:

@@ -1,150 +1,77 @@
-//! For the C ABI: generates the header, and names the library. Two packages have this script.
+//! The build script of both `onceflight` and `onceflight-c`. It sets the linker flags of the C
+//! library and, with the feature `header`, generates the C headers.
 //!
-//! | package | it writes the header |
+//! The headers in `include/` are checked in, so building the library does not need cbindgen.
+//! `tests/header.rs` fails if they differ from the generated ones.
+//!
+//! | Variable | Effect |
 //! |-|-|
-//! | `onceflight` with the feature `capi`, on which others may depend | beside the build's other output |
-//! | `onceflight-c` in packaging/, which is built in a checkout only | also to `include/`, if it has changed |
-//!
-//! What is in `include/` is checked in, so that C programs and distributors need no cbindgen; tests hold the two together.
-//! `onceflight-ffi.h` has the same declarations for parsers that know no macros.
+//! | `ONCEFLIGHT_HEADER_DIR` | With `header`, the generated headers are written to this directory. |
+//! | `ONCEFLIGHT_HEADER_OUT` | With the C ABI, `include/onceflight.h` is copied to this file. |
+
+use std::path::{Path, PathBuf};
+use std::{env, fs};
+
+#[cfg(feature = "header")]
+#[path = "src/ffi/header/generate.rs"]
+mod header;
 
 fn main() {
-    #[cfg(feature = "capi")]
-    capi();
-    #[cfg(not(feature = "capi"))]
-    println!("cargo::rerun-if-changed=build.rs");
-}
-
-#[cfg(feature = "capi")]
-fn capi() {
-    use std::env::var;
-    use std::path::PathBuf;
-
-    let package = var("CARGO_MANIFEST_DIR").expect("cargo sets it");
-    let is_c_package = var("CARGO_PKG_NAME").as_deref() == Ok("onceflight-c");
-    let checkout = package.strip_suffix("/packaging").filter(|_| is_c_package);
-    let root = checkout.unwrap_or(&package);
-    println!("cargo::rerun-if-changed={root}/src/ffi");
-    println!("cargo::rerun-if-changed={root}/cbindgen.toml");
+    let package = PathBuf::from(cargo_var("CARGO_MANIFEST_DIR"));
+    let is_c_package = cargo_var("CARGO_PKG_NAME") == "onceflight-c";
+    // Without a rule, Cargo would rerun the script whenever any file of the package changes.
     println!("cargo::rerun-if-env-changed=ONCEFLIGHT_HEADER_OUT");
 
-    let config = cbindgen::Config::from_root_or_default(root);
-    let out = PathBuf::from(var("OUT_DIR").expect("cargo sets it"));
-    let header = out.join("onceflight.h");
-    declarations(root, config.clone()).write_to_file(&header);
-    if let Ok(copy) = var("ONCEFLIGHT_HEADER_OUT") {
-        std::fs::copy(&header, copy).expect("ONCEFLIGHT_HEADER_OUT can be written");
-    }
-    let plain = out.join("onceflight-ffi.h");
-    std::fs::write(&plain, without_macros(root, config)).expect("cargo's directory can be written");
-    if checkout.is_some() {
-        renew(&header, &format!("{root}/include/onceflight.h"));
-        renew(&plain, &format!("{root}/include/onceflight-ffi.h"));
-    }
+    #[cfg(feature = "header")]
+    generate_headers(&package);
 
-    // An object without a soname would be recorded in its users by its path.
-    if var("CARGO_CFG_TARGET_OS").as_deref() == Ok("linux") {
-        let major = var("CARGO_PKG_VERSION_MAJOR").expect("cargo sets it");
-        println!("cargo::rustc-link-arg=-Wl,-soname,libonceflight.so.{major}");
+    let has_c_abi = env::var_os("CARGO_FEATURE_CAPI_CORE").is_some();
+    if has_c_abi && let Some(copy) = env::var_os("ONCEFLIGHT_HEADER_OUT") {
+        copy_header(&package, copy.as_ref());
     }
-    // The library's threads, and what threads clean up as they end, outlive a dlclose. (Apple's linker has no such
-    // flag: there src/platform/dylib.rs does it.)
-    if var("CARGO_CFG_TARGET_VENDOR").as_deref() != Ok("apple") {
-        println!("cargo::rustc-link-arg=-Wl,-z,nodelete");
+    if has_c_abi || is_c_package {
+        set_linker_flags();
     }
 }
 
-#[cfg(feature = "capi")]
-fn declarations(root: &str, config: cbindgen::Config) -> cbindgen::Bindings {
-    const FILES: &[&str] = &[
-        "code",
-        "options",
-        "response",
-        "request",
-        "table",
-        "begin",
-        "settle",
-        "lead",
-        "stored",
-        "stale",
-        "stats",
-        "turn",
-        "queue_event",
-        "queue",
-        "settle_async",
-        "many",
-        "key",
-        "http",
-        "http_name",
-        "http_request",
-        "http_answer",
-        "http_reply",
-        "sessions/mod",
-        "sql",
-        "steps",
-        "operate",
-        "events",
-    ];
-    let builder = cbindgen::Builder::new().with_config(config);
-    FILES
-        .iter()
-        .fold(builder, |builder, file| builder.with_src(format!("{root}/src/ffi/{file}.rs")))
-        .generate()
-        .expect("cbindgen reads src/ffi")
+fn cargo_var(name: &str) -> String {
+    env::var(name).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
-/// The header for parsers that know no preprocessor: each declaration on a line of its own, and constants as an enum.
-#[cfg(feature = "capi")]
-fn without_macros(root: &str, mut config: cbindgen::Config) -> String {
-    const HEAD: &str = "\
-/* onceflight.h for the parsers of LuaJIT, PHP, Ruby and others, which know no macros: one declaration a line.
- * Generated by `make header`. Don't edit. onceflight.h says what each function does.
- * Two constants don't fit into an enum: ONCEFLIGHT_FOREVER is -1, and ONCEFLIGHT_DEFAULT is -2, as uint64_t.
- * Functions take bytes as char, since PHP passes strings as nothing else. */
-";
-    (config.documentation, config.cpp_compat) = (false, false);
-    (config.header, config.after_includes, config.include_guard) = (None, None, None);
-    config.sys_includes.clear();
-    config.line_length = usize::MAX;
-    let mut text = Vec::new();
-    declarations(root, config).write(&mut text);
-    let text = String::from_utf8(text).expect("cbindgen writes UTF-8");
-
-    let (macros, declared): (Vec<_>, Vec<_>) =
-        text.lines().partition(|line| line.starts_with("#define "));
-    let constants = macros.iter().filter_map(|line| {
-        let (name, value) = line.strip_prefix("#define ")?.split_once(' ')?;
-        value.parse::<i32>().is_ok().then(|| format!("{name} = {value}"))
-    });
-    let constants = constants.collect::<Vec<_>>().join(", ");
-    // A line ends where a declaration does.
-    let declared = declared.join(" ").split_whitespace().collect::<Vec<_>>().join(" ");
-    let declared = declared.replace("; ", ";\n");
-    let mut lines = vec![format!("enum {{ {constants} }};")];
-    for part in declared.lines() {
-        match lines.last_mut().filter(|line| line.matches('{').count() > line.matches('}').count())
-        {
-            Some(open) => open.extend([" ", part]),
-            None => match part.split_once('(') {
-                Some((function, arguments)) => {
-                    let arguments = arguments.replace("const uint8_t *", "const char *");
-                    lines.push(format!("{function}({arguments}"));
-                }
-                None => lines.push(part.into()),
-            },
+#[cfg(feature = "header")]
+fn generate_headers(package: &Path) {
+    println!("cargo::rerun-if-changed=src/ffi");
+    println!("cargo::rerun-if-changed=cbindgen.toml");
+    println!("cargo::rerun-if-env-changed=ONCEFLIGHT_HEADER_DIR");
+    let out = PathBuf::from(cargo_var("OUT_DIR"));
+    for (name, text) in header::generate(package) {
+        fs::write(out.join(name), &text).expect("cannot write to OUT_DIR");
+        let Some(directory) = env::var_os("ONCEFLIGHT_HEADER_DIR") else { continue };
+        let path = Path::new(&directory).join(name);
+        println!("cargo::rerun-if-changed={}", path.display());
+        // An unchanged file keeps its timestamp, so that nothing is rebuilt needlessly.
+        if !fs::read_to_string(&path).is_ok_and(|old| old == text) {
+            fs::write(&path, text).expect("cannot write to ONCEFLIGHT_HEADER_DIR");
         }
     }
-    format!("{HEAD}{}\n", lines.join("\n"))
 }
 
-/// Writes the checked-in header only if it differs: a new time would build everything that reads it anew.
-#[cfg(feature = "capi")]
-fn renew(generated: &std::path::Path, header: &str) {
-    use std::fs::{copy, read};
+fn copy_header(package: &Path, copy: &Path) {
+    println!("cargo::rerun-if-changed=include/onceflight.h");
+    // `fs::copy` would truncate the header if both paths name the same file.
+    let text = fs::read(package.join("include/onceflight.h")).expect("cannot read onceflight.h");
+    fs::write(copy, text).expect("cannot write to ONCEFLIGHT_HEADER_OUT");
+}
 
-    println!("cargo::rerun-if-changed={header}");
-    let differs = read(generated).ok() != read(header).ok();
-    if differs && let Err(error) = copy(generated, header) {
-        println!("cargo::warning={header} is out of date and can't be written: {error}");
+fn set_linker_flags() {
+    // Without a soname, programs would record the path that they were linked with.
+    if cargo_var("CARGO_CFG_TARGET_OS") == "linux" {
+        let major = cargo_var("CARGO_PKG_VERSION_MAJOR");
+        println!("cargo::rustc-link-arg=-Wl,-soname,libonceflight.so.{major}");
+    }
+    // The library's threads and thread-local destructors outlive `dlclose`. Apple's linker has no
+    // such flag, so src/platform/dylib.rs keeps the library loaded there.
+    if cargo_var("CARGO_CFG_TARGET_VENDOR") != "apple" {
+        println!("cargo::rustc-link-arg=-Wl,-z,nodelete");
     }
 }

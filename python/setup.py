@@ -32,7 +32,7 @@ if platform.python_implementation() != "CPython":
 HERE = Path(__file__).resolve().parent
 VERSIONS = range(9, 15)  # 3.9 to 3.14
 NAME = "libonceflight.dylib" if platform.system() == "Darwin" else "libonceflight.so"
-SOURCE = ["Cargo.lock", "LICENSE-APACHE", "LICENSE-MIT", "build.rs", "cbindgen.toml", "include", "packaging", "src"]
+SOURCE = ["Cargo.lock", "LICENSE-APACHE", "LICENSE-MIT", "build.rs", "capi", "packaging", "src"]
 
 
 def library() -> Path:
@@ -40,7 +40,7 @@ def library() -> Path:
     named = os.environ.get("ONCEFLIGHT_LIBRARY")
     if named:
         return Path(named).resolve()
-    root = next((root for root in (HERE / "rust", HERE.parent) if (root / "packaging" / "Cargo.toml").exists()), None)
+    root = next((root for root in (HERE / "rust", HERE.parent) if (root / "capi" / "Cargo.toml").exists()), None)
     if root is None:
         raise SystemExit("onceflight: no Rust source here; build in a clone, or set ONCEFLIGHT_LIBRARY")
     if not shutil.which("cargo"):
@@ -76,7 +76,7 @@ class Source(sdist):
                 shutil.copyfile(part, rust / name)
         manifest = (HERE.parent / "Cargo.toml").read_text()
         manifest = re.sub(r"(?m)^\[(?:\[\w+\]|dev-dependencies)\]\n(?:[^\[\n].*\n|\n)*|^default-run .*\n", "", manifest)
-        (rust / "Cargo.toml").write_text(re.sub(r"(?m)^members = .*", 'members = ["packaging"]', manifest))
+        (rust / "Cargo.toml").write_text(re.sub(r"(?m)^members = .*", 'members = ["capi"]', manifest))
 
 
 class Platform(Distribution):
