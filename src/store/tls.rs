@@ -117,7 +117,8 @@ fn explain_tls(error: &rustls::Error) -> String {
             // Before TLS 1.3 nothing else is said for want of a certificate.
             AlertDescription::HandshakeFailure => {
                 "it refused the TLS handshake; it may demand a client certificate \
-                 (name its files with sslcert and sslkey), or support only other versions of TLS"
+                 (name its files with sslcert and sslkey), have an unsupported key such as P-521 \
+                 (use P-256, P-384, Ed25519 or RSA), or support only other versions of TLS"
                     .into()
             }
             AlertDescription::UnknownCA
