@@ -50,6 +50,7 @@ mod texts;
 mod timeouts;
 #[cfg(feature = "sqlite")]
 mod transactions;
+mod transitions;
 mod ttl;
 mod unkept;
 mod unrecorded;
