@@ -21,6 +21,56 @@ with made:
     print(sorted(thread.name for thread in threading.enumerate()))
 """
 
+# Exits while the listener thread is handling an event. The handler continues only once the exit has begun.
+EXIT_WHILE_LOGGING = """
+import logging, multiprocessing, sys, threading
+from onceflight import Table
+from onceflight._table import events
+
+taken, flushing = threading.Event(), threading.Event()
+
+def hold(record):
+    taken.set()
+    return flushing.wait()
+
+def flush(original=events.flush):
+    if taken.is_set():
+        flushing.set()
+    original()
+
+def main():
+    table = Table(sys.argv[1], lease=0.05, heartbeat=False)
+    lost = table.begin(sys.argv[2])
+    table.begin(sys.argv[2]).cancel()
+    taken.wait()
+
+logging.basicConfig(stream=sys.stdout)
+events.logger.addFilter(hold)
+events.flush = flush
+if sys.argv[2] == "worker":
+    multiprocessing.get_context("fork").Process(target=main).start()
+else:
+    main()
+"""
+
+# Exits while the check for a moved function is still running.
+EXIT_WHILE_CHECKING = """
+import atexit, sys, threading
+from onceflight import Table, dedupe
+from onceflight._dedupe import moves
+
+exiting = threading.Event()
+atexit.register(exiting.set)
+moves.EXIT_TIMEOUT = 600
+moves._check = lambda *_: exiting.wait() and Table(sys.argv[1]).run("check", lambda: print("checked"))
+
+@dedupe(Table(sys.argv[1]), key=str)
+def load(day):
+    pass
+
+load("Monday")
+"""
+
 
 class Logger(Sqlite, unittest.TestCase):
     def taken_over(self):
@@ -49,6 +99,15 @@ class Logger(Sqlite, unittest.TestCase):
             locker.communicate("")
             until(lambda: "answers again" in str(logs.output), "its end")
         lead.cancel()
+
+    def test_exit_waits_for_an_event_that_is_being_logged(self):
+        for where in ("main", "worker"):
+            with self.subTest(where), python("-c", EXIT_WHILE_LOGGING, self.url, where) as process:
+                self.assertIn(TOOK_OVER, process.communicate(timeout=PATIENCE)[0])
+
+    def test_exit_waits_for_the_check_for_a_moved_function(self):
+        with python("-c", EXIT_WHILE_CHECKING, self.url) as process:
+            self.assertEqual(process.communicate(timeout=PATIENCE), ("checked\n", ""))
 
     def test_nobody_listens_where_nothing_is_logged(self):
         for arguments, names in (([], "['MainThread']\n"), (["logs"], "['MainThread', 'onceflight-log']\n")):

@@ -6,9 +6,11 @@ same name, even of the same code. So the store notes the first module of each na
 
 from __future__ import annotations
 
+import atexit
 import logging
 from contextlib import suppress
 from threading import Thread
+from time import monotonic
 from typing import Dict, Tuple
 
 from ..fingerprint import fingerprint
@@ -17,6 +19,8 @@ from ..table import Table
 SCOPE = "onceflight: functions"
 """Of the notes. They stay out of the program's own records and statistics."""
 KEPT_FOR = 365 * 86400
+EXIT_TIMEOUT = 2.0
+"""Seconds that an exiting process waits for unfinished checks."""
 OTHER_MODULE = (
     "%s doesn't find the results that the store has of %s. If the function has moved, pass dedupe scope=%r."
     " If these are two functions, pass this one scope=%r"
@@ -34,8 +38,7 @@ _checks: Dict[Tuple[str, bytes, str], Thread] = {}
 
 
 def check_module(table: Table, name: str, scope: str) -> None:
-    """Begins the check on a thread that no call waits for, nor the end of the process. ``scope`` is the module and the
-    ``name`` of a function."""
+    """Starts the check on a background thread. ``scope`` is the module and the ``name`` of a function."""
     url = table._recipe[0]
     thread = Thread(target=_check, args=(table, name, scope), name="onceflight-moves", daemon=True)
     if not table._closed and _checks.setdefault((url, table._scope, scope), thread) is thread:
@@ -43,6 +46,15 @@ def check_module(table: Table, name: str, scope: str) -> None:
             thread.start()
             if url.startswith("sqlite:"):
                 table._file_users.append(thread)
+
+
+@atexit.register
+def _wait_for_checks() -> None:
+    """A short script would otherwise exit before its warning is logged."""
+    deadline = monotonic() + EXIT_TIMEOUT
+    for thread in list(_checks.values()):
+        if thread.is_alive():
+            thread.join(max(deadline - monotonic(), 0))
 
 
 def _check(table: Table, name: str, scope: str) -> None:

@@ -158,13 +158,13 @@ class Base:
             when, code, why = self._failed
             if when > asked:  # while this one waited: it needn't find out for itself
                 raise error_for(code, why)
+            if self._durable:
+                events.listen()  # Connecting can already log a warning.
             try:
                 core = self._connect(open_timeout_ms=int(min(max(self._starts_by - monotonic(), 0), 1e9) * 1000))
             except OnceflightError as error:
                 self._failed = monotonic(), error.code, str(error)
                 raise
-            if self._durable:
-                events.listen()
             # A finalizer may have opened it meanwhile.
             opened: Core = self.__dict__.setdefault("_core", core)
             self._spares = opened.spares

@@ -1,48 +1,68 @@
-"""Logs what happens to tables over stores outside of any call, under the name ``onceflight``."""
+"""Forwards the native library's log events to the ``onceflight`` logger.
+
+Events leave the library's queue only in ``flush``, which holds a lock until it has logged them. The listener thread
+waits for events without removing them. The flush at exit therefore either finds an event in the queue or waits for the
+thread that is logging it.
+"""
 
 from __future__ import annotations
 
 import atexit
+import ctypes
 import logging
 import os
+import sys
 import threading
 import time
 
-from .._native import E_TIMEOUT, FOREVER, are_threads_green, lib, told
+from .._native import E_BUFFER, E_TIMEOUT, FOREVER, are_threads_green, lib, told
 
 logger = logging.getLogger("onceflight")
-_listeners: dict[int, threading.Thread] = {}  # of each process: the child of a fork has no threads
+
+# Both are keyed by process ID, because a forked child has no listener and may inherit a locked lock.
+_listeners: dict[int, threading.Thread] = {}
+_locks: dict[int, threading.RLock] = {}
 
 
 def listen() -> None:
-    """Starts a thread that passes events to the log, if the program has set up its logging."""
-    if logger.hasHandlers():
-        thread = threading.Thread(target=_hand_on, name="onceflight-log", daemon=True)
-        if _listeners.setdefault(os.getpid(), thread) is thread:
-            _hand_on_what_is_there()  # the library keeps events from this call on
-            try:
-                thread.start()
-            except RuntimeError:  # no more threads, or Python is ending: the next table tries again
-                del _listeners[os.getpid()]
+    """Starts this process's listener thread, if the program has configured logging."""
+    if not logger.hasHandlers():
+        return
+    thread = threading.Thread(target=_forward, name="onceflight-log", daemon=True)
+    if _listeners.setdefault(os.getpid(), thread) is not thread:
+        return
+    flush()  # The library starts to queue events at the first read.
+    if multiprocessing := sys.modules.get("multiprocessing.util"):  # Its forked workers skip atexit.
+        multiprocessing.Finalize(None, flush, exitpriority=0)
+    try:
+        thread.start()
+    except RuntimeError:  # The process is out of threads or is shutting down. The next table tries again.
+        del _listeners[os.getpid()]
+
+
+def flush() -> None:
+    """Returns once every event so far has been logged."""
+    with _locks.setdefault(os.getpid(), threading.RLock()):
+        while True:
+            code, text = told(lib.log_next, 0)
+            if code < 0:
+                return
+            logger.warning("%s", text)
 
 
 @atexit.register
-def _hand_on_what_is_there() -> None:
-    """A short program may end before the thread has run."""
-    while os.getpid() in _listeners:
-        code, text = told(lib.log_next, 0)
-        if code < 0:
-            return
-        logger.warning("%s", text)
+def _flush_at_exit() -> None:
+    if os.getpid() in _locks:
+        flush()
 
 
-def _hand_on() -> None:
+def _forward() -> None:
     while True:
-        green = are_threads_green()  # such a thread shares one with all others, which mustn't wait in C
-        code, text = told(lib.log_next, 0 if green else FOREVER)
-        if code == E_TIMEOUT:
+        # A green thread must not block in C. An event that does not fit the empty buffer stays in the queue.
+        code = lib.log_next(0 if are_threads_green() else FOREVER, None, ctypes.byref(ctypes.c_size_t(0)))
+        if code == E_BUFFER:
+            flush()
+        elif code == E_TIMEOUT:
             time.sleep(1)
-        elif code < 0:
-            return
         else:
-            logger.warning("%s", text)
+            return
