@@ -21,7 +21,7 @@
 //!
 //! For asynchronous work there is [`run_async`](DedupTable::run_async), on any runtime: see the module [`asynchronous`].
 
-#![cfg_attr(not(feature = "capi"), deny(unsafe_code))]
+#![cfg_attr(not(feature = "capi-core"), deny(unsafe_code))]
 // What only some features need is in every build that could have it. With all features, dead code is found.
 #![cfg_attr(
     any(
@@ -53,7 +53,7 @@ pub mod session;
 pub mod store;
 mod table;
 
-#[cfg(feature = "capi")]
+#[cfg(feature = "capi-core")]
 pub mod ffi;
 
 pub use error::{Error, ErrorKind, RunError};

@@ -90,7 +90,7 @@ impl Response {
 
     /// Whether the response was kept. If not, it only says that the work was done: callers of a table get
     /// [`NotKept`](crate::ErrorKind::NotKept), and operators see it in the record.
-    #[cfg(feature = "store")]
+    #[cfg(any(feature = "store", feature = "capi-core"))]
     pub fn is_kept(&self) -> bool {
         self.data() != UNKEPT
     }

@@ -92,7 +92,7 @@ unsafe fn start(
     table.check_fork()?;
     // SAFETY: the caller's promise.
     let parsed = unsafe { parse(request, table.lengths()) }?;
-    Ok((table.begin(&parsed)?, parsed.timeout))
+    Ok((table.backend().begin(&parsed)?, parsed.timeout))
 }
 
 /// Returns the code of an outcome, and its lead or its response.

@@ -6,7 +6,7 @@ use std::ffi::c_char;
 use std::ptr::{null, null_mut};
 use std::time::Duration;
 
-use super::backend::Verbs;
+use super::backend::BackendRef;
 use super::code::{CallFailure, ONCEFLIGHT_OK, entry};
 use super::http::{
     ONCEFLIGHT_HTTP_KEEP, ONCEFLIGHT_HTTP_MAY_HAVE_HAPPENED, ONCEFLIGHT_HTTP_NOTHING_HAPPENED,
@@ -160,7 +160,7 @@ pub unsafe extern "C" fn onceflight_http_settle_answer(
         // SAFETY: the caller's pointer, for this call.
         let table = unsafe { table::table_ref(table)? };
         let most = table.lengths().response;
-        let mut lead = Numbered { verbs: table.verbs(), lead, most };
+        let mut lead = Numbered { backend: table.backend(), lead, most };
         let settled = (|| -> Result<_, CallFailure> {
             // SAFETY: the caller's pointers, for this call.
             let (out, decided) = unsafe {
@@ -340,7 +340,7 @@ fn verdict_of(settlement: &Settlement) -> onceflight_http_verdict {
 
 /// A lead as C knows it.
 struct Numbered<'t> {
-    verbs: Verbs<'t>,
+    backend: BackendRef<'t>,
     lead: u64,
     /// The longest record.
     most: usize,
@@ -349,20 +349,20 @@ struct Numbered<'t> {
 impl Settles for Numbered<'_> {
     fn complete(&mut self, status: i32, data: &[u8], ttl: Option<Duration>) -> Result<(), Error> {
         let data = if data.len() <= self.most { data } else { NOT_KEPT };
-        self.verbs.complete(self.lead, status, Some(data), ttl).map(drop)
+        self.backend.complete(self.lead, status, Some(data), ttl).map(drop)
     }
 
     fn free(&mut self, status: i32, shared: Option<&[u8]>) -> Result<(), Error> {
         let shared = shared.map(|data| Response::new(status, data));
-        self.verbs.settle(self.lead, shared.map_or(Settle::Cancel, Settle::Refuse))
+        self.backend.settle(self.lead, shared.map_or(Settle::Cancel, Settle::Refuse))
     }
 
     fn abandon(&mut self, status: i32, shared: Option<&[u8]>) -> Result<(), Error> {
         let shared = shared.map(|data| Response::new(status, data));
-        self.verbs.settle(self.lead, shared.map_or(Settle::Abandon, Settle::AbandonWith))
+        self.backend.settle(self.lead, shared.map_or(Settle::Abandon, Settle::AbandonWith))
     }
 
     fn explain(&mut self, text: &str) {
-        let _ = self.verbs.explain_failure(self.lead, text);
+        let _ = self.backend.explain_failure(self.lead, text);
     }
 }

@@ -2,19 +2,9 @@
 
 use std::marker::PhantomData;
 use std::ptr::NonNull;
-use std::sync::Arc;
 
 use super::code::CallFailure;
-use crate::error::Error;
 use crate::fingerprint::Fingerprint;
-use crate::http::record::HttpRecords;
-use crate::http::request::host::LONGEST_HOST;
-use crate::http::request::{LONGEST_NOTE, key};
-use crate::idempotency::internal::{Former, UniqueKey};
-use crate::store::RecordKey;
-
-/// The longest name: a scope in hexadecimal digits, a key, and a host.
-const LONGEST_NAME: usize = 32 + key::LONGEST + 1 + LONGEST_HOST;
 
 /// What the record of an HTTP request is called; start from ONCEFLIGHT_HTTP_NAME_INIT.
 #[repr(C)]
@@ -62,8 +52,6 @@ pub struct onceflight_http_name {
     /// The host, the path and a verified user, for onceflight_undecided after a crash. For the library.
     pub note: [u8; 768],
 }
-
-const _: () = assert!(LONGEST_NAME <= 544 && LONGEST_NOTE <= 768);
 
 /// What a begin reads of a name. It is no reference, since the struct of an earlier header is shorter.
 #[derive(Clone, Copy)]
@@ -138,45 +126,27 @@ impl<'a> HttpName<'a> {
         field!(self, fingerprint)
     }
 
-    /// As a store has it.
-    pub fn record(self, table_scope: &[u8]) -> Result<RecordKey, Error> {
-        self.in_store(self.text(), table_scope)
-    }
-
-    /// A table with a scope of its own keeps that.
-    fn in_store(self, text: &[u8], table_scope: &[u8]) -> Result<RecordKey, Error> {
-        let is_common = table_scope.is_empty() && *field!(self, is_old) == 0;
-        match digits(text).filter(|_| is_common) {
-            Some(scope) => RecordKey::new(scope, &text[DIGITS..]),
-            None => RecordKey::new(table_scope, text),
-        }
-    }
-
-    pub fn unique(self, table_scope: &[u8]) -> Result<Option<UniqueKey>, Error> {
-        if !self.is_unique() {
-            return Ok(None);
-        }
-        let own = self.in_store(self.own_text(), table_scope)?;
-        Ok(Some(UniqueKey { own: Some(Arc::new(own)), format: &HttpRecords }))
-    }
-
-    pub fn former(self, table_scope: &[u8]) -> Result<Arc<Former>, Error> {
+    /// Returns the names that the first release may have given this record.
+    pub fn legacy_texts(self) -> impl Iterator<Item = Vec<u8>> {
         let (key, len) = (field!(self, key), *field!(self, key_len));
         let key = &key[DIGITS.min(len)..len.min(key.len())];
         let scopes = field!(self, former_scopes).iter().take(*field!(self, former_count) as usize);
-        let mut names = Vec::new();
-        for &scope in scopes {
-            let scope = Fingerprint::from(scope).to_string();
-            names.push(RecordKey::new(table_scope, [scope.as_bytes(), key].concat())?);
+        scopes.map(move |&scope| [Fingerprint::from(scope).to_string().as_bytes(), key].concat())
+    }
+
+    /// Returns the fingerprints that earlier releases may have stored for this payload.
+    pub fn legacy_fingerprints(self) -> [&'a [u8]; 2] {
+        [field!(self, earlier_fingerprint), field!(self, first_fingerprint)]
+    }
+
+    /// Splits `text` into the scope and the key of a record in a store. A table that has a scope
+    /// of its own keeps it.
+    pub fn split(self, text: &'a [u8], table_scope: &[u8]) -> (Vec<u8>, &'a [u8]) {
+        let has_own_scope = table_scope.is_empty() && *field!(self, is_old) == 0;
+        match digits(text).filter(|_| has_own_scope) {
+            Some(scope) => (scope.into(), &text[DIGITS..]),
+            None => (table_scope.into(), text),
         }
-        let today = self.record(table_scope)?;
-        names.retain(|name| *name != today);
-        let fingerprints = [field!(self, earlier_fingerprint), field!(self, first_fingerprint)];
-        Ok(Arc::new(Former {
-            earlier: Vec::new(),
-            names,
-            fingerprints: fingerprints.iter().map(|it| Arc::from(&it[..])).collect(),
-        }))
     }
 }
 

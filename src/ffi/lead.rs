@@ -1,5 +1,6 @@
 //! What a leader can do before it settles: ask about its lead, renew it, and leave something for the next leader.
 
+use super::backend::LeadDetails;
 use super::code::{CallFailure, ONCEFLIGHT_OK, entry};
 use super::key::bytes;
 use super::options::{ONCEFLIGHT_DEFAULT, duration};
@@ -7,8 +8,7 @@ use super::out::Out;
 use super::request::{OutFields, Versioned};
 use super::response::{into_handle, onceflight_response};
 use super::settle::limited_bytes;
-use super::table::{onceflight_lead, onceflight_table, table_ref, with_verbs};
-use crate::idempotency::internal::Led;
+use super::table::{onceflight_lead, onceflight_table, table_ref, with_backend};
 use crate::response::Response;
 
 /// What onceflight_lead_details tells of a lead; start from ONCEFLIGHT_LEAD_INFO_INIT.
@@ -41,7 +41,7 @@ pub unsafe extern "C" fn onceflight_lead_details(
     entry(|| {
         // SAFETY: the caller's pointers, for this call.
         let (out, table) = unsafe { (OutFields::reset(info, "info")?, table_ref(table)?) };
-        let Led { fence, attempt, checkpoint, .. } = table.details(lead)?;
+        let LeadDetails { fence, attempt, checkpoint } = table.backend().details(lead)?;
         let checkpoint =
             checkpoint.map_or(std::ptr::null_mut(), |data| into_handle(Response::new(0, &data)));
         out.put(&onceflight_lead_info { struct_size: 0, fence, attempt, checkpoint });
@@ -60,7 +60,7 @@ pub unsafe extern "C" fn onceflight_followers(
     entry(|| {
         // SAFETY: NULL, or the caller's table, for this call.
         if let Ok(table) = unsafe { table_ref(table) } {
-            followers = table.followers(lead) as u64;
+            followers = table.backend().followers(lead) as u64;
         }
         Ok(ONCEFLIGHT_OK)
     });
@@ -79,7 +79,7 @@ pub unsafe extern "C" fn onceflight_renew(
     }
     let lease = (lease_ms != ONCEFLIGHT_DEFAULT).then(|| duration(lease_ms));
     // SAFETY: the caller's table, for this call.
-    unsafe { with_verbs(table, |verbs| verbs.renew(lead, lease)) }
+    unsafe { with_backend(table, |backend| backend.renew(lead, lease)) }
 }
 
 /// Stores bytes for the next leader, should this one be lost. They replace earlier ones, and are copied.
@@ -95,7 +95,7 @@ pub unsafe extern "C" fn onceflight_checkpoint(
         let table = unsafe { table_ref(table) }?;
         // SAFETY: the caller's bytes, for this call.
         let data = unsafe { limited_bytes(table, data, len, "data") }?;
-        table.verbs().checkpoint(lead, data)?;
+        table.backend().checkpoint(lead, data)?;
         Ok(ONCEFLIGHT_OK)
     })
 }
@@ -115,7 +115,7 @@ pub unsafe extern "C" fn onceflight_set_failure(
         let table = unsafe { table_ref(table) }?;
         // SAFETY: the caller's bytes, for this call.
         let text = unsafe { bytes(text, len, "text") }?;
-        table.verbs().set_failure(lead, &String::from_utf8_lossy(text))?;
+        table.backend().set_failure(lead, &String::from_utf8_lossy(text))?;
         Ok(ONCEFLIGHT_OK)
     })
 }
@@ -132,7 +132,7 @@ pub unsafe extern "C" fn onceflight_last_failure(
         // SAFETY: the caller's pointers, for this call.
         let (out, table) =
             unsafe { (Out::reset(text, std::ptr::null_mut(), "text")?, table_ref(table)?) };
-        if let Some(failure) = table.verbs().last_failure(lead)? {
+        if let Some(failure) = table.backend().last_failure(lead)? {
             out.put(into_handle(Response::new(0, failure.as_bytes())));
         }
         Ok(ONCEFLIGHT_OK)

@@ -2,9 +2,8 @@
 
 use std::mem::{self, align_of};
 use std::ptr;
-use std::sync::Arc;
 
-use super::backend::{Next, Table, arrived};
+use super::backend::{Batch, Outcomes, Table};
 use super::code::{
     CallFailure, ONCEFLIGHT_BYPASS, ONCEFLIGHT_E_CANCELLED, ONCEFLIGHT_E_TOO_LARGE,
     ONCEFLIGHT_LEAD, ONCEFLIGHT_OK, ONCEFLIGHT_PENDING, ONCEFLIGHT_REPLAYED, ONCEFLIGHT_SHARED,
@@ -16,15 +15,14 @@ use super::request::{Parsed, Versioned, onceflight_request, parse, read, timeout
 use super::response::{into_handle, onceflight_response};
 use super::table::{onceflight_lead, onceflight_table, table_ref};
 use crate::error::Error;
-use crate::idempotency::internal::{ClaimBatch, StoreTable};
 use crate::platform::clock::{self, Moment};
 use crate::response::Response;
-use crate::table::internal::{Arrived, BytesKey, Completion, MemoryTable, Settle, Waker, lead_id};
-use crate::table::many::{Followers, Following, firsts};
+use crate::table::internal::Arrived;
+use crate::table::many::firsts;
 
 /// Many requests that are claimed and completed together. One thread at a time may use it.
 pub struct onceflight_batch {
-    source: BatchSource,
+    source: Box<dyn Batch>,
     /// For each request, the place of the first one with its key and fingerprint.
     firsts: Vec<usize>,
     states: Vec<KeyState>,
@@ -33,11 +31,6 @@ pub struct onceflight_batch {
     /// Those that it has got last, with their leads.
     given: Vec<(usize, Option<u64>)>,
     max_response_len: usize,
-}
-
-enum BatchSource {
-    Memory(Arc<MemoryTable<BytesKey, Response>>, Followers<BytesKey, Response>),
-    Store(Arc<StoreTable>, ClaimBatch),
 }
 
 enum KeyState {
@@ -124,7 +117,7 @@ pub unsafe extern "C" fn onceflight_batch_complete(
     entry(|| {
         // SAFETY: the caller's batch, which no other thread uses.
         let batch = unsafe { batch.as_mut() }.ok_or_else(|| CallFailure::null("batch"))?;
-        batch.check_fork()?;
+        batch.source.check_fork()?;
         if count > 0 && (places.is_null() || results.is_null()) {
             return Err(CallFailure::null(if places.is_null() { "places" } else { "results" }));
         }
@@ -175,7 +168,8 @@ pub unsafe extern "C" fn onceflight_batch_outcome(
             ))
         })?;
         match &batch.states[first] {
-            KeyState::Missing(_) if batch.unseen.contains(&first) => Ok(ONCEFLIGHT_PENDING),
+            // `next` hands out all of `unseen` at once, so it has either every missing key or none.
+            KeyState::Missing(_) if !batch.unseen.is_empty() => Ok(ONCEFLIGHT_PENDING),
             KeyState::Missing(Some(number)) if first == place => {
                 lead.put(*number);
                 Ok(ONCEFLIGHT_LEAD)
@@ -198,7 +192,7 @@ pub unsafe extern "C" fn onceflight_batch_free(batch: *mut onceflight_batch) {
         if !batch.is_null() {
             // SAFETY: it came from `onceflight_batch_new`, and the caller gives it up.
             let mut batch = unsafe { Box::from_raw(batch) };
-            if batch.check_fork().is_ok() {
+            if batch.source.check_fork().is_ok() {
                 batch.close();
             } else {
                 mem::forget(batch); // the parent's locks may be held for ever here
@@ -208,91 +202,47 @@ pub unsafe extern "C" fn onceflight_batch_free(batch: *mut onceflight_batch) {
     });
 }
 
-/// A batch looks at its followers when its caller comes back.
-struct NoWaker;
-
-impl Waker for NoWaker {
-    fn wake(&self) {}
-}
-
 impl onceflight_batch {
     fn new(table: &Table, requests: Vec<Result<Parsed<'_>, CallFailure>>) -> Self {
         let firsts = firsts(requests.iter().enumerate().map(|(at, request)| {
             request.as_ref().map(|it| (it.key, it.fingerprint)).map_err(|_| at)
         }));
         let mut states: Vec<_> = firsts.iter().map(|_| KeyState::Pending).collect();
-        let (mut following, mut askings) = (Vec::new(), Vec::new());
-        let waker: Arc<dyn Waker> = Arc::new(NoWaker);
-        for (place, request) in
-            requests.into_iter().enumerate().filter(|(at, _)| firsts[*at] == *at)
-        {
-            let begun = request.and_then(|request| match table {
-                Table::Store(table) => {
-                    askings.push((place, table.asking(&request)?));
-                    Ok(KeyState::Pending)
-                }
-                Table::Memory(memory) => {
-                    let (query, deadline) =
-                        (memory.query(request.key), clock::from_now(request.timeout));
-                    Ok(match memory.begin(query, &request, Some(Arc::clone(&waker)))? {
-                        Next::Have(arrived) => arrived.into(),
-                        Next::Wait(waiter) => {
-                            following.push(Following { place, hash: query.hash, deadline, waiter });
-                            KeyState::Pending
-                        }
-                        Next::Attempt(_) => unreachable!("in memory"),
-                    })
-                }
-            });
-            states[place] = begun.unwrap_or_else(KeyState::Failed);
+        let mut distinct = Vec::new();
+        for (at, request) in requests.into_iter().enumerate().filter(|(at, _)| firsts[*at] == *at) {
+            match request {
+                Ok(request) => distinct.push((at, request)),
+                Err(failure) => states[at] = KeyState::Failed(failure),
+            }
         }
-        let source = match table {
-            Table::Memory(it) => {
-                BatchSource::Memory(Arc::clone(&it.table), Followers::new(following))
-            }
-            Table::Store(it) => {
-                BatchSource::Store(Arc::clone(&it.shared), ClaimBatch::new(&it.shared, askings))
-            }
-        };
-        let unseen =
-            (0..states.len()).filter(|at| matches!(states[*at], KeyState::Missing(_))).collect();
-        let max_response_len = table.lengths().response;
-        Self { source, firsts, states, unseen, given: Vec::new(), max_response_len }
+        let (source, outcomes) = table.backend().begin_batch(distinct);
+        let (unseen, given, max_response_len) = (Vec::new(), Vec::new(), table.lengths().response);
+        let mut batch = Self { source, firsts, states, unseen, given, max_response_len };
+        batch.record(outcomes);
+        batch
     }
 
-    fn check_fork(&self) -> Result<(), Error> {
-        match &self.source {
-            BatchSource::Memory(table, _) => table.check_fork(),
-            BatchSource::Store(shared, _) => shared.check_fork(),
+    fn record(&mut self, outcomes: Outcomes) {
+        for (place, outcome) in outcomes {
+            let state = outcome.map_or_else(|it| KeyState::Failed(it.into()), KeyState::from);
+            self.unseen.extend(matches!(state, KeyState::Missing(_)).then_some(place));
+            self.states[place] = state;
         }
     }
 
     /// Returns the code, and the places that go with it.
     fn next(&mut self, until: Moment) -> Result<(i32, Vec<usize>), Error> {
-        self.check_fork()?;
+        self.source.check_fork()?;
         self.abandon();
         let mut is_late = false;
         while self.unseen.is_empty() {
-            let awaited = match &self.source {
-                BatchSource::Memory(_, followers) => followers.awaited(),
-                BatchSource::Store(_, claims) => claims.awaited(),
-            };
-            match awaited {
+            match self.source.awaited() {
                 None => return Ok((ONCEFLIGHT_OK, Vec::new())),
                 Some(place) if is_late => return Ok((ONCEFLIGHT_PENDING, vec![place])),
                 Some(_) => {}
             }
-            let round: Vec<_> = match &mut self.source {
-                BatchSource::Memory(_, it) => it.next(until),
-                BatchSource::Store(_, it) => {
-                    it.next(until).into_iter().map(|(at, begun)| (at, begun.map(arrived))).collect()
-                }
-            };
-            for (place, outcome) in round {
-                let state = outcome.map_or_else(|it| KeyState::Failed(it.into()), KeyState::from);
-                self.unseen.extend(matches!(state, KeyState::Missing(_)).then_some(place));
-                self.states[place] = state;
-            }
+            let outcomes = self.source.next(until);
+            self.record(outcomes);
             is_late = clock::passed(until);
         }
         let mut places = mem::take(&mut self.unseen);
@@ -317,8 +267,8 @@ impl onceflight_batch {
         }
         // Those that are too large stay unsettled for now: the caller may find a shorter response.
         let with_leads = all.iter().filter_map(|(place, it)| Some((self.lead(*place)?, it)));
-        let mut saved =
-            self.save(&with_leads.filter(|(_, it)| it.is_kept()).collect::<Vec<_>>()).into_iter();
+        let fitting: Vec<_> = with_leads.filter(|(_, it)| it.is_kept()).collect();
+        let mut saved = self.source.complete(&fitting).into_iter();
         let mut first = Ok(());
         for (place, response) in all {
             let result = match self.lead(*place) {
@@ -335,21 +285,9 @@ impl onceflight_batch {
         first
     }
 
-    fn save(&self, all: &[(u64, &Response)]) -> Vec<Result<(), Error>> {
-        match &self.source {
-            BatchSource::Store(shared, _) => shared.complete_many(all),
-            BatchSource::Memory(table, _) => {
-                all.iter().map(|(lead, it)| complete(table, *lead, Some((*it).clone()))).collect()
-            }
-        }
-    }
-
     /// Remembers that the work was done.
     fn too_large(&self, lead: Option<u64>, unkept: &Response) -> CallFailure {
-        let noted = lead.map_or(Ok(()), |lead| match &self.source {
-            BatchSource::Store(shared, _) => shared.note_result(lead, unkept.clone(), None),
-            BatchSource::Memory(table, _) => complete(table, lead, None),
-        });
+        let noted = lead.map_or(Ok(()), |lead| self.source.complete_oversized(lead, unkept));
         let most = self.max_response_len;
         let detail = format!(
             "a result has more bytes than max_response_len, {most}; use a shorter one, or raise the limit"
@@ -368,37 +306,13 @@ impl onceflight_batch {
                     KeyState::Failed(CallFailure::new(ONCEFLIGHT_E_CANCELLED, detail));
             }
         }
-        match &self.source {
-            BatchSource::Store(shared, _) => shared.give_up_many(leads),
-            BatchSource::Memory(table, _) => settle(table, leads, || Settle::Abandon),
-        }
+        self.source.abandon(leads);
     }
 
     fn close(&mut self) {
         self.abandon();
-        // Only a table in memory has leads before the first round. Nobody has worked for them.
-        if let BatchSource::Memory(table, _) = &self.source {
-            settle(table, self.unseen.iter().filter_map(|it| self.lead(*it)), || Settle::Cancel);
-        }
-    }
-}
-
-fn complete(
-    table: &MemoryTable<BytesKey, Response>,
-    lead: u64,
-    response: Option<Response>,
-) -> Result<(), Error> {
-    let completion = Completion { response, weight: 0, keep: true, ttl: None };
-    table.complete(lead_id(lead), completion).map(drop).map_err(|(error, _)| error)
-}
-
-fn settle(
-    table: &MemoryTable<BytesKey, Response>,
-    leads: impl IntoIterator<Item = u64>,
-    how: impl Fn() -> Settle<Response>,
-) {
-    for lead in leads.into_iter().map(lead_id).filter(|lead| table.has_lead(*lead)) {
-        let _ = table.settle(lead, how()); // it may have been replaced meanwhile
+        // The caller never received these leads, so their work has not started.
+        self.source.cancel(self.unseen.iter().filter_map(|it| self.lead(*it)).collect());
     }
 }
 

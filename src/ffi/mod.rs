@@ -15,6 +15,10 @@
 //! | `backend` | a table in memory and one over a store, behind the same functions |
 //! | `code`, `out`, `request`, `response`, `options` | what all of them share: errors, out-parameters, structs, responses, options |
 //!
+//! The feature `capi-core` exports the in-memory table, batches, queues, keys, the log and
+//! sessions. Any store's feature adds that store, `operate`, `sql` and `steps`, and `capi` adds the
+//! HTTP functions. Functions that are left out are not exported.
+//!
 //! Handles are pointers to boxes and to counted references. Responses, queues and tables keep alive what they need of each
 //! other, so callers may free them in any order. A lead is a number: the library looks it up, and refuses one that is over.
 //!
@@ -32,14 +36,19 @@ mod code;
 mod events;
 #[cfg(all(feature = "sqlite", target_os = "linux", target_pointer_width = "64"))]
 mod file_locks;
+#[cfg(feature = "capi")]
 mod http;
+#[cfg(feature = "capi")]
 mod http_answer;
 mod http_name;
+#[cfg(feature = "capi")]
 mod http_reply;
+#[cfg(feature = "capi")]
 mod http_request;
 mod key;
 mod lead;
 mod many;
+#[cfg(feature = "store")]
 mod operate;
 mod options;
 mod out;
@@ -50,26 +59,27 @@ mod response;
 mod sessions;
 mod settle;
 mod settle_async;
+#[cfg(feature = "store")]
 mod sql;
 mod stale;
 mod stats;
+#[cfg(feature = "store")]
 mod steps;
 mod stored;
 mod table;
 mod turn;
 
-pub use self::http::*;
-pub use self::http_answer::*;
 pub use self::http_name::*;
-pub use self::http_reply::*;
-pub use self::http_request::*;
+#[cfg(feature = "capi")]
+pub use self::{http::*, http_answer::*, http_reply::*, http_request::*};
+#[cfg(feature = "store")]
+pub use self::{operate::*, sql::*, steps::*};
 pub use begin::*;
 pub use code::*;
 pub use events::*;
 pub use key::*;
 pub use lead::*;
 pub use many::*;
-pub use operate::*;
 pub use options::*;
 pub use queue::*;
 pub use queue_event::*;
@@ -78,10 +88,8 @@ pub use response::*;
 pub use sessions::*;
 pub use settle::*;
 pub use settle_async::*;
-pub use sql::*;
 pub use stale::*;
 pub use stats::*;
-pub use steps::*;
 pub use stored::*;
 pub use table::*;
 pub use turn::*;

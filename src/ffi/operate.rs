@@ -1,12 +1,11 @@
 //! What operators do with the records of a table over a store.
 
+use std::any::Any;
 use std::fmt::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::{Value, json};
-
-use super::backend::{Table, Verbs};
+use super::backend::{StoreBackend, Table};
 use super::code::{CallFailure, ONCEFLIGHT_E_UNSUPPORTED, ONCEFLIGHT_OK, entry};
 use super::key::bytes;
 use super::out::Out;
@@ -53,16 +52,16 @@ pub unsafe extern "C" fn onceflight_inspect(
 ) -> i32 {
     // SAFETY: the same contract.
     unsafe {
-        tell(table, records, |shared| {
+        list(table, records, |shared| {
             let scope = &shared.config().scope;
             if key.is_null() {
                 let found = shared.ask(|store, deadline| store.some(&[scope], max, deadline))?;
-                return Ok(found.iter().map(|record| told(record, None)).collect());
+                return Ok(found.iter().map(|record| record_json(record, None)).collect());
             }
             let key = RecordKey::new(scope, bytes(key, key_len, "key")?)?;
             let record = shared.ask(|store, deadline| store.read(&key, deadline))?;
             let failure = shared.failure_of(&key)?;
-            Ok(record.iter().map(|record| told(record, failure.as_ref())).collect())
+            Ok(record.iter().map(|record| record_json(record, failure.as_deref())).collect())
         })
     }
 }
@@ -78,9 +77,9 @@ pub unsafe extern "C" fn onceflight_list_scope(
 ) -> i32 {
     // SAFETY: the same contract.
     unsafe {
-        tell(table, records, |shared| {
+        list(table, records, |shared| {
             let found = shared.list_scope(bytes(scope, scope_len, "scope")?, max)?;
-            Ok(found.iter().map(|record| told(record, None)).collect())
+            Ok(found.iter().map(|record| record_json(record, None)).collect())
         })
     }
 }
@@ -115,25 +114,18 @@ pub unsafe extern "C" fn onceflight_undecided(
 ) -> i32 {
     // SAFETY: the same contract.
     unsafe {
-        tell(table, records, |shared| {
-            let told = |Undecided { key, attempt, since, last_failure, note }: &Undecided| {
-                json!({
-                    "scope": digits(key.scope()), "key": digits(key.key()), "state": "unknown",
-                    "attempt": attempt, "since": since.as_ref().map(Duration::as_secs_f64), "failure": last_failure,
-                    "note": note,
-                })
-            };
-            Ok(shared.undecided(max)?.iter().map(told).collect())
+        list(table, records, |shared| {
+            Ok(shared.undecided(max)?.iter().map(undecided_json).collect())
         })
     }
 }
 
 /// # Safety
 /// `table` as for `table_ref`; `records` is NULL, or the caller's to write.
-unsafe fn tell(
+unsafe fn list(
     table: *const onceflight_table,
     records: *mut *mut onceflight_response,
-    look: impl FnOnce(&StoreTable) -> Result<Vec<Value>, CallFailure>,
+    read: impl FnOnce(&StoreTable) -> Result<Vec<String>, CallFailure>,
 ) -> i32 {
     entry(|| {
         // SAFETY: the caller's promise.
@@ -141,23 +133,22 @@ unsafe fn tell(
             unsafe { (Out::reset(records, std::ptr::null_mut(), "records")?, table_ref(table)?) };
         let shared = stored(table)?;
         shared.check_fork()?;
-        let told = Value::from(look(&shared)?).to_string();
-        out.put(into_handle(Response::new(0, told.as_bytes())));
+        let array = format!("[{}]", read(&shared)?.join(","));
+        out.put(into_handle(Response::new(0, array.as_bytes())));
         Ok(ONCEFLIGHT_OK)
     })
 }
 
 fn stored(table: &Table) -> Result<Arc<StoreTable>, CallFailure> {
-    match table.verbs() {
-        Verbs::Store(shared) => Ok(shared),
-        Verbs::Memory(_) => Err(CallFailure::new(
-            ONCEFLIGHT_E_UNSUPPORTED,
-            "this is for tables over a store; in memory, forget drops a key",
-        )),
-    }
+    let backend: &dyn Any = &*table.backend();
+    let store = backend.downcast_ref::<StoreBackend>().ok_or_else(|| {
+        let detail = "this is for tables over a store; in memory, forget drops a key";
+        CallFailure::new(ONCEFLIGHT_E_UNSUPPORTED, detail)
+    })?;
+    Ok(Arc::clone(&store.table))
 }
 
-fn told(record: &Record, failure: Option<&String>) -> Value {
+fn record_json(record: &Record, failure: Option<&str>) -> String {
     let state = match (record.state, record.lease_left, record.expires_in) {
         (RecordState::InProgress, Some(Duration::ZERO), None) => "unknown",
         (RecordState::InProgress, Some(Duration::ZERO), _) => "lost",
@@ -165,11 +156,35 @@ fn told(record: &Record, failure: Option<&String>) -> Value {
         (RecordState::Completed, ..) => "completed",
         (RecordState::Released, ..) => "cancelled",
     };
-    let key: &RecordKey = &record.key;
-    json!({
-        "scope": digits(key.scope()), "key": digits(key.key()), "state": state, "attempt": record.attempt,
-        "fence": record.epoch, "failure": failure,
-    })
+    let (scope, key) = (digits(record.key.scope()), digits(record.key.key()));
+    let (attempt, fence, failure) = (record.attempt, record.epoch, json_string(failure));
+    format!(
+        r#"{{"attempt":{attempt},"failure":{failure},"fence":{fence},"key":"{key}","scope":"{scope}","state":"{state}"}}"#
+    )
+}
+
+fn undecided_json(record: &Undecided) -> String {
+    let (scope, key) = (digits(record.key.scope()), digits(record.key.key()));
+    let since = record.since.map_or("null".into(), |since| format!("{:?}", since.as_secs_f64()));
+    let (attempt, note) = (record.attempt, json_string(record.note.as_deref()));
+    let failure = json_string(record.last_failure.as_deref());
+    format!(
+        r#"{{"attempt":{attempt},"failure":{failure},"key":"{key}","note":{note},"scope":"{scope}","since":{since},"state":"unknown"}}"#
+    )
+}
+
+/// Quotes a string for JSON. A build with a store but without HTTP has no JSON library.
+fn json_string(text: Option<&str>) -> String {
+    let Some(text) = text else { return "null".into() };
+    let mut quoted = String::from('"');
+    for character in text.chars() {
+        match character {
+            '"' | '\\' => quoted.extend(['\\', character]),
+            '\0'..' ' => _ = write!(quoted, "\\u{:04x}", u32::from(character)),
+            _ => quoted.push(character),
+        }
+    }
+    quoted + "\""
 }
 
 fn digits(bytes: &[u8]) -> String {
@@ -177,4 +192,17 @@ fn digits(bytes: &[u8]) -> String {
         let _ = write!(text, "{byte:02x}"); // a String takes all
         text
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::json_string;
+
+    #[test]
+    fn json_string_round_trips_through_a_parser() {
+        let text: String = ('\0'..='\u{100}').chain(['\u{2028}', '\u{1f600}']).collect();
+        let parse = |json: String| serde_json::from_str::<Option<String>>(&json).unwrap();
+        assert_eq!(Some(&text), parse(json_string(Some(&text))).as_ref());
+        assert_eq!(None, parse(json_string(None)));
+    }
 }

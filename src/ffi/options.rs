@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::c_char;
 use std::time::Duration;
 
-use super::code::{CallFailure, ONCEFLIGHT_OK, entry};
+use super::code::{CallFailure, ONCEFLIGHT_E_TOO_LARGE, ONCEFLIGHT_OK, entry};
 use super::key::{bytes, text};
 use crate::platform::clock::{FOREVER, span};
 use crate::table::internal::TableConfig;
@@ -28,6 +28,11 @@ pub const ONCEFLIGHT_HOLD: u64 = 1;
 /// The options of a table. One thread at a time may use them. Free them once the table is made.
 #[derive(Clone, Default)]
 pub struct onceflight_options(BTreeMap<String, u64>, Box<[u8]>);
+
+/// The longest scope that a store accepts. Builds without stores apply the same limit.
+const MAX_SCOPE: usize = 1024;
+#[cfg(feature = "store")]
+const _: () = assert!(MAX_SCOPE == crate::store::RecordKey::MAX_SCOPE);
 
 /// The limits that the C ABI checks itself, before it reads the bytes.
 #[derive(Clone, Copy)]
@@ -148,7 +153,11 @@ pub unsafe extern "C" fn onceflight_options_set_scope(
     entry(|| {
         // SAFETY: the caller's bytes; and NULL, or options that no other thread uses.
         let (scope, options) = unsafe { (bytes(scope, len, "scope")?, options.as_mut()) };
-        crate::store::RecordKey::new(scope, [])?;
+        if len > MAX_SCOPE {
+            let detail =
+                format!("the scope has {len} bytes, and may have {MAX_SCOPE}; use a shorter one");
+            return Err(CallFailure::new(ONCEFLIGHT_E_TOO_LARGE, detail));
+        }
         options.ok_or_else(|| CallFailure::null("options"))?.1 = scope.into();
         Ok(ONCEFLIGHT_OK)
     })

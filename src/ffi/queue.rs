@@ -169,7 +169,7 @@ impl CompletionQueue {
         outs: Outs,
     ) -> Result<i32, CallFailure> {
         let (id, waker) = self.announce(tag);
-        match table.begin_later(request, waker)? {
+        match table.backend().begin_async(request, waker)? {
             Err(arrived) => Ok(outs.put(arrived)),
             Ok(follower) => {
                 self.park(id, follower);

@@ -9,7 +9,7 @@ use super::key::bytes;
 use super::options::{ONCEFLIGHT_DEFAULT, duration};
 use super::out::Out;
 use super::queue_event::onceflight_event;
-use super::table::{onceflight_lead, onceflight_table, table_ref, with_verbs};
+use super::table::{onceflight_lead, onceflight_table, table_ref, with_backend};
 use crate::error::{Error, ErrorKind};
 use crate::platform::dylib;
 use crate::response::{Object, Response};
@@ -114,11 +114,11 @@ pub unsafe extern "C" fn onceflight_complete_object(
             return Err(CallFailure::null("object"));
         }
         // SAFETY: the caller's table, for this call.
-        let verbs = unsafe { table_ref(table) }?.verbs();
+        let memory = unsafe { table_ref(table) }?.for_objects()?;
         if let Some(destroy) = destroy {
             keep_loaded(destroy as *const c_void)?;
         }
-        let reached = verbs.complete_object(lead, Object { at: object, destroy })?;
+        let reached = memory.complete_object(lead, Object { at: object, destroy })?;
         out.put(reached as u64);
         Ok(ONCEFLIGHT_OK)
     })
@@ -150,7 +150,7 @@ pub unsafe extern "C" fn onceflight_complete_unkept(
     status: i32,
 ) -> i32 {
     // SAFETY: the caller's table, for this call.
-    unsafe { with_verbs(table, |verbs| verbs.complete(lead, status, None, None).map(drop)) }
+    unsafe { with_backend(table, |backend| backend.complete(lead, status, None, None).map(drop)) }
 }
 
 /// Settles a lead whose work had no effect. The first follower in line leads, or all followers get
@@ -161,7 +161,7 @@ pub unsafe extern "C" fn onceflight_cancel(
     lead: onceflight_lead,
 ) -> i32 {
     // SAFETY: the caller's table, for this call.
-    unsafe { with_verbs(table, |verbs| verbs.settle(lead, Settle::Cancel)) }
+    unsafe { with_backend(table, |backend| backend.settle(lead, Settle::Cancel)) }
 }
 
 /// Settles a lead whose work may have had an effect. The first follower in line leads, or else the next
@@ -173,7 +173,7 @@ pub unsafe extern "C" fn onceflight_abandon(
     lead: onceflight_lead,
 ) -> i32 {
     // SAFETY: the caller's table, for this call.
-    unsafe { with_verbs(table, |verbs| verbs.settle(lead, Settle::Abandon)) }
+    unsafe { with_backend(table, |backend| backend.settle(lead, Settle::Abandon)) }
 }
 
 /// Settles a lead whose work had no effect, with a response for the callers that wait in this process. The
@@ -229,8 +229,9 @@ pub unsafe extern "C" fn onceflight_abandon_with_object(
         }
         // SAFETY: the caller's bytes, for this call.
         let data = unsafe { limited_bytes(table, data, len, "data") }?;
-        let object = Object { at: object, destroy };
-        let reached = table.verbs().abandon_with_object(lead, status, data, object)?;
+        let memory = table.for_objects()?;
+        let response = Response::with_object(status, data, Object { at: object, destroy });
+        let reached = memory.abandon_with_object(lead, response)?;
         // Only now: the loader may be waiting for a follower. The plugin is still there, since its call hasn't returned.
         if let Some(destroy) = destroy.filter(|_| reached > 0) {
             dylib::keep(destroy as *const c_void);
@@ -247,7 +248,7 @@ pub unsafe extern "C" fn onceflight_decline(
     lead: onceflight_lead,
 ) -> i32 {
     // SAFETY: the caller's table, for this call.
-    unsafe { with_verbs(table, |verbs| verbs.settle(lead, Settle::Decline)) }
+    unsafe { with_backend(table, |backend| backend.settle(lead, Settle::Decline)) }
 }
 
 /// Returns how many followers the response reached.
@@ -267,7 +268,7 @@ unsafe fn complete(
     let table = unsafe { table_ref(table) }?;
     // SAFETY: the caller's promise.
     let data = unsafe { response_bytes(table, lead, status, data, len, ttl) }?;
-    Ok(table.verbs().complete(lead, status, Some(data), ttl)?)
+    Ok(table.backend().complete(lead, status, Some(data), ttl)?)
 }
 
 /// Returns the bytes of a completion. If they are too many, the table remembers that the work was executed.
@@ -283,7 +284,9 @@ pub(super) unsafe fn response_bytes<'a>(
     len: usize,
     ttl: Option<Duration>,
 ) -> Result<&'a [u8], CallFailure> {
-    table.check_response_len(len).inspect_err(|_| table.note_unkept(lead, status, ttl))?;
+    table
+        .check_response_len(len)
+        .inspect_err(|_| table.backend().note_oversized(lead, status, ttl))?;
     // SAFETY: the caller's promise.
     unsafe { bytes(data, len, "data") }
 }
@@ -303,7 +306,7 @@ unsafe fn settle_with(
         let table = unsafe { table_ref(table) }?;
         // SAFETY: the caller's bytes, for this call.
         let data = unsafe { limited_bytes(table, data, len, "data") }?;
-        table.verbs().settle(lead, how(Response::new(status, data)))?;
+        table.backend().settle(lead, how(Response::new(status, data)))?;
         Ok(ONCEFLIGHT_OK)
     })
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::backend::{EventFollower, PendingSettle, Table};
+use super::backend::{EventFollower, Table};
 use super::code::{CallFailure, ONCEFLIGHT_OK, ONCEFLIGHT_PENDING, entry};
 use super::options::{ONCEFLIGHT_DEFAULT, duration};
 use super::queue::{onceflight_queue, share};
@@ -31,7 +31,7 @@ pub unsafe extern "C" fn onceflight_complete_async(
     unsafe {
         later(table, queue, tag, |table, waker| {
             let data = response_bytes(table, lead, status, data, len, ttl)?;
-            Ok(table.verbs().complete_later(lead, status, Some(data), ttl, waker)?)
+            Ok(table.backend().complete_async(lead, status, Some(data), ttl, waker)?)
         })
     }
 }
@@ -48,7 +48,7 @@ pub unsafe extern "C" fn onceflight_complete_unkept_async(
     // SAFETY: the same contract.
     unsafe {
         later(table, queue, tag, |table, waker| {
-            Ok(table.verbs().complete_later(lead, status, None, None, waker)?)
+            Ok(table.backend().complete_async(lead, status, None, None, waker)?)
         })
     }
 }
@@ -88,7 +88,9 @@ unsafe fn settle(
 ) -> i32 {
     // SAFETY: the caller's promise.
     unsafe {
-        later(table, queue, tag, |table, waker| Ok(table.verbs().settle_later(lead, how, waker)?))
+        later(table, queue, tag, |table, waker| {
+            Ok(table.backend().settle_async(lead, how, waker)?)
+        })
     }
 }
 
@@ -100,7 +102,7 @@ unsafe fn later(
     table: *const onceflight_table,
     queue: *const onceflight_queue,
     tag: u64,
-    begin: impl FnOnce(&Table, Arc<dyn Waker>) -> Result<Option<PendingSettle>, CallFailure>,
+    begin: impl FnOnce(&Table, Arc<dyn Waker>) -> Result<Option<EventFollower>, CallFailure>,
 ) -> i32 {
     entry(|| {
         // SAFETY: the caller's promise.
@@ -110,7 +112,7 @@ unsafe fn later(
         let queue = unsafe { share(queue) }?;
         let (wait, waker) = queue.announce(tag);
         let Some(pending) = begin(table, waker)? else { return Ok(ONCEFLIGHT_OK) };
-        queue.park(wait, EventFollower::Settling(pending));
+        queue.park(wait, pending);
         Ok(ONCEFLIGHT_PENDING)
     })
 }

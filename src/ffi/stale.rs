@@ -1,12 +1,10 @@
 //! Results that outlast their ttl: callers get the old one while one of them makes a new one.
 
-use super::backend::Verbs;
 use super::code::{ONCEFLIGHT_OK, entry};
 use super::options::{onceflight_options, set};
 use super::out::Out;
 use super::response::{into_handle, onceflight_response};
 use super::table::{onceflight_lead, onceflight_table, table_ref};
-use crate::table::internal::lead_id;
 
 /// How long after its ttl a response is stale. The first caller that finds it so leads, and renews it. All
 /// others get it at once, as ONCEFLIGHT_REPLAYED. If that lead ends without a response to keep, the old one
@@ -43,11 +41,7 @@ pub unsafe extern "C" fn onceflight_stale(
         let (out, table) =
             unsafe { (Out::reset(response, std::ptr::null_mut(), "response")?, table_ref(table)?) };
         table.check_fork()?;
-        let stale = match table.verbs() {
-            Verbs::Memory(memory) => memory.table.stale(lead_id(lead)),
-            Verbs::Store(shared) => shared.stale_of(lead),
-        };
-        if let Some(stale) = stale {
+        if let Some(stale) = table.backend().stale(lead) {
             out.put(into_handle(stale));
         }
         Ok(ONCEFLIGHT_OK)

@@ -57,7 +57,7 @@ pub unsafe extern "C" fn onceflight_table_stats(
         // SAFETY: the caller's pointers, for this call.
         let (out, table) = unsafe { (OutFields::reset(stats, "stats")?, table_ref(table)?) };
         table.check_fork()?;
-        let now: Stats = table.stats();
+        let now: Stats = table.backend().stats();
         out.put(&onceflight_stats {
             struct_size: 0,
             leads: now.leads,

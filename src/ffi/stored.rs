@@ -1,6 +1,5 @@
 //! What a table has for a key: whether there is a record, and dropping it.
 
-use super::backend::Verbs;
 use super::code::{CallFailure, ONCEFLIGHT_E_UNSUPPORTED, ONCEFLIGHT_OK, entry};
 use super::request::key_bytes;
 use super::response::{borrow, onceflight_response};
@@ -21,10 +20,7 @@ pub unsafe extern "C" fn onceflight_stored(
         table.check_fork()?;
         // SAFETY: the caller's key, for this call.
         let key = unsafe { key_bytes(table.lengths(), key, key_len, "key") }?;
-        match table.verbs() {
-            Verbs::Memory(_) => Ok(ONCEFLIGHT_OK),
-            Verbs::Store(shared) => Ok(shared.has_record(key)?.into()),
-        }
+        Ok(table.backend().has_record(key)?.into())
     })
 }
 
@@ -42,7 +38,7 @@ pub unsafe extern "C" fn onceflight_forget(
         let table = unsafe { table_ref(table) }?;
         // SAFETY: the caller's key, for this call.
         let key = unsafe { key_bytes(table.lengths(), key, key_len, "key") }?;
-        table.verbs().forget(key)?;
+        table.backend().forget(key)?;
         Ok(ONCEFLIGHT_OK)
     })
 }
@@ -63,18 +59,14 @@ pub unsafe extern "C" fn onceflight_forget_response(
         let response = response.ok_or_else(|| CallFailure::null("response"))?;
         // SAFETY: the caller's key, for this call.
         let key = unsafe { key_bytes(table.lengths(), key, key_len, "key") }?;
-        match table.verbs() {
-            Verbs::Memory(memory) => {
-                // The bytes of two responses never stand at the same address.
-                let is =
-                    |kept: &Response| std::ptr::eq(kept.data().as_ptr(), response.data().as_ptr());
-                memory.table.forget_if(memory.query(key), is)?;
-                Ok(ONCEFLIGHT_OK)
-            }
-            Verbs::Store(_) => Err(CallFailure::new(
-                ONCEFLIGHT_E_UNSUPPORTED,
-                "a table over a store can't drop one response only; call onceflight_forget",
-            )),
-        }
+        let memory = table.memory().ok_or_else(|| {
+            let detail =
+                "a table over a store can't drop one response only; call onceflight_forget";
+            CallFailure::new(ONCEFLIGHT_E_UNSUPPORTED, detail)
+        })?;
+        // Two live responses never have their bytes at the same address.
+        let is_same = |it: &Response| std::ptr::eq(it.data().as_ptr(), response.data().as_ptr());
+        memory.table.forget_if(memory.query(key), is_same)?;
+        Ok(ONCEFLIGHT_OK)
     })
 }

@@ -2,7 +2,7 @@
 
 use std::ffi::c_char;
 
-use super::backend::{Table, Verbs};
+use super::backend::{BackendRef, Table};
 use super::code::{CallFailure, ONCEFLIGHT_OK, entry};
 use super::key::text;
 use super::options::onceflight_options;
@@ -77,7 +77,7 @@ pub unsafe extern "C" fn onceflight_table_close(table: *const onceflight_table) 
         // SAFETY: the caller's table, for this call.
         let table = unsafe { table_ref(table) }?;
         table.check_fork()?;
-        table.close();
+        table.backend().close();
         Ok(ONCEFLIGHT_OK)
     })
 }
@@ -94,7 +94,10 @@ pub unsafe extern "C" fn onceflight_table_close_wait(
         // SAFETY: the caller's table, for this call.
         let table = unsafe { table_ref(table) }?;
         table.check_fork()?;
-        table.close_wait(timeout(timeout_ms))?;
+        table.backend().close();
+        if let Some(memory) = table.memory() {
+            memory.table.wait_for_destructors(timeout(timeout_ms))?;
+        }
         Ok(ONCEFLIGHT_OK)
     })
 }
@@ -126,14 +129,14 @@ pub(super) unsafe fn table_ref<'a>(
 ///
 /// # Safety
 /// As for `table_ref`.
-pub(super) unsafe fn with_verbs(
+pub(super) unsafe fn with_backend(
     table: *const onceflight_table,
-    call: impl FnOnce(&Verbs<'_>) -> Result<(), Error>,
+    call: impl FnOnce(&BackendRef<'_>) -> Result<(), Error>,
 ) -> i32 {
     entry(|| {
         // SAFETY: the caller's promise. What blocks holds an `Arc` and not the table, which may be freed then.
-        let verbs = unsafe { table_ref(table) }?.verbs();
-        call(&verbs)?;
+        let backend = unsafe { table_ref(table) }?.backend();
+        call(&backend)?;
         Ok(ONCEFLIGHT_OK)
     })
 }

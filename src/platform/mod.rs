@@ -4,7 +4,7 @@
 //! replace them. Of the rest of the crate, this module uses only the error type.
 
 pub(crate) mod clock;
-#[cfg(feature = "capi")]
+#[cfg(feature = "capi-core")]
 pub(crate) mod dylib;
 mod exit;
 pub(crate) mod fork;

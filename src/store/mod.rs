@@ -55,7 +55,7 @@
 
 #[cfg(feature = "servers")]
 mod checkpoints;
-#[cfg(feature = "capi")]
+#[cfg(feature = "capi-core")]
 mod dialects;
 mod grace;
 pub(crate) mod health;
@@ -99,11 +99,11 @@ pub use memcached::MemcachedStore;
 pub use memory::MemoryStore;
 #[cfg(feature = "mysql")]
 pub use mysql::MysqlStore;
-#[cfg(all(feature = "mysql", feature = "capi"))]
+#[cfg(all(feature = "mysql", feature = "capi-core"))]
 pub(crate) use mysql::tables as mysql_tables;
 #[cfg(feature = "postgres")]
 pub use postgres::PostgresStore;
-#[cfg(all(feature = "postgres", feature = "capi"))]
+#[cfg(all(feature = "postgres", feature = "capi-core"))]
 pub(crate) use postgres::{tables as postgres_tables, unqualified as postgres_unqualified};
 pub use record::{Held, Record, RecordId, RecordKey, RecordState, Token, Undecided};
 #[cfg(feature = "redis")]
@@ -112,9 +112,9 @@ pub use redis::RedisStore;
 pub use sql::SqlStatement as MysqlStatement;
 #[cfg(feature = "postgres")]
 pub use sql::SqlStatement as PostgresStatement;
-#[cfg(feature = "capi")]
+#[cfg(feature = "capi-core")]
 pub(crate) use sql::caller::{NamedValues, SqlValue, Step, Steps};
-#[cfg(all(feature = "sqlite", feature = "capi"))]
+#[cfg(all(feature = "sqlite", feature = "capi-core"))]
 pub(crate) use sqlite::TABLES as SQLITE_TABLES;
 #[cfg(feature = "sqlite")]
 pub use sqlite::{SqliteStatements, SqliteStore};

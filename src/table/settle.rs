@@ -326,7 +326,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     }
 
     /// Says in the leader's place what this attempt failed with, unless the leader has said so.
-    #[cfg_attr(not(feature = "capi"), allow(dead_code))]
+    #[cfg_attr(not(feature = "capi-core"), allow(dead_code))]
     pub fn explain_failure(&self, lead: LeadId, text: &str) -> Result<(), Error> {
         self.with_extras(lead, |extras, attempt| {
             if extras.failure.as_ref().is_none_or(|it| it.0 < attempt) {

@@ -1,34 +1,31 @@
-//! A table in memory.
+//! The in-memory backend.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Next;
+use super::{Backend, Batch, EventFollower, LeadDetails, Next, Outcomes};
+use crate::Stats;
 use crate::error::Error;
-use crate::ffi::code::CallFailure;
-use crate::ffi::options::{Lengths, onceflight_options};
 use crate::ffi::request::Parsed;
 use crate::hash::RandomState;
-use crate::platform::clock::{self, NEVER};
+use crate::platform::clock::{self, Moment, NEVER};
 use crate::platform::thread;
 use crate::response::{Object, Response};
 use crate::table::internal::{
     Arrived, BytesKey, BytesQuery, Completion, Follow, MemoryAsk, MemoryBegun, MemoryTable, Settle,
     TableConfig, Terms, Waiter, Waker, lead_id,
 };
+use crate::table::many::{Followers, Following};
 
 pub struct MemoryBackend {
     pub table: Arc<MemoryTable<BytesKey, Response>>,
-    pub lengths: Lengths,
-    /// Has a secret, since somebody may choose keys that collide.
+    /// The hasher is keyed, because clients may choose keys that collide.
     hasher: RandomState,
 }
 
 impl MemoryBackend {
-    pub fn new(options: &onceflight_options) -> Self {
-        let config = options.apply_to(TableConfig::default());
-        let lengths = Lengths::of(&config);
-        Self { table: MemoryTable::new(config), lengths, hasher: RandomState::new() }
+    pub fn new(config: TableConfig) -> Self {
+        Self { table: MemoryTable::new(config), hasher: RandomState::new() }
     }
 
     #[inline(always)]
@@ -36,8 +33,113 @@ impl MemoryBackend {
         BytesQuery { key, hash: self.hasher.hash(key) }
     }
 
-    /// Returns how many followers the response reached. Without data, callers learn only that the work was executed.
-    pub fn complete(
+    /// Completes a lead with an object. After an error the caller still owns the object.
+    pub fn complete_object(&self, lead: u64, object: Object) -> Result<usize, Error> {
+        let response = Some(Response::with_object(0, &[], object));
+        let completion = Completion { response, weight: 0, keep: true, ttl: None };
+        self.table.complete(lead_id(lead), completion).map_err(|(error, response)| {
+            response.into_iter().for_each(Response::disown);
+            error
+        })
+    }
+
+    /// Abandons a lead with a response that has an object. After an error the caller still owns
+    /// the object.
+    pub fn abandon_with_object(&self, lead: u64, response: Response) -> Result<usize, Error> {
+        let how = Settle::AbandonWith(response.clone());
+        self.table.settle_counted(lead_id(lead), how).inspect_err(|_| response.disown())
+    }
+
+    /// Leads, replays or follows. With a waker, no thread blocks for the follower.
+    fn begin_request(
+        &self,
+        query: BytesQuery<'_>,
+        request: &Parsed<'_>,
+        waker: Option<Arc<dyn Waker>>,
+    ) -> Result<Next, Error> {
+        #[cfg(feature = "capi")]
+        if let Some(name) = request.http {
+            return self.begin_http(name, request, waker);
+        }
+        self.begin_key(query, request, waker)
+    }
+
+    /// Like `begin_request`, without the rules for HTTP requests.
+    pub(super) fn begin_key(
+        &self,
+        query: BytesQuery<'_>,
+        request: &Parsed<'_>,
+        waker: Option<Arc<dyn Waker>>,
+    ) -> Result<Next, Error> {
+        let follow = match waker {
+            _ if request.timeout.is_zero() => Follow::No,
+            None => Follow::Blocking,
+            Some(_) => Follow::Later,
+        };
+        let config = &self.table.config;
+        let defaults = &self.table.defaults;
+        let terms = Terms {
+            lease: request.lease.map_or(defaults.lease, |lease| config.lease_of(lease)),
+            ttl: request.ttl.map_or(defaults.ttl, clock::span),
+            thread: if request.same_thread { thread::serial() } else { 0 },
+            recovers: request.recover,
+        };
+        let deadline = match follow {
+            Follow::Later => clock::after(clock::span(request.timeout)),
+            Follow::No | Follow::Blocking => NEVER,
+        };
+        let (fingerprint, staleness) = (request.fingerprint, request.staleness(config));
+        let ask = MemoryAsk { terms, fingerprint, staleness, follow, deadline };
+        Ok(match self.table.begin(query, &ask, waker.as_ref())? {
+            MemoryBegun::Lead(granted) => Next::Have(Arrived::Lead(granted)),
+            MemoryBegun::Replayed(response) => Next::Have(Arrived::Replayed(response)),
+            MemoryBegun::Follow(joined) => Next::Wait(Waiter::new(joined, query.hash, &ask, waker)),
+        })
+    }
+}
+
+impl Backend for MemoryBackend {
+    #[inline]
+    fn check_fork(&self) -> Result<(), Error> {
+        self.table.check_fork()
+    }
+
+    fn begin(&self, request: &Parsed<'_>) -> Result<Next, Error> {
+        self.begin_request(self.query(request.key), request, None)
+    }
+
+    fn begin_async(
+        &self,
+        request: &Parsed<'_>,
+        waker: Arc<dyn Waker>,
+    ) -> Result<Result<EventFollower, Arrived<Response>>, Error> {
+        Ok(match self.begin_request(self.query(request.key), request, Some(waker))? {
+            Next::Have(arrived) => Err(arrived),
+            Next::Wait(waiter) => Ok(EventFollower::Memory(waiter)),
+            Next::Claim(_) => unreachable!("only a store is claimed"),
+        })
+    }
+
+    fn begin_batch(&self, requests: Vec<(usize, Parsed<'_>)>) -> (Box<dyn Batch>, Outcomes) {
+        let (mut following, mut outcomes) = (Vec::new(), Vec::new());
+        let waker: Arc<dyn Waker> = Arc::new(NoWaker);
+        for (place, request) in requests {
+            let (query, deadline) = (self.query(request.key), clock::from_now(request.timeout));
+            match self.begin_request(query, &request, Some(Arc::clone(&waker))) {
+                Ok(Next::Have(arrived)) => outcomes.push((place, Ok(arrived))),
+                Ok(Next::Wait(waiter)) => {
+                    following.push(Following { place, hash: query.hash, deadline, waiter });
+                }
+                Ok(Next::Claim(_)) => unreachable!("only a store is claimed"),
+                Err(error) => outcomes.push((place, Err(error))),
+            }
+        }
+        let (table, followers) = (Arc::clone(&self.table), Followers::new(following));
+        (Box::new(MemoryBatch { table, followers }), outcomes)
+    }
+
+    #[inline(always)]
+    fn complete(
         &self,
         lead: u64,
         status: i32,
@@ -50,77 +152,143 @@ impl MemoryBackend {
         }
         let response = data.map(|data| Response::new(status, data));
         let completion = Completion { response, weight: 0, keep: true, ttl };
-        let completed = self.table.complete(lead, completion);
-        completed.map_err(|(error, _)| error)
+        self.table.complete(lead, completion).map_err(|(error, _)| error)
     }
 
-    /// `complete` with an object. After an error it is still the caller's.
-    pub fn complete_object(&self, lead: u64, object: Object) -> Result<usize, Error> {
-        let response = Some(Response::with_object(0, &[], object));
-        let completion = Completion { response, weight: 0, keep: true, ttl: None };
-        self.table.complete(lead_id(lead), completion).map_err(|(error, response)| {
-            response.into_iter().for_each(Response::disown);
-            error
-        })
-    }
-
-    /// Abandons with a response that has an object. After an error that is still the caller's.
-    pub fn abandon_with_object(&self, lead: u64, response: Response) -> Result<usize, Error> {
-        let how = Settle::AbandonWith(response.clone());
-        self.table.settle_counted(lead_id(lead), how).inspect_err(|_| response.disown())
-    }
-
-    /// Leads, replays, or joins the queue. With a waker no thread blocks for the follower.
-    pub fn begin(
+    fn complete_async(
         &self,
-        query: BytesQuery<'_>,
-        parsed: &Parsed<'_>,
-        waker: Option<Arc<dyn Waker>>,
-    ) -> Result<Next, CallFailure> {
-        if let Some(name) = self.with_own_order(parsed) {
-            return self.begin_own(name, parsed, waker);
-        }
-        let follow = match waker {
-            _ if parsed.timeout.is_zero() => Follow::No,
-            None => Follow::Blocking,
-            Some(_) => Follow::Later,
-        };
-        let config = &self.table.config;
-        let defaults = &self.table.defaults;
-        let terms = Terms {
-            lease: parsed.lease.map_or(defaults.lease, |lease| config.lease_of(lease)),
-            ttl: parsed.ttl.map_or(defaults.ttl, clock::span),
-            thread: if parsed.same_thread { thread::serial() } else { 0 },
-            recovers: parsed.recover,
-        };
-        let deadline = match follow {
-            Follow::Later => clock::after(clock::span(parsed.timeout)),
-            Follow::No | Follow::Blocking => NEVER,
-        };
-        let (fingerprint, staleness) = (parsed.fingerprint, parsed.staleness(config));
-        let ask = MemoryAsk { terms, fingerprint, staleness, follow, deadline };
-        let begun = match self.table.begin(query, &ask, waker.as_ref()) {
-            Ok(begun) => begun,
-            Err(error) => match parsed.http.filter(|name| name.is_unique()) {
-                Some(name) if error.kind() == crate::ErrorKind::Mismatch => {
-                    return self.begin_as_another(name, parsed, waker);
-                }
-                _ => return Err(error.into()),
-            },
-        };
-        Ok(match begun {
-            MemoryBegun::Lead(granted) if self.with_own_order(parsed).is_some() => {
-                return self.begin_again(&granted, parsed, waker);
-            }
-            MemoryBegun::Lead(granted) => Next::Have(Arrived::Lead(granted)),
-            MemoryBegun::Replayed(response) => Next::Have(Arrived::Replayed(response)),
-            MemoryBegun::Follow(joined) => Next::Wait(Waiter::new(joined, query.hash, &ask, waker)),
-        })
+        lead: u64,
+        status: i32,
+        data: Option<&[u8]>,
+        ttl: Option<Duration>,
+        _: Arc<dyn Waker>,
+    ) -> Result<Option<EventFollower>, Error> {
+        self.complete(lead, status, data, ttl).map(|_| None)
+    }
+
+    fn settle(&self, lead: u64, how: Settle<Response>) -> Result<(), Error> {
+        self.table.settle(lead_id(lead), how)
+    }
+
+    fn settle_async(
+        &self,
+        lead: u64,
+        how: Settle<Response>,
+        _: Arc<dyn Waker>,
+    ) -> Result<Option<EventFollower>, Error> {
+        self.settle(lead, how).map(|()| None)
+    }
+
+    fn note_oversized(&self, _: u64, _: i32, _: Option<Duration>) {}
+
+    fn details(&self, lead: u64) -> Result<LeadDetails, Error> {
+        let lead = lead_id(lead);
+        let details = self.table.details(lead)?;
+        let (attempt, checkpoint) = (details.attempt, details.checkpoint);
+        Ok(LeadDetails { fence: self.table.fence(lead), attempt, checkpoint })
+    }
+
+    fn followers(&self, lead: u64) -> usize {
+        if self.table.is_forked() { 0 } else { self.table.waiting(lead_id(lead)) }
+    }
+
+    fn renew(&self, lead: u64, lease: Option<Duration>) -> Result<(), Error> {
+        self.table.renew(lead_id(lead), lease.map(|lease| self.table.config.lease_of(lease)))
+    }
+
+    fn checkpoint(&self, lead: u64, data: &[u8]) -> Result<(), Error> {
+        self.table.set_checkpoint(lead_id(lead), data)
+    }
+
+    fn set_failure(&self, lead: u64, text: &str) -> Result<(), Error> {
+        self.table.set_failure(lead_id(lead), text)
+    }
+
+    fn explain_failure(&self, lead: u64, text: &str) -> Result<(), Error> {
+        self.table.explain_failure(lead_id(lead), text)
+    }
+
+    fn last_failure(&self, lead: u64) -> Result<Option<Arc<str>>, Error> {
+        self.table.details(lead_id(lead)).map(|details| details.failure)
+    }
+
+    fn stale(&self, lead: u64) -> Option<Response> {
+        self.table.stale(lead_id(lead))
+    }
+
+    fn has_record(&self, _: &[u8]) -> Result<bool, Error> {
+        Ok(false)
+    }
+
+    fn forget(&self, key: &[u8]) -> Result<bool, Error> {
+        self.table.forget(self.query(key))
+    }
+
+    fn stats(&self) -> Stats {
+        self.table.stats()
+    }
+
+    fn close(&self) {
+        self.table.close();
+    }
+
+    fn shut_down(&self) {
+        self.table.abolish();
     }
 }
 
-impl Drop for MemoryBackend {
-    fn drop(&mut self) {
-        self.table.abolish();
+/// A batch needs no wake-ups, because it polls its followers in `next`.
+struct NoWaker;
+
+impl Waker for NoWaker {
+    fn wake(&self) {}
+}
+
+struct MemoryBatch {
+    table: Arc<MemoryTable<BytesKey, Response>>,
+    followers: Followers<BytesKey, Response>,
+}
+
+impl MemoryBatch {
+    fn complete_one(&self, lead: u64, response: Option<Response>) -> Result<(), Error> {
+        let completion = Completion { response, weight: 0, keep: true, ttl: None };
+        self.table.complete(lead_id(lead), completion).map(drop).map_err(|(error, _)| error)
+    }
+
+    fn settle(&self, leads: Vec<u64>, how: impl Fn() -> Settle<Response>) {
+        for lead in leads.into_iter().map(lead_id).filter(|lead| self.table.has_lead(*lead)) {
+            // This fails only if another leader has taken over since the check.
+            let _ = self.table.settle(lead, how());
+        }
+    }
+}
+
+impl Batch for MemoryBatch {
+    fn check_fork(&self) -> Result<(), Error> {
+        self.table.check_fork()
+    }
+
+    fn awaited(&self) -> Option<usize> {
+        self.followers.awaited()
+    }
+
+    fn next(&mut self, deadline: Moment) -> Outcomes {
+        self.followers.next(deadline)
+    }
+
+    fn complete(&self, responses: &[(u64, &Response)]) -> Vec<Result<(), Error>> {
+        responses.iter().map(|&(lead, it)| self.complete_one(lead, Some(it.clone()))).collect()
+    }
+
+    fn complete_oversized(&self, lead: u64, _: &Response) -> Result<(), Error> {
+        self.complete_one(lead, None)
+    }
+
+    fn abandon(&self, leads: Vec<u64>) {
+        self.settle(leads, || Settle::Abandon);
+    }
+
+    fn cancel(&self, leads: Vec<u64>) {
+        self.settle(leads, || Settle::Cancel);
     }
 }

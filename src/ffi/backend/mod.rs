@@ -1,187 +1,305 @@
-//! A table in memory or over a store. Both have the same functions, so the rest of the C ABI needn't know which one it is.
+//! The table behind a C handle: in memory, or backed by a store.
+//!
+//! Both kinds implement [`Backend`], so the exported functions need no feature conditions. The
+//! in-memory `begin` and `complete` bypass the trait, because they are the hot path.
 
+#[cfg(feature = "capi")]
+mod http;
 mod memory;
+#[cfg(feature = "store")]
 mod store;
-mod unique;
-mod verbs;
 mod wait;
 
+use std::any::Any;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
 use self::memory::MemoryBackend;
-use self::store::Durable;
-pub(super) use self::verbs::Verbs;
-pub(super) use self::wait::{EventFollower, Next, PendingSettle, arrived};
+#[cfg(feature = "store")]
+pub(super) use self::store::StoreBackend;
+#[cfg(feature = "store")]
+use self::store::open as open_store;
+pub(super) use self::wait::{EventFollower, Next};
 use super::code::{CallFailure, ONCEFLIGHT_E_TOO_LARGE};
 use super::options::{Lengths, onceflight_options};
 use super::request::Parsed;
 use crate::Stats;
-use crate::error::Error;
-use crate::idempotency::internal::{ClaimAttempt, Led, PendingBegin};
+use crate::error::{Error, ErrorKind};
+use crate::platform::clock::Moment;
 use crate::response::Response;
-use crate::table::internal::{Arrived, BytesQuery, TableConfig, Waker, lead_id};
+use crate::table::internal::{Arrived, BytesQuery, Settle, TableConfig, Waker};
 
-#[allow(clippy::large_enum_variant)] // it is boxed
-pub(super) enum Table {
+/// The operations that every kind of table supports.
+pub(super) trait Backend: Any + Send + Sync {
+    fn check_fork(&self) -> Result<(), Error>;
+
+    /// Starts a request whose caller may block in [`Next::wait`].
+    fn begin(&self, request: &Parsed<'_>) -> Result<Next, Error>;
+
+    /// Starts a request without blocking. Returns `Err` with the outcome if it is already known.
+    /// Otherwise `waker` is called when the follower should be polled.
+    fn begin_async(
+        &self,
+        request: &Parsed<'_>,
+        waker: Arc<dyn Waker>,
+    ) -> Result<Result<EventFollower, Arrived<Response>>, Error>;
+
+    /// Starts the requests of a batch, each with its index. Also returns the outcomes that are
+    /// already known.
+    fn begin_batch(&self, requests: Vec<(usize, Parsed<'_>)>) -> (Box<dyn Batch>, Outcomes);
+
+    /// Completes a lead, and returns the number of followers in this process that it reached.
+    /// Without `data`, other callers learn only that the work was executed.
+    fn complete(
+        &self,
+        lead: u64,
+        status: i32,
+        data: Option<&[u8]>,
+        ttl: Option<Duration>,
+    ) -> Result<usize, Error>;
+
+    /// Like `complete`, without blocking. Returns `None` if the lead is already settled.
+    fn complete_async(
+        &self,
+        lead: u64,
+        status: i32,
+        data: Option<&[u8]>,
+        ttl: Option<Duration>,
+        waker: Arc<dyn Waker>,
+    ) -> Result<Option<EventFollower>, Error>;
+
+    fn settle(&self, lead: u64, how: Settle<Response>) -> Result<(), Error>;
+
+    /// Like `settle`, without blocking. Returns `None` if the lead is already settled.
+    fn settle_async(
+        &self,
+        lead: u64,
+        how: Settle<Response>,
+        waker: Arc<dyn Waker>,
+    ) -> Result<Option<EventFollower>, Error>;
+
+    /// Records that the work of a lead was executed, although its response is too large.
+    fn note_oversized(&self, lead: u64, status: i32, ttl: Option<Duration>);
+
+    fn details(&self, lead: u64) -> Result<LeadDetails, Error>;
+
+    /// Returns the number of callers in this process that wait for a lead.
+    fn followers(&self, lead: u64) -> usize;
+
+    fn renew(&self, lead: u64, lease: Option<Duration>) -> Result<(), Error>;
+
+    fn checkpoint(&self, lead: u64, data: &[u8]) -> Result<(), Error>;
+
+    fn set_failure(&self, lead: u64, text: &str) -> Result<(), Error>;
+
+    /// Like `set_failure`, but keeps a message that the leader has already set.
+    fn explain_failure(&self, lead: u64, text: &str) -> Result<(), Error>;
+
+    fn last_failure(&self, lead: u64) -> Result<Option<Arc<str>>, Error>;
+
+    /// Returns the outdated response that a lead is refreshing.
+    fn stale(&self, lead: u64) -> Option<Response>;
+
+    /// Returns whether the store has a record of the key.
+    fn has_record(&self, key: &[u8]) -> Result<bool, Error>;
+
+    fn forget(&self, key: &[u8]) -> Result<bool, Error>;
+
+    fn stats(&self) -> Stats;
+
+    fn close(&self);
+
+    /// Abandons all leads, because the C handle is being freed.
+    fn shut_down(&self);
+}
+
+/// The requests of a batch that are in progress. A batch may outlive the table's handle.
+pub(super) trait Batch: Send + Sync {
+    fn check_fork(&self) -> Result<(), Error>;
+
+    /// Returns the index of the next request to wait for, or `None` if all have an outcome.
+    fn awaited(&self) -> Option<usize>;
+
+    /// Waits until some requests have an outcome, or until the deadline.
+    fn next(&mut self, deadline: Moment) -> Outcomes;
+
+    fn complete(&self, responses: &[(u64, &Response)]) -> Vec<Result<(), Error>>;
+
+    /// Records that the work of a lead was executed, although its response is too large.
+    fn complete_oversized(&self, lead: u64, unkept: &Response) -> Result<(), Error>;
+
+    /// Abandons those of the leads that are not settled yet.
+    fn abandon(&self, leads: Vec<u64>);
+
+    /// Cancels leads that `begin_batch` returned and that the caller never received.
+    fn cancel(&self, leads: Vec<u64>);
+}
+
+/// Outcomes of a batch's requests, each with the request's index.
+pub(super) type Outcomes = Vec<(usize, Result<Arrived<Response>, Error>)>;
+
+pub(super) struct LeadDetails {
+    pub fence: u64,
+    pub attempt: u32,
+    pub checkpoint: Option<Arc<[u8]>>,
+}
+
+pub(super) struct Table {
+    kind: Kind,
+    lengths: Lengths,
+}
+
+enum Kind {
     Memory(MemoryBackend),
-    Store(Durable),
+    Store(Arc<dyn Backend>),
 }
 
 impl Table {
-    /// `None`: a table in memory.
-    pub fn open(url: Option<&str>, options: &onceflight_options) -> Result<Self, CallFailure> {
-        options.apply_to(TableConfig::default()).check()?;
-        match url {
-            None => Ok(Self::Memory(MemoryBackend::new(options))),
-            Some(url) => Ok(Self::Store(Durable::open(url, options)?)),
-        }
+    /// Opens the store at `url`, or creates an in-memory table if there is no URL.
+    pub fn open(url: Option<&str>, options: &onceflight_options) -> Result<Self, Error> {
+        let defaults =
+            if url.is_some() { TableConfig::over_store() } else { TableConfig::default() };
+        let config = options.apply_to(defaults);
+        config.check()?;
+        let lengths = Lengths::of(&config);
+        let kind = match url {
+            None => Kind::Memory(MemoryBackend::new(config)),
+            Some(url) => Kind::Store(open_store(url, config, options.opens_late())?),
+        };
+        Ok(Self { kind, lengths })
     }
 
     #[inline]
     pub fn lengths(&self) -> &Lengths {
-        match self {
-            Self::Memory(table) => &table.lengths,
-            Self::Store(table) => &table.lengths,
+        &self.lengths
+    }
+
+    /// Returns the backend for a call that may block.
+    #[inline]
+    pub fn backend(&self) -> BackendRef<'_> {
+        match &self.kind {
+            Kind::Memory(memory) => BackendRef::Memory(memory),
+            Kind::Store(store) => BackendRef::Store(Arc::clone(store)),
         }
+    }
+
+    /// Returns the backend of an in-memory table.
+    #[inline(always)]
+    pub fn memory(&self) -> Option<&MemoryBackend> {
+        match &self.kind {
+            Kind::Memory(memory) => Some(memory),
+            Kind::Store(_) => None,
+        }
+    }
+
+    /// Like `memory`, for the calls that share an object.
+    pub fn for_objects(&self) -> Result<&MemoryBackend, Error> {
+        self.memory().ok_or_else(|| {
+            Error::new(ErrorKind::Invalid, "a store can't keep an object: complete with bytes")
+        })
     }
 
     #[inline]
-    pub fn verbs(&self) -> Verbs<'_> {
-        match self {
-            Self::Memory(table) => Verbs::Memory(table),
-            Self::Store(table) => Verbs::Store(Arc::clone(&table.shared)),
-        }
-    }
-
     pub fn check_fork(&self) -> Result<(), Error> {
-        match self {
-            Self::Memory(memory) => memory.table.check_fork(),
-            Self::Store(table) => table.shared.check_fork(),
+        match &self.kind {
+            Kind::Memory(memory) => memory.check_fork(),
+            Kind::Store(store) => store.check_fork(),
         }
     }
 
-    /// The usual outcomes of a plain begin, found quickly: a response that is kept, or the lead of a vacant key. `Err`: it is
-    /// another one, and nothing was done. The hash of the key is for `begin_slow`.
+    /// Handles the two common outcomes of a plain `begin`: a cached response, and the lead of a
+    /// vacant key. Otherwise nothing changes, and `Err` has the key's hash for `begin_slow`.
     #[inline(always)]
     pub fn begin_fast(&self, key: &[u8]) -> Result<Arrived<Response>, u64> {
-        let Self::Memory(memory) = self else { return Err(0) };
+        let Some(memory) = self.memory() else { return Err(0) };
         let query = memory.query(key);
         memory.table.begin_fast(query, 0).ok_or(query.hash)
     }
 
-    /// The rest of a plain begin, on a thread that may block.
+    /// Continues a plain `begin` that `begin_fast` could not handle.
     #[inline(never)]
-    pub fn begin_slow(
-        &self,
-        key: &[u8],
-        hash: u64,
-        timeout: Duration,
-    ) -> Result<Next, CallFailure> {
+    pub fn begin_slow(&self, key: &[u8], hash: u64, timeout: Duration) -> Result<Next, Error> {
         self.check_fork()?;
-        let parsed = Parsed::plain(key, timeout);
-        match self {
-            Self::Memory(memory) => memory.begin(BytesQuery { key, hash }, &parsed, None),
-            Self::Store(_) => self.begin(&parsed),
+        let request = Parsed::plain(key, timeout);
+        match &self.kind {
+            Kind::Memory(memory) => memory.begin_key(BytesQuery { key, hash }, &request, None),
+            Kind::Store(store) => store.begin(&request),
         }
     }
 
-    /// A begin on a thread that may block.
-    pub fn begin(&self, parsed: &Parsed<'_>) -> Result<Next, CallFailure> {
-        match self {
-            Self::Memory(memory) => memory.begin(memory.query(parsed.key), parsed, None),
-            Self::Store(table) => {
-                let attempt = ClaimAttempt::new(&table.shared, table.asking(parsed)?, None);
-                Ok(Next::Attempt(Box::new(attempt)))
-            }
-        }
-    }
-
-    /// A begin that doesn't block. If its outcome isn't there yet, `waker` says when to poll the follower.
-    pub fn begin_later(
-        &self,
-        parsed: &Parsed<'_>,
-        waker: Arc<dyn Waker>,
-    ) -> Result<Result<EventFollower, Arrived<Response>>, CallFailure> {
-        match self {
-            Self::Memory(memory) => {
-                let next = memory.begin(memory.query(parsed.key), parsed, Some(waker))?;
-                Ok(match next {
-                    Next::Have(arrived) => Err(arrived),
-                    Next::Wait(waiter) => Ok(EventFollower::Memory(waiter)),
-                    Next::Attempt(_) => unreachable!("in memory"),
-                })
-            }
-            Self::Store(table) => {
-                let pending = PendingBegin::begin(&table.shared, table.asking(parsed)?, waker)?;
-                Ok(Ok(EventFollower::Store(pending)))
-            }
-        }
-    }
-
-    pub fn details(&self, number: u64) -> Result<Led, Error> {
-        match self {
-            Self::Memory(memory) => {
-                let lead = lead_id(number);
-                let details = memory.table.details(lead)?;
-                let (attempt, checkpoint) = (details.attempt, details.checkpoint);
-                Ok(Led { number, fence: memory.table.fence(lead), attempt, checkpoint })
-            }
-            Self::Store(table) => table.shared.details(number),
-        }
-    }
-
-    /// How many callers of this process wait for the outcome of a lead.
-    pub fn followers(&self, lead: u64) -> usize {
-        match self {
-            Self::Memory(memory) if memory.table.is_forked() => 0,
-            Self::Memory(memory) => memory.table.waiting(lead_id(lead)),
-            Self::Store(table) => table.shared.followers(lead),
-        }
-    }
-
-    pub fn close(&self) {
-        match self {
-            Self::Memory(memory) => memory.table.close(),
-            Self::Store(table) => table.shared.close(),
-        }
-    }
-
-    /// `close`, and then waits for the destructors that it has left to threads of the library.
-    pub fn close_wait(&self, timeout: Duration) -> Result<(), Error> {
-        self.close();
-        match self {
-            Self::Memory(memory) => memory.table.wait_for_destructors(timeout),
-            Self::Store(_) => Ok(()),
-        }
-    }
-
-    pub fn stats(&self) -> Stats {
-        match self {
-            Self::Memory(memory) => memory.table.stats(),
-            Self::Store(table) => table.shared.stats(),
-        }
-    }
-
-    /// Remembers that the work of a lead was executed, although its response is too large to keep.
-    pub fn note_unkept(&self, lead: u64, status: i32, ttl: Option<Duration>) {
-        if let Self::Store(table) = self {
-            let _ = table.shared.note_result(lead, Response::unkept(status), ttl);
-        }
-    }
-
-    /// Refuses more bytes than a response may have. Call this before you read them: the length may be wrong.
+    /// Rejects a response that exceeds the limit. Callers must check this before they read the
+    /// bytes, because the length may be garbage.
     #[inline]
     pub fn check_response_len(&self, len: usize) -> Result<(), CallFailure> {
-        let most = self.lengths().response;
-        if len <= most { Ok(()) } else { Err(too_long(len, most)) }
+        let max = self.lengths.response;
+        if len <= max { Ok(()) } else { Err(too_long(len, max)) }
     }
 }
 
+impl Drop for Table {
+    fn drop(&mut self) {
+        self.backend().shut_down();
+    }
+}
+
+/// A reference to a backend. It owns a store backend, because C programs may free the table while
+/// a call is blocked in the store. In-memory operations never block.
+pub(super) enum BackendRef<'a> {
+    Memory(&'a MemoryBackend),
+    Store(Arc<dyn Backend>),
+}
+
+impl BackendRef<'_> {
+    /// Calls [`Backend::complete`], without dynamic dispatch for an in-memory table.
+    #[inline(always)]
+    pub fn complete(
+        &self,
+        lead: u64,
+        status: i32,
+        data: Option<&[u8]>,
+        ttl: Option<Duration>,
+    ) -> Result<usize, Error> {
+        match self {
+            Self::Memory(memory) => memory.complete(lead, status, data, ttl),
+            Self::Store(store) => store.complete(lead, status, data, ttl),
+        }
+    }
+}
+
+impl Deref for BackendRef<'_> {
+    type Target = dyn Backend;
+
+    #[inline]
+    fn deref(&self) -> &Self::Target {
+        match self {
+            Self::Memory(memory) => *memory,
+            Self::Store(store) => &**store,
+        }
+    }
+}
+
+/// Reports which feature the URL needs, in a build that has no stores at all.
+#[cfg(not(feature = "store"))]
+fn open_store(url: &str, _: TableConfig, _: bool) -> Result<Arc<dyn Backend>, Error> {
+    let url = if url.starts_with("mariadb") { "mysql" } else { url };
+    let features = ["sqlite", "postgres", "mysql", "redis", "memcached"];
+    Err(match features.into_iter().find(|feature| url.starts_with(feature)) {
+        Some(feature) => Error::new(
+            ErrorKind::Unsupported,
+            format!("this build has no store for {feature}:; build with the feature `{feature}`"),
+        ),
+        None => Error::new(
+            ErrorKind::Invalid,
+            "there is no store for this URL; this build supports only memory:",
+        ),
+    })
+}
+
 #[cold]
-fn too_long(len: usize, most: usize) -> CallFailure {
+fn too_long(len: usize, max: usize) -> CallFailure {
     let detail = format!(
-        "it has {len} bytes, and max_response_len is {most}; use a shorter one, or raise the limit"
+        "it has {len} bytes, and max_response_len is {max}; use a shorter one, or raise the limit"
     );
     CallFailure::new(ONCEFLIGHT_E_TOO_LARGE, detail)
 }

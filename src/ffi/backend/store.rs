@@ -1,68 +1,307 @@
-//! A table over a store.
+//! The store backend.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use super::wait::{EventResult, StoreCall};
+use super::{Backend, Batch, EventFollower, LeadDetails, Next, Outcomes};
+use crate::Stats;
 use crate::error::Error;
-use crate::ffi::http_name::HttpName;
-use crate::ffi::options::{Lengths, onceflight_options};
+use crate::ffi::http_name::{DIGITS, digits};
 use crate::ffi::request::Parsed;
-use crate::http::record::HttpRecords;
-use crate::idempotency::internal::{Asking, Renewal, StoreTable};
-use crate::platform::clock::ending;
+use crate::idempotency::internal::{
+    Asking, Begun, ClaimAttempt, ClaimBatch, Led, PendingBegin, Renewal, StoreTable,
+};
+use crate::platform::clock::{self, Moment, ending};
+use crate::platform::signals::survive;
+use crate::platform::sync::Mutex;
 use crate::platform::thread;
+use crate::response::Response;
 use crate::store::RecordKey;
 use crate::table::OnLeaseExpired;
-use crate::table::internal::TableConfig;
+use crate::table::internal::{Arrived, Granted, Settle, TableConfig, Waker, lead_id};
 
-pub struct Durable {
-    pub shared: Arc<StoreTable>,
-    pub lengths: Lengths,
+#[derive(Clone)]
+pub struct StoreBackend {
+    pub table: Arc<StoreTable>,
 }
 
-impl Durable {
-    pub fn open(url: &str, options: &onceflight_options) -> Result<Self, Error> {
-        let config = options.apply_to(TableConfig::over_store());
-        let lengths = Lengths::of(&config);
-        #[cfg(all(feature = "sqlite", target_os = "linux", target_pointer_width = "64"))]
-        if url.starts_with("sqlite:") {
-            crate::ffi::file_locks::install();
+/// Opens the store at `url`. With `late`, this succeeds even if no server responds yet.
+pub fn open(url: &str, config: TableConfig, late: bool) -> Result<Arc<dyn Backend>, Error> {
+    #[cfg(all(feature = "sqlite", target_os = "linux", target_pointer_width = "64"))]
+    if url.starts_with("sqlite:") {
+        crate::ffi::file_locks::install();
+    }
+    let open = if late { StoreTable::open_late } else { StoreTable::open };
+    Ok(Arc::new(StoreBackend { table: open(url, config)? }))
+}
+
+impl StoreBackend {
+    /// Converts a C request into the table's form.
+    fn request(&self, request: &Parsed<'_>) -> Result<Asking, Error> {
+        let config = self.table.config();
+        let key = match request.http {
+            Some(name) => {
+                let (scope, key) = name.split(name.text(), &config.scope);
+                RecordKey::new(scope, key)?
+            }
+            None => RecordKey::new(&config.scope, request.key)?,
+        };
+        let staleness = request.staleness(config).unwrap_or(config.staleness);
+        let at_most_once = config.on_lease_expired == OnLeaseExpired::Hold;
+        let converted = Asking {
+            key: Arc::new(key),
+            fingerprint: request.fingerprint.map(Into::into),
+            timeout: request.timeout,
+            lease: ending(request.lease.unwrap_or(config.lease)),
+            ttl: request.ttl.unwrap_or(self.table.ttl(at_most_once)),
+            renewal: Renewal::of(staleness, at_most_once)?,
+            recover: request.recover,
+            at_most_once,
+            former: None,
+            is_found: false,
+            unique: None,
+            note: None,
+            thread: if request.same_thread { thread::serial() } else { 0 },
+        };
+        #[cfg(feature = "capi")]
+        if let Some(name) = request.http {
+            return self.with_http_rules(name, converted);
         }
-        let open = if options.opens_late() { StoreTable::open_late } else { StoreTable::open };
-        Ok(Self { shared: open(url, config)?, lengths })
+        Ok(converted)
     }
 
-    pub fn asking(&self, parsed: &Parsed<'_>) -> Result<Asking, Error> {
-        let config = self.shared.config();
-        let scope = &config.scope;
-        let (key, former) = match parsed.http {
-            Some(name) => (name.record(scope)?, Some(name.former(scope)?)),
-            None => (RecordKey::new(scope, parsed.key)?, None),
-        };
-        let staleness = parsed.staleness(config).unwrap_or(config.staleness);
-        let unique = parsed.http.map(|name| name.unique(scope)).transpose()?.flatten();
-        let at_most_once = config.on_lease_expired == OnLeaseExpired::Hold;
-        let note = parsed.http.and_then(HttpName::note);
-        Ok(Asking {
-            key: Arc::new(key),
-            fingerprint: parsed.fingerprint.map(Into::into),
-            timeout: parsed.timeout,
-            lease: ending(parsed.lease.unwrap_or(config.lease)),
-            ttl: parsed.ttl.unwrap_or(self.shared.ttl(at_most_once)),
-            renewal: Renewal::of(staleness, at_most_once)?,
-            recover: parsed.recover,
-            at_most_once,
-            former,
-            is_found: unique.is_some(),
-            unique,
-            note: note.and_then(|text| self.shared.note(at_most_once, &text, &HttpRecords)),
-            thread: if parsed.same_thread { thread::serial() } else { 0 },
+    /// Runs `settle` on one of the table's threads, after earlier calls for the same lead, and then
+    /// calls `waker`. Dropping the returned follower does not cancel the call.
+    fn spawn_settle(
+        &self,
+        lead: u64,
+        waker: Arc<dyn Waker>,
+        settle: impl FnOnce(&Self) -> Result<(), Error> + Send + 'static,
+    ) -> Result<EventFollower, Error> {
+        let pending = PendingSettle(Arc::default());
+        let (result, backend) = (Arc::clone(&pending.0), self.clone());
+        self.table.run_apart(lead, move || {
+            let settled = survive(|| settle(&backend));
+            let settled = settled.unwrap_or_else(|| Err(Error::store("the store panicked")));
+            *result.lock() = Some(settled);
+            waker.wake();
+        })?;
+        Ok(EventFollower::Store(Box::new(pending)))
+    }
+}
+
+impl Backend for StoreBackend {
+    fn check_fork(&self) -> Result<(), Error> {
+        self.table.check_fork()
+    }
+
+    fn begin(&self, request: &Parsed<'_>) -> Result<Next, Error> {
+        let attempt = ClaimAttempt::new(&self.table, self.request(request)?, None);
+        Ok(Next::Claim(Box::new(move || attempt.run().map(arrived))))
+    }
+
+    fn begin_async(
+        &self,
+        request: &Parsed<'_>,
+        waker: Arc<dyn Waker>,
+    ) -> Result<Result<EventFollower, Arrived<Response>>, Error> {
+        let pending = PendingBegin::begin(&self.table, self.request(request)?, waker)?;
+        Ok(Ok(EventFollower::Store(Box::new(pending))))
+    }
+
+    fn begin_batch(&self, requests: Vec<(usize, Parsed<'_>)>) -> (Box<dyn Batch>, Outcomes) {
+        let (mut valid, mut rejected) = (Vec::new(), Vec::new());
+        for (index, request) in requests {
+            match self.request(&request) {
+                Ok(request) => valid.push((index, request)),
+                Err(error) => rejected.push((index, Err(error))),
+            }
+        }
+        let (table, claims) = (Arc::clone(&self.table), ClaimBatch::new(&self.table, valid));
+        (Box::new(StoreBatch { table, claims }), rejected)
+    }
+
+    fn complete(
+        &self,
+        lead: u64,
+        status: i32,
+        data: Option<&[u8]>,
+        ttl: Option<Duration>,
+    ) -> Result<usize, Error> {
+        // Followers that join during the store call are not counted.
+        let followers = self.table.followers(lead);
+        self.table.complete(lead, &response(status, data), ttl).map(|()| followers)
+    }
+
+    fn complete_async(
+        &self,
+        lead: u64,
+        status: i32,
+        data: Option<&[u8]>,
+        ttl: Option<Duration>,
+        waker: Arc<dyn Waker>,
+    ) -> Result<Option<EventFollower>, Error> {
+        let response = response(status, data);
+        self.table.check_fork()?;
+        // The response is queued first, so that it is stored even if the table is freed before the
+        // thread runs.
+        self.table.queue_result(lead, response.clone(), ttl);
+        self.spawn_settle(lead, waker, move |it| it.table.complete(lead, &response, ttl))
+            .inspect_err(|_| self.table.unqueue_result(lead))
+            .map(Some)
+    }
+
+    fn settle(&self, lead: u64, how: Settle<Response>) -> Result<(), Error> {
+        let abandons = matches!(how, Settle::Abandon | Settle::AbandonWith(_));
+        self.table.settle(lead, how).inspect_err(|_| {
+            if abandons {
+                // The store is unavailable, so the table retries in the background.
+                self.table.give_up(lead, clock::instant_after(Duration::ZERO));
+            }
         })
     }
+
+    fn settle_async(
+        &self,
+        lead: u64,
+        how: Settle<Response>,
+        waker: Arc<dyn Waker>,
+    ) -> Result<Option<EventFollower>, Error> {
+        self.spawn_settle(lead, waker, move |it| it.settle(lead, how)).map(Some)
+    }
+
+    fn note_oversized(&self, lead: u64, status: i32, ttl: Option<Duration>) {
+        let _ = self.table.note_result(lead, Response::unkept(status), ttl);
+    }
+
+    fn details(&self, lead: u64) -> Result<LeadDetails, Error> {
+        let Led { fence, attempt, checkpoint, .. } = self.table.details(lead)?;
+        Ok(LeadDetails { fence, attempt, checkpoint })
+    }
+
+    fn followers(&self, lead: u64) -> usize {
+        self.table.followers(lead)
+    }
+
+    fn renew(&self, lead: u64, lease: Option<Duration>) -> Result<(), Error> {
+        self.table.renew(lead, lease)
+    }
+
+    fn checkpoint(&self, lead: u64, data: &[u8]) -> Result<(), Error> {
+        self.table.checkpoint(lead, data)
+    }
+
+    fn set_failure(&self, lead: u64, text: &str) -> Result<(), Error> {
+        self.table.set_failure(lead, text)
+    }
+
+    fn explain_failure(&self, lead: u64, text: &str) -> Result<(), Error> {
+        self.table.explain_failure(lead, text)
+    }
+
+    fn last_failure(&self, lead: u64) -> Result<Option<Arc<str>>, Error> {
+        Ok(self.table.last_failure(lead)?.map(Arc::from))
+    }
+
+    fn stale(&self, lead: u64) -> Option<Response> {
+        self.table.stale_of(lead)
+    }
+
+    fn has_record(&self, key: &[u8]) -> Result<bool, Error> {
+        self.table.has_record(key)
+    }
+
+    fn forget(&self, key: &[u8]) -> Result<bool, Error> {
+        let scope = &self.table.config().scope;
+        if self.table.forget(&RecordKey::new(scope, key)?)? {
+            return Ok(true);
+        }
+        // The key may be the name of an HTTP request's record: a hexadecimal scope, then the key.
+        match digits(key).filter(|_| scope.is_empty()) {
+            Some(scope) => self.table.forget(&RecordKey::new(scope, &key[DIGITS..])?),
+            None => Ok(false),
+        }
+    }
+
+    fn stats(&self) -> Stats {
+        self.table.stats()
+    }
+
+    fn close(&self) {
+        self.table.close();
+    }
+
+    fn shut_down(&self) {
+        self.table.finish_work();
+        self.table.abolish();
+    }
 }
 
-impl Drop for Durable {
-    fn drop(&mut self) {
-        self.shared.finish_work();
-        self.shared.abolish();
+struct StoreBatch {
+    table: Arc<StoreTable>,
+    claims: ClaimBatch,
+}
+
+impl Batch for StoreBatch {
+    fn check_fork(&self) -> Result<(), Error> {
+        self.table.check_fork()
     }
+
+    fn awaited(&self) -> Option<usize> {
+        self.claims.awaited()
+    }
+
+    fn next(&mut self, deadline: Moment) -> Outcomes {
+        let outcomes = self.claims.next(deadline).into_iter();
+        outcomes.map(|(index, begun)| (index, begun.map(arrived))).collect()
+    }
+
+    fn complete(&self, responses: &[(u64, &Response)]) -> Vec<Result<(), Error>> {
+        self.table.complete_many(responses)
+    }
+
+    fn complete_oversized(&self, lead: u64, unkept: &Response) -> Result<(), Error> {
+        self.table.note_result(lead, unkept.clone(), None)
+    }
+
+    fn abandon(&self, leads: Vec<u64>) {
+        self.table.give_up_many(leads);
+    }
+
+    fn cancel(&self, leads: Vec<u64>) {
+        debug_assert!(leads.is_empty(), "a store grants no lead before the first `next`");
+    }
+}
+
+impl StoreCall for PendingBegin {
+    fn is_ready(&self) -> bool {
+        self.is_told()
+    }
+
+    fn poll(&mut self) -> Option<EventResult> {
+        PendingBegin::poll(self).map(|begun| begun.map(|begun| Some(arrived(begun))))
+    }
+}
+
+/// Receives the result of `StoreBackend::spawn_settle`.
+struct PendingSettle(Arc<Mutex<Option<Result<(), Error>>>>);
+
+impl StoreCall for PendingSettle {
+    fn is_ready(&self) -> bool {
+        self.0.lock().is_some()
+    }
+
+    fn poll(&mut self) -> Option<EventResult> {
+        self.0.lock().take().map(|settled| settled.map(|()| None))
+    }
+}
+
+/// Converts a store's outcome into the form that the in-memory table uses.
+fn arrived(begun: Begun) -> Arrived<Response> {
+    begun.map_lead(|led| Granted { id: lead_id(led.number), attempt: led.attempt })
+}
+
+fn response(status: i32, data: Option<&[u8]>) -> Response {
+    data.map_or_else(|| Response::unkept(status), |data| Response::new(status, data))
 }

@@ -32,7 +32,7 @@
 //! | `many`, `transaction`, `dialect` | many keys, and the caller's own transaction |
 
 mod connection;
-#[cfg(feature = "capi")]
+#[cfg(feature = "capi-core")]
 pub(super) mod dialect;
 mod fault;
 mod fences;
@@ -53,7 +53,7 @@ use mysql::Row;
 
 use self::connection::{MysqlConnection, MysqlServer};
 use self::news::{MysqlListener, MysqlWaits};
-#[cfg(feature = "capi")]
+#[cfg(feature = "capi-core")]
 pub(crate) use self::schema::tables;
 use self::statements::MysqlTexts;
 use self::wire::MysqlReply;

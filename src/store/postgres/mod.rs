@@ -40,7 +40,7 @@
 
 mod connection;
 mod dial;
-#[cfg(feature = "capi")]
+#[cfg(feature = "capi-core")]
 pub(super) mod dialect;
 mod executor;
 mod fault;
@@ -73,11 +73,11 @@ use tokio_postgres::Row;
 use self::connection::Connection;
 use self::fences::Fences;
 use self::news::PostgresListener;
-#[cfg(feature = "capi")]
+#[cfg(feature = "capi-core")]
 pub(crate) use self::schema::tables;
 use self::server::PostgresServer;
 use self::statements::Texts;
-#[cfg(feature = "capi")]
+#[cfg(feature = "capi-core")]
 pub(crate) use self::statements::unqualified;
 use self::template::Schema;
 use super::pool::Pool;

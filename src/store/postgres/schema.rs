@@ -52,7 +52,7 @@ const PARTS: &str = "
             AND CASE WHEN has_sequence_privilege(pg_class.oid, 'USAGE, SELECT') THEN pg_sequence_last_value(pg_class.oid) IS NULL END)";
 
 /// What makes the tables, and whatever is missing of them.
-#[cfg(feature = "capi")]
+#[cfg(feature = "capi-core")]
 pub(crate) fn tables() -> String {
     super::template::fill_unqualified(&script())
 }

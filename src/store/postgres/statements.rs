@@ -3,7 +3,7 @@
 use tokio_postgres::types::Type;
 
 use super::template::Schema;
-#[cfg(feature = "capi")]
+#[cfg(feature = "capi-core")]
 use super::template::fill_unqualified;
 use crate::store::PostgresStatement;
 use crate::store::sql::sql_text;
@@ -42,7 +42,7 @@ pub(super) const fn types(statement: PostgresStatement) -> &'static [Type] {
 }
 
 /// The texts for programs that have a connection, and whose `search_path` says where the tables are. No server is asked.
-#[cfg(feature = "capi")]
+#[cfg(feature = "capi-core")]
 pub(crate) fn unqualified(statement: PostgresStatement) -> String {
     fill_unqualified(&only("public", sql_text!(statement)))
 }

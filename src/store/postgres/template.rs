@@ -51,7 +51,7 @@ fn with_parts(template: &str) -> String {
 }
 
 /// Fills a text for a connection that finds the tables by its own `search_path`, whichever schema they are in.
-#[cfg(feature = "capi")]
+#[cfg(feature = "capi-core")]
 pub(super) fn fill_unqualified(template: &str) -> String {
     // Without a colon, which begins a parameter's name for some drivers.
     const TELL: &str = "CASE WHEN watched THEN CAST(pg_notify('onceflight_' ||

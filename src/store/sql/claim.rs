@@ -31,7 +31,7 @@ pub(in crate::store) enum ClaimOrder {
     /// A key that has a record costs one read, and no lock.
     FindFirst,
     /// The same in a transaction, whose plain reads may show the past.
-    #[cfg_attr(not(feature = "capi"), allow(dead_code))]
+    #[cfg_attr(not(feature = "capi-core"), allow(dead_code))]
     FindThenLock,
     /// In a MySQL transaction that goes on after the claim: see [`claim_in_line`].
     InLine,
@@ -175,10 +175,10 @@ pub(super) mod column {
     /// A server sends an expired one to followers alone.
     pub const BODY: usize = 14;
     /// The table's schema, on a caller's connection to Postgres.
-    #[cfg(feature = "capi")]
+    #[cfg(feature = "capi-core")]
     pub const PLACE: usize = 15;
     /// Whether `Insert` has inserted a signpost there, too.
-    #[cfg(feature = "capi")]
+    #[cfg(feature = "capi-core")]
     pub const IS_POSTED: usize = 16;
 }
 

@@ -17,7 +17,7 @@
     allow(unused_imports, unused_macros)
 )]
 
-#[cfg(feature = "capi")]
+#[cfg(feature = "capi-core")]
 pub(super) mod caller;
 pub(super) mod claim;
 #[cfg(feature = "servers")]

@@ -55,7 +55,7 @@
 //! | `many`, `transaction`, `dialect` | many keys, and the caller's own transaction |
 
 mod connection;
-#[cfg(feature = "capi")]
+#[cfg(feature = "capi-core")]
 pub(super) mod dialect;
 mod fault;
 mod file;
@@ -90,7 +90,7 @@ pub(crate) use connection::{Own, moment, use_wal, wait};
 pub(crate) use fault::{FLAGS, SqliteFault};
 pub(crate) use file::InUse;
 pub(crate) use registry::{InsideSqlite, Listing, list};
-#[cfg(feature = "capi")]
+#[cfg(feature = "capi-core")]
 pub(crate) use schema::TABLES;
 pub use statements::SqliteStatements;
 

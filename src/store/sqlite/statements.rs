@@ -44,9 +44,9 @@ macro_rules! expired {
     };
 }
 
-#[cfg(feature = "capi")]
+#[cfg(feature = "capi-core")]
 pub(super) const IS_LIVE: &str = live!();
-#[cfg(feature = "capi")]
+#[cfg(feature = "capi-core")]
 pub(super) const IS_EXPIRED: &str = expired!();
 
 /// This lead's, and not settled.

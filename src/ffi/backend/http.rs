@@ -1,0 +1,143 @@
+//! The rules for beginning an HTTP request, whose record may have more than one name.
+//!
+//! The in-memory rules follow those of the store-backed table, with one exception: a caller does
+//! not wait for a leader that has other credentials, but is told that the request is in progress.
+
+use std::sync::Arc;
+
+use super::memory::MemoryBackend;
+use super::{Next, StoreBackend};
+use crate::error::{Error, ErrorKind};
+use crate::ffi::http_name::HttpName;
+use crate::ffi::request::Parsed;
+use crate::http::record::HttpRecords;
+use crate::http::request::host::LONGEST_HOST;
+use crate::http::request::{LONGEST_NOTE, key};
+use crate::idempotency::internal::{
+    Asking, Former, Met, UniqueKey, carried_out, is_verified, meet,
+};
+use crate::store::RecordKey;
+use crate::table::internal::{Arrived, Granted, Settle, Waker};
+
+// The buffers of `onceflight_http_name` fit the longest name (scope, key and host) and note.
+const _: () = assert!(32 + key::LONGEST + 1 + LONGEST_HOST <= 544 && LONGEST_NOTE <= 768);
+
+impl StoreBackend {
+    /// Adds the record's other names and the note for operators to a request.
+    pub(super) fn with_http_rules(
+        &self,
+        name: HttpName<'_>,
+        request: Asking,
+    ) -> Result<Asking, Error> {
+        let scope = &self.table.config().scope;
+        let mut names = Vec::new();
+        for text in name.legacy_texts() {
+            names.push(RecordKey::new(scope, text)?);
+        }
+        names.retain(|name| *name != *request.key);
+        let fingerprints = name.legacy_fingerprints().into_iter().map(Arc::from).collect();
+        let former = Some(Arc::new(Former { earlier: Vec::new(), names, fingerprints }));
+        let (own_scope, own_key) = name.split(name.own_text(), scope);
+        let own = name.is_unique().then(|| RecordKey::new(own_scope, own_key)).transpose()?;
+        let unique = own.map(|own| UniqueKey { own: Some(Arc::new(own)), format: &HttpRecords });
+        let note =
+            name.note().and_then(|text| self.table.note(request.at_most_once, &text, &HttpRecords));
+        Ok(Asking { former, is_found: unique.is_some(), unique, note, ..request })
+    }
+}
+
+impl MemoryBackend {
+    #[cold]
+    pub(super) fn begin_http(
+        &self,
+        name: HttpName<'_>,
+        parsed: &Parsed<'_>,
+        waker: Option<Arc<dyn Waker>>,
+    ) -> Result<Next, Error> {
+        if self.has_own_record(name) {
+            return self.begin_own(name, parsed, waker);
+        }
+        match self.begin_key(self.query(parsed.key), parsed, waker.clone()) {
+            Ok(Next::Have(Arrived::Lead(granted))) if self.has_own_record(name) => {
+                self.begin_again(name, &granted, parsed, waker)
+            }
+            Err(error) if name.is_unique() && error.kind() == ErrorKind::Mismatch => {
+                self.begin_as_another(name, parsed, waker)
+            }
+            next => next,
+        }
+    }
+
+    /// Returns whether the caller is a verified user with a per-user record for this key. The user
+    /// who owned the shared name may have released it since, so `begin_http` checks this both
+    /// before it begins and after it obtains the lead.
+    fn has_own_record(&self, name: HttpName<'_>) -> bool {
+        is_verified(name.fingerprint())
+            && self.table.fingerprint_of(self.query(name.own_text())).is_some()
+    }
+
+    /// Begins under the per-user name.
+    fn begin_own(
+        &self,
+        name: HttpName<'_>,
+        parsed: &Parsed<'_>,
+        waker: Option<Arc<dyn Waker>>,
+    ) -> Result<Next, Error> {
+        let (key, fingerprint) = (name.own_text(), Some(name.payload()));
+        self.begin_key(self.query(key), &Parsed { key, fingerprint, http: None, ..*parsed }, waker)
+    }
+
+    /// Releases a lead and starts over, because the same request has begun under its other name.
+    fn begin_again(
+        &self,
+        name: HttpName<'_>,
+        granted: &Granted,
+        parsed: &Parsed<'_>,
+        waker: Option<Arc<dyn Waker>>,
+    ) -> Result<Next, Error> {
+        let how = if granted.attempt > 1 { Settle::Abandon } else { Settle::Cancel };
+        let _ = self.table.settle(granted.id, how);
+        self.begin_http(name, parsed, waker)
+    }
+
+    /// Continues after the table has reported that the key has another fingerprint.
+    fn begin_as_another(
+        &self,
+        name: HttpName<'_>,
+        parsed: &Parsed<'_>,
+        waker: Option<Arc<dyn Waker>>,
+    ) -> Result<Next, Error> {
+        let (query, mine) = (self.query(parsed.key), name.fingerprint());
+        let Some((stored, is_done)) = self.table.fingerprint_of(query) else {
+            return self.begin_http(name, parsed, waker);
+        };
+        let kind = match meet(mine, &stored) {
+            Met::Own if stored == mine => return self.begin_http(name, parsed, waker),
+            Met::Own => ErrorKind::Mismatch,
+            Met::AnotherUser => {
+                let is_mine = || {
+                    self.table.fingerprint_of(query).is_some_and(|it| meet(mine, &it.0) == Met::Own)
+                };
+                return match self.begin_own(name, parsed, waker.clone())? {
+                    // Meanwhile the other user has freed the key, and a retry of this request has got it.
+                    Next::Have(Arrived::Lead(granted)) if is_mine() => {
+                        self.begin_again(name, &granted, parsed, waker)
+                    }
+                    next => Ok(next),
+                };
+            }
+            Met::Unsure { .. } if is_done => {
+                return Ok(Next::Have(Arrived::Replayed(carried_out())));
+            }
+            Met::Unsure { is_same_payload } => {
+                let to = if is_same_payload { mine } else { &stored };
+                match self.table.hand_over(query, &stored, to) {
+                    Ok(()) if is_same_payload => return self.begin_http(name, parsed, waker),
+                    Ok(()) => ErrorKind::Mismatch,
+                    Err(kind) => kind,
+                }
+            }
+        };
+        Err(kind.into())
+    }
+}
