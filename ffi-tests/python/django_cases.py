@@ -12,6 +12,7 @@ import django_views
 import pay_once
 from django import urls
 from django.contrib.auth.models import User
+from django.contrib.messages.storage.cookie import CookieStorage
 from django.core.exceptions import PermissionDenied
 from django.core.files.uploadedfile import SimpleUploadedFile
 from django.core.management import call_command
@@ -229,8 +230,12 @@ class Requests(Orders, TestCase):
     def test_a_second_click_gets_the_message_of_the_first(self):
         self.client.get("/form/")
         other = self.same_browser()
-        first, second = (self.post("/message/7/", client=client, card="4242") for client in (self.client, other))
-        self.assertEqual(second.cookies["messages"].value, first.cookies["messages"].value)
+        for client in self.client, other:
+            # The cookie's signature includes a timestamp, so only its content can be compared.
+            request = RequestFactory().get("/done/")
+            request.COOKIES["messages"] = self.post("/message/7/", client=client, card="4242").cookies["messages"].value
+            self.assertEqual([str(message) for message in CookieStorage(request)], ["paid"])
+        self.assertEqual(django_views.charges, ["4242"])
 
     def test_a_view_can_be_called_by_itself(self):
         request = RequestFactory().post("/database/")

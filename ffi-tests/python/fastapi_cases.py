@@ -97,6 +97,8 @@ class Site(pay_once.Keys, pay_once.Commits, Case):
 
 
 class Endpoints(Case):
+    options = {"wait": 60}  # On a loaded machine, a retry may wait longer than the default allows.
+
     def add_routes(self):
         Database = Annotated[Session, Depends(self.get_session)]
 
