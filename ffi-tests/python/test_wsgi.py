@@ -440,6 +440,26 @@ class Responses(Case):
         served = self.idempotency(app)
         self.assertEqual([self.ask(served).header("Content-Length") for _ in range(2)], [None, None])
 
+    def test_a_buffered_django_response_is_stored_before_the_client_reads_it(self):
+        class Response:
+            streaming = False
+
+            def __iter__(self):
+                return iter([b"pa", b"id"])
+
+        def app(environ, start_response):
+            start_response("200 OK", [("Content-Type", "text/plain")])
+            return Response()
+
+        def client_that_never_reads(environ, start_response):
+            unread.append(served(environ, start_response))
+            return []
+
+        served, unread = self.idempotency(app), []
+        self.ask(client_that_never_reads)
+        retry = self.ask(served)
+        self.assertEqual((retry.code, retry.body, retry.replayed), (200, b"paid", True))
+
     def test_a_stream_of_events_is_sent_as_it_comes(self):
         def app(environ, start_response):
             start_response("200 OK", [("Content-Type", "text/event-stream; charset=utf-8")])

@@ -45,6 +45,12 @@ def changed(change: Callable[[Answer], Answer], start_response: StartResponse) -
     return starting
 
 
+def _is_buffered(returned: Iterable[bytes]) -> bool:
+    """Returns whether the body is already in memory. Django returns its response object, which has no
+    ``Content-Length`` without ``CommonMiddleware`` but declares whether it is a stream."""
+    return isinstance(returned, (list, tuple)) or getattr(returned, "streaming", None) is False
+
+
 class Collector:
     """What an application speaks to in the server's place."""
 
@@ -92,7 +98,7 @@ class Collector:
                 break
             if self._stream is not None:  # the application has used write() meanwhile
                 self._rest = chain([piece], self._rest)
-            elif begun := self._take(piece, is_whole=isinstance(returned, (list, tuple))):
+            elif begun := self._take(piece, is_whole=_is_buffered(returned)):
                 return _Begun(begun, self._stream)
         return self._stream
 

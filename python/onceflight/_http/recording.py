@@ -2,8 +2,8 @@
 
 An answer with a length is whole before its client has any of it. One without, such as a stream of events, goes to its
 client piece by piece; only its end waits for the record. If the client leaves, the answer is finished, since the client
-will come back for it. A list that a WSGI application returns counts as having a length. An answer that is too long to
-keep goes out piece by piece in any case.
+will come back for it. A list or a non-streaming Django response that a WSGI application returns counts as having a
+length. An answer that is too long to keep goes out piece by piece in any case.
 """
 
 from __future__ import annotations
