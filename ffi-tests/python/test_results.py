@@ -285,18 +285,22 @@ class OfEarlierCode(Sqlite, unittest.TestCase):
                 self.assertEqual(table.run(key, lambda: new(2, day), fingerprint="May"), new(2, day))
             table.forget(key)
 
-    def test_a_class_that_this_process_lacks_repeats_nothing(self):
+    def test_result_of_a_removed_class_is_recomputed(self):
         for serializer in (typed_json, pickle):
-            table, key, kind = self.table(serializer=serializer), self.key(), report("rows")
-            with define(kind):
-                table.run(key, lambda: kind(1))
+            table, key = self.stored(serializer=serializer)
+            with self.subTest(serializer), self.assertLogs("onceflight"):
+                self.assertEqual([table.run(key, lambda: "new"), table.run(key, self.fail)], ["new", "new"])
+
+    def test_at_most_once_keeps_the_result_of_a_removed_class(self):
+        for serializer in (typed_json, pickle):
+            (table, key), kind = self.stored(serializer=serializer, at_most_once=True), report("rows")
             with self.subTest(serializer), self.assertRaisesRegex(ValueError, "forget"):
                 table.run(key, self.fail)
             with define(kind):
                 self.assertEqual(table.run(key, self.fail), kind(1))
 
-    def test_a_class_of_that_name_in_another_program_repeats_nothing(self):
-        table, key, ours = self.table(), self.key(), report("rows", "day")
+    def test_at_most_once_rejects_another_scripts_class_of_the_same_name(self):
+        table, key, ours = self.table(at_most_once=True), self.key(), report("rows", "day")
         table.begin(key).complete(b'!{"!dataclass": ["__main__/daily:Report", {"rows": 1}]}')
         ours.__module__ = "__main__"
         with mock.patch.object(sys.modules["__main__"], "Report", ours, create=True):
@@ -320,8 +324,15 @@ class OfEarlierCode(Sqlite, unittest.TestCase):
         with define(report("rows", "day")), self.assertRaisesRegex(ValueError, "has no day.*forget"):
             table.run(key, self.fail)
 
-    def test_a_module_that_is_not_imported_yet_repeats_nothing(self):
-        table, key = self.stored()
+    def test_result_of_a_removed_module_is_recomputed(self):
+        for serializer in (typed_json, pickle):
+            table, key = self.stored(serializer=serializer)
+            with self.subTest(serializer), mock.patch.dict(sys.modules, {__name__: None}):
+                with self.assertLogs("onceflight"):
+                    self.assertEqual(table.run(key, lambda: "new"), "new")
+
+    def test_at_most_once_asks_for_the_missing_import(self):
+        table, key = self.stored(at_most_once=True)
         with mock.patch.dict(sys.modules), self.assertRaisesRegex(ValueError, "import its module"):
             del sys.modules[__name__]
             table.run(key, self.fail)

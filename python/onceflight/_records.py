@@ -130,7 +130,8 @@ def read(objects: Objects, name: bytes, response: Response, link: Optional[Link]
                 f"{_name(serializer)} can't read the response of {name[:200]!r}: {error}. Was it completed with "
                 "another serializer, by other code, or by begin and complete? After forget, the work is done again"
             )
-            unreadable.is_outdated = isinstance(error, typed_json.Outdated)
+            # pickle raises the other two for a module or a class that no longer exists.
+            unreadable.is_outdated = isinstance(error, (typed_json.Outdated, ImportError, AttributeError))
             raise unreadable from error
     if response.status != FAILED:
         return response

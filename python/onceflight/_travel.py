@@ -6,7 +6,9 @@ import importlib
 import os
 import pickle
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, Dict, Tuple, Type
+from typing import TYPE_CHECKING, Any, Dict, Optional, Tuple, Type
+
+from ._values.classes import main_script, note_sender
 
 if TYPE_CHECKING:
     from .table import Table
@@ -36,11 +38,16 @@ def pack(table: Table, kind: Type[Table], url: str, options: Dict[str, Any]) -> 
         url,
         options,
         serializer.__name__ if isinstance(serializer, ModuleType) else serializer,
+        (os.getpid(), main_script()),
     )
 
 
-def unpack(kind: Type[Table], url: str, options: Dict[str, Any], serializer: Any) -> Table:
+def unpack(
+    kind: Type[Table], url: str, options: Dict[str, Any], serializer: Any, sender: Optional[Tuple[int, str]] = None
+) -> Table:
     """It doesn't connect yet: an error while a task is unpickled would end the worker, and never reach the caller."""
+    if sender is not None and sender != (os.getpid(), main_script()):
+        note_sender(sender[1])
     try:
         written = pickle.dumps(serializer)
     except Exception:  # only cloudpickle can write it, so nothing tells whether it has arrived before

@@ -10,9 +10,9 @@ Everything else is written after a ``!``, as JSON in which ``{"!set": [1, 2]}`` 
 There, enums and the keys of a dict keep their types. Subclasses of these types come back as the types, if they are
 equal then. Otherwise they are refused. numpy's numbers come back as Python's.
 
-Dataclasses, named tuples and enums are looked up by module and name among the imported modules. Reading imports
-nothing and calls no constructor, so a store can't make a process run its code. A value is ``Outdated`` if its class is
-there and has changed too much. A class that is missing proves nothing: another process may have it.
+Dataclasses, Pydantic 2 models, named tuples and enums are looked up by module and name among the imported modules.
+Reading imports nothing but numpy, for an array, and calls none of the program's constructors or validators, so a store
+cannot make a process run its code. A value is ``Outdated`` if its class is missing or has changed incompatibly.
 """
 
 from __future__ import annotations
@@ -31,16 +31,18 @@ from typing import Any, Callable, Dict, List, Tuple, Type, Union
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
+from ._values import third_party
 from ._values.changes import change_of
+from ._values.classes import class_name as class_name
+from ._values.classes import has_name, look_up, stored_name
 
 MARK = "!"
-MAIN = "__main__/"
 
 
 class Outdated(TypeError):
-    """Other code has written a value, and this code can't make it: its class has a new field without a default, or
-    has lost a member. ``run`` then does the work again, unless its table has ``at_most_once``. Your own
-    serializer may raise this, too.
+    """A stored value no longer fits the code: its class is missing, has a new field without a default, or has lost a
+    member. ``run`` then repeats the work, unless its table has ``at_most_once``. Your own serializer may raise this,
+    too.
     """
 
 
@@ -121,8 +123,8 @@ def _pack(value: Any) -> Any:
     value = plain_number(value)
     is_plain = value is None or isinstance(value, (str, int, float))
     if _is_html(value):
-        return {"!html": [_name(type(value)), str.__str__(value)]}
-    if isinstance(value, Enum) and (_is_found(type(value)) or not is_plain):
+        return {"!html": [stored_name(type(value)), str.__str__(value)]}
+    if isinstance(value, Enum) and (has_name(type(value)) or not is_plain):
         return {"!enum": _pack_enum(value)}
     if is_plain:
         return value
@@ -139,7 +141,13 @@ def _pack(value: Any) -> Any:
                 break
             return {MARK + tag: packed}
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
-        return {"!dataclass": [_name(type(value)), _pack(_state(value))]}
+        return {"!dataclass": [stored_name(type(value)), _pack(_state(value))]}
+    if isinstance(value, third_party.model_classes()):
+        return {"!pydantic": [third_party.model_name(type(value)), _pack(third_party.model_state(value))]}
+    if isinstance(value, third_party.url_classes()):
+        return {"!url": [stored_name(type(value)), str(value)]}
+    if third_party.is_array(value):
+        return {"!ndarray": _pack(third_party.array_state(value))}
     raise TypeError(f"it can't write a value of type {type(value).__name__}")
 
 
@@ -150,8 +158,8 @@ def _unpack(members: Dict[str, Any]) -> Any:
 
 def _pack_tuple(value: Tuple[Any, ...], pack: Callable[[Any], Any] = _pack) -> List[Any]:
     """Writes the class of a named tuple first, if it can be found again."""
-    named = hasattr(value, "_fields") and _is_found(type(value))
-    return [_name(type(value)) if named else None, *map(pack, value)]
+    named = hasattr(value, "_fields") and has_name(type(value))
+    return [stored_name(type(value)) if named else None, *map(pack, value)]
 
 
 def _unpack_tuple(items: List[Any]) -> Tuple[Any, ...]:
@@ -159,7 +167,7 @@ def _unpack_tuple(items: List[Any]) -> Tuple[Any, ...]:
     kind: Any = _find(name, tuple) if name else tuple
     for field in getattr(kind, "_fields", ())[len(rest) :]:
         if field not in getattr(kind, "_field_defaults", ()):
-            raise _changed(name, kind, f"a {name} of another version has no {field}")
+            raise Outdated(f"a {name} of another version has no {field}")
         rest.append(kind._field_defaults[field])
     made: Tuple[Any, ...] = tuple.__new__(kind, rest)
     return made
@@ -194,7 +202,7 @@ def _unpack_dataclass(packed: List[Any]) -> Any:
     kind: Any = _find(packed[0], object)
     state = packed[1]
     if not (isinstance(kind, type) and dataclasses.is_dataclass(kind)):
-        raise TypeError(f"{packed[0]} is no dataclass")
+        raise Outdated(f"{packed[0]} is not a dataclass")
     made = object.__new__(kind)
     for field in dataclasses.fields(kind):
         if field.name not in state:
@@ -203,19 +211,19 @@ def _unpack_dataclass(packed: List[Any]) -> Any:
             elif field.default is not dataclasses.MISSING:
                 state[field.name] = field.default
             else:
-                raise _changed(packed[0], kind, f"a {packed[0]} of another version has no {field.name}")
+                raise Outdated(f"a {packed[0]} of another version has no {field.name}")
     for name, item in state.items():
         try:
             object.__setattr__(made, name, item)
         except AttributeError as error:
-            raise _changed(packed[0], kind, f"a {packed[0]} has no field {name} any more") from error
+            raise Outdated(f"a {packed[0]} has no field {name} any more") from error
     return made
 
 
 def _pack_enum(value: Enum) -> List[Any]:
     """Writes the number of flags that were combined, which have no name of their own."""
     kind = type(value)
-    return [_name(kind), value.name if value.name in kind.__members__ else value.value]
+    return [stored_name(kind), value.name if value.name in kind.__members__ else value.value]
 
 
 def _unpack_enum(packed: List[Any]) -> Any:
@@ -223,61 +231,24 @@ def _unpack_enum(packed: List[Any]) -> Any:
     try:
         return kind[packed[1]] if isinstance(packed[1], str) else kind(packed[1])
     except (KeyError, ValueError) as error:
-        raise _changed(packed[0], kind, f"{packed[0]} has no {packed[1]} any more") from error
+        raise Outdated(f"{packed[0]} has no {packed[1]} any more") from error
 
 
-def _name(kind: Type[Any]) -> str:
-    """Writes a class of the program's main module with the name by which other programs import that."""
-    module = kind.__module__
-    if module in ("__main__", "__mp_main__"):
-        module = MAIN + _name_of_main()
-    name = f"{module}:{kind.__qualname__}"
-    if _look_up(name) is not kind:
-        raise TypeError(f"{name} couldn't be found by its name when it is read")
-    return name
+def _unpack_model(packed: List[Any]) -> Any:
+    (name, *parametrization), state = packed
+    kind = _find(name, third_party.model_classes())
+    if parametrization:
+        kind = third_party.parametrized(kind, parametrization[0])
+    if missing := third_party.missing_fields(kind, state):
+        raise Outdated(f"a {name} of another version has no {missing[0]}")
+    return third_party.restore_model(kind, state)
 
 
-def class_name(kind: Type[Any]) -> str:
-    """The same in a program and in those that import it. ``TypeError``: the class isn't found by that name."""
-    return _name(kind).removeprefix(MAIN)
-
-
-def _changed(name: str, kind: Type[Any], text: str) -> TypeError:
-    """The class that was found may be another program's, and only have the same name."""
-    is_same = _is_found(kind) and class_name(kind) == name.removeprefix(MAIN)
-    return Outdated(text) if is_same else TypeError(text)
-
-
-def _is_found(kind: Type[Any]) -> bool:
-    return _look_up(f"{kind.__module__}:{kind.__qualname__}") is kind
-
-
-def _name_of_main() -> str:
-    main: Any = sys.modules["__main__"]
-    spec, file = getattr(main, "__spec__", None), getattr(main, "__file__", None)
-    return str(spec.name) if spec is not None else Path(file or "").stem
-
-
-def _find(name: str, base: Type[Any]) -> Any:
-    found = _look_up(name)
+def _find(name: str, base: Union[Type[Any], Tuple[Type[Any], ...]]) -> Any:
+    found = look_up(name)
     if not isinstance(found, type) or not issubclass(found, base):
-        raise TypeError(f"there is no class {name}; import its module before you read the value")
+        raise Outdated(f"there is no class {name}; if it still exists, import its module before you read the value")
     return found
-
-
-def _look_up(name: str) -> Any:
-    module, _, path = name.partition(":")
-    modules = [module]
-    if module.startswith(MAIN):  # of this program, however it was started, or of one that imports it
-        real = module[len(MAIN) :]
-        modules = ["__main__", real] if real == _name_of_main() else [real, "__main__"]
-    for each in modules:
-        found: Any = sys.modules.get(each)
-        for part in path.split("."):
-            found = getattr(found, part, None)
-        if found is not None:
-            return found
-    return None
 
 
 _TYPES: Dict[str, Tuple[Type[Any], Callable[[Any], Any], Callable[[Any], Any]]] = {
@@ -325,4 +296,7 @@ _READERS: Dict[str, Callable[[Any], Any]] = {
     "!html": _unpack_html,
     "!dict": dict,
     "!dataclass": _unpack_dataclass,
+    "!pydantic": _unpack_model,
+    "!url": lambda packed: _find(packed[0], third_party.url_classes())(packed[1]),
+    "!ndarray": third_party.restore_array,
 }

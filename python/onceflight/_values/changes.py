@@ -6,6 +6,8 @@ import dataclasses
 from datetime import datetime, time
 from typing import Any, Iterator, List, Tuple
 
+from .third_party import model_classes, model_state
+
 
 def change_of(value: Any, read: Any) -> str:
     """Names the first part that comes back as something else, such as "a key of type int comes back as str"."""
@@ -28,6 +30,8 @@ def _parts(before: Any, after: Any) -> Iterator[Tuple[str, Any, Any]]:
     elif dataclasses.is_dataclass(before):
         names = [field.name for field in dataclasses.fields(before)]
         before, after = ([getattr(each, name) for name in names] for each in (before, after))
+    elif isinstance(before, model_classes()):
+        before, after = model_state(before).values(), model_state(after).values()
     elif not isinstance(before, (list, tuple)):
         return
     yield from (("value", one, other) for one, other in zip(before, after))

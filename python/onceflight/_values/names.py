@@ -39,7 +39,7 @@ from typing import Any, Callable, Dict, Iterable, Optional, Tuple
 from uuid import UUID
 
 from .._common.keys import join, to_key
-from ..typed_json import class_name
+from .classes import class_name
 
 KEY_LEN = 64 << 10  # the library's own max_key_len
 SHOWN = 100  # bytes of a longer key that stay readable, for the log and for operators
@@ -72,6 +72,14 @@ def to_name(value: Any) -> bytes:
         return _released(value) or _whole(value)
     except RecursionError:
         raise TypeError("a value that contains itself can't identify a request: pass an id, or other text") from None
+
+
+def encode_argument(value: Any) -> bytes:
+    """Encodes an argument for the default key. Unlike ``to_name``, it accepts None and tells bytes from text."""
+    try:
+        return _bytes(value, tags_bytes=True)
+    except RecursionError:
+        raise TypeError("the value contains itself") from None
 
 
 def _released(value: Any) -> Optional[bytes]:
@@ -108,17 +116,19 @@ def is_empty(value: object) -> bool:
     return value is None or (isinstance(value, (str, bytes, bytearray, memoryview, dict)) and not value)
 
 
-def _bytes(value: Any, is_state: bool = False) -> bytes:
+def _bytes(value: Any, is_state: bool = False, tags_bytes: bool = False) -> bytes:
     """``is_state``: of an object, as pickle sees it. There, classes and functions say how to make the object."""
 
     def each(tag: str, *items: Any) -> bytes:
-        return _tagged(tag, [_bytes(item, is_state) for item in items])
+        return _tagged(tag, [_bytes(item, is_state, tags_bytes) for item in items])
 
     if value is None or isinstance(value, bool):
         return b"\xff" + repr(value).encode()
     numpy, pandas = sys.modules.get("numpy"), sys.modules.get("pandas")
     if numpy is not None and isinstance(value, (numpy.datetime64, numpy.timedelta64)):  # the latter is an Integral
         return each("numpy", str(value))
+    if tags_bytes and isinstance(value, (bytes, bytearray, memoryview)):
+        return b"\xffbytes:" + bytes(value)
     if isinstance(value, (str, bytes, bytearray, memoryview, Integral, UUID)):
         return to_key(value)  # type: ignore[arg-type]
     kind = type(value)
@@ -136,11 +146,11 @@ def _bytes(value: Any, is_state: bool = False) -> bytes:
         if kind is not dict and (lists := _lists(value)):
             return each("lists", lists)
         if hasattr(kind, "lists"):  # its attributes only say how it was parsed
-            return _bytes(dict(value.items()), is_state)
+            return _bytes(dict(value.items()), is_state, tags_bytes)
         pairs = [each("tuple", *pair) for pair in value.items()]
         return with_attributes(dict, _tagged("dict", pairs if isinstance(value, OrderedDict) else sorted(pairs)))
     if isinstance(value, (set, frozenset)):
-        return with_attributes(set, _tagged("set", sorted(_bytes(item, is_state) for item in value)))
+        return with_attributes(set, _tagged("set", sorted(_bytes(item, is_state, tags_bytes) for item in value)))
     for base, text in _TEXTS:
         if isinstance(value, base):
             return with_attributes(base, each(base.__name__.lower(), text(value)))
@@ -160,7 +170,7 @@ def _bytes(value: Any, is_state: bool = False) -> bytes:
         return each("class", _class(value))
     if is_state and _is_named(value):
         return each("name", value.__module__, value.__qualname__)
-    return _tagged("object", [_bytes(_state(value), True)])
+    return _tagged("object", [_bytes(_state(value), True, tags_bytes)])
 
 
 def _class(kind: type) -> str:

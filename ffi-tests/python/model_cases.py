@@ -1,0 +1,137 @@
+"""Pydantic models and numpy arrays as stored results. test_libraries.py runs this where these packages are."""
+
+import enum
+import functools
+import unittest
+import warnings
+from datetime import date
+from typing import Generic, Optional, TypeVar
+from unittest import mock
+
+import numpy
+import pydantic
+from openai.types.chat import ChatCompletion
+from pydantic import BaseModel, ConfigDict, Field, HttpUrl, RootModel, SecretStr
+
+from onceflight import typed_json
+
+from stores import Sqlite
+
+T = TypeVar("T")
+
+
+class State(str, enum.Enum):
+    PAID = "paid"
+
+
+class Line(BaseModel):
+    cents: int
+
+    @pydantic.field_validator("cents")
+    @classmethod
+    def add_tax(cls, cents):
+        return cents + 1
+
+
+class Discount(Line):
+    reason: str = Field(alias="why", exclude=True)
+
+
+class Order(BaseModel):
+    model_config = ConfigDict(extra="allow", frozen=True)
+    lines: list[Line]
+    state: State = State.PAID
+    day: Optional[date] = None
+    link: Optional[HttpUrl] = None
+    _seen: int = 0
+
+    @functools.cached_property
+    def connection(self):
+        return object()
+
+
+class Page(BaseModel, Generic[T]):
+    items: list[T]
+
+
+class Tags(RootModel[list[str]]):
+    pass
+
+
+class Login(BaseModel):
+    password: SecretStr
+
+
+class Stored(Sqlite, unittest.TestCase):
+    def shared(self, value):
+        """What a caller in another process gets."""
+        key = self.key()
+        with warnings.catch_warnings():
+            warnings.simplefilter("error", RuntimeWarning)
+            self.table().run(key, lambda: value)
+        read = self.table().run(key, self.fail)
+        self.assertIs(type(read), type(value))
+        return read
+
+    def test_models_keep_their_state(self):
+        order = Order(lines=[Discount(cents=1, why="sale")], day=date(2026, 5, 1), link="https://a.test/b", note=(1,))
+        order._seen = 2
+        for model in (order, Page[Line](items=[Line(cents=1)]), Tags(["a"])):
+            with self.subTest(model):
+                read = self.shared(model)
+                self.assertEqual((read, repr(read)), (model, repr(model)))
+                self.assertEqual(read.model_dump_json(exclude_unset=True), model.model_dump_json(exclude_unset=True))
+
+    def test_cached_property_is_not_stored(self):
+        order = Order(lines=[])
+        self.assertIsNot(order.connection, self.shared(order).connection)
+
+    def test_openai_response(self):
+        choice = {"index": 0, "finish_reason": "stop", "message": {"role": "assistant", "content": "Tea"}}
+        response = ChatCompletion.construct(id="1", choices=[choice], model="m", unknown_field=1)
+        response._request_id = "request 1"
+        read = self.shared(response)
+        self.assertEqual((read, read.to_json(), read._request_id), (response, response.to_json(), "request 1"))
+        self.assertEqual(read.choices[0].message.content, "Tea")
+
+    def test_secret_is_not_written(self):
+        self.assertRaisesRegex(TypeError, "SecretStr", typed_json.dumps, Login(password="hunter2"))
+
+    def test_model_that_has_changed(self):
+        text = typed_json.dumps(Line(cents=1))
+        changed = functools.partial(pydantic.create_model, "Line", __module__=__name__)
+        with mock.patch.dict(globals(), Line=changed(notes=(list, Field(default_factory=list)))):
+            self.assertEqual(typed_json.loads(text), Line())
+        with mock.patch.dict(globals(), Line=changed(cents=(int, ...), currency=(str, ...))):
+            self.assertRaisesRegex(typed_json.Outdated, "has no currency", typed_json.loads, text)
+
+    def test_arrays_keep_items_type_and_shape(self):
+        ragged = numpy.empty(2, object)
+        ragged[0], ragged[1] = [1, 2], [3, 4]
+        for array in (
+            numpy.arange(6, dtype=">f4").reshape(2, 3).T,
+            numpy.arange(10)[::3],
+            numpy.array(1.5),
+            numpy.empty((0, 3)),
+            numpy.array(["tea", "thé"]),
+            numpy.array(["2026-05-01"], "datetime64[D]"),
+            numpy.array([(1, 2.5)], [("id", "i4"), ("price", "f8")]),
+            numpy.array([[None, date(2026, 5, 1)]]),
+            ragged,
+        ):
+            with self.subTest(array):
+                read = self.shared({"array": array})["array"]
+                self.assertEqual((read.dtype, read.shape, read.tolist()), (array.dtype, array.shape, array.tolist()))
+                self.assertTrue(read.flags.writeable)
+
+    def test_masked_array_is_rejected(self):
+        self.assertRaises(TypeError, typed_json.dumps, numpy.ma.array([1, 2], mask=[True, False]))
+
+    def test_stored_format_is_stable(self):
+        state = '{"fields": {"cents": 2}, "set": ["cents"], "extra": null, "private": null}'
+        self.assertEqual(typed_json.loads(f'!{{"!pydantic": [["{__name__}:Line"], {state}]}}'), Line(cents=1))
+        self.assertEqual(typed_json.loads('!{"!ndarray": [[1, 2], ["a", null]]}').tolist(), [["a", None]])
+
+
+if __name__ == "__main__":
+    unittest.main()

@@ -1,0 +1,109 @@
+"""Names classes in stored results and keys, and finds them again without importing anything.
+
+A name is ``module:qualname``. A class of the main script is ``__main__/script:qualname``, so that the script and the
+programs that import it agree.
+
+joblib and Dask send a script's classes to their workers by value, with cloudpickle. Such a copy is not an attribute of
+any module in the worker, so it is looked up in cloudpickle's registry and named after the script that it came from.
+"""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from types import FunctionType
+from typing import Any
+
+MAIN = "__main__/"
+_CLOUDPICKLES = ("cloudpickle.cloudpickle", "joblib.externals.cloudpickle.cloudpickle")
+
+_sender: str | None = None
+
+
+def note_sender(script: str) -> None:
+    """Records the script that has sent a table to this process."""
+    global _sender
+    _sender = script
+
+
+def stored_name(kind: type) -> str:
+    """Raises ``TypeError`` if the name would not lead back to this class."""
+    module = kind.__module__
+    if module in ("__main__", "__mp_main__"):
+        module = MAIN + (main_script() if _attribute("__main__", kind.__qualname__) is kind else _origin(kind))
+    name = f"{module}:{kind.__qualname__}"
+    if look_up(name) is not kind and _imported(name) is not kind:
+        raise TypeError(f"{name} couldn't be found by its name when it is read")
+    return name
+
+
+def class_name(kind: type) -> str:
+    """The name in keys, which is the same in a script and in the programs that import it."""
+    return stored_name(kind).removeprefix(MAIN)
+
+
+def has_name(kind: type) -> bool:
+    try:
+        return bool(stored_name(kind))
+    except TypeError:
+        return False
+
+
+def look_up(name: str) -> Any:
+    """Returns None if this process has nothing of that name."""
+    found = _imported(name)
+    if name.startswith(MAIN) and _is_worker():
+        # A spawned worker also imports the script, but its tasks use the copies.
+        script, _, qualname = name[len(MAIN) :].partition(":")
+        copies = [kind for kind in _copies() if kind.__qualname__ == qualname]
+        return next((kind for kind in copies if _script_of(kind) in (script, None)), found)
+    return found
+
+
+def main_script() -> str:
+    """The name under which other programs import the main module. It is empty in an interactive session."""
+    main: Any = sys.modules["__main__"]
+    spec, file = getattr(main, "__spec__", None), getattr(main, "__file__", None)
+    return str(spec.name) if spec is not None else Path(file or "").stem
+
+
+def _imported(name: str) -> Any:
+    module, _, qualname = name.partition(":")
+    modules = [module]
+    if module.startswith(MAIN):
+        script = module[len(MAIN) :]
+        modules = ["__main__", script] if script == main_script() else [script, "__main__"]
+    return next((found for each in modules if (found := _attribute(each, qualname)) is not None), None)
+
+
+def _attribute(module: str, qualname: str) -> Any:
+    found: Any = sys.modules.get(module)
+    for part in qualname.split("."):
+        found = getattr(found, part, None)
+    return found
+
+
+def _is_worker() -> bool:
+    multiprocessing = sys.modules.get("multiprocessing")
+    return _sender is not None or (multiprocessing is not None and multiprocessing.parent_process() is not None)
+
+
+def _copies() -> list[type]:
+    """The script classes that cloudpickle has rebuilt, newest first. cloudpickle has no public list of them."""
+    registries = (getattr(sys.modules.get(name), "_DYNAMIC_CLASS_TRACKER_BY_ID", None) for name in _CLOUDPICKLES)
+    kinds = [reference() for registry in filter(None, registries) for reference in registry.valuerefs()]
+    return [kind for kind in reversed(kinds) if isinstance(kind, type) and kind.__module__ == "__main__"]
+
+
+def _origin(kind: type) -> str:
+    """The script that a copy came from. A class without methods, such as an enum, does not record it."""
+    scripts = (_script_of(kind), _sender, *map(_script_of, _copies()), main_script())
+    return next(script for script in scripts if script is not None)
+
+
+def _script_of(kind: type) -> str | None:
+    for member in list(vars(kind).values()):
+        if isinstance(member, FunctionType) and member.__globals__.get("__name__") == "__main__":
+            package, file = member.__globals__.get("__package__"), member.__globals__.get("__file__")
+            return ".".join(filter(None, (package, Path(file or "").stem)))
+    return None

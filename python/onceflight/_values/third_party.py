@@ -1,0 +1,123 @@
+"""Converts Pydantic 2 models and numpy arrays to and from values that ``typed_json`` can write.
+
+A model is stored as its state, not as ``model_dump()``. Validating a dump would run validators twice, lose excluded
+fields, and turn an instance of a subclass into the declared class.
+"""
+
+from __future__ import annotations
+
+import importlib
+import io
+import sys
+from typing import Any
+
+from .classes import stored_name
+
+
+def _class(module: str, name: str) -> tuple[type, ...]:
+    """The class as a tuple for ``isinstance``. It is empty if the program has not imported the library."""
+    found = vars(sys.modules[module]).get(name) if module in sys.modules else None
+    return (found,) if isinstance(found, type) else ()
+
+
+def model_classes() -> tuple[type, ...]:
+    base = _class("pydantic.main", "BaseModel")
+    return base if base and hasattr(base[0], "model_construct") else ()
+
+
+def url_classes() -> tuple[type, ...]:
+    """Pydantic's URL types. They were pydantic-core's own classes before Pydantic 2.10."""
+    return (
+        *_class("pydantic.networks", "_BaseUrl"),
+        *_class("pydantic.networks", "_BaseMultiHostUrl"),
+        *_class("pydantic_core", "Url"),
+        *_class("pydantic_core", "MultiHostUrl"),
+    )
+
+
+def model_state(model: Any) -> dict[str, Any]:
+    """Omits the values of cached properties, which are computed again on use."""
+    kind = type(model)
+    fields, values = kind.model_fields, vars(model)
+    return {
+        "fields": {
+            name: values[name]
+            for name in (*fields, *(each for each in values if each.startswith("_") and not hasattr(kind, each)))
+            if name in values
+        },
+        "set": sorted(model.model_fields_set),
+        "extra": model.__pydantic_extra__,
+        "private": model.__pydantic_private__,
+    }
+
+
+def model_name(kind: Any) -> list[str]:
+    """A parametrized class such as ``Page[int]`` is in no module, so it is named by its generic class."""
+    origin = kind.__pydantic_generic_metadata__["origin"]
+    return [stored_name(kind)] if origin is None else [stored_name(origin), kind.__name__]
+
+
+def parametrized(origin: Any, name: str) -> Any:
+    """Falls back to the generic class, whose instances compare equal to those of its parametrizations."""
+    matches = [kind for kind in origin.__subclasses__() if kind.__name__ == name]
+    return matches[0] if len(matches) == 1 else origin
+
+
+def missing_fields(kind: Any, state: dict[str, Any]) -> list[str]:
+    return [name for name, field in kind.model_fields.items() if name not in state["fields"] and field.is_required()]
+
+
+def restore_model(kind: Any, state: dict[str, Any]) -> Any:
+    """Runs no validator. Fields that the class has gained get their defaults, and those it has lost are dropped."""
+    stored = state["fields"]
+    values: dict[str, Any] = {}
+    for name, field in kind.model_fields.items():
+        if name in stored:
+            values[name] = stored[name]
+        elif getattr(field, "default_factory_takes_validated_data", False):
+            values[name] = field.default_factory(values)
+        else:
+            values[name] = field.get_default(call_default_factory=True)
+    values.update((name, value) for name, value in stored.items() if name.startswith("_"))
+    private, extra = state["private"], state["extra"]
+    for name, attribute in kind.__private_attributes__.items():
+        private = {} if private is None else private
+        if name not in private:
+            default = attribute.default_factory() if attribute.default_factory else attribute.get_default()
+            if default is not sys.modules["pydantic_core"].PydanticUndefined:
+                private[name] = default
+    if extra is None and kind.model_config.get("extra") == "allow":
+        extra = {}
+    model = object.__new__(kind)
+    object.__setattr__(model, "__dict__", values)
+    object.__setattr__(model, "__pydantic_fields_set__", {*state["set"]} & {*values, *(extra or ())})
+    if not kind.__pydantic_root_model__ or private:
+        object.__setattr__(model, "__pydantic_private__", private)
+    if not kind.__pydantic_root_model__:
+        object.__setattr__(model, "__pydantic_extra__", extra)
+    return model
+
+
+def is_array(value: Any) -> bool:
+    """Subclasses such as masked arrays have more state than their items, so they do not count."""
+    return type(value) in _class("numpy", "ndarray")
+
+
+def array_state(array: Any) -> Any:
+    """The array in numpy's ``.npy`` format, or its shape and items if these are objects, which that format pickles."""
+    if array.dtype.kind == "O":
+        return [list(array.shape), list(array.flat)]
+    file = io.BytesIO()
+    sys.modules["numpy"].save(file, array, allow_pickle=False)
+    return file.getvalue()
+
+
+def restore_array(state: Any) -> Any:
+    numpy = importlib.import_module("numpy")
+    if isinstance(state, bytes):
+        return numpy.lib.format.read_array(io.BytesIO(state), allow_pickle=False)
+    shape, items = state
+    array = numpy.empty(len(items), object)
+    for index, item in enumerate(items):  # Assigning the whole list would treat nested lists as dimensions.
+        array[index] = item
+    return array.reshape(shape)
