@@ -63,6 +63,12 @@ def works(built: Path, share: int) -> List[Work]:
     found.append(Work("python-run", "Python, 16-byte key", 1, cycles, "ns", commands))
     commands = {name: [*peers, "wake", name, str(wakes)] for name in names}
     found.append(Work("python-wake", "Python wake-up", wakes, wakes, "us", commands))
+
+    decorators = [sys.executable, str(HERE / "decorators.py")]
+    names = subprocess.run([*decorators, "list"], check=True, stdout=subprocess.PIPE, text=True).stdout.splitlines()
+    hits = 50_000 // share
+    commands = {name: [*decorators, name, str(hits)] for name in names}
+    found.append(Work("python-hit", "Python, cache hit through a decorator", 1, hits, "ns", commands))
     return found
 
 

@@ -259,7 +259,7 @@ class Methods(unittest.TestCase):
 
         def number():
             start.wait(PATIENCE)
-            return owners._number_of(mail, "read")
+            return owners.number_of(mail, "read")
 
         for _ in range(100):
             mail = Mail("ann")

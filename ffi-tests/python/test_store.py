@@ -461,7 +461,7 @@ print(table.run("k", lambda: 3))
         # Python 3.12 and later warn of the fork itself.
         with python("-W", "ignore::DeprecationWarning", "-c", master, self.url) as process:
             out, err = process.communicate(timeout=PATIENCE)
-        self.assertRegex(out, "can't be opened: it was open when the parent process forked; .*\n1\n$")
+        self.assertRegex(out, "can't be opened: it was open when the parent process forked; .*spawn.*\n1\n$")
         self.assertEqual(err, "")
 
     def test_a_file_is_closed_with_its_table(self):

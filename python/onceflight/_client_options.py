@@ -42,9 +42,9 @@ class Options:
         for name in ("enabled", "at_most_once", "reads"):
             checks.flag(name, getattr(self, name))
         for name in ("ttl", "mutation_ttl", "wait", "retry_for", "stale_for", "renew_before"):
-            checks.seconds(name, getattr(self, name), 30)
+            object.__setattr__(self, name, checks.seconds(name, getattr(self, name), 30))
         if self.within is not None:
-            checks.seconds("within", self.within, 30)
+            object.__setattr__(self, "within", checks.seconds("within", self.within, 30))
         for name in ("max_request", "max_response"):
             checks.whole(name, getattr(self, name), 1 << 20)
         checks.headers("ignore_headers", self.ignore_headers, "X-Request-Id")

@@ -18,6 +18,7 @@ import ctypes.util
 import math
 import os
 from collections import deque
+from datetime import timedelta
 from functools import partial
 from ctypes import POINTER, c_char_p, c_int, c_int32, c_size_t, c_ubyte, c_uint32, c_uint64, c_void_p
 from pathlib import Path
@@ -25,6 +26,7 @@ from types import TracebackType
 from typing import Any, Callable, ClassVar, Dict, List, Optional, Set, Tuple, Type, TypeVar
 
 from ._common import green as _green
+from ._common.checks import Duration
 from ._common.green import are_threads_green as are_threads_green
 from ._common.keys import Bytes as Bytes
 from ._common.keys import Key as Key
@@ -460,14 +462,16 @@ def in_memory(url: str) -> bool:
     return url == "memory:"
 
 
-def to_ms(seconds: Optional[float], absent: int) -> int:
+def to_ms(seconds: Optional[Duration], absent: int) -> int:
     """Milliseconds, rounded up: a wait is never shorter than asked for."""
     if seconds is None:
         return absent
+    if isinstance(seconds, timedelta):
+        seconds = seconds.total_seconds()
     try:
         fits = seconds >= 0
     except TypeError:
-        raise TypeError(f"a time can't be {seconds!r}: pass a number of seconds, such as 60") from None
+        raise TypeError(f"a time can't be {seconds!r}: pass a number of seconds, such as 60, or a timedelta") from None
     if not fits:
         raise ValueError(f"a time can't be {seconds!r}")
     if math.isinf(seconds):

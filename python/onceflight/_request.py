@@ -6,15 +6,16 @@ import ctypes
 from typing import Optional
 
 from . import _native
+from ._common.checks import Duration
 from ._common.keys import Key, to_key
 from ._native import DEFAULT, FOREVER, to_ms
 
 
 def make_request(
     key: bytes,
-    timeout: Optional[float],
-    ttl: Optional[float],
-    lease: Optional[float],
+    timeout: Optional[Duration],
+    ttl: Optional[Duration],
+    lease: Optional[Duration],
     fingerprint: Optional[Key],
     flags: int,
 ) -> _native.Request:
@@ -32,7 +33,7 @@ def make_request(
     )
 
 
-def make_http_request(name: _native.HttpName, timeout: Optional[float]) -> _native.Request:
+def make_http_request(name: _native.HttpName, timeout: Optional[Duration]) -> _native.Request:
     request = make_request(b"", timeout, None, None, None, 0)
     request.http_name = ctypes.pointer(name)
     return request

@@ -6,16 +6,17 @@ import asyncio
 from functools import partial
 from sys import _getframe
 from time import monotonic
-from typing import TYPE_CHECKING, Any, AsyncContextManager, Awaitable, Callable, List, Optional, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Awaitable, Callable, List, Optional, TypeVar, cast
 
 from . import _native, typed_json
 from ._common import fork as _fork
+from ._common.checks import Duration
 from ._table.aside import aside
 from ._values.callee import check_async_function, finished, is_time_limit
 from ._table.many import AsyncMany
 from ._native import LEAD, check
 from ._objects import Outcome
-from ._table.one_at_a_time import one_at_a_time_async
+from ._table.one_at_a_time import AsyncLock
 from ._table.pump import Pump
 from ._table.run import CALL, Begin, Drop, Raised, Renew, Reply, Settle, Steps, steps
 from ._table.stale import FRESH, renew_in_task
@@ -42,14 +43,14 @@ class AsyncTable(AsyncMany):
         key: object,
         fn: Callable[[], Awaitable[T]],
         *,
-        timeout: Optional[float] = None,
-        ttl: Optional[float] = None,
-        lease: Optional[float] = None,
+        timeout: Optional[Duration] = None,
+        ttl: Optional[Duration] = None,
+        lease: Optional[Duration] = None,
         fingerprint: object = None,
         serializer: Optional[Serializer] = None,
         copy: bool = False,
-        stale_for: Optional[float] = None,
-        renew_before: Optional[float] = None,
+        stale_for: Optional[Duration] = None,
+        renew_before: Optional[Duration] = None,
         valid: Optional[Callable[[T], object]] = None,
     ) -> T:
         """Awaits fn(), or the task or thread that is doing so; all get the one object, or with ``copy`` their own.
@@ -68,9 +69,9 @@ class AsyncTable(AsyncMany):
         todo = steps(table, name, fn, request, serializer, copy, reply, asyncio.current_task(), valid)
         return await self._follow(pump, name, todo, fn, reply)
 
-    def one_at_a_time(self, key: object, *, timeout: Optional[float] = None) -> AsyncContextManager[None]:
+    def one_at_a_time(self, key: object, *, timeout: Optional[Duration] = None) -> AsyncLock:
         """``Table.one_at_a_time``, for ``async with``."""
-        return one_at_a_time_async(self._table, key, timeout)
+        return AsyncLock(self._table, key, timeout)
 
     async def _renew(self, pump: Pump, step: Renew, fn: Callable[[], Awaitable[Any]]) -> None:
         await self._follow(pump, step.name, step.steps(asyncio.current_task()), fn, step.reply)
@@ -121,13 +122,13 @@ class AsyncTable(AsyncMany):
         self,
         key: object,
         *,
-        timeout: Optional[float] = None,
-        ttl: Optional[float] = None,
-        lease: Optional[float] = None,
+        timeout: Optional[Duration] = None,
+        ttl: Optional[Duration] = None,
+        lease: Optional[Duration] = None,
         fingerprint: object = None,
         recover: bool = False,
-        stale_for: Optional[float] = None,
-        renew_before: Optional[float] = None,
+        stale_for: Optional[Duration] = None,
+        renew_before: Optional[Duration] = None,
         _request: Optional[_native.Request] = None,
     ) -> Begun:
         """``Table.begin``, awaited. Over a store the lead's own methods wait for the store: where the loop mustn't,

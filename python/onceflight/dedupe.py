@@ -5,43 +5,48 @@ from __future__ import annotations
 import functools
 import inspect
 from functools import partial
-from typing import TYPE_CHECKING, Any, Callable, Dict, Optional, TypeVar, Union, cast
+from typing import TYPE_CHECKING, Any, Callable, Dict, Optional, Union, cast
 
 from ._common import streams as _streams
+from ._common.checks import Duration, in_seconds
+from ._dedupe.arguments import default_key
 from ._table.aside import aside
 from ._values.callee import _flags, is_coroutine_function
 from ._dedupe.generators import read, read_async, stream_key
 from ._values.names import KEY_LEN, is_empty, to_name
 from ._native import to_ms
 from ._dedupe.moves import check_module
-from ._dedupe.owners import Owners, is_for_owners
+from ._dedupe.owners import Owners, check_receiver, is_for_owners
 from ._table.run import call
 from ._dedupe.scope import scope_of, version_of
 from .table import Table
 
 if TYPE_CHECKING:
+    from ._dedupe.protocols import Decorator
     from ._records import Serializer
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 def dedupe(
     table: Table,
     *,
-    key: Callable[..., object],
+    key: Optional[Callable[..., object]] = None,
     scope: Optional[str] = None,
-    timeout: Optional[float] = None,
-    ttl: Optional[float] = None,
-    lease: Optional[float] = None,
+    timeout: Optional[Duration] = None,
+    ttl: Optional[Duration] = None,
+    lease: Optional[Duration] = None,
     fingerprint: Optional[Callable[..., object]] = None,
     version: Union[str, int, None] = None,
     serializer: Optional[Serializer] = None,
     copy: bool = False,
-    stale_for: Optional[float] = None,
-    renew_before: Optional[float] = None,
+    stale_for: Optional[Duration] = None,
+    renew_before: Optional[Duration] = None,
     valid: Optional[Callable[[Any], object]] = None,
-) -> Callable[[F], F]:
+) -> Decorator:
     """For functions, coroutine functions and generators of both kinds, methods included.
+
+    By default the key is the call's arguments, with defaults applied, so ``f(5)`` and ``f(arg=5)`` are one call.
+    Arguments are compared by value, and a method's ``self`` by identity. ``key`` is required with ``at_most_once``,
+    for methods over a store, and for arguments that have no value, such as a connection.
 
     ``key`` takes the call's own arguments and names the call; whatever the result depends on
     belongs in it. A call with arguments can't have an empty key, which calls without an id would
@@ -57,8 +62,8 @@ def dedupe(
     function around it can't be known by its name. Over a store it needs a ``scope``: ``TypeError``.
     In memory each one that is decorated without a ``scope`` shares with nobody else.
 
-    A method's results belong to its object, unless ``key`` looks at the object or there is a ``scope``. Over a store all
-    objects share them, and a warning says so.
+    With ``key``, a method's results belong to its object, unless ``key`` looks at the object or there is a ``scope``.
+    Over a store all objects share them, and a warning says so.
 
     ``fingerprint`` takes the call's arguments, too, and returns the payload: a call that has the key of another one and not
     its payload is refused by ``Mismatch``. With ``version=True`` the results of other code of this function don't count, as
@@ -71,13 +76,16 @@ def dedupe(
     there. Beyond ``max_response_len`` bytes, a stream takes no new readers and isn't kept. ``timeout`` limits each wait
     for an item of another caller's stream.
     """
+    if inspect.isroutine(table):
+        raise TypeError("dedupe takes a table first: write @dedupe(table), such as @dedupe(Table(completed_ttl=60))")
+    timeout = in_seconds(timeout)
 
-    def decorate(fn: F) -> F:
+    def decorate(fn: Callable[..., Any]) -> Any:
         own = scope_of(fn, table._durable, table._scopes) if scope is None else scope
         check = partial(check_module, table, fn.__qualname__, own) if scope is None and table._durable else None
         if version is not None and version is not False:
             own = f"{own}@{version_of(fn, version)}"
-        names = Names(fn, key, own)
+        names = Names(fn, key, own) if key is not None else DefaultNames(fn, table, own)
         names.check = check
         if own:
             table._functions[names.prefix] = names
@@ -103,11 +111,11 @@ def dedupe(
             decorated = _for_generators(table, fn, names, terms)
         else:
             decorated = _for_threads(table, fn, names, terms, to_ms(ttl, table._ttl_ms) if is_quick else None)
-        if scope is None and is_for_owners(fn, key):
+        if scope is None and key is not None and is_for_owners(fn, key):
             names.owners = Owners(fn, decorated, table._durable)
-        return cast(F, decorated)
+        return decorated
 
-    return decorate
+    return cast("Decorator", decorate)
 
 
 class Names:
@@ -147,6 +155,17 @@ class Names:
         return self.prefix + name if self.owners is None else self.prefix + self.owners.prefix(args) + name
 
 
+class DefaultNames(Names):
+    """The keys of a function that is decorated without ``key``."""
+
+    def __init__(self, fn: Callable[..., Any], table: Table, scope: str) -> None:
+        self._encode = default_key(fn, table._holds, table._durable).encode
+        super().__init__(fn, self._encode, scope)
+
+    def of(self, args: Any, kwargs: Any) -> bytes:
+        return self.prefix + self._encode(args, kwargs)
+
+
 Terms = Callable[[Any, Any], Dict[str, Any]]
 
 # A store doesn't forget a key in flight, and that work may have read the old data. So a renewal that has only waited
@@ -165,9 +184,11 @@ def _for_threads(table: Table, fn: Callable[..., Any], names: Names, terms: Term
         return table.run(name, partial(fn, *args, **kwargs), **terms(args, kwargs))
 
     def forget(*args: Any, **kwargs: Any) -> None:
+        check_receiver(fn, "forget", args)
         table._forget(table._name(names.of(args, kwargs)))
 
     def renew(*args: Any, **kwargs: Any) -> Any:
+        check_receiver(fn, "renew", args)
         work = _Work(fn, args, kwargs)
         for _ in range(RENEWALS if table._durable else 1):
             forget(*args, **kwargs)
@@ -185,6 +206,7 @@ def _for_tasks(table: Table, fn: Callable[..., Any], names: Names, terms: Terms)
         return await table.aio.run(names.of(args, kwargs), partial(fn, *args, **kwargs), **terms(args, kwargs))
 
     async def forget(*args: Any, **kwargs: Any) -> None:
+        check_receiver(fn, "forget", args)
         name = table._name(names.of(args, kwargs))
         if table._durable:
             await aside(table._forget, name)
@@ -192,6 +214,7 @@ def _for_tasks(table: Table, fn: Callable[..., Any], names: Names, terms: Terms)
             table._forget(name)
 
     async def renew(*args: Any, **kwargs: Any) -> Any:
+        check_receiver(fn, "renew", args)
         work = _Work(fn, args, kwargs)
         for _ in range(RENEWALS if table._durable else 1):
             await forget(*args, **kwargs)
@@ -209,11 +232,13 @@ def _for_generators(table: Table, fn: Callable[..., Any], names: Names, terms: T
         yield from read(table, names.of(args, kwargs), partial(fn, *args, **kwargs), terms(args, kwargs))
 
     def forget(*args: Any, **kwargs: Any) -> None:
+        check_receiver(fn, "forget", args)
         name = names.of(args, kwargs)
         table._forget(table._name(name))
         _streams.forget(stream_key(table, name, terms(args, kwargs)))
 
     def renew(*args: Any, **kwargs: Any) -> Any:
+        check_receiver(fn, "renew", args)
         forget(*args, **kwargs)
         return once(*args, **kwargs)
 
@@ -231,11 +256,13 @@ def _for_async_generators(table: Table, fn: Callable[..., Any], names: Names, te
             await items.aclose()
 
     async def forget(*args: Any, **kwargs: Any) -> None:
+        check_receiver(fn, "forget", args)
         name = names.of(args, kwargs)
         await aside(table._forget, table._name(name))
         _streams.forget(stream_key(table, name, terms(args, kwargs)))
 
     async def renew(*args: Any, **kwargs: Any) -> Any:
+        check_receiver(fn, "renew", args)
         await forget(*args, **kwargs)
         return once(*args, **kwargs)
 

@@ -90,7 +90,9 @@ class Closed(OnceflightError):
 
 
 class Forked(OnceflightError):
-    """The parent process made this object before the fork. Make a new one in the child."""
+    """The parent process made this object before the fork. Make a new one in the child, or start workers with the
+    ``spawn`` start method.
+    """
 
     code = -12
 
@@ -222,6 +224,8 @@ _CLASSES: Dict[int, Type[OnceflightError]] = {
 def error_for(code: int, message: str) -> OnceflightError:
     """Returns the exception for a code. A code that only a newer library knows gives a plain OnceflightError."""
     known = _CLASSES.get(code)
+    if known is Forked:
+        message += '. With multiprocessing, use the "spawn" start method: multiprocessing.get_context("spawn")'
     if known is not None:
         return known(message)
     error = OnceflightError(message)

@@ -9,9 +9,10 @@ import traceback
 from ctypes import byref, c_ubyte, c_uint64
 from sys import getrefcount
 from types import TracebackType
-from typing import Any, NamedTuple, Optional, Tuple, Type, Union
+from typing import Any, Dict, List, NamedTuple, Optional, Tuple, Type, Union
 
 from . import _native
+from ._common.checks import Duration
 from ._common.keys import to_bytes
 from ._native import (
     E_STALE,
@@ -30,9 +31,10 @@ from ._native import (
 )
 from .errors import Forked, NothingHappened, OnceflightError, TooLarge
 
-Leader = Tuple[int, Optional["asyncio.Task[Any]"], float, Any, int]
+Leader = List[Any]
 """Who leads a key in this process, for those who wait: the only thread that can settle it, or 0; likewise a task; since
-when, by ``time.monotonic``; the function that it runs and -1, or the code that began it and where in that."""
+when, by ``time.monotonic``; the function that it runs and -1, or the code that began it and where in that; whether it has
+settled. It is a list so that ``restore_leader`` can mark it."""
 
 # What a grant may own: nothing; what a begin writes; a lead whose work somebody may have begun, or has done, though its
 # response is too large to keep.
@@ -55,6 +57,21 @@ ALONE = ONE if getattr(sys, "_is_gil_enabled", lambda: True)() else -1
 _TAG = _native.Event.tag.offset
 _LEAD = _native.Event.lead.offset
 _RESPONSE = _native.Event.response.offset
+
+
+def restore_leader(leading: Dict[bytes, Leader], name: bytes, own: Optional[Leader], popped: Optional[Leader]) -> None:
+    """Puts back a successor's entry, which a settling leader has popped instead of its own.
+
+    A dict has no atomic compare-and-delete, and a lock would slow every call. The successor may settle while its entry
+    is out of the dict. It then marks the entry, so that one of the two threads removes it and no wait mistakes it for a
+    deadlock.
+    """
+    if own is not None:
+        own[0], own[1], own[5] = 0, None, True
+    popped = popped or leading.pop(name, None)
+    while popped is not None and not popped[5]:
+        leading.setdefault(name, popped)
+        popped = leading.pop(name, None) if popped[5] else None
 
 
 class Grant:
@@ -95,11 +112,11 @@ class Grant:
         self.spare()
         return BYPASS
 
-    def enter(self, name: bytes, leader: Leader) -> None:
+    def enter(self, name: bytes, owner: Tuple[Any, ...]) -> None:
         """It has a lead, and others can see whose that is."""
         self.state = STARTED
-        self.name, self.leader = name, leader
-        self.core.leading[name] = leader
+        self.name = name
+        self.leader = self.core.leading[name] = [*owner, False]
 
     def settled(self) -> None:
         """The lead is nobody's any more."""
@@ -109,8 +126,8 @@ class Grant:
             self.leader = None
             leading = self.core.leading
             other = leading.pop(self.name, None)
-            if other is not leader and other is not None:  # who has taken over
-                leading.setdefault(self.name, other)
+            if other is not leader:
+                restore_leader(leading, self.name, leader, other)
 
     def stale(self) -> Optional[Response]:
         """The stale response that its lead renews."""
@@ -274,13 +291,13 @@ class Lead:
         ):
             code: int = raw_complete(grant.core.at, grant.lead, status, data, length, grant.count_out)
             followers: int = grant.event.tag
-            core = grant.core
-            leader = core.leading.pop(grant.name, None)
-            if code or leader is not grant.leader:
-                if leader is not None:
-                    core.leading.setdefault(grant.name, leader)
+            if code:
                 self._settled(code)
             else:  # what _settled does, in less time
+                core = grant.core
+                leader = core.leading.pop(grant.name, None)
+                if leader is not grant.leader:
+                    restore_leader(core.leading, grant.name, grant.leader, leader)
                 self._grant = grant.leader = None
                 grant.state = NOTHING
                 if getrefcount(grant) == ALONE:
@@ -291,7 +308,7 @@ class Lead:
             followers = count.value
         return followers
 
-    def complete_for(self, ttl: float, data: Bytes = b"", status: int = 0) -> None:
+    def complete_for(self, ttl: Duration, data: Bytes = b"", status: int = 0) -> None:
         """``complete`` with a ttl of its own, in seconds. 0: only the callers that wait get the response."""
         data = _content(data)
         self._settle("complete_for", status, data, len(data), _native.to_ms(ttl, 0))
@@ -323,7 +340,7 @@ class Lead:
         """The response isn't for others: all callers that wait do their own work."""
         self._settle("decline")
 
-    def renew(self, lease: Optional[float] = None) -> None:
+    def renew(self, lease: Optional[Duration] = None) -> None:
         """Starts the lease anew. None: with its first length."""
         check(self._call("renew", _native.to_ms(lease, _native.DEFAULT)))
 

@@ -11,10 +11,11 @@ from sys import _getframe
 from threading import get_ident
 from time import monotonic
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Callable, ContextManager, NamedTuple, Optional, Tuple, Type, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Callable, NamedTuple, Optional, Tuple, Type, TypeVar, cast
 
 from . import _native, _travel, typed_json
 from ._common import checks as _checks
+from ._common.checks import Duration
 from ._table.base import is_child
 from ._values.callee import ONCE, check_function, is_coroutine_function, is_time_limit
 from ._table.many import Many
@@ -34,11 +35,11 @@ from ._native import (
     to_ms,
 )
 from ._objects import Outcome
-from ._table.one_at_a_time import one_at_a_time
+from ._table.one_at_a_time import Lock
 from ._operators import Operators, to_scope
 from ._request import make_request
 from ._table.run import CALL, Begin, Drop, Raised, Renew, Reply, Steps, call, steps
-from ._table.stale import FRESH, renew_on_thread, without_ttl
+from ._table.stale import FRESH, renew_on_thread, warn_of_constant_renewals, without_ttl
 from ._table.waits import Wait
 from .aio import AsyncTable
 from .errors import InvalidArgument, Timeout
@@ -54,6 +55,7 @@ T = TypeVar("T")
 SLICE = 0.05  # seconds: the longest a Ctrl-C waits for the main thread to come back from C
 FIRST_MS = 1000  # that a thread waits for a store by itself
 STORE_MS = 5000
+STORE_TTL_MS = 86_400_000  # the library's default TTL over a store
 
 
 class Stats(NamedTuple):
@@ -89,7 +91,7 @@ class Table(Many, Operators):
     | ``scope`` | keeps equal keys apart in a store, such as those of two tenants. Default: none |
     | ``serializer`` | how ``run`` writes results into a store: anything with ``dumps`` and ``loads``, such as ``json``. ``pickle`` runs whatever the store holds, so use it only if nobody else can write there |
 
-    Times are seconds. docs/configuration.md has the other options. What happens outside of any call, such as a store
+    Durations are seconds or a ``timedelta``. docs/configuration.md has the other options. What happens outside of any call, such as a store
     that goes away, is logged as ``onceflight``.
 
     After a fork, the table opens anew in the child when it is first used. In memory it is empty there. An SQLite file
@@ -102,10 +104,10 @@ class Table(Many, Operators):
         self,
         url: str = "memory:",
         *,
-        completed_ttl: Optional[float] = None,
-        lease: Optional[float] = None,
+        completed_ttl: Optional[Duration] = None,
+        lease: Optional[Duration] = None,
         heartbeat: Optional[bool] = None,
-        max_lead: Optional[float] = None,
+        max_lead: Optional[Duration] = None,
         max_in_flight: Optional[int] = None,
         max_waiters: Optional[int] = None,
         max_completed: Optional[int] = None,
@@ -115,12 +117,12 @@ class Table(Many, Operators):
         on_cancel: Optional[Literal["promote", "fail_all"]] = None,
         on_lease_expired: Optional[Literal["take_over", "hold"]] = None,
         at_most_once: Optional[bool] = None,
-        offer: Optional[float] = None,
-        store_timeout: Optional[float] = None,
+        offer: Optional[Duration] = None,
+        store_timeout: Optional[Duration] = None,
         serializer: Serializer = typed_json,
-        open_timeout: Optional[float] = None,
-        stale_for: Optional[float] = None,
-        renew_before: Optional[float] = None,
+        open_timeout: Optional[Duration] = None,
+        stale_for: Optional[Duration] = None,
+        renew_before: Optional[Duration] = None,
         scope: str | bytes = "",
     ) -> None:
         given = {name: value for name, value in locals().items() if name in _OPTIONS and value is not None}
@@ -149,6 +151,8 @@ class Table(Many, Operators):
             "log_wait_after_ms": FOREVER,  # _table/waits.py logs them, with the key and the leader's line
         }
         super().__init__(url, settings, serializer)
+        self._has_warned_of_renewals = False
+        self._check_renew_before(self._staleness.renew_before, None)
 
     def __reduce__(self) -> Tuple[Any, ...]:
         return _travel.pack(self, Table, *self._recipe)
@@ -158,14 +162,14 @@ class Table(Many, Operators):
         key: object,
         fn: Callable[[], T],
         *,
-        timeout: Optional[float] = None,
-        ttl: Optional[float] = None,
-        lease: Optional[float] = None,
+        timeout: Optional[Duration] = None,
+        ttl: Optional[Duration] = None,
+        lease: Optional[Duration] = None,
         fingerprint: object = None,
         serializer: Optional[Serializer] = None,
         copy: bool = False,
-        stale_for: Optional[float] = None,
-        renew_before: Optional[float] = None,
+        stale_for: Optional[Duration] = None,
+        renew_before: Optional[Duration] = None,
         valid: Optional[Callable[[T], object]] = None,
     ) -> T:
         """Calls fn, or waits for the caller that is calling it. All get the same object; with ``copy``, each gets its own.
@@ -185,7 +189,7 @@ class Table(Many, Operators):
         coroutine) is returned only to the caller that ran fn. The others get NotKept, and fn doesn't run again. A
         coroutine function or a generator function is a TypeError.
 
-        If ``typed_json`` finds a stored result ``Outdated``, fn runs again, except with ``at_most_once``.
+        If the class of a stored result is missing or has changed incompatibly, fn runs again, except with ``at_most_once``.
 
         For ``stale_for`` seconds after its ttl, and for ``renew_before`` seconds before, a result is stale: callers get
         it at once, and one thread of one process calls fn for a new one. If that fails, the old result stays, and the
@@ -210,16 +214,20 @@ class Table(Many, Operators):
         reply: Reply = [None]
         return self._follow(steps(self, name, fn, request, serializer, copy, reply, None, valid), fn, reply)
 
-    def one_at_a_time(self, key: object, *, timeout: Optional[float] = None) -> ContextManager[None]:
+    def one_at_a_time(self, key: object, *, timeout: Optional[Duration] = None) -> Lock:
         """``with table.one_at_a_time(player):`` lets one caller at a time into the block, of all that share the table
         or its store. Each does its own work, and nothing is kept. In memory they enter in the order of their arrival.
 
-        The end of the block raises Stale if the lease has ended, and another caller has entered meanwhile.
+        The block gets the lock's lead: ``lead.renew()`` raises Stale if the lock was lost, and ``lead.details().fence``
+        is a fencing token. Do not settle that lead. The end of the block raises Stale if the lease has ended and another
+        caller has entered meanwhile.
+
+        It also decorates functions and coroutine functions.
         """
-        return one_at_a_time(self, key, timeout)
+        return Lock(self, key, timeout)
 
     def _ask_to_renew(
-        self, request: _native.Request, ttl: Optional[float], stale_for: Optional[float], renew_before: Optional[float], valid: Any
+        self, request: _native.Request, ttl: Optional[Duration], stale_for: Optional[Duration], renew_before: Optional[Duration], valid: Any
     ) -> None:
         if valid is not None:
             _checks.function("valid", valid, "os.path.exists")
@@ -231,9 +239,17 @@ class Table(Many, Operators):
         # A call with ttl=0 may opt out of the table's own staleness.
         if any(staleness) and not self._keeps(ttl) and (ttl is None or staleness is not self._staleness):
             raise without_ttl()
+        if staleness.renew_before:
+            self._check_renew_before(staleness.renew_before, ttl)
         staleness.put(request)
 
-    def _keeps(self, ttl: Optional[float]) -> bool:
+    def _check_renew_before(self, renew_before_ms: int, ttl: Optional[Duration]) -> None:
+        ttl_ms = to_ms(ttl, self._ttl_ms or (STORE_TTL_MS if self._keeps(None) else 0))
+        if 0 < ttl_ms < renew_before_ms and not self._has_warned_of_renewals:
+            self._has_warned_of_renewals = True
+            warn_of_constant_renewals(renew_before_ms, ttl_ms)
+
+    def _keeps(self, ttl: Optional[Duration]) -> bool:
         """Whether a result with that ttl is kept. None: with the table's."""
         usual = self._settings["completed_ttl_ms"]
         return bool(ttl if ttl is not None else self._durable if usual is None else usual)
@@ -305,14 +321,14 @@ class Table(Many, Operators):
         self,
         key: object,
         *,
-        timeout: Optional[float] = None,
-        ttl: Optional[float] = None,
-        lease: Optional[float] = None,
+        timeout: Optional[Duration] = None,
+        ttl: Optional[Duration] = None,
+        lease: Optional[Duration] = None,
         fingerprint: object = None,
         recover: bool = False,
         same_thread: bool = False,
-        stale_for: Optional[float] = None,
-        renew_before: Optional[float] = None,
+        stale_for: Optional[Duration] = None,
+        renew_before: Optional[Duration] = None,
         _request: Optional[_native.Request] = None,
     ) -> Begun:
         """Returns a Lead (do the work and settle it), a Response, or BYPASS (do your own work).
@@ -359,7 +375,7 @@ class Table(Many, Operators):
                 frame = _getframe(1)
                 thread = get_ident() if same_thread else 0
                 grant.state, grant.name = STARTED, name  # as grant.enter does, without a call
-                grant.leader = grant.core.leading[name] = thread, None, monotonic(), frame.f_code, frame.f_lasti
+                grant.leader = grant.core.leading[name] = [thread, None, monotonic(), frame.f_code, frame.f_lasti, False]
                 lead = Lead()
                 lead._core, lead._grant = grant.core, grant
                 return lead
@@ -471,7 +487,7 @@ class Unopened(Table):
         pass
 
 
-def _ms(name: str, value: Optional[float], example: float, *, positive: bool = True) -> Optional[int]:
+def _ms(name: str, value: Optional[Duration], example: float, *, positive: bool = True) -> Optional[int]:
     return None if value is None else to_ms(_checks.seconds(name, value, example, positive=positive), 0)
 
 

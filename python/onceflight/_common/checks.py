@@ -6,9 +6,10 @@ Each error names the option, its value and a correct example.
 from __future__ import annotations
 
 import re
+from datetime import timedelta
 from inspect import signature
 from operator import index
-from typing import Any, Callable, Iterable, Tuple, Type
+from typing import Any, Callable, Iterable, Tuple, Type, TypeVar, Union
 
 from ..errors import InvalidArgument
 
@@ -20,6 +21,14 @@ STATUSES = range(100, 600)
 NO = ("0", "false", "no", "off")  # text that Python takes for true
 NO_LIMIT = 2**64 - 1
 
+Duration = Union[float, timedelta]
+"""A number of seconds, or a ``timedelta``."""
+T = TypeVar("T")
+
+
+def in_seconds(duration: Union[T, timedelta]) -> Union[T, float]:
+    return duration.total_seconds() if isinstance(duration, timedelta) else duration
+
 
 def _refused(error: Type[Exception], name: str, value: Any, wanted: str, example: Any) -> Exception:
     return error(f"{name}={value!r}: pass {wanted}, such as {name}={example!r}")
@@ -27,13 +36,13 @@ def _refused(error: Type[Exception], name: str, value: Any, wanted: str, example
 
 def seconds(name: str, value: Any, example: float, *, positive: bool = False) -> float:
     wanted = "a number of seconds above 0" if positive else "a number of seconds, not below 0"
+    number: float = in_seconds(value)
     try:
-        fits = value > 0 if positive else value >= 0
+        fits = number > 0 if positive else number >= 0
     except TypeError:
         raise _refused(TypeError, name, value, wanted, example) from None
     if not fits:  # nor is that which is no number
         raise _refused(InvalidArgument, name, value, wanted, example)
-    number: float = value
     return number
 
 

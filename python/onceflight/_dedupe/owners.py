@@ -9,6 +9,7 @@ import dis
 import functools
 import inspect
 import itertools
+import sys
 import threading
 import weakref
 from typing import Any, Callable, Dict, List, Optional, Tuple
@@ -37,24 +38,27 @@ class Owners:
         self._kinds: weakref.WeakKeyDictionary[Any, bool] = weakref.WeakKeyDictionary()
         self._first: Optional[weakref.ref[Any]] = None
 
+    def __getstate__(self) -> Tuple[str, Callable[..., Any], bool]:
+        """Omits the weak references, so that cloudpickle can send a decorated method to a worker."""
+        return self._name, self._once, self._durable
+
+    def __setstate__(self, state: Tuple[str, Callable[..., Any], bool]) -> None:
+        self._name, self._once, self._durable = state
+        self._kinds, self._first = weakref.WeakKeyDictionary(), None
+
     def prefix(self, args: Tuple[Any, ...]) -> bytes:
         """What to put before the key of a call."""
         owner = args[0] if args else None
         kind: Any = owner if isinstance(owner, type) else type(owner)  # of a class method, it is the class
         is_method = self._kinds.get(kind)
         if is_method is None:
-            is_method = self._kinds[kind] = not _is_view(kind) and self._has(kind)
+            is_method = self._kinds[kind] = not _is_view(kind) and bool(_members(kind, self._once))
         if not is_method:
             return b""
         if not self._durable:
-            return b"%d\0" % _number_of(owner, self._name)
+            return b"%d\0" % number_of(owner, self._name)
         self._check(owner)
         return b""
-
-    def _has(self, kind: Any) -> bool:
-        found = [each for base in kind.__mro__ for each in list(vars(base).values())]  # under any name
-        methods = (_function_of(each) for each in found)
-        return any(any(self._once is one for one in _wrapped(each)) for each in methods if callable(each))
 
     def _check(self, owner: Any) -> None:
         try:
@@ -68,6 +72,57 @@ class Owners:
             )
             warn(text)
             self._name = ""
+
+
+def _members(kind: Any, fn: Callable[..., Any]) -> List[Any]:
+    """The attributes of a class and its bases that are ``fn`` or wrap it, under any name."""
+    found = [each for base in kind.__mro__ for each in list(vars(base).values()) if callable(_function_of(each))]
+    return [each for each in found if any(fn is one for one in _wrapped(_function_of(each)))]
+
+
+def _class_name(fn: Callable[..., Any]) -> str:
+    """The qualified name of the class whose body defines ``fn``, or an empty string."""
+    outer: str = getattr(fn, "__qualname__", "").rpartition(".")[0]
+    return "" if outer.endswith("<locals>") or inspect.ismethod(fn) else outer
+
+
+def receiver_name(fn: Callable[..., Any]) -> str:
+    """Returns "self" or "cls" for a method, and otherwise an empty string.
+
+    A decorator cannot see whether ``staticmethod`` will be applied after it, so this relies on the parameter's name.
+    """
+    try:
+        first = next(iter(inspect.signature(fn).parameters), "") if _class_name(fn) else ""
+    except (TypeError, ValueError):
+        return ""
+    return first if first in ("self", "cls") else ""
+
+
+def check_receiver(fn: Callable[..., Any], action: str, args: Tuple[Any, ...]) -> None:
+    """Rejects ``method.forget(x)`` without the instance: a bound method does not bind its function's attributes."""
+    outer = _class_name(fn)
+    if not outer:
+        return
+    receiver = receiver_name(fn)
+    if not receiver:  # The parameter has an unconventional name, or this is a static method.
+        home: Any = functools.reduce(
+            lambda at, name: getattr(at, name, None), outer.split("."), sys.modules.get(fn.__module__)
+        )
+        members = _members(home, fn) if isinstance(home, type) else []
+        if not members or any(isinstance(each, staticmethod) for each in members):
+            return
+    if args:
+        kinds = [type(args[0])] if receiver != "cls" or isinstance(args[0], type) else []
+        if receiver != "self" and isinstance(args[0], type):
+            kinds.append(args[0])
+        for kind in kinds:
+            if any(base.__qualname__ == outer for base in kind.__mro__) or _members(kind, fn):
+                return
+    first, example = ("class", outer.rpartition(".")[2]) if receiver == "cls" else ("instance", "obj")
+    raise TypeError(
+        f"{fn.__qualname__}.{action} takes the {first} as its first argument: "
+        f"write {example}.{fn.__name__}.{action}({example}, ...)"
+    )
 
 
 def _function_of(member: Any) -> Any:
@@ -89,8 +144,7 @@ def _wrapped(fn: Any) -> List[Any]:
 
 def is_for_owners(fn: Callable[..., Any], key: Callable[..., Any]) -> bool:
     """Whether a function may be a method, and ``key`` doesn't look at the object."""
-    outer = getattr(fn, "__qualname__", "").rpartition(".")[0]
-    return bool(outer) and not outer.endswith("<locals>") and inspect.isfunction(fn) and not _uses_first(key)
+    return bool(_class_name(fn)) and inspect.isfunction(fn) and not _uses_first(key)
 
 
 def _uses_first(key: Callable[..., Any]) -> bool:
@@ -108,7 +162,7 @@ def _is_view(kind: Any) -> bool:
     return any((base.__module__, base.__name__) in VIEWS for base in kind.__mro__)
 
 
-def _number_of(owner: Any, method: str) -> int:
+def number_of(owner: Any, method: str) -> int:
     address = id(owner)
     known = _known.get(address)
     if known is not None and known[0]() is owner:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Dict, List, Optional, Tuple, Type, cast
 
 from .. import _native
 from .._common import fork
+from .._common.checks import Duration
 from .._common.warn import warn
 from .._native import E_FORKED, E_TIMEOUT, Core, check, lib, quick
 from .._objects import Objects
@@ -127,9 +128,9 @@ class Base:
     def _ask_for(
         self,
         name: bytes,
-        timeout: Optional[float],
-        ttl: Optional[float],
-        lease: Optional[float],
+        timeout: Optional[Duration],
+        ttl: Optional[Duration],
+        lease: Optional[Duration],
         fingerprint: object,
         flags: int = 0,
     ) -> _native.Request:

@@ -13,8 +13,9 @@ import inspect
 import threading
 from collections.abc import Callable, Iterable, Mapping, Set
 from contextlib import closing
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 
+from .._common.checks import Duration
 from .._common.loops import run_blocking
 from .._native import DEFAULT, LEAD, PENDING, Handle, Queue, Request, Slice, StoreCalls, check, failure, lib, quick
 from .._objects import Outcome
@@ -42,14 +43,42 @@ _calls: Any = StoreCalls()
 
 
 class Many(Base):
+    @overload
+    def run_many(
+        self,
+        keys: Iterable[K],
+        fn: Callable[[list[K]], Mapping[K, T]],
+        *,
+        timeout: Duration | None = None,
+        ttl: Duration | None = None,
+        lease: Duration | None = None,
+        fingerprints: Iterable[object] | None = None,
+        serializer: Serializer | None = None,
+        copy: bool = False,
+        return_exceptions: bool = False,
+    ) -> list[T]: ...
+    @overload
     def run_many(
         self,
         keys: Iterable[K],
         fn: Callable[[list[K]], Iterable[T] | Mapping[K, T]],
         *,
-        timeout: float | None = None,
-        ttl: float | None = None,
-        lease: float | None = None,
+        timeout: Duration | None = None,
+        ttl: Duration | None = None,
+        lease: Duration | None = None,
+        fingerprints: Iterable[object] | None = None,
+        serializer: Serializer | None = None,
+        copy: bool = False,
+        return_exceptions: bool = False,
+    ) -> list[T]: ...
+    def run_many(
+        self,
+        keys: Iterable[K],
+        fn: Callable[[list[K]], Iterable[T] | Mapping[K, T]],
+        *,
+        timeout: Duration | None = None,
+        ttl: Duration | None = None,
+        lease: Duration | None = None,
         fingerprints: Iterable[object] | None = None,
         serializer: Serializer | None = None,
         copy: bool = False,
@@ -72,16 +101,44 @@ class Many(Base):
 
 
 class AsyncMany:
-    _table: Base
+    _table: Table
 
+    @overload
+    async def run_many(
+        self,
+        keys: Iterable[K],
+        fn: Callable[[list[K]], Awaitable[Mapping[K, T]]],
+        *,
+        timeout: Duration | None = None,
+        ttl: Duration | None = None,
+        lease: Duration | None = None,
+        fingerprints: Iterable[object] | None = None,
+        serializer: Serializer | None = None,
+        copy: bool = False,
+        return_exceptions: bool = False,
+    ) -> list[T]: ...
+    @overload
     async def run_many(
         self,
         keys: Iterable[K],
         fn: Callable[[list[K]], Awaitable[Iterable[T] | Mapping[K, T]]],
         *,
-        timeout: float | None = None,
-        ttl: float | None = None,
-        lease: float | None = None,
+        timeout: Duration | None = None,
+        ttl: Duration | None = None,
+        lease: Duration | None = None,
+        fingerprints: Iterable[object] | None = None,
+        serializer: Serializer | None = None,
+        copy: bool = False,
+        return_exceptions: bool = False,
+    ) -> list[T]: ...
+    async def run_many(
+        self,
+        keys: Iterable[K],
+        fn: Callable[[list[K]], Awaitable[Iterable[T] | Mapping[K, T]]],
+        *,
+        timeout: Duration | None = None,
+        ttl: Duration | None = None,
+        lease: Duration | None = None,
         fingerprints: Iterable[object] | None = None,
         serializer: Serializer | None = None,
         copy: bool = False,
@@ -212,7 +269,7 @@ class _Runs:
         table: Base,
         keys: Iterable[object],
         fingerprints: Iterable[object] | None,
-        terms: tuple[float | None, float | None, float | None],
+        terms: tuple[Duration | None, Duration | None, Duration | None],
         fn: Any,
         serializer: Serializer | None,
         copies: bool,

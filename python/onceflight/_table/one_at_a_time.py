@@ -1,14 +1,19 @@
-"""One caller at a time for each key: a lead that shares nothing, and so passes on to the next caller in line."""
+"""``one_at_a_time``: a lock per key, implemented as a lead that shares no result and passes to the next caller."""
 
 from __future__ import annotations
 
 import asyncio
+import functools
+import inspect
 from contextlib import asynccontextmanager, contextmanager, suppress
 from threading import get_ident
 from time import monotonic
-from typing import TYPE_CHECKING, AsyncIterator, Callable, Iterator, Optional, Tuple
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, AsyncIterator, Callable, Iterator, TypeVar, cast
 
 from .. import _native
+from .._common.checks import Duration, in_seconds
+from .._values.callee import _flags, is_coroutine_function
 from .._values.names import to_name
 from ..errors import Cancelled
 from ..outcome import Begun, Lead
@@ -16,54 +21,132 @@ from ..outcome import Begun, Lead
 if TYPE_CHECKING:
     from ..table import Table
 
-PREFIX = b"\xffone at a time:"  # so a result under the same key is none of its business
+F = TypeVar("F", bound=Callable[..., Any])
+
+PREFIX = b"\xffone at a time:"  # It keeps the lock apart from a cached result with the same key.
+
+
+class _Decorator:
+    """Holds the lock during each call of a function or a coroutine function."""
+
+    def __init__(self, table: Table, key: object, timeout: Duration | None) -> None:
+        self._arguments = table, key, timeout
+
+    def __call__(self, fn: F) -> F:
+        arguments, title = self._arguments, getattr(fn, "__qualname__", None) or repr(fn)
+        if _flags(fn) & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR):
+            raise TypeError(
+                f"one_at_a_time cannot decorate the generator {title}, whose body runs after the call has returned: "
+                "use a with block inside the generator"
+            )
+        if self._awaits(fn):
+
+            @functools.wraps(fn)
+            async def locked_async(*args: Any, **kwargs: Any) -> Any:
+                async with _hold_async(*arguments):
+                    return await fn(*args, **kwargs)
+
+            return cast(F, locked_async)
+
+        @functools.wraps(fn)
+        def locked(*args: Any, **kwargs: Any) -> Any:
+            with _hold(*arguments):
+                result = fn(*args, **kwargs)
+            if inspect.iscoroutine(result):
+                result.close()
+                raise TypeError(
+                    f"{title} returned a coroutine, which would run without the lock: "
+                    "decorate it with table.aio.one_at_a_time instead"
+                )
+            return result
+
+        return cast(F, locked)
+
+    def _awaits(self, fn: Callable[..., Any]) -> bool:
+        return is_coroutine_function(fn)
+
+
+class Lock(_Decorator):
+    """A context manager for one ``with`` block, or a decorator."""
+
+    def __init__(self, table: Table, key: object, timeout: Duration | None) -> None:
+        super().__init__(table, key, timeout)
+        self._block = _hold(table, key, timeout)
+
+    def __enter__(self) -> Lead:
+        return self._block.__enter__()
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._block.__exit__(kind, error, trace)
+
+
+class AsyncLock(_Decorator):
+    """A context manager for one ``async with`` block, or a decorator."""
+
+    def __init__(self, table: Table, key: object, timeout: Duration | None) -> None:
+        super().__init__(table, key, timeout)
+        self._block = _hold_async(table, key, timeout)
+
+    async def __aenter__(self) -> Lead:
+        return await self._block.__aenter__()
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self._block.__aexit__(kind, error, trace)
+
+    def _awaits(self, fn: Callable[..., Any]) -> bool:
+        return True
 
 
 @contextmanager
-def one_at_a_time(table: Table, key: object, timeout: Optional[float]) -> Iterator[None]:
-    name, request = _asking(table, key, timeout)
-    lead: Optional[Begun] = None
+def _hold(table: Table, key: object, timeout: Duration | None) -> Iterator[Lead]:
+    name, request = _requests(table, key, timeout)
+    lead: Begun | None = None
     while not isinstance(lead, Lead):
-        with suppress(Cancelled):  # by the policy "fail_all"
+        with suppress(Cancelled):  # With on_cancel="fail_all", each release fails the waiting callers.
             lead = table.begin(name, same_thread=True, _request=request())
     with lead:
         try:
-            yield
+            yield lead
         finally:
-            _pass_on(table, lead)
+            _release(table, lead)
 
 
 @asynccontextmanager
-async def one_at_a_time_async(table: Table, key: object, timeout: Optional[float]) -> AsyncIterator[None]:
-    name, request = _asking(table, key, timeout)
-    lead: Optional[Begun] = None
+async def _hold_async(table: Table, key: object, timeout: Duration | None) -> AsyncIterator[Lead]:
+    name, request = _requests(table, key, timeout)
+    lead: Begun | None = None
     while not isinstance(lead, Lead):
         with suppress(Cancelled):
             lead = await table.aio.begin(name, _request=request())
-    if lead._grant is not None:  # so that a wait of this task for itself is found
-        lead._grant.enter(name, (get_ident(), asyncio.current_task(), monotonic(), None, 0))
+    if lead._grant is not None and lead._grant.leader is not None:
+        lead._grant.leader[:2] = get_ident(), asyncio.current_task()  # Deadlock detection needs the owner.
     try:
-        yield
+        yield lead
     finally:
         if table._durable:
-            await table.aio.settle(_pass_on, table, lead)
+            await table.aio.settle(_release, table, lead)
         else:
-            _pass_on(table, lead)
+            _release(table, lead)
 
 
-def _asking(table: Table, key: object, timeout: Optional[float]) -> Tuple[bytes, Callable[[], _native.Request]]:
-    name, start = table._name(PREFIX + to_name(key)), monotonic()
-    table._ask_for(name, timeout, 0, None, None)  # checks the timeout
+def _requests(table: Table, key: object, timeout: Duration | None) -> tuple[bytes, Callable[[], _native.Request]]:
+    """Returns the lock's key, and a function that makes a request with the remaining timeout."""
+    name, start, seconds = table._name(PREFIX + to_name(key)), monotonic(), in_seconds(timeout)
+    table._ask_for(name, seconds, 0, None, None)  # This validates the timeout.
 
     def request() -> _native.Request:
-        # A turn is no work that may have happened, so the next one comes also with at_most_once.
-        return table._ask_for(name, timeout and max(start + timeout - monotonic(), 0), 0, None, None, _native.RECOVER)
+        # RECOVER lets the next caller acquire a lost holder's lock even with at_most_once.
+        return table._ask_for(name, seconds and max(start + seconds - monotonic(), 0), 0, None, None, _native.RECOVER)
 
     return name, request
 
 
-def _pass_on(table: Table, lead: Lead) -> None:
-    """A cancel keeps the order of the line. But a store remembers a lost leader until somebody completes."""
+def _release(table: Table, lead: Lead) -> None:
+    """Cancelling preserves the order of the queue, but a store remembers a lost leader until somebody completes."""
     if table._durable and not lead.followers():
         lead.complete_for(0)
     else:

@@ -65,7 +65,7 @@ from .._records import FAILED, LOST, VALUE, Result, Unreadable, described, read,
 from .._request import make_request
 from .._values.callee import is_time_limit
 from ..errors import NothingHappened, NotKept, OnceflightError, Stale, TooLarge, Unrecorded
-from ..outcome import ASKED, NOTHING, STARTED, Grant, Response, describe
+from ..outcome import ASKED, NOTHING, STARTED, Grant, Response, describe, restore_leader
 from . import open_transaction
 from .base import Base, is_child
 from .stale import FRESH, takes_stale
@@ -156,7 +156,7 @@ def call(
         if code == LEAD:
             grant.state = STARTED
             grant.name = name
-            grant.leader = core.leading[name] = (get_ident(), None, monotonic(), fn, -1)
+            grant.leader = core.leading[name] = [get_ident(), None, monotonic(), fn, -1, False]
             if ttl_ms:
                 attached = grant.lead.value
                 objects.attach(name, attached)
@@ -297,7 +297,7 @@ def steps(
         # It does the work, and settles: ``_lead_over_store`` over a store, ``_share`` in memory.
         grant.state = STARTED
         grant.name = name
-        grant.leader = core.leading[name] = (get_ident(), task, monotonic(), fn, -1)
+        grant.leader = core.leading[name] = [get_ident(), task, monotonic(), fn, -1, False]
         if core.durable:
             yield from _lead_over_store(table, grant, request, serializer, reply, renews)
             return
@@ -375,8 +375,8 @@ def _share(objects: Objects, grant: Grant, made: Any, ttl_ms: int, copies: bool,
             code = raw_complete_event(core.at, grant.event_out)
         if not code or code == E_STALE:
             leader = core.leading.pop(name, None)  # as settled does, without a call
-            if leader is not grant.leader and leader is not None:  # who has taken over
-                core.leading.setdefault(name, leader)
+            if leader is not grant.leader:
+                restore_leader(core.leading, name, grant.leader, leader)
             grant.leader, grant.state = None, NOTHING
         if ttl_ms or code or objects.links or objects.kept:
             objects.settled(name, number, outcome, 0 if code else ttl_ms)

@@ -14,6 +14,7 @@ from typing import Any, Callable, Coroutine, NamedTuple, Optional
 
 from .. import _native
 from .._common import checks, loops
+from .._common.checks import Duration
 from .._native import to_ms
 from ..errors import InvalidArgument
 
@@ -26,7 +27,7 @@ class Staleness(NamedTuple):
     stale_for: int = 0
     renew_before: int = 0
 
-    def changed(self, stale_for: Optional[float], renew_before: Optional[float], at_most_once: bool) -> Staleness:
+    def changed(self, stale_for: Optional[Duration], renew_before: Optional[Duration], at_most_once: bool) -> Staleness:
         """With the options that are given, in seconds."""
         if stale_for is None and renew_before is None:
             return self
@@ -54,6 +55,15 @@ def takes_stale(request: Optional[_native.Request]) -> bool:
 def without_ttl() -> InvalidArgument:
     return InvalidArgument(
         "stale_for and renew_before count from the end of a ttl, and this one is 0: pass a ttl, too, such as ttl=60"
+    )
+
+
+def warn_of_constant_renewals(renew_before_ms: int, ttl_ms: int) -> None:
+    logger.warning(
+        "renew_before (%g s) is longer than the TTL (%g s), so every call starts a refresh. It counts back from the "
+        "end of the TTL: pass less, or use stale_for to serve old results after the TTL",
+        renew_before_ms / 1000,
+        ttl_ms / 1000,
     )
 
 

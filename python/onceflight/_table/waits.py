@@ -139,7 +139,7 @@ def _shown(name: bytes) -> str:
 
 def _by(leader: Leader) -> str:
     """Who leads, since when, and from which line."""
-    thread, task, since, source, offset = leader
+    thread, task, since, source, offset = leader[:5]
     words = []
     if task is not None:
         words.append(f"by the task {task.get_name()!r}")

@@ -1,0 +1,82 @@
+"""Prints the nanoseconds of a cache hit through a decorator: decorators.py NAME COUNT, or decorators.py list.
+
+Each function takes an integer and an optional text, and the calls cycle through 1,000 cached keys.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import sys
+import time
+from importlib import import_module
+from typing import Any, Callable
+
+KEYS = 1000
+TTL = 3600
+
+
+def load(user: int, language: str = "en") -> int:
+    return user
+
+
+async def load_async(user: int, language: str = "en") -> int:
+    return user
+
+
+def onceflight(fn: Callable[..., Any], **options: Any) -> Any:
+    package = import_module("onceflight")
+    return package.dedupe(package.Table(completed_ttl=TTL), **options)(fn)
+
+
+def cashews() -> Any:
+    cache = import_module("cashews").Cache()
+    cache.setup("mem://", size=2 * KEYS)
+    return cache(ttl=TTL)(load_async)
+
+
+CONTESTANTS: dict[str, Callable[[], Any]] = {
+    "onceflight async": lambda: onceflight(load_async),
+    "onceflight": lambda: onceflight(load),
+    "onceflight key=": lambda: onceflight(load, key=lambda user, language="en": user),
+    "async-lru": lambda: import_module("async_lru").alru_cache(2 * KEYS, ttl=TTL)(load_async),
+    "cashews": cashews,
+}
+
+
+async def nanoseconds_per_call(call: Any, count: int) -> float:
+    users = [number % KEYS for number in range(count)]
+    is_async = inspect.isawaitable(first := call(0))
+    if is_async:
+        await first
+    start = time.perf_counter_ns()
+    if is_async:
+        for user in users:
+            await call(user)
+    else:
+        for user in users:
+            call(user)
+    return (time.perf_counter_ns() - start) / count
+
+
+async def measure(name: str, count: int) -> float:
+    call = CONTESTANTS[name]()
+    await nanoseconds_per_call(call, 2 * KEYS)  # This fills the cache and warms up the interpreter.
+    return await nanoseconds_per_call(call, count)
+
+
+def print_installed() -> None:
+    for name, make in CONTESTANTS.items():
+        try:
+            make()
+        except ImportError as error:
+            print(f"{name} is left out: {error}", file=sys.stderr)
+        else:
+            print(name)
+
+
+if __name__ == "__main__":
+    if sys.argv[1] == "list":
+        print_installed()
+    else:
+        print(f"{asyncio.run(measure(sys.argv[1], int(sys.argv[2]))):.2f}")

@@ -1,0 +1,25 @@
+#!/usr/bin/env bash
+# Runs the tests of the table and of @dedupe on free-threaded Python 3.14: free_threaded.sh LIBRARY_DIRECTORY [TEST...]
+#
+# The interpreter is $FREE_THREADED_PYTHON, or python3.14t, or else conda-forge's, which micromamba installs in target/.
+set -euo pipefail
+ONCEFLIGHT_LIBRARY=$(realpath "$1")/libonceflight.so
+export ONCEFLIGHT_LIBRARY
+shift
+cd "$(dirname "$0")/../.."
+
+python=${FREE_THREADED_PYTHON:-$(command -v python3.14t || true)}
+if [[ ! $python ]]; then
+    prefix=$(realpath -m "${CARGO_TARGET_DIR:-target}/free-threaded")
+    python=$prefix/bin/python
+    [[ -x $python ]] || micromamba create -q -y -p "$prefix" --override-channels -c conda-forge python-freethreading=3.14
+fi
+PYTHONPATH=python "$python" -c 'import onceflight, sys; sys.exit("the GIL is enabled" if sys._is_gil_enabled() else 0)'
+
+(($#)) || set -- aio copies dedupe default_key durations events generators locks many nothing_happened process \
+    quick_path results run sessions settling stale store store_aio table typed_json waits
+status=0
+for name in "$@"; do
+    "$python" ffi-tests/python/run.py "test_$name." || status=1
+done
+exit $status

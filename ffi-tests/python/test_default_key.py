@@ -1,0 +1,191 @@
+"""``@dedupe`` without ``key=``, and ``forget`` and ``renew`` on methods."""
+
+import asyncio
+import dataclasses
+import functools
+import inspect
+import itertools
+import random
+import unittest
+from datetime import date
+from typing import NamedTuple
+
+from onceflight import Table, dedupe
+from onceflight._dedupe.arguments import ArgumentKey
+
+from stores import Sqlite
+
+MISSING = object()
+
+
+@dataclasses.dataclass
+class Filter:
+    ward: object
+
+
+def counting(table, fn):
+    """Returns a decorated function with the signature of ``fn`` that numbers its executions."""
+    numbers = itertools.count(1)
+    return dedupe(table, scope=f"function {id(fn)}")(functools.wraps(fn)(lambda *_, **__: next(numbers)))
+
+
+class Functions(Sqlite, unittest.TestCase):
+    def test_spellings_of_one_call_share_a_result(self):
+        for table in (Table(completed_ttl=60), self.table()):
+            load = counting(table, lambda ward, since=None, *, limit=10: None)
+            calls = [load("4B"), load(ward="4B"), load("4B", None), load(limit=10, since=None, ward="4B")]
+            self.assertEqual([*calls, load("4B", "May"), load("4B", limit=1)], [1, 1, 1, 1, 2, 3])
+            load.forget(ward="4B")
+            self.assertEqual([load("4B"), load.renew("4B", None), load("4B")], [4, 5, 5])
+
+    def test_distinct_values_have_distinct_keys(self):
+        values = [None, "None", "", b"", (), [], {}, 1, 1.0, True, "1", b"1", b"\xffint:1", "é", "é".encode()]
+        values += [date(2026, 5, 1), "x" * 100_000, "x" * 100_001]
+        values += [wrap(each) for each in (None, "a", b"a") for wrap in (lambda x: (x,), lambda x: {x}, Filter)]
+        load = counting(Table(completed_ttl=60), lambda value: None)
+        self.assertEqual([load(value) for value in values * 2], list(range(1, len(values) + 1)) * 2)
+
+    def test_binding_agrees_with_inspect(self):
+        rng = random.Random(1)
+        for fn in (
+            lambda: None,
+            lambda a, b=1, c=0: None,
+            lambda a, /, b=1, *, c: None,
+            lambda a=0, /, *rest, c=1, **more: None,
+        ):
+            key, seen = ArgumentKey(fn), {}
+            for _ in range(500):
+                args = tuple(rng.choices((0, 1), k=rng.randrange(4)))
+                kwargs = {name: rng.randrange(2) for name in rng.sample("abcd", rng.randrange(3))}
+                try:
+                    bound = inspect.signature(fn).bind(*args, **kwargs)
+                    bound.apply_defaults()
+                    call = bound.args, sorted(bound.kwargs.items())
+                except TypeError:
+                    call = "invalid", args, sorted(kwargs.items())
+                self.assertEqual(seen.setdefault(key.encode(args, kwargs), call), call)
+            self.assertEqual(len(seen), len(set(map(repr, seen.values()))))
+
+    def test_stored_key_format_is_stable(self):
+        table = self.table()
+        table.run(b"load\0\xffargs:ward=2:4Bbeds=6:\xffint:7since=5:\xffNone", lambda: "stored")
+        self.assertEqual(dedupe(table, scope="load")(lambda ward, beds, since=None: "new")("4B", 7), "stored")
+
+    def test_reordered_parameters_do_not_reuse_results(self):
+        table = self.table()
+        self.assertEqual(dedupe(table, scope="minus")(lambda a, b: a - b)(3, 1), 2)
+        self.assertEqual(dedupe(table, scope="minus")(lambda b, a: a - b)(3, 1), -2)
+
+    def test_unsupported_argument_error_names_the_parameter(self):
+        load = counting(Table(completed_ttl=60), lambda day, connection=MISSING: None)
+        for connection in (object(), [object()]):
+            self.assertRaisesRegex(TypeError, "argument 'connection'.*key=", load, "May", connection)
+        self.assertEqual([load("May"), load("May", MISSING), load("May", None)], [1, 1, 2])
+
+    def test_invalid_call_raises_the_functions_own_error(self):
+        self.assertRaisesRegex(TypeError, "missing 1 required", dedupe(Table())(lambda day: day))
+
+    def test_coroutines_and_generators_have_default_keys(self):
+        table, numbers = Table(completed_ttl=60), itertools.count(1)
+
+        @dedupe(table)
+        async def fetch(url=None):
+            return next(numbers)
+
+        @dedupe(table)
+        def rows(day=None):
+            yield next(numbers)
+
+        self.assertEqual([asyncio.run(fetch()), asyncio.run(fetch(url=None)), *rows(), *rows(None)], [1, 1, 2, 2])
+
+    def test_at_most_once_requires_a_key(self):
+        self.assertRaisesRegex(TypeError, "needs key=.*at_most_once", dedupe(self.table(at_most_once=True)), len)
+
+    def test_bare_decorator_asks_for_a_table(self):
+        self.assertRaisesRegex(TypeError, r"@dedupe\(table\)", dedupe, lambda: None)
+
+
+class Stock:
+    table = Table(completed_ttl=60)
+
+    @dedupe(table, scope="level")
+    def level(self, depot="main"):
+        return object()
+
+    @dedupe(table, key=lambda this, depot="main": depot)
+    def value(this, depot="main"):
+        return object()
+
+    @dedupe(table)
+    async def orders(self, depot="main"):
+        return object()
+
+    @dedupe(table)
+    def rows(self, depot="main"):
+        yield object()
+
+    @classmethod
+    @dedupe(table)
+    def kinds(cls, depot="main"):
+        return object()
+
+    @staticmethod
+    @dedupe(table)
+    def rate(depot="main"):
+        return object()
+
+
+class Outlet(Stock):
+    pass
+
+
+class Point(NamedTuple):
+    x: int
+
+    @dedupe(Stock.table)
+    def scaled(self, factor):
+        return [self.x * factor]
+
+
+class Methods(Sqlite, unittest.TestCase):
+    def test_each_instance_has_its_own_results(self):
+        one, other = Stock(), Stock()
+        self.assertIs(one.level(), one.level(depot="main"))
+        self.assertIsNot(one.level(), other.level())
+        self.assertIsNot(Stock.kinds(), Outlet.kinds())
+
+    def test_instance_without_weak_references_is_compared_by_value(self):
+        self.assertIs(Point(1).scaled(2), Point(1).scaled(2))
+        self.assertEqual(Point(2).scaled(2), [4])
+
+    def test_method_over_a_store_requires_a_key(self):
+        decorate = dedupe(self.table())
+        self.assertRaisesRegex(TypeError, "needs key=.*method", decorate, Stock.level.__wrapped__)
+        decorate(Stock.rate.__wrapped__)
+
+    def test_forget_and_renew_reject_a_call_without_the_instance(self):
+        stock = Stock()
+        for method in (stock.level, stock.value, stock.rows):
+            for action, args in itertools.product((method.forget, method.renew), ((), ("north",))):
+                self.assertRaisesRegex(TypeError, "takes the instance", action, *args)
+        self.assertRaisesRegex(TypeError, "takes the instance", stock.level.forget, Stock)
+        self.assertRaisesRegex(TypeError, "takes the instance", asyncio.run, stock.orders.forget("north"))
+        for wrong in ("north", stock):
+            self.assertRaisesRegex(TypeError, r"Stock\.kinds\.forget\(Stock, ", Stock.kinds.forget, wrong)
+
+    def test_forget_drops_the_result_of_each_kind_of_method(self):
+        outlet = Outlet()
+        for method, first in (
+            (outlet.level, [outlet]),
+            (outlet.value, [outlet]),
+            (outlet.kinds, [Outlet]),
+            (outlet.rate, []),
+        ):
+            before = method("north")
+            self.assertIs(method("north"), before)
+            method.forget(*first, "north")
+            self.assertIsNot(method("north"), before)
+
+
+if __name__ == "__main__":
+    unittest.main()

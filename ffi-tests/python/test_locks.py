@@ -1,0 +1,118 @@
+"""``one_at_a_time``: its lead, its use as a decorator, and the bookkeeping of who holds a key."""
+
+import asyncio
+import unittest
+
+from onceflight import Stale, Table, Timeout
+
+from stores import Sqlite, Thread, on_every_store
+
+
+class Cases:
+    def test_fencing_token_grows_with_each_holder(self):
+        table, key, fences = self.table(), self.key(), []
+
+        async def enter():
+            async with table.aio.one_at_a_time(key) as lead:
+                fences.append(lead.details().fence)
+
+        for _ in range(2):
+            with table.one_at_a_time(key) as lead:
+                lead.renew()
+                fences.append(lead.details().fence)
+            asyncio.run(enter())
+        self.assertEqual((len(fences), fences), (4, sorted(set(fences))))
+
+    def test_renew_reports_a_lost_lock(self):
+        table, key = self.table(lease=0.05, heartbeat=False), self.key()
+
+        def take_over():
+            with table.one_at_a_time(key) as lead:
+                lead.renew(60)
+
+        with self.assertRaises(Stale), table.one_at_a_time(key) as lead:
+            Thread(take_over).result()
+            self.assertRaises(Stale, lead.renew)
+
+    def test_decorated_coroutines_do_not_overlap(self):
+        table, key = self.table(), self.key()
+        for lock in (table.one_at_a_time(key), table.aio.one_at_a_time(key)):
+            steps = []
+
+            @lock
+            async def command(number):
+                steps.append(number)
+                await asyncio.sleep(0)
+                steps.append(number)
+                return number
+
+            async def main():
+                return await asyncio.gather(*map(command, range(3)))
+
+            self.assertEqual(asyncio.run(main()), [0, 1, 2])
+            self.assertEqual(steps[::2], steps[1::2])
+
+    def test_decorated_function_holds_the_lock(self):
+        table, key = self.table(), self.key()
+
+        @table.one_at_a_time(key)
+        def command():
+            self.assertRaises(Timeout, Thread(table.one_at_a_time(key, timeout=0).__enter__).result)
+            return "done"
+
+        self.assertEqual([command(), command()], ["done", "done"])
+
+
+@on_every_store
+class Stores(Sqlite, Cases, unittest.TestCase):
+    pass
+
+
+class Memory(Cases, unittest.TestCase):
+    table = Table
+
+    def key(self):
+        return "account"
+
+    def test_decorator_rejects_code_that_would_run_outside_the_lock(self):
+        async def stream():
+            yield
+
+        table = Table()
+        for lock in (table.one_at_a_time("k"), table.aio.one_at_a_time("k")):
+            for generator in (stream, lambda: (yield)):
+                self.assertRaisesRegex(TypeError, "generator", lock, generator)
+        self.assertRaisesRegex(TypeError, "without the lock", table.one_at_a_time("k")(lambda: asyncio.sleep(0)))
+
+    def test_holder_that_finishes_during_its_predecessors_cleanup_can_enter_again(self):
+        """The first holder pops its successor's entry, and the successor settles before that entry is put back."""
+        table, successors = Table(), []
+
+        class Interleaved(dict):
+            def pop(self, name, default):
+                if successors:
+                    return super().pop(name, default)
+                successors.append(table.begin(name, same_thread=True))
+                popped = super().pop(name, default)
+                successors[0].cancel()
+                return popped
+
+        table._core.leading = Interleaved()
+        table.begin("k").cancel()
+        self.assertEqual(table._core.leading, {})
+
+    def test_contending_threads_get_no_false_deadlock(self):
+        table, count = Table(), [0]
+
+        def increment():
+            for _ in range(300):
+                with table.one_at_a_time("k"):
+                    count[0] += 1
+
+        for thread in [Thread(increment) for _ in range(4)]:
+            thread.result()
+        self.assertEqual((count, table._core.leading), ([1200], {}))
+
+
+if __name__ == "__main__":
+    unittest.main()

@@ -1,0 +1,110 @@
+"""The default key of ``@dedupe``: the bound arguments of a call, with defaults applied.
+
+The key is ``FF``, ``args:``, and then ``NAME=LENGTH:VALUE`` for each parameter in order, with the value encoded by
+``encode_argument``. It includes the names so that reordering the parameters cannot return another call's result.
+"""
+
+from __future__ import annotations
+
+import inspect
+from inspect import Parameter
+from typing import Any, Callable
+
+from .._values.names import encode_argument
+from .owners import number_of, receiver_name
+
+PREFIX = b"\xffargs:"
+DEFAULT = b"\xffdefault"
+"""Stands for a default value that has no encoding, such as a sentinel."""
+
+_POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
+
+
+class ArgumentKey:
+    """Computes the key of a call from its arguments."""
+
+    def __init__(self, fn: Callable[..., Any]) -> None:
+        self._title = getattr(fn, "__qualname__", None) or repr(fn)
+        self._receiver = receiver_name(fn)
+        try:
+            declared = list(inspect.signature(fn).parameters.values())
+        except (TypeError, ValueError):  # Some built-in functions have no signature.
+            declared = []
+        # Annotations are dropped because the key is pickled with a function that is sent to a worker.
+        parameters = [each.replace(annotation=Parameter.empty) for each in declared]
+        self._signature = inspect.Signature(parameters)
+        self._names = tuple(each.name for each in parameters)
+        self._defaults = {each.name: each.default for each in parameters if each.default is not Parameter.empty}
+        self._positional = sum(each.kind in _POSITIONAL for each in parameters)
+        self._is_variadic = any(each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD) for each in parameters)
+        self._keywords = frozenset(each.name for each in parameters if each.kind is not each.POSITIONAL_ONLY)
+        self._template = _template(self._names)
+
+    def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
+        names, template = self._names, self._template
+        values: tuple[Any, ...] | None = args
+        if kwargs or not len(args) == self._positional == len(names):
+            values = self._bind(args, kwargs)
+        if values is None:
+            # Either the function will reject the call, or a wrapper accepts more than its signature says.
+            names, values = ("*args", "**kwargs"), (args, kwargs)
+            template = _template(names)
+        fields: list[object] = []
+        for name, value in zip(names, values):
+            if type(value) is int:
+                encoded = b"\xffint:%d" % value
+            elif type(value) is str and value.isascii():
+                encoded = value.encode()
+            else:
+                encoded = self._encode(name, value)
+            fields += len(encoded), encoded
+        return template % tuple(fields)
+
+    def _bind(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...] | None:
+        """Returns the value of each parameter, or None if the arguments do not fit the signature."""
+        try:
+            if self._is_variadic:
+                bound = self._signature.bind(*args, **kwargs)
+                bound.apply_defaults()
+                return tuple(bound.arguments.values())
+            # Signature.bind takes as long as the rest of a cache hit, so ordinary signatures are bound here.
+            rest = self._names[len(args) :]
+            if len(args) > self._positional or (kwargs and not kwargs.keys() <= self._keywords.intersection(rest)):
+                return None
+            return (*args, *[kwargs[name] if name in kwargs else self._defaults[name] for name in rest])
+        except (KeyError, TypeError):
+            return None
+
+    def _encode(self, name: str, value: Any) -> bytes:
+        if name == self._receiver and type(value).__weakrefoffset__:
+            return b"\xffinstance:%d" % number_of(value, self._title)
+        try:
+            return encode_argument(value)
+        except TypeError as error:
+            if name in self._defaults and value is self._defaults[name]:
+                return DEFAULT
+            raise TypeError(
+                f"argument {name!r} of {self._title} (a {type(value).__name__}) cannot be part of the default key. "
+                "Pass key= to dedupe: a function that takes the same arguments and returns the values that the "
+                "result depends on, such as IDs"
+            ) from error
+
+
+def _template(names: tuple[str, ...]) -> bytes:
+    return PREFIX + b"".join(name.encode() + b"=%d:%s" for name in names)
+
+
+def default_key(fn: Callable[..., Any], at_most_once: bool, has_store: bool) -> ArgumentKey:
+    """Raises ``TypeError`` where the default key would be unsafe."""
+    title = getattr(fn, "__qualname__", None) or repr(fn)
+    if at_most_once:
+        raise TypeError(
+            f"{title} needs key= because its table has at_most_once: the default key changes with the signature, so "
+            "adding a parameter would repeat work that is done. Pass a stable ID, such as key=lambda order: order.id"
+        )
+    if has_store and receiver_name(fn):
+        raise TypeError(
+            f"{title} needs key= because it is a method and its table has a store: other processes cannot identify "
+            "the instance. Pass what the result depends on, such as key=lambda self, day: (self.id, day)"
+        )
+    return ArgumentKey(fn)

@@ -1,0 +1,79 @@
+"""The static types of decorated functions. Only type checkers import this module.
+
+mypy cannot infer the variance of a protocol whose methods are overloaded on ``self``, hence the ``ignore[misc]``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Coroutine
+from typing import Any, Callable, Protocol, TypeVar, overload
+
+from typing_extensions import Concatenate, ParamSpec, Self
+
+P = ParamSpec("P")
+Q = ParamSpec("Q")
+B = ParamSpec("B")
+R = TypeVar("R")
+R_co = TypeVar("R_co", covariant=True)
+S = TypeVar("S")
+
+
+class Untyped:
+    """Only ``Any`` is assignable to this class. Without it, pyright takes a result of type ``Any`` for a coroutine."""
+
+
+class Controls(Protocol[P, R_co]):  # type: ignore[misc]
+    """The attributes of a decorated function. A bound method forwards them, so they always take ``self`` explicitly."""
+
+    __name__: str
+    __qualname__: str
+
+    @property
+    def __wrapped__(self) -> Callable[P, R_co]: ...
+
+    @overload
+    def forget(self: Controls[Q, Untyped], /, *args: Q.args, **kwargs: Q.kwargs) -> Any: ...
+    @overload
+    def forget(  # type: ignore[overload-overlap]
+        self: Controls[Q, Coroutine[Any, Any, Any] | AsyncIterator[Any]], /, *args: Q.args, **kwargs: Q.kwargs
+    ) -> Coroutine[Any, Any, None]: ...
+    @overload
+    def forget(self, /, *args: P.args, **kwargs: P.kwargs) -> None: ...
+
+    @overload
+    def renew(self: Controls[Q, Untyped], /, *args: Q.args, **kwargs: Q.kwargs) -> Any: ...
+    @overload
+    def renew(
+        self: Controls[Q, AsyncIterator[Any]], /, *args: Q.args, **kwargs: Q.kwargs
+    ) -> Coroutine[Any, Any, R_co]: ...
+    @overload
+    def renew(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
+
+
+class BoundMethod(Controls[P, R_co], Protocol[P, B, R_co]):  # type: ignore[misc]
+    """A decorated method that is bound to an instance or a class. ``B`` is ``P`` without its first parameter."""
+
+    def __call__(self, /, *args: B.args, **kwargs: B.kwargs) -> R_co: ...
+
+
+class Function(Controls[P, R_co], Protocol[P, R_co]):  # type: ignore[misc]
+    """A decorated function. The overloads of ``__get__`` cover class methods, methods and static methods."""
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
+
+    @overload
+    def __get__(
+        self: Function[Concatenate[type[S], B], R], instance: S | None, owner: type[S], /
+    ) -> BoundMethod[P, B, R]: ...
+    @overload
+    def __get__(self, instance: None, owner: type[Any], /) -> Self: ...
+    @overload
+    def __get__(
+        self: Function[Concatenate[S, B], R], instance: S, owner: type[Any] | None = None, /
+    ) -> BoundMethod[P, B, R]: ...
+    @overload
+    def __get__(self, instance: object, owner: type[Any] | None = None, /) -> Self: ...
+
+
+class Decorator(Protocol):
+    def __call__(self, fn: Callable[P, R], /) -> Function[P, R]: ...
