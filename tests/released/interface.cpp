@@ -1,5 +1,5 @@
-// A program written against the C++ header as it was released: it must compile against today's. New functions and fields
-// need no line here until they are released.
+// A program that uses everything in the released C++ header. It must compile against the current one, with and without
+// exceptions. New functions and fields need no line here until they are released.
 #include "onceflight.hpp"
 
 using namespace onceflight;
@@ -8,6 +8,8 @@ using std::uint32_t, std::uint64_t;
 using Bytes = std::string_view;
 
 static_assert(forever == milliseconds::max());
+
+#if ONCEFLIGHT_EXCEPTIONS
 
 void options(Options &it)
 {
@@ -140,3 +142,149 @@ void functions(const std::uint8_t *secret)
     std::string key = request_key("GET", "/"), digest = fingerprint({"field"}), text = sql("sqlite:", "schema");
     key = request_key("GET", "/", {"Name: value"}, "body", secret), digest = fingerprint({"field"}, secret);
 }
+#endif
+
+// The rest covers 5f91736, where every call that can fail returns a Fallible.
+
+#define RETURNS(call, ...) static_assert(std::is_same_v<decltype(call), __VA_ARGS__>, #call)
+#define FALLIBLE(call, ...) RETURNS(call, Fallible<__VA_ARGS__>)
+
+template <typename T>
+constexpr bool is_copyable = std::is_copy_constructible_v<T> && std::is_copy_assignable_v<T>;
+template <typename T>
+constexpr bool is_movable = std::is_nothrow_move_constructible_v<T> && std::is_move_assignable_v<T>;
+
+static_assert(is_copyable<Options> && is_copyable<Response> && is_copyable<Request> && is_copyable<Answer>);
+static_assert(is_copyable<Result<int>> && is_copyable<SessionLimits> && is_copyable<SessionRequest> && is_copyable<Error>);
+static_assert(is_movable<Table> && is_movable<Lead> && is_movable<Outcome> && is_movable<Queue> && is_movable<Sessions>);
+static_assert(std::is_base_of_v<Error, WorkFailed> && std::is_constructible_v<WorkFailed, Bytes>);
+static_assert(std::is_base_of_v<Ran, Answer> && std::is_base_of_v<Ran, Result<int>>);
+static_assert(std::is_base_of_v<milliseconds, Duration> && Duration() == 0ms && Duration(1h) == 60min);
+static_assert(Duration(std::chrono::hours::max()) == forever);
+static_assert(std::is_same_v<Fallible<int>, std::conditional_t<ONCEFLIGHT_EXCEPTIONS, int, Expected<int>>>);
+
+void expected(Expected<int> it, const Expected<Body> &body, const Error &error)
+{
+    const Expected<int> value = 7, failed = error;
+    const Expected<void> done, not_done = error;
+    const Expected<int>::value_type numbers[] = {it.value(), *it, value.value(), *value, *std::move(it), body->status};
+    const bool all[] = {it.has_value(), bool(it), done.has_value(), bool(done)};
+    RETURNS(it.error(), const Error &);
+    RETURNS(done.error(), const Error &);
+    done.value(), *done;
+}
+
+void later_options(Options &it)
+{
+    it.stale_for(1s).renew_before(1s).open_timeout(1s).open_late().open_late(false).log_wait_after(1s);
+    it.at_most_once().at_most_once(false).completed_ttl(forever);
+    const Options temporary = Options().lease(1s);
+}
+
+void later_lead(Lead &it, const Lead &constant)
+{
+    FALLIBLE(it.complete(0, "body"), void);
+    FALLIBLE(it.complete_counted(0, "body"), uint64_t);
+    FALLIBLE(it.complete_for(0, "body", 1s), void);
+    FALLIBLE(it.complete_unkept(0), void);
+    FALLIBLE(it.cancel(), void);
+    FALLIBLE(it.cancel_with(0, "body"), void);
+    FALLIBLE(it.abandon(), void);
+    FALLIBLE(it.abandon_with(0, "body"), void);
+    FALLIBLE(it.decline(), void);
+    FALLIBLE(it.renew(1s), void);
+    FALLIBLE(it.checkpoint("half"), void);
+    FALLIBLE(it.set_failure("text"), void);
+    FALLIBLE(constant.last_failure(), Response);
+    FALLIBLE(constant.details(), Lead::Details);
+    RETURNS(constant.followers(), uint64_t);
+}
+
+// A temporary returns an owned value, so that no view dangles.
+void results(Response response, Outcome outcome, Answer answer, Result<int> number, Result<std::vector<int>> range)
+{
+    RETURNS(std::move(response).body(), std::string);
+    RETURNS(std::move(answer).body(), std::string);
+    RETURNS(std::move(outcome).response(), Response);
+    RETURNS(*number, const int &);
+    RETURNS(*std::move(range), std::vector<int>);
+    RETURNS(range->size(), std::size_t);
+    RETURNS(number.share(), const std::shared_ptr<const int> &);
+    RETURNS(std::move(number).share(), std::shared_ptr<const int>);
+    RETURNS(number.role(), Role);
+    RETURNS(answer.kept(), bool);
+    RETURNS(answer.followers(), uint64_t);
+    const auto [status, data] = Body{200, "text"};
+    const Body body{status, Body().data};
+}
+
+void later_table(const Table &it, const Options &options)
+{
+    FALLIBLE(Table::create(), Table);
+    FALLIBLE(Table::create(options), Table);
+    FALLIBLE(Table::open("memory:"), Table);
+    FALLIBLE(Table::open("memory:", options), Table);
+    FALLIBLE(it.begin("key"), Outcome);
+    FALLIBLE(it.forget("key"), void);
+    FALLIBLE(it.close(), void);
+    FALLIBLE(it.close_wait(), void);
+    FALLIBLE(it.close_wait(1s), void);
+    FALLIBLE(it.stats(), onceflight_stats);
+    const Fallible<Answer> bytes[] = {
+        it.run("key", [] {}),
+        it.run("key", [] { return "text"; }),
+        it.run("key", [] { return Bytes("text"); }),
+        it.run("key", [](Lead &) { return Body{200, "text"}; }),
+        it.run("key", []() -> Expected<std::string> { return "text"; }),
+        it.run("key", []() -> Expected<void> { return {}; }),
+        it.run("key", [] {}, __FILE__),
+    };
+    const Fallible<Result<int>> objects[] = {
+        it.run("key", [] { return 7; }),
+        it.run("key", [](Lead &) { return 7; }),
+        it.run("key", []() -> Expected<int> { return 7; }),
+    };
+    const Fallible<Result<std::unique_ptr<int>>> move_only = it.run("key", [] { return std::make_unique<int>(7); });
+}
+
+void later_queue(const Table &table, const Queue &it)
+{
+    FALLIBLE(Queue::create(table), Queue);
+    FALLIBLE(it.begin("key", 7), Outcome);
+    FALLIBLE(it.next(), std::optional<Event>);
+    FALLIBLE(it.leave(7), void);
+}
+
+void later_sessions(Sessions &it, const Sessions &constant, const SessionRequest &request)
+{
+    const SessionLimits limits = SessionLimits().refuse_when_full();
+    const auto put = [](std::optional<Bytes> client, std::optional<Bytes> row) {};
+    static_cast<void>(it.save(put)), static_cast<void>(it.save(put, [] {}));
+    const Fallible<Answer> applied = it.apply(request, 1s, [] { return "text"; });
+    FALLIBLE(Sessions::create(), Sessions);
+    FALLIBLE(Sessions::create(limits), Sessions);
+    FALLIBLE(Sessions::restore("snapshot"), Sessions);
+    FALLIBLE(Sessions::load("table", {"row"}), Sessions);
+    FALLIBLE(it.register_client("client", "nonce", 1s), uint64_t);
+    FALLIBLE(it.begin(request, 1s), std::optional<Response>);
+    FALLIBLE(it.record(request, 200, "text"), void);
+    FALLIBLE(it.abandon(request), void);
+    FALLIBLE(constant.peek(request), std::optional<Response>);
+    FALLIBLE(constant.peek("client", 1, 1), std::optional<Response>);
+    FALLIBLE(it.keep_alive("client", 1, 1s), void);
+    FALLIBLE(it.unregister("client"), void);
+    FALLIBLE(it.unregister("client", 1), void);
+    FALLIBLE(it.set_limits(limits), void);
+    FALLIBLE(it.upgrade(), void);
+    FALLIBLE(it.expire(1s), uint64_t);
+    FALLIBLE(constant.snapshot(), Response);
+    FALLIBLE(it.start_clock(), void);
+    FALLIBLE(constant.clock(), milliseconds);
+    FALLIBLE(constant.stats(), onceflight_session_stats);
+}
+
+FALLIBLE(request_key("GET", "/"), std::string);
+FALLIBLE(fingerprint({"field"}), std::string);
+FALLIBLE(sql("sqlite:", "schema"), std::string);
+FALLIBLE(next_log_line(), std::optional<std::string>);
+FALLIBLE(next_log_line(1s), std::optional<std::string>);

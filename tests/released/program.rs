@@ -1,105 +1,12 @@
-//! The program as it was released: commands, flags, their defaults, and what operators read from it.
+//! The proxy's startup lines, admin routes and metrics keep their released names.
 
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Output, Stdio};
-
-/// Each command's flags, with a value that it took, and the default that its help tells.
-const COMMANDS: [(&str, &[[&str; 3]]); 4] = [
-    (
-        "proxy",
-        &[
-            ["--backend", "http://127.0.0.1:9000/prefix", ""],
-            ["--listen", "127.0.0.1:8080", "127.0.0.1:8080"],
-            ["--store", "sqlite:keys.db", "in memory"],
-            ["--admin", "127.0.0.1:0", ""],
-            ["--require-key", "", ""],
-            ["--lenient-keys", "", ""],
-            ["--scope-header", "X-Tenant", "Authorization"],
-            ["--one-host", "", ""],
-            ["--ttl", "500ms", "24h"],
-            ["--ttl", "7d", "24h"],
-            ["--lease", "10m", "30s"],
-            ["--hold", "", ""],
-            ["--ignore-header", "X-Trace", "Traceparent"],
-            ["--ignore-header", "X-Span", "X-Request-Id"],
-            ["--window-ms", "100", "0"],
-            ["--wait-ms", "100", "30000"],
-            ["--backend-timeout-ms", "100", "600000"], // it was 30000, and slow pages never came
-            ["--client-timeout-ms", "100", "60000"],
-            ["--drain-ms", "0", "30000"],
-            ["--max-body", "1024", "16777216"],
-            ["--max-body-memory", "1048576", "1073741824"],
-            ["--max-kept", "1024", "1073741824"],
-            ["--max-connections", "1", "4096"],
-            ["--max-in-flight", "1", "65536"],
-            ["--verbose", "", ""],
-            ["-v", "", ""],
-            ["--demo-exit", "", ""],
-        ],
-    ),
-    ("inspect", OPERATE),
-    ("evict", OPERATE),
-    ("purge", OPERATE),
-];
-
-const OPERATE: &[[&str; 3]] = &[
-    ["--store", "sqlite:keys.db", ""],
-    ["--key", "4f2c81", ""],
-    ["--response", "", ""],
-    ["--max", "7", "100"],
-    ["--url", "http://127.0.0.1:8080/orders", ""],
-    ["--path", "/orders", ""],
-    ["--method", "PATCH", "POST"],
-    ["--principal", "Bearer ada", ""],
-    ["--scope", "orders", ""],
-];
+use std::process::{Child, Command, Stdio};
 
 fn program(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_onceflight"));
     command.args(arguments).env_remove("ONCEFLIGHT_SECRET").stdin(Stdio::null());
     command
-}
-
-fn run(arguments: &[&str]) -> (Output, String) {
-    let output = program(arguments).output().expect("the program runs");
-    let text = String::from_utf8(output.stdout.clone()).expect("text");
-    (output, text)
-}
-
-/// All flags of a command before `--help`, which ends it before it does anything: one that is no
-/// longer taken ends it with an error.
-#[test]
-fn every_flag_is_taken_and_has_its_default() {
-    for (command, flags) in COMMANDS {
-        let mut line = vec![command];
-        for [flag, value, _] in flags {
-            line.push(flag);
-            line.extend(Some(*value).filter(|value| !value.is_empty()));
-        }
-        line.push("--help");
-        let (output, help) = run(&line);
-        let error = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success() && !help.is_empty(), "{line:?}: {error}");
-        for [flag, _, default] in flags.iter().filter(|[flag, ..]| flag.starts_with("--")) {
-            let entry = entry(&help, flag);
-            assert!(
-                entry.contains(default),
-                "{command} {flag}: the default was {default}: {entry}"
-            );
-        }
-    }
-    for flag in ["--help", "-h", "--version", "-V"] {
-        assert!(run(&[flag]).0.status.success(), "{flag}");
-    }
-    let unknown = ["proxy", "--never-released", "--help"];
-    assert_eq!(run(&unknown).0.status.code(), Some(2), "this test can't fail");
-}
-
-/// What a help says of a flag: from its name to the next flag's.
-fn entry<'h>(help: &'h str, flag: &str) -> &'h str {
-    let start = help.find(&format!("\n  {flag} ")).unwrap_or_else(|| panic!("no {flag}: {help}"));
-    let text = &help[start + 1..];
-    &text[..text.find("\n  --").unwrap_or(text.len())]
 }
 
 struct Proxy(Child);

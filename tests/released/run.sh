@@ -14,5 +14,7 @@ LD_LIBRARY_PATH=$work "$work/interface"
 load='import sqlite3, sys; sqlite3.connect(sys.argv[1]).executescript(sys.stdin.read())'
 python3 -c "$load" "$work/records.db" <"$here/stored/records.sql"
 export ONCEFLIGHT_LIBRARY=$libraries/libonceflight.so PYTHONPATH=$here/../../python
-python3 "$here/interface.py"
+"$here/../../scripts/tools.sh"
+python=$(cd "$here/../.." && realpath "${CARGO_TARGET_DIR:-target}")/tools/bin/python
+"$python" "$here/interface.py"
 python3 "$here/middlewares.py" read "$work/records.db" wsgi asgi

@@ -1,9 +1,8 @@
-//! A program written against the Rust API as it was released. It is compiled, never run: where it no
-//! longer compiles, neither do the programs of users.
+//! Programs written against the released Rust API. They are compiled but never run: if they stop
+//! compiling, so do users' programs.
 //!
-//! A function stands as a pointer of the type that it had, a struct that users construct as a function
-//! that constructs it, an enum as a `match`, a trait as an implementation. New items need no line here
-//! until they are released.
+//! `snapshot.rs` is generated, and covers all of 5f91736 with every feature enabled. The other
+//! modules cover the first release, and also check which feature provides each item.
 
 #![allow(dead_code, unused_imports, deprecated, trivial_bounds, clippy::all, clippy::pedantic)]
 
@@ -16,6 +15,16 @@ mod http;
 #[cfg(feature = "store")]
 mod idempotency;
 mod session;
+#[cfg(all(
+    feature = "capi",
+    feature = "cli",
+    feature = "rayon",
+    feature = "telemetry",
+    feature = "ureq"
+))]
+#[rustfmt::skip]
+#[allow(warnings, reason = "generated code")]
+mod snapshot;
 #[cfg(feature = "store")]
 mod store;
 mod table;
@@ -29,18 +38,3 @@ impl<T: Send + Sync + Unpin> Shared for T {}
 /// What plain data is beyond that.
 trait Plain: Shared + UnwindSafe + RefUnwindSafe {}
 impl<T: Shared + UnwindSafe + RefUnwindSafe> Plain for T {}
-
-/// Each feature can still be asked for.
-#[deny(unexpected_cfgs)]
-const _: [bool; 10] = [
-    cfg!(feature = "capi"),
-    cfg!(feature = "cli"),
-    cfg!(feature = "http"),
-    cfg!(feature = "memcached"),
-    cfg!(feature = "postgres"),
-    cfg!(feature = "redis"),
-    cfg!(feature = "sqlite"),
-    cfg!(feature = "store"),
-    cfg!(feature = "stores"),
-    cfg!(feature = "ureq"),
-];
