@@ -22,25 +22,9 @@ use crate::error::{Error, ErrorKind};
 use crate::hash::RandomState;
 use crate::platform::clock::from_now;
 use crate::platform::sync::Mutex;
-use crate::store::{self, MemoryStore, RecordKey, Store, Undecided};
+use crate::store::{self, RecordKey, Store, Undecided};
 use crate::table::Stats;
 use crate::table::internal::{SharedWork, TableConfig};
-
-#[cfg(feature = "sqlite")]
-use crate::store::sqlite::InUse as FileInUse;
-#[cfg(not(feature = "sqlite"))]
-enum FileInUse {}
-
-#[cfg(feature = "sqlite")]
-fn use_file(store: &dyn Store) -> Option<FileInUse> {
-    let store: &dyn std::any::Any = store;
-    store.downcast_ref().map(crate::store::SqliteStore::use_it)
-}
-
-#[cfg(not(feature = "sqlite"))]
-fn use_file(_store: &dyn Store) -> Option<FileInUse> {
-    None
-}
 
 pub(crate) struct StoreTable {
     held: Arc<HeldLeads>,
@@ -55,7 +39,7 @@ pub(crate) struct StoreTable {
     /// Until when there may be records that earlier releases have named otherwise. 0: nobody has asked yet.
     pub(super) looks_back: AtomicU64,
     /// `None`: the store is a server, or the table was closed and led nothing then.
-    file: Mutex<Option<FileInUse>>,
+    file: Mutex<Option<Box<dyn Send>>>,
     /// The table's handle, and those leads and callers that own a share of the table.
     holds: AtomicUsize,
 }
@@ -88,10 +72,10 @@ impl StoreTable {
 
     /// Over a store that was opened by that URL, or over the one that other tables have for it.
     fn at(url: Option<&str>, store: Arc<dyn Store>, config: TableConfig) -> Arc<Self> {
-        let file = use_file(&*store);
+        let file = store.attach_table();
         let slice = Duration::from_millis(if file.is_some() { 20 } else { 250 });
         let (timeout, pool) = (config.store_timeout, WorkPool::default());
-        let watch = match url.filter(|url| file.is_none() && *url != "memory:") {
+        let watch = match url.filter(|_| file.is_none() && !store.capabilities().in_memory) {
             Some(url) => {
                 sharing::share(url, RecordWatch::new(store, timeout, slice, WorkPool::default()))
             }
@@ -145,8 +129,7 @@ impl StoreTable {
 
     /// Whether calls to the store take no longer than the memory they touch.
     pub fn is_in_memory(&self) -> bool {
-        let store: &dyn std::any::Any = &*self.store;
-        store.is::<MemoryStore>()
+        self.store.capabilities().in_memory
     }
 
     /// Has a thread of the table do something for a lead that may block, after what was left to it for that lead before. The

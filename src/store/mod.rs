@@ -41,18 +41,20 @@
 //
 // | files | have |
 // |-|-|
-// | `record`, `transaction`, `many` | the other public types |
+// | `record`, `transaction`, `many`, `capabilities` | the other public types |
 // | `url`, `late`, `dialects` | find a store by its URL or its name, also before its server is there |
 // | `rules`, `grace`, `checkpoints` | what all stores decide in the same way |
 // | `sql` | what SQLite, Postgres and MySQL share |
 // | `pool`, `owned`, `hosts`, `stream`, `tls` | connections |
-// | `health` | whether the store answers, for the log |
+// | `health` | whether the store is available, for the log |
+// | `legacy` | compatibility with earlier releases |
 //
 // To add a store, implement `Store` in a new folder. Name it here, in `url.rs` and in `tests/store/harness.rs`, and add a feature to
 // `Cargo.toml`.
 
 #![cfg_attr(not(feature = "stores"), allow(dead_code))] // few stores don't use all that they share
 
+mod capabilities;
 #[cfg(feature = "servers")]
 mod checkpoints;
 #[cfg(feature = "capi-core")]
@@ -62,6 +64,7 @@ pub(crate) mod health;
 #[cfg(feature = "servers")]
 mod hosts;
 mod late;
+pub(crate) mod legacy;
 pub(crate) mod many;
 #[cfg(feature = "memcached")]
 mod memcached;
@@ -92,6 +95,7 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 pub use crate::response::Response;
+pub use capabilities::Capabilities;
 pub(crate) use late::open as open_late;
 pub use many::Completion;
 #[cfg(feature = "memcached")]
@@ -304,6 +308,20 @@ pub trait Store: Any + Send + Sync + fmt::Debug {
     /// hang on another.
     fn server_of(&self, _key: &RecordKey) -> u64 {
         0
+    }
+
+    /// Returns the properties that change how a table uses this store. The result must not change
+    /// over the store's lifetime. A store that wraps another one should forward this call.
+    fn capabilities(&self) -> Capabilities {
+        Capabilities::default()
+    }
+
+    /// Called once by each table that uses this store. A store that holds a local resource, such as
+    /// a file, returns a guard. The table stops its threads and drops the guard when it closes, so
+    /// the store can release the resource with its last table. A store that wraps another one
+    /// should forward this call.
+    fn attach_table(&self) -> Option<Box<dyn Send>> {
+        None
     }
 
     /// Starts to listen for records that any process settles.

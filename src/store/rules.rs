@@ -2,7 +2,7 @@
 //!
 //! Every store calls them, except Redis: `redis/lua/claim.lua` decides on the server, in the order of [`judge_claim`].
 
-use super::{Claim, Held, RecordState, Response, Settled, Token};
+use super::{Claim, Held, RecordState, Settled, Token};
 
 /// A record, as far as a claim is judged by it.
 pub(super) struct Standing<'a> {
@@ -70,13 +70,4 @@ pub(super) fn judge_settle(
         Some((held, _)) => releases && held == Held { token: Token::NOBODY, ..lead },
     };
     Some(if is_done { Settled::Done } else { Settled::Stale })
-}
-
-/// The status of such a response.
-pub(super) const UNDECIDED: i32 = 409;
-
-/// Whether a response is what `onceflight::http` keeps of a request whose outcome nobody knows.
-pub(super) fn is_undecided(response: &Response) -> bool {
-    const MARK: &[u8] = b"onceflight-keep";
-    response.status() == UNDECIDED && response.data().windows(MARK.len()).any(|part| part == MARK)
 }

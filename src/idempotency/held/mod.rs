@@ -42,11 +42,11 @@ use crate::error::{Error, ErrorKind};
 use crate::platform::clock::{self, Moment};
 use crate::platform::fork;
 use crate::store::health::StoreHealth;
+use crate::store::legacy::ReusedKeyWarning;
 use crate::store::{Grant, Store, Token};
 use crate::table::internal::TableConfig;
 pub(super) use book::LeadPlace;
 use book::{HeldLead, LeadBook};
-use for_good::AgeLooks;
 use notes::NotePauses;
 use tidy::Tidy;
 
@@ -61,7 +61,7 @@ pub(crate) struct HeldLeads {
     is_started: AtomicBool,
     pub(super) tally: TableTally,
     pub(super) health: Arc<StoreHealth>,
-    age_looks: AgeLooks,
+    reused_keys: ReusedKeyWarning,
     note_pauses: NotePauses,
     generation: u64,
 }
@@ -99,7 +99,7 @@ impl HeldLeads {
             is_started: AtomicBool::new(false),
             tally: TableTally::default(),
             health,
-            age_looks: AgeLooks::default(),
+            reused_keys: ReusedKeyWarning::default(),
             note_pauses: NotePauses::default(),
             generation: fork::enrol(),
             pool,

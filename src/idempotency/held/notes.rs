@@ -14,7 +14,6 @@
 //! The work counts more than its note, which may be on another server. So no error here reaches a caller, and no caller waits for longer
 //! than [`PATIENCE`]. After a failure, no caller asks that server for a [`PAUSE`]: leaders leave no notes, and `tidy.rs` drops the old ones.
 
-use std::any::Any;
 use std::collections::HashMap;
 use std::fmt::Display;
 use std::sync::Arc;
@@ -30,9 +29,7 @@ use crate::idempotency::side::{Side, own_claim};
 use crate::platform::clock::{self, Moment, from_now};
 use crate::platform::signals::survive;
 use crate::platform::sync::Mutex;
-use crate::store::{
-    Claim, Claimed, Held, MemoryStore, RecordKey, Release, Store, Token, Undecided,
-};
+use crate::store::{Claim, Claimed, Held, RecordKey, Release, Store, Token, Undecided};
 
 /// A note that nobody drops ends by itself: earlier releases evict a record without its note.
 const LONGEST: Duration = Duration::from_secs(366 * 24 * 3600);
@@ -57,12 +54,8 @@ impl HeldLeads {
 
     /// Whether an operator could read a note after a crash.
     fn has_notes(&self) -> bool {
-        let store: &dyn Any = &*self.store;
-        #[cfg(feature = "memcached")]
-        if store.is::<crate::store::MemcachedStore>() {
-            return false; // it lists nothing
-        }
-        !store.is::<MemoryStore>()
+        let capabilities = self.store.capabilities();
+        capabilities.lists_records && !capabilities.in_memory
     }
 
     /// Stores the note of a new lead, whose heart beats meanwhile. False: the lead has ended since, and its caller must not begin the work.

@@ -53,8 +53,8 @@ use self::wire::FoundItem;
 use super::pool::ConnectionFailure;
 use super::rules::judge_settle;
 use super::{
-    Claim, Claimed, Held, News, Record, RecordId, RecordKey, RecordState, Release, Response,
-    Settled, Store, Token,
+    Capabilities, Claim, Claimed, Held, News, Record, RecordId, RecordKey, RecordState, Release,
+    Response, Settled, Store, Token,
 };
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::{self, Moment, Span};
@@ -329,6 +329,10 @@ fn unreadable(id: RecordId, flaw: Flaw) -> Error {
 }
 
 impl Store for MemcachedStore {
+    fn capabilities(&self) -> Capabilities {
+        Capabilities { lists_records: false, ..Capabilities::default() }
+    }
+
     fn claim(
         &self,
         key: &RecordKey,

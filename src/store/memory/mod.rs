@@ -13,8 +13,8 @@ use self::news::MemoryListener;
 use self::state::{MemoryRecords, MemoryRow, RowId, after, left};
 use super::rules::{ClaimVerdict, judge_claim, judge_settle};
 use super::{
-    Claim, Claimed, Grant, Held, News, Record, RecordId, RecordKey, RecordState, Release, Response,
-    Settled, Store, Token, Undecided,
+    Capabilities, Claim, Claimed, Grant, Held, News, Record, RecordId, RecordKey, RecordState,
+    Release, Response, Settled, Store, Token, Undecided,
 };
 use crate::error::{Error, ErrorKind};
 use crate::platform::fork;
@@ -117,6 +117,10 @@ impl Default for MemoryStore {
 }
 
 impl Store for MemoryStore {
+    fn capabilities(&self) -> Capabilities {
+        Capabilities { in_memory: true, ..Capabilities::default() }
+    }
+
     fn claim(&self, key: &RecordKey, claim: &Claim<'_>, _: Instant) -> Result<Claimed, Error> {
         self.with(|state| {
             let Some(row) = state.rows.get_mut(&RowId::of(key)) else {

@@ -7,7 +7,8 @@ use std::time::Duration;
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::{self, FOREVER, Moment, NEVER};
 use crate::store::grace::grace;
-use crate::store::rules::{Standing, is_undecided};
+use crate::store::legacy::is_undecided;
+use crate::store::rules::Standing;
 use crate::store::{
     Claim, Claimed, Grant, Held, Record, RecordId, RecordKey, RecordState, Response, Settled,
     Token, Undecided,

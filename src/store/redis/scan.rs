@@ -19,7 +19,7 @@ use super::server::{Ask, RedisServer};
 use super::url::Topology;
 use crate::error::{Error, ErrorKind};
 use crate::platform::sync::Mutex;
-use crate::store::rules::{UNDECIDED, is_undecided};
+use crate::store::legacy::{UNDECIDED_STATUS, is_undecided};
 use crate::store::{Record, RecordId, Undecided};
 
 /// So many names are looked at in one step of the server's.
@@ -257,7 +257,7 @@ impl Walk {
                     self.since.extend(lost.map(|ago| (id, (Instant::now(), ago))));
                     // Of the responses with that status, few say so.
                     lost.is_some()
-                        || layout::has_status(&head, UNDECIDED)
+                        || layout::has_status(&head, UNDECIDED_STATUS)
                             && store.read_id(id, true, deadline)?.is_some_and(|it| waits(&it))
                 }
                 (Ok(_), _) => false,

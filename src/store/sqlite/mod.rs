@@ -88,7 +88,6 @@ use rusqlite::{Transaction, TransactionState};
 
 pub(crate) use connection::{Own, moment, use_wal, wait};
 pub(crate) use fault::{FLAGS, SqliteFault};
-pub(crate) use file::InUse;
 pub(crate) use registry::{InsideSqlite, Listing, list};
 #[cfg(feature = "capi-core")]
 pub(crate) use schema::TABLES;
@@ -292,11 +291,6 @@ impl SqliteStore {
         &statements::SQL
     }
 
-    pub(crate) fn use_it(&self) -> InUse {
-        self.file.tables.fetch_add(1, Ordering::Relaxed);
-        InUse(Arc::clone(&self.file))
-    }
-
     fn within<T>(
         &self,
         transaction: &Transaction<'_>,
@@ -336,6 +330,11 @@ impl SqliteStore {
 
 impl Store for SqliteStore {
     super::many::takes_many!();
+
+    fn attach_table(&self) -> Option<Box<dyn Send>> {
+        self.file.tables.fetch_add(1, Ordering::Relaxed);
+        Some(Box::new(file::InUse(Arc::clone(&self.file))))
+    }
 
     fn claim(
         &self,

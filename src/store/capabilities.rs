@@ -1,0 +1,33 @@
+//! Properties that a store declares, so that a table never has to check its concrete type.
+
+/// The properties of a store that change how a table uses it. See
+/// [`Store::capabilities`](super::Store::capabilities).
+///
+/// The default describes a durable store that can list its records.
+///
+/// ```
+/// use onceflight::store::{Capabilities, MemoryStore, Store};
+///
+/// assert!(MemoryStore::new().capabilities().in_memory);
+///
+/// let mut cache = Capabilities::default();
+/// cache.lists_records = false;
+/// assert!(!cache.in_memory);
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Capabilities {
+    /// The records live in this process's memory, and calls never block. Asynchronous callers then
+    /// call the store directly instead of on a worker thread.
+    pub in_memory: bool,
+    /// The store implements [`list`](super::Store::list) and
+    /// [`undecided`](super::Store::undecided). Otherwise the table writes no
+    /// [notes](super::Undecided::note), because operators couldn't find them.
+    pub lists_records: bool,
+}
+
+impl Default for Capabilities {
+    fn default() -> Self {
+        Self { in_memory: false, lists_records: true }
+    }
+}

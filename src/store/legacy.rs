@@ -1,0 +1,107 @@
+//! Compatibility with data that earlier releases stored or still read.
+//!
+//! The releases are named as in `CHANGELOG.md`: A is 31359f1, B is 0fa65cf, and C is d6d4f8b.
+//!
+//! | part | needed by | because |
+//! |-|-|-|
+//! | [`is_undecided`] | B, C | they store an unknown outcome as a completed 409 response, not as a record state |
+//! | [`ReusedKeyWarning`] | A, B, C | they kept `at_most_once` responses for one day, so their users may reuse a key daily |
+//!
+//! Legacy names of HTTP records are in `http/legacy`. They can't be here, because `http` depends on
+//! this folder and is optional.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use super::{Claimed, RecordKey, Response, Store};
+use crate::platform::clock::{self, NEVER};
+
+/// The status of a response that stands for an unknown outcome.
+pub(super) const UNDECIDED_STATUS: i32 = 409;
+
+/// The header name that marks such a response. `http` strips it from every other stored response.
+/// The `undecided` queries of the SQL stores search for the same bytes.
+const UNDECIDED_MARKER: &str = "onceflight-keep";
+
+/// Returns whether a stored response stands for an HTTP request with an unknown outcome.
+pub(super) fn is_undecided(response: &Response) -> bool {
+    let marker = UNDECIDED_MARKER.as_bytes();
+    response.status() == UNDECIDED_STATUS
+        && response.data().windows(marker.len()).any(|window| window == marker)
+}
+
+/// Logs once per table that a request was blocked by a key that earlier releases would have
+/// expired.
+///
+/// No store records the age of a record, so it is derived from the remaining TTL. That costs an
+/// extra read, which is rate-limited by a token bucket.
+#[derive(Default)]
+pub(crate) struct ReusedKeyWarning {
+    /// The time up to which the read budget is spent, or [`NEVER`] once the warning is logged.
+    spent_until: AtomicU64,
+}
+
+impl ReusedKeyWarning {
+    const LEGACY_TTL: Duration = Duration::from_secs(24 * 3600);
+    const READ_INTERVAL: Duration = Duration::from_secs(1);
+    const MAX_BURST: u32 = 16;
+
+    /// Checks the result of a claim whose response would be stored with the default `ttl` of
+    /// `at_most_once`.
+    pub fn check(
+        &self,
+        store: &dyn Store,
+        key: &RecordKey,
+        claimed: &Claimed,
+        ttl: Duration,
+        deadline: Instant,
+    ) {
+        let response_len = match claimed {
+            Claimed::Completed(response) => response.data().len(),
+            Claimed::Mismatch => 0,
+            _ => return,
+        };
+        if !self.try_spend(response_len) {
+            return;
+        }
+        let ttl_left = store.read(key, deadline).ok().flatten().and_then(|it| it.expires_in);
+        // The lower bound excludes records that were stored with an explicit TTL.
+        let too_old = ttl / 2..ttl.saturating_sub(Self::LEGACY_TTL);
+        if ttl_left.is_some_and(|left| too_old.contains(&left))
+            && self.spent_until.swap(NEVER, Ordering::Relaxed) != NEVER
+        {
+            log::warn!(
+                target: "onceflight",
+                "a call wasn't executed, because its key was used more than a day ago, and at_most_once keeps keys for good. If keys are meant \
+                 to come again, put the date into them, or set completed_ttl (in Rust ttl, in the proxy --ttl) and forget the old ones"
+            );
+        }
+    }
+
+    /// Takes one read from the budget. The read transfers the response again, so each 4 KiB of it
+    /// counts as another read.
+    fn try_spend(&self, response_len: usize) -> bool {
+        let cost = clock::span(Self::READ_INTERVAL).saturating_mul(1 + (response_len as u64 >> 12));
+        let now = clock::now();
+        let limit = now + clock::span(Self::READ_INTERVAL * Self::MAX_BURST);
+        let spend = |spent: u64| (spent < limit).then(|| spent.max(now) + cost);
+        self.spent_until.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sql_queries_search_for_the_same_marker() {
+        for query in [
+            include_str!("postgres/sql/undecided.sql"),
+            include_str!("mysql/sql/undecided.sql"),
+            include_str!("sqlite/statements.rs"),
+        ] {
+            assert!(query.contains(&format!("status = {UNDECIDED_STATUS} AND ")));
+            assert!(query.contains(&format!("'{UNDECIDED_MARKER}'")));
+        }
+    }
+}
