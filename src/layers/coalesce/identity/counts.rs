@@ -8,10 +8,13 @@ use super::aspects::Aspects;
 use crate::http::request::cookies::{is_analytics, is_one_of};
 
 /// Of analytics: they tell visitors apart, and not pages.
-const PARAMETERS: [&str; 23] = [
+const PARAMETERS: [&str; 26] = [
     "utm_*",
     "gclid",
     "gclsrc",
+    "gad_source",
+    "gad_campaignid",
+    "srsltid",
     "dclid",
     "gbraid",
     "wbraid",
