@@ -89,7 +89,7 @@ void a_moved_lead_leaves_nothing_behind()
     moved = std::move(same);
     CHECK(moved);
     moved.cancel();
-    CHECK(table.stats().in_flight == 1);
+    CHECK(table.stats().in_flight == 0);
 }
 
 void every_settlement_reaches_a_follower()

@@ -41,6 +41,7 @@ mod stale;
 mod table;
 mod tenants;
 mod transaction;
+mod try_run;
 mod watch;
 mod work;
 

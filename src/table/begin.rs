@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::deadlock;
 use super::entries::{Entries, Slot};
 use super::entry::{Entry, Extras, QueuedFollower, StoredKey, StoredResponse, Terms};
-use super::flight::{Flight, FlightEvent, FlightStage, LeadId, Staleness, ToCaller};
+use super::flight::{Flight, FlightEvent, FlightStage, LeadId, ToCaller};
 use super::kept::Kept;
 use super::policy::Reason;
 use super::shards::{Guard, Shard, folded};
@@ -80,8 +80,6 @@ fn entry_of<K: StoredKey, R, Q: Query<K>>(
 pub(crate) struct MemoryAsk<'a> {
     pub terms: Terms,
     pub fingerprint: Option<&'a [u8]>,
-    /// `None`: as the table has it.
-    pub staleness: Option<Staleness>,
     pub follow: Follow,
     /// When a follower that no thread blocks for leaves the queue.
     pub deadline: Moment,
@@ -217,8 +215,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         waker: Option<&Arc<dyn Waker>>,
     ) -> Result<MemoryBegun<K, R>, Error> {
         self.check_fork()?;
-        if let Some(staleness) = ask.staleness {
-            self.expect_stale(staleness)?;
+        if ask.terms.staleness.is_set() {
+            self.expect_stale(ask.terms.staleness)?;
         }
         let hash = folded(query.hash());
         let mut key = query.is_cheap().then(|| query.to_key());
@@ -247,8 +245,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             }
             let mut beside = None;
             if self.has_stale() {
-                let found =
-                    self.look_beside(kept.map(|(_, kept)| kept), ask.fingerprint, ask.staleness)?;
+                let found = Beside::of(kept.map(|(_, kept)| kept), ask.fingerprint, &ask.terms)?;
                 if let Some(response) = found.answer(false) {
                     mine.counters.replayed.increment();
                     return Ok(MemoryBegun::Replayed(response));
@@ -272,9 +269,9 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 let id = shard.entries.next_id(hash);
                 let until = clock::after(ask.terms.lease);
                 let (thread, mut extras) = (ask.terms.thread, self.unusual(ask));
-                if let Some(renewal) = beside.and_then(|beside| beside.renewal) {
-                    extras.get_or_insert_with(|| Box::new(Extras::new(ask.terms))).renewal =
-                        Some(renewal);
+                if let Some(lead) = beside.and_then(|beside| beside.made_by) {
+                    extras.get_or_insert_with(|| Box::new(Extras::new(ask.terms))).replaces =
+                        Some(lead);
                 }
                 shard.entries.insert(entry_of(&mine, query, key, thread, (id, until), extras));
                 drop(shard);
@@ -287,7 +284,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     /// What a request asks for beyond the defaults.
     #[inline(always)]
     fn unusual(&self, ask: &MemoryAsk<'_>) -> Option<Box<Extras<K, R>>> {
-        let usual = Terms { thread: ask.terms.thread, ..self.defaults } == ask.terms;
+        let Terms { thread, backs_off, .. } = ask.terms;
+        let usual = Terms { thread, backs_off, ..self.defaults } == ask.terms;
         if usual && ask.fingerprint.is_none() {
             return None;
         }
@@ -326,7 +324,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             ToCaller::Unknown => return Err(ErrorKind::Unknown.into()),
             ToCaller::Lead(reason) => {
                 if let Some(beside) = beside {
-                    entries.at(slot).extras_or_new(&self.defaults).renewal = beside.renewal;
+                    entries.at(slot).extras_or_new(&self.defaults).replaces = beside.made_by;
                 }
                 return Ok(MemoryBegun::Lead(self.succeed(mine, entries, slot, ask.terms, reason)));
             }

@@ -82,12 +82,17 @@ impl<K, V, S> Builder<K, V, S> {
         /// How many values are kept. To make room, the table compares 16 of them, and drops the one that would expire soonest.
         max_completed(max: usize) = max_completed;
 
-        /// How much all values that are kept may weigh, by the [`weigher`](Self::weigher). A value that is heavier alone is shared,
-        /// but not kept.
+        /// The maximum total weight of the cached values: the results of the
+        /// [`weigher`](Self::weigher) plus the sizes of the fingerprints. A value that exceeds it
+        /// alone is shared with its followers but not cached; with
+        /// [`at_most_once`](Self::at_most_once), later callers then get
+        /// [`NotKept`](crate::ErrorKind::NotKept).
         max_bytes(max: usize) = max_bytes;
 
         /// How much one value may weigh. A heavier one is refused with [`TooLarge`](crate::ErrorKind::TooLarge), and its lead can
         /// still be settled. [`run`](DedupTable::run) returns it to its own caller, and each follower does the work itself.
+        /// With [`at_most_once`](Self::at_most_once), all other callers get
+        /// [`NotKept`](crate::ErrorKind::NotKept) instead.
         max_weight(max: usize) = max_weight;
 
         /// What happens to the followers when a leader cancels.
@@ -124,6 +129,9 @@ impl<K, V, S> Builder<K, V, S> {
     /// old leader completes after all, a request with [`recover`](super::Request::recover) does, or the key is forgotten.
     /// Until then the key counts for [`max_in_flight`](Self::max_in_flight). This is
     /// `on_lease_expired(OnLeaseExpired::Hold)`.
+    ///
+    /// Set [`completed_ttl`](Self::completed_ttl) too: without it, the table forgets a success
+    /// immediately, and logs a warning when it is built.
     pub fn at_most_once(self) -> Self {
         self.on_lease_expired(OnLeaseExpired::Hold)
     }

@@ -62,6 +62,8 @@ impl PartialEq for BytesKey {
 impl Eq for BytesKey {}
 
 impl StoredKey for BytesKey {
+    const ENTRY_OVERHEAD: usize = 112;
+
     fn share(&mut self) -> Self {
         self.clone()
     }

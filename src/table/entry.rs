@@ -11,6 +11,10 @@ use crate::platform::timer::AlarmKey;
 
 /// A key as the table stores it. Its default value stands for none.
 pub(crate) trait StoredKey: Eq + Default + Send + Sync + 'static {
+    /// The approximate number of bytes that a cached entry uses in addition to its weight. It is
+    /// zero where the weight is defined by the user, and so need not be in bytes.
+    const ENTRY_OVERHEAD: usize = 0;
+
     /// A second one. Runs no code of a user.
     fn share(&mut self) -> Self;
 
@@ -46,10 +50,13 @@ pub(super) struct Entry<K, R> {
 pub(crate) struct Terms {
     pub lease: Span,
     pub ttl: Span,
+    pub staleness: Staleness,
     /// The thread that will settle the lead, or 0: see `deadlock.rs`.
     pub thread: u32,
     /// The caller may lead where the last leader was lost, under any policy.
     pub recovers: bool,
+    /// The caller takes the stale result instead of leading while failed refreshes are backing off.
+    pub backs_off: bool,
 }
 
 /// What most flights don't have: followers, terms of their own, a second attempt.
@@ -72,15 +79,10 @@ pub(super) struct Extras<K, R> {
     pub elsewhere: Option<Moment>,
     /// The last attempt that `long_waits.rs` has logged.
     pub logged: u32,
-    pub renewal: Option<Box<Renewal>>,
-}
-
-/// What a flight knows of stale results: see `stale.rs`.
-pub(super) struct Renewal {
-    /// For its own result.
-    pub staleness: Staleness,
-    /// The lead that made the result beside it.
+    /// The lead that produced the stale result that this flight refreshes: see `stale.rs`.
     pub replaces: Option<LeadId>,
+    /// The ticket of a dormant flight: see `lost.rs`.
+    pub dormant: Option<LeadId>,
 }
 
 impl<K, R> Extras<K, R> {
@@ -97,7 +99,8 @@ impl<K, R> Extras<K, R> {
             alarm: None,
             elsewhere: None,
             logged: 0,
-            renewal: None,
+            replaces: None,
+            dormant: None,
         }
     }
 }
@@ -188,13 +191,13 @@ impl<K, R> Entry<K, R> {
         self.extras()?.fingerprint.as_deref()
     }
 
-    pub fn renewal(&self) -> Option<&Renewal> {
-        self.extras()?.renewal.as_deref()
+    /// Returns the options of the current leader.
+    pub fn terms<'a>(&'a self, defaults: &'a Terms) -> &'a Terms {
+        self.extras().map_or(defaults, |extras| &extras.terms)
     }
 
-    /// Whether this flight began beside an old result.
-    pub fn renews(&self) -> bool {
-        self.renewal().is_some_and(|renewal| renewal.replaces.is_some())
+    pub fn has_checkpoint(&self) -> bool {
+        self.extras().is_some_and(|extras| extras.checkpoint.is_some())
     }
 
     /// Whether a look-up of its key finds it.

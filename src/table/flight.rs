@@ -75,6 +75,9 @@ pub(crate) enum FlightEvent {
     Abandon,
     /// The leader was lost, and the followers get this answer.
     AbandonWith(ToFollowers),
+    /// The work ended with an error, and the followers get this answer. The key becomes vacant
+    /// unless the policy forbids repeating the work.
+    Fail(ToFollowers),
     /// The lease of the leader ends at `until`.
     Renew { until: Moment },
     /// The flight is to be hidden from new callers.
@@ -90,6 +93,8 @@ pub(crate) enum FlightEvent {
 pub(crate) enum ToFollowers {
     /// The response of the leader. It isn't in the event: `table.rs` gives it to the followers.
     Response,
+    /// The error of the leader's work. Like the response, it is not part of the event.
+    Error,
     /// Do your own work.
     Bypass,
     Failed(ErrorKind),
@@ -312,7 +317,12 @@ impl Flight {
                 Self { leader: None, ..self }.passed_on(Reason::Lost, around)
             }
             (FlightEvent::CancelWith(answer), _) => self.without_effect(answer, closed),
-            (FlightEvent::AbandonWith(answer), _) => self.lost(answer, closed),
+            (FlightEvent::Fail(answer), _) if policy.takes_over(false) => {
+                self.without_effect(answer, closed)
+            }
+            (FlightEvent::AbandonWith(answer) | FlightEvent::Fail(answer), _) => {
+                self.lost(answer, closed)
+            }
             (FlightEvent::Renew { until }, _) => {
                 let flight = Self { offered: None, until, lapsed: false, ..self };
                 (flight, Effects { returned: self.offered, ..Effects::NONE })

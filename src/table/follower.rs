@@ -14,10 +14,10 @@ use super::shards::folded;
 use super::shared::SharedValue;
 use super::table::MemoryTable;
 use super::values::TypedKey;
-use super::waiters::{FollowerOutcome, FollowerState, Waiters, Waker};
+use super::waiters::{FollowerOutcome, FollowerState, Waiters, Waker, WorkError};
 use super::work::SharedWork;
 use super::{Begin, DedupTable, Key, Value};
-use crate::error::{Error, ErrorKind};
+use crate::error::{Error, ErrorKind, RunError};
 use crate::hash::RandomState;
 use crate::platform::clock::{self, Moment, NEVER, Span};
 use crate::platform::runtime;
@@ -45,6 +45,8 @@ pub(crate) struct Waiter<K: StoredKey, R: StoredResponse> {
     waiters: Arc<Waiters<K, R>>,
     state: Arc<FollowerState>,
     alarm: Option<AlarmKey>,
+    /// Returns whether this follower can receive an error of its leader's work.
+    accepts_error: fn(&WorkError) -> bool,
     done: bool,
 }
 
@@ -57,12 +59,39 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
     ) -> Self {
         let Joined { table, waiters, state } = joined;
         let MemoryAsk { terms, follow, deadline, .. } = *ask;
-        let (alarm, done) = (None, false);
-        let mut waiter =
-            Self { table, hash, terms, follow, deadline, waker, waiters, state, alarm, done };
+        let (alarm, accepts_error, done) = (None, (|_| false) as fn(&WorkError) -> bool, false);
+        let mut waiter = Self {
+            table,
+            hash,
+            terms,
+            follow,
+            deadline,
+            waker,
+            waiters,
+            state,
+            alarm,
+            accepts_error,
+            done,
+        };
         waiter.table.watch_waits();
         waiter.set_alarm();
         waiter
+    }
+
+    /// Lets the wait end with an error if the leader's work fails with an `E`. Pass that error to
+    /// [`Self::run_error`].
+    pub(super) fn accept_errors<E: 'static>(&mut self) {
+        self.accepts_error = |error| error.is::<E>();
+    }
+
+    /// Returns the work's error if that ended the wait, and `error` otherwise.
+    pub(super) fn run_error<E: Send + Sync + 'static>(&self, error: Error) -> RunError<E> {
+        match self.waiters.outcome.get() {
+            Some(FollowerOutcome::WorkError(work, _)) if error.kind() == ErrorKind::Cancelled => {
+                Arc::clone(work).downcast().map_or(RunError::Table(error), RunError::Work)
+            }
+            _ => RunError::Table(error),
+        }
     }
 
     fn folded(&self) -> u32 {
@@ -186,29 +215,37 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
                 Arrived::Bypass
             }
             FollowerOutcome::Failed(kind) => return Err(self.failed(*kind)),
+            FollowerOutcome::WorkError(error, _) if (self.accepts_error)(error) => {
+                return Err(self.failed(ErrorKind::Cancelled));
+            }
+            FollowerOutcome::WorkError(_, retry) => {
+                let (key, fingerprint) = &**retry.as_ref().expect("the flight has filled it in");
+                return self.begin_again(key, fingerprint.as_deref());
+            }
             FollowerOutcome::Again(key, fingerprint) => {
-                match self.begin_again(key, fingerprint.as_deref()) {
-                    Ok(Some(arrived)) => arrived,
-                    Ok(None) => return Ok(None),
-                    Err(error) => {
-                        self.finish();
-                        return Err(error);
-                    }
-                }
+                return self.begin_again(key, fingerprint.as_deref());
             }
         };
         self.finish();
         Ok(Some(arrived))
     }
 
-    /// A forgotten flight ended without an outcome, so its followers are callers like any other.
+    /// Begins like a new caller, after a flight has ended without an outcome for this follower.
     fn begin_again(
         &mut self,
         key: &K,
         fingerprint: Option<&[u8]>,
     ) -> Result<Option<Arrived<R>>, Error> {
+        let begun = self.rejoin(key, fingerprint);
+        if !matches!(begun, Ok(None)) {
+            self.finish();
+        }
+        begun
+    }
+
+    fn rejoin(&mut self, key: &K, fingerprint: Option<&[u8]>) -> Result<Option<Arrived<R>>, Error> {
         let Self { terms, follow, deadline, hash, .. } = *self;
-        let ask = MemoryAsk { terms, fingerprint, staleness: None, follow, deadline };
+        let ask = MemoryAsk { terms, fingerprint, follow, deadline };
         match self.table.begin(SameKey { key, hash }, &ask, self.waker.as_ref())? {
             MemoryBegun::Lead(granted) => Ok(Some(Arrived::Lead(granted))),
             MemoryBegun::Replayed(response) => Ok(Some(Arrived::Replayed(response))),
@@ -315,7 +352,7 @@ impl<K: StoredKey> Query<K> for SameKey<'_, K> {
 #[must_use = "a dropped follower leaves the queue"]
 pub struct Follower<'t, K: Key, V: Value, S = RandomState> {
     table: &'t DedupTable<K, V, S>,
-    waiter: Waiter<TypedKey<K>, SharedValue<V>>,
+    pub(super) waiter: Waiter<TypedKey<K>, SharedValue<V>>,
     channel: OnceCell<Receiver<()>>,
 }
 

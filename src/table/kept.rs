@@ -1,7 +1,8 @@
 //! A response that is kept, with its key.
 
+use super::backoff::Backoff;
 use super::entry::{StoredKey, StoredResponse};
-use super::flight::LeadId;
+use super::flight::{LeadId, Staleness};
 use crate::platform::clock::{self, Moment, Span};
 
 const CENTURY: Span = 100 * 365 * 24 * 60 * 60 * 1_000_000_000;
@@ -23,7 +24,7 @@ enum Body<R> {
 pub(super) struct Details<R> {
     /// `None`: the work was executed, and its response isn't kept.
     pub response: Option<R>,
-    /// What the user's weigher said.
+    /// The weigher's result plus the size of the fingerprint.
     pub weight: usize,
     pub fingerprint: Option<Box<[u8]>>,
     pub lasting: Option<Lasting>,
@@ -35,6 +36,16 @@ pub(super) struct Lasting {
     pub fresh_until: Moment,
     /// The lead that made it. The flight beside it finds it by this, without a key's `Eq`.
     pub made_by: LeadId,
+    pub backoff: Backoff,
+}
+
+impl Lasting {
+    /// Returns how long a result with this TTL is cached and, if it can become stale, when it does.
+    pub fn new(staleness: Staleness, ttl: Span, made_by: LeadId) -> (Span, Option<Self>) {
+        let (fresh, lasts) = staleness.lifetime(ttl);
+        let lasting = || Self { fresh_until: expiry(fresh), made_by, backoff: Backoff::default() };
+        (lasts, staleness.is_set().then(lasting))
+    }
 }
 
 impl<K, R> Kept<K, R> {
@@ -93,6 +104,13 @@ impl<K, R> Kept<K, R> {
     #[inline(always)]
     pub fn lasting(&self) -> Option<Lasting> {
         self.details()?.lasting
+    }
+
+    pub fn lasting_mut(&mut self) -> Option<&mut Lasting> {
+        match &mut self.body {
+            Body::Plain { .. } => None,
+            Body::Detailed { details, .. } => details.lasting.as_mut(),
+        }
     }
 
     #[inline(always)]

@@ -7,11 +7,11 @@ use std::time::Duration;
 use super::begin::Granted;
 use super::deadlock;
 use super::flight::LeadId;
-use super::settle::Settle;
+use super::settle::{Completion, Settle};
 use super::shared::SharedValue;
 use super::values::{Hooks, ValueTable};
 use super::work::SharedWork;
-use super::{DedupTable, Key, Value};
+use super::{DedupTable, Key, Role, Value};
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::{self, Span};
 
@@ -149,8 +149,31 @@ impl<'t, K: Key, V: Value> Lead<'t, K, V> {
         self.settle(Settle::Decline)
     }
 
+    /// Shares the error of failed work with the followers. If another leader has taken over, the
+    /// error concerns this caller alone.
+    pub(super) fn fail<E: Send + Sync + 'static>(self, error: &Arc<E>) {
+        let result = self.table.fail(self.parts.id, Arc::clone(error) as _);
+        let _ = self.consume(result.map(drop));
+    }
+
+    /// Ends a lead whose value is too large to share. Followers repeat the work, unless
+    /// `at_most_once` forbids that: then they and later callers get `NotKept`.
+    pub(super) fn settle_oversized(self) -> Result<Role, Error> {
+        if !self.table.is_at_most_once() {
+            return self.decline().map(|()| Role::Led);
+        }
+        let completion = Completion { response: None, weight: 0, keep: true, ttl: None };
+        let result = self.table.complete(self.parts.id, completion);
+        self.consume(result.map(drop).map_err(|(error, _)| error)).map(|()| Role::NotKept)
+    }
+
     fn settle(self, how: Settle<SharedValue<V>>) -> Result<(), Error> {
         let result = self.table.settle(self.parts.id, how);
+        self.consume(result)
+    }
+
+    /// Disposes of a lead after an attempt to settle it, without abandoning its flight.
+    fn consume(self, result: Result<(), Error>) -> Result<(), Error> {
         if result.is_err() {
             self.lost();
         } else {
@@ -247,10 +270,6 @@ impl<K: Key, V: Value> DetachedLead<K, V> {
         self.table.work(self.parts.id).unwrap_or_default()
     }
 
-    pub fn is_live(&self) -> bool {
-        self.table.details(self.parts.id).is_ok()
-    }
-
     /// The lead, to be settled.
     pub fn take(&mut self) -> Lead<'_, K, V> {
         self.is_taken = true;
@@ -260,15 +279,9 @@ impl<K: Key, V: Value> DetachedLead<K, V> {
 
 impl<K: Key, V: Value> Drop for DetachedLead<K, V> {
     fn drop(&mut self) {
-        if self.is_taken {
-            return;
+        if !self.is_taken {
+            drop(self.take());
         }
-        // An abandoned flight stays until its key is used again, and errors and clients that leave are common. Where the next caller
-        // leads either way, a cancel does the same and leaves nothing behind.
-        let policy = self.table.policy;
-        let is_alike = policy.promotes() && policy.takes_over(false);
-        let how = if is_alike { Settle::Cancel } else { Settle::Abandon };
-        let _ = self.table.settle(self.parts.id, how);
     }
 }
 

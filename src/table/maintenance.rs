@@ -1,12 +1,11 @@
 //! What a table does by itself: it answers its alarms, drops what has expired, and makes room.
 
-use std::mem::take;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::entry::{Entry, StoredKey, StoredResponse};
 use super::flight::{FlightEvent, LeadId};
 use super::kept::Kept;
-use super::shards::{SHARDS, Shard};
+use super::shards::SHARDS;
 use super::table::{After, Hand, MemoryTable};
 use super::window::Window;
 use crate::error::{Error, ErrorKind};
@@ -165,37 +164,11 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             return;
         }
         self.closed.store(true, Ordering::Relaxed);
-        let (mut slabs, mut removed) = (Vec::new(), Vec::new());
-        for number in 0..SHARDS {
-            let mut ended = Vec::new();
-            {
-                let mine = self.parts.mine();
-                let mut shard = self.shards.lock_number(number);
-                let Shard { kept, entries } = &mut *shard;
-                if !kept.all().is_empty() {
-                    kept.all().iter().for_each(|kept| self.window.release(kept.weight()));
-                    slabs.push(take(kept));
-                }
-                let waited_for = entries.iter().filter(|entry| entry.needs_others());
-                for hash in waited_for.map(|entry| entry.hash).collect::<Vec<_>>() {
-                    while let Some(slot) = entries.find(hash, Entry::needs_others) {
-                        let mut after = After::default();
-                        self.pass(&mine, entries, slot, FlightEvent::Close, None, &mut after);
-                        ended.push(after);
-                    }
-                }
-            }
-            for mut after in ended {
-                removed.extend(after.removed.take());
-                self.finish(after);
-            }
-        }
         if let Some(alarm) = self.walk.lock().take() {
             self.reaper.cancel(alarm);
         }
         self.stop_watching_waits();
-        // Last: a destructor that panics must leave nobody waiting.
-        drop((slabs, removed));
+        self.drain(FlightEvent::Close, Entry::needs_others);
     }
 
     /// Waits while threads of the library drop what has expired. Nothing more expires once the table is closed.

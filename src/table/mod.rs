@@ -13,15 +13,18 @@
 //! | `window.rs` | how many responses are kept, and when they expire | `shards.rs` |
 //! | `table.rs` | an event changes a flight: lock, ask the state machine, carry out the effects | the files above |
 //! | `maintenance.rs`, `long_waits.rs` | alarms, expired responses, room for others, the end of the table; the log of long waits | `table.rs` |
-//! | `stale.rs` | results that outlast their ttl, beside the flights that renew them | `table.rs` |
+//! | `lost.rs` | how many flights without a leader are retained | `table.rs` |
+//! | `stale.rs`, `backoff.rs` | results that outlast their ttl, beside the flights that renew them | `table.rs` |
 //! | `begin.rs`, `settle.rs`, `hand_over.rs` | what callers and leaders do | the files above |
 //! | `shared.rs`, `values.rs`, `bytes.rs` | values that callers share; keys and values of Rust types; keys of bytes | `settle.rs` |
-//! | `lead.rs`, `follower.rs`, `request.rs`, `many.rs`, `run_async.rs`, `builder.rs`, this file | the public interface | the files above |
+//! | `lead.rs`, `follower.rs`, `request.rs`, `cache.rs`, `try_run.rs`, `many.rs`, `run_async.rs`, `builder.rs`, this file | the public interface | the files above |
 
+mod backoff;
 #[allow(clippy::unnecessary_box_returns)] // shards own the boxes of their flights
 mod begin;
 mod builder;
 mod bytes;
+mod cache;
 mod config;
 mod deadlock;
 #[allow(clippy::unnecessary_box_returns)]
@@ -36,6 +39,7 @@ mod heap;
 mod kept;
 mod lead;
 mod long_waits;
+mod lost;
 mod maintenance;
 pub(crate) mod many;
 mod places;
@@ -55,6 +59,7 @@ mod table;
 // Cells that one thread owns: a lock for each would cost a cycle a third more.
 #[allow(unsafe_code, clippy::unnecessary_box_returns)]
 mod threads;
+mod try_run;
 mod values;
 mod waiters;
 mod window;
@@ -226,7 +231,8 @@ pub enum Role {
     /// the store is away for most of the lease, the work may run again. This happens only over a store.
     Unrecorded,
     /// It did the work, but the response was too large to keep. The value belongs to this caller alone, and all others get
-    /// [`NotKept`](crate::ErrorKind::NotKept). This happens only over a store.
+    /// [`NotKept`](crate::ErrorKind::NotKept). In memory, this happens only with
+    /// [`at_most_once`](Builder::at_most_once).
     NotKept,
 }
 
@@ -254,9 +260,9 @@ where
 {
     /// Calls `work`, or waits for the caller that is calling it.
     ///
-    /// If `work` panics, the first follower leads, and the panic continues. To share an error, return it in `V`, as a `Result`
-    /// with an error that can be cloned. A table with a ttl keeps it like any other value, unless
-    /// [`retain(Result::is_ok)`](Builder::retain) is set.
+    /// If `work` panics, the first follower leads, and the panic continues. For work that can fail,
+    /// use [`try_run`](Self::try_run): an `Err` that is returned here as a value is cached like any
+    /// other, unless [`retain`](Builder::retain) rejects it.
     ///
     /// For asynchronous work, call [`run_async`](Self::run_async). Around work that is parallel by rayon, put `onceflight::isolate`.
     ///
@@ -283,7 +289,7 @@ where
         Q: Hash + Eq + ToOwned + ?Sized,
         Q::Owned: Into<K>,
     {
-        Request::begin_usual(self, self.query(key), 0)
+        Request::begin_usual(self, self.query(key), 0, false)
     }
 
     /// Leads, or waits for the leader for at most `timeout`. Then the error is [`Timeout`](crate::ErrorKind::Timeout). With

@@ -33,7 +33,7 @@ use crate::platform::thread;
 #[must_use = "a request does nothing until it begins"]
 pub struct Request<'t, 'r, K: Key, V: Value, S, Q: ?Sized> {
     pub(super) table: &'t DedupTable<K, V, S>,
-    key: &'r Q,
+    pub(super) key: &'r Q,
     pub(super) timeout: Duration,
     lease: Option<Duration>,
     ttl: Option<Duration>,
@@ -41,6 +41,7 @@ pub struct Request<'t, 'r, K: Key, V: Value, S, Q: ?Sized> {
     fingerprint: Option<&'r [u8]>,
     recover: bool,
     same_thread: bool,
+    backs_off: bool,
 }
 
 impl<K: Key, V: Value, S, Q: ?Sized> std::fmt::Debug for Request<'_, '_, K, V, S, Q> {
@@ -69,6 +70,7 @@ where
             fingerprint: None,
             recover: false,
             same_thread: false,
+            backs_off: false,
         }
     }
 
@@ -112,13 +114,25 @@ where
         self
     }
 
+    /// Marks a request of `run` or one of its variants, which back off after failed refreshes.
+    #[inline(always)]
+    pub(super) fn for_run(mut self) -> Self {
+        self.backs_off = true;
+        self
+    }
+
     /// Leads, or waits for the value.
     pub fn begin(self) -> Result<Begin<'t, K, V>, Error> {
         if self.is_usual() {
             let thread = if self.same_thread { thread::serial() } else { 0 };
-            return Self::begin_usual(self.table, self.table.query(self.key), thread);
+            return Self::begin_usual(
+                self.table,
+                self.table.query(self.key),
+                thread,
+                self.backs_off,
+            );
         }
-        let ask = self.ask(if self.timeout.is_zero() { Follow::No } else { Follow::Blocking });
+        let ask = self.blocking_ask();
         let query = self.table.query(self.key);
         let arrived = Self::begin_as(self.table, query, &ask, self.timeout)?;
         Ok(self.table.begun(ask.terms.thread, arrived))
@@ -126,7 +140,7 @@ where
 
     /// Whether it leaves everything to the table, except for its thread.
     #[inline(always)]
-    fn is_usual(&self) -> bool {
+    pub(super) fn is_usual(&self) -> bool {
         self.lease.is_none()
             && self.ttl.is_none()
             && self.staleness.is_none()
@@ -141,10 +155,11 @@ where
         table: &'t DedupTable<K, V, S>,
         query: Borrowed<'_, K, Q>,
         thread: u32,
+        backs_off: bool,
     ) -> Result<Begin<'t, K, V>, Error> {
         let arrived = match table.table.begin_fast(query, thread) {
             Some(arrived) => arrived.with_value(),
-            None => Self::begin_slow(table, query, thread)?,
+            None => Self::begin_slow(table, query, thread, backs_off)?,
         };
         Ok(table.begun(thread, arrived))
     }
@@ -155,10 +170,11 @@ where
         table: &DedupTable<K, V, S>,
         query: Borrowed<'_, K, Q>,
         thread: u32,
+        backs_off: bool,
     ) -> Result<Arrived<V>, Error> {
-        let terms = Terms { thread, ..table.table.defaults };
+        let terms = Terms { thread, backs_off, ..table.table.defaults };
         let follow = Follow::Blocking;
-        let ask = MemoryAsk { terms, fingerprint: None, staleness: None, follow, deadline: NEVER };
+        let ask = MemoryAsk { terms, fingerprint: None, follow, deadline: NEVER };
         Self::begin_as(table, query, &ask, FOREVER)
     }
 
@@ -188,7 +204,7 @@ where
 
     /// `try_begin` for a future, whose follower leaves at the request's timeout, and which may go to another thread.
     pub(super) fn begin_for_task(mut self) -> Result<TryBegin<'t, K, V, S>, Error> {
-        self.same_thread = false;
+        (self.same_thread, self.backs_off) = (false, true);
         let ask = self.ask(if self.timeout.is_zero() { Follow::No } else { Follow::Later });
         self.try_begin_as(&MemoryAsk { deadline: clock::from_now(self.timeout), ..ask })
     }
@@ -211,7 +227,7 @@ where
 
     /// The one-call form: see [`DedupTable::run`].
     pub fn run(self, work: impl FnOnce() -> V) -> Result<Outcome<V>, Error> {
-        let (value, role) = match self.same_thread().begin()? {
+        let (value, role) = match self.for_run().same_thread().begin()? {
             Begin::Lead(lead) => {
                 let value = work();
                 let role = publish(lead, V::clone(&value));
@@ -242,7 +258,7 @@ where
     ) -> Result<Outcome<V>, Error> {
         let table = self.table;
         self.same_thread = false;
-        let (value, role) = match self.begin()? {
+        let (value, role) = match self.for_run().begin()? {
             Begin::Lead(lead) => {
                 if let Some(old) = lead.stale() {
                     let mut lead = DetachedLead::new(table, lead);
@@ -264,17 +280,23 @@ where
     }
 
     #[inline(always)]
+    pub(super) fn blocking_ask(&self) -> MemoryAsk<'r> {
+        self.ask(if self.timeout.is_zero() { Follow::No } else { Follow::Blocking })
+    }
+
+    #[inline(always)]
     fn ask(&self, follow: Follow) -> MemoryAsk<'r> {
         let table = &self.table.table;
-        let Terms { lease, ttl, .. } = table.defaults;
+        let Terms { lease, ttl, staleness, .. } = table.defaults;
         let terms = Terms {
             lease: self.lease.map_or(lease, |lease| table.config.lease_of(lease)),
             ttl: self.ttl.map_or(ttl, clock::span),
+            staleness: self.staleness.unwrap_or(staleness),
             thread: if self.same_thread { thread::serial() } else { 0 },
             recovers: self.recover,
+            backs_off: self.backs_off,
         };
-        let Self { fingerprint, staleness, .. } = *self;
-        MemoryAsk { terms, fingerprint, staleness, follow, deadline: NEVER }
+        MemoryAsk { terms, fingerprint: self.fingerprint, follow, deadline: NEVER }
     }
 }
 
@@ -291,16 +313,15 @@ impl<K: Key, V: Value, S> DedupTable<K, V, S> {
     }
 }
 
-/// Shares what `run` has made. A response that is too large to be shared is declined, so that
-/// followers do their own work instead of waiting for it again.
+/// Completes a lead with the value that `run` has computed, and returns the leader's role.
 pub(super) fn publish<K, V>(lead: Lead<'_, K, V>, value: V) -> Role
 where
     K: Key,
     V: Value,
 {
-    let settled = match lead.complete(value) {
-        Err(Refused { lead: Some(lead), .. }) => lead.decline(),
-        other => other.map_err(Error::from),
-    };
-    if settled.is_ok() { Role::Led } else { Role::Overtaken }
+    match lead.complete(value) {
+        Ok(()) => Role::Led,
+        Err(Refused { lead: Some(lead), .. }) => lead.settle_oversized().unwrap_or(Role::Overtaken),
+        Err(_) => Role::Overtaken,
+    }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::lead::DetachedLead;
 use super::request::publish;
 use super::stale::renew_async;
-use super::work::{Share, SharedWork};
+use super::work::Share;
 use super::{Begin, DedupTable, Follower, Key, Outcome, Request, Role, TryBegin, Value};
 use crate::error::{Error, RunError};
 use crate::platform::clock::FOREVER;
@@ -56,11 +56,8 @@ where
         self.request(key).run_async(work).await
     }
 
-    /// [`run_async`](Self::run_async) for work that may fail. The callers that wait share its error, which needn't be `Clone`.
-    ///
-    /// An error isn't kept: the next caller does the work again. So does the first follower that can't take the error, since it has called
-    /// another method or expects another type. With [`at_most_once`](crate::Builder::at_most_once) they get
-    /// [`Unknown`](crate::ErrorKind::Unknown), as after work that was dropped.
+    /// Like [`run_async`](Self::run_async), for work that can fail. Errors are shared exactly as
+    /// with [`try_run`](Self::try_run).
     ///
     /// ```
     /// # pollster::block_on(async {
@@ -120,10 +117,10 @@ where
             Begin::Lead(lead) => {
                 let (old, lead) = (lead.stale(), DetachedLead::new(table, lead));
                 if let Some(old) = old {
-                    return renew_async(old, || attempt(lead, Arc::default(), work)).await;
+                    return renew_async(old, || attempt(lead, work)).await;
                 }
                 let share = Share::new(lead.work(), FOREVER)?;
-                share.lead(attempt(lead, Arc::clone(share.work()), work)).await?
+                share.lead(attempt(lead, work)).await?
             }
             Begin::Shared(value) => (value, Role::Shared),
             Begin::Replayed(value) => (value, Role::Replayed),
@@ -136,7 +133,6 @@ where
 /// Does the work, and settles its lead.
 async fn attempt<K: Key, V: Clone + Value, E: Send + Sync + 'static>(
     mut lead: DetachedLead<K, V>,
-    callers: Arc<SharedWork>,
     work: impl Future<Output = Result<V, E>>,
 ) -> Result<(V, Role), RunError<E>> {
     match work.await {
@@ -146,9 +142,7 @@ async fn attempt<K: Key, V: Clone + Value, E: Send + Sync + 'static>(
         }
         Err(error) => {
             let error = Arc::new(error);
-            if lead.is_live() {
-                callers.fail(&error);
-            }
+            lead.take().fail(&error);
             Err(RunError::Work(error))
         }
     }
@@ -159,21 +153,19 @@ async fn follow<K: Key, V: Clone + Value, S, E: Send + Sync + 'static>(
     mut follower: Follower<'_, K, V, S>,
     timeout: Duration,
 ) -> Result<Begin<'_, K, V>, RunError<E>> {
+    follower.waiter.accept_errors::<E>();
     let mut share = Share::new(Arc::clone(follower.work()), timeout)?;
     poll_fn(|cx| {
         loop {
-            match share.follow(Pin::new(&mut follower), cx) {
-                Poll::Ready(Ok(begun)) => return Poll::Ready(Ok(begun?)),
-                Poll::Ready(Err((error, begun))) => {
-                    if let Some(Ok(Begin::Lead(unused))) = begun {
-                        let _ = unused.cancel();
-                    }
-                    return Poll::Ready(Err(RunError::Work(error)));
+            share.poll_work(cx);
+            match Pin::new(&mut follower).poll(cx) {
+                Poll::Ready(begun) => {
+                    return Poll::Ready(begun.map_err(|error| follower.waiter.run_error(error)));
                 }
                 Poll::Pending if Arc::ptr_eq(share.work(), follower.work()) => {
                     return Poll::Pending;
                 }
-                // Its flight was forgotten, and it follows another one now.
+                // The follower has begun again, and now waits for another flight.
                 Poll::Pending => share = Share::new(Arc::clone(follower.work()), timeout)?,
             }
         }

@@ -9,12 +9,12 @@ use super::deadlock;
 use super::entries::{Slot, hash_in};
 use super::entry::{Entry, Extras, StoredKey, StoredResponse};
 use super::flight::{FlightEvent, LeadId, ToFollowers};
-use super::kept::{self, Details, Kept, expiry};
-use super::shards::{Guard, folded};
+use super::kept::{self, Details, Kept, Lasting, expiry};
+use super::shards::{Guard, Shard, folded};
 use super::stale::log_failed_renewal;
 use super::table::{After, MemoryTable};
 use super::threads::{Counters, Mine, ThreadPart};
-use super::waiters::FollowerOutcome;
+use super::waiters::{FollowerOutcome, WorkError};
 use super::work::SharedWork;
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::{self, Moment, NEVER, Span};
@@ -34,8 +34,11 @@ pub(crate) enum Settle<R> {
     Decline,
 }
 
+/// The event that ends a lead, and the outcome that comes with it.
+type Ending<K, R> = (FlightEvent, Option<FollowerOutcome<K, R>>);
+
 impl<R> Settle<R> {
-    fn event<K>(self, counters: &Counters) -> (FlightEvent, Option<FollowerOutcome<K, R>>) {
+    fn event<K>(self, counters: &Counters) -> Ending<K, R> {
         if matches!(self, Self::Cancel | Self::CancelWith(_) | Self::Refuse(_)) {
             counters.cancels.increment();
         }
@@ -107,35 +110,67 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     }
 
     pub fn settle(&self, lead: LeadId, how: Settle<R>) -> Result<(), Error> {
-        self.settle_after(lead, how, |_| ())
+        self.settle_by(lead, |counters, _| (how.event(counters), ()))
     }
 
     /// Returns how many followers the flight had.
     pub fn settle_counted(&self, lead: LeadId, how: Settle<R>) -> Result<usize, Error> {
-        self.settle_after(lead, how, Entry::followers)
+        self.settle_by(lead, |counters, entry| (how.event(counters), entry.followers()))
     }
 
-    #[inline(always)]
-    fn settle_after<T>(
+    /// Ends a lead whose work has failed, and gives its followers a response that describes the
+    /// failure. Returns how many followers there were.
+    ///
+    /// The response is not cached. The key is then vacant, unless `at_most_once` blocks it, it has
+    /// a checkpoint, or an earlier leader was lost.
+    #[allow(dead_code)] // Only the C ABI uses it.
+    pub fn fail_with(&self, lead: LeadId, response: R) -> Result<usize, Error> {
+        self.fail_as(lead, ToFollowers::Response, FollowerOutcome::Shared(response))
+    }
+
+    /// Like [`Self::fail_with`], for the error of fallible work in Rust.
+    pub(super) fn fail(&self, lead: LeadId, error: WorkError) -> Result<usize, Error> {
+        self.fail_as(lead, ToFollowers::Error, FollowerOutcome::WorkError(error, None))
+    }
+
+    fn fail_as(
         &self,
         lead: LeadId,
-        how: Settle<R>,
-        look: impl FnOnce(&Entry<K, R>) -> T,
+        answer: ToFollowers,
+        outcome: FollowerOutcome<K, R>,
+    ) -> Result<usize, Error> {
+        self.settle_by(lead, |_, entry| {
+            let event =
+                if entry.has_checkpoint() { FlightEvent::AbandonWith } else { FlightEvent::Fail };
+            ((event(answer), Some(outcome)), entry.followers())
+        })
+    }
+
+    /// Ends a lead without a result to cache, by the event that `decide` returns.
+    #[inline(always)]
+    fn settle_by<T>(
+        &self,
+        lead: LeadId,
+        decide: impl FnOnce(&Counters, &Entry<K, R>) -> (Ending<K, R>, T),
     ) -> Result<T, Error> {
         self.check_fork()?;
         let mut after = After::default();
-        let (thread, renews, seen) = {
+        let (thread, old, seen) = {
             let mine = self.parts.mine();
             let (mut shard, slot) = self.find_live(&mine, lead)?;
-            let (event, response) = how.event(&mine.counters);
-            let entry = shard.entries.at(slot);
-            let before = (entry.thread, entry.renews(), look(entry));
-            self.pass(&mine, &mut shard.entries, slot, event, response, &mut after);
-            before
+            let Shard { kept, entries } = &mut *shard;
+            let entry = entries.at(slot);
+            let ((event, outcome), seen) = decide(&mine.counters, entry);
+            let (thread, old) = (entry.thread, entry.old_result(kept));
+            if let Some(place) = old {
+                kept.record_failed_refresh(place);
+            }
+            self.pass(&mine, entries, slot, event, outcome, &mut after);
+            (thread, old, seen)
         };
         deadlock::lead_settled(thread);
         self.finish(after);
-        if renews {
+        if old.is_some() {
             log_failed_renewal();
         }
         Ok(seen)
@@ -183,20 +218,29 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 Ok(found) => found,
                 Err(error) => return Err((error, response)),
             };
-            let entry = shard.entries.at(slot);
+            let Shard { kept, entries } = &mut *shard;
+            let entry = entries.at(slot);
             let weight = kept::weight(&entry.key, response.as_ref(), by_weigher);
             let most = self.config.max_weight;
-            if weight > most {
+            if weight > most && response.is_some() {
                 let detail = format!("the response weighs {weight}; max_weight is {most}");
                 return Err((Error::new(ErrorKind::TooLarge, detail), response));
             }
-            let asked = entry.extras().map_or(self.defaults.ttl, |extras| extras.terms.ttl);
-            let ttl = ttl.unwrap_or(asked);
+            let ttl = ttl.unwrap_or(entry.terms(&self.defaults).ttl);
+            let fingerprint = entry.fingerprint().map_or(0, <[u8]>::len);
+            let mut weight = weight.saturating_add(fingerprint);
+            // With `at_most_once`, a result that can never fit is still recorded as done.
+            let only_records = !self.window.admits(weight) && self.is_at_most_once();
+            if only_records {
+                weight = entry.key.weight() + fingerprint;
+            }
+            // A refresh without a response leaves the stale result in place.
             let keeps = keep
                 && ttl != 0
                 && entry.is_visible()
                 && self.window.admits(weight)
-                && !self.is_closed();
+                && !self.is_closed()
+                && (response.is_some() || entry.old_result(kept).is_none());
             if keeps && reservation.is_none() && !self.window.reserve(weight) {
                 drop((shard, mine));
                 reservation = Some(self.evict_for(weight));
@@ -206,20 +250,26 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 reservation.settle(keeps);
             }
             let followers = entry.followers();
-            let details =
-                Details { response, weight: by_weigher, fingerprint: None, lasting: None };
-            self.end_with(mine, shard, (slot, lead), details, keeps.then_some(ttl));
+            let (cached, uncached, weight) = if only_records {
+                (None, response, fingerprint)
+            } else {
+                (response, None, by_weigher.saturating_add(fingerprint))
+            };
+            let details = Details { response: cached, weight, fingerprint: None, lasting: None };
+            self.end_with(mine, shard, (slot, lead), details, uncached, keeps.then_some(ttl));
             return Ok(followers);
         }
     }
 
-    /// Ends a flight with a response. With a `ttl`, the window has counted the response. Then it is kept, in place of a stale one.
+    /// Ends a flight. The followers get `uncached` if it is set, and otherwise the response in
+    /// `details`. With a `ttl`, the window has counted `details`, which replace any stale result.
     fn end_with(
         &self,
         mine: Mine<'_, K, R>,
         mut shard: Guard<'_, K, R>,
         (slot, id): (Slot, LeadId),
         mut details: Details<R>,
+        uncached: Option<R>,
         ttl: Option<Span>,
     ) {
         let mut after = After::default();
@@ -230,7 +280,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             after.removed = Some(shard.entries.remove(slot));
             self.parts.return_place(&mine);
         } else {
-            let outcome = Some(FollowerOutcome::of(details.response.as_ref()));
+            let outcome =
+                Some(FollowerOutcome::of(uncached.as_ref().or(details.response.as_ref())));
             self.pass(&mine, &mut shard.entries, slot, FlightEvent::Complete, outcome, &mut after);
         }
         let entry = after.removed.as_deref_mut().expect("a completion ends its flight");
@@ -239,12 +290,15 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         if let Some(mut ttl) = ttl {
             replaced = old.map(|place| self.window.remove(&mut shard.kept, place));
             if self.has_stale() && details.response.is_some() {
-                (ttl, details.lasting) = self.lifetime(entry, id, ttl);
+                (ttl, details.lasting) =
+                    Lasting::new(entry.terms(&self.defaults).staleness, ttl, id);
             }
             details.fingerprint = entry.extras.as_mut().and_then(|it| it.fingerprint.take());
             expires = expiry(ttl);
             let kept = Kept::new(take(&mut entry.key), hash, expires, details);
             self.window.insert(&mut shard.kept, kept);
+        } else if let Some(place) = old {
+            shard.kept.record_failed_refresh(place);
         }
         drop((shard, mine));
         deadlock::lead_settled(thread);
@@ -253,6 +307,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             self.plan_walk(expires);
         }
         self.finish(after);
+        drop(uncached);
         if old.is_some() && replaced.is_none() {
             log_failed_renewal();
         }
@@ -265,8 +320,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         {
             let mine = self.parts.mine();
             let (mut shard, slot) = self.find_live(&mine, lead)?;
-            let asked =
-                shard.entries.at(slot).extras().map_or(self.defaults.lease, |it| it.terms.lease);
+            let asked = shard.entries.at(slot).terms(&self.defaults).lease;
             let until = clock::after(lease.unwrap_or(asked));
             let renew = FlightEvent::Renew { until };
             self.pass(&mine, &mut shard.entries, slot, renew, None, &mut after);

@@ -31,6 +31,11 @@ impl<K, R> Slab<K, R> {
         &self.all
     }
 
+    /// Returns a response for a change that leaves its key, hash and weight as they are.
+    pub fn at_mut(&mut self, place: usize) -> &mut Kept<K, R> {
+        &mut self.all[place]
+    }
+
     /// The response with that hash that `is` the one, and its place.
     #[inline(always)]
     pub fn find(

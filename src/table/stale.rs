@@ -5,33 +5,57 @@
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
 
-use super::entry::{Entry, Renewal, StoredKey, StoredResponse};
+use super::entry::{Entry, StoredKey, StoredResponse, Terms};
 use super::flight::{Age, LeadId, Staleness};
-use super::kept::{Kept, Lasting, expiry};
+use super::kept::Kept;
 use super::shards::Shard;
 use super::slab::Slab;
 use super::table::MemoryTable;
 use super::{Outcome, Role};
 use crate::error::{Error, ErrorKind};
-use crate::platform::clock::{self, Span};
+use crate::platform::clock;
 
-/// What a caller finds beside the flight of its key.
+/// The cached result that a caller finds for its key, in a table that has stale results.
 pub(super) struct Beside<R> {
-    /// The result, if it is for this caller.
+    /// The result, if its fingerprint is the caller's.
     old: Option<(Age, R)>,
-    /// For the flight, if this caller leads. `None`: as the table has it.
-    pub renewal: Option<Box<Renewal>>,
+    /// Whether the caller leaves a stale result unrefreshed, because earlier refreshes have failed.
+    backs_off: bool,
+    /// The lead that produced the result. The caller's flight replaces that result.
+    pub made_by: Option<LeadId>,
 }
 
 impl<R: Clone> Beside<R> {
+    #[inline(never)]
+    pub fn of<K>(
+        kept: Option<&Kept<K, R>>,
+        fingerprint: Option<&[u8]>,
+        terms: &Terms,
+    ) -> Result<Self, Error> {
+        let Some(kept) = kept else {
+            return Ok(Self { old: None, backs_off: false, made_by: None });
+        };
+        let age = kept.age(terms.staleness.is_set());
+        let is_own = kept.fingerprint() == fingerprint;
+        if !is_own && age == Age::Fresh {
+            return Err(ErrorKind::Mismatch.into());
+        }
+        let old = kept.response().filter(|_| is_own).map(|response| (age, response.clone()));
+        let backs_off = terms.backs_off
+            && age == Age::Stale
+            && kept.lasting().is_some_and(|lasting| lasting.backoff.is_active(clock::now()));
+        Ok(Self { old, backs_off, made_by: kept.made_by() })
+    }
+
+    /// Returns the result if the caller receives it instead of leading or following.
     pub fn answer(&self, others_lead: bool) -> Option<R> {
         let (age, response) = self.old.as_ref()?;
-        age.answers(others_lead).then(|| response.clone())
+        age.answers(others_lead || self.backs_off).then(|| response.clone())
     }
 }
 
 impl<K, R> Kept<K, R> {
-    fn age(&self, takes_stale: bool) -> Age {
+    pub fn age(&self, takes_stale: bool) -> Age {
         let fresh_until = self.lasting().map_or(self.expires, |lasting| lasting.fresh_until);
         Age::at(clock::now(), fresh_until, self.expires, takes_stale)
     }
@@ -42,11 +66,21 @@ impl<K, R> Kept<K, R> {
 }
 
 impl<K, R> Entry<K, R> {
-    /// The place of the result that this flight renews, if that is still there.
+    /// Returns the position of the result that this flight refreshes, if that is still cached.
     #[inline]
     pub fn old_result(&self, kept: &Slab<K, R>) -> Option<usize> {
-        let lead = self.renewal()?.replaces?;
+        let lead = self.extras()?.replaces?;
         kept.find(self.hash, |kept| kept.made_by() == Some(lead)).map(|(place, _)| place)
+    }
+}
+
+impl<K, R> Slab<K, R> {
+    /// Counts a failed refresh of the result at `place`.
+    #[cold]
+    pub fn record_failed_refresh(&mut self, place: usize) {
+        if let Some(lasting) = self.at_mut(place).lasting_mut() {
+            lasting.backoff.record_failure(clock::now());
+        }
     }
 }
 
@@ -57,36 +91,15 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         self.has_stale.load(Ordering::Relaxed)
     }
 
-    /// A request has its own staleness. The lock of its shard then publishes the flag to the other callers of its key.
-    #[cold]
+    /// Notes that a request accepts stale results. The lock of its shard then publishes the flag to
+    /// the other callers of its key.
+    #[inline(never)]
     pub(super) fn expect_stale(&self, staleness: Staleness) -> Result<(), Error> {
-        staleness.check(!self.policy.takes_over(false))?;
-        if staleness.is_set() && !self.has_stale() {
+        staleness.check(self.is_at_most_once())?;
+        if !self.has_stale() {
             self.has_stale.store(true, Ordering::Relaxed);
         }
         Ok(())
-    }
-
-    #[inline(never)]
-    pub(super) fn look_beside(
-        &self,
-        kept: Option<&Kept<K, R>>,
-        fingerprint: Option<&[u8]>,
-        asked: Option<Staleness>,
-    ) -> Result<Beside<R>, Error> {
-        let staleness = asked.unwrap_or(self.config.staleness);
-        let (mut old, mut replaces, mut is_fresh) = (None, None, false);
-        if let Some(kept) = kept {
-            let age = kept.age(staleness.is_set());
-            (replaces, is_fresh) = (kept.made_by(), age == Age::Fresh);
-            if kept.fingerprint() == fingerprint {
-                old = kept.response().map(|response| (age, response.clone()));
-            } else if is_fresh {
-                return Err(ErrorKind::Mismatch.into());
-            }
-        }
-        let is_unusual = !is_fresh && (replaces.is_some() || asked.is_some());
-        Ok(Beside { old, renewal: is_unusual.then(|| Box::new(Renewal { staleness, replaces })) })
     }
 
     /// The stale result that a lead renews.
@@ -98,21 +111,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let Shard { kept, entries } = &mut *shard;
         let entry = entries.at(slot);
         let old = &kept.all()[entry.old_result(kept)?];
-        let is_stale = old.age(entry.renewal()?.staleness.is_set()) == Age::Stale;
+        let is_stale = old.age(entry.terms(&self.defaults).staleness.is_set()) == Age::Stale;
         old.response().filter(|_| is_stale && old.fingerprint() == entry.fingerprint()).cloned()
-    }
-
-    /// How long the result of a flight is kept, given its ttl, and when it turns stale.
-    #[inline(never)]
-    pub(super) fn lifetime(
-        &self,
-        entry: &Entry<K, R>,
-        made_by: LeadId,
-        ttl: Span,
-    ) -> (Span, Option<Lasting>) {
-        let staleness = entry.renewal().map_or(self.config.staleness, |it| it.staleness);
-        let (fresh, lasts) = staleness.lifetime(ttl);
-        (lasts, staleness.is_set().then(|| Lasting { fresh_until: expiry(fresh), made_by }))
     }
 }
 
@@ -120,7 +120,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
 pub(crate) fn log_failed_renewal() {
     log::warn!(
         target: "onceflight",
-        "a renewal has ended without a result to keep; the old result stays until its end, and the next caller tries again"
+        "a renewal has ended without a result to keep; the old result stays until its end, and a later caller tries again"
     );
 }
 

@@ -35,12 +35,14 @@ pub struct Stats {
     pub stale: u64,
     /// Values that were dropped early to make room.
     pub evictions: u64,
-    /// Keys in flight now, with those whose leader was lost.
+    /// Keys in flight now. A key whose leader was lost counts only while it is blocked by
+    /// `at_most_once` or has a checkpoint.
     pub in_flight: u64,
     /// Followers that wait now.
     pub waiting: u64,
     /// Values that are kept now.
     pub completed: u64,
-    /// What these weigh: by the weigher, and in C their keys and data in bytes.
+    /// The weight of the cached values: the weigher's result, or in C the size of keys and data,
+    /// plus the size of their fingerprints.
     pub completed_bytes: u64,
 }

@@ -16,7 +16,8 @@ use super::entries::{Entries, Slot};
 use super::entry::{Entry, Followers, StoredKey, StoredResponse, Terms};
 use super::flight::{Around, FlightEvent, FlightStage, FollowerQueue, ToCaller, ToFollowers};
 use super::long_waits::LongWaits;
-use super::policy::Policy;
+use super::lost::{DormantFlights, Ticket};
+use super::policy::{OnLeaseExpired, Policy};
 use super::shards::Shards;
 use super::stats::Stats;
 use super::threads::{Mine, Parts, ThreadPart};
@@ -37,6 +38,7 @@ pub(crate) struct MemoryTable<K: StoredKey, R: StoredResponse> {
     pub(super) parts: Parts<K, R>,
     pub(super) window: Window,
     pub(super) long_waits: LongWaits,
+    pub(super) dormant: DormantFlights,
     /// The alarm for the next walk over expired responses.
     pub(super) walk: Mutex<Option<AlarmKey>>,
     /// Before that moment no flight has lost its leader, so a search for one would find nothing.
@@ -73,11 +75,20 @@ pub(super) struct After<K, R> {
     pub removed: Option<Box<Entry<K, R>>>,
     /// An answer that nobody waited for.
     unheard: Option<FollowerOutcome<K, R>>,
+    /// The ticket of a flight that has become dormant.
+    dormant: Option<Ticket>,
 }
 
 impl<K, R> Default for After<K, R> {
     fn default() -> Self {
-        Self { dismissed: None, called: None, timed_out: None, removed: None, unheard: None }
+        Self {
+            dismissed: None,
+            called: None,
+            timed_out: None,
+            removed: None,
+            unheard: None,
+            dormant: None,
+        }
     }
 }
 
@@ -86,6 +97,13 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         /// Tables number their leads from different starts, so that a lead of one is stale in another.
         static TABLES: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
         let first_id = (TABLES.fetch_add(1, Ordering::Relaxed) % 1024) << 32;
+        if config.on_lease_expired == OnLeaseExpired::Hold && config.ttl.is_zero() {
+            log::warn!(
+                target: "onceflight",
+                "this in-memory table has at_most_once but no TTL, so it forgets a success immediately \
+                and a later call repeats the work; set completed_ttl, or give each request a TTL"
+            );
+        }
         // Before the timers, which must be of this generation.
         let generation = fork::enrol();
         Arc::new_cyclic(|weak_self| Self {
@@ -97,13 +115,16 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             defaults: Terms {
                 lease: config.lease_of(config.lease),
                 ttl: clock::span(config.ttl),
+                staleness: config.staleness,
                 thread: 0,
                 recovers: false,
+                backs_off: false,
             },
             shards: Shards::new(first_id),
             parts: Parts::new(config.max_in_flight),
-            window: Window::new(config.max_completed, config.max_bytes),
+            window: Window::new(config.max_completed, config.max_bytes, K::ENTRY_OVERHEAD),
             long_waits: LongWaits::new(config.log_wait_after),
+            dormant: DormantFlights::default(),
             walk: Mutex::default(),
             lost_from: AtomicU64::new(NEVER),
             reclaiming: Mutex::default(),
@@ -132,11 +153,17 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         self.closed.load(Ordering::Relaxed)
     }
 
+    /// Returns whether work that may have taken effect must not be repeated.
+    pub fn is_at_most_once(&self) -> bool {
+        !self.policy.takes_over(false)
+    }
+
     pub fn stats(&self) -> Stats {
         if self.is_forked() {
             return Stats::default();
         }
         let mut stats = self.parts.sum();
+        stats.in_flight = stats.in_flight.saturating_sub(self.dormant.count());
         (stats.completed, stats.completed_bytes) = self.window.held();
         stats
     }
@@ -152,6 +179,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         after: &mut After<K, R>,
     ) -> ToCaller {
         let entry = entries.at(slot);
+        self.dormant.wake(entry);
         let (hash, mut waiting) = (entry.hash, entry.waiting());
         let Entry { flight, extras, .. } = entry;
         let nobody = Followers::default();
@@ -200,6 +228,9 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         } else if next.stage() == FlightStage::Lost || effects.answer.is_some() {
             // Nobody follows any more, and the leader may be lost.
             self.expect_loss(0);
+            if next.stage() == FlightStage::Lost {
+                after.dormant = self.mark_dormant(entries, slot);
+            }
         }
         effects.reply
     }
@@ -247,7 +278,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
 
     /// Nothing may be locked.
     pub(super) fn finish(&self, after: After<K, R>) {
-        let After { dismissed, called, timed_out, removed, unheard } = after;
+        let After { dismissed, called, timed_out, removed, unheard, dormant } = after;
         // Asked first: usually there is nobody, and even an empty loop costs instructions.
         if timed_out.is_some() || called.is_some() {
             for (waiters, state) in timed_out.into_iter().chain(called) {
@@ -258,6 +289,9 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             waiters.wake_all();
             let states = followers.0.values().map(|follower| &follower.state);
             states.filter(|state| !state.blocks()).for_each(|state| state.wake());
+        }
+        if let Some(ticket) = dormant {
+            self.enqueue_dormant(ticket);
         }
         if let Some(entry) = removed {
             recycle(self.parts.mine(), entry);
@@ -280,6 +314,13 @@ fn answer_followers<K: StoredKey, R>(
     let Some(waiters) = extras.waiters.take_if(|_| followers.len() > 0) else { return response };
     let (outcome, rest) = match answer {
         ToFollowers::Response => (response.expect("it comes with the event"), None),
+        ToFollowers::Error => match response {
+            Some(FollowerOutcome::WorkError(error, _)) => {
+                let retry = Box::new((key.share(), extras.fingerprint.clone()));
+                (FollowerOutcome::WorkError(error, Some(retry)), None)
+            }
+            _ => unreachable!("the error comes with the event"),
+        },
         ToFollowers::Bypass => (FollowerOutcome::Bypass, response),
         ToFollowers::Failed(kind) => (FollowerOutcome::Failed(kind), response),
         ToFollowers::Again => {

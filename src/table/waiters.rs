@@ -12,6 +12,7 @@
 //!
 //! Lock order: both locks are taken with nothing else of the table locked, and nothing is locked under them.
 
+use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
@@ -31,7 +32,16 @@ pub(crate) enum FollowerOutcome<K, R> {
     Failed(ErrorKind),
     /// Begin again, with this key and this fingerprint.
     Again(K, Option<Box<[u8]>>),
+    /// The work returned an error. A follower that expects another error type begins again with
+    /// the key and the fingerprint, which are filled in when the flight answers its followers.
+    WorkError(WorkError, Option<Box<Retry<K>>>),
 }
+
+/// The error of fallible work, whose type only its callers know.
+pub(crate) type WorkError = Arc<dyn Any + Send + Sync>;
+
+/// A key and its fingerprint.
+type Retry<K> = (K, Option<Box<[u8]>>);
 
 /// What the followers of a flight share.
 pub(crate) struct Waiters<K, R> {

@@ -26,9 +26,14 @@ const STEP: usize = if cfg!(onceflight_shuttle) { 1 } else { 128 };
 /// Expired responses whose blocks are merged at once. The allocator holds a lock meanwhile, so they are few.
 const MERGED: usize = 32;
 
+/// The number of entries whose overhead is treated as part of the table's fixed size. It lets a
+/// small byte limit hold as many small responses as their sizes suggest.
+const ENTRIES_WITHOUT_OVERHEAD: usize = 1024;
+
 pub(super) struct Window {
     max_entries: usize,
     max_bytes: usize,
+    entry_overhead: usize,
     held: Mutex<WindowContents>,
     /// One thread at a time makes room for its response.
     making_room: Mutex<()>,
@@ -51,10 +56,11 @@ struct WindowContents {
 }
 
 impl Window {
-    pub fn new(max_entries: usize, max_bytes: usize) -> Self {
+    pub fn new(max_entries: usize, max_bytes: usize, entry_overhead: usize) -> Self {
         Self {
             max_entries,
             max_bytes,
+            entry_overhead,
             held: Mutex::default(),
             making_room: Mutex::default(),
             hand: AtomicUsize::new(0),
@@ -76,8 +82,10 @@ impl Window {
     }
 
     fn add(&self, held: &mut WindowContents, weight: usize) -> bool {
+        let overhead = held.entries.saturating_sub(ENTRIES_WITHOUT_OVERHEAD) * self.entry_overhead;
+        let limit = self.max_bytes.saturating_sub(overhead);
         let fits = held.entries < self.max_entries
-            && held.bytes.checked_add(weight).is_some_and(|sum| sum <= self.max_bytes);
+            && held.bytes.checked_add(weight).is_some_and(|sum| sum <= limit);
         if fits {
             held.entries += 1;
             held.bytes += weight;
@@ -89,6 +97,26 @@ impl Window {
         let mut held = self.held.lock();
         held.entries -= 1;
         held.bytes -= weight;
+    }
+
+    /// Releases the capacity of every response in a slab that is about to be dropped.
+    pub fn release_all<K: StoredKey, R: StoredResponse>(&self, slab: &Slab<K, R>) {
+        let bytes: usize = slab.all().iter().map(Kept::weight).sum();
+        let mut held = self.held.lock();
+        held.entries -= slab.all().len();
+        held.bytes -= bytes;
+    }
+
+    /// Counts a response of weight `new` in place of one of weight `old`, if it fits.
+    pub fn exchange(&self, old: usize, new: usize) -> bool {
+        let mut held = self.held.lock();
+        let mut next =
+            WindowContents { entries: held.entries - 1, bytes: held.bytes - old, ..*held };
+        let fits = (new <= old || held.claimed.is_none()) && self.add(&mut next, new);
+        if fits {
+            *held = next;
+        }
+        fits
     }
 
     /// Keeps a response that has been counted.

@@ -44,7 +44,8 @@ struct Caller {
 }
 
 impl SharedWork {
-    /// Gives the error of the work to the callers that are there now. Call this before the lead is settled, or one of them leads.
+    /// Gives the work's error to the current callers of a store-backed table. Call this before
+    /// settling the lead, or one of them repeats the work. In memory, the flight delivers the error.
     pub fn fail<E: Send + Sync + 'static>(&self, error: &Arc<E>) {
         let give = |caller: &mut Caller| caller.failure.replace(Arc::clone(error) as _);
         let earlier: Vec<_> = self.0.lock().callers.values_mut().filter_map(give).collect();
@@ -128,15 +129,20 @@ impl Share {
         }
     }
 
+    /// Polls the shared work, and registers this caller to be woken with it.
+    pub fn poll_work(&self, cx: &Context<'_>) {
+        if let Some(task) = self.watch(cx) {
+            task.poll(&self.work, true);
+        }
+    }
+
     /// Polls the work, and then the caller's own wait for the leader.
     pub fn follow<E: Send + Sync + 'static, F: Future>(
         &self,
         wait: Pin<&mut F>,
         cx: &mut Context<'_>,
     ) -> Poll<Followed<F::Output, E>> {
-        if let Some(task) = self.watch(cx) {
-            task.poll(&self.work, true);
-        }
+        self.poll_work(cx);
         if let Some(error) = self.take_failure() {
             return Poll::Ready(Err((error, None)));
         }
@@ -159,7 +165,7 @@ impl Share {
     }
 
     /// An error of another type isn't for this caller: it goes on waiting, and may lead.
-    fn take_failure<E: Send + Sync + 'static>(&self) -> Option<Arc<E>> {
+    pub fn take_failure<E: Send + Sync + 'static>(&self) -> Option<Arc<E>> {
         let failure = self.work.0.lock().callers.get_mut(&self.number)?.failure.take();
         failure?.downcast().ok()
     }

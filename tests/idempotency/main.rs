@@ -51,6 +51,7 @@ mod timeouts;
 #[cfg(feature = "sqlite")]
 mod transactions;
 mod transitions;
+mod try_run;
 mod ttl;
 mod unkept;
 mod unrecorded;

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use onceflight::{DedupTable, ErrorKind, OnLeaseExpired};
+use onceflight::{DedupTable, ErrorKind, OnLeaseExpired, Role};
 
 use crate::support::*;
 
@@ -65,7 +65,7 @@ fn abandoned_flights_make_room() {
     for key in 0..10 {
         drop(table.begin(&format!("{key}")).lead());
     }
-    assert_eq!(2, table.stats().in_flight);
+    assert_eq!(0, table.stats().in_flight);
 }
 
 #[test]
@@ -222,4 +222,33 @@ fn a_refusal_names_its_limit_and_the_value() {
     assert!(crowded.contains("max_waiters") && crowded.contains('0'), "{crowded}");
     let heavy = text(lead.complete(1).err().map(onceflight::Error::from));
     assert!(heavy.contains("max_weight") && heavy.contains('7'), "{heavy}");
+}
+
+#[test]
+fn fingerprints_count_towards_max_bytes() {
+    let table = Table::builder().completed_ttl(LONG).max_bytes(2500).build();
+    for key in 0..10 {
+        table.request(&key.to_string()).fingerprint(&[0; 1000]).run(|| key).unwrap();
+    }
+    assert_eq!((table.stats().completed, table.stats().completed_bytes), (2, 2000));
+}
+
+#[test]
+fn at_most_once_does_not_repeat_work_with_an_oversized_result() {
+    let builder = || Table::builder().at_most_once().completed_ttl(LONG).weigher(|_, _| 11);
+    let too_heavy = (builder().max_weight(10), Role::NotKept, Err(ErrorKind::NotKept));
+    let too_large_to_cache = (builder().max_bytes(10), Role::Led, Ok(7));
+    for (builder, role, for_follower) in [too_heavy, too_large_to_cache] {
+        let table = builder.build();
+        let mut waiting = None;
+        let outcome = table.run("k", || {
+            waiting = Some(follower(table.try_begin("k")));
+            7
+        });
+        assert_eq!(outcome.map(|it| (it.value, it.role)), Ok((7, role)));
+        let received = waiting.unwrap().wait().map(|begun| Ok(begun).shared());
+        assert_eq!(received.map_err(|error| error.kind()), for_follower);
+        assert_eq!(kind(table.run("k", || unreachable!())), ErrorKind::NotKept);
+        assert_eq!((kind(table.get("k")), table.stats().completed_bytes), (ErrorKind::NotKept, 0));
+    }
 }

@@ -8,6 +8,7 @@
 //! `alloc.rs`, `request_keys.rs` and `stress.rs` use no other module, since `tests/instrumented` also builds each alone.
 
 mod alloc;
+mod cache;
 mod close;
 mod deadlock;
 mod fast;
@@ -21,6 +22,7 @@ mod leases;
 mod limits;
 mod line;
 mod long_waits;
+mod lost;
 mod many;
 #[path = "../support/polled.rs"]
 #[allow(dead_code, reason = "shared")]
@@ -35,5 +37,6 @@ mod stats;
 mod stress;
 mod support;
 mod traits;
+mod try_run;
 mod user_code;
 mod window;

@@ -141,3 +141,32 @@ fn at_most_once_refuses_it() {
     let build = || drop(Table::builder().at_most_once().stale_for(LONG).build());
     assert!(std::panic::catch_unwind(build).is_err());
 }
+
+#[test]
+fn run_backs_off_after_three_failed_refreshes_and_begin_does_not() {
+    for table in stale_tables() {
+        let refresh = || table.try_run("k", || Err("source is down")).map(|it| it.value);
+        assert!((0..3).all(|_| refresh().is_err()));
+        // Further failures raise the delay to its maximum, which even a slow test does not outlast.
+        (0..10).for_each(|_| drop(table.begin("k").lead()));
+        assert_eq!(refresh(), Ok(1));
+
+        table.begin("k").lead().complete(2).unwrap();
+        pass(AT_ONCE);
+        assert!(refresh().is_err(), "a success resets the backoff");
+    }
+}
+
+#[test]
+fn promoted_follower_leads_with_its_own_staleness() {
+    let table = Table::builder().completed_ttl(AT_ONCE).build();
+    for (key, leader, successor) in [("a", Duration::ZERO, LONG), ("b", LONG, Duration::ZERO)] {
+        let lead = table.request(key).stale_for(leader).begin().lead();
+        let waiting = follower(table.request(key).stale_for(successor).try_begin());
+        lead.cancel().unwrap();
+        waiting.wait().lead().complete(1).unwrap();
+        pass(SHORT);
+        let stale = table.request(key).stale_for(LONG).begin().lead().stale();
+        assert_eq!(stale, (successor == LONG).then_some(1));
+    }
+}

@@ -183,7 +183,7 @@ fn abandon_with_nobody_waiting_lets_the_next_begin_take_over() {
     let first = table.begin("k").lead();
     let fence = first.fence();
     first.abandon().unwrap();
-    assert_eq!(1, table.stats().in_flight);
+    assert_eq!(0, table.stats().in_flight);
     let second = table.begin("k").lead();
     assert_eq!(2, second.attempt());
     assert!(second.fence() > fence);

@@ -396,7 +396,7 @@ fn the_books_balance_after_a_storm() {
     let stats = table.stats();
     eprintln!("{stats:?}");
     seen.successors += lost;
-    assert_eq!((0, lost), (stats.waiting, stats.in_flight));
+    assert_eq!((0, 0), (stats.waiting, stats.in_flight));
     let did_work = seen.leads + seen.bypassed + seen.panicked;
     assert_eq!(did_work, stats.leads + stats.bypassed);
     assert!(seen.leads <= stats.leads && seen.bypassed <= stats.bypassed);

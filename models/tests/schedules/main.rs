@@ -4,9 +4,11 @@
 //! `docs/testing.md` says how to run them, and how to replay a failure. The head of each file says what happens there at the same time.
 
 mod bounds;
+mod cache;
 mod calls;
 mod close;
 mod deadlock;
+mod failure;
 mod forget;
 mod harness;
 mod offer;

@@ -81,15 +81,16 @@ impl MemoryBackend {
         let terms = Terms {
             lease: request.lease.map_or(defaults.lease, |lease| config.lease_of(lease)),
             ttl: request.ttl.map_or(defaults.ttl, clock::span),
+            staleness: request.staleness(config).unwrap_or(defaults.staleness),
             thread: if request.same_thread { thread::serial() } else { 0 },
             recovers: request.recover,
+            backs_off: false,
         };
         let deadline = match follow {
             Follow::Later => clock::after(clock::span(request.timeout)),
             Follow::No | Follow::Blocking => NEVER,
         };
-        let (fingerprint, staleness) = (request.fingerprint, request.staleness(config));
-        let ask = MemoryAsk { terms, fingerprint, staleness, follow, deadline };
+        let ask = MemoryAsk { terms, fingerprint: request.fingerprint, follow, deadline };
         Ok(match self.table.begin(query, &ask, waker.as_ref())? {
             MemoryBegun::Lead(granted) => Next::Have(Arrived::Lead(granted)),
             MemoryBegun::Replayed(response) => Next::Have(Arrived::Replayed(response)),

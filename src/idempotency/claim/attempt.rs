@@ -268,7 +268,7 @@ impl ClaimAttempt {
         };
         let terms = Terms { thread: self.asking.thread, ..self.shared.callers.groups.defaults };
         let deadline = if follow == Follow::Later { self.deadline } else { NEVER };
-        MemoryAsk { terms, fingerprint: None, staleness: None, follow, deadline }
+        MemoryAsk { terms, fingerprint: None, follow, deadline }
     }
 
     /// Reads the record without claiming the key: for a caller that doesn't wait while others are busy with the key, and for one that can't

@@ -82,7 +82,7 @@ where
             }
             let (query, deadline) = (self.query(request.key), clock::from_now(request.timeout));
             let follow = if request.timeout.is_zero() { Follow::No } else { Follow::Later };
-            let ask = MemoryAsk { deadline, ..request.same_thread().ask(follow) };
+            let ask = MemoryAsk { deadline, ..request.for_run().same_thread().ask(follow) };
             let arrived = match self.table.begin(query, &ask, None) {
                 Ok(MemoryBegun::Lead(granted)) => Ok(Arrived::Lead(granted)),
                 Ok(MemoryBegun::Replayed(value)) => Ok(Arrived::Replayed(value.into_value())),

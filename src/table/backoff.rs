@@ -1,0 +1,46 @@
+//! Exponential backoff for refreshes of a stale result that keep failing.
+
+use crate::platform::clock::{Moment, Span};
+
+/// The number of consecutive failures after which refreshes are delayed.
+const THRESHOLD: u32 = 3;
+const FIRST_DELAY: Span = 1_000_000_000;
+const MAX_DELAY: Span = 30 * FIRST_DELAY;
+
+/// The consecutive failures to refresh one stale result.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Backoff {
+    failures: u32,
+    retry_at: Moment,
+}
+
+impl Backoff {
+    pub fn record_failure(&mut self, now: Moment) {
+        self.failures = self.failures.saturating_add(1);
+        if let Some(doublings) = self.failures.checked_sub(THRESHOLD) {
+            let delay = FIRST_DELAY.saturating_mul(2_u64.saturating_pow(doublings));
+            self.retry_at = now.saturating_add(delay.min(MAX_DELAY));
+        }
+    }
+
+    /// Returns whether callers should take the stale result instead of trying again.
+    pub fn is_active(self, now: Moment) -> bool {
+        now < self.retry_at
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn delay_starts_at_the_third_failure_and_doubles_up_to_the_maximum() {
+        let mut backoff = Backoff::default();
+        for seconds in [0, 0, 1, 2, 4, 8, 16].into_iter().chain([30; 100]) {
+            backoff.record_failure(0);
+            let delay = seconds * FIRST_DELAY;
+            assert!(!backoff.is_active(delay));
+            assert!(delay == 0 || backoff.is_active(delay - 1));
+        }
+    }
+}

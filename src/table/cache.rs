@@ -1,0 +1,234 @@
+//! Direct access to cached results: `get`, `insert` and `clear`.
+//!
+//! Each operation changes a key in one critical section. A write hides the key's running flight
+//! exactly as `forget` does, so that an older result cannot overwrite it.
+
+use std::borrow::Borrow;
+use std::hash::{BuildHasher, Hash};
+use std::mem::take;
+
+use super::begin::Query;
+use super::entry::{Entry, StoredKey, StoredResponse};
+use super::flight::{Age, FlightEvent};
+use super::kept::{self, Details, Kept, Lasting, expiry};
+use super::shards::{SHARDS, Shard, folded};
+use super::shared::SharedValue;
+use super::table::{After, MemoryTable};
+use super::values::TypedKey;
+use super::{DedupTable, Key, Value};
+use crate::error::{Error, ErrorKind};
+
+impl<K, V, S> DedupTable<K, V, S>
+where
+    K: Hash + Key,
+    V: Value,
+    S: BuildHasher,
+{
+    /// Returns the cached value of a key, if there is one.
+    ///
+    /// This method never waits for a leader and never becomes one: while the key's first value is
+    /// being computed, it returns `None`. In a table with [`stale_for`](super::Builder::stale_for)
+    /// it also returns a stale value, without refreshing it. Fingerprints are not compared.
+    ///
+    /// # Errors
+    /// [`NotKept`](ErrorKind::NotKept) if the work was done but its value was too large to cache,
+    /// and [`Closed`](ErrorKind::Closed) or [`Forked`](ErrorKind::Forked).
+    pub fn get<Q>(&self, key: &Q) -> Result<Option<V>, Error>
+    where
+        K: Borrow<Q>,
+        V: Clone,
+        Q: Hash + Eq + ToOwned + ?Sized,
+        Q::Owned: Into<K>,
+    {
+        Ok(self.table.get(self.query(key))?.map(SharedValue::into_value))
+    }
+
+    /// Caches a value for the table's [TTL](super::Builder::completed_ttl), replacing any other.
+    ///
+    /// If the key is in flight, its followers still receive their leader's value, but that value is
+    /// not cached. Callers that arrive after this method has returned receive the inserted one.
+    /// [`retain`](super::Builder::retain) is not consulted, and the value has no fingerprint.
+    ///
+    /// ```
+    /// use onceflight::DedupTable;
+    /// use std::time::Duration;
+    ///
+    /// let prices = DedupTable::<String, u32>::builder().completed_ttl(Duration::from_secs(60)).build();
+    /// prices.insert("tea", 350)?;
+    /// assert_eq!(prices.get("tea")?, Some(350));
+    /// assert_eq!(prices.run("tea", || unreachable!("the price is cached"))?.value, 350);
+    ///
+    /// prices.clear()?;
+    /// assert_eq!(prices.get("tea")?, None);
+    /// # Ok::<(), onceflight::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`Invalid`](ErrorKind::Invalid) if the table caches nothing,
+    /// [`TooLarge`](ErrorKind::TooLarge) if the value exceeds `max_weight` or `max_bytes`, and
+    /// [`Closed`](ErrorKind::Closed) or [`Forked`](ErrorKind::Forked). The table is then unchanged.
+    pub fn insert<Q>(&self, key: &Q, value: V) -> Result<(), Error>
+    where
+        K: Borrow<Q>,
+        Q: Hash + Eq + ToOwned + ?Sized,
+        Q::Owned: Into<K>,
+    {
+        let query = self.query(key);
+        let key: TypedKey<K> = query.to_key();
+        let weigher = self.hooks.weigher.as_ref();
+        let weight = weigher.zip(key.get()).map_or(0, |(weigh, key)| weigh(key, &value));
+        self.table.insert(query, key, SharedValue::new(value), weight).map_err(|(error, _)| error)
+    }
+
+    /// [Forgets](Self::forget) every key, including those that `at_most_once` has blocked.
+    ///
+    /// Running flights still answer their followers, but their values are not cached. The operation
+    /// is atomic for each key, not for the table as a whole.
+    ///
+    /// # Errors
+    /// [`Forked`](ErrorKind::Forked).
+    pub fn clear(&self) -> Result<(), Error> {
+        self.table.clear()
+    }
+}
+
+impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
+    /// Returns the cached response of a key, without joining or starting a flight.
+    pub fn get<Q: Query<K>>(&self, query: Q) -> Result<Option<R>, Error> {
+        self.check_fork()?;
+        let hash = folded(query.hash());
+        let mine = self.parts.mine();
+        let shard = self.shards.lock(hash);
+        if self.is_closed() {
+            return Err(ErrorKind::Closed.into());
+        }
+        let takes_stale = self.defaults.staleness.is_set();
+        let cached = shard.kept_for(hash, query).filter(|(_, it)| it.age(takes_stale) != Age::Gone);
+        let Some((_, cached)) = cached else { return Ok(None) };
+        let response = cached.response().ok_or(ErrorKind::NotKept)?.clone();
+        mine.counters.replayed.increment();
+        Ok(Some(response))
+    }
+
+    /// Caches a response for the table's TTL and hides the key's flight. `key` is
+    /// `query.to_key()`, and `by_weigher` is added to the size of the key and the response. On an
+    /// error, the response is handed back.
+    pub fn insert<Q: Query<K>>(
+        &self,
+        query: Q,
+        key: K,
+        response: R,
+        by_weigher: usize,
+    ) -> Result<(), (Error, R)> {
+        let weight = kept::weight(&key, Some(&response), by_weigher);
+        if let Err(error) = self.check_insert(weight) {
+            return Err((error, response));
+        }
+        let hash = folded(query.hash());
+        let mut reservation = None;
+        loop {
+            let mine = self.parts.mine();
+            let mut shard = self.shards.lock(hash);
+            if self.is_closed() {
+                return Err((ErrorKind::Closed.into(), response));
+            }
+            // Both lookups precede every change, because the key's `Eq` may panic.
+            let old = shard.kept_for(hash, query).map(|(place, old)| (place, old.weight()));
+            let flight = shard.flight_for(hash, query);
+            let replaced = match (&mut reservation, old) {
+                // Reusing the old value's capacity keeps an overwrite from evicting anything.
+                (None, Some((place, old))) if self.window.exchange(old, weight) => {
+                    Some(shard.kept.remove(place))
+                }
+                (None, None) if self.window.reserve(weight) => None,
+                (None, _) => {
+                    drop((shard, mine));
+                    reservation = Some(self.evict_for(weight));
+                    continue;
+                }
+                (Some(reservation), _) => {
+                    reservation.settle(true);
+                    old.map(|(place, _)| self.window.remove(&mut shard.kept, place))
+                }
+            };
+            let mut after = After::default();
+            if let Some(slot) = flight {
+                self.pass(&mine, &mut shard.entries, slot, FlightEvent::Forget, None, &mut after);
+            }
+            let id = shard.entries.next_id(hash);
+            let (ttl, lasting) = Lasting::new(self.defaults.staleness, self.defaults.ttl, id);
+            let details = Details {
+                response: Some(response),
+                weight: by_weigher,
+                fingerprint: None,
+                lasting,
+            };
+            let expires = expiry(ttl);
+            self.window.insert(&mut shard.kept, Kept::new(key, hash, expires, details));
+            drop((shard, mine));
+            if self.window.is_sooner(expires) {
+                self.plan_walk(expires);
+            }
+            self.finish(after);
+            drop(replaced);
+            return Ok(());
+        }
+    }
+
+    fn check_insert(&self, weight: usize) -> Result<(), Error> {
+        self.check_fork()?;
+        if self.defaults.ttl == 0 || self.config.max_completed == 0 {
+            let detail = "this table caches nothing, so an inserted value would be lost; \
+                set completed_ttl and max_completed above zero";
+            return Err(Error::new(ErrorKind::Invalid, detail));
+        }
+        let limit = self.config.max_weight.min(self.config.max_bytes);
+        if weight > limit {
+            let detail = format!(
+                "the value weighs {weight}, and this table caches at most {limit}; \
+                insert a smaller value, or raise the table's limit"
+            );
+            return Err(Error::new(ErrorKind::TooLarge, detail));
+        }
+        Ok(())
+    }
+
+    /// Forgets every key, one shard at a time.
+    pub fn clear(&self) -> Result<(), Error> {
+        self.check_fork()?;
+        self.drain(FlightEvent::Forget, Entry::is_visible);
+        Ok(())
+    }
+
+    /// Removes all cached responses, and passes `event` to every flight that `selects` accepts.
+    /// After the event, `selects` must reject the flight.
+    pub(super) fn drain(&self, event: FlightEvent, selects: fn(&Entry<K, R>) -> bool) {
+        let (mut slabs, mut removed) = (Vec::new(), Vec::new());
+        for number in 0..SHARDS {
+            let mut pending = Vec::new();
+            {
+                let mine = self.parts.mine();
+                let mut shard = self.shards.lock_number(number);
+                let Shard { kept, entries } = &mut *shard;
+                if !kept.all().is_empty() {
+                    self.window.release_all(kept);
+                    slabs.push(take(kept));
+                }
+                let selected = entries.iter().filter(|entry| selects(entry));
+                for hash in selected.map(|entry| entry.hash).collect::<Vec<_>>() {
+                    while let Some(slot) = entries.find(hash, selects) {
+                        let mut after = After::default();
+                        self.pass(&mine, entries, slot, event, None, &mut after);
+                        pending.push(after);
+                    }
+                }
+            }
+            for mut after in pending {
+                removed.extend(after.removed.take());
+                self.finish(after);
+            }
+        }
+        // Keys and values are dropped last, so that a panicking destructor strands no follower.
+        drop((slabs, removed));
+    }
+}

@@ -1,0 +1,108 @@
+//! `try_run`: blocking work that can fail.
+
+use std::borrow::Borrow;
+use std::hash::{BuildHasher, Hash};
+use std::sync::Arc;
+
+use super::begin::{Arrived, MemoryBegun};
+use super::follower::Waiter;
+use super::request::publish;
+use super::{Begin, DedupTable, Key, Outcome, Request, Role, Value};
+use crate::error::{Error, RunError};
+use crate::platform::clock;
+
+impl<K, V, S> DedupTable<K, V, S>
+where
+    K: Hash + Key,
+    V: Clone + Value,
+    S: BuildHasher,
+{
+    /// Like [`run`](Self::run), for work that can fail.
+    ///
+    /// If `work` returns an error, every caller of `try_run` or
+    /// [`try_run_async`](Self::try_run_async) that was waiting for it receives that error in an
+    /// [`Arc`], so `E` need not be `Clone`. The error is never cached, and a
+    /// [stale](crate::Builder::stale_for) value stays in place.
+    ///
+    /// The next caller runs the work again. So does one of the followers that cannot receive the
+    /// error, because they called another method or expect another error type. With
+    /// [`at_most_once`](crate::Builder::at_most_once), these callers get
+    /// [`Unknown`](crate::ErrorKind::Unknown) instead, since failed work may have had an effect.
+    ///
+    /// ```
+    /// use onceflight::{DedupTable, RunError};
+    /// use std::{fs, io};
+    ///
+    /// let files: DedupTable<String, Vec<u8>> = DedupTable::new();
+    /// match files.try_run("missing.png", || fs::read("missing.png")) {
+    ///     Err(RunError::Work(error)) => assert_eq!(error.kind(), io::ErrorKind::NotFound),
+    ///     other => panic!("{other:?}"),
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    /// [`RunError::Work`] if the work failed, and [`RunError::Table`] for the errors of `run`.
+    pub fn try_run<Q, E: Send + Sync + 'static>(
+        &self,
+        key: &Q,
+        work: impl FnOnce() -> Result<V, E>,
+    ) -> Result<Outcome<V>, RunError<E>>
+    where
+        K: Borrow<Q>,
+        Q: Hash + Eq + ToOwned + ?Sized,
+        Q::Owned: Into<K>,
+    {
+        self.request(key).try_run(work)
+    }
+}
+
+impl<'t, K, V, S, Q> Request<'t, '_, K, V, S, Q>
+where
+    K: Borrow<Q> + Hash + Key,
+    V: Clone + Value,
+    S: BuildHasher,
+    Q: Hash + Eq + ToOwned + ?Sized,
+    Q::Owned: Into<K>,
+{
+    /// Runs fallible work with this request's options. See [`DedupTable::try_run`].
+    pub fn try_run<E: Send + Sync + 'static>(
+        self,
+        work: impl FnOnce() -> Result<V, E>,
+    ) -> Result<Outcome<V>, RunError<E>> {
+        let (value, role) = match self.for_run().same_thread().begin_fallible()? {
+            Begin::Lead(lead) => match work() {
+                Ok(value) => (V::clone(&value), publish(lead, value)),
+                Err(error) => {
+                    let error = Arc::new(error);
+                    lead.fail(&error);
+                    return Err(RunError::Work(error));
+                }
+            },
+            Begin::Shared(value) => (value, Role::Shared),
+            Begin::Replayed(value) => (value, Role::Replayed),
+            Begin::Bypass => (work().map_err(RunError::of_work)?, Role::Bypassed),
+        };
+        Ok(Outcome { value, role })
+    }
+
+    /// Like `begin`, but a follower also accepts its leader's error if that is an `E`.
+    fn begin_fallible<E: Send + Sync + 'static>(self) -> Result<Begin<'t, K, V>, RunError<E>> {
+        let (table, ask) = (self.table, self.blocking_ask());
+        let query = table.query(self.key);
+        let fast = self.is_usual().then(|| table.table.begin_fast(query, ask.terms.thread));
+        let arrived = match fast.flatten() {
+            Some(arrived) => arrived,
+            None => match table.table.begin(query, &ask, None)? {
+                MemoryBegun::Lead(granted) => Arrived::Lead(granted),
+                MemoryBegun::Replayed(value) => Arrived::Replayed(value),
+                MemoryBegun::Follow(joined) => {
+                    let mut waiter = Waiter::new(joined, query.hash, &ask, None);
+                    waiter.accept_errors::<E>();
+                    let arrived = waiter.wait(clock::from_now(self.timeout), true);
+                    arrived.map_err(|error| waiter.run_error(Error::for_rust(error)))?
+                }
+            },
+        };
+        Ok(table.begun(ask.terms.thread, arrived.with_value()))
+    }
+}
