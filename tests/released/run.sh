@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# run.sh LIBRARIES: a released C program, and Python's names and stored responses, with the libraries in that directory,
-# which `make lib` builds.
+# Checks a released C program, Python's interface and Python's stored data against the libraries in a directory:
+# run.sh LIBRARIES
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 libraries=$(cd "${1:?where are the libraries?}" && pwd)
@@ -18,3 +18,7 @@ export ONCEFLIGHT_LIBRARY=$libraries/libonceflight.so PYTHONPATH=$here/../../pyt
 python=$(cd "$here/../.." && realpath "${CARGO_TARGET_DIR:-target}")/tools/bin/python
 "$python" "$here/interface.py"
 python3 "$here/middlewares.py" read "$work/records.db" wsgi asgi
+
+# These servers are private, because other tests pause the shared ones.
+PYTHONPATH=$PYTHONPATH:$here/formats env -u ONCEFLIGHT_TEST_SERVERS "$here/../../scripts/servers.sh" run \
+    "$python" -m unittest sessions tables views

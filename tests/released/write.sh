@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# write.sh: has the released version write what it stores, and keeps that in stored/. It needs the servers' programs.
+# Builds the first release from git, and has it write the files directly in stored/. record.sh covers 5f91736.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 [[ -n ${ONCEFLIGHT_TEST_SERVERS:-} ]] || exec scripts/servers.sh run tests/released/write.sh
@@ -21,5 +21,4 @@ psql -q "$ONCEFLIGHT_TEST_POSTGRES" -c "UPDATE onceflight_records SET expires_at
 for name in records sessions; do sqlite3 "$work/$name.db" .dump >"$work/$name.sql"; done
 pg_dump --inserts --no-owner --no-privileges "$ONCEFLIGHT_TEST_POSTGRES" |
     sed -E '/^(--|SET |\\|SELECT pg_catalog.set_config|$)/d' >"$work/postgres.sql"
-rm -f "$stored"/*
 cp "$work"/*.{sql,records,items,told,snapshot,rows} "$stored"

@@ -1,0 +1,225 @@
+"""Records of `onceflight run` and of the proxy. ONCEFLIGHT_PROGRAM names the program."""
+
+from __future__ import annotations
+
+import getpass
+import http.client
+import os
+import re
+import signal
+import subprocess
+import threading
+import unittest
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any, NamedTuple
+
+from fixtures import Sqlite
+
+PATIENCE = 120
+OUTPUT = r"printf 'out \377\n'; printf 'err\n' >&2; exit ${CODE:-9}"
+ADA, BOB = {"Authorization": "Bearer ada"}, {"Authorization": "Bearer bob"}
+SESSION = ["--caller-cookie", "sid"]
+
+
+def uuid(number: int) -> str:
+    return f"6f1c0a52-93be-4d07-a1c4-{number:012}"
+
+
+def start(store: Sqlite, command: str, *arguments: str, **variables: str) -> subprocess.Popen[bytes]:
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("ONCEFLIGHT_")}
+    return subprocess.Popen(
+        [os.environ["ONCEFLIGHT_PROGRAM"], command, "--store", store.url, *arguments],
+        env={**environment, "XDG_STATE_HOME": store.directory.name, **variables},
+        cwd="/",
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        start_new_session=True,
+    )
+
+
+def call(store: Sqlite, command: str, *arguments: str, **variables: str) -> tuple[int, bytes, bytes]:
+    with start(store, command, *arguments, **variables) as process:
+        output = process.communicate(timeout=PATIENCE)
+    return process.returncode, *output
+
+
+class Backend(BaseHTTPRequestHandler):
+    """Responds with the status that the request asks for, and names the release that executed it."""
+
+    server: Any
+
+    def do_POST(self) -> None:
+        self.rfile.read(int(self.headers["Content-Length"]))
+        if self.headers["X-Status"] == "never":
+            self.server.has_request.set()
+            self.rfile.read()
+            return
+        self.send_response(int(self.headers["X-Status"]))
+        self.send_header("Content-Length", "3")
+        if self.path == "/login":
+            self.send_header("Set-Cookie", "sid=first")
+        self.end_headers()
+        self.wfile.write(self.server.label)
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+
+class Proxy(NamedTuple):
+    address: str
+    backend: Any
+
+    def send(self, key: str, caller: dict[str, str], status: object, path: str) -> http.client.HTTPConnection:
+        connection = http.client.HTTPConnection(self.address, timeout=PATIENCE)
+        headers = {"Host": "shop.example", "Idempotency-Key": key, "X-Status": str(status), **caller}
+        connection.request("POST", path, b"one tea", headers)
+        return connection
+
+    def order(self, key: str, caller: dict[str, str], status: int = 201) -> str:
+        """Returns the status, and the body or the name of the problem."""
+        with closing(self.send(key, caller, status, "/orders")) as connection:
+            response = connection.getresponse()
+            body = response.read().decode()
+        problems = [name for name in ("carried-out", "outcome-unknown") if name in body]
+        return f"{response.status} {problems[0] if problems else body}"
+
+
+@contextmanager
+def proxy(store: Sqlite, label: bytes, *flags: str) -> Iterator[Proxy]:
+    """Runs a proxy, and then kills it."""
+    backend: Any = ThreadingHTTPServer(("127.0.0.1", 0), Backend)
+    backend.label, backend.has_request = label, threading.Event()
+    threading.Thread(target=backend.serve_forever, args=[0.01], daemon=True).start()
+    addresses = ["--listen", "127.0.0.1:0", "--backend", f"http://127.0.0.1:{backend.server_port}"]
+    with backend, start(store, "proxy", *addresses, *flags) as process:
+        try:
+            assert process.stdout
+            yield Proxy(process.stdout.readline().split()[-1].decode(), backend)
+        finally:
+            process.kill()
+            backend.shutdown()
+
+
+def write_jobs(store: Sqlite) -> None:
+    assert call(store, "run", "--key", "succeeded", "--", "sh", "-c", OUTPUT, CODE="0")[0] == 0
+    assert call(store, "run", "--key", "failed", "--", "sh", "-c", OUTPUT, CODE="3")[0] == 3
+    assert call(store, "run", "--ttl", "1d", "--", "sh", "-c", OUTPUT, CODE="4")[0] == 4
+    for flags in (["--key", "lost"], ["--key", "lost once", "--at-most-once"]):
+        with start(store, "run", *flags, "--", "sh", "-c", "echo $$; exec sleep 600") as process:
+            assert process.stdout
+            job = int(process.stdout.readline())
+            process.kill()
+            process.wait()
+            with suppress(ProcessLookupError):
+                os.kill(job, signal.SIGKILL)
+
+
+def write_orders(store: Sqlite) -> str:
+    """Returns the client ID cookie that the proxy issued."""
+    with proxy(store, b"old") as old:
+        callers = [ADA, {"Cookie": "sid=ada"}, {}]
+        for number, caller in enumerate(callers):
+            assert old.order(uuid(number), caller) == old.order("7", caller) == "201 old"
+    with proxy(store, b"old", "--take-over") as old:
+        # Bob retries a UUID that failed for Ada, so the record has Ada's fingerprint and Bob's response.
+        assert old.order(uuid(3), ADA, 502) == "502 old"
+        assert old.order(uuid(3), BOB) == "201 old"
+    with proxy(store, b"old", *SESSION) as old:
+        assert old.order("8", {"Cookie": "sid=ada; theme=dark"}) == "201 old"
+        with closing(old.send("login", {}, 200, "/login")) as connection:
+            cookies = connection.getresponse().headers.get_all("Set-Cookie") or []
+        client_id = next(it.partition(";")[0] for it in cookies if re.match("onceflight(?!-first-)", it))
+        assert old.order("9", {"Cookie": f"sid=first; {client_id}"}) == "201 old"
+    with proxy(store, b"old", "--at-most-once") as old:
+        connection = old.send(uuid(4), ADA, "never", "/orders")
+        assert old.backend.has_request.wait(PATIENCE)
+    connection.close()
+    return client_id
+
+
+def write(release: str) -> None:
+    with closing(Sqlite()) as store:
+        write_jobs(store)
+        store.save(f"{release}/jobs", user=getpass.getuser())
+    with closing(Sqlite()) as store:
+        store.save(f"{release}/proxy", client_id=write_orders(store))
+
+
+class Case(unittest.TestCase):
+    fixture: str
+
+    def setUp(self) -> None:
+        self.store = Sqlite()
+        self.addCleanup(self.store.close)
+        self.notes = self.store.load(self.fixture)
+
+
+class Jobs(Case):
+    fixture = "5f91736/jobs"
+
+    def job(self, *flags: str) -> tuple[int, bytes, bytes]:
+        """A job that is executed exits with 9."""
+        return call(self.store, "run", *flags, "--", "sh", "-c", OUTPUT)
+
+    def test_result_is_replayed(self) -> None:
+        for key, expected in [("succeeded", 0), ("failed", 3)]:
+            code, output, errors = self.job("--key", key)
+            self.assertEqual((code, output), (expected, b"out \xff\n"))
+            self.assertIn(b"err", errors.splitlines())
+
+    def test_job_without_key_is_found_by_its_command_line(self) -> None:
+        if getpass.getuser() != self.notes["user"]:
+            self.skipTest("the name of the user is part of the key")
+        self.assertEqual(self.job("--ttl", "1d")[0], 4)
+
+    def test_stored_failure_can_be_retried(self) -> None:
+        self.assertEqual(self.job("--key", "failed", "--retry-failed")[0], 9)
+
+    def test_lost_job_is_taken_over(self) -> None:
+        self.assertEqual(self.job("--key", "lost")[0], 9)
+
+    def test_lost_at_most_once_job_is_not_repeated(self) -> None:
+        self.assertEqual(self.job("--key", "lost once", "--at-most-once")[0], 122)
+
+    def test_inspect_shows_stored_output(self) -> None:
+        self.assertEqual(call(self.store, "inspect", "--key", "failed", "--response")[1], b"out \xff\n")
+
+
+class Orders(Case):
+    fixture = "5f91736/proxy"
+
+    def test_uuid_is_replayed_to_its_caller_alone(self) -> None:
+        with proxy(self.store, b"new") as new:
+            for number, caller in enumerate([ADA, {"Cookie": "sid=ada"}, {}]):
+                self.assertEqual(new.order(uuid(number), caller), "201 old")
+                self.assertEqual(new.order(uuid(number).upper(), caller), "201 old")
+                self.assertEqual(new.order(uuid(number), BOB), "409 carried-out")
+
+    def test_retried_uuid_is_replayed_to_the_caller_that_succeeded(self) -> None:
+        with proxy(self.store, b"new") as new:
+            self.assertEqual(new.order(uuid(3), BOB), "201 old")
+            self.assertEqual(new.order(uuid(3), ADA), "409 carried-out")
+
+    def test_other_keys_belong_to_their_callers(self) -> None:
+        with proxy(self.store, b"new") as new:
+            for caller in [ADA, {"Cookie": "sid=ada"}, {}]:
+                self.assertEqual(new.order("7", caller), "201 old")
+            for caller in [BOB, {"Cookie": "sid=bob"}]:
+                self.assertEqual(new.order("7", caller), "201 new")
+
+    def test_key_is_found_by_caller_cookie_or_client_id(self) -> None:
+        with proxy(self.store, b"new", *SESSION) as new:
+            self.assertEqual(new.order("8", {"Cookie": "sid=ada; theme=light"}), "201 old")
+            self.assertEqual(new.order("9", {"Cookie": f"sid=first; {self.notes['client_id']}"}), "201 old")
+            self.assertEqual(new.order("9", {"Cookie": "sid=first"}), "201 new")
+
+    def test_lost_request_is_listed_with_its_note_and_not_repeated(self) -> None:
+        _, listing, _ = call(self.store, "inspect", "--unknown")
+        [line] = listing.decode().splitlines()
+        self.assertIn(uuid(4), line)
+        self.assertIn("shop.example/orders", line)
+        with proxy(self.store, b"new", "--at-most-once") as new:
+            self.assertEqual(new.order(uuid(4), ADA), "409 outcome-unknown")
