@@ -140,12 +140,33 @@ impl fmt::Display for ErrorKind {
 /// assert_eq!(error.kind(), ErrorKind::Closed);
 /// println!("{error}");
 /// ```
-#[derive(Clone, Debug, PartialEq, Eq)]
+///
+/// If a store's driver or the operating system caused the error, that error is its
+/// [`source`](std::error::Error::source). Two errors are equal if their kinds and texts are.
+#[derive(Clone, Debug)]
 pub struct Error {
     kind: ErrorKind,
-    detail: Option<Cow<'static, str>>,
+    detail: Detail,
     /// Of `not_kept`; or [`AWAY`]. (Not an `Option`: it stands where there was padding, and errors are returned on fast paths.)
     status: i32,
+}
+
+/// The text and the source of an error. Errors are returned on fast paths, so the rare variant with
+/// a source is behind a pointer and does not enlarge the others.
+#[derive(Clone, Debug)]
+enum Detail {
+    None,
+    Text(Cow<'static, str>),
+    #[cfg(feature = "store")]
+    Caused(Arc<Caused>),
+}
+
+#[cfg(feature = "store")]
+#[derive(Debug)]
+struct Caused {
+    text: Cow<'static, str>,
+    /// The source is never mutated, so a panic cannot leave it inconsistent.
+    source: std::panic::AssertUnwindSafe<Arc<dyn std::error::Error + Send + Sync>>,
 }
 
 /// The status of an error that says that there is no server, or not yet.
@@ -157,13 +178,36 @@ const FULL: i32 = 2;
 
 impl Error {
     pub(crate) fn new(kind: ErrorKind, detail: impl Into<Cow<'static, str>>) -> Self {
-        Self { kind, detail: Some(detail.into()), status: 0 }
+        Self { kind, detail: Detail::Text(detail.into()), status: 0 }
     }
 
     /// An error of kind [`Store`](ErrorKind::Store): for implementations of [`Store`](crate::store::Store).
     #[cfg(feature = "store")]
     pub fn store(detail: impl Into<Cow<'static, str>>) -> Self {
         Self::new(ErrorKind::Store, detail)
+    }
+
+    /// Attaches the driver's error as the [`source`](std::error::Error::source): for
+    /// implementations of [`Store`](crate::store::Store).
+    #[cfg(feature = "store")]
+    #[must_use]
+    pub fn with_source(self, source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
+        self.caused_by(Arc::from(source.into()))
+    }
+
+    /// Gives this error the source of `other`, which it restates or reclassifies.
+    #[cfg(feature = "store")]
+    pub(crate) fn with_source_of(self, other: &Self) -> Self {
+        let Detail::Caused(other) = &other.detail else { return self };
+        self.caused_by(Arc::clone(&other.source.0))
+    }
+
+    #[cfg(feature = "store")]
+    fn caused_by(self, source: Arc<dyn std::error::Error + Send + Sync>) -> Self {
+        let (kind, status) = (self.kind, self.status);
+        let caused =
+            Caused { text: self.into_detail(), source: std::panic::AssertUnwindSafe(source) };
+        Self { kind, detail: Detail::Caused(Arc::new(caused)), status }
     }
 
     /// The same if no server answers: it may be starting.
@@ -201,7 +245,7 @@ impl Error {
 
     /// The status that the leader gave, if the kind is [`NotKept`](ErrorKind::NotKept) and the table is over a store.
     pub const fn status(&self) -> Option<i32> {
-        if matches!(self.kind, ErrorKind::NotKept) && self.detail.is_some() {
+        if matches!(self.kind, ErrorKind::NotKept) && !matches!(self.detail, Detail::None) {
             Some(self.status)
         } else {
             None
@@ -219,25 +263,57 @@ impl Error {
     }
 
     pub(crate) fn into_detail(self) -> Cow<'static, str> {
-        self.detail.unwrap_or(Cow::Borrowed(self.kind.text()))
+        match self.detail {
+            Detail::None => Cow::Borrowed(self.kind.text()),
+            Detail::Text(text) => text,
+            #[cfg(feature = "store")]
+            Detail::Caused(caused) => caused.text.clone(),
+        }
+    }
+
+    /// Returns the error's own text, if it has one beside that of its kind.
+    fn detail(&self) -> Option<&str> {
+        match &self.detail {
+            Detail::None => None,
+            Detail::Text(text) => Some(text),
+            #[cfg(feature = "store")]
+            Detail::Caused(caused) => Some(&caused.text),
+        }
     }
 }
 
+impl PartialEq for Error {
+    fn eq(&self, other: &Self) -> bool {
+        (self.kind, self.status, self.detail()) == (other.kind, other.status, other.detail())
+    }
+}
+
+impl Eq for Error {}
+
 impl From<ErrorKind> for Error {
     fn from(kind: ErrorKind) -> Self {
-        Self { kind, detail: None, status: 0 }
+        Self { kind, detail: Detail::None, status: 0 }
     }
 }
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.detail.as_deref().unwrap_or(self.kind.text()))
+        f.write_str(self.detail().unwrap_or(self.kind.text()))
     }
 }
 
-impl std::error::Error for Error {}
+impl std::error::Error for Error {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match &self.detail {
+            Detail::None | Detail::Text(_) => None,
+            #[cfg(feature = "store")]
+            Detail::Caused(caused) => Some(&*caused.source.0),
+        }
+    }
+}
 
-/// Why [`try_run_async`](crate::DedupTable::try_run_async) has no value. Its text is that of the error in it.
+/// The error of [`try_run`](crate::DedupTable::try_run) and
+/// [`try_run_async`](crate::DedupTable::try_run_async). It displays as the error that it contains.
 ///
 /// ```
 /// use onceflight::RunError;
@@ -250,6 +326,27 @@ impl std::error::Error for Error {}
 ///         RunError::Table(_) => 503,
 ///     }
 /// }
+/// ```
+///
+/// # With `anyhow`
+///
+/// `E` need not implement [`std::error::Error`], so the work may return an `anyhow::Error`. For the
+/// same reason, the work's error is not a [`source`](std::error::Error::source). After `?` has
+/// converted a `RunError`, downcast to it to reach that error:
+///
+/// ```
+/// use onceflight::{DedupTable, RunError};
+/// use std::{fs, io};
+///
+/// fn load(files: &DedupTable<String, String>, path: &str) -> anyhow::Result<String> {
+///     Ok(files.try_run(path, || fs::read_to_string(path))?.value)
+/// }
+///
+/// let error = load(&DedupTable::new(), "missing.html").unwrap_err();
+/// let Some(RunError::Work(cause)) = error.downcast_ref::<RunError<io::Error>>() else {
+///     panic!("the table has failed: {error}");
+/// };
+/// assert_eq!(cause.kind(), io::ErrorKind::NotFound);
 /// ```
 #[derive(Debug, PartialEq, Eq)]
 pub enum RunError<E> {
@@ -298,8 +395,14 @@ impl<E: fmt::Display> fmt::Display for RunError<E> {
     }
 }
 
-/// Also for an `E` that is no `std::error::Error`, as that of `anyhow` isn't. So there is no `source`.
-impl<E: fmt::Debug + fmt::Display> std::error::Error for RunError<E> {}
+impl<E: fmt::Debug + fmt::Display> std::error::Error for RunError<E> {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            Self::Work(_) => None,
+            Self::Table(error) => error.source(),
+        }
+    }
+}
 
 /// What a refused call gives back is its error, too.
 macro_rules! refusal {
@@ -316,7 +419,11 @@ macro_rules! refusal {
             }
         }
 
-        impl$(<$($generics)+>)? std::error::Error for $refused {}
+        impl$(<$($generics)+>)? std::error::Error for $refused {
+            fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+                self.error.source()
+            }
+        }
     };
 }
 pub(crate) use refusal;
@@ -324,6 +431,11 @@ pub(crate) use refusal;
 #[cfg(test)]
 mod tests {
     use crate::{Begin, DedupTable};
+
+    #[test]
+    fn source_does_not_enlarge_the_error() {
+        assert_eq!(size_of::<super::Error>(), size_of::<String>() + 8);
+    }
 
     #[test]
     fn a_refused_completion_is_an_error_like_any_other() {

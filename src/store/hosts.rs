@@ -76,7 +76,7 @@ pub(super) fn none_of(earlier: Option<Error>, last: Error) -> Error {
         Some(earlier) if earlier.is_full() => earlier,
         Some(_) if last.is_full() => last,
         Some(earlier) if earlier.is_away() != last.is_away() => {
-            Error::away(format!("{earlier}. Another server: {last}"))
+            Error::away(format!("{earlier}. Another server: {last}")).with_source_of(&last)
         }
         _ => last,
     }

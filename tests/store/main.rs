@@ -21,6 +21,8 @@ mod news;
 mod operators;
 mod retention;
 mod settles;
+#[cfg(feature = "stores")]
+mod sources;
 mod stale;
 mod tenants;
 

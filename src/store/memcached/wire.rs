@@ -69,7 +69,7 @@ impl MemcachedConnection {
     ) -> Result<Self, Error> {
         let (host, port) = server.rsplit_once(':').unwrap_or((server, ""));
         let (host, port) = (host.trim_matches(['[', ']']), port.parse().unwrap_or_default());
-        let found = (host, port).to_socket_addrs().map_err(|error| failed(server, &error))?;
+        let found = (host, port).to_socket_addrs().map_err(|error| failed(server, error))?;
         let found: Vec<SocketAddr> = found.collect();
         if !several && may_be_several(&found) {
             let all: Vec<_> = found.iter().map(ToString::to_string).collect();
@@ -81,7 +81,7 @@ impl MemcachedConnection {
             )));
         }
         let stream = Stream::connect(host, &found[..], tls, deadline);
-        let stream = stream.map_err(|error| failed(server, &error))?;
+        let stream = stream.map_err(|error| failed(server, error))?;
         let (line, opened) = (BufReader::new(stream), clock::now());
         let (command, answer) = Default::default();
         let clock = ServerClock::new(None);
@@ -257,8 +257,8 @@ impl MemcachedConnection {
         let mut value = Vec::with_capacity(end.min(8192) + 1);
         match self.line.by_ref().take(end as u64).read_to_end(&mut value) {
             Ok(read) if read == end && value.ends_with(b"\r\nEND\r\n") => {}
-            Ok(_) => return Err(self.broken(&io::ErrorKind::UnexpectedEof.into())),
-            Err(error) => return Err(self.broken(&error)),
+            Ok(_) => return Err(self.broken(io::ErrorKind::UnexpectedEof.into())),
+            Err(error) => return Err(self.broken(error)),
         }
         value.truncate(len);
         Ok(value)
@@ -331,7 +331,7 @@ impl MemcachedConnection {
             command.write_fmt(end)?;
             stream.write_all(command)
         });
-        sent.map_err(|error| self.broken(&error))
+        sent.map_err(|error| self.broken(error))
     }
 
     /// A line of an answer, without its end. Of what isn't text nothing is understood anyway.
@@ -343,8 +343,8 @@ impl MemcachedConnection {
                 self.answer.truncate(self.answer.len() - 2);
                 Ok(str::from_utf8(&self.answer).unwrap_or_default())
             }
-            Ok(_) => Err(self.broken(&io::ErrorKind::UnexpectedEof.into())),
-            Err(error) => Err(self.broken(&error)),
+            Ok(_) => Err(self.broken(io::ErrorKind::UnexpectedEof.into())),
+            Err(error) => Err(self.broken(error)),
         }
     }
 
@@ -360,14 +360,14 @@ impl MemcachedConnection {
         }
     }
 
-    fn broken(&self, error: &io::Error) -> ConnectionFailure {
+    fn broken(&self, error: io::Error) -> ConnectionFailure {
         let ended = error.kind() != io::ErrorKind::TimedOut;
         if ended && self.line.get_ref().may_want_tls() {
             return ConnectionFailure::Broken(Error::away(format!(
                 "memcached at {} closed the connection without an answer; check whether it is running. If it has TLS on that port, \
                  begin the URL with memcacheds://",
                 self.server
-            )));
+            )).with_source(error));
         }
         ConnectionFailure::Broken(failed(&self.server, error))
     }
@@ -403,7 +403,7 @@ fn is_older(version: &str, than: [u32; 3]) -> bool {
     numbers.len() == 3 && *numbers < than[..]
 }
 
-fn failed(server: &str, error: &io::Error) -> Error {
+fn failed(server: &str, error: io::Error) -> Error {
     let detail = match error.kind() {
         io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => {
             format!("memcached at {server} didn't answer in time; check whether it is running")
@@ -415,11 +415,12 @@ fn failed(server: &str, error: &io::Error) -> Error {
             format!("memcached at {server} can't be reached: {error}; check whether it is running")
         }
         io::ErrorKind::Unsupported => {
-            return Error::store(format!("memcached at {server} can't be used: {error}"));
+            return Error::store(format!("memcached at {server} can't be used: {error}"))
+                .with_source(error);
         }
         _ => format!("memcached at {server}: {error}"),
     };
-    Error::away(detail)
+    Error::away(detail).with_source(error)
 }
 
 #[cfg(test)]

@@ -117,7 +117,7 @@ impl MysqlConnection {
         let lost = |silence| {
             let is_full = matches!(&silence, MysqlSilence::Refused(error) if FULL.contains(&error.error_code()));
             let said = Error::from(fault::explain(&server.name, silence));
-            if is_full { Error::full(said.to_string()) } else { said }
+            if is_full { Error::full(said.to_string()).with_source_of(&said) } else { said }
         };
         let place = (&*address.host, address.port);
         let stream = Stream::connect(&address.host, place, None, deadline);

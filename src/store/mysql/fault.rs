@@ -15,11 +15,12 @@ pub(super) fn explain(server: &str, silence: MysqlSilence) -> SqlFault {
         MysqlSilence::Refused(error) => return refused(server, &error),
         MysqlSilence::Lost(error) => error,
     };
-    match error.kind() {
+    let fault = match error.kind() {
         TimedOut => SqlFault::late(server),
         Unsupported => SqlFault::broken(Error::store(format!("{server} can't be used: {error}"))),
-        _ => SqlFault::lost(server, error),
-    }
+        _ => SqlFault::lost(server, &error),
+    };
+    fault.with_source(error)
 }
 
 /// The numbers are those that the manuals of MySQL and MariaDB list.
@@ -33,7 +34,7 @@ pub(super) fn refused(server: &str, error: &ServerError<'_>) -> SqlFault {
     } else {
         format!("{server}: {}{}", error.message_str(), advice(code))
     };
-    match code {
+    let fault = match code {
         // A deadlock; in Galera and Group Replication, also a commit that another node's goes before.
         1213 | 3101 => SqlFault::Yielded(Error::store(text)),
         1205 | 1317 | 1969 | 3024 | 3572 => SqlFault::Locked(Error::new(ErrorKind::Timeout, text)),
@@ -44,7 +45,8 @@ pub(super) fn refused(server: &str, error: &ServerError<'_>) -> SqlFault {
             SqlFault::broken(Error::store(text))
         }
         _ => SqlFault::Failed(ConnectionFailure::Refused(Error::store(text))),
-    }
+    };
+    fault.with_source(mysql::Error::MySqlError(error.clone().into()))
 }
 
 fn advice(code: u16) -> &'static str {

@@ -123,12 +123,12 @@ impl SqlRun for MysqlWithin<'_, '_, '_> {
 fn explain(server: &str, error: mysql::Error) -> Error {
     match error {
         mysql::Error::MySqlError(error) => {
-            let (code, message) = (error.code, error.message);
-            let error = mysql_common::packets::ServerError::new(code, None, message.into_bytes());
-            fault::refused(server, &error).into()
+            let message = error.message.as_bytes();
+            let packet = mysql_common::packets::ServerError::new(error.code, None, message);
+            fault::refused(server, &packet).with_source(mysql::Error::MySqlError(error)).into()
         }
         mysql::Error::IoError(error) => fault::explain(server, error.into()).into(),
-        other => Error::new(ErrorKind::Store, format!("{server}: {other}")),
+        other => Error::new(ErrorKind::Store, format!("{server}: {other}")).with_source(other),
     }
 }
 

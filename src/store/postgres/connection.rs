@@ -92,7 +92,8 @@ impl Connection {
         deadline: Instant,
     ) -> Result<Self, Error> {
         let addresses = place.addresses(&server.config, deadline);
-        let addresses = addresses.map_err(|error| SqlFault::lost(&server.name, error))?;
+        let addresses =
+            addresses.map_err(|error| SqlFault::lost(&server.name, &error).with_source(error))?;
         let mut failed = None;
         for (address, until) in shares(&addresses, deadline) {
             match Self::to(server, place, address, until).map_err(Error::from) {

@@ -6,8 +6,12 @@ use crate::error::{Error, ErrorKind};
 use crate::store::pool::ConnectionFailure;
 use crate::store::sql::retry::SqlFault;
 
-/// `server`: the one that said it.
-pub(super) fn explain(server: &str, error: &tokio_postgres::Error) -> SqlFault {
+/// Classifies the driver's error for a request to `server`, and keeps it as the source.
+pub(super) fn explain(server: &str, error: tokio_postgres::Error) -> SqlFault {
+    classify(server, &error).with_source(error)
+}
+
+fn classify(server: &str, error: &tokio_postgres::Error) -> SqlFault {
     let Some(said) = error.as_db_error() else {
         #[cfg(feature = "tls")]
         if let Some(why) = crate::store::tls::explain(error) {

@@ -53,8 +53,8 @@ impl Line {
         let timeout = config.get_connect_timeout();
         let deadline = timeout.map_or(deadline, |timeout| deadline.min(Instant::now() + *timeout));
         let lost = |error: io::Error| match error.kind() {
-            io::ErrorKind::TimedOut => SqlFault::late(name),
-            _ => SqlFault::lost(name, error),
+            io::ErrorKind::TimedOut => SqlFault::late(name).with_source(error),
+            _ => SqlFault::lost(name, &error).with_source(error),
         };
         let mut config = config.clone();
         if config.get_password().is_none()
@@ -75,11 +75,13 @@ impl Line {
                     return Ok((client, Self { driver, executor, heard, moved, doubted: false }));
                 }
                 Err(error) if error.as_db_error().is_some_and(is_full) => {
-                    let said = Error::from(fault::explain(name, &error));
-                    return Err(SqlFault::broken(Error::full(said.to_string())));
+                    let said = Error::from(fault::explain(name, error));
+                    return Err(SqlFault::broken(
+                        Error::full(said.to_string()).with_source_of(&said),
+                    ));
                 }
                 Err(error) if number + 1 < modes.len() && is_about_tls(&error) => {}
-                Err(error) => return Err(fault::explain(name, &error)),
+                Err(error) => return Err(fault::explain(name, error)),
             }
         }
         unreachable!("the last mode is done or fails")
@@ -147,7 +149,7 @@ impl Line {
 
 /// Why the connection or a call has ended, if the driver knows.
 fn ended(server: &str, error: Option<tokio_postgres::Error>) -> SqlFault {
-    error.map_or_else(|| SqlFault::lost(server, "closed"), |error| fault::explain(server, &error))
+    error.map_or_else(|| SqlFault::lost(server, "closed"), |error| fault::explain(server, error))
 }
 
 /// Whether the server takes no more connections. `PgBouncer` has no code of its own for that.

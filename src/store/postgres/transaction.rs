@@ -104,7 +104,7 @@ impl SqlRun for Within<'_, '_, '_> {
     ) -> Result<SqlReply<Row>, Error> {
         let Self { store, tx } = self;
         store.pool.check_fork()?;
-        let failed = |error| fault::explain(&store.server.name, &error);
+        let failed = |error| fault::explain(&store.server.name, error);
         let params = typed(&in_order(params), types(statement));
         let mut sent = tx.query_typed_raw(store.texts.public(statement), params).map_err(failed)?;
         let rows = sent.by_ref().collect().map_err(failed)?;
@@ -129,10 +129,10 @@ impl crate::store::Transaction for Transaction<'_> {
     /// A statement that failed has spoiled the transaction: its COMMIT is a rollback, and the driver calls that a
     /// success. Any other statement is refused.
     fn check(&mut self) -> Result<(), Error> {
-        self.batch_execute("SELECT 1").map_err(|error| fault::explain("postgres", &error).into())
+        self.batch_execute("SELECT 1").map_err(|error| fault::explain("postgres", error).into())
     }
 
     fn commit(self) -> Result<(), Error> {
-        Transaction::commit(self).map_err(|error| fault::explain("postgres", &error).into())
+        Transaction::commit(self).map_err(|error| fault::explain("postgres", error).into())
     }
 }

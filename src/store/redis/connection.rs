@@ -77,8 +77,10 @@ impl RedisConnection {
         let stream = stream.map_err(|error| match error.kind() {
             ErrorKind::Unsupported => {
                 Error::store(format!("Redis at {address} can't be used: {error}"))
+                    .with_source(error)
             }
-            _ => Error::away(format!("Redis at {address} can't be reached: {error}")),
+            _ => Error::away(format!("Redis at {address} can't be reached: {error}"))
+                .with_source(error),
         })?;
         Ok(Self { stream: BufReader::new(stream), parser: Parser::new(), clock: None, room: None })
     }
@@ -114,14 +116,14 @@ impl RedisConnection {
     ) -> Result<RedisReply, Error> {
         let reply = self.call(&command.get_packed_command(), deadline).map_err(|error| {
             if self.stream.get_mut().is_refused() {
-                return Error::store(format!("Redis at {address} can't be used: {error}"));
+                return Error::store(format!("Redis at {address} can't be used: {error}")).with_source(error);
             }
             if error.is_connection_dropped() && self.stream.get_ref().may_want_tls() {
                 // A container's port may be open before the server is there.
                 return Error::away(format!(
                     "Redis at {address} closed the connection without an answer; check whether it is running. If it has TLS on that \
                      port, begin the URL with rediss://, rediss-cluster:// or rediss+sentinel://"
-                ));
+                )).with_source(error);
             }
             lost(address, &error)
         })?;
@@ -270,10 +272,12 @@ pub(super) fn lost(address: &Address, error: &redis::RedisError) -> Error {
         Error::away(format!(
             "Redis at {address} didn't answer in time; check whether it is running, and try again"
         ))
+        .with_source(error.clone())
     } else if error.is_io_error() {
         Error::away(format!("the connection to Redis at {address} was lost: {error}; try again"))
+            .with_source(error.clone())
     } else {
-        // Not the parser's text, which quotes what it read.
+        // The parser's error is omitted, even as the source, because it quotes the data it read.
         Error::store(format!(
             "the server at {address} doesn't answer like Redis; check the address in the URL"
         ))
@@ -293,6 +297,7 @@ pub(super) fn refused(address: &Address, refusal: &ServerError) -> Error {
     };
     let (code, details) = (refusal.code(), refusal.details().unwrap_or_default());
     Error::store(format!("Redis at {address} refused: {code} {details}{advice}"))
+        .with_source(redis::RedisError::from(refusal.clone()))
 }
 
 fn no_database(address: &Address, settings: &RedisSettings, refusal: &ServerError) -> Error {

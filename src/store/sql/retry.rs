@@ -42,6 +42,20 @@ impl SqlFault {
         )))
     }
 
+    /// Attaches the driver's error as the source of the error inside.
+    pub fn with_source(self, source: impl std::error::Error + Send + Sync + 'static) -> Self {
+        match self {
+            Self::Yielded(error) => Self::Yielded(error.with_source(source)),
+            Self::Locked(error) => Self::Locked(error.with_source(source)),
+            Self::Failed(ConnectionFailure::Broken(error)) => {
+                Self::broken(error.with_source(source))
+            }
+            Self::Failed(ConnectionFailure::Refused(error)) => {
+                Self::Failed(ConnectionFailure::Refused(error.with_source(source)))
+            }
+        }
+    }
+
     /// No answer came in time.
     pub fn late(server: &str) -> Self {
         Self::broken(Error::away(format!(

@@ -47,7 +47,7 @@ impl SqliteFault {
                 Self::Ours(Error::store(format!(
                     "{error}; the transaction had read before it claimed the key, so it can't wait for another writer; begin it with \
                      BEGIN IMMEDIATE (rusqlite: TransactionBehavior::Immediate)"
-                )))
+                )).with_source(error))
             }
             fault => fault,
         }
@@ -81,7 +81,7 @@ impl SqliteFault {
                 return Error::new(
                     ErrorKind::TooLarge,
                     "the data has more than a billion bytes, which SQLite can't store; make it smaller",
-                );
+                ).with_source(error);
             }
             Some(ErrorCode::DatabaseBusy) if is_stale(&error) => {
                 "another connection has changed what this transaction had read; begin it with BEGIN IMMEDIATE (rusqlite: TransactionBehavior::Immediate)"
@@ -102,6 +102,6 @@ impl SqliteFault {
             Some(ErrorCode::DatabaseCorrupt) => "restore it from a backup",
             _ => "see SQLite's documentation of that error",
         };
-        Error::store(format!("{}: {error}; {advice}", path.display()))
+        Error::store(format!("{}: {error}; {advice}", path.display())).with_source(error)
     }
 }

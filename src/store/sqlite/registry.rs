@@ -172,7 +172,9 @@ fn forked(what: &str) -> Error {
 /// The whole path of a file, without links, and what is there.
 #[cfg_attr(not(unix), allow(unused_variables))]
 fn find(path: &Path, to_read: bool) -> Result<(PathBuf, FileIdentity), Error> {
-    let unusable = |error| Error::store(format!("{} can't be used: {error}", path.display()));
+    let unusable = |error: std::io::Error| {
+        Error::store(format!("{} can't be used: {error}", path.display())).with_source(error)
+    };
     // A whole one never means anything else to SQLite, as `file:` and `:memory:` do.
     let whole = std::path::absolute(path).map_err(unusable)?;
     #[cfg(unix)]

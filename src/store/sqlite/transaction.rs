@@ -27,6 +27,7 @@ impl Transaction for rusqlite::Transaction<'_> {
     fn commit(self) -> Result<(), Error> {
         rusqlite::Transaction::commit(self).map_err(|error| {
             Error::store(format!("the commit failed: {error}; begin again with the same key"))
+                .with_source(error)
         })
     }
 }
