@@ -1,15 +1,27 @@
-//! onceflight makes identical requests run once.
+//! Request deduplication (singleflight) for threaded programs.
 //!
-//! For each key one caller, the *leader*, does the work. The other callers with that key, the *followers*, wait and get its
-//! result. If the leader is lost, exactly one follower takes over, and the lost leader can't change anything any more.
+//! For each key one caller, the *leader*, does the work. The other callers with that key, the
+//! *followers*, block and receive its result. If the leader is lost, exactly one follower takes
+//! over, and the lost leader can no longer change the outcome.
 //!
 //! ```
 //! use onceflight::DedupTable;
+//! use std::{thread, time::Duration};
 //!
-//! let table: DedupTable<String, u64> = DedupTable::new();
-//! assert_eq!(table.run("answer", || 42)?.value, 42); // from many threads at once, 42 is computed once
-//! # Ok::<(), onceflight::Error>(())
+//! let prices = DedupTable::<String, u32>::new();
+//! let load_price = || {
+//!     println!("querying the database"); // printed once for all four threads
+//!     thread::sleep(Duration::from_millis(100));
+//!     350
+//! };
+//! thread::scope(|scope| {
+//!     for _ in 0..4 {
+//!         scope.spawn(|| assert_eq!(prices.run("tea", load_price).unwrap().value, 350));
+//!     }
+//! });
 //! ```
+//!
+//! Use [`try_run`](DedupTable::try_run) for work that can fail, and a [`Builder`] to cache results.
 //!
 //! | you have | start at | feature |
 //! |-|-|-|
