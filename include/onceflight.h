@@ -174,6 +174,11 @@
 // Has no effect. Programs that set it keep working.
 #define ONCEFLIGHT_IN_TURN 4
 
+// After three consecutive refreshes of a stale response have failed, this caller receives the
+// stale response instead of the lead, for a period that grows from 1 to 30 seconds. Only in-memory
+// tables support this flag; others ignore it.
+#define ONCEFLIGHT_BACK_OFF 8
+
 // The usual rule: the method decides whether a request needs a key, and the status decides whether a
 // response is kept.
 #define ONCEFLIGHT_HTTP_USUAL 0
@@ -764,7 +769,10 @@ int32_t onceflight_options_set_max_completed_bytes(struct onceflight_options *op
 // The length of the longest key. Default: 65536.
 int32_t onceflight_options_set_max_key_len(struct onceflight_options *options, uint64_t value);
 
-// The length of the longest response or checkpoint. Default: 16777216.
+// Limits the length of a response or a checkpoint.
+//
+// Default: 16 MiB with a store, and for HTTP responses. Otherwise there is no limit other than
+// that of the format, which is just under 4 GiB.
 int32_t onceflight_options_set_max_response_len(struct onceflight_options *options, uint64_t value);
 
 // What the followers get when their leader cancels: ONCEFLIGHT_PROMOTE or ONCEFLIGHT_FAIL_ALL.
@@ -885,30 +893,20 @@ int32_t onceflight_complete_counted(const struct onceflight_table *table,
 int32_t onceflight_complete_event(const struct onceflight_table *table,
                                   const struct onceflight_event *event);
 
-// Settles a lead with an object of this process instead of bytes: followers and later callers get it by
-// onceflight_response_object. Any thread may call destroy(object): it does so once, with the last hold on the
-// response. It may be a thread of the library, for instance when the time is over that the response is kept.
-// Then exit, the end of main, and onceflight_table_close_wait wait until destroy has returned, the first two for 8
-// seconds at most. A plugin that has destroy stays loaded until the process ends: see onceflight_keep_loaded.
-// After an error the object is still yours. *followers is as in onceflight_complete_counted.
-// ONCEFLIGHT_E_INVALID: the table is over a store.
-int32_t onceflight_complete_object(const struct onceflight_table *table,
-                                   onceflight_lead lead,
-                                   void *object,
-                                   void (*destroy)(void *object),
-                                   uint64_t *followers);
-
-// Keeps the plugin that has this address loaded until the process ends, also after its dlclose.
-// onceflight_complete_object does that, too. Call this before the begin if a constructor of another plugin may wait for
-// the object: while that plugin is being loaded, the loader answers nobody else. ONCEFLIGHT_E_UNSUPPORTED: the loader can't
-// keep the plugin.
-int32_t onceflight_keep_loaded(const void *code);
-
 // Settles a lead whose response is too large, or can't be written as bytes. All other callers get
 // ONCEFLIGHT_E_NOT_KEPT for as long as a response would be kept, so nobody does the work again.
 int32_t onceflight_complete_unkept(const struct onceflight_table *table,
                                    onceflight_lead lead,
                                    int32_t status);
+
+// Settles a lead after its completion has failed with ONCEFLIGHT_E_TOO_LARGE.
+//
+// If the table has a store or `at_most_once`, this calls onceflight_complete_unkept, so that the
+// work is not repeated. Otherwise it calls onceflight_decline, so that each follower does the work
+// itself.
+int32_t onceflight_complete_oversized(const struct onceflight_table *table,
+                                      onceflight_lead lead,
+                                      int32_t status);
 
 // Settles a lead whose work had no effect. The first follower in line leads, or all followers get
 // ONCEFLIGHT_E_CANCELLED, by the table's on_cancel.
@@ -938,6 +936,53 @@ int32_t onceflight_abandon_with(const struct onceflight_table *table,
                                 const uint8_t *data,
                                 size_t len);
 
+// Settles a lead whose work has failed, and gives the followers in this process a response that
+// describes the failure. The bytes are copied, and the response is not cached.
+//
+// An in-memory table then forgets the key, so that a retry may have another fingerprint. If the
+// table has a store or `at_most_once`, the key has a checkpoint, or an earlier leader was lost,
+// this is the same as onceflight_abandon_with.
+int32_t onceflight_fail_with(const struct onceflight_table *table,
+                             onceflight_lead lead,
+                             int32_t status,
+                             const uint8_t *data,
+                             size_t len);
+
+// Settles a lead whose response isn't for others. All followers get ONCEFLIGHT_BYPASS.
+int32_t onceflight_decline(const struct onceflight_table *table, onceflight_lead lead);
+
+// Completes a lead with an object instead of bytes. Other callers read it with
+// onceflight_response_object.
+//
+// `destroy(object)` is called once, when the last reference to the response is released, unless
+// `destroy` is NULL. That may happen on any thread, including one of the library's when the TTL
+// expires. onceflight_table_close_wait waits for such a call, and so do `exit` and the end of
+// `main`, for up to 8 seconds. The plugin that contains `destroy` stays loaded; see
+// onceflight_keep_loaded.
+//
+// After an error, the caller still owns the object. `*followers` is as in
+// onceflight_complete_counted.
+//
+// @retval ONCEFLIGHT_E_INVALID The table has a store.
+int32_t onceflight_complete_object(const struct onceflight_table *table,
+                                   onceflight_lead lead,
+                                   void *object,
+                                   void (*destroy)(void *object),
+                                   uint64_t *followers);
+
+// Like onceflight_complete_object, with a TTL and a weight for this object.
+//
+// `ttl_ms` may be ONCEFLIGHT_DEFAULT. `weight` is the number of bytes that the object counts
+// towards `max_completed_bytes`. An object that outweighs the whole limit is shared with the
+// followers, but not cached.
+int32_t onceflight_complete_object_for(const struct onceflight_table *table,
+                                       onceflight_lead lead,
+                                       void *object,
+                                       void (*destroy)(void *object),
+                                       uint64_t ttl_ms,
+                                       size_t weight,
+                                       uint64_t *followers);
+
 // onceflight_abandon_with, whose response also has an object of this process, such as the exception that the work
 // threw. The object, destroy and *followers are as in onceflight_complete_object; a plugin stays loaded only if
 // there were followers. After an error the object is still yours. ONCEFLIGHT_E_INVALID: the table is over a store.
@@ -950,8 +995,58 @@ int32_t onceflight_abandon_with_object(const struct onceflight_table *table,
                                        void (*destroy)(void *object),
                                        uint64_t *followers);
 
-// Settles a lead whose response isn't for others. All followers get ONCEFLIGHT_BYPASS.
-int32_t onceflight_decline(const struct onceflight_table *table, onceflight_lead lead);
+// Keeps the plugin that has this address loaded until the process ends, also after its dlclose.
+// onceflight_complete_object does that, too. Call this before the begin if a constructor of another plugin may wait for
+// the object: while that plugin is being loaded, the loader answers nobody else. ONCEFLIGHT_E_UNSUPPORTED: the loader can't
+// keep the plugin.
+int32_t onceflight_keep_loaded(const void *code);
+
+// Returns the cached response of a key. This never waits and never takes the lead.
+//
+// A response within `stale_for_ms` is returned too, without being refreshed. Fingerprints are not
+// compared.
+//
+// @retval ONCEFLIGHT_REPLAYED `*response` is the cached response. Free it.
+// @retval ONCEFLIGHT_OK Nothing is cached, and `*response` is NULL. The key may be in flight.
+// @retval ONCEFLIGHT_E_NOT_KEPT The work was done, but its response was too large to cache.
+// @retval ONCEFLIGHT_E_UNSUPPORTED The table has a store.
+int32_t onceflight_get(const struct onceflight_table *table,
+                       const uint8_t *key,
+                       size_t key_len,
+                       struct onceflight_response **response);
+
+// Caches a response for the table's TTL, replacing any other. The bytes are copied.
+//
+// If the key is in flight, its followers still receive their leader's response, but that response
+// is not cached. After an error, the table is unchanged.
+//
+// @retval ONCEFLIGHT_E_INVALID The table caches nothing. Set `completed_ttl_ms`.
+// @retval ONCEFLIGHT_E_TOO_LARGE The response exceeds `max_response_len` or `max_completed_bytes`.
+// @retval ONCEFLIGHT_E_UNSUPPORTED The table has a store.
+int32_t onceflight_insert(const struct onceflight_table *table,
+                          const uint8_t *key,
+                          size_t key_len,
+                          int32_t status,
+                          const uint8_t *data,
+                          size_t len);
+
+// Like onceflight_insert, but caches an object.
+//
+// `object`, `destroy` and `weight` are as in onceflight_complete_object_for. After an error, the
+// caller still owns the object.
+int32_t onceflight_insert_object(const struct onceflight_table *table,
+                                 const uint8_t *key,
+                                 size_t key_len,
+                                 void *object,
+                                 void (*destroy)(void *object),
+                                 size_t weight);
+
+// Forgets every key, as onceflight_forget does, including keys that `at_most_once` has blocked.
+//
+// The operation is atomic for each key, but not for the table as a whole.
+//
+// @retval ONCEFLIGHT_E_UNSUPPORTED The table has a store. Use onceflight_evict_scope.
+int32_t onceflight_clear(const struct onceflight_table *table);
 
 // Returns the fence, the attempt and the checkpoint of a lead that isn't settled.
 int32_t onceflight_lead_details(const struct onceflight_table *table,

@@ -140,10 +140,38 @@ static void responses_are_limited_in_length(void)
     onceflight_table_free(table);
 }
 
+static void response_has_no_default_limit(void)
+{
+    const size_t len = (size_t)17 << 20;
+    onceflight_table *table = table_with(onceflight_options_set_completed_ttl_ms, HOUR_MS, NULL, 0);
+    uint8_t *body = (uint8_t *)calloc(1, len);
+    REQUIRE(body != NULL);
+    EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead_of(table, "key"), 0, body, len));
+    EXPECT(ONCEFLIGHT_REPLAYED, probe(table, "key"));
+    free(body);
+    onceflight_table_free(table);
+}
+
+static void oversized_response_is_declined_unless_at_most_once(void)
+{
+    uint64_t at_most_once;
+    for (at_most_once = 0; at_most_once <= 1; at_most_once++) {
+        onceflight_table *table = table_with(onceflight_options_set_completed_ttl_ms, HOUR_MS,
+                                             onceflight_options_set_at_most_once, at_most_once);
+        const onceflight_lead lead = lead_of(table, "key");
+        caller follower;
+        caller_join_line(&follower, table, "key", 0);
+        EXPECT(ONCEFLIGHT_OK, onceflight_complete_oversized(table, lead, 200));
+        EXPECT(at_most_once ? ONCEFLIGHT_E_NOT_KEPT : ONCEFLIGHT_BYPASS, caller_outcome(&follower));
+        EXPECT(at_most_once ? ONCEFLIGHT_E_NOT_KEPT : ONCEFLIGHT_LEAD, probe(table, "key"));
+        onceflight_table_free(table);
+    }
+}
+
 /* Lengths no memory has: refused before a byte is read. */
 static void huge_lengths_are_refused(void)
 {
-    static const size_t huge[] = {SIZE_MAX, SIZE_MAX - 1, SIZE_MAX / 2 + 1, SIZE_MAX / 2};
+    static const size_t huge[] = {SIZE_MAX, SIZE_MAX - 1, SIZE_MAX / 2 + 1, SIZE_MAX / 2, UINT32_MAX};
     onceflight_table *table = new_table(NULL);
     onceflight_lead lead = lead_of(table, "key"), none = 0;
     onceflight_response *response = NULL;
@@ -173,6 +201,8 @@ int main(void)
     RUN(threads_do_not_fill_the_window_past_its_bound);
     RUN(keys_are_limited_in_length);
     RUN(responses_are_limited_in_length);
+    RUN(response_has_no_default_limit);
+    RUN(oversized_response_is_declined_unless_at_most_once);
     RUN(huge_lengths_are_refused);
     return check_done("limits");
 }

@@ -270,7 +270,46 @@ class Operators(unittest.TestCase):
             self.assertEqual(api.evict(t, b"", 0, b"k", 1), CODES["E_UNSUPPORTED"])
 
 
+class StoreBacked(unittest.TestCase):
+    def setUp(self):
+        folder = tempfile.TemporaryDirectory()
+        self.addCleanup(folder.cleanup)
+        self.table = c_void_p()
+        self.assertEqual(api.table_open(f"sqlite:{folder.name}/db".encode(), None, byref(self.table)), OK)
+        self.addCleanup(api.table_free, self.table)
+
+    def assert_names(self, alternative, code):
+        detail = create_string_buffer(256)
+        self.assertEqual(code, CODES["E_UNSUPPORTED"])
+        self.assertEqual(api.last_error(detail, byref(c_size_t(256))), OK)
+        self.assertIn(alternative, detail.value)
+
+    def test_cache_calls_name_their_alternative(self):
+        self.assert_names(b"onceflight_inspect", api.get(self.table, b"k", 1, byref(c_void_p())))
+        self.assert_names(b"onceflight_complete", api.insert(self.table, b"k", 1, 0, b"", 0))
+        self.assert_names(b"onceflight_complete", api.insert_object(self.table, b"k", 1, 1, None, 0))
+        self.assert_names(b"onceflight_evict_scope", api.clear(self.table))
+
+    def test_object_is_rejected(self):
+        lead = begin(self.table, b"k").lead
+        code = api.complete_object_for(self.table, lead, 1, None, DEFAULT, 0, byref(c_uint64()))
+        self.assertEqual(code, CODES["E_INVALID"])
+
+    def test_oversized_result_is_not_repeated(self):
+        self.assertEqual(api.complete_oversized(self.table, begin(self.table, b"k").lead, 200), OK)
+        self.assertEqual(begin(self.table, b"k").code, CODES["E_NOT_KEPT"])
+
+
 class Endings(unittest.TestCase):
+    def test_failure_reaches_followers_and_frees_the_fingerprint(self):
+        with a_table(completed_ttl_ms=FOREVER) as t, a_queue() as q:
+            lead = begin_request(t, b"k", fingerprint=b"wrong").lead
+            self.assertEqual(begin_async(t, q, 1, b"k", fingerprint=b"wrong").code, PENDING)
+            self.assertEqual(api.fail_with(t, lead, 400, b"bad", 3), OK)
+            _, outcome = next_event(q)
+            self.assertEqual((outcome.code, outcome.status, outcome.data), (SHARED, 400, b"bad"))
+            self.assertEqual(begin_request(t, b"k", fingerprint=b"right").code, LEAD)
+
     def test_cancel_promotes_in_order_of_arrival(self):
         with a_table() as t:
             lead = begin(t, b"k").lead

@@ -7,9 +7,10 @@ use super::code::{
     CallFailure, ONCEFLIGHT_BYPASS, ONCEFLIGHT_LEAD, ONCEFLIGHT_REPLAYED, ONCEFLIGHT_SHARED, entry,
 };
 use super::queue_event::onceflight_event;
-use super::request::{key_bytes, onceflight_request, parse, timeout};
+use super::request::{ONCEFLIGHT_SAME_THREAD, key_bytes, onceflight_request, parse, timeout};
 use super::response::{into_handle, onceflight_response};
 use super::table::{onceflight_lead, onceflight_table, table_ref};
+use crate::platform::thread;
 use crate::response::Response;
 use crate::table::internal::{Arrived, Granted};
 
@@ -33,7 +34,7 @@ pub unsafe extern "C" fn onceflight_begin(
         let (outs, table) = unsafe { (Outs::reset(lead, response)?, table_ref(table)?) };
         // SAFETY: the caller's key, for this call.
         let key = unsafe { key_bytes(table.lengths(), key, key_len, "key") }?;
-        let hash = match table.begin_fast(key) {
+        let hash = match table.begin_fast(key, 0) {
             Ok(arrived) => return Ok(outs.put(arrived)),
             Err(hash) => hash,
         };
@@ -72,6 +73,19 @@ pub unsafe extern "C" fn onceflight_begin_request(
     entry(|| {
         // SAFETY: the caller's pointers, for this call.
         let outs = unsafe { Outs::reset(lead, response) }?;
+        // SAFETY: as above.
+        if let Some(plain) = unsafe { onceflight_request::if_plain(request) } {
+            // SAFETY: as above.
+            let table = unsafe { table_ref(table) }?;
+            // SAFETY: as above.
+            let key = unsafe { key_bytes(table.lengths(), plain.key, plain.key_len, "key") }?;
+            let same_thread = plain.flags & ONCEFLIGHT_SAME_THREAD != 0;
+            if let Ok(arrived) =
+                table.begin_fast(key, if same_thread { thread::serial() } else { 0 })
+            {
+                return Ok(outs.put(arrived));
+            }
+        }
         // SAFETY: the caller frees the table only once this call is blocked in `wait`, where nothing reads it.
         let (next, timeout) = unsafe { start(table, request) }?;
         // `next` needs nothing of the table, which may be freed now.
@@ -83,6 +97,7 @@ pub unsafe extern "C" fn onceflight_begin_request(
 ///
 /// # Safety
 /// As for `table_ref` and `parse`.
+#[inline(never)]
 unsafe fn start(
     table: *const onceflight_table,
     request: *const onceflight_request,

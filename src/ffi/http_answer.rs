@@ -159,7 +159,7 @@ pub unsafe extern "C" fn onceflight_http_settle_answer(
     entry(|| {
         // SAFETY: the caller's pointer, for this call.
         let table = unsafe { table::table_ref(table)? };
-        let most = table.lengths().response;
+        let most = table.lengths().http_response;
         let mut lead = Numbered { backend: table.backend(), lead, most };
         let settled = (|| -> Result<_, CallFailure> {
             // SAFETY: the caller's pointers, for this call.

@@ -7,6 +7,7 @@
 //! |-|-|
 //! | `table`, `begin`, `lead`, `settle`, `stale`, `stored`, `stats` | the calls of a table, on threads that may block |
 //! | `queue`, `queue_event`, `settle_async` | the same for event loops |
+//! | `cache`, `object` | `get`, `insert` and `clear`; responses that carry an object |
 //! | `many` | many keys in one call |
 //! | `sessions` | the sessions of a replicated state machine |
 //! | `http`, `http_request`, `http_name`, `http_answer`, `http_reply` | the rules for `Idempotency-Key` |
@@ -32,6 +33,7 @@
 
 mod backend;
 mod begin;
+mod cache;
 mod code;
 mod events;
 #[cfg(all(feature = "sqlite", target_os = "linux", target_pointer_width = "64"))]
@@ -48,6 +50,7 @@ mod http_request;
 mod key;
 mod lead;
 mod many;
+mod object;
 #[cfg(feature = "store")]
 mod operate;
 mod options;
@@ -75,11 +78,13 @@ pub use self::{http::*, http_answer::*, http_reply::*, http_request::*};
 #[cfg(feature = "store")]
 pub use self::{operate::*, sql::*, steps::*};
 pub use begin::*;
+pub use cache::*;
 pub use code::*;
 pub use events::*;
 pub use key::*;
 pub use lead::*;
 pub use many::*;
+pub use object::*;
 pub use options::*;
 pub use queue::*;
 pub use queue_event::*;

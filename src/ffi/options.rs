@@ -29,6 +29,11 @@ pub const ONCEFLIGHT_HOLD: u64 = 1;
 #[derive(Clone, Default)]
 pub struct onceflight_options(BTreeMap<String, u64>, Box<[u8]>);
 
+/// The upper bound of every length limit. Responses store their length in 32 bits, and on a 32-bit
+/// system the sum of two lengths must not overflow.
+pub(super) const MAX_LEN: usize =
+    if usize::BITS > 32 { (u32::MAX - 4096) as usize } else { usize::MAX >> 3 };
+
 /// The longest scope that a store accepts. Builds without stores apply the same limit.
 const MAX_SCOPE: usize = 1024;
 #[cfg(feature = "store")]
@@ -39,6 +44,9 @@ const _: () = assert!(MAX_SCOPE == crate::store::RecordKey::MAX_SCOPE);
 pub(super) struct Lengths {
     pub key: usize,
     pub response: usize,
+    /// HTTP responses have a default limit in memory too. A larger one is recorded as executed,
+    /// whereas one that exceeded the cache's capacity would be executed again.
+    pub http_response: usize,
 }
 
 /// Milliseconds from C.
@@ -47,8 +55,9 @@ pub(super) fn duration(ms: u64) -> Duration {
 }
 
 impl Lengths {
-    pub fn of(config: &TableConfig) -> Self {
-        Self { key: config.max_key_len, response: config.max_response_len }
+    pub fn of(config: &TableConfig, options: &onceflight_options) -> Self {
+        let http_response = options.apply_to(TableConfig::over_store()).max_response_len;
+        Self { key: config.max_key_len, response: config.max_response_len, http_response }
     }
 }
 
@@ -68,9 +77,6 @@ impl onceflight_options {
 
 /// Changes one option, whose name and value are as C has them.
 fn apply(config: &mut TableConfig, name: &str, value: u64) -> Result<(), CallFailure> {
-    // Lengths have 32 bits. On a 32-bit system, the sum of two lengths has to fit, too.
-    const LONGEST: usize =
-        if usize::BITS > 32 { (u32::MAX - 4096) as usize } else { usize::MAX >> 3 };
     let count = usize::try_from(value).unwrap_or(usize::MAX);
     let choose = |values: &str| match value {
         0 | 1 => Ok(value == 1),
@@ -98,8 +104,8 @@ fn apply(config: &mut TableConfig, name: &str, value: u64) -> Result<(), CallFai
         "max_waiters" => config.max_waiters = count,
         "max_completed" => config.max_completed = count,
         "max_completed_bytes" => config.max_bytes = count,
-        "max_key_len" => config.max_key_len = count.min(LONGEST),
-        "max_response_len" => config.max_response_len = count.min(LONGEST),
+        "max_key_len" => config.max_key_len = count.min(MAX_LEN),
+        "max_response_len" => config.max_response_len = count.min(MAX_LEN),
         "on_cancel" => {
             let fails = choose("ONCEFLIGHT_PROMOTE or ONCEFLIGHT_FAIL_ALL")?;
             config.on_cancel = if fails { OnCancel::FailAll } else { OnCancel::Promote };
@@ -344,7 +350,10 @@ pub unsafe extern "C" fn onceflight_options_set_max_key_len(
     unsafe { set(options, "max_key_len", value) }
 }
 
-/// The length of the longest response or checkpoint. Default: 16777216.
+/// Limits the length of a response or a checkpoint.
+///
+/// Default: 16 MiB with a store, and for HTTP responses. Otherwise there is no limit other than
+/// that of the format, which is just under 4 GiB.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_max_response_len(
     options: *mut onceflight_options,

@@ -15,6 +15,10 @@ pub const ONCEFLIGHT_SAME_THREAD: u32 = 1;
 pub const ONCEFLIGHT_RECOVER: u32 = 2;
 /// Has no effect. Programs that set it keep working.
 pub const ONCEFLIGHT_IN_TURN: u32 = 4;
+/// After three consecutive refreshes of a stale response have failed, this caller receives the
+/// stale response instead of the lead, for a period that grows from 1 to 30 seconds. Only in-memory
+/// tables support this flag; others ignore it.
+pub const ONCEFLIGHT_BACK_OFF: u32 = 8;
 
 /// A request to begin; start from ONCEFLIGHT_REQUEST_INIT. The library reads it only during the call.
 #[repr(C)]
@@ -45,6 +49,34 @@ pub struct onceflight_request {
     pub stale_for_ms: u64,
     /// See onceflight_options_set_renew_before_ms. ONCEFLIGHT_DEFAULT: the table's.
     pub renew_before_ms: u64,
+}
+
+impl onceflight_request {
+    /// Returns the request if it has this header's layout and overrides none of the table's options,
+    /// so that the fast path can handle it.
+    ///
+    /// # Safety
+    /// As for [`read`].
+    #[inline(always)]
+    pub(super) unsafe fn if_plain(request: *const Self) -> Option<Self> {
+        // SAFETY: the pointer is not NULL, and the struct begins with its size.
+        if request.is_null()
+            || unsafe { request.cast::<usize>().read_unaligned() } != size_of::<Self>()
+        {
+            return None;
+        }
+        // SAFETY: the caller's struct has the size of ours.
+        let it = unsafe { request.read_unaligned() };
+        let is_plain = it.fingerprint.is_null()
+            && it.fingerprint_len == 0
+            && it.http_name.is_null()
+            && it.flags & !(ONCEFLIGHT_SAME_THREAD | ONCEFLIGHT_BACK_OFF) == 0
+            && it.lease_ms == ONCEFLIGHT_DEFAULT
+            && it.ttl_ms == ONCEFLIGHT_DEFAULT
+            && it.stale_for_ms == ONCEFLIGHT_DEFAULT
+            && it.renew_before_ms == ONCEFLIGHT_DEFAULT;
+        is_plain.then_some(it)
+    }
 }
 
 /// No struct will ever be larger. Such a size means that the struct wasn't initialised.
@@ -160,6 +192,7 @@ pub(super) struct Parsed<'a> {
     pub renew_before_ms: u64,
     pub same_thread: bool,
     pub recover: bool,
+    pub back_off: bool,
     pub http: Option<HttpName<'a>>,
 }
 
@@ -176,6 +209,7 @@ impl<'a> Parsed<'a> {
             renew_before_ms: ONCEFLIGHT_DEFAULT,
             same_thread: false,
             recover: false,
+            back_off: false,
             http: None,
         }
     }
@@ -245,7 +279,8 @@ pub(super) unsafe fn parse<'a>(
     request: *const onceflight_request,
     lengths: &Lengths,
 ) -> Result<Parsed<'a>, CallFailure> {
-    const KNOWN: u32 = ONCEFLIGHT_SAME_THREAD | ONCEFLIGHT_RECOVER | ONCEFLIGHT_IN_TURN;
+    const KNOWN: u32 =
+        ONCEFLIGHT_SAME_THREAD | ONCEFLIGHT_RECOVER | ONCEFLIGHT_IN_TURN | ONCEFLIGHT_BACK_OFF;
     let init = plain(std::ptr::null(), 0, ONCEFLIGHT_FOREVER);
     // SAFETY: the caller's promise.
     let request = unsafe { read(request, init, "request") }?;
@@ -277,6 +312,7 @@ pub(super) unsafe fn parse<'a>(
         renew_before_ms: request.renew_before_ms,
         same_thread: request.flags & ONCEFLIGHT_SAME_THREAD != 0,
         recover: request.flags & ONCEFLIGHT_RECOVER != 0,
+        back_off: request.flags & ONCEFLIGHT_BACK_OFF != 0,
     })
 }
 

@@ -1,18 +1,15 @@
 //! Settling a lead, on a thread that may block.
 
-use std::ffi::c_void;
 use std::time::Duration;
 
-use super::backend::Table;
+use super::backend::{BackendRef, Table};
 use super::code::{CallFailure, ONCEFLIGHT_OK, entry};
 use super::key::bytes;
 use super::options::{ONCEFLIGHT_DEFAULT, duration};
 use super::out::Out;
 use super::queue_event::onceflight_event;
 use super::table::{onceflight_lead, onceflight_table, table_ref, with_backend};
-use crate::error::{Error, ErrorKind};
-use crate::platform::dylib;
-use crate::response::{Object, Response};
+use crate::response::Response;
 use crate::table::internal::Settle;
 
 /// Settles a lead with a response. All followers get it, and it is kept for the ttl of the request or the
@@ -92,55 +89,6 @@ pub unsafe extern "C" fn onceflight_complete_event(
     unsafe { onceflight_complete(table, event.lead, i32::MIN, name.as_ptr(), name.len()) }
 }
 
-/// Settles a lead with an object of this process instead of bytes: followers and later callers get it by
-/// onceflight_response_object. Any thread may call destroy(object): it does so once, with the last hold on the
-/// response. It may be a thread of the library, for instance when the time is over that the response is kept.
-/// Then exit, the end of main, and onceflight_table_close_wait wait until destroy has returned, the first two for 8
-/// seconds at most. A plugin that has destroy stays loaded until the process ends: see onceflight_keep_loaded.
-/// After an error the object is still yours. *followers is as in onceflight_complete_counted.
-/// ONCEFLIGHT_E_INVALID: the table is over a store.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn onceflight_complete_object(
-    table: *const onceflight_table,
-    lead: onceflight_lead,
-    object: *mut c_void,
-    destroy: Option<unsafe extern "C" fn(object: *mut c_void)>,
-    followers: *mut u64,
-) -> i32 {
-    entry(|| {
-        // SAFETY: the same contract.
-        let out = unsafe { Out::reset(followers, 0, "followers") }?;
-        if object.is_null() {
-            return Err(CallFailure::null("object"));
-        }
-        // SAFETY: the caller's table, for this call.
-        let memory = unsafe { table_ref(table) }?.for_objects()?;
-        if let Some(destroy) = destroy {
-            keep_loaded(destroy as *const c_void)?;
-        }
-        let reached = memory.complete_object(lead, Object { at: object, destroy })?;
-        out.put(reached as u64);
-        Ok(ONCEFLIGHT_OK)
-    })
-}
-
-/// Keeps the plugin that has this address loaded until the process ends, also after its dlclose.
-/// onceflight_complete_object does that, too. Call this before the begin if a constructor of another plugin may wait for
-/// the object: while that plugin is being loaded, the loader answers nobody else. ONCEFLIGHT_E_UNSUPPORTED: the loader can't
-/// keep the plugin.
-#[unsafe(no_mangle)]
-pub unsafe extern "C" fn onceflight_keep_loaded(code: *const c_void) -> i32 {
-    entry(|| keep_loaded(code).map(|()| ONCEFLIGHT_OK))
-}
-
-fn keep_loaded(code: *const c_void) -> Result<(), CallFailure> {
-    if dylib::keep(code) {
-        return Ok(());
-    }
-    let detail = "the loader can't keep this plugin, so its objects can't be shared: a dlclose would take their code away";
-    Err(Error::new(ErrorKind::Unsupported, detail).into())
-}
-
 /// Settles a lead whose response is too large, or can't be written as bytes. All other callers get
 /// ONCEFLIGHT_E_NOT_KEPT for as long as a response would be kept, so nobody does the work again.
 #[unsafe(no_mangle)]
@@ -151,6 +99,28 @@ pub unsafe extern "C" fn onceflight_complete_unkept(
 ) -> i32 {
     // SAFETY: the caller's table, for this call.
     unsafe { with_backend(table, |backend| backend.complete(lead, status, None, None).map(drop)) }
+}
+
+/// Settles a lead after its completion has failed with ONCEFLIGHT_E_TOO_LARGE.
+///
+/// If the table has a store or `at_most_once`, this calls onceflight_complete_unkept, so that the
+/// work is not repeated. Otherwise it calls onceflight_decline, so that each follower does the work
+/// itself.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn onceflight_complete_oversized(
+    table: *const onceflight_table,
+    lead: onceflight_lead,
+    status: i32,
+) -> i32 {
+    // SAFETY: the caller's table is valid during this call.
+    unsafe {
+        with_backend(table, |backend| match backend {
+            BackendRef::Memory(memory) if !memory.table.is_at_most_once() => {
+                backend.settle(lead, Settle::Decline)
+            }
+            _ => backend.complete(lead, status, None, None).map(drop),
+        })
+    }
 }
 
 /// Settles a lead whose work had no effect. The first follower in line leads, or all followers get
@@ -207,36 +177,26 @@ pub unsafe extern "C" fn onceflight_abandon_with(
     unsafe { settle_with(table, lead, Settle::AbandonWith, status, data, len) }
 }
 
-/// onceflight_abandon_with, whose response also has an object of this process, such as the exception that the work
-/// threw. The object, destroy and *followers are as in onceflight_complete_object; a plugin stays loaded only if
-/// there were followers. After an error the object is still yours. ONCEFLIGHT_E_INVALID: the table is over a store.
+/// Settles a lead whose work has failed, and gives the followers in this process a response that
+/// describes the failure. The bytes are copied, and the response is not cached.
+///
+/// An in-memory table then forgets the key, so that a retry may have another fingerprint. If the
+/// table has a store or `at_most_once`, the key has a checkpoint, or an earlier leader was lost,
+/// this is the same as onceflight_abandon_with.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn onceflight_abandon_with_object(
+pub unsafe extern "C" fn onceflight_fail_with(
     table: *const onceflight_table,
     lead: onceflight_lead,
     status: i32,
     data: *const u8,
     len: usize,
-    object: *mut c_void,
-    destroy: Option<unsafe extern "C" fn(object: *mut c_void)>,
-    followers: *mut u64,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the same contract.
-        let (out, table) = unsafe { (Out::reset(followers, 0, "followers")?, table_ref(table)?) };
-        if object.is_null() {
-            return Err(CallFailure::null("object"));
-        }
-        // SAFETY: the caller's bytes, for this call.
-        let data = unsafe { limited_bytes(table, data, len, "data") }?;
-        let memory = table.for_objects()?;
-        let response = Response::with_object(status, data, Object { at: object, destroy });
-        let reached = memory.abandon_with_object(lead, response)?;
-        // Only now: the loader may be waiting for a follower. The plugin is still there, since its call hasn't returned.
-        if let Some(destroy) = destroy.filter(|_| reached > 0) {
-            dylib::keep(destroy as *const c_void);
-        }
-        out.put(reached as u64);
+        // SAFETY: the caller's pointers are valid during this call.
+        let table = unsafe { table_ref(table) }?;
+        // SAFETY: as above.
+        let response = Response::new(status, unsafe { limited_bytes(table, data, len, "data") }?);
+        table.backend().fail(lead, response)?;
         Ok(ONCEFLIGHT_OK)
     })
 }

@@ -87,7 +87,7 @@ use values::{Borrowed, Hooks, ValueTable};
 
 pub(crate) mod internal {
     //! What the C ABI, tables over a store and sessions build on.
-    pub(crate) use super::begin::{Arrived, Follow, Granted, MemoryAsk, MemoryBegun};
+    pub(crate) use super::begin::{Arrived, Follow, Granted, MemoryAsk, MemoryBegun, Query};
     pub(crate) use super::bytes::{BytesKey, BytesQuery};
     pub(crate) use super::config::{TableConfig, config_options, stale_options};
     pub(crate) use super::entries::lead_id;

@@ -123,7 +123,6 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     ///
     /// The response is not cached. The key is then vacant, unless `at_most_once` blocks it, it has
     /// a checkpoint, or an earlier leader was lost.
-    #[allow(dead_code)] // Only the C ABI uses it.
     pub fn fail_with(&self, lead: LeadId, response: R) -> Result<usize, Error> {
         self.fail_as(lead, ToFollowers::Response, FollowerOutcome::Shared(response))
     }

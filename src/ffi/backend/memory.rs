@@ -10,10 +10,10 @@ use crate::ffi::request::Parsed;
 use crate::hash::RandomState;
 use crate::platform::clock::{self, Moment, NEVER};
 use crate::platform::thread;
-use crate::response::{Object, Response};
+use crate::response::Response;
 use crate::table::internal::{
-    Arrived, BytesKey, BytesQuery, Completion, Follow, MemoryAsk, MemoryBegun, MemoryTable, Settle,
-    TableConfig, Terms, Waiter, Waker, lead_id,
+    Arrived, BytesKey, BytesQuery, Completion, Follow, MemoryAsk, MemoryBegun, MemoryTable, Query,
+    Settle, TableConfig, Terms, Waiter, Waker, lead_id,
 };
 use crate::table::many::{Followers, Following};
 
@@ -34,11 +34,26 @@ impl MemoryBackend {
     }
 
     /// Completes a lead with an object. After an error the caller still owns the object.
-    pub fn complete_object(&self, lead: u64, object: Object) -> Result<usize, Error> {
-        let response = Some(Response::with_object(0, &[], object));
-        let completion = Completion { response, weight: 0, keep: true, ttl: None };
+    pub fn complete_object(
+        &self,
+        lead: u64,
+        response: Response,
+        ttl: Option<Duration>,
+        weight: usize,
+    ) -> Result<usize, Error> {
+        let (response, ttl) = (Some(response), ttl.map(clock::span));
+        let completion = Completion { response, weight, keep: true, ttl };
         self.table.complete(lead_id(lead), completion).map_err(|(error, response)| {
             response.into_iter().for_each(Response::disown);
+            error
+        })
+    }
+
+    /// Caches a response. After an error the caller still owns its object, if it has one.
+    pub fn insert(&self, key: &[u8], response: Response, weight: usize) -> Result<(), Error> {
+        let query = self.query(key);
+        self.table.insert(query, query.to_key(), response, weight).map_err(|(error, response)| {
+            response.disown();
             error
         })
     }
@@ -84,7 +99,7 @@ impl MemoryBackend {
             staleness: request.staleness(config).unwrap_or(defaults.staleness),
             thread: if request.same_thread { thread::serial() } else { 0 },
             recovers: request.recover,
-            backs_off: false,
+            backs_off: request.back_off,
         };
         let deadline = match follow {
             Follow::Later => clock::after(clock::span(request.timeout)),
@@ -169,6 +184,10 @@ impl Backend for MemoryBackend {
 
     fn settle(&self, lead: u64, how: Settle<Response>) -> Result<(), Error> {
         self.table.settle(lead_id(lead), how)
+    }
+
+    fn fail(&self, lead: u64, response: Response) -> Result<(), Error> {
+        self.table.fail_with(lead_id(lead), response).map(drop)
     }
 
     fn settle_async(

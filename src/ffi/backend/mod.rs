@@ -15,14 +15,14 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::memory::MemoryBackend;
+pub(super) use self::memory::MemoryBackend;
 #[cfg(feature = "store")]
 pub(super) use self::store::StoreBackend;
 #[cfg(feature = "store")]
 use self::store::open as open_store;
 pub(super) use self::wait::{EventFollower, Next};
 use super::code::{CallFailure, ONCEFLIGHT_E_TOO_LARGE};
-use super::options::{Lengths, onceflight_options};
+use super::options::{Lengths, MAX_LEN, onceflight_options};
 use super::request::Parsed;
 use crate::Stats;
 use crate::error::{Error, ErrorKind};
@@ -70,6 +70,9 @@ pub(super) trait Backend: Any + Send + Sync {
     ) -> Result<Option<EventFollower>, Error>;
 
     fn settle(&self, lead: u64, how: Settle<Response>) -> Result<(), Error>;
+
+    /// Settles a lead whose work has failed. The response describes the failure.
+    fn fail(&self, lead: u64, response: Response) -> Result<(), Error>;
 
     /// Like `settle`, without blocking. Returns `None` if the lead is already settled.
     fn settle_async(
@@ -158,11 +161,13 @@ enum Kind {
 impl Table {
     /// Opens the store at `url`, or creates an in-memory table if there is no URL.
     pub fn open(url: Option<&str>, options: &onceflight_options) -> Result<Self, Error> {
-        let defaults =
-            if url.is_some() { TableConfig::over_store() } else { TableConfig::default() };
+        let defaults = match url {
+            None => TableConfig { max_response_len: MAX_LEN, ..TableConfig::default() },
+            Some(_) => TableConfig::over_store(),
+        };
         let config = options.apply_to(defaults);
         config.check()?;
-        let lengths = Lengths::of(&config);
+        let lengths = Lengths::of(&config, options);
         let kind = match url {
             None => Kind::Memory(MemoryBackend::new(config)),
             Some(url) => Kind::Store(open_store(url, config, options.opens_late())?),
@@ -210,11 +215,12 @@ impl Table {
 
     /// Handles the two common outcomes of a plain `begin`: a cached response, and the lead of a
     /// vacant key. Otherwise nothing changes, and `Err` has the key's hash for `begin_slow`.
+    /// `thread` identifies the thread that will settle the lead, or is 0.
     #[inline(always)]
-    pub fn begin_fast(&self, key: &[u8]) -> Result<Arrived<Response>, u64> {
+    pub fn begin_fast(&self, key: &[u8], thread: u32) -> Result<Arrived<Response>, u64> {
         let Some(memory) = self.memory() else { return Err(0) };
         let query = memory.query(key);
-        memory.table.begin_fast(query, 0).ok_or(query.hash)
+        memory.table.begin_fast(query, thread).ok_or(query.hash)
     }
 
     /// Continues a plain `begin` that `begin_fast` could not handle.

@@ -162,6 +162,10 @@ impl Backend for StoreBackend {
         })
     }
 
+    fn fail(&self, lead: u64, response: Response) -> Result<(), Error> {
+        self.settle(lead, Settle::AbandonWith(response))
+    }
+
     fn settle_async(
         &self,
         lead: u64,

@@ -20,6 +20,8 @@ fn declarations(root: &Path, config: cbindgen::Config) -> String {
         "table",
         "begin",
         "settle",
+        "object",
+        "cache",
         "lead",
         "stored",
         "stale",

@@ -1,0 +1,124 @@
+/* onceflight_get, onceflight_insert and onceflight_clear, and the TTL and weight of objects. */
+#define _POSIX_C_SOURCE 200809L
+#include "support.h"
+
+static onceflight_table *caching_table(uint64_t max_bytes)
+{
+    return table_with(onceflight_options_set_completed_ttl_ms, HOUR_MS, onceflight_options_set_max_completed_bytes,
+                      max_bytes);
+}
+
+/* Returns whether the key has this cached body. NULL means that nothing is cached. */
+static int caches(const onceflight_table *table, const char *key, const char *body)
+{
+    onceflight_response *response = GARBAGE;
+    const int32_t code = onceflight_get(table, (const uint8_t *)key, strlen(key), &response);
+    const int matches = body == NULL ? code == ONCEFLIGHT_OK && response == NULL
+                                     : code == ONCEFLIGHT_REPLAYED && response_is(response, 200, body);
+    onceflight_response_free(response);
+    return matches;
+}
+
+static void count_destruction(void *destroyed)
+{
+    ++*(int *)destroyed;
+}
+
+static void get_neither_waits_nor_leads(void)
+{
+    onceflight_table *table = caching_table(ONCEFLIGHT_DEFAULT);
+    onceflight_lead lead;
+    CHECK(caches(table, "key", NULL) && stats_of(table).in_flight == 0);
+    lead = lead_of(table, "key");
+    CHECK(caches(table, "key", NULL));
+    EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 200, BYTES("done")));
+    CHECK(caches(table, "key", "done"));
+    onceflight_table_free(table);
+}
+
+static void running_flight_answers_followers_but_does_not_overwrite_insert(void)
+{
+    onceflight_table *table = caching_table(ONCEFLIGHT_DEFAULT);
+    const onceflight_lead lead = lead_of(table, "key");
+    caller follower;
+    caller_join_line(&follower, table, "key", 0);
+    EXPECT(ONCEFLIGHT_OK, onceflight_insert(table, BYTES("key"), 200, BYTES("new")));
+    EXPECT(ONCEFLIGHT_REPLAYED, probe(table, "key"));
+    EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 200, BYTES("old")));
+    CHECK(caller_got(&follower, ONCEFLIGHT_SHARED, 200, "old") && caches(table, "key", "new"));
+    onceflight_table_free(table);
+}
+
+static void clear_removes_cached_and_running_results(void)
+{
+    onceflight_table *table = caching_table(ONCEFLIGHT_DEFAULT);
+    const onceflight_lead lead = lead_of(table, "running");
+    caller follower;
+    caller_join_line(&follower, table, "running", 0);
+    EXPECT(ONCEFLIGHT_OK, onceflight_insert(table, BYTES("cached"), 200, BYTES("body")));
+    EXPECT(ONCEFLIGHT_OK, onceflight_clear(table));
+    EXPECT(ONCEFLIGHT_OK, onceflight_complete(table, lead, 200, BYTES("old")));
+    CHECK(caller_got(&follower, ONCEFLIGHT_SHARED, 200, "old"));
+    CHECK(caches(table, "cached", NULL) && caches(table, "running", NULL) && stats_of(table).completed_bytes == 0);
+    onceflight_table_free(table);
+}
+
+static void inserted_object_is_destroyed_when_replaced_or_cleared(void)
+{
+    onceflight_table *table = caching_table(ONCEFLIGHT_DEFAULT);
+    onceflight_response *response;
+    int first = 0, second = 0;
+    EXPECT(ONCEFLIGHT_OK, onceflight_insert_object(table, BYTES("key"), &first, count_destruction, 0));
+    EXPECT(ONCEFLIGHT_OK, onceflight_insert_object(table, BYTES("key"), &second, count_destruction, 0));
+    EXPECT(ONCEFLIGHT_REPLAYED, onceflight_get(table, BYTES("key"), &response));
+    EXPECT(ONCEFLIGHT_OK, onceflight_clear(table));
+    CHECK(first == 1 && second == 0 && onceflight_response_object(response) == &second);
+    onceflight_response_free(response);
+    CHECK(second == 1);
+    onceflight_table_free(table);
+}
+
+static void rejected_insert_changes_nothing(void)
+{
+    onceflight_table *table = caching_table(1000), *uncached = new_table(NULL);
+    int destroyed = 0;
+    EXPECT(ONCEFLIGHT_OK, onceflight_insert(table, BYTES("key"), 200, BYTES("old")));
+    EXPECT(ONCEFLIGHT_E_TOO_LARGE, onceflight_insert(table, BYTES("key"), 200, (const uint8_t *)"x", SIZE_MAX));
+    EXPECT(ONCEFLIGHT_E_TOO_LARGE, onceflight_insert_object(table, BYTES("key"), &destroyed, count_destruction, SIZE_MAX));
+    EXPECT(ONCEFLIGHT_E_INVALID, onceflight_insert_object(uncached, BYTES("key"), &destroyed, count_destruction, 0));
+    EXPECT(ONCEFLIGHT_E_NULL, onceflight_insert_object(table, BYTES("key"), NULL, count_destruction, 0));
+    EXPECT(ONCEFLIGHT_E_NULL, onceflight_get(table, BYTES("key"), NULL));
+    EXPECT(ONCEFLIGHT_E_NULL, onceflight_clear(NULL));
+    CHECK(destroyed == 0 && caches(table, "key", "old"));
+    onceflight_table_free(table);
+    onceflight_table_free(uncached);
+}
+
+static void object_has_its_own_weight_and_ttl(void)
+{
+    onceflight_table *table = caching_table(10000);
+    uint64_t followers;
+    int destroyed = 0;
+    char key[] = "a";
+    for (; key[0] < 'a' + 10; key[0]++) {
+        EXPECT(ONCEFLIGHT_OK, onceflight_complete_object_for(table, lead_of(table, key), &destroyed, count_destruction,
+                                                             ONCEFLIGHT_DEFAULT, 4000, &followers));
+    }
+    CHECK(destroyed >= 8 && stats_of(table).completed == (uint64_t)(10 - destroyed));
+    EXPECT(ONCEFLIGHT_OK, onceflight_complete_object_for(table, lead_of(table, "heavy"), key, NULL, HOUR_MS, SIZE_MAX, &followers));
+    EXPECT(ONCEFLIGHT_OK, onceflight_complete_object_for(table, lead_of(table, "brief"), key, NULL, 0, 0, &followers));
+    CHECK(caches(table, "heavy", NULL) && caches(table, "brief", NULL));
+    onceflight_table_free(table);
+    CHECK(destroyed == 10);
+}
+
+int main(void)
+{
+    RUN(get_neither_waits_nor_leads);
+    RUN(running_flight_answers_followers_but_does_not_overwrite_insert);
+    RUN(clear_removes_cached_and_running_results);
+    RUN(inserted_object_is_destroyed_when_replaced_or_cleared);
+    RUN(rejected_insert_changes_nothing);
+    RUN(object_has_its_own_weight_and_ttl);
+    return check_done("cache");
+}

@@ -1,0 +1,128 @@
+//! Responses that carry an object of this process. They exist only in in-memory tables.
+
+use std::ffi::c_void;
+
+use super::code::{CallFailure, ONCEFLIGHT_OK, entry};
+use super::options::{ONCEFLIGHT_DEFAULT, duration};
+use super::out::Out;
+use super::settle::limited_bytes;
+use super::table::{onceflight_lead, onceflight_table, table_ref};
+use crate::error::{Error, ErrorKind};
+use crate::platform::dylib;
+use crate::response::{Object, Response};
+
+/// Completes a lead with an object instead of bytes. Other callers read it with
+/// onceflight_response_object.
+///
+/// `destroy(object)` is called once, when the last reference to the response is released, unless
+/// `destroy` is NULL. That may happen on any thread, including one of the library's when the TTL
+/// expires. onceflight_table_close_wait waits for such a call, and so do `exit` and the end of
+/// `main`, for up to 8 seconds. The plugin that contains `destroy` stays loaded; see
+/// onceflight_keep_loaded.
+///
+/// After an error, the caller still owns the object. `*followers` is as in
+/// onceflight_complete_counted.
+///
+/// @retval ONCEFLIGHT_E_INVALID The table has a store.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn onceflight_complete_object(
+    table: *const onceflight_table,
+    lead: onceflight_lead,
+    object: *mut c_void,
+    destroy: Option<unsafe extern "C" fn(object: *mut c_void)>,
+    followers: *mut u64,
+) -> i32 {
+    let ttl_ms = ONCEFLIGHT_DEFAULT;
+    // SAFETY: both functions have the same contract.
+    unsafe { onceflight_complete_object_for(table, lead, object, destroy, ttl_ms, 0, followers) }
+}
+
+/// Like onceflight_complete_object, with a TTL and a weight for this object.
+///
+/// `ttl_ms` may be ONCEFLIGHT_DEFAULT. `weight` is the number of bytes that the object counts
+/// towards `max_completed_bytes`. An object that outweighs the whole limit is shared with the
+/// followers, but not cached.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn onceflight_complete_object_for(
+    table: *const onceflight_table,
+    lead: onceflight_lead,
+    object: *mut c_void,
+    destroy: Option<unsafe extern "C" fn(object: *mut c_void)>,
+    ttl_ms: u64,
+    weight: usize,
+    followers: *mut u64,
+) -> i32 {
+    entry(|| {
+        // SAFETY: the caller's pointers are valid during this call.
+        let (out, table) = unsafe { (Out::reset(followers, 0, "followers")?, table_ref(table)?) };
+        let (memory, ttl) =
+            (table.for_objects()?, (ttl_ms != ONCEFLIGHT_DEFAULT).then(|| duration(ttl_ms)));
+        out.put(memory.complete_object(lead, adopt(object, destroy)?, ttl, weight)? as u64);
+        Ok(ONCEFLIGHT_OK)
+    })
+}
+
+/// onceflight_abandon_with, whose response also has an object of this process, such as the exception that the work
+/// threw. The object, destroy and *followers are as in onceflight_complete_object; a plugin stays loaded only if
+/// there were followers. After an error the object is still yours. ONCEFLIGHT_E_INVALID: the table is over a store.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn onceflight_abandon_with_object(
+    table: *const onceflight_table,
+    lead: onceflight_lead,
+    status: i32,
+    data: *const u8,
+    len: usize,
+    object: *mut c_void,
+    destroy: Option<unsafe extern "C" fn(object: *mut c_void)>,
+    followers: *mut u64,
+) -> i32 {
+    entry(|| {
+        // SAFETY: the same contract.
+        let (out, table) = unsafe { (Out::reset(followers, 0, "followers")?, table_ref(table)?) };
+        if object.is_null() {
+            return Err(CallFailure::null("object"));
+        }
+        // SAFETY: the caller's bytes, for this call.
+        let data = unsafe { limited_bytes(table, data, len, "data") }?;
+        let memory = table.for_objects()?;
+        let response = Response::with_object(status, data, Object { at: object, destroy });
+        let reached = memory.abandon_with_object(lead, response)?;
+        // Only now: the loader may be waiting for a follower. The plugin is still there, since its call hasn't returned.
+        if let Some(destroy) = destroy.filter(|_| reached > 0) {
+            dylib::keep(destroy as *const c_void);
+        }
+        out.put(reached as u64);
+        Ok(ONCEFLIGHT_OK)
+    })
+}
+
+/// Keeps the plugin that has this address loaded until the process ends, also after its dlclose.
+/// onceflight_complete_object does that, too. Call this before the begin if a constructor of another plugin may wait for
+/// the object: while that plugin is being loaded, the loader answers nobody else. ONCEFLIGHT_E_UNSUPPORTED: the loader can't
+/// keep the plugin.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn onceflight_keep_loaded(code: *const c_void) -> i32 {
+    entry(|| keep_loaded(code).map(|()| ONCEFLIGHT_OK))
+}
+
+fn keep_loaded(code: *const c_void) -> Result<(), CallFailure> {
+    if dylib::keep(code) {
+        return Ok(());
+    }
+    let detail = "the loader can't keep this plugin, so its objects can't be shared: a dlclose would take their code away";
+    Err(Error::new(ErrorKind::Unsupported, detail).into())
+}
+
+/// Wraps an object in a response, and keeps the module of its destructor loaded.
+pub(super) fn adopt(
+    object: *mut c_void,
+    destroy: Option<unsafe extern "C" fn(*mut c_void)>,
+) -> Result<Response, CallFailure> {
+    if object.is_null() {
+        return Err(CallFailure::null("object"));
+    }
+    if let Some(destroy) = destroy {
+        keep_loaded(destroy as *const c_void)?;
+    }
+    Ok(Response::with_object(0, &[], Object { at: object, destroy }))
+}
