@@ -1,17 +1,62 @@
-// onceflight for C++17: classes over onceflight.h, header only.
-//
-//     onceflight::Table table(onceflight::Options().completed_ttl(500ms));
-//     auto answer = table.run("key", [] { return fetch(); });   // at most one caller of "key" fetches
-//     use(answer.body());
-//
-// Objects free what they own: a Lead that is destroyed before it is settled abandons its flight, and a Table closes. You may
-// destroy them in any order. Many threads may use a Table, a Queue, Sessions or a Response at once, but only one a Lead.
-// Failing calls throw onceflight::Error. In the child of a fork, inherited objects throw ONCEFLIGHT_E_FORKED.
-//
-// With -fno-exceptions, each call that can fail returns an Expected, which has the value or the Error. A constructor can't, and
-// ends the process: use `create` where it may fail.
+/// @file
+/// onceflight for C++17 makes identical concurrent requests run once. This header wraps
+/// onceflight.h and needs no library of its own.
+///
+/// For each key, one caller (the *leader*) does the work. The other callers (the *followers*) wait
+/// and receive its result, or its exception.
+///
+/// @code
+/// #include <onceflight.hpp>
+///
+/// #include <atomic>
+/// #include <iostream>
+/// #include <thread>
+///
+/// int main()
+/// {
+///     using namespace std::chrono_literals;
+///     const onceflight::Table table(onceflight::Options().completed_ttl(60s));
+///     std::atomic<int> executions{0}, served{0};
+///
+///     const auto render = [&] {
+///         ++executions;
+///         return std::string("42 pages");
+///     };
+///     std::vector<std::thread> threads;
+///     for (int i = 0; i < 8; ++i) {
+///         threads.emplace_back([&] {
+///             try {
+///                 served += table.run("report", render).body() == "42 pages";
+///             } catch (const std::exception &error) { // From `render`, or from the table.
+///                 std::cerr << "no report: " << error.what() << '\n';
+///             }
+///         });
+///     }
+///     for (auto &thread : threads)
+///         thread.join();
+///     std::cout << executions << " execution served " << served << " threads\n";
+/// }
+/// // Output: 1 execution served 8 threads
+/// @endcode
+///
+/// Build it with `c++ -std=c++17 -pthread report.cpp $(pkg-config --cflags --libs onceflight)`.
+///
+/// **Ownership.** Every class releases what it owns, and objects may be destroyed in any order.
+///
+/// **Threads.** Table, Queue, Sessions and Response are thread-safe. A Lead may be used by one
+/// thread at a time. After `fork`, inherited objects fail with ONCEFLIGHT_E_FORKED in the child.
+///
+/// **Errors.** A call that fails throws onceflight::Error. With `-fno-exceptions` it returns an
+/// onceflight::Expected instead, and a constructor that fails aborts, so prefer `create` there.
+///
+/// **Sections.** Core calls; Results; Errors; Options and requests; Leads; Event loops; Sessions;
+/// Keys, SQL and logging; Implementation.
 #ifndef ONCEFLIGHT_HPP
 #define ONCEFLIGHT_HPP
+
+#if !(defined(__cplusplus) && __cplusplus >= 201703L) && !(defined(_MSVC_LANG) && _MSVC_LANG >= 201703L)
+#error "onceflight.hpp requires C++17: compile with -std=c++17 or later, or use onceflight.h"
+#else
 
 #include <chrono>
 #include <cstddef>
@@ -34,7 +79,8 @@
 
 #include "onceflight.h"
 
-// FAIL leaves a function with an error. TRY does so if a call has failed, and LET otherwise names its value.
+// These macros propagate errors both with and without exceptions. FAIL leaves the function with an
+// error, TRY does so if a call has failed, and LET also binds the call's value to a name.
 #if defined(__cpp_exceptions) || defined(__EXCEPTIONS) || defined(_CPPUNWIND)
 #define ONCEFLIGHT_EXCEPTIONS 1
 #define ONCEFLIGHT_FAIL(...) throw __VA_ARGS__
@@ -55,31 +101,360 @@
 
 namespace onceflight {
 
-// Its functions have other types, and one program may have files of both kinds.
+// Return types differ without exceptions, and one program may contain both kinds of file.
 #if !ONCEFLIGHT_EXCEPTIONS
 inline namespace without_exceptions {
 #endif
 
-using std::chrono::milliseconds;
+class Answer;
+class Duration;
+class Error;
+class Lead;
+class Options;
+class Outcome;
+class Ran;
+class Response;
+struct Request;
+template <typename T>
+class Expected;
+template <typename T>
+class Result;
 
-/// No limit in time.
-inline constexpr milliseconds forever = milliseconds::max();
+/// The return type of a call that can fail: `T`, or `Expected<T>` if exceptions are disabled.
+template <typename T>
+using Fallible = std::conditional_t<ONCEFLIGHT_EXCEPTIONS, T, Expected<T>>;
 
-/// Why a call has failed. Its code is one of ONCEFLIGHT_E_*, and its text has the detail.
+namespace detail {
+struct Shared;
+template <typename Work, typename Key, typename = void>
+struct RunValue {};
+template <typename Work, typename Key, typename = void>
+struct RunVoid {};
+} // namespace detail
+
+// =================================================================================================
+/// @defgroup cpp_core Core calls
+/// @{
+
+/// Deduplicates work by key, in memory or through a store that several processes share.
+class Table {
+public:
+    /// Creates an in-memory table that caches nothing, so only concurrent callers share a result.
+    Table();
+    /// Creates an in-memory table.
+    explicit Table(const Options &options);
+
+    /// Calls `work`, or waits for the caller that is running it for the same key.
+    ///
+    /// @param request The key, as anything that converts to `std::string_view`, or a Request.
+    /// @param work Any callable. It may take a `Lead &`, for example to ask which attempt this is.
+    /// That lead is empty if the leader has declined to share its result.
+    /// @param caller Identifies the calling module; leave it at its default. A plugin that shares
+    /// an object or an exception stays loaded until the process exits, even after `dlclose`.
+    ///
+    /// | `work` returns | `run` returns |
+    /// |-|-|
+    /// | a string or a Body | an Answer |
+    /// | any other `T` (in memory only) | a `Result<T>`. All callers share one object |
+    /// | a reference to `T` | a `Result<T>` with a copy |
+    /// | a `Cached<T>` | a `Result<T>`, cached with its own TTL and weight |
+    /// | an Expected of one of these | the same. An error is treated as if `work` threw it |
+    ///
+    /// If `work` throws, its followers receive the same exception object, as from a
+    /// `std::shared_future`, so catch it by const reference. With a store, followers in this
+    /// process receive WorkFailed instead. Exceptions are never cached: the next call runs the work
+    /// again, unless the table has `at_most_once`.
+    ///
+    /// The leader always receives its own result, even if it could not be shared or stored. See
+    /// Ran::role and Ran::kept.
+    template <typename Work, typename Key = Request>
+    [[nodiscard]] Fallible<typename detail::RunValue<Work, Key>::type>
+    run(Key &&request, Work &&work, const char *caller = __builtin_FILE()) const;
+
+    /// The overload of `run` for work that returns nothing. The Answer has an empty body.
+    template <typename Work, typename Key = Request>
+    Fallible<typename detail::RunVoid<Work, Key>::type>
+    run(Key &&request, Work &&work, const char *caller = __builtin_FILE()) const;
+
+    /// Returns the cached bytes of a key, if any. This never waits and never takes the lead.
+    ///
+    /// Fails with ONCEFLIGHT_E_INVALID if an object is cached, with ONCEFLIGHT_E_NOT_KEPT if the
+    /// result was too large, and with ONCEFLIGHT_E_UNSUPPORTED if the table has a store.
+    [[nodiscard]] Fallible<std::optional<Response>> get(std::string_view key) const;
+
+    /// Returns the cached object of a key, or null: `table.get<Level>("forest")`.
+    ///
+    /// Fails with ONCEFLIGHT_E_INVALID if the cached result is not a `T`.
+    template <typename T>
+    [[nodiscard]] Fallible<std::shared_ptr<const T>> get(std::string_view key) const;
+
+    /// Caches a value for the table's TTL, replacing any other.
+    ///
+    /// As in `run`, strings and Body are cached as bytes, and anything else as an object. If the
+    /// key is in flight, its followers still receive their leader's result, but that result is not
+    /// cached. onceflight_insert lists the errors.
+    ///
+    /// @param key The key.
+    /// @param value The value, which is moved or copied into the table.
+    /// @param weight The bytes that an object counts towards `max_completed_bytes`. Bytes always
+    /// count by their length.
+    /// @param caller See `run`.
+    template <typename Value>
+    Fallible<void> insert(std::string_view key, Value &&value, std::size_t weight = 0,
+                          const char *caller = __builtin_FILE()) const;
+
+    /// Removes a key's cached result. If the key is in flight, its followers still receive the
+    /// result, but it is not cached.
+    Fallible<void> forget(std::string_view key) const;
+
+    /// Forgets every key of an in-memory table. This is atomic for each key, not for the table.
+    Fallible<void> clear() const;
+
+    /// Obtains the lead, a cached response, or the leader's response. Use this instead of `run`
+    /// if the work does not fit into one function call.
+    [[nodiscard]] Fallible<Outcome> begin(const Request &request) const;
+
+    /// Like the constructors, but reports errors when exceptions are disabled.
+    [[nodiscard]] static Fallible<Table> create();
+    /// @copydoc create()
+    [[nodiscard]] static Fallible<Table> create(const Options &options);
+
+    /// Opens a store-backed table, such as `sqlite:PATH`. See onceflight_table_open.
+    [[nodiscard]] static Fallible<Table> open(const std::string &url);
+    /// @copydoc open(const std::string &)
+    [[nodiscard]] static Fallible<Table> open(const std::string &url, const Options &options);
+
+    /// Rejects new requests and ends all waits with ONCEFLIGHT_E_CLOSED. Leads can still be settled.
+    Fallible<void> close() const;
+
+    /// Closes the table, and waits for destructors that are running on the library's threads. Call
+    /// this before you destroy anything that those destructors use.
+    Fallible<void> close_wait() const;
+    /// Like `close_wait()`, but fails with ONCEFLIGHT_E_TIMEOUT after `wait`.
+    Fallible<void> close_wait(Duration wait) const;
+
+    /// Returns the table's counters.
+    [[nodiscard]] Fallible<onceflight_stats> stats() const;
+
+    /// Returns the C handle, which this object still owns.
+    [[nodiscard]] const onceflight_table *get() const noexcept { return handle_.get(); }
+
+    Table(Table &&) noexcept = default;
+    Table &operator=(Table &&other) noexcept;
+    /// Closes the table.
+    ~Table();
+
+private:
+    friend class Queue;
+    // Leads and queues share the handle, so that they may outlive the Table.
+    using Handle = std::shared_ptr<onceflight_table>;
+
+    Table(onceflight_table *owned, bool stored) : handle_(owned, onceflight_table_free), stored_(stored) {}
+
+    template <typename Key>
+    std::int32_t begin_run(Key &&request, onceflight_lead &lead, onceflight_response *&response) const;
+    template <typename Key, typename Make>
+    Fallible<Answer> run_bytes(Key &&request, const char *caller, const Make &make) const;
+    template <typename Object, typename Key, typename Make>
+    Fallible<Result<Object>> run_object(Key &&request, const char *caller, const Make &make) const;
+    template <typename Make>
+    auto attempt(Lead &lead, const char *caller, const Make &make) const -> decltype(make(lead));
+    static void fail(Lead &lead, std::string_view text, std::unique_ptr<detail::Shared> failure,
+                     const char *caller) noexcept;
+    static Fallible<Ran> finish(Lead &lead, std::int32_t code, std::int32_t status, std::uint64_t followers);
+
+    Handle handle_;
+    bool stored_;
+};
+
+/// @}
+
+// =================================================================================================
+/// @defgroup cpp_results Results
+/// @{
+
+/// How a caller of Table::run obtained its result.
+enum class Role {
+    led,        ///< It did the work. The followers received the result, if it was Ran::kept.
+    shared,     ///< It waited for the leader.
+    replayed,   ///< The result was cached.
+    bypassed,   ///< The leader declined to share, so this caller did the work too.
+    overtaken,  ///< It did the work, but the followers received the result of a newer leader.
+    unrecorded, ///< It did the work, but the store has not recorded it, so it may run again.
+};
+
+/// A result in bytes. The meaning of the status is up to the program.
+struct Body {
+    std::int32_t status = 0;
+    std::string data;
+};
+
+/// The part of a result of Table::run that does not depend on its type.
+class Ran {
+public:
+    /// Returns how this caller obtained the result.
+    [[nodiscard]] Role role() const noexcept { return role_; }
+    /// Returns false if the result exceeded `max_response_len`, so that only this caller has it.
+    /// With a store or `at_most_once`, other callers receive ONCEFLIGHT_E_NOT_KEPT and the work is
+    /// not repeated. Otherwise each of them does the work itself.
+    [[nodiscard]] bool kept() const noexcept { return kept_; }
+    /// Returns the number of callers in this process that waited for this result.
+    [[nodiscard]] std::uint64_t followers() const noexcept { return followers_; }
+
+private:
+    friend class Table;
+    friend class Sessions;
+    Ran(Role role) noexcept : role_(role) {}
+
+    Role role_;
+    bool kept_ = true;
+    std::uint64_t followers_ = 0;
+};
+
+namespace detail {
+
+template <typename Bytes>
+Body body_of(Bytes &&made)
+{
+    if constexpr (std::is_convertible_v<Bytes, Body>)
+        return std::forward<Bytes>(made);
+    else if constexpr (std::is_convertible_v<Bytes, std::string>)
+        return {0, std::forward<Bytes>(made)};
+    else
+        return {0, std::string(std::string_view(std::forward<Bytes>(made)))};
+}
+
+template <auto Free>
+struct Deleter {
+    template <typename T>
+    void operator()(T *handle) const noexcept
+    {
+        Free(handle);
+    }
+};
+
+template <typename T, typename = void>
+struct is_range : std::false_type {};
+template <typename T>
+struct is_range<T, std::void_t<decltype(std::begin(std::declval<const T &>()))>> : std::true_type {};
+
+} // namespace detail
+
+/// An immutable status and body. Copies share the bytes.
+class Response {
+public:
+    Response() noexcept = default;
+    /// Takes ownership of a response that a C function returned.
+    explicit Response(onceflight_response *owned) noexcept : handle_(owned) {}
+    Response(const Response &other) : handle_(onceflight_response_retain(other.get())) {}
+    Response(Response &&) noexcept = default;
+    Response &operator=(Response other) noexcept
+    {
+        handle_ = std::move(other.handle_);
+        return *this;
+    }
+    ~Response() = default;
+
+    /// Returns false for an empty or moved-from response.
+    [[nodiscard]] explicit operator bool() const noexcept { return handle_ != nullptr; }
+    [[nodiscard]] std::int32_t status() const noexcept { return onceflight_response_status(get()); }
+    /// Returns the bytes, which are valid as long as a copy of this response exists.
+    [[nodiscard]] std::string_view body() const & noexcept
+    {
+        return {reinterpret_cast<const char *>(onceflight_response_data(get())), onceflight_response_len(get())};
+    }
+    /// Returns a copy of the bytes, because a view of a temporary would dangle.
+    [[nodiscard]] std::string body() && { return std::string(static_cast<const Response &>(*this).body()); }
+    /// Returns the C handle, which this object still owns.
+    [[nodiscard]] const onceflight_response *get() const noexcept { return handle_.get(); }
+
+private:
+    std::unique_ptr<onceflight_response, detail::Deleter<onceflight_response_free>> handle_;
+};
+
+/// The result of Table::run for work that returns bytes or nothing.
+class Answer : public Ran {
+public:
+    /// Returns the status of the Body, or 0 if the work returned none.
+    [[nodiscard]] std::int32_t status() const noexcept
+    {
+        const auto *own = std::get_if<Body>(&value_);
+        return own ? own->status : std::get<Response>(value_).status();
+    }
+    /// Returns the bytes, which are valid as long as this object exists.
+    [[nodiscard]] std::string_view body() const & noexcept
+    {
+        const auto *own = std::get_if<Body>(&value_);
+        return own ? std::string_view(own->data) : std::get<Response>(value_).body();
+    }
+    /// Returns a copy of the bytes, because a view of a temporary would dangle.
+    [[nodiscard]] std::string body() && { return std::string(static_cast<const Answer &>(*this).body()); }
+
+private:
+    friend class Table;
+    friend class Sessions;
+    Answer(Ran ran, Body &&body) noexcept : Ran(ran), value_(std::move(body)) {}
+    Answer(Ran ran, Response &&response) noexcept : Ran(ran), value_(std::move(response)) {}
+
+    std::variant<Body, Response> value_;
+};
+
+/// The result of Table::run for work that returns an object. All callers share the object, which
+/// lives as long as a caller holds it or the table caches it.
+///
+/// One of the library's threads may destroy the object. `exit` and the end of `main` wait up to 8
+/// seconds for such a destructor. If it uses static objects, construct them before the table.
+template <typename T>
+class Result : public Ran {
+public:
+    /// Returns the object, which is valid as long as this result exists.
+    [[nodiscard]] const T &operator*() const & noexcept { return *value_; }
+    /// Returns the object of a temporary result. A range is copied, so that `for (auto &item :
+    /// *table.run(...))` is safe. To avoid the copy, store the result in a variable first.
+    [[nodiscard]] std::conditional_t<detail::is_range<T>::value, T, const T &> operator*() const && { return *value_; }
+    [[nodiscard]] const T *operator->() const noexcept { return value_.get(); }
+    /// Returns a pointer that keeps the object alive.
+    [[nodiscard]] const std::shared_ptr<const T> &share() const & noexcept { return value_; }
+    [[nodiscard]] std::shared_ptr<const T> share() && noexcept { return std::move(value_); }
+
+private:
+    friend class Table;
+    Result(Ran ran, std::shared_ptr<const T> value) : Ran(ran), value_(std::move(value)) {}
+
+    std::shared_ptr<const T> value_;
+};
+
+/// @}
+
+// =================================================================================================
+/// @defgroup cpp_errors Errors
+/// @{
+
+/// The error of a failed call. `what()` describes the cause and the remedy.
 class Error : public std::runtime_error {
 public:
     Error(std::int32_t code, const std::string &detail) : std::runtime_error(detail), code_(code) {}
 
+    /// Returns one of the ONCEFLIGHT_E_* codes.
     [[nodiscard]] std::int32_t code() const noexcept { return code_; }
+    /// Returns the name of the code, such as "ONCEFLIGHT_E_TIMEOUT".
     [[nodiscard]] const char *name() const noexcept { return onceflight_err_name(code_); }
 
 private:
     std::int32_t code_;
 };
 
+/// Reports to a follower of a store-backed table that the leader's work threw an exception. It
+/// carries that exception's message. The code is ONCEFLIGHT_E_UNKNOWN, because the work may have
+/// taken effect.
+class WorkFailed : public Error {
+public:
+    explicit WorkFailed(std::string_view text) : Error(ONCEFLIGHT_E_UNKNOWN, std::string(text)) {}
+};
+
 namespace detail {
 
-/// For code that can't return an error.
+/// Throws or aborts, for code that cannot return an error.
 [[noreturn]] inline void raise(const Error &error)
 {
 #if ONCEFLIGHT_EXCEPTIONS
@@ -92,8 +467,8 @@ namespace detail {
 
 } // namespace detail
 
-/// A value, or the error in its place, as in C++23's std::expected. To ask an error for its value throws it, or ends a process
-/// that has no exceptions.
+/// A value or an Error, like C++23's `std::expected`. Accessing the value of an error throws it, or
+/// aborts if exceptions are disabled.
 template <typename T>
 class [[nodiscard]] Expected {
 public:
@@ -109,7 +484,7 @@ public:
 
     [[nodiscard]] bool has_value() const noexcept { return state_.index() == 0; }
     [[nodiscard]] explicit operator bool() const noexcept { return has_value(); }
-    /// Only without a value.
+    /// Returns the error. There must be one.
     [[nodiscard]] const Error &error() const { return std::get<1>(state_); }
 
     [[nodiscard]] T &value() & { return of(state_); }
@@ -133,6 +508,7 @@ private:
     std::variant<T, Error> state_;
 };
 
+/// Success or an Error.
 template <>
 class [[nodiscard]] Expected<void> {
 public:
@@ -143,7 +519,7 @@ public:
 
     [[nodiscard]] bool has_value() const noexcept { return !error_; }
     [[nodiscard]] explicit operator bool() const noexcept { return has_value(); }
-    /// Only without a value.
+    /// Returns the error. There must be one.
     [[nodiscard]] const Error &error() const { return error_.value(); }
 
     void value() const
@@ -157,13 +533,20 @@ private:
     std::optional<Error> error_;
 };
 
-/// What a call returns that can fail: its value; without exceptions an Expected.
-template <typename T>
-using Fallible = std::conditional_t<ONCEFLIGHT_EXCEPTIONS, T, Expected<T>>;
+/// @}
+
+// =================================================================================================
+/// @defgroup cpp_options Options and requests
+/// @{
+
+using std::chrono::milliseconds;
+
+/// The duration that means "no limit".
+inline constexpr milliseconds forever = milliseconds::max();
 
 namespace detail {
 
-/// The value of a call, for a constructor.
+/// Unwraps the result of a call, for use in a constructor.
 template <typename T>
 T must(Fallible<T> &&result)
 {
@@ -174,7 +557,7 @@ T must(Fallible<T> &&result)
 #endif
 }
 
-/// Setters return their object. So without exceptions the first error waits until the object is used.
+/// Records the first error of a chain of setters, which cannot return it without exceptions.
 class Setters {
 public:
 #if ONCEFLIGHT_EXCEPTIONS
@@ -204,15 +587,21 @@ inline std::string last_error(std::int32_t code)
     return text;
 }
 
-/// Fails if the code is an error.
+/// Fails with the calling thread's last error. It is separate so that `check` can be inlined.
+[[gnu::cold]] inline Fallible<void> fail_with(std::int32_t code)
+{
+    ONCEFLIGHT_FAIL(Error(code, last_error(code)));
+}
+
+/// Fails if `code` is an error.
 inline Fallible<void> check(std::int32_t code)
 {
     if (code < 0)
-        ONCEFLIGHT_FAIL(Error(code, last_error(code)));
+        return fail_with(code);
     return Fallible<void>();
 }
 
-/// Returns the same time in milliseconds, which the standard's conversion does only if they are few enough.
+/// Converts to milliseconds. The standard conversion would overflow silently.
 template <typename Time>
 constexpr milliseconds exact(const Time &time)
 {
@@ -242,7 +631,7 @@ inline std::vector<onceflight_slice> slices(const std::vector<std::string_view> 
     return slices;
 }
 
-/// A copy of any bytes, so that a request owns them.
+/// A string that can be constructed from any bytes, so that a request owns its data.
 struct Owned : std::string {
     Owned() = default;
     Owned(std::string &&bytes) noexcept : std::string(std::move(bytes)) {}
@@ -252,7 +641,7 @@ struct Owned : std::string {
     }
 };
 
-/// Returns nothing for NULL.
+/// Returns nothing for a null slice.
 inline std::optional<std::string_view> view(const onceflight_slice &slice) noexcept
 {
     if (slice.data == nullptr)
@@ -260,7 +649,7 @@ inline std::optional<std::string_view> view(const onceflight_slice &slice) noexc
     return std::string_view(reinterpret_cast<const char *>(slice.data), slice.len);
 }
 
-/// Returns the time that is left, for C. If it is up, that is 0.
+/// Converts a timeout for the C API. A negative one has already expired, and becomes 0.
 inline std::uint64_t count(milliseconds left) noexcept
 {
     if (left == forever)
@@ -273,7 +662,7 @@ inline Error negative()
     return Error(ONCEFLIGHT_E_INVALID, "this duration is negative");
 }
 
-/// `count` of a time that can't be up.
+/// Like `count`, but rejects a negative duration.
 inline Fallible<std::uint64_t> positive(milliseconds time)
 {
     if (time.count() < 0)
@@ -281,73 +670,12 @@ inline Fallible<std::uint64_t> positive(milliseconds time)
     return count(time);
 }
 
-/// Its address stands for a type. Not constant: linkers may merge constants.
-template <typename T>
-inline char type_mark = 0;
-
-/// A type. Each plugin may have a mark of its own, so the names are compared too, unless a module was compiled without them.
-struct Type {
-    template <typename T>
-    static Type of() noexcept
-    {
-#if defined(__cpp_rtti) || defined(__GXX_RTTI) || defined(_CPPRTTI)
-        return {&type_mark<T>, &typeid(T)};
-#else
-        return {&type_mark<T>, nullptr};
-#endif
-    }
-    bool operator==(const Type &other) const noexcept
-    {
-        return mark == other.mark || (info != nullptr && other.info != nullptr && *info == *other.info);
-    }
-
-    const char *mark;
-    const std::type_info *info;
-};
-
-/// What run settles with if the work made an object, or has failed.
-struct Shared {
-    static const Shared *in(const onceflight_response *response) noexcept
-    {
-        return static_cast<const Shared *>(onceflight_response_object(response));
-    }
-
-    template <typename T>
-    static std::unique_ptr<Shared> of(std::shared_ptr<const T> object)
-    {
-        return std::make_unique<Shared>(Shared{Type::of<T>(), std::move(object)});
-    }
-    static void destroy(void *owned) { delete static_cast<Shared *>(owned); }
-
-    /// Empty if the response has no object of that type.
-    template <typename T>
-    static std::shared_ptr<const T> get(const onceflight_response *response) noexcept
-    {
-        const auto *shared = in(response);
-        return shared && shared->type == Type::of<T>() ? std::static_pointer_cast<const T>(shared->object) : nullptr;
-    }
-
-    Type type;
-    std::shared_ptr<const void> object;
-};
-
-/// What the followers get of work that has failed.
-using Failure = std::conditional_t<ONCEFLIGHT_EXCEPTIONS, std::exception_ptr, Error>;
-
-template <auto Free>
-struct Deleter {
-    template <typename T>
-    void operator()(T *handle) const noexcept
-    {
-        Free(handle);
-    }
-};
-
 } // namespace detail
 
-/// A time in milliseconds, made of any duration that has whole ones. The longest of its type, such as
-/// std::chrono::hours::max(), is `forever`. One that doesn't fit throws ONCEFLIGHT_E_INVALID; without exceptions
-/// it is `forever`, too.
+/// A duration in milliseconds, converted from any `std::chrono` duration that is at least as coarse.
+///
+/// The maximum of any type, such as `std::chrono::hours::max()`, means `forever`. Other durations
+/// that overflow throw ONCEFLIGHT_E_INVALID, or become `forever` if exceptions are disabled.
 class Duration : public milliseconds {
 public:
     constexpr Duration() noexcept : milliseconds(0) {}
@@ -358,13 +686,14 @@ public:
     }
 };
 
-/// What happens to the followers when a leader cancels.
+/// What happens to the followers when their leader cancels.
 enum class OnCancel : std::uint64_t { promote = ONCEFLIGHT_PROMOTE, fail_all = ONCEFLIGHT_FAIL_ALL };
 
-/// What happens to a flight when its leader is lost.
+/// What happens to a key when its leader abandons it or the lease expires.
 enum class OnLeaseExpired : std::uint64_t { take_over = ONCEFLIGHT_TAKE_OVER, hold = ONCEFLIGHT_HOLD };
 
-/// The options of a table. onceflight.h has the defaults.
+/// The options of a Table. Each setter calls the `onceflight_options_set_*` function of the same
+/// name, where the details and the default are documented.
 class Options : detail::Setters {
 public:
     Options() : handle_(onceflight_options_new()) {}
@@ -383,37 +712,56 @@ public:
     }
     ~Options() = default;
 
+    /// Sets how long results are cached.
     Options &completed_ttl(Duration ttl) { return set(onceflight_options_set_completed_ttl_ms, ttl); }
-    /// For so long after its ttl, callers get the old result at once while one of them makes a new one.
+    /// Sets how long after its TTL a result is still served while one caller refreshes it.
     Options &stale_for(Duration time) { return set(onceflight_options_set_stale_for_ms, time); }
-    /// The same for so long before the end of its ttl.
+    /// Sets how long before the end of its TTL a result is refreshed.
     Options &renew_before(Duration time) { return set(onceflight_options_set_renew_before_ms, time); }
+    /// Sets how long a leader may take before another caller may take over.
     Options &lease(Duration lease) { return set(onceflight_options_set_lease_ms, lease); }
+    /// Renews leases automatically while the process is alive.
     Options &heartbeat(bool on) { return set(onceflight_options_set_heartbeat, on ? 1 : 0); }
+    /// Limits how long the heartbeat renews a lease.
     Options &max_lead(Duration time) { return set(onceflight_options_set_max_lead_ms, time); }
+    /// Sets the timeout of a store call.
     Options &store_timeout(Duration time) { return set(onceflight_options_set_store_timeout_ms, time); }
+    /// Sets how long Table::open waits for a store that is starting.
     Options &open_timeout(Duration time) { return set(onceflight_options_set_open_timeout_ms, time); }
+    /// Lets Table::open succeed while the store is unavailable.
     Options &open_late(bool on = true) { return set(onceflight_options_set_open_late, on ? 1 : 0); }
+    /// Sets how long a lead may stay unread in a Queue.
     Options &offer(Duration time) { return set(onceflight_options_set_offer_ms, time); }
+    /// Sets after how long a wait is logged.
     Options &log_wait_after(Duration time) { return set(onceflight_options_set_log_wait_after_ms, time); }
+    /// Limits the number of keys in flight.
     Options &max_in_flight(std::uint64_t keys) { return set(onceflight_options_set_max_in_flight, keys); }
+    /// Limits the number of followers per key.
     Options &max_waiters(std::uint64_t waiters) { return set(onceflight_options_set_max_waiters, waiters); }
+    /// Limits the number of cached results.
     Options &max_completed(std::uint64_t entries) { return set(onceflight_options_set_max_completed, entries); }
-    /// An object that run shares counts as a few bytes, whatever its size: limit those by max_completed.
+    /// Limits the total size of cached results. An object counts as a few bytes unless it is given
+    /// a weight: see Cached.
     Options &max_completed_bytes(std::uint64_t bytes) { return set(onceflight_options_set_max_completed_bytes, bytes); }
+    /// Limits the length of a key.
     Options &max_key_len(std::uint64_t bytes) { return set(onceflight_options_set_max_key_len, bytes); }
+    /// Limits the length of a result in bytes.
     Options &max_response_len(std::uint64_t bytes) { return set(onceflight_options_set_max_response_len, bytes); }
+    /// Chooses what happens when a leader cancels.
     Options &on_cancel(OnCancel policy) { return set(onceflight_options_set_on_cancel, static_cast<std::uint64_t>(policy)); }
-    /// Work that may have happened is never repeated, as money wants it: callers get Unknown until somebody has decided.
+    /// Never repeats work that may have taken effect. Callers receive ONCEFLIGHT_E_UNKNOWN until
+    /// the key is resolved.
     Options &at_most_once(bool on = true)
     {
         return set(onceflight_options_set_at_most_once, on ? 1 : 0);
     }
+    /// Chooses what happens when a leader is lost.
     Options &on_lease_expired(OnLeaseExpired policy)
     {
         return set(onceflight_options_set_on_lease_expired, static_cast<std::uint64_t>(policy));
     }
 
+    /// Returns the C handle, which this object still owns.
     [[nodiscard]] const onceflight_options *get() const noexcept { return handle_.get(); }
 
 private:
@@ -435,55 +783,26 @@ private:
     }
 
     std::unique_ptr<onceflight_options, detail::Deleter<onceflight_options_free>> handle_;
-    std::vector<std::pair<Setter, std::uint64_t>> chosen_; // for copies
+    std::vector<std::pair<Setter, std::uint64_t>> chosen_; // Replayed by the copy constructor.
 };
 
-/// A response, which never changes. Copies share its bytes.
-class Response {
-public:
-    Response() noexcept = default;
-    /// Takes ownership of a response that a C function returned.
-    explicit Response(onceflight_response *owned) noexcept : handle_(owned) {}
-    Response(const Response &other) : handle_(onceflight_response_retain(other.get())) {}
-    Response(Response &&) noexcept = default;
-    Response &operator=(Response other) noexcept
-    {
-        handle_ = std::move(other.handle_);
-        return *this;
-    }
-    ~Response() = default;
-
-    [[nodiscard]] explicit operator bool() const noexcept { return handle_ != nullptr; }
-    [[nodiscard]] std::int32_t status() const noexcept { return onceflight_response_status(get()); }
-    /// Valid as long as a copy of this response exists.
-    [[nodiscard]] std::string_view body() const & noexcept
-    {
-        return {reinterpret_cast<const char *>(onceflight_response_data(get())), onceflight_response_len(get())};
-    }
-    /// Of a response that nobody has: the bytes themselves.
-    [[nodiscard]] std::string body() && { return std::string(static_cast<const Response &>(*this).body()); }
-    [[nodiscard]] const onceflight_response *get() const noexcept { return handle_.get(); }
-
-private:
-    std::unique_ptr<onceflight_response, detail::Deleter<onceflight_response_free>> handle_;
-};
-
-/// A key, with a lease, a ttl and a timeout of its own.
+/// A key, with options that apply to one call.
 struct Request {
     template <typename Key, typename = std::enable_if_t<std::is_convertible_v<const Key &, std::string_view>>>
-    Request(const Key &bytes) : key(bytes) // a key alone is a request
+    Request(const Key &bytes) : key(bytes)
     {
     }
     Request(std::string &&bytes) noexcept : key(std::move(bytes)) {}
 
-    detail::Owned key;
-    std::optional<detail::Owned> fingerprint; ///< tells payloads apart
-    Duration timeout = forever;
-    std::optional<Duration> lease; ///< the table's own, if absent
-    std::optional<Duration> ttl;   ///< the table's own, if absent
-    bool same_thread = false;          ///< this thread settles the lead, so that deadlocks are found
-    bool recover = false;              ///< may lead although an earlier attempt may have had an effect
+    detail::Owned key;                        ///< Calls with equal keys are deduplicated.
+    std::optional<detail::Owned> fingerprint; ///< Detects a key that is reused for another payload.
+    Duration timeout = forever;               ///< How long to wait for the leader.
+    std::optional<Duration> lease;            ///< Overrides the table's lease.
+    std::optional<Duration> ttl;              ///< Overrides the table's TTL.
+    bool same_thread = false;                 ///< See ONCEFLIGHT_SAME_THREAD. `run` always sets it.
+    bool recover = false;                     ///< See ONCEFLIGHT_RECOVER.
 
+    /// Returns the C form of this request, which points into it.
     [[nodiscard]] onceflight_request raw() const noexcept
     {
         onceflight_request raw = ONCEFLIGHT_REQUEST_INIT;
@@ -502,8 +821,53 @@ struct Request {
     }
 };
 
-/// The right to settle a flight. If it is destroyed before that, the lead is abandoned: the work may have had an
-/// effect.
+/// An object with its own TTL and weight, for the work of Table::run to return.
+///
+/// @code
+/// const auto image = table.run(path, [&] {
+///     Image loaded = load(path);
+///     const std::size_t bytes = loaded.pixels.size();
+///     return onceflight::Cached(std::move(loaded)).weight(bytes).ttl(10min);
+/// });
+/// @endcode
+template <typename T>
+class Cached {
+public:
+    explicit Cached(T object) : object_(std::make_shared<const T>(std::move(object))) {}
+    /// Constructs the object in place, so that it need not be movable.
+    template <typename... Args>
+    explicit Cached(std::in_place_t, Args &&...args) : object_(std::make_shared<const T>(std::forward<Args>(args)...))
+    {
+    }
+
+    /// Caches the object for `time` instead of the request's or the table's TTL. With zero, only
+    /// the followers receive it.
+    [[nodiscard]] Cached ttl(Duration time) const noexcept { return {object_, detail::count(time), weight_}; }
+    /// Counts `bytes` towards `max_completed_bytes`. An object that outweighs the whole limit is
+    /// shared with the followers, but not cached.
+    [[nodiscard]] Cached weight(std::size_t bytes) const noexcept { return {object_, ttl_ms_, bytes}; }
+
+private:
+    friend class Table;
+    Cached(std::shared_ptr<const T> object, std::uint64_t ttl_ms, std::size_t weight) noexcept
+        : object_(std::move(object)), ttl_ms_(ttl_ms), weight_(weight)
+    {
+    }
+
+    std::shared_ptr<const T> object_;
+    std::uint64_t ttl_ms_ = ONCEFLIGHT_DEFAULT;
+    std::size_t weight_ = 0;
+};
+
+/// @}
+
+// =================================================================================================
+/// @defgroup cpp_leads Leads
+/// Table::begin returns an Outcome. If it has a Lead, do the work and then settle the lead.
+/// @{
+
+/// The right to settle a key. Destroying an unsettled lead abandons it, because the work may have
+/// taken effect.
 class Lead {
 public:
     Lead() noexcept = default;
@@ -521,17 +885,18 @@ public:
             onceflight_abandon(table_.get(), id_);
     }
 
-    /// Whether it still has to be settled.
+    /// Returns whether the lead still has to be settled.
     [[nodiscard]] explicit operator bool() const noexcept { return id_ != 0; }
+    /// Returns the lead's ID for the C API.
     [[nodiscard]] onceflight_lead id() const noexcept { return id_; }
 
-    /// Gives the response to all followers, and keeps it for the table's ttl. If the response is too large, the lead isn't
-    /// settled.
+    /// Shares a response with the followers and caches it for the TTL. After ONCEFLIGHT_E_TOO_LARGE
+    /// the lead is still unsettled.
     Fallible<void> complete(std::int32_t status, std::string_view body)
     {
         return settled(onceflight_complete(table_.get(), id_, status, detail::bytes(body), body.size()));
     }
-    /// The same. Returns how many callers of this process waited for the response.
+    /// Like `complete`, and returns the number of followers in this process.
     Fallible<std::uint64_t> complete_counted(std::int32_t status, std::string_view body)
     {
         std::uint64_t followers = 0;
@@ -539,48 +904,54 @@ public:
         ONCEFLIGHT_TRY(settled(code));
         return followers;
     }
-    /// The same with a ttl of its own. 0: only the followers get the response.
+    /// Like `complete`, with its own TTL. With zero, only the followers receive the response.
     Fallible<void> complete_for(std::int32_t status, std::string_view body, Duration ttl)
     {
         return settled(onceflight_complete_for(table_.get(), id_, status, detail::bytes(body), body.size(), detail::count(ttl)));
     }
-    /// The work was done, but its response can't be kept: all other callers get ONCEFLIGHT_E_NOT_KEPT.
+    /// Records that the work was done, without a response. Other callers receive
+    /// ONCEFLIGHT_E_NOT_KEPT.
     Fallible<void> complete_unkept(std::int32_t status)
     {
         return settled(onceflight_complete_unkept(table_.get(), id_, status));
     }
-    /// The work had no effect: the first follower in line leads.
+    /// Reports that the work had no effect. By default, the first follower becomes the leader.
     Fallible<void> cancel() { return settled(onceflight_cancel(table_.get(), id_)); }
-    /// The work had no effect. The callers that wait in this process get this response, which isn't kept.
+    /// Reports that the work had no effect, and gives the followers in this process a response that
+    /// is not cached.
     Fallible<void> cancel_with(std::int32_t status, std::string_view body)
     {
         return settled(onceflight_cancel_with(table_.get(), id_, status, detail::bytes(body), body.size()));
     }
-    /// The work may have had an effect: the first follower in line leads, or nobody does, by the table's policy.
+    /// Reports that the work may have taken effect. The first follower becomes the leader, unless
+    /// the table has `at_most_once`.
     Fallible<void> abandon() { return settled(onceflight_abandon(table_.get(), id_)); }
-    /// The work may have had an effect. The callers that wait in this process get this response, which isn't kept.
+    /// Reports that the work may have taken effect, and gives the followers in this process a
+    /// response that is not cached.
     Fallible<void> abandon_with(std::int32_t status, std::string_view body)
     {
         return settled(onceflight_abandon_with(table_.get(), id_, status, detail::bytes(body), body.size()));
     }
-    /// The response isn't for others: all followers do their own work.
+    /// Declines to share the result, so that each follower does the work itself.
     Fallible<void> decline() { return settled(onceflight_decline(table_.get(), id_)); }
 
-    /// How many callers of this process wait for the outcome.
+    /// Returns the number of callers in this process that wait for this lead.
     [[nodiscard]] std::uint64_t followers() const noexcept { return onceflight_followers(table_.get(), id_); }
 
+    /// Extends the lease, so that it expires `lease` from now.
     Fallible<void> renew(Duration lease) { return detail::check(onceflight_renew(table_.get(), id_, detail::count(lease))); }
+    /// Saves progress for the next leader, in case this one is lost.
     Fallible<void> checkpoint(std::string_view bytes)
     {
         return detail::check(onceflight_checkpoint(table_.get(), id_, detail::bytes(bytes), bytes.size()));
     }
 
-    /// Says what went wrong. The next attempt gets it by last_failure, and operators by onceflight inspect.
+    /// Records a failure message for the next attempt and for `onceflight inspect`.
     Fallible<void> set_failure(std::string_view text)
     {
         return detail::check(onceflight_set_failure(table_.get(), id_, detail::bytes(text), text.size()));
     }
-    /// Returns what the last attempt said by set_failure. Empty: nothing.
+    /// Returns the failure message of the previous attempt, or an empty Response.
     [[nodiscard]] Fallible<Response> last_failure() const
     {
         onceflight_response *text = nullptr;
@@ -588,11 +959,13 @@ public:
         return Response(text);
     }
 
+    /// The result of `details`.
     struct Details {
-        std::uint64_t fence;   ///< grows with every leader of the key
-        std::uint32_t attempt; ///< 1 for the first leader of a flight
-        Response checkpoint;   ///< empty if there is none
+        std::uint64_t fence;   ///< Increases with every leader of the key.
+        std::uint32_t attempt; ///< 1 for the first leader, and one more for each successor.
+        Response checkpoint;   ///< A previous leader's checkpoint, or empty.
     };
+    /// Returns the fence, the attempt number and the checkpoint.
     [[nodiscard]] Fallible<Details> details() const
     {
         onceflight_lead_info info = ONCEFLIGHT_LEAD_INFO_INIT;
@@ -607,7 +980,7 @@ private:
 
     Lead(Handle table, onceflight_lead id) : table_(id == 0 ? nullptr : std::move(table)), id_(id) {}
 
-    /// A lead that is over must not be abandoned.
+    /// Marks the lead as settled if `code` says so, which keeps the destructor from abandoning it.
     std::int32_t noted(std::int32_t code) noexcept
     {
         if (code == ONCEFLIGHT_OK || code == ONCEFLIGHT_E_STALE)
@@ -620,7 +993,7 @@ private:
     onceflight_lead id_ = 0;
 };
 
-/// The outcome of a begin, or of a wait on a queue.
+/// The outcome of Table::begin, Queue::begin or an Event.
 class Outcome {
 public:
     [[nodiscard]] bool leads() const noexcept { return code_ == ONCEFLIGHT_LEAD; }
@@ -628,14 +1001,14 @@ public:
     [[nodiscard]] bool replayed() const noexcept { return code_ == ONCEFLIGHT_REPLAYED; }
     [[nodiscard]] bool pending() const noexcept { return code_ == ONCEFLIGHT_PENDING; }
     [[nodiscard]] bool bypassed() const noexcept { return code_ == ONCEFLIGHT_BYPASS; }
-    /// Only of an event: a begin itself fails.
+    /// Only an Event can have failed, because `begin` throws its errors.
     [[nodiscard]] bool failed() const noexcept { return code_ < 0; }
-    /// ONCEFLIGHT_LEAD and so on, or ONCEFLIGHT_E_*.
+    /// Returns the C result code, such as ONCEFLIGHT_LEAD.
     [[nodiscard]] std::int32_t code() const noexcept { return code_; }
 
-    /// Empty unless leads(). Move it out to keep it.
+    /// Returns the lead, which is empty unless `leads()`. Move it out to keep it.
     [[nodiscard]] Lead &lead() noexcept { return lead_; }
-    /// Empty unless shared() or replayed().
+    /// Returns the response, which is empty unless `shared()` or `replayed()`.
     [[nodiscard]] const Response &response() const & noexcept { return response_; }
     [[nodiscard]] Response response() && noexcept { return std::move(response_); }
 
@@ -654,459 +1027,23 @@ private:
     Response response_;
 };
 
-/// A result in bytes, with a status that the program chooses.
-struct Body {
-    std::int32_t status = 0;
-    std::string data;
-};
+/// @}
 
-/// How a caller of run got its result.
-enum class Role {
-    led,        ///< it did the work, and the followers have its result, if that is kept()
-    shared,     ///< it waited for the caller that did the work
-    replayed,   ///< the result was kept from earlier
-    bypassed,   ///< the leader declined, so it did its own work
-    overtaken,  ///< it did the work, but another leader had taken over, whose result the followers have
-    unrecorded, ///< it did the work, and the store didn't take it yet: another process may do it again
-};
+// =================================================================================================
+/// @defgroup cpp_queue Event loops
+/// @{
 
-/// Over a store: the work of another caller threw an exception, whose text this has. There, run threw
-/// the exception itself. The code is ONCEFLIGHT_E_UNKNOWN, since the work may have had an effect.
-class WorkFailed : public Error {
-public:
-    explicit WorkFailed(std::string_view text) : Error(ONCEFLIGHT_E_UNKNOWN, std::string(text)) {}
-};
-
-/// How a call of run went, whatever the work returned.
-class Ran {
-public:
-    [[nodiscard]] Role role() const noexcept { return role_; }
-    /// False: the result was too large, so only this caller has it. Over a store all other callers get
-    /// ONCEFLIGHT_E_NOT_KEPT, and nobody does the work again. In memory they do their own work.
-    [[nodiscard]] bool kept() const noexcept { return kept_; }
-    /// How many callers of this process waited for the result of this one.
-    [[nodiscard]] std::uint64_t followers() const noexcept { return followers_; }
-
-private:
-    friend class Table;
-    friend class Sessions;
-    Ran(Role role) noexcept : role_(role) {}
-
-    Role role_;
-    bool kept_ = true;
-    std::uint64_t followers_ = 0;
-};
-
-/// What run returns if the work made bytes.
-class Answer : public Ran {
-public:
-    [[nodiscard]] std::int32_t status() const noexcept
-    {
-        const auto *own = std::get_if<Body>(&value_);
-        return own ? own->status : std::get<Response>(value_).status();
-    }
-    /// Valid as long as this answer exists.
-    [[nodiscard]] std::string_view body() const & noexcept
-    {
-        const auto *own = std::get_if<Body>(&value_);
-        return own ? std::string_view(own->data) : std::get<Response>(value_).body();
-    }
-    /// Of an answer that nobody has: the bytes themselves.
-    [[nodiscard]] std::string body() && { return std::string(static_cast<const Answer &>(*this).body()); }
-
-private:
-    friend class Table;
-    friend class Sessions;
-    Answer(Ran ran, std::variant<Body, Response> value) : Ran(ran), value_(std::move(value)) {}
-
-    std::variant<Body, Response> value_;
-};
-
-namespace detail {
-
-template <typename T, typename = void>
-struct is_range : std::false_type {};
-template <typename T>
-struct is_range<T, std::void_t<decltype(std::begin(std::declval<const T &>()))>> : std::true_type {};
-
-} // namespace detail
-
-/// What run returns if the work made any other object. All callers share that object, and it lives as long as one of
-/// them needs it, or the table keeps it. A thread of the table may destroy it. A program that ends by exit, or by the end of
-/// main, waits for that, but no longer than 8 seconds. Make the statics that the destructor uses before the table.
-template <typename T>
-class Result : public Ran {
-public:
-    /// Valid as long as this result exists.
-    [[nodiscard]] const T &operator*() const & noexcept { return *value_; }
-    /// Of a result that nobody has. What can be looped over is copied, so that `for (auto &item : *table.run(...))` is safe. Keep
-    /// the result in a variable to save the copy, or if the object has none.
-    [[nodiscard]] std::conditional_t<detail::is_range<T>::value, T, const T &> operator*() const && { return *value_; }
-    [[nodiscard]] const T *operator->() const noexcept { return value_.get(); }
-    [[nodiscard]] const std::shared_ptr<const T> &share() const & noexcept { return value_; }
-    [[nodiscard]] std::shared_ptr<const T> share() && noexcept { return std::move(value_); }
-
-private:
-    friend class Table;
-    Result(Ran ran, std::shared_ptr<const T> value) : Ran(ran), value_(std::move(value)) {}
-
-    std::shared_ptr<const T> value_;
-};
-
-namespace detail {
-
-/// What the work of a run returns. It may take the lead.
-template <typename Work, bool takes_lead = std::is_invocable_v<Work, Lead &>>
-struct Returned : std::invoke_result<Work, Lead &> {};
-template <typename Work>
-struct Returned<Work, false> : std::invoke_result<Work> {};
-
-/// The same if it hasn't failed.
-template <typename T>
-struct Unwrapped {
-    using type = T;
-};
-template <typename T>
-struct Unwrapped<Expected<T>> {
-    using type = T;
-};
-template <typename Work>
-using Made = typename Unwrapped<typename Returned<Work>::type>::type;
-
-template <typename Work>
-typename Returned<Work>::type call(Work &&work, Lead &lead)
-{
-    if constexpr (std::is_invocable_v<Work, Lead &>)
-        return std::invoke(std::forward<Work>(work), lead);
-    else
-        return std::invoke(std::forward<Work>(work));
-}
-
-/// Calls the work, and makes a T of its value by `convert`. That gets a function, since the value may be one that can't be moved.
-template <typename T, typename Work, typename Convert>
-Fallible<T> make(Work &&work, Lead &lead, const Convert &convert)
-{
-    if constexpr (std::is_same_v<Made<Work>, typename Returned<Work>::type>) {
-        return convert([&]() -> Made<Work> { return detail::call(std::forward<Work>(work), lead); });
-    } else {
-        auto result = detail::call(std::forward<Work>(work), lead);
-        if (!result)
-            ONCEFLIGHT_FAIL(result.error());
-        return convert([&]() -> Made<Work> { return *std::move(result); });
-    }
-}
-
-/// What converts to text and to numbers, as a JSON value does, is an object.
-template <typename T>
-inline constexpr bool is_bytes = std::is_convertible_v<T, Body> || std::is_convertible_v<T, std::string_view> ||
-                                 (std::is_convertible_v<T, std::string> && !std::is_convertible_v<T, double>);
-template <typename Work>
-using IfBytes = std::enable_if_t<is_bytes<Made<Work>>, int>;
-template <typename Work>
-using IfNothing = std::enable_if_t<std::is_void_v<Made<Work>>, int>;
-template <typename Work>
-using IfObject = std::enable_if_t<!is_bytes<Made<Work>> && !std::is_void_v<Made<Work>>, int>;
-template <typename Work>
-using ObjectOf = std::remove_cv_t<std::remove_reference_t<Made<Work>>>;
-
-template <typename Bytes>
-Body body_of(Bytes &&made)
-{
-    if constexpr (std::is_convertible_v<Bytes, Body>)
-        return std::forward<Bytes>(made);
-    else if constexpr (std::is_convertible_v<Bytes, std::string>)
-        return {0, std::forward<Bytes>(made)};
-    else
-        return {0, std::string(std::string_view(std::forward<Bytes>(made)))};
-}
-
-} // namespace detail
-
-/// For each key one caller does the work, and all other callers get its result.
-class Table {
-public:
-    /// Makes a table in memory.
-    Table() : Table(Options()) {}
-    explicit Table(const Options &options) : Table(detail::must<Table>(create(options))) {}
-    [[nodiscard]] static Fallible<Table> create(const Options &options = {})
-    {
-        onceflight_table *table = nullptr;
-        ONCEFLIGHT_TRY(options.check());
-        ONCEFLIGHT_TRY(detail::check(onceflight_table_new(options.get(), &table)));
-        return Table(table, false);
-    }
-
-    /// Opens a table over a store: "sqlite:PATH" and so on. docs/stores.md lists the URLs.
-    [[nodiscard]] static Fallible<Table> open(const std::string &url) { return open(url, Options()); }
-    [[nodiscard]] static Fallible<Table> open(const std::string &url, const Options &options)
-    {
-        onceflight_table *table = nullptr;
-        ONCEFLIGHT_TRY(options.check());
-        ONCEFLIGHT_TRY(detail::check(onceflight_table_open(url.c_str(), options.get(), &table)));
-        return Table(table, url != "memory:");
-    }
-
-    Table(Table &&) noexcept = default;
-    Table &operator=(Table &&other) noexcept
-    {
-        Table taken(std::move(other));
-        std::swap(handle_, taken.handle_);
-        std::swap(stored_, taken.stored_);
-        return *this;
-    }
-    /// Closes the table: all waits end with ONCEFLIGHT_E_CLOSED. Leads can still be settled.
-    ~Table()
-    {
-        if (handle_)
-            onceflight_table_close(handle_.get());
-    }
-
-    /// Leads, or waits for the response of the caller that leads, or returns one that was kept.
-    [[nodiscard]] Fallible<Outcome> begin(const Request &request) const
-    {
-        onceflight_lead lead = 0;
-        onceflight_response *response = nullptr;
-        const onceflight_request raw = request.raw();
-        const auto code = onceflight_begin_request(handle_.get(), &raw, &lead, &response);
-        ONCEFLIGHT_TRY(detail::check(code));
-        return Outcome(code, Lead(handle_, lead), response);
-    }
-
-    /// Calls the work, or waits for the caller that does; all get the one result. `work` is anything that can be called.
-    /// `work(lead)` can ask which attempt it is, and what the last one failed with; the lead is empty if the leader declined
-    /// to share.
-    ///
-    /// | the work returns | run returns |
-    /// |-|-|
-    /// | a Body, or text or bytes alone | an Answer |
-    /// | nothing | an Answer with an empty body |
-    /// | any other object, in memory only | a Result, through which all callers share that object. Of a reference, a copy |
-    /// | an Expected of one of these | the same. Its error counts as if the work had thrown it |
-    ///
-    /// If the work throws, the callers that wait get the same exception object, as from a std::shared_future: catch it as const.
-    /// Over a store, those in this process get WorkFailed. The next call of run does the work again, as
-    /// the next attempt, unless the table holds. If another leader has taken over, the result is too large to share, or the
-    /// store doesn't take it, the caller that did the work still gets it.
-    ///
-    /// Leave `caller` out: it is in the plugin, if any, that calls this. A plugin that shares an object or an exception stays
-    /// loaded until the process ends, also after its dlclose.
-    template <typename Work, detail::IfBytes<Work> = 0>
-    [[nodiscard]] Fallible<Answer> run(Request request, Work &&work, const char *caller = __builtin_FILE()) const
-    {
-        return answer(std::move(request), caller, [&](Lead &lead) {
-            return detail::make<Body>(std::forward<Work>(work), lead, [](auto value) { return detail::body_of(value()); });
-        });
-    }
-
-    template <typename Work, detail::IfNothing<Work> = 0>
-    Fallible<Answer> run(Request request, Work &&work, const char *caller = __builtin_FILE()) const
-    {
-        return answer(std::move(request), caller, [&](Lead &lead) {
-            return detail::make<Body>(std::forward<Work>(work), lead, [](auto value) { return value(), Body(); });
-        });
-    }
-
-    template <typename Work, detail::IfObject<Work> = 0>
-    [[nodiscard]] Fallible<Result<detail::ObjectOf<Work>>> run(Request request, Work &&work,
-                                                               const char *caller = __builtin_FILE()) const
-    {
-        using Object = detail::ObjectOf<Work>;
-        using Pointer = std::shared_ptr<const Object>;
-        static_assert(std::is_constructible_v<Object, detail::Made<Work>> || !std::is_reference_v<detail::Made<Work>>,
-                      "the work returns a reference to what can't be copied: return a pointer or a std::shared_ptr");
-        if (stored_)
-            ONCEFLIGHT_FAIL(Error(ONCEFLIGHT_E_INVALID, "other processes can't share a C++ object: over a store, the work "
-                                                        "returns nothing, a Body, or bytes as a std::string or std::string_view"));
-        const auto make = [&](Lead &lead) {
-            return detail::make<Pointer>(std::forward<Work>(work), lead, [](auto value) { return Pointer(new Object(value())); });
-        };
-        request.same_thread = true;
-        // Before anybody waits: it may wait for a plugin that is being loaded, whose constructors may wait for this object.
-        ONCEFLIGHT_TRY(detail::check(onceflight_keep_loaded(caller)));
-        ONCEFLIGHT_LET(outcome, begin(request));
-        ONCEFLIGHT_TRY(refuse_failure(outcome.response()));
-        if (outcome.shared() || outcome.replayed()) {
-            auto theirs = detail::Shared::get<Object>(outcome.response().get());
-            if (!theirs)
-                ONCEFLIGHT_FAIL(Error(ONCEFLIGHT_E_INVALID, "this key has a result of another type: use another key for each type"));
-            return Result<Object>(outcome.shared() ? Role::shared : Role::replayed, std::move(theirs));
-        }
-        ONCEFLIGHT_LET(object, attempt(outcome.lead(), caller, make));
-        if (outcome.bypassed())
-            return Result<Object>(Role::bypassed, std::move(object));
-        auto shared = detail::Shared::of(object);
-        std::uint64_t followers = 0;
-        const auto code = onceflight_complete_object(outcome.lead().table_.get(), outcome.lead().id(), shared.get(),
-                                                     detail::Shared::destroy, &followers);
-        if (code == ONCEFLIGHT_OK)
-            static_cast<void>(shared.release());
-        ONCEFLIGHT_LET(ran, completed(outcome.lead(), code, 0, followers));
-        return Result<Object>(ran, std::move(object));
-    }
-
-    /// Drops a result that is kept. If the key is in flight, callers that wait still get its result, and the next
-    /// caller leads anew.
-    Fallible<void> forget(std::string_view key) const
-    {
-        return detail::check(onceflight_forget(handle_.get(), detail::bytes(key), key.size()));
-    }
-
-    Fallible<void> close() const { return detail::check(onceflight_table_close(handle_.get())); }
-    /// The same. Then it waits until the library's threads have destroyed the objects that the table has dropped: call it
-    /// before something ends that their destructors use. ONCEFLIGHT_E_TIMEOUT: that takes longer.
-    Fallible<void> close_wait(Duration wait = forever) const
-    {
-        return detail::check(onceflight_table_close_wait(handle_.get(), detail::count(wait)));
-    }
-
-    [[nodiscard]] Fallible<onceflight_stats> stats() const
-    {
-        onceflight_stats stats = ONCEFLIGHT_STATS_INIT;
-        ONCEFLIGHT_TRY(detail::check(onceflight_table_stats(handle_.get(), &stats)));
-        return stats;
-    }
-
-    [[nodiscard]] const onceflight_table *get() const noexcept { return handle_.get(); }
-
-private:
-    friend class Queue;
-    friend class Sessions;
-    // Shared with leads and queues, so that each may outlive the table.
-    using Handle = Lead::Handle;
-
-    Table(onceflight_table *owned, bool stored) : handle_(owned, onceflight_table_free), stored_(stored) {}
-
-    /// The status of a response that is an exception's text. Every language's run has the same.
-    static constexpr std::int32_t FAILED = 0x6661696c; // "fail"
-
-    static Fallible<void> refuse_failure(const Response &response)
-    {
-        if (!response || response.status() != FAILED)
-            return Fallible<void>();
-        if (const auto failure = detail::Shared::get<detail::Failure>(response.get()))
-#if ONCEFLIGHT_EXCEPTIONS
-            std::rethrow_exception(*failure);
-#else
-            return *failure;
-#endif
-        // Python writes JSON, and also says so that the work was done, but its result not kept.
-        if (response.body().find(R"("kind": "onceflight.errors.NotKept")") != std::string_view::npos)
-            ONCEFLIGHT_FAIL(Error(ONCEFLIGHT_E_NOT_KEPT, onceflight_strerror(ONCEFLIGHT_E_NOT_KEPT)));
-        ONCEFLIGHT_FAIL(WorkFailed(response.body()));
-    }
-
-    template <typename Make>
-    Fallible<Answer> answer(Request request, const char *caller, const Make &make) const
-    {
-        request.same_thread = true;
-        ONCEFLIGHT_LET(outcome, begin(request));
-        ONCEFLIGHT_TRY(refuse_failure(outcome.response()));
-        if (detail::Shared::in(outcome.response().get()) != nullptr)
-            ONCEFLIGHT_FAIL(Error(ONCEFLIGHT_E_INVALID, "this key has an object as its result: use another key for each type"));
-        if (outcome.shared() || outcome.replayed())
-            return Answer(outcome.shared() ? Role::shared : Role::replayed, outcome.response());
-        ONCEFLIGHT_LET(body, attempt(outcome.lead(), caller, make));
-        if (outcome.bypassed())
-            return Answer(Role::bypassed, std::move(body));
-        std::uint64_t followers = 0;
-        const auto code = onceflight_complete_counted(outcome.lead().table_.get(), outcome.lead().id(), body.status,
-                                                      detail::bytes(body.data), body.data.size(), &followers);
-        ONCEFLIGHT_LET(ran, completed(outcome.lead(), code, body.status, followers));
-        return Answer(ran, std::move(body));
-    }
-
-    /// Returns what the work makes. If it fails, the callers that wait get its failure, and the next attempt its text.
-    template <typename Make>
-    auto attempt(Lead &lead, const char *caller, const Make &make) const -> decltype(make(lead))
-    {
-#if ONCEFLIGHT_EXCEPTIONS
-        try {
-            return make(lead);
-        } catch (const std::exception &error) {
-            fail(lead, error.what(), stored_ ? nullptr : share(std::current_exception()), caller);
-            throw;
-        } catch (...) {
-            const char *text = "the work threw something that is no std::exception";
-            fail(lead, text, stored_ ? nullptr : share(std::current_exception()), caller);
-            throw;
-        }
-#else
-        auto made = make(lead);
-        if (!made)
-            fail(lead, made.error().what(), stored_ ? nullptr : share(made.error()), caller);
-        return made;
-#endif
-    }
-
-    /// Empty if there is no memory, or if the exception isn't one of C++, as that of a thread that is cancelled.
-    static std::unique_ptr<detail::Shared> share(const detail::Failure &failure) noexcept
-    {
-#if ONCEFLIGHT_EXCEPTIONS
-        try {
-            return failure ? detail::Shared::of(std::make_shared<const detail::Failure>(failure)) : nullptr;
-        } catch (const std::bad_alloc &) {
-            return nullptr;
-        }
-#else
-        return detail::Shared::of(std::make_shared<const detail::Failure>(failure));
-#endif
-    }
-
-    /// The work may have had an effect, so the lead is abandoned: the next attempt learns of it, and a table that holds
-    /// lets nobody repeat the work. If this can't abandon it, the lead's destructor does.
-    static void fail(Lead &lead, std::string_view text, std::unique_ptr<detail::Shared> failure, const char *caller) noexcept
-    {
-        if (!lead)
-            return;
-        const auto *table = lead.table_.get();
-        onceflight_set_failure(table, lead.id_, detail::bytes(text), text.size());
-        std::uint64_t followers = 0;
-        const auto abandon = [&](std::size_t len) {
-            return failure ? onceflight_abandon_with_object(table, lead.id_, FAILED, detail::bytes(text), len, failure.get(),
-                                                            detail::Shared::destroy, &followers)
-                           : onceflight_abandon_with(table, lead.id_, FAILED, detail::bytes(text), len);
-        };
-        auto code = abandon(text.size());
-        if (code == ONCEFLIGHT_E_TOO_LARGE)
-            code = abandon(0);
-        if (lead.noted(code) == ONCEFLIGHT_OK)
-            static_cast<void>(failure.release());
-        if (followers > 0)
-            onceflight_keep_loaded(caller);
-    }
-
-    /// How a completion went that has returned `code`.
-    Fallible<Ran> completed(Lead &lead, std::int32_t code, std::int32_t status, std::uint64_t followers) const
-    {
-        Ran ran(Role::led);
-        ran.followers_ = followers;
-        if (code == ONCEFLIGHT_E_TOO_LARGE) {
-            ran.kept_ = false;
-            const auto *table = lead.table_.get();
-            code = stored_ ? onceflight_complete_unkept(table, lead.id_, status) : onceflight_decline(table, lead.id_);
-        }
-        if (lead.noted(code) == ONCEFLIGHT_E_STALE || code == ONCEFLIGHT_E_STORE) {
-            ran.role_ = code == ONCEFLIGHT_E_STALE ? Role::overtaken : Role::unrecorded;
-            return ran;
-        }
-        ONCEFLIGHT_TRY(detail::check(code));
-        return ran;
-    }
-
-    Handle handle_;
-    bool stored_;
-};
-
-/// An outcome that has arrived on a queue.
+/// An outcome from a Queue, with the tag of its request.
 struct Event {
     std::uint64_t tag;
     Outcome outcome;
 };
 
-/// Receives the outcomes of begins that don't block. fd() is readable while one waits to be taken.
+/// Delivers outcomes to an event loop, so that no thread blocks for a follower.
 class Queue {
 public:
     explicit Queue(const Table &table) : Queue(detail::must<Queue>(create(table))) {}
+    /// Like the constructor, but reports errors when exceptions are disabled.
     [[nodiscard]] static Fallible<Queue> create(const Table &table)
     {
         onceflight_queue *queue = nullptr;
@@ -1114,8 +1051,8 @@ public:
         return Queue(table, queue);
     }
 
-    /// Table::begin that never blocks. If the caller has to wait, the outcome is pending(), and an event follows. Over
-    /// a store it always is.
+    /// Like Table::begin, but never blocks. If the caller has to wait, the outcome is `pending()`
+    /// and an Event with `tag` follows. With a store, that is always the case.
     [[nodiscard]] Fallible<Outcome> begin(const Request &request, std::uint64_t tag) const
     {
         onceflight_lead lead = 0;
@@ -1126,7 +1063,7 @@ public:
         return Outcome(code, Lead(table_, lead), response);
     }
 
-    /// Returns the next event, or nothing if none comes in time.
+    /// Returns the next event, or nothing after the timeout.
     [[nodiscard]] Fallible<std::optional<Event>> next(Duration timeout = {}) const
     {
         onceflight_event event = ONCEFLIGHT_EVENT_INIT;
@@ -1137,10 +1074,12 @@ public:
         return Event{event.tag, Outcome(event.outcome, Lead(table_, event.lead), event.response)};
     }
 
-    /// Ends the waits with that tag: no event with it will come.
+    /// Cancels the waits with this tag, so that no event is delivered for them.
     Fallible<void> leave(std::uint64_t tag) const { return detail::check(onceflight_queue_leave(handle_.get(), tag)); }
 
+    /// Returns a file descriptor that is readable while the queue has an event.
     [[nodiscard]] int fd() const noexcept { return onceflight_queue_fd(handle_.get()); }
+    /// Returns the C handle, which this object still owns.
     [[nodiscard]] const onceflight_queue *get() const noexcept { return handle_.get(); }
 
 private:
@@ -1150,7 +1089,13 @@ private:
     std::unique_ptr<onceflight_queue, detail::Deleter<onceflight_queue_free>> handle_;
 };
 
-/// The limits of a table of sessions. onceflight.h has the defaults. All replicas need the same.
+/// @}
+
+// =================================================================================================
+/// @defgroup cpp_sessions Sessions
+/// @{
+
+/// The limits of Sessions, which must be equal on all replicas. See onceflight_session_limits.
 class SessionLimits : detail::Setters {
 public:
     SessionLimits &max_sessions(std::uint32_t sessions) { return set(&onceflight_session_limits::max_sessions, sessions); }
@@ -1165,7 +1110,8 @@ public:
     SessionLimits &max_session_bytes(std::uint64_t bytes) { return set(&onceflight_session_limits::max_session_bytes, bytes); }
     SessionLimits &max_bytes(std::uint64_t bytes) { return set(&onceflight_session_limits::max_bytes, bytes); }
 
-    /// A full table refuses new clients. It drops no session, whose client may still retry.
+    /// Makes a full table reject new clients, instead of evicting a session whose client may still
+    /// retry.
     SessionLimits &refuse_when_full() { return set(&onceflight_session_limits::refuse_when_full, 1); }
 
     [[nodiscard]] const onceflight_session_limits *get() const noexcept { return &raw_; }
@@ -1182,21 +1128,23 @@ private:
     onceflight_session_limits raw_ = ONCEFLIGHT_SESSION_LIMITS_INIT;
 };
 
-/// A request of a client, as the log contains it.
+/// A client's request, as it appears in the log. See onceflight_sessions_begin.
 struct SessionRequest {
     detail::Owned client;
-    std::uint64_t incarnation = 0; ///< what register_client returned; 0: its request number 1 registers the client;
-                                   ///< or ONCEFLIGHT_SEQUENTIAL
-    std::uint64_t seq = 0;         ///< its number, from 1 on
-    std::uint64_t ack = 0;         ///< the lowest number whose reply the client lacks; 0: none is acknowledged
-    detail::Owned digest = {};     ///< 16 bytes that tell payloads apart, such as a fingerprint; empty: none
+    std::uint64_t incarnation = 0; ///< From `register_client`; or 0, or ONCEFLIGHT_SEQUENTIAL.
+    std::uint64_t seq = 0;         ///< The request's sequence number, starting at 1.
+    std::uint64_t ack = 0;         ///< The lowest sequence number that has no reply yet, or 0.
+    detail::Owned digest = {};     ///< A 16-byte fingerprint of the payload, or empty.
 };
 
-/// The sessions of a replicated state machine: which requests were executed, and with which responses. Only the log
-/// changes them, and `now` is its time. Replicas that have applied the same log have the same sessions.
+/// Records which client requests a replicated state machine has executed, and their responses.
+///
+/// Only log entries may change the table, and `now` is always the timestamp of the entry. Replicas
+/// that have applied the same log therefore have the same sessions.
 class Sessions {
 public:
     explicit Sessions(const SessionLimits &limits = {}) : Sessions(detail::must<Sessions>(create(limits))) {}
+    /// Like the constructor, but reports errors when exceptions are disabled.
     [[nodiscard]] static Fallible<Sessions> create(const SessionLimits &limits = {})
     {
         onceflight_sessions *sessions = nullptr;
@@ -1204,7 +1152,7 @@ public:
         ONCEFLIGHT_TRY(detail::check(onceflight_sessions_with_limits(limits.get(), &sessions)));
         return Sessions(sessions);
     }
-    /// Makes a table from a snapshot.
+    /// Creates a table from a snapshot.
     [[nodiscard]] static Fallible<Sessions> restore(std::string_view bytes)
     {
         onceflight_sessions *sessions = nullptr;
@@ -1212,8 +1160,8 @@ public:
         return Sessions(sessions);
     }
 
-    /// Gives this client a session, and returns its incarnation. Draw the nonce at random: another one is another life
-    /// of the client.
+    /// Creates a session and returns its incarnation. The client generates a random nonce each time
+    /// it starts.
     Fallible<std::uint64_t> register_client(std::string_view client, std::string_view nonce, Duration now)
     {
         std::uint64_t incarnation = 0;
@@ -1223,9 +1171,11 @@ public:
         return incarnation;
     }
 
-    /// Executes a request, unless it was executed before. `work()` returns a Body, text or bytes. If it throws, the
-    /// request counts as executed, since the state may be half changed. Record its result before any other change,
-    /// save or snapshot, or a retry gets TOO_LARGE.
+    /// Executes a request, or replays its response. `work()` returns a string or a Body.
+    ///
+    /// If the work throws, the request counts as executed, because the state may be partly changed.
+    /// Call `record` before any other change, save or snapshot; otherwise a retry receives
+    /// ONCEFLIGHT_E_TOO_LARGE.
     template <typename Work>
     Fallible<Answer> apply(const SessionRequest &request, Duration now, Work &&work)
     {
@@ -1243,7 +1193,8 @@ public:
         return Answer(Role::led, std::move(body));
     }
 
-    /// Returns the response of a request that was executed. Nothing: execute it now, and record its response.
+    /// Returns the response of an executed request. If there is none, execute the request and call
+    /// `record`.
     [[nodiscard]] Fallible<std::optional<Response>> begin(const SessionRequest &request, Duration now)
     {
         onceflight_response *response = nullptr;
@@ -1254,8 +1205,8 @@ public:
         return replayed(code, response);
     }
 
-    /// Records the response of the request that was begun. If it is too large, the table only remembers that the
-    /// request was executed.
+    /// Records the response of the current request. If it is too large, the table records only that
+    /// the request was executed.
     Fallible<void> record(const SessionRequest &request, std::int32_t status, std::string_view body)
     {
         return detail::check(onceflight_sessions_record(get(), detail::bytes(request.client), request.client.size(),
@@ -1263,14 +1214,15 @@ public:
                                                         body.size()));
     }
 
-    /// Closes the request that was begun without a response. It is never executed again; a retry gets TOO_LARGE.
+    /// Ends the current request without a response. It is never executed again, and a retry
+    /// receives ONCEFLIGHT_E_TOO_LARGE.
     Fallible<void> abandon(const SessionRequest &request)
     {
         return detail::check(onceflight_sessions_abandon(get(), detail::bytes(request.client), request.client.size(),
                                                          request.incarnation, request.seq));
     }
 
-    /// Returns the response of a request, if it was executed here. Changes nothing.
+    /// Returns the response of a request that this replica has executed. The table is unchanged.
     [[nodiscard]] Fallible<std::optional<Response>> peek(std::string_view client, std::uint64_t incarnation,
                                                          std::uint64_t seq) const
     {
@@ -1279,7 +1231,7 @@ public:
         return replayed(code, response);
     }
 
-    /// The same, and compares the digest as `begin` does.
+    /// Like the other overload, and compares the digest as `begin` does.
     [[nodiscard]] Fallible<std::optional<Response>> peek(const SessionRequest &request) const
     {
         onceflight_response *response = nullptr;
@@ -1289,36 +1241,38 @@ public:
         return replayed(code, response);
     }
 
+    /// Restarts a session's timeout.
     Fallible<void> keep_alive(std::string_view client, std::uint64_t incarnation, Duration now)
     {
         ONCEFLIGHT_LET(time, detail::positive(now));
         return detail::check(onceflight_sessions_keep_alive(get(), detail::bytes(client), client.size(), incarnation, time));
     }
 
-    /// Ends the session of this incarnation. A late copy of the entry changes nothing.
+    /// Ends the session of one incarnation. A delayed duplicate of the entry has no effect.
     Fallible<void> unregister(std::string_view client, std::uint64_t incarnation)
     {
         return detail::check(onceflight_sessions_unregister_incarnation(get(), detail::bytes(client), client.size(), incarnation));
     }
 
-    /// Changes the limits that are set. Make this an entry of the log.
+    /// Changes the limits that are set. Apply this from a log entry.
     Fallible<void> set_limits(const SessionLimits &limits)
     {
         ONCEFLIGHT_TRY(limits.check());
         return detail::check(onceflight_sessions_set_limits(get(), limits.get()));
     }
 
-    /// From here on, incarnations are unique also after a restore from a backup. A table whose log an earlier release may have
-    /// begun counts until then. Make this an entry of the log when all replicas have this release.
+    /// Switches to incarnations that stay unique after a restore from a backup. See
+    /// onceflight_sessions_upgrade.
     Fallible<void> upgrade() { return detail::check(onceflight_sessions_upgrade(get())); }
 
-    /// Ends a client's session, whichever incarnation it is. A late copy of the entry ends the client's next session too.
+    /// Ends a client's session, whatever its incarnation. A delayed duplicate of the entry also
+    /// ends the client's next session.
     Fallible<void> unregister(std::string_view client)
     {
         return detail::check(onceflight_sessions_unregister(get(), detail::bytes(client), client.size()));
     }
 
-    /// Drops the sessions whose timeout has passed, and returns how many.
+    /// Removes the sessions that have timed out, and returns their number.
     Fallible<std::uint64_t> expire(Duration now)
     {
         std::uint64_t expired = 0;
@@ -1327,7 +1281,8 @@ public:
         return expired;
     }
 
-    /// Returns a snapshot of the table, as the body of a response. Store it together with a snapshot of your state.
+    /// Returns a snapshot as the body of a response. Store it together with the snapshot of your
+    /// state.
     [[nodiscard]] Fallible<Response> snapshot() const
     {
         onceflight_response *bytes = nullptr;
@@ -1335,10 +1290,11 @@ public:
         return Response(bytes);
     }
 
-    /// Call this when the node leads and has applied what was committed before: `clock` goes on from the last time in the
-    /// log.
+    /// Starts `clock` at the last timestamp in the log. Call this once the node is the leader and
+    /// has applied all committed entries.
     Fallible<void> start_clock() { return detail::check(onceflight_sessions_start_clock(get())); }
-    /// Returns the time for the next entry that this leader proposes. It reads no wall clock.
+    /// Returns the timestamp for the next entry that this leader proposes. It does not depend on
+    /// the wall clock.
     [[nodiscard]] Fallible<milliseconds> clock() const
     {
         std::uint64_t now = 0;
@@ -1346,12 +1302,14 @@ public:
         return milliseconds(static_cast<milliseconds::rep>(now));
     }
 
-    /// Calls `put(client, row)` for each row that has changed since the last save, for a database of your own. Do this
-    /// in the transaction that changes your state. Both are optional views. No client: the table's own row. No row:
-    /// delete the client's. If the transaction doesn't commit, load the table from the database again.
+    /// Calls `put(client, row)` for each row that has changed since the last save. Write the rows
+    /// in the transaction that changes your state, and reload the table if it does not commit.
     ///
-    /// The first save of a table that wasn't loaded calls `delete_all()` before that, because the rows in the database
-    /// belong to an earlier table.
+    /// Both arguments are optional string views. An absent client means the table's own row, and an
+    /// absent row means that the client's row must be deleted.
+    ///
+    /// The first save of a table that was not loaded calls `delete_all()` first, because existing
+    /// rows belong to an earlier table.
     template <typename Put, typename DeleteAll>
     Fallible<void> save(Put &&put, DeleteAll &&delete_all)
     {
@@ -1368,13 +1326,14 @@ public:
         return Fallible<void>();
     }
 
+    /// Like the other overload, without deleting the rows of an earlier table.
     template <typename Put>
     Fallible<void> save(Put &&put)
     {
         return save(std::forward<Put>(put), [] {});
     }
 
-    /// Makes a table from the rows that were saved: its own, and those of all clients in any order.
+    /// Creates a table from saved rows: the table's own row, and the clients' rows in any order.
     [[nodiscard]] static Fallible<Sessions> load(std::string_view table, const std::vector<std::string_view> &rows)
     {
         onceflight_sessions *sessions = nullptr;
@@ -1396,7 +1355,7 @@ public:
 private:
     explicit Sessions(onceflight_sessions *owned) noexcept : handle_(owned) {}
 
-    /// NULL: there is none.
+    /// Returns null if the request has no digest.
     static Fallible<const std::uint8_t *> digest_of(const SessionRequest &request)
     {
         if (!request.digest.empty() && request.digest.size() != 16)
@@ -1415,6 +1374,12 @@ private:
     std::unique_ptr<onceflight_sessions, detail::Deleter<onceflight_sessions_free>> handle_;
 };
 
+/// @}
+
+// =================================================================================================
+/// @defgroup cpp_utilities Keys, SQL and logging
+/// @{
+
 namespace detail {
 
 inline std::uint8_t *sixteen(std::string &out)
@@ -1425,8 +1390,8 @@ inline std::uint8_t *sixteen(std::string &out)
 
 } // namespace detail
 
-/// Makes a key of 16 bytes from an HTTP request. Each header is one "Name: value". secret has 16 bytes. Without one, a
-/// random one of this process is used.
+/// Derives a 16-byte key from an HTTP request. Each header is a line "Name: value". `secret` has 16
+/// bytes, and defaults to a random value for this process.
 [[nodiscard]] inline Fallible<std::string> request_key(const std::string &method, const std::string &url,
                                                        const std::vector<std::string_view> &headers = {},
                                                        std::string_view body = {}, const std::uint8_t *secret = nullptr)
@@ -1438,7 +1403,8 @@ inline std::uint8_t *sixteen(std::string &out)
     return key;
 }
 
-/// Makes a fingerprint of 16 bytes from the fields of a payload. secret has 16 bytes. Without one, a fixed one is used.
+/// Derives a 16-byte fingerprint from the fields of a payload. `secret` has 16 bytes, and defaults
+/// to a fixed value.
 [[nodiscard]] inline Fallible<std::string> fingerprint(const std::vector<std::string_view> &fields,
                                                        const std::uint8_t *secret = nullptr)
 {
@@ -1448,7 +1414,8 @@ inline std::uint8_t *sixteen(std::string &out)
     return digest;
 }
 
-/// Returns the text of a SQL statement, for a transaction of your own: see onceflight_sql.
+/// Returns a SQL statement for use in your own transaction. See onceflight_sql. This function needs
+/// a library that was built with a store.
 [[nodiscard]] inline Fallible<std::string> sql(const std::string &url, const std::string &statement)
 {
     std::size_t size = 0;
@@ -1461,8 +1428,8 @@ inline std::uint8_t *sixteen(std::string &out)
     return text;
 }
 
-/// Returns the next line of the library's log, or nothing if none comes in time: see onceflight_log_next. Lines are kept from the
-/// first call on.
+/// Returns the next line of the library's log, or nothing after the timeout. Lines are collected
+/// from the first call on. See onceflight_log_next.
 [[nodiscard]] inline Fallible<std::optional<std::string>> next_log_line(Duration timeout = {})
 {
     std::string line;
@@ -1479,6 +1446,493 @@ inline std::uint8_t *sixteen(std::string &out)
     return line;
 }
 
+/// @}
+
+// =================================================================================================
+// Implementation
+
+namespace detail {
+
+/// The address of this variable identifies a type. It is not const, because linkers may merge
+/// constants.
+template <typename T>
+inline char type_mark = 0;
+
+/// Identifies a type. Each plugin may have its own mark, so `type_info` is compared too if both
+/// modules have RTTI.
+struct Type {
+    template <typename T>
+    static Type of() noexcept
+    {
+#if defined(__cpp_rtti) || defined(__GXX_RTTI) || defined(_CPPRTTI)
+        return {&type_mark<T>, &typeid(T)};
+#else
+        return {&type_mark<T>, nullptr};
+#endif
+    }
+    bool operator==(const Type &other) const noexcept
+    {
+        return mark == other.mark || (info != nullptr && other.info != nullptr && *info == *other.info);
+    }
+
+    const char *mark;
+    const std::type_info *info;
+};
+
+/// The object that a response carries: a result or an exception, with its type.
+struct Shared {
+    static const Shared *in(const onceflight_response *response) noexcept
+    {
+        return static_cast<const Shared *>(onceflight_response_object(response));
+    }
+
+    template <typename T>
+    static std::unique_ptr<Shared> of(std::shared_ptr<const T> object)
+    {
+        return std::make_unique<Shared>(Shared{Type::of<T>(), std::move(object)});
+    }
+    static void destroy(void *owned) { delete static_cast<Shared *>(owned); }
+
+    /// Returns null if the response has no object of type `T`.
+    template <typename T>
+    static std::shared_ptr<const T> get(const onceflight_response *response) noexcept
+    {
+        const auto *shared = in(response);
+        return shared && shared->type == Type::of<T>() ? std::static_pointer_cast<const T>(shared->object) : nullptr;
+    }
+
+    Type type;
+    std::shared_ptr<const void> object;
+};
+
+/// The form in which followers receive a failure of the work.
+using Failure = std::conditional_t<ONCEFLIGHT_EXCEPTIONS, std::exception_ptr, Error>;
+
+/// The return type of the work, which may take the lead as its argument.
+template <typename Work, bool takes_lead = std::is_invocable_v<Work, Lead &>>
+struct Returned : std::invoke_result<Work, Lead &> {};
+template <typename Work>
+struct Returned<Work, false> : std::invoke_result<Work> {};
+
+/// Removes Expected from a type.
+template <typename T>
+struct Unwrapped {
+    using type = T;
+};
+template <typename T>
+struct Unwrapped<Expected<T>> {
+    using type = T;
+};
+template <typename Work>
+using Made = typename Unwrapped<typename Returned<Work>::type>::type;
+
+template <typename Work>
+typename Returned<Work>::type call(Work &&work, Lead &lead)
+{
+    if constexpr (std::is_invocable_v<Work, Lead &>)
+        return std::invoke(std::forward<Work>(work), lead);
+    else
+        return std::invoke(std::forward<Work>(work));
+}
+
+/// Calls the work and converts its value to `T`. `convert` receives a function that returns the
+/// value, because the value may not be movable.
+template <typename T, typename Work, typename Convert>
+Fallible<T> make(Work &&work, Lead &lead, const Convert &convert)
+{
+    if constexpr (std::is_same_v<Made<Work>, typename Returned<Work>::type>) {
+        return convert([&]() -> Made<Work> { return detail::call(std::forward<Work>(work), lead); });
+    } else {
+        auto result = detail::call(std::forward<Work>(work), lead);
+        if (!result)
+            ONCEFLIGHT_FAIL(result.error());
+        return convert([&]() -> Made<Work> { return *std::move(result); });
+    }
+}
+
+/// A type that converts to numbers as well as to strings, such as a JSON value, is an object.
+template <typename T>
+inline constexpr bool is_bytes = std::is_convertible_v<T, Body> || std::is_convertible_v<T, std::string_view> ||
+                                 (std::is_convertible_v<T, std::string> && !std::is_convertible_v<T, double>);
+
+template <typename T>
+using Plain = std::remove_cv_t<std::remove_reference_t<T>>;
+
+/// Removes Cached from a type.
+template <typename T>
+struct Uncached {
+    using type = T;
+};
+template <typename T>
+struct Uncached<Cached<T>> {
+    using type = T;
+};
+template <typename Work>
+using ObjectOf = typename Uncached<Plain<Made<Work>>>::type;
+
+template <typename Work, typename Key>
+struct RunValue<Work, Key, std::enable_if_t<std::is_convertible_v<Key, Request> && !std::is_void_v<Made<Work>>>> {
+    using type = std::conditional_t<is_bytes<Made<Work>>, Answer, Result<ObjectOf<Work>>>;
+};
+template <typename Work, typename Key>
+struct RunVoid<Work, Key, std::enable_if_t<std::is_convertible_v<Key, Request> && std::is_void_v<Made<Work>>>> {
+    using type = Answer;
+};
+
+/// The status of a response that carries a failure message. It is the same in every language.
+inline constexpr std::int32_t failed_status = 0x6661696c; // "fail"
+
+/// Fails with the leader's failure, if the response describes one.
+inline Fallible<void> check_failure(const Response &response)
+{
+    if (response.status() != failed_status)
+        return Fallible<void>();
+    if (const auto failure = Shared::get<Failure>(response.get()))
+#if ONCEFLIGHT_EXCEPTIONS
+        std::rethrow_exception(*failure);
+#else
+        return *failure;
+#endif
+    // The Python package reports a result that it could not store as a failure, in JSON.
+    if (response.body().find(R"("kind": "onceflight.errors.NotKept")") != std::string_view::npos)
+        ONCEFLIGHT_FAIL(Error(ONCEFLIGHT_E_NOT_KEPT, onceflight_strerror(ONCEFLIGHT_E_NOT_KEPT)));
+    ONCEFLIGHT_FAIL(WorkFailed(response.body()));
+}
+
+/// Fails unless the response is a result in bytes.
+inline Fallible<void> check_bytes(const Response &response)
+{
+    ONCEFLIGHT_TRY(check_failure(response));
+    if (Shared::in(response.get()) != nullptr)
+        ONCEFLIGHT_FAIL(Error(ONCEFLIGHT_E_INVALID, "this key has an object as its result: use another key for each type"));
+    return Fallible<void>();
+}
+
+/// Returns the response's object, which must be a `T`.
+template <typename T>
+Fallible<std::shared_ptr<const T>> object_of(const Response &response)
+{
+    ONCEFLIGHT_TRY(check_failure(response));
+    auto object = Shared::get<T>(response.get());
+    if (!object)
+        ONCEFLIGHT_FAIL(Error(ONCEFLIGHT_E_INVALID, "this key has a result of another type: use another key for each type"));
+    return object;
+}
+
+/// Wraps a failure for the followers. Returns null if memory is exhausted, or for a foreign
+/// exception such as that of a cancelled thread.
+inline std::unique_ptr<Shared> share(const Failure &failure) noexcept
+{
+#if ONCEFLIGHT_EXCEPTIONS
+    try {
+        return failure ? Shared::of(std::make_shared<const Failure>(failure)) : nullptr;
+    } catch (const std::bad_alloc &) {
+        return nullptr;
+    }
+#else
+    return Shared::of(std::make_shared<const Failure>(failure));
+#endif
+}
+
+} // namespace detail
+
+inline Table::Table() : Table(Options()) {}
+
+inline Table::Table(const Options &options) : Table(detail::must<Table>(create(options))) {}
+
+inline Fallible<Table> Table::create()
+{
+    return create(Options());
+}
+
+inline Fallible<Table> Table::create(const Options &options)
+{
+    onceflight_table *table = nullptr;
+    ONCEFLIGHT_TRY(options.check());
+    ONCEFLIGHT_TRY(detail::check(onceflight_table_new(options.get(), &table)));
+    return Table(table, false);
+}
+
+inline Fallible<Table> Table::open(const std::string &url)
+{
+    return open(url, Options());
+}
+
+inline Fallible<Table> Table::open(const std::string &url, const Options &options)
+{
+    onceflight_table *table = nullptr;
+    ONCEFLIGHT_TRY(options.check());
+    ONCEFLIGHT_TRY(detail::check(onceflight_table_open(url.c_str(), options.get(), &table)));
+    return Table(table, url != "memory:");
+}
+
+inline Table &Table::operator=(Table &&other) noexcept
+{
+    Table taken(std::move(other));
+    std::swap(handle_, taken.handle_);
+    std::swap(stored_, taken.stored_);
+    return *this;
+}
+
+inline Table::~Table()
+{
+    if (handle_)
+        onceflight_table_close(handle_.get());
+}
+
+inline Fallible<Outcome> Table::begin(const Request &request) const
+{
+    onceflight_lead lead = 0;
+    onceflight_response *response = nullptr;
+    const onceflight_request raw = request.raw();
+    const auto code = onceflight_begin_request(handle_.get(), &raw, &lead, &response);
+    ONCEFLIGHT_TRY(detail::check(code));
+    return Outcome(code, Lead(handle_, lead), response);
+}
+
+template <typename Work, typename Key>
+Fallible<typename detail::RunValue<Work, Key>::type> Table::run(Key &&request, Work &&work, const char *caller) const
+{
+    using Made = detail::Made<Work>;
+    if constexpr (detail::is_bytes<Made>) {
+        return run_bytes(std::forward<Key>(request), caller, [&](Lead &lead) {
+            return detail::make<Body>(std::forward<Work>(work), lead, [](auto value) { return detail::body_of(value()); });
+        });
+    } else {
+        using Object = detail::ObjectOf<Work>;
+        static_assert(std::is_constructible_v<detail::Plain<Made>, Made> || !std::is_reference_v<Made>,
+                      "the work returns a reference to what can't be copied: return a pointer or a std::shared_ptr");
+        return run_object<Object>(std::forward<Key>(request), caller, [&](Lead &lead) {
+            return detail::make<Cached<Object>>(std::forward<Work>(work), lead, [](auto value) -> Cached<Object> {
+                if constexpr (std::is_same_v<detail::Plain<decltype(value())>, Cached<Object>>)
+                    return value();
+                else
+                    return {std::shared_ptr<const Object>(new Object(value())), ONCEFLIGHT_DEFAULT, 0};
+            });
+        });
+    }
+}
+
+template <typename Work, typename Key>
+Fallible<typename detail::RunVoid<Work, Key>::type> Table::run(Key &&request, Work &&work, const char *caller) const
+{
+    return run_bytes(std::forward<Key>(request), caller, [&](Lead &lead) {
+        return detail::make<Body>(std::forward<Work>(work), lead, [](auto value) { return value(), Body(); });
+    });
+}
+
+/// Begins the request of a `run`. A plain key is not copied into a Request, which would allocate.
+template <typename Key>
+std::int32_t Table::begin_run(Key &&request, onceflight_lead &lead, onceflight_response *&response) const
+{
+    const auto start = [&](onceflight_request &&raw) {
+        raw.flags |= ONCEFLIGHT_SAME_THREAD | ONCEFLIGHT_BACK_OFF;
+        return onceflight_begin_request(handle_.get(), &raw, &lead, &response);
+    };
+    if constexpr (std::is_convertible_v<Key, std::string_view> && !std::is_base_of_v<Request, detail::Plain<Key>>) {
+        const std::string_view key = std::forward<Key>(request);
+        onceflight_request raw = ONCEFLIGHT_REQUEST_INIT;
+        raw.key = detail::bytes(key);
+        raw.key_len = key.size();
+        return start(std::move(raw));
+    } else {
+        const Request &converted = std::forward<Key>(request);
+        return start(converted.raw());
+    }
+}
+
+template <typename Key, typename Make>
+Fallible<Answer> Table::run_bytes(Key &&request, const char *caller, const Make &make) const
+{
+    onceflight_lead id = 0;
+    onceflight_response *owned = nullptr;
+    const auto begun = begin_run(std::forward<Key>(request), id, owned);
+    ONCEFLIGHT_TRY(detail::check(begun));
+    if (owned != nullptr) {
+        Response response(owned);
+        ONCEFLIGHT_TRY(detail::check_bytes(response));
+        return Answer(begun == ONCEFLIGHT_SHARED ? Role::shared : Role::replayed, std::move(response));
+    }
+    Lead lead(handle_, id);
+    ONCEFLIGHT_LET(body, attempt(lead, caller, make));
+    if (begun == ONCEFLIGHT_BYPASS)
+        return Answer(Role::bypassed, std::move(body));
+    std::uint64_t followers = 0;
+    const auto code = onceflight_complete_counted(lead.table_.get(), lead.id_, body.status, detail::bytes(body.data),
+                                                  body.data.size(), &followers);
+    ONCEFLIGHT_LET(ran, finish(lead, code, body.status, followers));
+    return Answer(ran, std::move(body));
+}
+
+template <typename Object, typename Key, typename Make>
+Fallible<Result<Object>> Table::run_object(Key &&request, const char *caller, const Make &make) const
+{
+    if (stored_)
+        ONCEFLIGHT_FAIL(Error(ONCEFLIGHT_E_INVALID, "other processes can't share a C++ object: over a store, the work "
+                                                    "returns nothing, a Body, or bytes as a std::string or std::string_view"));
+    // This must precede `begin`. It may wait for a plugin that is being loaded, and that plugin's
+    // constructors may wait for this key.
+    ONCEFLIGHT_TRY(detail::check(onceflight_keep_loaded(caller)));
+    onceflight_lead id = 0;
+    onceflight_response *owned = nullptr;
+    const auto begun = begin_run(std::forward<Key>(request), id, owned);
+    ONCEFLIGHT_TRY(detail::check(begun));
+    if (owned != nullptr) {
+        ONCEFLIGHT_LET(theirs, detail::object_of<Object>(Response(owned)));
+        return Result<Object>(begun == ONCEFLIGHT_SHARED ? Role::shared : Role::replayed, std::move(theirs));
+    }
+    Lead lead(handle_, id);
+    ONCEFLIGHT_LET(made, attempt(lead, caller, make));
+    if (begun == ONCEFLIGHT_BYPASS)
+        return Result<Object>(Role::bypassed, std::move(made.object_));
+    auto shared = detail::Shared::of(made.object_);
+    std::uint64_t followers = 0;
+    const auto code = onceflight_complete_object_for(lead.table_.get(), lead.id_, shared.get(), detail::Shared::destroy,
+                                                     made.ttl_ms_, made.weight_, &followers);
+    if (code == ONCEFLIGHT_OK)
+        static_cast<void>(shared.release());
+    ONCEFLIGHT_LET(ran, finish(lead, code, 0, followers));
+    return Result<Object>(ran, std::move(made.object_));
+}
+
+/// Runs the work. If it fails, the followers receive the failure and the next attempt its message.
+template <typename Make>
+auto Table::attempt(Lead &lead, const char *caller, const Make &make) const -> decltype(make(lead))
+{
+#if ONCEFLIGHT_EXCEPTIONS
+    try {
+        return make(lead);
+    } catch (const std::exception &error) {
+        fail(lead, error.what(), stored_ ? nullptr : detail::share(std::current_exception()), caller);
+        throw;
+    } catch (...) {
+        const char *text = "the work threw something that is not a std::exception";
+        fail(lead, text, stored_ ? nullptr : detail::share(std::current_exception()), caller);
+        throw;
+    }
+#else
+    auto made = make(lead);
+    if (!made)
+        fail(lead, made.error().what(), stored_ ? nullptr : detail::share(made.error()), caller);
+    return made;
+#endif
+}
+
+/// Abandons the lead, because failed work may have taken effect: the next attempt learns of it, and
+/// `at_most_once` blocks the key. If this call fails, the lead's destructor abandons it.
+inline void Table::fail(Lead &lead, std::string_view text, std::unique_ptr<detail::Shared> failure,
+                        const char *caller) noexcept
+{
+    if (!lead)
+        return;
+    const auto *table = lead.table_.get();
+    onceflight_set_failure(table, lead.id_, detail::bytes(text), text.size());
+    std::uint64_t followers = 0;
+    const auto abandon = [&](std::size_t len) {
+        return failure ? onceflight_abandon_with_object(table, lead.id_, detail::failed_status, detail::bytes(text), len,
+                                                        failure.get(), detail::Shared::destroy, &followers)
+                       : onceflight_abandon_with(table, lead.id_, detail::failed_status, detail::bytes(text), len);
+    };
+    auto code = abandon(text.size());
+    if (code == ONCEFLIGHT_E_TOO_LARGE)
+        code = abandon(0);
+    if (lead.noted(code) == ONCEFLIGHT_OK)
+        static_cast<void>(failure.release());
+    if (followers > 0)
+        onceflight_keep_loaded(caller);
+}
+
+/// Interprets the result code of a completion, and settles the lead if the response was too large.
+inline Fallible<Ran> Table::finish(Lead &lead, std::int32_t code, std::int32_t status, std::uint64_t followers)
+{
+    Ran ran(Role::led);
+    ran.followers_ = followers;
+    if (code == ONCEFLIGHT_E_TOO_LARGE) {
+        ran.kept_ = false;
+        code = onceflight_complete_oversized(lead.table_.get(), lead.id_, status);
+    }
+    if (lead.noted(code) == ONCEFLIGHT_E_STALE || code == ONCEFLIGHT_E_STORE) {
+        ran.role_ = code == ONCEFLIGHT_E_STALE ? Role::overtaken : Role::unrecorded;
+        return ran;
+    }
+    ONCEFLIGHT_TRY(detail::check(code));
+    return ran;
+}
+
+inline Fallible<std::optional<Response>> Table::get(std::string_view key) const
+{
+    onceflight_response *owned = nullptr;
+    ONCEFLIGHT_TRY(detail::check(onceflight_get(handle_.get(), detail::bytes(key), key.size(), &owned)));
+    if (owned == nullptr)
+        return std::nullopt;
+    Response response(owned);
+    ONCEFLIGHT_TRY(detail::check_bytes(response));
+    return response;
+}
+
+template <typename T>
+Fallible<std::shared_ptr<const T>> Table::get(std::string_view key) const
+{
+    onceflight_response *owned = nullptr;
+    ONCEFLIGHT_TRY(detail::check(onceflight_get(handle_.get(), detail::bytes(key), key.size(), &owned)));
+    if (owned == nullptr)
+        return nullptr;
+    return detail::object_of<std::remove_cv_t<T>>(Response(owned));
+}
+
+template <typename Value>
+Fallible<void> Table::insert(std::string_view key, Value &&value, [[maybe_unused]] std::size_t weight,
+                             [[maybe_unused]] const char *caller) const
+{
+    using Object = detail::Plain<Value>;
+    static_assert(std::is_same_v<Object, typename detail::Uncached<Object>::type>,
+                  "insert always uses the table's TTL: pass the object itself, and its weight as the third argument");
+    if constexpr (detail::is_bytes<Value>) {
+        const Body body = detail::body_of(std::forward<Value>(value));
+        return detail::check(onceflight_insert(handle_.get(), detail::bytes(key), key.size(), body.status,
+                                               detail::bytes(body.data), body.data.size()));
+    } else {
+        ONCEFLIGHT_TRY(detail::check(onceflight_keep_loaded(caller)));
+        auto shared = detail::Shared::of(std::make_shared<const Object>(std::forward<Value>(value)));
+        ONCEFLIGHT_TRY(detail::check(onceflight_insert_object(handle_.get(), detail::bytes(key), key.size(), shared.get(),
+                                                              detail::Shared::destroy, weight)));
+        static_cast<void>(shared.release());
+        return Fallible<void>();
+    }
+}
+
+inline Fallible<void> Table::forget(std::string_view key) const
+{
+    return detail::check(onceflight_forget(handle_.get(), detail::bytes(key), key.size()));
+}
+
+inline Fallible<void> Table::clear() const
+{
+    return detail::check(onceflight_clear(handle_.get()));
+}
+
+inline Fallible<void> Table::close() const
+{
+    return detail::check(onceflight_table_close(handle_.get()));
+}
+
+inline Fallible<void> Table::close_wait() const
+{
+    return close_wait(forever);
+}
+
+inline Fallible<void> Table::close_wait(Duration wait) const
+{
+    return detail::check(onceflight_table_close_wait(handle_.get(), detail::count(wait)));
+}
+
+inline Fallible<onceflight_stats> Table::stats() const
+{
+    onceflight_stats stats = ONCEFLIGHT_STATS_INIT;
+    ONCEFLIGHT_TRY(detail::check(onceflight_table_stats(handle_.get(), &stats)));
+    return stats;
+}
+
 #if !ONCEFLIGHT_EXCEPTIONS
 } // namespace without_exceptions
 #endif
@@ -1489,4 +1943,5 @@ inline std::uint8_t *sixteen(std::string &out)
 #undef ONCEFLIGHT_TRY
 #undef ONCEFLIGHT_LET
 
-#endif
+#endif // C++17
+#endif // ONCEFLIGHT_HPP

@@ -47,6 +47,17 @@ void the_error_of_the_work_is_everybodys_and_not_kept()
     CHECK(next->role() == Role::led && next->body() == "no such level");
 }
 
+void cache_calls_return_their_errors()
+{
+    const Table table(Options().completed_ttl(1h));
+    CHECK(table.insert("text", "page") && table.insert("number", 7));
+    CHECK(table.get("text").value()->body() == "page" && *table.get<int>("number").value() == 7);
+    EXPECT(ONCEFLIGHT_E_INVALID, code(table.get<int>("text")));
+    CHECK(table.clear() && !table.get("text").value() && !table.get<int>("number").value());
+    CHECK(*table.run("number", [] { return Cached(8).weight(100); }).value() == 8);
+    EXPECT(ONCEFLIGHT_E_INVALID, code(Table().insert("number", 7)));
+}
+
 void a_wrong_option_is_the_error_of_its_table()
 {
     const auto wrong = Options().lease(0ms).max_waiters(1);
@@ -98,6 +109,7 @@ int main()
 {
     RUN(run_returns_whatever_the_work_makes);
     RUN(the_error_of_the_work_is_everybodys_and_not_kept);
+    RUN(cache_calls_return_their_errors);
     RUN(a_wrong_option_is_the_error_of_its_table);
     RUN(leads_and_queues_return_their_errors);
     RUN(sessions_return_their_errors);
