@@ -59,10 +59,11 @@ impl onceflight_request {
     /// As for [`read`].
     #[inline(always)]
     pub(super) unsafe fn if_plain(request: *const Self) -> Option<Self> {
+        if request.is_null() {
+            return None;
+        }
         // SAFETY: the pointer is not NULL, and the struct begins with its size.
-        if request.is_null()
-            || unsafe { request.cast::<usize>().read_unaligned() } != size_of::<Self>()
-        {
+        if unsafe { request.cast::<usize>().read_unaligned() } != size_of::<Self>() {
             return None;
         }
         // SAFETY: the caller's struct has the size of ours.
