@@ -1,7 +1,9 @@
-//! The library's threads have the usual priority, and may run on any core.
+//! Starts the library's threads with a scheduling policy that lets them run.
 //!
-//! A thread inherits both from the one that starts it. Behind a busy real-time thread, on its core, a heartbeat would never run. It couldn't
-//! change that by itself either. So the starter changes it.
+//! A thread normally inherits the policy, CPU affinity and niceness of its creator, so `taskset`
+//! and `nice` apply to the whole process. Real-time creators are the exception: a thread with the
+//! same priority and CPU as a busy real-time thread never runs, and leases would expire. Such a
+//! thread cannot change its own settings either, so the creator resets them.
 
 use std::io;
 use std::sync::Arc;
@@ -10,61 +12,83 @@ use std::thread::{Builder, park};
 
 use crate::platform::signals;
 
-/// Starts a thread that takes no signals, and leaves it to itself.
+/// Starts a detached thread with all signals blocked.
 pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
-    // The thread must not end before it is changed: the system would then change the starter.
-    let changed = Arc::new(AtomicBool::new(false));
-    let is_changed = Arc::clone(&changed);
+    let builder = Builder::new().name(name.into());
+    if system::is_real_time() {
+        spawn_with_default_scheduling(builder, work)
+    } else {
+        signals::blocked(|| builder.spawn(work)).map(drop)
+    }
+}
+
+fn spawn_with_default_scheduling(
+    builder: Builder,
+    work: impl FnOnce() + Send + 'static,
+) -> io::Result<()> {
+    // The thread waits for the reset. If it had already exited, its ID would be 0, and the system
+    // calls would apply to the creator instead.
+    let reset = Arc::new(AtomicBool::new(false));
+    let is_reset = Arc::clone(&reset);
     let thread = signals::blocked(|| {
-        Builder::new().name(name.into()).spawn(move || {
-            while !is_changed.load(Ordering::Acquire) {
+        builder.spawn(move || {
+            while !is_reset.load(Ordering::Acquire) {
                 park();
             }
             system::reset_niceness();
             work();
         })
     })?;
-    system::reset_scheduling(&thread);
-    changed.store(true, Ordering::Release);
+    system::reset_policy_and_affinity(&thread);
+    reset.store(true, Ordering::Release);
     thread.thread().unpark();
     Ok(())
 }
 
-/// Each setting is changed only if it is unusual, since a sandbox may forbid these calls. What the system refuses stays.
+/// Errors are ignored: if a sandbox rejects a call, the thread keeps the inherited setting.
 #[cfg(target_os = "linux")]
-#[allow(unsafe_code)] // the standard library has no priorities and no affinity
+#[allow(unsafe_code)] // The standard library has no API for priorities or affinity.
 mod system {
     use std::mem;
     use std::os::unix::thread::JoinHandleExt;
     use std::thread::JoinHandle;
 
-    /// Of a thread that the calling one has just started, and that lives.
-    pub(super) fn reset_scheduling(thread: &JoinHandle<()>) {
-        #[allow(clippy::unnecessary_cast)] // with musl it is a pointer
+    /// Returns whether the calling thread has a real-time scheduling policy.
+    pub(super) fn is_real_time() -> bool {
+        const SCHED_DEADLINE: libc::c_int = 6;
+        // SAFETY: The call takes only integers. It is made directly because musl's wrapper
+        // always fails.
+        let policy = unsafe { libc::syscall(libc::SYS_sched_getscheduler, 0) };
+        libc::c_int::try_from(policy).is_ok_and(|policy| {
+            let policy = policy & !libc::SCHED_RESET_ON_FORK;
+            matches!(policy, libc::SCHED_FIFO | libc::SCHED_RR | SCHED_DEADLINE)
+        })
+    }
+
+    /// Gives a running thread the default policy and allows it to use every CPU.
+    pub(super) fn reset_policy_and_affinity(thread: &JoinHandle<()>) {
+        #[allow(clippy::unnecessary_cast)] // In musl, `pthread_t` is a pointer.
         let thread = thread.as_pthread_t() as libc::pthread_t;
         let size = size_of::<libc::cpu_set_t>();
-        // SAFETY: the handle keeps `thread` valid. Both structs are plain numbers, and each call gets the size of the set.
+        // SAFETY: The handle keeps `thread` valid. All-zero bytes are a valid value of both
+        // structs, and each call receives the size of the set.
         unsafe {
-            if libc::syscall(libc::SYS_sched_getscheduler, 0)
-                != libc::c_long::from(libc::SCHED_OTHER)
-            {
-                libc::pthread_setschedparam(thread, libc::SCHED_OTHER, &mem::zeroed());
-            }
-            let mut cores: libc::cpu_set_t = mem::zeroed();
-            if libc::sched_getaffinity(0, size, &raw mut cores) == 0
-                && libc::c_long::from(libc::CPU_COUNT(&cores))
+            libc::pthread_setschedparam(thread, libc::SCHED_OTHER, &mem::zeroed());
+            let mut cpus: libc::cpu_set_t = mem::zeroed();
+            if libc::sched_getaffinity(0, size, &raw mut cpus) == 0
+                && libc::c_long::from(libc::CPU_COUNT(&cpus))
                     < libc::sysconf(libc::_SC_NPROCESSORS_CONF)
             {
-                // The system leaves out those that don't exist, or that a container doesn't have.
-                (0..8 * size).for_each(|core| libc::CPU_SET(core, &mut cores));
-                libc::pthread_setaffinity_np(thread, size, &raw const cores);
+                // The kernel ignores CPUs that do not exist or lie outside the process's cpuset.
+                (0..8 * size).for_each(|cpu| libc::CPU_SET(cpu, &mut cpus));
+                libc::pthread_setaffinity_np(thread, size, &raw const cpus);
             }
         }
     }
 
-    /// Of the calling thread: on Linux, each has its own.
+    /// Resets the niceness of the calling thread. Linux keeps one value per thread.
     pub(super) fn reset_niceness() {
-        // SAFETY: the calls take only numbers.
+        // SAFETY: The calls take only integers.
         unsafe {
             if libc::getpriority(libc::PRIO_PROCESS, 0) != 0 {
                 libc::setpriority(libc::PRIO_PROCESS, 0, 0);
@@ -75,7 +99,11 @@ mod system {
 
 #[cfg(not(target_os = "linux"))]
 mod system {
-    pub(super) fn reset_scheduling(_: &std::thread::JoinHandle<()>) {}
+    pub(super) fn is_real_time() -> bool {
+        false
+    }
+
+    pub(super) fn reset_policy_and_affinity(_: &std::thread::JoinHandle<()>) {}
 
     pub(super) fn reset_niceness() {}
 }
@@ -88,36 +116,71 @@ mod tests {
 
     use super::*;
 
-    /// The calling thread's policy and cores.
-    fn scheduling() -> (String, String) {
-        let read = |file| fs::read_to_string(format!("/proc/thread-self/{file}")).unwrap();
-        let (stat, status) = (read("stat"), read("status"));
-        let policy = stat.rsplit_once(") ").unwrap().1.split(' ').nth(38).unwrap();
-        let cores = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:\t"));
-        (policy.into(), cores.unwrap().into())
+    #[derive(Debug, PartialEq)]
+    struct Scheduling {
+        policy: i32,
+        niceness: i32,
+        cpus: String,
     }
 
-    fn of_a_new_thread() -> (String, String) {
-        let (tell, hear) = mpsc::channel();
-        spawn("onceflight-test", move || tell.send(scheduling()).unwrap()).unwrap();
-        hear.recv().unwrap()
+    fn current() -> Scheduling {
+        let read = |file| fs::read_to_string(format!("/proc/thread-self/{file}")).unwrap();
+        let (stat, status) = (read("stat"), read("status"));
+        let fields: Vec<_> = stat.rsplit_once(") ").unwrap().1.split(' ').collect();
+        let cpus = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:\t"));
+        Scheduling {
+            policy: fields[38].parse().unwrap(),
+            niceness: fields[16].parse().unwrap(),
+            cpus: cpus.unwrap().into(),
+        }
+    }
+
+    fn of_library_thread() -> Scheduling {
+        let (sender, receiver) = mpsc::channel();
+        spawn("onceflight-test", move || sender.send(current()).unwrap()).unwrap();
+        receiver.recv().unwrap()
+    }
+
+    /// Runs a command with the calling thread's ID as its last argument.
+    fn apply(command: &str) -> bool {
+        let mut words = command.split(' ');
+        let id = crate::platform::thread::system::id().to_string();
+        Command::new(words.next().unwrap()).args(words).arg(id).output().unwrap().status.success()
+    }
+
+    fn pin_to_one_cpu() {
+        let cpu: String = current().cpus.chars().take_while(char::is_ascii_digit).collect();
+        assert!(apply(&format!("taskset -c -p {cpu}")));
     }
 
     #[test]
-    fn a_thread_inherits_neither_policy_nor_cores() {
-        let usual = of_a_new_thread();
-        let starter = thread::spawn(|| {
-            let id = crate::platform::thread::system::id().to_string();
-            let core: String = scheduling().1.chars().take_while(char::is_ascii_digit).collect();
-            // Every user may choose this policy.
-            for words in [["chrt", "--batch", "-p", "0"], ["taskset", "-c", "-p", &core]] {
-                let set = Command::new(words[0]).args(&words[1..]).arg(&id).output().unwrap();
-                assert!(set.status.success(), "{set:?}");
-            }
-            let started = of_a_new_thread();
-            assert_eq!(scheduling(), ("3".into(), core), "the starter keeps its own");
-            started
+    fn thread_inherits_policy_affinity_and_niceness() {
+        let creator = thread::spawn(|| {
+            pin_to_one_cpu();
+            assert!(apply("renice --priority 19 --pid") && apply("chrt --batch -p 0"));
+            assert_eq!((current().policy, current().niceness), (libc::SCHED_BATCH, 19));
+            assert_eq!(of_library_thread(), current());
         });
-        assert_eq!(starter.join().unwrap(), usual);
+        creator.join().unwrap();
+    }
+
+    #[test]
+    fn thread_of_real_time_creator_gets_default_policy_and_all_cpus() {
+        for policy in ["--fifo", "--rr", "--fifo --reset-on-fork"] {
+            let creator = thread::spawn(move || {
+                // Asking for every CPU shows which ones the cpuset allows.
+                assert!(apply("taskset -c -p 0-1023"));
+                let all_cpus = current().cpus;
+                pin_to_one_cpu();
+                if !apply(&format!("chrt {policy} -p 1")) {
+                    return eprintln!("skipped: a real-time policy needs CAP_SYS_NICE");
+                }
+                let before = current();
+                let started = of_library_thread();
+                assert_eq!((started.policy, started.cpus), (libc::SCHED_OTHER, all_cpus));
+                assert_eq!(current(), before, "the creator must keep its settings");
+            });
+            creator.join().unwrap();
+        }
     }
 }
