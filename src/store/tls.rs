@@ -4,6 +4,8 @@
 //! this module's own: a process may have another one, or none.
 
 mod keys;
+#[cfg(feature = "postgres")]
+pub(crate) mod postgres;
 mod provider;
 mod records;
 

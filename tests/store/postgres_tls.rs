@@ -71,13 +71,22 @@ fn trusting(mode: &str, authority: &Authority) -> String {
     format!("{mode}&sslrootcert={}", authority.certificate().display())
 }
 
-/// One server for all three, in this order: each leaves it more demanding.
+/// One server for all steps, in this order: each leaves it more demanding.
 #[test]
 fn a_server_is_reached_as_by_libpq() {
     let (server, ours) = (Server::start(), Authority::new());
     a_password_file_opens_what_its_url_has_no_password_for(&server);
     each_mode_looks_at_as_much_as_in_libpq(&server, &ours);
+    scram_is_bound_to_the_server_certificate(&server, &ours);
     a_server_may_want_tls_and_a_certificate(&server, &ours);
+}
+
+/// The role `ada` must log in with SCRAM since the first step.
+fn scram_is_bound_to_the_server_certificate(server: &Server, ours: &Authority) {
+    server.show(&ours.issue("IP:127.0.0.1"), ours);
+    let login = "user=ada&password=a%3Ab&channel_binding=require";
+    server.takes(&format!("require&{login}"));
+    assert!(server.open(&format!("disable&{login}")).is_err());
 }
 
 fn each_mode_looks_at_as_much_as_in_libpq(server: &Server, ours: &Authority) {

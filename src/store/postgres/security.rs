@@ -22,9 +22,7 @@ use crate::store::tls::{self, TlsOptions, Verify};
 #[cfg(feature = "tls")]
 use rustls::version::{TLS12, TLS13};
 #[cfg(feature = "tls")]
-use tokio_postgres::tls::MakeTlsConnect;
-#[cfg(feature = "tls")]
-use tokio_postgres_rustls::MakeRustlsConnect;
+use std::sync::Arc;
 
 /// What a URL says of it.
 #[cfg_attr(not(feature = "tls"), allow(dead_code))] // only `mode` matters
@@ -45,7 +43,7 @@ pub(super) struct Security {
     /// In the order in which they are tried.
     pub(super) modes: &'static [SslMode],
     #[cfg(feature = "tls")]
-    tls: Option<MakeRustlsConnect>,
+    tls: Option<Arc<rustls::ClientConfig>>,
 }
 
 /// For sockets that are files, too.
@@ -80,7 +78,7 @@ impl Security {
         let mut config = tls::config(&options)?.as_ref().clone();
         config.enable_sni = asked.names_host;
         config.alpn_protocols = vec![b"postgresql".into()];
-        Ok(Self { modes, tls: Some(MakeRustlsConnect::new(config)) })
+        Ok(Self { modes, tls: Some(Arc::new(config)) })
     }
 
     #[cfg(not(feature = "tls"))]
@@ -107,7 +105,7 @@ impl Security {
         config.ssl_mode(mode);
         #[cfg(feature = "tls")]
         if let Some(tls) = &self.tls {
-            let Ok(tls) = MakeTlsConnect::<Wire>::make_tls_connect(&mut tls.clone(), host);
+            let tls = tls::postgres::Connector { config: Arc::clone(tls), host: host.into() };
             let (client, driver) = config.connect_raw(wire, tls).await?;
             return Ok((client, Box::new(driver)));
         }
