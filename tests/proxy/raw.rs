@@ -187,6 +187,8 @@ fn what_is_no_request_is_400() {
         "GET  / HTTP/1.1\r\nhost: x\r\n\r\n",
         "GET x HTTP/1.1\r\nhost: x\r\n\r\n",
         "GET http://user@x/ HTTP/1.1\r\nhost: x\r\n\r\n",
+        "GET http://x/ HTTP/1.1\r\n\r\n",
+        "GET http://x:y/ HTTP/1.1\r\nhost: x\r\n\r\n",
         "GET https://x/ HTTP/1.1\r\nhost: x\r\n\r\n",
         "CONNECT x:80 HTTP/1.1\r\nhost: x\r\n\r\n",
         "OPTIONS * HTTP/1.1\r\nhost: x\r\n\r\n",
@@ -325,6 +327,43 @@ fn chunks_are_put_together() {
     assert!(said.contains("\r\n\r\nPOST /a of x: hello, world\n"), "{said}");
     assert!(said.contains("\r\n\r\nPOST /a of x: \n"), "{said}");
     assert!(said.contains(" of 127.0.0.1:") && said.ends_with(": \n"), "{said}");
+}
+
+#[test]
+fn host_header_is_validated() {
+    let backend = telling();
+    let proxy = Proxy::before(&backend, &[]);
+    let valid =
+        ["x", "Shop.example.:8080", "my_app:", "10.0.0.1", "[::1]:80", "%C3%A4.example", ""];
+    let invalid = ["a b", "x/y", "u@x", "x?y", "x#y", "x:y", "x:1:2", "[::1", "[x]", "%g", "\"x\""];
+    for (hosts, status) in [(&valid[..], "200"), (&invalid[..], "400")] {
+        for host in hosts {
+            let request = format!("GET / HTTP/1.1\r\nhost: {host}\r\n\r\n");
+            let said = Client::of(&proxy).say(request).response();
+            assert!(said.starts_with(&format!("HTTP/1.1 {status} ")), "{host}: {said}");
+        }
+    }
+    assert_eq!(backend.seen(), valid.len());
+}
+
+/// `HAProxy` terminates TLS, and forwards the client's scheme over cleartext HTTP/2.
+#[tokio::test]
+async fn cleartext_http_2_accepts_and_forwards_the_https_scheme() {
+    let backend = Backend::start(|_, request| {
+        text(StatusCode::OK, request.headers()["x-forwarded-proto"].to_str().unwrap().to_owned())
+    });
+    // The window would give the second request the first one's response if they counted as equal.
+    let proxy = Proxy::before(&backend, &["--window-ms", "600000"]);
+    let stream = tokio::net::TcpStream::connect(&proxy.address).await.unwrap();
+    let handshake = http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
+    let (mut client, connection) = handshake.await.unwrap();
+    tokio::spawn(connection);
+    for scheme in ["http", "https"] {
+        let request = hyper::Request::get(format!("{scheme}://shop.example/"));
+        let response = client.send_request(request.body(Empty::<Bytes>::new()).unwrap()).await;
+        let body = response.unwrap().into_body().collect().await.unwrap().to_bytes();
+        assert_eq!(body, format!("{scheme}\n"));
+    }
 }
 
 #[test]

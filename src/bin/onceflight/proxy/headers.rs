@@ -9,7 +9,7 @@ use crate::server::Client;
 const FORWARDED: HeaderName = HeaderName::from_static("forwarded");
 pub const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
-const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+pub const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
 /// The idempotency key. Many clients say it by the second name.
 pub fn key_of(headers: &HeaderMap) -> Option<&HeaderValue> {

@@ -1,9 +1,12 @@
 //! Whether a request can be passed on, and to which host and path.
 
+use std::net::Ipv6Addr;
+
 use http::header::HOST;
 use http::uri::PathAndQuery;
 use http::{HeaderName, HeaderValue, Method, Request, Uri, Version};
 
+use super::headers::FORWARDED_PROTO;
 use crate::net::Body;
 use crate::server::{Client, MAX_HEAD};
 
@@ -14,31 +17,42 @@ pub fn is_too_long<B>(request: &Request<B>) -> bool {
         && request.headers().iter().map(len).sum::<usize>() > MAX_HEAD
 }
 
-/// A URL becomes a path and its Host; a path has exactly one Host beside it. With HTTP/1.0 it may have none, and gets the `usual` one.
+/// Validates the `Host` header (RFC 9112, 3.2), and converts an absolute target to a path and a
+/// `Host`. An HTTP/1.0 request without a host gets the `usual` one.
 pub fn normalize(
     request: &mut Request<Body>,
     client: &Client,
     usual: &HeaderValue,
 ) -> Result<(), &'static str> {
     const TARGET: &str = "the target isn't a path or an http URL";
-    let hosts = request.headers().get_all(HOST).iter().count();
-    if hosts > 1 {
-        return Err("there is more than one Host");
-    }
+    let mut hosts = request.headers().get_all(HOST).iter();
+    let has_host = match (hosts.next(), hosts.next()) {
+        (Some(_), Some(_)) => return Err("there is more than one Host"),
+        (Some(host), None) if !is_valid_host(host.as_bytes()) => return Err("the Host is invalid"),
+        (None, _) if request.version() == Version::HTTP_11 => return Err("there is no Host"),
+        (host, _) => host.is_some(),
+    };
     if let Some(authority) = request.uri().authority() {
-        let scheme = request.uri().scheme_str();
-        let known = scheme == Some("http") || client.is_secure && scheme == Some("https");
-        if !known || authority.as_str().contains('@') {
+        // A load balancer that terminates TLS passes the client's scheme on over cleartext HTTP/2.
+        let is_offloaded = match request.uri().scheme_str() {
+            Some("http") => false,
+            Some("https") if client.is_secure => false,
+            Some("https") if request.version() == Version::HTTP_2 => true,
+            _ => return Err(TARGET),
+        };
+        if !is_valid_host(authority.as_str().as_bytes()) {
             return Err(TARGET);
         }
         let host = HeaderValue::from_str(authority.as_str()).map_err(|_| TARGET)?;
         let path = path_of(request.uri()).ok_or(TARGET)?;
         request.headers_mut().insert(HOST, host);
         *request.uri_mut() = Uri::from(path);
-    } else if hosts == 0 {
-        if request.version() == Version::HTTP_11 {
-            return Err("there is no Host");
+        if is_offloaded {
+            // The backend would otherwise redirect the client to HTTPS forever.
+            let https = HeaderValue::from_static("https");
+            request.headers_mut().entry(FORWARDED_PROTO).or_insert(https);
         }
+    } else if !has_host {
         // The backend gets this one, so keys and coalescing go by it, too.
         request.headers_mut().insert(HOST, usual.clone());
     }
@@ -46,6 +60,35 @@ pub fn normalize(
         return Err(TARGET);
     }
     Ok(())
+}
+
+/// Returns whether the value matches `uri-host [ ":" port ]` (RFC 9110, 7.2 and RFC 3986, 3.2).
+fn is_valid_host(value: &[u8]) -> bool {
+    let mut rest = value;
+    if let Some(literal) = value.strip_prefix(b"[") {
+        let Some(end) = literal.iter().position(|byte| *byte == b']') else { return false };
+        if !str::from_utf8(&literal[..end]).is_ok_and(|it| it.parse::<Ipv6Addr>().is_ok()) {
+            return false;
+        }
+        rest = &literal[end + 1..];
+    } else {
+        loop {
+            rest = match rest {
+                [byte, tail @ ..]
+                    if byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=".contains(byte) =>
+                {
+                    tail
+                }
+                [b'%', a, b, tail @ ..] if a.is_ascii_hexdigit() && b.is_ascii_hexdigit() => tail,
+                _ => break,
+            };
+        }
+    }
+    match rest {
+        [] => true,
+        [b':', port @ ..] => port.iter().all(u8::is_ascii_digit),
+        _ => false,
+    }
 }
 
 /// `http://host?x=1` asks for `/?x=1`.
