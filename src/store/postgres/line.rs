@@ -80,7 +80,9 @@ impl Line {
                         Error::full(said.to_string()).with_source_of(&said),
                     ));
                 }
-                Err(error) if number + 1 < modes.len() && is_about_tls(&error) => {}
+                Err(error) if number + 1 < modes.len() && is_about_tls(&error) => {
+                    security.warn_of_fallback(*mode, name, &error);
+                }
                 Err(error) => return Err(fault::explain(name, error)),
             }
         }

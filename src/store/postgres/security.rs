@@ -11,6 +11,9 @@
 //!
 //! With `sslrootcert`, the weaker ones look at it as `verify-ca` does. `sslrootcert=system` means `verify-full`.
 
+#[cfg(feature = "tls")]
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use tokio_postgres::config::SslMode;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls};
@@ -44,6 +47,9 @@ pub(super) struct Security {
     pub(super) modes: &'static [SslMode],
     #[cfg(feature = "tls")]
     tls: Option<Arc<rustls::ClientConfig>>,
+    /// Limits the warning about a fallback to one per store, instead of one per connection.
+    #[cfg(feature = "tls")]
+    has_warned: AtomicBool,
 }
 
 /// For sockets that are files, too.
@@ -59,7 +65,7 @@ impl Security {
         let usual = if system { "verify-full" } else { "prefer" };
         let authority = if asked.roots.is_some() { Verify::Authority } else { Verify::Nothing };
         let (modes, verify): (&[_], _) = match asked.mode.as_deref().unwrap_or(usual) {
-            "disable" => return Ok(Self { modes: PLAIN, tls: None }),
+            "disable" => return Ok(Self { modes: PLAIN, tls: None, has_warned: false.into() }),
             "verify-full" => (&[SslMode::Require], Verify::Name),
             _ if system => return Err(invalid("sslrootcert=system needs sslmode=verify-full")),
             "allow" => (&[SslMode::Disable, SslMode::Require], authority),
@@ -78,7 +84,7 @@ impl Security {
         let mut config = tls::config(&options)?.as_ref().clone();
         config.enable_sni = asked.names_host;
         config.alpn_protocols = vec![b"postgresql".into()];
-        Ok(Self { modes, tls: Some(Arc::new(config)) })
+        Ok(Self { modes, tls: Some(Arc::new(config)), has_warned: false.into() })
     }
 
     #[cfg(not(feature = "tls"))]
@@ -90,6 +96,27 @@ impl Security {
                 "this build has no TLS; build with the feature `tls`, or remove sslmode from the URL",
             )),
             Some(_) => Err(invalid(MODES)),
+        }
+    }
+
+    /// Warns that a connection is retried in plain text, if its TLS handshake in `mode` failed.
+    #[cfg_attr(not(feature = "tls"), allow(unused_variables, clippy::unused_self))]
+    pub(super) fn warn_of_fallback(
+        &self,
+        mode: SslMode,
+        server: &str,
+        error: &tokio_postgres::Error,
+    ) {
+        #[cfg(feature = "tls")]
+        if mode == SslMode::Prefer
+            && let Some(cause) = tls::explain(error)
+            && !self.has_warned.swap(true, Ordering::Relaxed)
+        {
+            log::warn!(
+                target: "onceflight",
+                "the TLS handshake with {server} failed, so the connection falls back to plain \
+                 text: {cause}. Set sslmode=require to forbid this, or sslmode=disable to accept it"
+            );
         }
     }
 
