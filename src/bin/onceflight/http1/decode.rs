@@ -8,7 +8,7 @@ use bytes::{Buf, Bytes};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body::Frame;
 
-use super::{Framing, is_text, number};
+use super::syntax::{Framing, is_text, number};
 
 /// The longest line with a chunk's size, and the most that all trailers take, in bytes.
 const MOST: usize = 16 << 10;

@@ -16,8 +16,8 @@ use httparse::{Header, ParserConfig, Status};
 use hyper::ext::ReasonPhrase;
 
 use super::spelling::Spelling;
+use super::syntax::{Framing, has, members, number};
 use super::unreadable::loses_cookie;
-use super::{Framing, has, members, number};
 
 const MOST_OF_REQUEST: usize = 100;
 

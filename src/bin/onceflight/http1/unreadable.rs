@@ -6,7 +6,7 @@
 
 use http::HeaderName;
 
-use super::is_text;
+use super::syntax::is_text;
 
 const NEEDED: [&str; 4] = ["cache-control", "content-length", "transfer-encoding", "vary"];
 

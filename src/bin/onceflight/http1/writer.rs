@@ -19,7 +19,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use super::parse::{RequestTerms, has_no_body};
 use super::spelling::Spelling;
-use super::{Framing, has, members, number};
+use super::syntax::{Framing, has, members, number};
 use crate::net::{BoxError, Stream};
 
 /// Pieces are copied together up to so many bytes.
