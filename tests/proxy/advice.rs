@@ -144,7 +144,7 @@ fn the_cost_of_writes_is_shown_by_their_route() {
 fn one_word_chooses_a_recipe() {
     let check = |name| run(&["proxy", "--check", "--backend", "unix:/a", "--recipe", name]);
     let said = String::from_utf8(check("joomla").stderr).unwrap();
-    let names = said.split_once("is none of ").unwrap().1.lines().next().unwrap();
+    let names = said.split_once("expected one of ").unwrap().1.lines().next().unwrap();
     assert_eq!(names, "wordpress, mediawiki, drupal, django, rails, laravel, express, php");
     for name in names.split(", ").chain(["WooCommerce"]) {
         let output = check(name);

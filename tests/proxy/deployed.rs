@@ -141,8 +141,8 @@ fn settings_are_checked_beside_a_running_proxy_and_nothing_is_made() {
             &["--backend-cert", "/no/such/file", "--backend-key", "key"],
             "--backend-cert: /no/such/file",
         ),
-        (&["--public", "blog"], "--public: \"blog\" isn't a path"),
-        (&["--caller-cookie", "*_id"], "isn't a cookie's name"),
+        (&["--public", "blog"], "'--public <PATHS>': expected one URL path"),
+        (&["--caller-cookie", "*_id"], "expected one cookie name"),
     ] {
         let output = run(&[&right[..], wrong, &["--log", "json"]].concat());
         let lines = output.stderr.lines().map(|line| serde_json::from_str(&line.unwrap()).unwrap());

@@ -38,6 +38,7 @@ mod process;
 mod random;
 mod raw;
 mod server;
+mod settings;
 mod tenants;
 mod tls;
 mod visitors;

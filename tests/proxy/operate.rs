@@ -303,7 +303,7 @@ fn what_is_missing_is_said() {
     drop(onceflight::store::open(&store).unwrap()); // makes the file
     for (verb, flags, missing) in [
         ("inspect", &["--path", "/"][..], "--store URL is missing"),
-        ("inspect", &["--store", &store], "--url, --path or --scope is missing"),
+        ("evict", &["--store", &store], "--url, --path or --scope is missing"),
         ("evict", &["--store", &store, "--path", "/"], "--key is missing"),
         ("evict", &["--path", "no path"], "no path"),
         ("inspect", &["--store", &store, "--unknown", "--scope", "shop"], "leave out"),

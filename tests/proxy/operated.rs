@@ -73,7 +73,10 @@ fn flags_may_stand_in_a_file_that_is_read_again() {
     fs::write(&file, "\nttl soon\n").unwrap();
     let output = crate::harness::run(&["proxy", "--config", &file]);
     let said = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.code() == Some(2) && said.contains("line 2: --ttl: "), "{said}");
+    assert!(
+        output.status.code() == Some(2) && said.contains("line 2: invalid value 'soon' for '--ttl"),
+        "{said}"
+    );
 }
 
 /// Only a request's first line is changed: neither the rest of a body that the backend didn't want to read, nor another protocol.

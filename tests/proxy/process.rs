@@ -139,54 +139,46 @@ fn the_demonstration_counts_one_of_sixty_four_and_ends() {
 #[test]
 fn a_wrong_command_line_is_explained() {
     for (wrong, explained) in [
-        (&["proxy", "--nonsense"][..], "--nonsense: there is no such flag"),
+        (&["proxy", "--nonsense"][..], "unexpected argument '--nonsense'"),
+        (&["proxy", "--bakend", "x"], "a similar argument exists: '--backend'"),
         (&["proxy", "--backend", "ftp://127.0.0.1"], "--backend: it has to be http://"),
         (&["proxy", "--backend", "http://127.0.0.1:90000"], "--backend: 90000 is no port"),
         (&["proxy", "--backend", "http://[::1]:90a0/shop"], "--backend: "),
-        (&["proxy", "--backend-host", "http://x"], "--backend-host: it is a host without http://"),
+        (&["proxy", "--backend-host", "http://x"], "'--backend-host <HOST>': expected a host"),
         (&["proxy", "--store", "sqlite:/tmp/shop.db\r"], "Windows line ends"),
-        (&["proxy", "--tls-cert", "cert.pem"], "--tls-cert and --tls-key need each other"),
-        (&["proxy", "--hold", "--take-over"], "--at-most-once and --take-over are opposites"),
-        (&["proxy", "--log", "xml"], "--log: it is text or json"),
+        (&["proxy", "--tls-cert", "cert.pem"], "--tls-cert and --tls-key must be used together"),
+        (&["proxy", "--hold", "--take-over"], "--at-most-once cannot be used with --take-over"),
+        (&["proxy", "--log", "xml"], "possible values: text, json"),
         (&["proxy", "--backend", "127.0.0.1:80"], "--backend: "),
-        (
-            &["proxy", "--window-ms", "soon"],
-            "--window-ms: cannot parse argument \"soon\": a time is 30s",
-        ),
-        (&["proxy", "--ignore-header", "not a name"], "--ignore-header: "),
+        (&["proxy", "--window-ms", "soon"], "'soon' for '--window-ms <MS>': expected a time"),
+        (&["proxy", "--ignore-header", "not a name"], "'--ignore-header <NAME>'"),
         (&["proxy", "--ignore-header", "Cookie"], "cookie says who asks"),
         (&["proxy", "--ignore-header", "if-match"], "if-match says who asks"),
-        (&["proxy", "--coalesce", "get,pots"], "--coalesce: \"pots\" is no method"),
+        (&["proxy", "--coalesce", "get,pots"], "\"pots\" is not a method"),
         (&["proxy", "--coalesce", " , "], "--coalesce get,head,post"),
         (&["proxy", "--coalesce"], "--coalesce"),
-        (
-            &["proxy", "--ttl", "5 apples"],
-            "--ttl: cannot parse argument \"5 apples\": a time is 30s",
-        ),
-        (
-            &["proxy", "--max-body", "lots"],
-            "--max-body: cannot parse argument \"lots\": a size is 512k",
-        ),
+        (&["proxy", "--ttl", "5 apples"], "'--ttl <TIME>': expected a time"),
+        (&["proxy", "--max-body", "lots"], "'--max-body <BYTES>': expected a size"),
         (
             &["proxy", "--backend", "http://127.0.0.1:1", "--listen", "8080"],
             "isn't an address such as",
         ),
         (&["proxy", "--alias", "shop.example"], "name the other hosts of the service, too"),
-        (&["proxy", "--lease", "0s"], "--lease: a lease of 0"),
+        (&["proxy", "--lease", "0s"], "--lease must be longer than 0"),
         (&["proxy", "--store", "nowhere:"], "there is no store for this URL"),
-        (&["proxy", "--max-connections", "0"], "limits of 0"),
-        (&["proxy", "--max-body-memory", "1000"], "--max-body-memory: it has to be twice"),
-        (&["proxy", "--max-body", "1000000000"], "--max-body-memory: it has to be twice"),
+        (&["proxy", "--max-connections", "0"], "--max-connections must be at least 1"),
+        (&["proxy", "--max-body-memory", "1000"], "--max-body-memory must be at least twice"),
+        (&["proxy", "--max-body", "1000000000"], "--max-body-memory must be at least twice"),
         (&["proxy", "extra"], "extra"),
-        (&["check"], "which URL?"),
+        (&["check"], "<URL>"),
         (&["check", "ftp://127.0.0.1/"], "it has to be http://"),
         (&["check", "127.0.0.1", "--method", "GET"], "--method: keys are for"),
         (&["check", "127.0.0.1", "--parallel", "101"], "--parallel: from 2 to 100"),
-        (&["check", "127.0.0.1", "--header", "a"], "it has to be 'NAME: VALUE'"),
-        (&["check", "127.0.0.1", "--header", "Idempotency-Key: a"], "draws keys of its own"),
+        (&["check", "127.0.0.1", "--header", "a"], "expected 'NAME: VALUE'"),
+        (&["check", "127.0.0.1", "--header", "Idempotency-Key: a"], "generates its own key"),
         (&["check", "127.0.0.1", "--body-file", "/no/such/file"], "--body-file: /no/such/file"),
-        (&["nonsense"], "there is no command nonsense"),
-        (&[], "which command?"),
+        (&["nonsense"], "unrecognized subcommand 'nonsense'"),
+        (&[], "Usage: onceflight <COMMAND>"),
     ] {
         let output = run(wrong);
         assert_eq!(output.status.code(), Some(2), "{wrong:?}");
@@ -213,18 +205,18 @@ fn a_second_proxy_at_the_same_address_doesnt_start() {
 #[test]
 fn help_and_version_are_told() {
     for (asked, said) in [
-        (&["--help"][..], "usage: onceflight COMMAND"),
+        (&["--help"][..], "Usage: onceflight <COMMAND>"),
         (&["--version"], concat!("onceflight ", env!("CARGO_PKG_VERSION"))),
-        (&["proxy", "--help"], "usage: onceflight proxy"),
-        (&["help"], "usage: onceflight COMMAND"),
-        (&["help", "proxy"], "usage: onceflight proxy"),
-        (&["check", "--help"], "usage: onceflight check URL"),
-        (&["inspect", "--help"], "usage: onceflight inspect"),
-        (&["evict", "-h"], "usage: onceflight inspect"),
-        (&["purge", "--help"], "usage: onceflight inspect"),
+        (&["proxy", "--help"], "Usage: onceflight proxy"),
+        (&["help"], "Usage: onceflight <COMMAND>"),
+        (&["help", "proxy"], "Usage: onceflight proxy"),
+        (&["check", "--help"], "Usage: onceflight check"),
+        (&["inspect", "--help"], "Usage: onceflight inspect"),
+        (&["evict", "-h"], "Usage: onceflight evict"),
+        (&["purge", "--help"], "Usage: onceflight purge"),
     ] {
         let output = run(asked);
         assert_eq!(output.status.code(), Some(0), "{asked:?}");
-        assert!(output.stdout.starts_with(said.as_bytes()), "{asked:?}");
+        assert!(String::from_utf8(output.stdout).unwrap().contains(said), "{asked:?}");
     }
 }

@@ -127,6 +127,12 @@ impl Site {
         self.start("a", flags, script).end()
     }
 
+    /// Starts a shell line on a pseudo-terminal, which merges stderr into stdout.
+    pub fn in_terminal(&self, line: &str) -> Started {
+        let mut script = self.command("a", "script");
+        self.spawn(script.env("SHELL", "/bin/sh").args(["-qec", line, "/dev/null"]))
+    }
+
     /// A line of the shell, in which `$PROGRAM` is onceflight.
     pub fn shell(&self, line: &str) -> Ended {
         self.spawn(self.command("a", "sh").args(["-c", line])).end()

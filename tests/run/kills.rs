@@ -1,4 +1,4 @@
-//! The table "what happens, then" of `docs/run-once.md`: machines and stores are killed.
+//! The table "Failures" of `docs/run-once.md`: machines and stores are killed.
 
 use std::time::Duration;
 use std::{env, thread};

@@ -66,7 +66,7 @@ check "the trial on the second machine" prints anna on bert "$trial"
 for machine in anna bert; do on $machine "echo '$line' | crontab - && cron"; done
 await test -e "$work/anna/said" -a -e "$work/bert/said"
 check "cron runs it once" prints 1 grep -c . "$work/runs"
-for machine in anna bert; do check "$machine has the output" prints "report of $(<"$work/runs")" cat "$work/$machine/said"; done
+check "only the leader has output" prints "report of $(<"$work/runs")" cat "$work"/{anna,bert}/said
 
 # The leader's cable is pulled, and put back.
 job='onceflight run --store-file ~/.onceflight-store --key cable --lease 3s -- sh -c "hostname; [ \$(hostname) = bert ] || sleep 600"'

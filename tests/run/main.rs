@@ -11,9 +11,15 @@ mod random;
 #[allow(dead_code, reason = "shared with the tests of crashes")]
 mod servers;
 
+mod anew;
+mod capture;
 mod citizen;
+mod command_line;
 mod harness;
+mod inspect;
 mod kills;
+mod outages;
 mod overlap;
 mod recipes;
 mod results;
+mod waiting;

@@ -124,6 +124,7 @@ fn large_binary_output_is_whole_here_and_shortened_elsewhere() {
     assert!(near.end().bytes == whole);
     assert!(far.bytes == [&whole[..HALF], &whole[whole.len() - HALF..]].concat());
     far.said("222784 bytes of output are left out");
+    assert_eq!(far.status.code(), Some(125));
 }
 
 #[test]

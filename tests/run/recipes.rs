@@ -1,10 +1,12 @@
 //! The recipes of `docs/run-once.md`: each one's command, as it is printed, in the surroundings that its starter gives it.
 
+use std::fs;
+use std::path::Path;
 use std::process::Command;
 use std::sync::LazyLock;
 use std::time::SystemTime;
 
-use crate::harness::{FAKETIME, PROGRAM, Site};
+use crate::harness::{FAKETIME, PROGRAM, Site, Started};
 
 const PAGE: &str = include_str!("../../docs/run-once.md");
 
@@ -29,12 +31,15 @@ fn bare(site: &Site, variables: &[&str]) -> Command {
     command
 }
 
-fn runs_once(site: &Site, command: impl Fn() -> Command) {
+/// Checks that four commands run the job once, and that `reports` of them print its output.
+fn runs_once(site: &Site, reports: usize, command: impl Fn() -> Command) {
     let before = site.runs();
-    for one in [(); 3].map(|()| site.spawn(&mut command())) {
-        one.end().is(0, "report\n").was_quiet();
+    let mut ended = Vec::from([(); 3].map(|()| site.spawn(&mut command())).map(Started::end));
+    ended.push(site.spawn(&mut command()).end());
+    for one in &ended {
+        assert!(one.status.success() && one.err.is_empty(), "{}", one.err);
     }
-    site.spawn(&mut command()).end().is(0, "report\n");
+    assert_eq!(ended.iter().map(|it| &*it.out).collect::<String>(), "report\n".repeat(reports));
     assert_eq!(site.runs(), before + 1);
     assert!(site.dir.join("jobs.db").exists());
 }
@@ -44,7 +49,7 @@ fn crontab() {
     let site = Site::new();
     let line = recipe(&site, "0 3 * * * ");
     assert!(!line.contains('%'), "cron would end the command there");
-    runs_once(&site, || {
+    runs_once(&site, 1, || {
         let mut cron = bare(&site, &[]);
         cron.args(["sh", "-c", &line]).stdin(std::io::pipe().unwrap().0);
         cron
@@ -55,8 +60,9 @@ fn crontab() {
 fn systemd_timer() {
     let site = Site::new();
     let (line, credential) = (recipe(&site, "ExecStart="), recipe(&site, "LoadCredential="));
+    assert_eq!(recipe(&site, "KillMode="), "mixed");
     site.write(credential.split(':').next().unwrap(), "sqlite:jobs.db\n");
-    runs_once(&site, || {
+    runs_once(&site, 1, || {
         let mut service = bare(&site, &["CREDENTIALS_DIRECTORY=."]);
         service.args(line.split(' '));
         service
@@ -76,7 +82,7 @@ fn kubernetes_cron_job() {
     site.write("broken", "");
     site.spawn(&mut pod()).end().is(1, "report\n");
     site.shell("rm broken").is(0, "");
-    runs_once(&site, pod);
+    runs_once(&site, 1, pod);
 }
 
 #[test]
@@ -95,7 +101,62 @@ fn deploy_hook() {
     site.write("broken", "");
     site.spawn(&mut hook("RELEASE=7")).end().is(1, "report\n");
     site.shell("rm broken; [ ! -e restarts ]").is(0, "");
-    runs_once(&site, || hook("RELEASE=7"));
-    runs_once(&site, || hook("RELEASE=8"));
+    runs_once(&site, 4, || hook("RELEASE=7"));
+    runs_once(&site, 4, || hook("RELEASE=8"));
     assert_eq!(site.read("restarts").len(), 8);
+}
+
+/// Returns the flags of every `onceflight run FLAGS -- JOB` in the README and the guides, with the
+/// line that contains it. Code blocks, tables and inline code all count.
+fn documented_commands() -> Vec<(String, String)> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let guides = fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().path());
+    let guides = guides.filter(|path| path.extension().is_some_and(|it| it == "md"));
+    let mut commands = Vec::new();
+    for page in guides.chain([root.join("README.md")]) {
+        for line in fs::read_to_string(page).unwrap().lines() {
+            for code in line.split('`') {
+                let rest = code.split_once("onceflight run").map(|(_, rest)| rest);
+                let flags = rest.and_then(|rest| rest.split_once(" -- "));
+                commands.extend(flags.map(|(flags, _)| (flags.to_owned(), line.to_owned())));
+            }
+        }
+    }
+    commands
+}
+
+/// A line that names a store is about several machines, and one with `--once-a` about repeated
+/// starts: both must run the job once in total. All others must prevent overlap and nothing more.
+#[test]
+fn every_documented_command_line_runs_its_job_as_often_as_promised() {
+    let commands = documented_commands();
+    assert!(commands.len() >= 8, "{commands:?}");
+    for (flags, line) in commands {
+        let site = Site::new();
+        let url = format!("sqlite:{}", site.dir.join("jobs.db").display());
+        site.write(".onceflight-store", &url);
+        site.write("job", "cd; echo >>runs; echo begin; flock -s gate true");
+        let words = flags.split(' ').map(|word| if word.contains("://") { &url } else { word });
+        let flags = words.collect::<Vec<_>>().join(" ");
+        let start = |machine: &str| {
+            // Machines share only the store. Their state and working directories differ.
+            let home = site.dir.join(machine);
+            fs::create_dir_all(&home).unwrap();
+            let mut command = bare(&site, &[&format!("XDG_STATE_HOME={}", home.display())]);
+            let script = format!("exec {PROGRAM} run -v {flags} -- sh ~/job");
+            site.spawn(command.current_dir(home).args(["sh", "-c", &script]))
+        };
+        let has_store = flags.contains("--store");
+        let other = if has_store { "b" } else { "a" };
+        let first = start("a");
+        first.prints("begin");
+        let second = start(other);
+        second.says(if flags.contains("--skip") { "skips" } else { "onceflight run: " });
+        site.open_gate();
+        assert!([first, second].map(Started::end).iter().all(|it| it.status.success()), "{line}");
+        assert_eq!(site.runs(), 1, "overlapping starts: {line}");
+        assert!(start(other).end().status.success(), "{line}");
+        let runs_again = !has_store && !flags.contains("--once-a");
+        assert_eq!(site.runs(), 1 + usize::from(runs_again), "a later start: {line}");
+    }
 }

@@ -54,13 +54,13 @@ fn a_lost_run_holds_up_its_own_period_only() {
 }
 
 #[test]
-fn a_key_stays_for_a_day_and_is_named_as_it_was_typed() {
+fn key_caches_the_result_and_is_named_as_it_was_typed() {
     let site = Site::new();
     let key = "'Käse für \"all\"'";
     site.shell(&format!("$PROGRAM run --key {key} echo first")).is(0, "first\n").was_quiet();
     site.shell(&format!("$PROGRAM run --key {key} echo second")).is(0, "first\n").was_quiet();
     let record = site.shell(&format!("$PROGRAM inspect --key {key}")).out;
-    for part in ["key          Käse für \"all\"\n", "expires in   86", "run on", "exit code    0"]
+    for part in ["key          Käse für \"all\"\n", "expires in   79", "run on", "exit code    0"]
     {
         assert!(record.contains(part), "{record}");
     }
@@ -68,6 +68,36 @@ fn a_key_stays_for_a_day_and_is_named_as_it_was_typed() {
     site.shell(&format!("$PROGRAM evict --key {key}")).is(0, "evicted\n");
     site.shell(&format!("$PROGRAM evict --key {key}")).is(1, "").said("no such record of a job");
     site.shell(&format!("$PROGRAM run --key {key} echo third")).is(0, "third\n");
+}
+
+/// A TTL that counted from the job's end would make a long nightly job skip every second night.
+#[test]
+fn default_ttl_is_22_hours_from_the_start_of_the_job() {
+    let site = Site::over_server("POSTGRES");
+    let key = site.dir.display();
+    // The job moves the clock of onceflight ten hours forward.
+    site.write("clock", "+0");
+    let line = format!(
+        "env -u FAKETIME FAKETIME_TIMESTAMP_FILE=clock FAKETIME_NO_CACHE=1 \
+         $PROGRAM run --key {key} -- sh -c 'echo +10h >next; mv next clock'"
+    );
+    let mut command = site.command("a", FAKETIME);
+    command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").args(["-f", "+0", "sh", "-c", &line]);
+    site.spawn(&mut command).end().is(0, "");
+    let record = site.shell(&format!("$PROGRAM inspect --key {key}")).out;
+    let left = record.split("expires in").nth(1).and_then(|it| it.split_whitespace().next());
+    let hours = left.expect(&record).parse::<f64>().unwrap() / 3600.0;
+    assert!((11.5..=12.0).contains(&hours), "{record}");
+}
+
+#[test]
+fn replay_is_announced_only_on_a_terminal_or_with_verbose() {
+    let site = Site::new();
+    site.run("--key k", "echo first").is(0, "first\n").was_quiet();
+    site.run("--key k", "echo second").is(0, "first\n").was_quiet();
+    site.run("--key k -v", "echo second").is(0, "first\n").said("replays the cached result");
+    let terminal = site.in_terminal("$PROGRAM run --key k echo second").end();
+    assert!(terminal.out.contains("replays the cached result"), "{}", terminal.out);
 }
 
 #[test]
@@ -159,7 +189,7 @@ fn without_its_store_it_runs_only_if_asked() {
     let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let site = Site::over(&format!("postgres://ada:sesame@{}/jobs", server.local_addr().unwrap()));
     std::thread::spawn(move || server.incoming().for_each(drop)); // it hangs up on everybody
-    let refused = site.run("", "echo $run");
+    let refused = site.run("--wait 1s", "echo $run");
     assert!(!refused.is(121, "").said("127.0.0.1").said("--anyway").err.contains("sesame"));
     site.run("--anyway", "echo $run; exit 5").is(5, "1\n").said("runs without the store");
 }
@@ -170,7 +200,12 @@ fn what_is_wrong_is_said_and_nothing_runs() {
     for (flags, said) in [
         ("--once-a fortnight", "a period is"),
         ("--once-a day --zone Mars/Olympus", "no such zone"),
-        ("--once-a day --ttl 1h", "choose one"),
+        ("--once-a day --zone UTC+8", "'<+08>-8'"),
+        ("--once-a 1M", "minutes or months"),
+        ("--ttl 1M", "minutes or months"),
+        ("--once-a day --ttl 1h", "cannot be used with"),
+        ("--skip --wait 1s", "cannot be used with"),
+        ("--retry-faild", "--retry-failed"),
         ("--zone UTC", "add --once-a"),
         ("--key", "--key has no value"),
         ("--lease 0", "--lease"),
@@ -181,7 +216,7 @@ fn what_is_wrong_is_said_and_nothing_runs() {
         site.run(flags, "true").is(125, "").said(said);
     }
     site.shell("ONCEFLIGHT_STORE= $PROGRAM run true").is(125, "").said("ONCEFLIGHT_STORE is empty");
-    site.shell("$PROGRAM run").is(125, "").said("which command?");
+    site.shell("$PROGRAM run").is(125, "").said("<COMMAND>");
     assert_eq!(site.runs(), 0);
 }
 

@@ -12,8 +12,10 @@ const TIMES: &[(&[&str], f64)] = &[
     (&["w", "week", "weeks"], 7.0 * 24.0 * 3600e3),
 ];
 
+const CALENDAR_UNITS: [&str; 8] = ["mo", "mon", "month", "months", "y", "yr", "year", "years"];
+
 const SIZES: &[(&[&str], f64)] = &[
-    (&["", "b", "byte", "bytes"], 1.0),
+    (&["b", "byte", "bytes"], 1.0),
     (&["k", "kb", "kib"], 1024.0),
     (&["m", "mb", "mib"], 1024.0 * 1024.0),
     (&["g", "gb", "gib"], 1024.0 * 1024.0 * 1024.0),
@@ -26,14 +28,37 @@ pub fn time(text: &str) -> Result<Duration, String> {
 
 /// The same for a flag that ends with `-ms`, where a number alone means milliseconds.
 pub fn milliseconds(text: &str) -> Result<Duration, String> {
+    reject_thousands_separator(text)?;
     time_in("ms", text)
 }
 
 fn time_in(unit: &str, text: &str) -> Result<Duration, String> {
+    for word in text.split(|c: char| !c.is_ascii_alphabetic()) {
+        if word == "M" {
+            return Err("M could mean minutes or months; write 1min for a minute, or 30d".into());
+        }
+        if CALENDAR_UNITS.iter().any(|it| it.eq_ignore_ascii_case(word)) {
+            return Err("months and years vary in length; write days, such as 30d".into());
+        }
+    }
     let number_alone = text.trim().bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     let whole = if number_alone { format!("{text}{unit}") } else { text.to_owned() };
-    let ms = sum(&whole, TIMES).ok_or("a time is 30s, 5min, 1h30m or 7d, for example")?;
-    Duration::try_from_secs_f64(ms / 1e3).map_err(|_| "that is too long a time".into())
+    let ms = sum(&whole, TIMES).ok_or("expected a time such as 30s, 5min, 1h30m or 7d")?;
+    Duration::try_from_secs_f64(ms / 1e3).map_err(|_| "the time is too long".into())
+}
+
+/// Rejects a bare `30.000`, which in many countries means 30000. A fraction of a byte or of a
+/// millisecond is never the intended meaning.
+fn reject_thousands_separator(text: &str) -> Result<(), String> {
+    let is_digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
+    match text.trim().split_once('.') {
+        Some((high, low))
+            if matches!(high.parse(), Ok(1..=999_u16)) && low.len() == 3 && is_digits(low) =>
+        {
+            Err(format!("the dot could separate thousands; write {high}{low}, or add a unit"))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// `16777216` (bytes), `512k`, `16M`, `1.5 GiB`.
@@ -41,7 +66,11 @@ pub fn size(text: &str) -> Result<usize, String> {
     if let Ok(bytes) = text.parse() {
         return Ok(bytes);
     }
-    let bytes = sum(text, SIZES).ok_or("a size is 512k, 16M or 1G, for example")?;
+    reject_thousands_separator(text)?;
+    // Only the last number may lack a unit, or `16 000` would add up to 16 bytes.
+    let lacks_unit = text.trim_end().ends_with(|c: char| !c.is_ascii_alphabetic());
+    let whole = if lacks_unit { format!("{text}b") } else { text.to_owned() };
+    let bytes = sum(&whole, SIZES).ok_or("expected a size such as 512k, 16M or 1G")?;
     #[allow(clippy::cast_precision_loss, reason = "a limit of exabytes may be a few bytes off")]
     let fits = bytes < usize::MAX as f64;
     #[allow(
@@ -94,6 +123,22 @@ mod tests {
         for wrong in ["", "s", "5 apples", "-3s", "1..5s", "1h30", "99999999999999999999w"] {
             assert!(time(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn ambiguous_amounts_are_rejected_with_the_right_spelling() {
+        for (error, spelling) in [
+            (time("1M").unwrap_err(), "1min"),
+            (time("1h 30M").unwrap_err(), "1min"),
+            (time("3 Months").unwrap_err(), "30d"),
+            (milliseconds("30.000").unwrap_err(), "30000"),
+            (size("1.024").unwrap_err(), "1024"),
+            (size("16 777 216").unwrap_err(), "16M"),
+        ] {
+            assert!(error.contains(spelling), "{error}");
+        }
+        assert_eq!(time("1.500"), Ok(Duration::from_millis(1500)));
+        assert_eq!(time("5MIN"), time("5m"));
     }
 
     #[test]

@@ -1,20 +1,19 @@
-//! What all commands share: how they fail, which store they use, and the secret.
+//! Code shared by all commands: parser settings, errors, the store's URL and the secret.
 
 use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
 use std::{env, io};
 
-use lexopt::ValueExt;
+use clap::{Arg, Args, Command};
 use onceflight::Fingerprint;
 use onceflight::store::{Claim, Token};
 
 use crate::text;
 
 /// Why a command didn't do its work.
+#[derive(Debug)]
 pub enum Failed {
-    /// It was asked for this text.
-    Help(&'static str),
     /// The command line can't be understood: exit code 2.
     Usage(String),
     /// Anything else: exit code 1.
@@ -26,7 +25,7 @@ impl Failed {
     pub fn at(self, place: &str) -> Self {
         match self {
             Self::Usage(why) => Self::Usage(format!("{place}: {why}")),
-            other => other,
+            Self::Run(_) => self,
         }
     }
 }
@@ -36,14 +35,35 @@ pub fn require(holds: bool, otherwise: &str) -> Result<(), Failed> {
     if holds { Ok(()) } else { Err(Failed::Usage(otherwise.into())) }
 }
 
-/// The value of a flag, as text.
-pub fn value(arguments: &mut lexopt::Parser) -> Result<String, lexopt::Error> {
-    arguments.value()?.string()
+/// Defines a subcommand with the flags of `A`. If `common` is not empty, `-h` shows only those
+/// flags, so that it fits on one screen.
+///
+/// As with getopt, a repeated flag overrides its earlier value, and a value may start with `-`.
+pub fn subcommand<A: Args>(name: &'static str, common: &[&str]) -> Command {
+    let configure = |arg: Arg| {
+        let Some(flag) = arg.get_long() else { return arg };
+        let is_rare = !common.is_empty() && !common.contains(&flag);
+        let takes_one_value = arg.get_action().takes_values()
+            && arg.get_num_args().is_none_or(|count| count.max_values() == 1);
+        arg.allow_hyphen_values(takes_one_value).hide_short_help(is_rare)
+    };
+    A::augment_args(Command::new(name)).args_override_self(true).mut_args(configure)
 }
 
-impl From<lexopt::Error> for Failed {
-    fn from(error: lexopt::Error) -> Self {
-        Self::Usage(error.to_string())
+/// Formats a clap error on one line, for a log or a message about a settings file.
+pub fn describe(error: &clap::Error) -> String {
+    if !error.use_stderr() {
+        return "help is available only on the command line".into();
+    }
+    let text = error.render().to_string();
+    let is_cause = |line: &&str| !line.starts_with("Usage:") && !line.starts_with("For more");
+    let lines = text.lines().map(str::trim).take_while(is_cause).filter(|line| !line.is_empty());
+    lines.collect::<Vec<_>>().join("; ").trim_start_matches("error: ").into()
+}
+
+impl From<clap::Error> for Failed {
+    fn from(error: clap::Error) -> Self {
+        Self::Usage(describe(&error))
     }
 }
 
@@ -83,13 +103,32 @@ fn line_of(file: &Path) -> Result<String, Failed> {
     Ok(text.trim().to_owned())
 }
 
-/// The URL of a store, from `--store`, `--store-file`, or where such things are kept.
-pub fn store(url: Option<&String>, file: Option<&String>) -> Result<Option<String>, Failed> {
-    match (url, file) {
-        (Some(_), Some(_)) => Err(Failed::Usage("--store and --store-file name two stores".into())),
-        (Some(url), None) => Ok(Some(url.clone())),
-        (None, Some(file)) => line_of(file.as_ref()).map(Some),
-        (None, None) => Ok(confidential("store")?.filter(|url| !url.is_empty())),
+pub const STORE_HELP: &str = "\
+The store's URL: sqlite:PATH, postgres://, mysql://, redis://, redis-cluster:// or memcached://
+
+Defaults to ONCEFLIGHT_STORE, or else to the systemd credential onceflight.store.";
+
+#[derive(Args)]
+pub struct StoreArgs {
+    #[arg(long = "store", value_name = "URL", long_help = STORE_HELP)]
+    #[arg(help = "The store, such as sqlite:PATH or postgres://HOST/DB")]
+    url: Option<String>,
+    /// Read the store's URL from a file, which hides its password from other users
+    #[arg(long = "store-file", value_name = "FILE")]
+    url_file: Option<String>,
+}
+
+impl StoreArgs {
+    /// Returns the store's URL from the flags, the environment or a systemd credential.
+    pub fn resolve(&self) -> Result<Option<String>, Failed> {
+        match (&self.url, &self.url_file) {
+            (Some(_), Some(_)) => {
+                Err(Failed::Usage("--store cannot be used with --store-file".into()))
+            }
+            (Some(url), None) => Ok(Some(url.clone())),
+            (None, Some(file)) => line_of(file.as_ref()).map(Some),
+            (None, None) => Ok(confidential("store")?.filter(|url| !url.is_empty())),
+        }
     }
 }
 

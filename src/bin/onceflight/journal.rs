@@ -1,5 +1,6 @@
 //! What is logged: on stderr, a line each, with its time, as text or as JSON.
 
+use std::collections::HashSet;
 use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::panic;
@@ -7,7 +8,8 @@ use std::time::SystemTime;
 
 use env_logger::fmt::Formatter;
 use log::kv::{Error, Key, Value, VisitSource};
-use log::{Level, Record};
+use log::{Level, LevelFilter, Record};
+use parking_lot::Mutex;
 use serde_json::Map;
 
 /// From here on the log is written. `RUST_LOG` chooses more finely than `verbose`. `explains`: why requests weren't joined.
@@ -16,12 +18,38 @@ pub fn start(verbose: bool, explains: bool, json: bool) {
     let choice = env_logger::Env::default().default_filter_or(usual);
     let mut log = env_logger::Builder::from_env(choice);
     if explains {
-        log.filter_module("onceflight::apart", log::LevelFilter::Debug);
+        log.filter_module("onceflight::apart", LevelFilter::Debug);
     }
     log.format(if json { write_json } else { write_text }).init();
     if json {
         panic::set_hook(Box::new(|panic| log::error!("{panic}")));
     }
+}
+
+/// Prints the library's warnings on stderr, for the commands that have no log. Each warning appears
+/// once, however often a connection is retried. `RUST_LOG` is ignored, since it may be meant for a
+/// job.
+pub fn start_warnings(command: &str) {
+    let (prefix, seen) = (format!("onceflight {command}: warning:"), Mutex::new(HashSet::new()));
+    let write = move |line: &mut Formatter, record: &Record<'_>| {
+        let message = record.args().to_string();
+        // The library uses its bare name as the target of warnings that a user can act on.
+        if record.target() == "onceflight" && seen.lock().insert(message.clone()) {
+            writeln!(line, "{prefix} {message}")?;
+        }
+        Ok(())
+    };
+    env_logger::Builder::new().filter_level(LevelFilter::Warn).format(write).init();
+}
+
+/// Prints the proxy's settings on stdout, one per line or as one JSON object.
+pub fn print_settings(lines: Vec<String>, json: bool) -> io::Result<()> {
+    if !json {
+        return lines.iter().try_for_each(|line| writeln!(io::stdout(), "{line}"));
+    }
+    let mut object = entry(Level::Info, "settings".into());
+    object.insert("settings".into(), lines.into());
+    writeln!(io::stdout(), "{}", serde_json::Value::Object(object))
 }
 
 /// Says on stdout where something listens, whatever is logged: programs read that.

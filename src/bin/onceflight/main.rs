@@ -13,6 +13,7 @@
 //! | `http1/` | HTTP/1 on a connection, for clients and for the backend |
 //! | `net/` | connections, with TLS or without, and bodies |
 //! | `command.rs`, `amount.rs`, `text.rs` | flags, times and sizes, and files, as people write them |
+//! | `manual.rs` | the generated man page and shell completions |
 //! | `scope.rs` | how the proxy names a caller in the store, and operators find it |
 //! | `journal.rs` | the log |
 //! | `allocator.rs` | memory goes back to the system |
@@ -27,6 +28,7 @@ mod check;
 mod command;
 mod http1;
 mod journal;
+mod manual;
 mod net;
 mod operate;
 mod proxy;
@@ -35,88 +37,117 @@ mod scope;
 mod server;
 mod text;
 
+use std::env;
 use std::error::Error;
-use std::io::{self, Write};
+use std::ffi::OsString;
+use std::io;
 use std::process::ExitCode;
 
-use lexopt::Parser;
-use lexopt::prelude::*;
+use clap::{ArgMatches, Command, FromArgMatches};
 
-use command::Failed;
+use command::{Failed, subcommand};
 
-const HELP: &str = "\
-usage: onceflight COMMAND [flags]
+const ABOUT: &str = "Run jobs and identical HTTP requests once";
 
-  run        runs a command once, though it is started several times, or on several machines
-  proxy      stands in front of an HTTP server, and lets identical requests reach it once
-  check      sends repeated requests to a server of yours, and says whether it executes them once
-  inspect    shows what a store has of a key, or the keys of a scope
-  evict      makes a store forget a key
-  purge      drops what has expired from a store
+const AFTER_HELP: &str = "\
+Environment:
+  ONCEFLIGHT_STORE   The store's URL, if no flag names one
+  ONCEFLIGHT_SECRET  32 hexadecimal digits that key the hashes of callers and
+                     payloads; all programs that share a store need the same
+  RUST_LOG           The proxy's log level, such as debug
 
-onceflight COMMAND --help says more; onceflight --version which one this is.
-See it work, without anything to set up: onceflight proxy
-";
+Files:
+  ~/.local/state/onceflight  The default store of `run`; see XDG_STATE_HOME
+  /etc/default/onceflight    The flags of the proxy in onceflight.service
 
-fn main() -> ExitCode {
-    let mut arguments = Parser::from_env();
-    match arguments.next() {
-        Ok(Some(Value(command))) if command == "help" => match arguments.next() {
-            Ok(Some(Value(name))) => run(&name.to_string_lossy(), Parser::from_args(["--help"])),
-            _ => print(HELP),
-        },
-        Ok(Some(Value(name))) => run(&name.to_string_lossy(), arguments),
-        Ok(Some(Long("help") | Short('h'))) => print(HELP),
-        Ok(Some(Long("version") | Short('V'))) => {
-            print(concat!("onceflight ", env!("CARGO_PKG_VERSION"), "\n"))
-        }
-        Ok(Some(other)) => usage(&other.unexpected().to_string()),
-        Ok(None) => usage("which command?"),
-        Err(error) => usage(&error.to_string()),
-    }
+Exit status:
+  0 on success, 1 on failure, 2 for an invalid command line. `run` exits with
+  the job's status, or with a code from 120 to 127.";
+
+fn cli() -> Command {
+    Command::new("onceflight")
+        .version(env!("CARGO_PKG_VERSION"))
+        .about(ABOUT)
+        .after_help("For a demonstration that needs no setup, run `onceflight proxy`.")
+        .after_long_help(AFTER_HELP)
+        .max_term_width(100)
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+        .subcommands([run::command(), proxy::command(), check::command()])
+        .subcommands(operate::commands())
+        .subcommand(subcommand::<manual::CompletionsArgs>("completions", &[]))
+        .subcommand(Command::new("man").about("Print the man page"))
 }
 
-fn run(name: &str, arguments: Parser) -> ExitCode {
-    let ended = match name {
-        "run" => run::run(arguments),
+fn main() -> ExitCode {
+    let arguments: Vec<_> = env::args_os().collect();
+    // The program has no global flags, so a subcommand is always the first argument.
+    let name = arguments.get(1).map(|name| name.to_string_lossy()).unwrap_or_default();
+    let rest = arguments.get(2..).unwrap_or_default();
+    let usage_code = if name == "run" { run::OWN_ERROR } else { 2 };
+    let logs_json = || name == "proxy" && proxy::wants_json(rest);
+    let failure = match cli().try_get_matches_from(&arguments) {
+        Ok(matches) => match dispatch(&matches, rest) {
+            Ok(code) => return code,
+            Err(failure) => failure,
+        },
+        Err(error) if error.use_stderr() && logs_json() => error.into(),
+        Err(error) => {
+            let _ = error.print();
+            return ExitCode::from(if error.use_stderr() { usage_code } else { 0 });
+        }
+    };
+    let (message, code) = match failure {
+        // A reader that stops early, as `head` does, is not an error.
+        Failed::Run(error) if is_broken_pipe(&*error) => return ExitCode::SUCCESS,
+        Failed::Run(error) => (error.to_string(), 1),
+        Failed::Usage(message) => (message, usage_code),
+    };
+    if logs_json() {
+        journal::fail(message);
+    } else if code == usage_code {
+        eprintln!("onceflight {name}: {message}\nFor more information, try '--help'.");
+    } else {
+        eprintln!("onceflight {name}: {message}");
+    }
+    ExitCode::from(code)
+}
+
+/// Runs a subcommand. `arguments` are those after its name, which the proxy parses again when it
+/// reloads its settings.
+fn dispatch(matches: &ArgMatches, arguments: &[OsString]) -> Result<ExitCode, Failed> {
+    let (name, matches) = matches.subcommand().expect("clap requires a subcommand");
+    if name != "proxy" {
+        journal::start_warnings(name);
+    }
+    match name {
+        "run" => run::run(FromArgMatches::from_arg_matches(matches)?),
         "proxy" => {
             #[cfg(all(target_os = "linux", target_env = "gnu"))]
             allocator::give_memory_back();
             proxy::run(arguments)
         }
-        "check" => check::run(arguments),
-        "inspect" => operate::inspect(arguments),
-        "evict" => operate::evict(arguments),
-        "purge" => operate::purge(arguments),
-        _ => return usage(&format!("there is no command {name}")),
-    };
-    match ended {
-        Ok(code) => code,
-        Err(Failed::Help(text)) => print(text),
-        Err(Failed::Usage(error)) => {
-            eprintln!("onceflight {name}: {error}\nonceflight {name} --help says what there is");
-            ExitCode::from(2)
+        "check" => check::run(FromArgMatches::from_arg_matches(matches)?),
+        "inspect" => operate::inspect(FromArgMatches::from_arg_matches(matches)?),
+        "evict" => operate::evict(FromArgMatches::from_arg_matches(matches)?),
+        "purge" => operate::purge(FromArgMatches::from_arg_matches(matches)?),
+        "completions" => {
+            manual::completions(&FromArgMatches::from_arg_matches(matches)?, cli())?;
+            Ok(ExitCode::SUCCESS)
         }
-        // A reader that stops early, as `head` does, is no error.
-        Err(Failed::Run(error)) if is_broken_pipe(&*error) => ExitCode::SUCCESS,
-        Err(Failed::Run(error)) => {
-            eprintln!("onceflight {name}: {error}");
-            ExitCode::FAILURE
-        }
+        "man" => Ok(manual::man_page(cli()).map(|()| ExitCode::SUCCESS)?),
+        _ => unreachable!("every subcommand of `cli` is handled"),
     }
-}
-
-fn usage(error: &str) -> ExitCode {
-    eprint!("onceflight: {error}\n\n{HELP}");
-    ExitCode::from(2)
 }
 
 fn is_broken_pipe(error: &(dyn Error + 'static)) -> bool {
     error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
 }
 
-/// A reader that stops early is no error.
-fn print(text: &str) -> ExitCode {
-    let _ = io::stdout().write_all(text.as_bytes());
-    ExitCode::SUCCESS
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn command_definition_is_consistent() {
+        super::cli().debug_assert();
+    }
 }

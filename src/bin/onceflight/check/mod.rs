@@ -3,7 +3,7 @@
 //!
 //! | file | its one idea |
 //! |-|-|
-//! | `options.rs`, `help.txt` | the command line |
+//! | `options.rs` | the command line |
 //! | `client.rs` | one request, and its answer |
 //! | `rules.rs` | what the answers say |
 //!
@@ -25,15 +25,16 @@ use http::{Method, StatusCode};
 
 use crate::command::Failed;
 use client::{CheckAnswer, CheckClient, Fault};
-use options::CheckOptions;
+pub use options::command;
+use options::{CheckArgs, CheckOptions};
 use rules::RuleVerdict;
 
 /// How often a retry is sent while the first request is in progress, and how long it waits before.
 const MOST_RETRIES: usize = 10;
 const LONGEST_PAUSE: Duration = Duration::from_secs(3);
 
-pub fn run(arguments: lexopt::Parser) -> Result<ExitCode, Failed> {
-    let options = CheckOptions::parse(arguments)?;
+pub fn run(args: CheckArgs) -> Result<ExitCode, Failed> {
+    let options = CheckOptions::new(args)?;
     let mut check = Check {
         client: CheckClient(&options),
         verdict: RuleVerdict::new(&options.method),

@@ -3,12 +3,12 @@
 use std::io::{self, Read};
 use std::time::Duration;
 
+use clap::{Args, Command};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
-use lexopt::prelude::*;
 
 use crate::amount::time;
-use crate::command::{Failed, require, value};
+use crate::command::{self, Failed, require};
 use crate::net::Endpoint;
 use crate::text;
 
@@ -16,6 +16,70 @@ pub const KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
 /// The most requests at once.
 const MOST_PARALLEL: usize = 100;
+
+const AFTER_HELP: &str = "\
+Example:
+  onceflight check http://127.0.0.1:8080/orders --body '{\"item\":\"tea\"}'
+
+Scenarios, each with its own Idempotency-Key:
+  - the request, then the same request again
+  - a different body with the same key
+  - N concurrent copies of the request
+  - a request whose connection closes before the response, then a retry
+  - a POST or PATCH without a key
+
+A server passes if it follows one column throughout:
+
+  POST or PATCH     created-then-ok             draft standard
+  first success     201                         any success
+  repeated          200 with the same body      the first response
+  concurrent        409 or the first response   409 or the first response
+  different body    not executed                422
+  without a key     400                         400, or keys are optional
+
+PUT and DELETE need no key, and may return any success status both times.
+
+Exit status:
+  0 if the server passes, 1 if it fails or does not respond, 2 for an invalid
+  command line.";
+
+/// Test whether a server executes repeated requests once
+///
+/// This sends real requests, which the server executes. Point it at a test system of your own.
+#[derive(Args)]
+#[command(after_help = "This sends real requests. Use a test system of your own.")]
+#[command(after_long_help = AFTER_HELP)]
+pub struct CheckArgs {
+    /// The endpoint, such as localhost:8080/orders
+    url: String,
+    /// POST, PATCH, PUT or DELETE
+    #[arg(short = 'X', long, default_value = "POST")]
+    method: Method,
+    /// Add a header, as 'NAME: VALUE' (repeatable)
+    #[arg(short = 'H', long = "header", value_name = "HEADER", value_parser = header)]
+    headers: Vec<(HeaderName, HeaderValue)>,
+    /// The request body
+    #[arg(short = 'd', long, value_name = "TEXT", overrides_with = "body_file")]
+    body: Option<String>,
+    /// Read the body from a file, or from stdin with -
+    #[arg(long, value_name = "FILE")]
+    body_file: Option<String>,
+    /// The body of the request that reuses a key
+    ///
+    /// By default, it is the request body with its last value changed.
+    #[arg(long, value_name = "TEXT")]
+    other_body: Option<String>,
+    /// Concurrent requests, from 2 to 100
+    #[arg(long, value_name = "N", default_value = "10")]
+    parallel: usize,
+    /// The timeout for each response
+    #[arg(long, value_name = "TIME", value_parser = time, default_value = "30s")]
+    timeout: Duration,
+}
+
+pub fn command() -> Command {
+    command::subcommand::<CheckArgs>("check", &[])
+}
 
 pub struct CheckOptions {
     pub url: String,
@@ -29,35 +93,21 @@ pub struct CheckOptions {
 }
 
 impl CheckOptions {
-    pub fn parse(mut arguments: lexopt::Parser) -> Result<Self, Failed> {
-        let (mut url, mut method, mut headers) = (None, Method::POST, HeaderMap::new());
-        let (mut body, mut other_body) = (Vec::new(), None);
-        let (mut parallel, mut timeout) = (10, Duration::from_secs(30));
-        while let Some(argument) = arguments.next()? {
-            match argument {
-                Value(text) if url.is_none() => url = Some(target(&text.string()?)?),
-                Long("method") | Short('X') => method = arguments.value()?.parse()?,
-                Long("header") | Short('H') => {
-                    let (name, value) = header(&value(&mut arguments)?)?;
-                    headers.append(name, value);
-                }
-                Long("body") | Short('d') => body = value(&mut arguments)?.into_bytes(),
-                Long("body-file") => body = file(&value(&mut arguments)?)?,
-                Long("other-body") => other_body = Some(value(&mut arguments)?.into_bytes()),
-                Long("parallel") => parallel = arguments.value()?.parse()?,
-                Long("timeout") => timeout = arguments.value()?.parse_with(time)?,
-                Long("help") | Short('h') => return Err(Failed::Help(include_str!("help.txt"))),
-                _ => return Err(argument.unexpected().into()),
-            }
-        }
-        let missing = || Failed::Usage("which URL? http://HOST[:PORT]/PATH".into());
-        let (url, server) = url.ok_or_else(missing)?;
+    pub fn new(args: CheckArgs) -> Result<Self, Failed> {
+        let CheckArgs { url, method, headers, body, body_file, other_body, parallel, timeout } =
+            args;
+        let (url, server) = target(&url)?;
+        let mut headers = HeaderMap::from_iter(headers);
+        let body = match body_file {
+            Some(path) => file(&path)?,
+            None => body.unwrap_or_default().into_bytes(),
+        };
         let takes_key =
             [Method::POST, Method::PATCH, Method::PUT, Method::DELETE].contains(&method);
         require(takes_key, "--method: keys are for POST, PATCH, PUT and DELETE")?;
         require((2..=MOST_PARALLEL).contains(&parallel), "--parallel: from 2 to 100 requests")?;
         require(!timeout.is_zero(), "--timeout: no answer arrives within 0")?;
-        let other_body = other_body.unwrap_or_else(|| changed(&body));
+        let other_body = other_body.map_or_else(|| changed(&body), String::into_bytes);
         require(other_body != body, "--other-body: it has to differ from the body")?;
         if matches!(body.first(), Some(b'{' | b'[')) {
             let json = HeaderValue::from_static("application/json");
@@ -75,19 +125,16 @@ fn target(text: &str) -> Result<(String, Endpoint), Failed> {
     Ok((whole, server))
 }
 
-fn header(text: &str) -> Result<(HeaderName, HeaderValue), Failed> {
-    let wrong = |why| Failed::Usage(format!("--header: {text:?}: {why}"));
-    let (name, value) = text.split_once(':').ok_or_else(|| wrong("it has to be 'NAME: VALUE'"))?;
-    let name: HeaderName = name.trim().parse().map_err(|_| wrong("there is no such name"))?;
+fn header(text: &str) -> Result<(HeaderName, HeaderValue), &'static str> {
+    let (name, value) = text.split_once(':').ok_or("expected 'NAME: VALUE'")?;
+    let name: HeaderName = name.trim().parse().map_err(|_| "the header's name is invalid")?;
     if name == KEY || name == "x-idempotency-key" {
-        return Err(wrong("each check draws keys of its own"));
+        return Err("each scenario generates its own key");
     }
     if name == CONTENT_LENGTH {
-        return Err(wrong("it follows from the body"));
+        return Err("the length is computed from the body");
     }
-    let value =
-        HeaderValue::from_str(value.trim()).map_err(|_| wrong("no header has this value"))?;
-    Ok((name, value))
+    Ok((name, HeaderValue::from_str(value.trim()).map_err(|_| "the header's value is invalid")?))
 }
 
 fn file(path: &str) -> Result<Vec<u8>, Failed> {

@@ -1,74 +1,52 @@
-//! Which records are meant: the command line of the operators' commands.
+//! Resolves the flags of `inspect`, `evict` and `purge` to a store and its records.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use http::{Method, Request, Uri};
-use lexopt::prelude::*;
+use http::Request;
 use onceflight::http::Idempotency;
 use onceflight::store::{self, Record, RecordKey, SqliteStore, Store};
 use onceflight::{Error, ErrorKind, IdempotencyTable};
 
+use super::args::RecordArgs;
 use super::names::{self, AskedRequest, RecordPlace};
-use crate::command::{self, Failed, require, secret, value};
+use crate::command::{Failed, require, secret};
 use crate::run::slot;
 
-#[allow(clippy::struct_excessive_bools)] // flags of a command line
 pub struct Chosen {
     pub store: Arc<dyn Store>,
     place: Option<RecordPlace>,
     pub key: Option<String>,
     pub response: bool,
-    pub unknown: bool,
-    pub all: bool,
     /// Whether the jobs of `run` are meant.
     pub is_of_jobs: bool,
     pub max: Option<usize>,
 }
 
 /// What a command does with the records.
-#[derive(PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Use {
-    /// It reads some caller's.
     Inspect,
-    /// It drops some caller's.
+    /// `inspect --unknown`
+    ListUnknown,
     Evict,
-    /// It drops old ones.
+    /// `evict --all`
+    EvictScope,
     Purge,
 }
 
 impl Chosen {
-    pub fn parse(mut arguments: lexopt::Parser, purpose: &Use) -> Result<Self, Failed> {
-        let (mut store, mut file, mut scope, mut key, mut max) = (None, None, None, None, None);
-        let (mut target, mut method, mut principal) = (None, Method::POST, Vec::new());
-        let (mut response, mut unknown, mut aliases) = (false, false, Vec::new());
-        let (mut unique_keys, mut all) = (false, false);
-        while let Some(argument) = arguments.next()? {
-            match argument {
-                Long("store") => store = Some(value(&mut arguments)?),
-                Long("store-file") => file = Some(value(&mut arguments)?),
-                Long("key") => key = Some(value(&mut arguments)?),
-                Long("url" | "path") => target = Some(arguments.value()?.parse::<Uri>()?),
-                Long("method") => method = arguments.value()?.parse()?,
-                Long("principal") => principal = value(&mut arguments)?.into_bytes(),
-                Long("alias") => aliases.push(value(&mut arguments)?),
-                Long("unique-keys") => unique_keys = true,
-                Long("scope") => scope = Some(value(&mut arguments)?.into_bytes()),
-                Long("max") => max = Some(arguments.value()?.parse()?),
-                Long("response") => response = true,
-                Long("unknown") if *purpose == Use::Inspect => unknown = true,
-                Long("all") if *purpose == Use::Evict => all = true,
-                Long("help") | Short('h') => return Err(Failed::Help(include_str!("help.txt"))),
-                _ => return Err(argument.unexpected().into()),
-            }
-        }
+    pub fn new(args: RecordArgs, purpose: Use) -> Result<Self, Failed> {
+        let RecordArgs { key, response, max, method, principal, aliases, unique_keys, .. } = args;
+        let (target, mut scope) = (args.target.or(args.path), args.scope.map(String::into_bytes));
+        let (unknown, all) = (purpose == Use::ListUnknown, purpose == Use::EvictScope);
         let is_named = target.is_some() || scope.is_some();
         let is_scope_alone = scope.is_some() && target.is_none() && key.is_none();
         require(!all || is_scope_alone, "--all drops a whole scope; give it --scope alone")?;
-        let store = command::store(store.as_ref(), file.as_ref())?;
+        let store = args.store.resolve()?;
         // Where nobody is named, a key is that of a job, and the store may be the one that jobs have by default.
-        let is_of_jobs = !is_named && (key.is_some() || store.is_none())
+        let is_of_jobs = !is_named && (key.is_some() || store.is_none() || purpose == Use::Inspect)
             || target.is_none() && scope.as_deref() == Some(slot::SCOPE.as_bytes());
         let store = match store {
             Some(store) => store,
@@ -83,7 +61,7 @@ impl Chosen {
         let why =
             "--unknown lists the keys of all callers; leave out --url, --path, --scope and --key";
         require(!unknown || !is_named && key.is_none(), why)?;
-        if *purpose != Use::Purge && !unknown && !is_named && !is_of_jobs {
+        if purpose != Use::Purge && !unknown && !is_named && !is_of_jobs {
             return Err(nobody_named());
         }
         // Opening the store would create the file, and hide a mistyped path.
@@ -93,8 +71,8 @@ impl Chosen {
             return Err(Failed::Run(format!("there is no file {path}").into()));
         }
         // An operator who only looks may have no right to write.
-        let store: Arc<dyn Store> = match *purpose {
-            Use::Inspect if store.starts_with("sqlite:") => {
+        let store: Arc<dyn Store> = match purpose {
+            Use::Inspect | Use::ListUnknown if store.starts_with("sqlite:") => {
                 Arc::new(SqliteStore::open_to_read(&store)?)
             }
             _ => store::open(&store)?,
@@ -105,12 +83,18 @@ impl Chosen {
                 (*request.method_mut(), *request.uri_mut()) = (method, target);
                 let rules = (&*aliases, unique_keys, secret()?);
                 Some(RecordPlace::Asked(
-                    AskedRequest::new(&store, request, &principal, rules)?.into(),
+                    AskedRequest::new(
+                        &store,
+                        request,
+                        principal.unwrap_or_default().as_bytes(),
+                        rules,
+                    )?
+                    .into(),
                 ))
             }
             None => scope.map(RecordPlace::Scope),
         };
-        Ok(Self { store, place, key, response, unknown, all, is_of_jobs, max })
+        Ok(Self { store, place, key, response, is_of_jobs, max })
     }
 
     pub fn place(&self) -> Result<&RecordPlace, Failed> {

@@ -2,11 +2,15 @@
 //!
 //! | file | its one idea |
 //! |-|-|
-//! | `chosen.rs` | the command line, and the records that it means |
+//! | `args.rs` | the flags |
+//! | `chosen.rs` | the store and the records that the flags select |
+//! | `jobs.rs` | the list of the jobs of `run` |
 //! | `names.rs` | what a record may be called, and how its key is printed |
 //! | `mod.rs` | what each command does with the records |
 
+mod args;
 mod chosen;
+mod jobs;
 pub mod names;
 
 use std::any::Any;
@@ -18,20 +22,30 @@ use onceflight::http::Problem;
 use onceflight::store::{Record, RecordKey, RecordState, SqliteStore, Undecided};
 use onceflight::{Error, ErrorKind};
 
-use crate::command::Failed;
+use crate::command::{Failed, require};
 use crate::run::{self, Run, slot};
+pub use args::commands;
+use args::{EvictArgs, InspectArgs, PurgeArgs};
 use chosen::{Chosen, Use, soon};
 
 /// So many records are listed or purged at once.
 const BATCH: usize = 1000;
 
+/// Number of records that `inspect` lists without `--max`.
+const DEFAULT_MAX: usize = 100;
+
 /// Shows the records of a key, or those of a scope.
-pub fn inspect(arguments: lexopt::Parser) -> Result<ExitCode, Failed> {
-    let chosen = Chosen::parse(arguments, &Use::Inspect)?;
+pub fn inspect(args: InspectArgs) -> Result<ExitCode, Failed> {
+    let purpose = if args.unknown { Use::ListUnknown } else { Use::Inspect };
+    let chosen = Chosen::new(args.records, purpose)?;
     let mut out = io::stdout().lock();
-    if chosen.unknown {
+    if args.unknown {
         return list_unknown(&chosen, &mut out);
     }
+    if chosen.is_of_jobs && (args.json || chosen.key.is_none()) {
+        return jobs::list(&chosen, args.json, &mut out);
+    }
+    require(!args.json, "--json lists only jobs; leave out --url, --path and --scope")?;
     let failure = |key: &RecordKey| chosen.table(key.scope())?.last_failure(key.key());
     let is_there = |key: &RecordKey| Ok(chosen.read(key)?.is_some() || failure(key)?.is_some());
     let Some(keys) = chosen.records(is_there)? else { return list(&chosen, &mut out) };
@@ -65,7 +79,7 @@ pub fn inspect(arguments: lexopt::Parser) -> Result<ExitCode, Failed> {
 }
 
 fn list(chosen: &Chosen, out: &mut impl Write) -> Result<ExitCode, Failed> {
-    let max = chosen.max.unwrap_or(100);
+    let max = chosen.max.unwrap_or(DEFAULT_MAX);
     let place = chosen.place()?;
     let (scopes, most) = (place.scopes(), max.saturating_add(1));
     let scopes: Vec<_> = scopes.iter().map(Vec::as_slice).collect();
@@ -97,7 +111,7 @@ fn list(chosen: &Chosen, out: &mut impl Write) -> Result<ExitCode, Failed> {
 
 /// The keys that wait for a decision, as `evict` takes them.
 fn list_unknown(chosen: &Chosen, out: &mut impl Write) -> Result<ExitCode, Failed> {
-    let max = chosen.max.unwrap_or(100);
+    let max = chosen.max.unwrap_or(DEFAULT_MAX);
     let mut found = chosen.table(b"")?.undecided(max.saturating_add(1))?;
     if found.is_empty() {
         eprintln!("nothing waits for a decision");
@@ -137,9 +151,9 @@ fn search(find: impl Fn() -> Result<Vec<Record>, Error>) -> Result<Vec<Record>, 
 }
 
 /// Drops the records of a key: a proxy's, and that of the server behind it if they share the store.
-pub fn evict(arguments: lexopt::Parser) -> Result<ExitCode, Failed> {
-    let chosen = Chosen::parse(arguments, &Use::Evict)?;
-    if chosen.all {
+pub fn evict(args: EvictArgs) -> Result<ExitCode, Failed> {
+    let chosen = Chosen::new(args.records, if args.all { Use::EvictScope } else { Use::Evict })?;
+    if args.all {
         let (table, mut count) = (chosen.table(b"")?, 0);
         for (number, scope) in chosen.place()?.scopes().iter().enumerate() {
             // Only a scope that isn't text is printed with escapes. Any other would be another tenant's.
@@ -168,8 +182,8 @@ pub fn evict(arguments: lexopt::Parser) -> Result<ExitCode, Failed> {
 }
 
 /// Drops what has expired, in batches, so that nobody waits for long. A file's store makes its own.
-pub fn purge(arguments: lexopt::Parser) -> Result<ExitCode, Failed> {
-    let chosen = Chosen::parse(arguments, &Use::Purge)?;
+pub fn purge(args: PurgeArgs) -> Result<ExitCode, Failed> {
+    let chosen = Chosen::new(args.records, Use::Purge)?;
     let max = chosen.max.unwrap_or(usize::MAX);
     let store: &dyn Any = &*chosen.store;
     let most = if store.is::<SqliteStore>() { usize::MAX } else { BATCH };
@@ -187,7 +201,7 @@ pub fn purge(arguments: lexopt::Parser) -> Result<ExitCode, Failed> {
 }
 
 fn none(chosen: &Chosen) -> ExitCode {
-    if chosen.is_of_jobs && chosen.key.is_some() {
+    if chosen.is_of_jobs {
         eprintln!("there is no such record of a job; other keys need --url, --path or --scope");
     } else {
         eprintln!("there is no such record");
@@ -214,6 +228,9 @@ fn describe(
         writeln!(out, "run on       {run}")?;
         if let Some(response) = &record.response {
             writeln!(out, "exit code    {}", response.status())?;
+        }
+        if let Some(ended) = run.ended {
+            writeln!(out, "ended        {}", run::timestamp(ended))?;
         }
         return Ok(());
     }

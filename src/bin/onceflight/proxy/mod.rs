@@ -37,7 +37,8 @@
 //! | the life of the process | its one idea |
 //! |-|-|
 //! | `mod.rs` | calls the following, in this order |
-//! | `options.rs`, `help.txt`, `recipes.txt` | the flags |
+//! | `options.rs`, `values.rs` | the flags and their values |
+//! | `settings.rs`, `settings_file.rs`, `recipes.txt` | flags from files and recipes |
 //! | `setup.rs` | they become a `Proxy` and its server |
 //! | `admin/` | a second server shows the counters to operators |
 //! | `demo.rs` | without `--backend`: a slow backend and a crowd of clients |
@@ -69,9 +70,12 @@ mod observe;
 mod options;
 mod problem;
 mod report;
+mod settings;
+mod settings_file;
 mod setup;
 mod signals;
 mod target;
+mod values;
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
@@ -90,6 +94,7 @@ use crate::command::Failed;
 use crate::journal;
 use crate::net::tls::Certificate;
 use options::ProxyOptions;
+pub use options::command;
 
 /// What all cores share.
 struct Proxy {
@@ -127,23 +132,20 @@ impl Proxy {
     }
 }
 
-pub fn run(mut arguments: lexopt::Parser) -> Result<ExitCode, Failed> {
-    let arguments: Vec<_> = arguments.raw_args()?.collect();
-    let ended = ProxyOptions::parse(&arguments).and_then(|options| {
-        journal::start(options.verbose, options.explain, options.log_json);
-        options.log();
-        if options.check {
-            return setup::check(&options).map(|()| ExitCode::SUCCESS);
-        }
-        serve(&arguments, &options)
-    });
-    let (why, code) = match ended {
-        Err(Failed::Usage(why)) if ProxyOptions::wants_json(&arguments) => (why, 2),
-        Err(Failed::Run(why)) if ProxyOptions::wants_json(&arguments) => (why.to_string(), 1),
-        ended => return ended,
-    };
-    journal::fail(why);
-    Ok(ExitCode::from(code))
+/// Runs the proxy with the arguments after `proxy`.
+pub fn run(arguments: &[OsString]) -> Result<ExitCode, Failed> {
+    let options = ProxyOptions::parse(arguments)?;
+    journal::start(options.verbose, options.explain, options.logs_json());
+    options.log();
+    if options.check {
+        return setup::check(&options).map(|()| ExitCode::SUCCESS);
+    }
+    serve(arguments, &options)
+}
+
+/// Returns whether an error must be reported as JSON, even if the arguments are invalid.
+pub fn wants_json(arguments: &[OsString]) -> bool {
+    ProxyOptions::wants_json(arguments)
 }
 
 /// Serves until a signal ends that.
@@ -154,9 +156,9 @@ fn serve(arguments: &[OsString], options: &ProxyOptions) -> Result<ExitCode, Fai
     let demo = options.backend.is_none().then(demo::Demo::start).transpose()?;
     let (server, proxy) = setup::start(options, demo.as_ref())?;
     let admin = options.admin.as_ref().map(|at| admin::serve(at, &proxy, &server)).transpose()?;
-    journal::announce("listening on", server.address, options.log_json)?;
+    journal::announce("listening on", server.address, options.logs_json())?;
     if let Some(admin) = &admin {
-        journal::announce("admin on", admin.address, options.log_json)?;
+        journal::announce("admin on", admin.address, options.logs_json())?;
     }
 
     let as_promised = demo.as_ref().map_or(Ok(true), |demo| demo.run(server.address))?;

@@ -1,140 +1,454 @@
-//! What the command line says.
+//! The proxy's flags. Their doc comments are the text of `--help` and the man page.
 
-use std::collections::BTreeMap;
+#![allow(clippy::doc_markdown, reason = "backticks would appear in the help text")]
+
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::time::Duration;
 
+use clap::{ArgAction, Args, Command, FromArgMatches, ValueEnum};
 use http::header::{AUTHORIZATION, FORWARDED};
-use http::uri::Authority;
 use http::{HeaderName, HeaderValue, Method};
-use lexopt::prelude::*;
 use onceflight::layers::Identity;
 use onceflight::layers::internal::Defaults;
 
 use super::backend::Requester;
-use super::headers::{FORWARDED_FOR, HopHeaders};
+use super::headers::FORWARDED_FOR;
+use super::settings::{self, Settings};
+use super::values;
 use crate::amount::{milliseconds, size, time};
-use crate::command::{self, Failed, require, value};
-use crate::text;
+use crate::command::{self, Failed, StoreArgs, require};
 
-/// A reload takes these over. What a recipe has is compared flag by flag.
-const RELOADED: &str = "coalesce config count-cookie count-header count-parameter error-page ignore-cookie ignore-header \
-                        ignore-parameter ignore-writes public recipe";
+const NETWORK: &str = "Network";
+const KEYS: &str = "Requests with an Idempotency-Key";
+const COALESCING: &str = "Requests without a key";
+const LIMITS: &str = "Timeouts and limits";
+const LOGGING: &str = "Logging";
 
-/// Each begins with its name in brackets, and with a comment that says what its program needs.
-const RECIPES: &str = include_str!("recipes.txt");
+/// The flags that `-h` shows.
+const COMMON: [&str; 10] = [
+    "backend",
+    "listen",
+    "store",
+    "admin",
+    "config",
+    "recipe",
+    "check",
+    "at-most-once",
+    "caller-cookie",
+    "public",
+];
 
-/// `help.txt` explains each flag.
-#[derive(Default)]
+const AFTER_HELP: &str = "\
+Examples:
+  onceflight proxy     # runs a demonstration
+  onceflight proxy --backend http://127.0.0.1:9000 --store sqlite:keys.db
+
+Response headers:
+  X-Onceflight is led, shared, replayed, alone or refused. A response that is
+  replayed for its key also has Idempotent-Replayed: true.
+
+Backend headers:
+  A request with a key carries Onceflight-Fence, which grows with each
+  execution, and Onceflight-Attempt, which is above 1 if an earlier execution
+  may have happened. The backend can decide whether a response is stored with
+  Onceflight-Keep: yes, no, unknown, or a TTL such as 90s.
+
+Signals:
+  SIGHUP reloads the certificates, the error page and the rules for identical
+  requests, and logs other changed flags, which need a restart. SIGTERM and
+  SIGINT finish the requests in flight and exit with 0. A second signal exits
+  immediately with 1.
+
+docs/slow-server.md explains which responses are shared, and docs/http.md
+which responses are stored for a key.";
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum LogFormat {
+    Text,
+    Json,
+}
+
+/// Deduplicate requests in front of an HTTP server
+///
+/// A GET or HEAD that is identical to one in flight waits for that request's response. A request
+/// with an Idempotency-Key is executed once; its response is stored and replayed to retries. The
+/// backend needs no changes. WebSockets are passed through.
+#[derive(Args)]
+#[command(after_long_help = AFTER_HELP)]
 #[allow(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub struct ProxyOptions {
-    pub backend: Option<String>,
-    pub backend_host: Option<HeaderValue>,
-    pub backend_http2: bool,
-    pub backend_cert: Option<String>,
-    pub backend_key: Option<String>,
-    pub error_page: Option<String>,
-    pub listen: Option<String>,
-    pub store: Option<String>,
-    pub store_file: Option<String>,
-    pub admin: Option<String>,
-    pub tls_cert: Option<String>,
-    pub tls_key: Option<String>,
-    pub hop_headers: HopHeaders,
-    pub observe: bool,
-    pub require_key: bool,
-    pub strict_keys: bool,
-    pub created_then_ok: bool,
-    pub replay_all: bool,
-    /// `None`: the usual ones.
-    pub login_pages: Option<Vec<String>>,
-    scope_header: Option<HeaderName>,
-    /// The cookie that says who is logged in. Without one, all together do.
-    pub caller_cookie: Option<String>,
-    /// Hosts of one service; `*` is any.
-    pub aliases: Vec<String>,
-    pub ignored_fields: Vec<String>,
-    pub old_names: bool,
-    pub badges: bool,
-    pub unique_keys: bool,
-    pub ttl: Duration,
-    pub is_ttl_set: bool,
-    pub lease: Duration,
-    pub at_most_once: bool,
-    pub take_over: bool,
-    pub identity: Identity,
-    pub window: Duration,
-    pub apart: Duration,
-    /// Without one, requests wait 60 s, and those with a key 30 s; with `created_then_ok`, those with a key don't wait.
-    pub wait: Option<Duration>,
-    pub backend_timeout: Duration,
-    pub client_timeout: Duration,
-    pub restart_wait: Duration,
-    pub shutdown_delay: Duration,
-    pub drain: Duration,
-    pub max_body: usize,
-    pub max_body_memory: usize,
-    pub max_kept: usize,
-    /// Without one, there are as many as there are file descriptors for.
-    pub max_connections: Option<usize>,
-    pub max_in_flight: usize,
-    pub verbose: bool,
-    pub explain: bool,
-    pub log_json: bool,
+    /// Read flags from a file, one per line
+    ///
+    /// A line is `NAME VALUE` or `NAME = VALUE`, such as `listen :8080`. The value may be quoted,
+    /// and # starts a comment. Later flags override earlier ones. Repeatable.
+    #[arg(long, value_name = "FILE")]
+    config: Vec<String>,
+    /// Use the settings for a framework, such as django
+    ///
+    /// One of wordpress (with WooCommerce), mediawiki, drupal, django, rails, laravel, express or
+    /// php. The log lists the flags that the recipe sets.
+    #[arg(long, value_name = "NAME", value_parser = values::recipe)]
+    recipe: Vec<String>,
+    /// Validate and print the settings, then exit
+    ///
+    /// Also checks the files that the flags name, and the store. Passwords are not printed.
+    #[arg(long)]
     pub check: bool,
+    #[command(flatten)]
+    store_args: StoreArgs,
+    /// Only count what would be deduplicated
+    ///
+    /// Forwards every request, and reports the possible savings on the admin page and in /metrics.
+    /// A POST with a body and no key is not counted. /settings, and the log at exit, suggest flags
+    /// that would save more.
+    #[arg(long)]
+    pub observe: bool,
+    /// Exit after the demonstration
+    #[arg(long)]
     pub demo_exit: bool,
-    recipes: Vec<&'static str>,
-    /// Each flag with its values, as they were written.
-    given: BTreeMap<String, Vec<OsString>>,
+
+    /// The server to forward to; omit it for a demo
+    ///
+    /// http://HOST[:PORT][/PREFIX], https://HOST[:PORT][/PREFIX] or unix:/SOCKET[:/PREFIX].
+    #[arg(long, value_name = "URL", help_heading = NETWORK)]
+    pub backend: Option<String>,
+    /// The address to listen on [default: 127.0.0.1:8080]
+    ///
+    /// :8080 listens on all interfaces. The demonstration uses a free port.
+    #[arg(long, value_name = "ADDR", help_heading = NETWORK)]
+    pub listen: Option<String>,
+    /// Serve a status page and metrics on this address
+    ///
+    /// The paths are /, /metrics (Prometheus), /healthz (readiness) and /livez.
+    #[arg(long, value_name = "ADDR", help_heading = NETWORK)]
+    pub admin: Option<String>,
+    /// The Host header to send to the backend [default: the client's]
+    #[arg(long, value_name = "HOST", value_parser = values::host, help_heading = NETWORK)]
+    pub backend_host: Option<HeaderValue>,
+    /// Use HTTP/2 for all backend requests; gRPC calls always use it
+    #[arg(long, help_heading = NETWORK)]
+    pub backend_http2: bool,
+    /// The client certificate to present to the backend (PEM)
+    #[arg(long, value_name = "FILE", help_heading = NETWORK)]
+    pub backend_cert: Option<String>,
+    /// The private key of --backend-cert (PEM)
+    #[arg(long, value_name = "FILE", help_heading = NETWORK)]
+    pub backend_key: Option<String>,
+    /// Serve HTTPS with this certificate chain (PEM)
+    #[arg(long, value_name = "FILE", help_heading = NETWORK)]
+    pub tls_cert: Option<String>,
+    /// The private key of --tls-cert (PEM)
+    #[arg(long, value_name = "FILE", help_heading = NETWORK)]
+    pub tls_key: Option<String>,
+    /// The HTML page that browsers get when the backend does not respond
+    #[arg(long, value_name = "FILE", help_heading = NETWORK)]
+    pub error_page: Option<String>,
+    /// Send Forwarded instead of X-Forwarded-For, -Proto and -Host
+    #[arg(long, help_heading = NETWORK)]
+    pub forwarded: bool,
+    /// Add a Via header to requests; an nginx backend then stops compressing
+    #[arg(long, help_heading = NETWORK)]
+    pub via: bool,
+
+    /// Never repeat a request that may have been executed
+    ///
+    /// For payments and orders. Retries get 409, even after a 5xx from the backend, until an
+    /// operator evicts the key. Without this flag, a retry after a 500 is executed again.
+    #[arg(long, visible_alias = "hold", help_heading = KEYS)]
+    pub at_most_once: bool,
+    /// The cookie that identifies the logged-in user
+    ///
+    /// For example sessionid or 'wordpress_logged_in_*'. By default, all cookies except analytics
+    /// cookies identify the caller.
+    #[arg(long, value_name = "NAME", value_parser = values::caller_cookie, help_heading = KEYS)]
+    pub caller_cookie: Option<String>,
+    /// The header that identifies the caller [default: Authorization]
+    ///
+    /// A stored response is replayed only to the same caller.
+    #[arg(long, value_name = "NAME", value_parser = values::header, help_heading = KEYS)]
+    scope_header: Option<HeaderName>,
+    /// Reject a POST or PATCH without a key with 400
+    #[arg(long, help_heading = KEYS)]
+    pub require_key: bool,
+    /// Accept only quoted keys, as the draft standard requires
+    #[arg(long, overrides_with = "lenient_keys", help_heading = KEYS)]
+    pub strict_keys: bool,
+    /// Treat abc and "abc" as the same key; this is the default
+    #[arg(long, help_heading = KEYS)]
+    lenient_keys: bool,
+    /// Respond with 201 to the first success and with 200 to replays
+    ///
+    /// A POST or PATCH must have a key. While it is in progress, its duplicates get 409.
+    #[arg(long, help_heading = KEYS)]
+    pub created_then_ok: bool,
+    /// Declare that all keys are random
+    ///
+    /// Each key is then executed once across all callers, as a version 4 or 7 UUID always is. By
+    /// default, each caller has its own keys.
+    #[arg(long, help_heading = KEYS)]
+    pub unique_keys: bool,
+    /// A host name of the service; a key is valid at all of them (repeatable)
+    ///
+    /// By default, each host has its own keys. A www. prefix, the default port and IP addresses
+    /// are ignored.
+    #[arg(long = "alias", value_name = "HOST", value_parser = values::alias, help_heading = KEYS)]
+    pub aliases: Vec<String>,
+    /// Make a key valid at every host name
+    #[arg(long, help_heading = KEYS)]
+    one_host: bool,
+    /// A form or JSON field that may change in a retry, such as sent_at (repeatable)
+    #[arg(long = "ignore-field", value_name = "NAME", help_heading = KEYS)]
+    pub ignored_fields: Vec<String>,
+    /// How long a response is replayed, such as 30s, 1h30m or 7d [default: 24h]
+    ///
+    /// With --at-most-once and --store, responses do not expire by default.
+    #[arg(long = "ttl", value_name = "TIME", value_parser = time, help_heading = KEYS)]
+    pub explicit_ttl: Option<Duration>,
+    /// How long other proxies wait for the executions of a proxy that has died
+    ///
+    /// Retries then get 409, or are executed again with --take-over.
+    #[arg(long, value_name = "TIME", value_parser = time, default_value = "30s", help_heading = KEYS)]
+    pub lease: Duration,
+    /// Execute a retry if the outcome of the first execution is unknown
+    ///
+    /// The outcome is unknown without a response, and after 408, 502, 504, 520 and above, or 503
+    /// without Retry-After. By default, such a retry gets 409.
+    #[arg(long, help_heading = KEYS)]
+    pub take_over: bool,
+    /// Replay every response, as the draft standard requires
+    ///
+    /// By default, a response that shows that nothing was executed, such as a 4xx, releases the
+    /// key.
+    #[arg(long, help_heading = KEYS)]
+    pub replay_all: bool,
+    /// The paths, or parts of paths, of your login pages, separated by commas
+    ///
+    /// A redirect to one of them that names the request's path releases the key. For that purpose
+    /// they replace login,log-in,log_in,signin,sign-in,sign_in,sign-on,sso. After a login there,
+    /// or at a usual login path, a key that is not a UUID is executed again.
+    #[arg(long, value_name = "PAGES", num_args = 1.., action = ArgAction::Set, help_heading = KEYS)]
+    pub login_pages: Option<Vec<String>>,
+    /// Also use the legacy record names during a rolling upgrade
+    ///
+    /// Set this only while the store is shared with proxies so old that they lack this flag.
+    #[arg(long, help_heading = KEYS)]
+    pub old_names: bool,
+    /// Always set the legacy client-ID cookie during a rolling upgrade
+    ///
+    /// Set this only while the store is shared with proxies so old that they lack this flag. Those
+    /// proxies find a client's keys by that cookie.
+    #[arg(long, help_heading = KEYS)]
+    pub badges: bool,
+
+    #[command(flatten)]
+    identity_args: IdentityArgs,
+    /// How long a finished response is still shared, unless its own max-age is shorter
+    #[arg(long = "window-ms", value_name = "MS", value_parser = milliseconds)]
+    #[arg(default_value = "0", help_heading = COALESCING)]
+    pub window: Duration,
+    /// How long requests bypass coalescing after a response that cannot be shared
+    ///
+    /// This hit-for-pass period applies to requests with the same URL and credentials, and ends
+    /// early when a response can be shared again.
+    #[arg(long = "apart-ms", value_name = "MS", value_parser = milliseconds)]
+    #[arg(default_value = "600000", help_heading = COALESCING)]
+    pub apart: Duration,
+
+    /// How long a request waits for another request's response
+    ///
+    /// One waiting GET is then sent to the backend (default: 60000). A request with a key gets 409
+    /// (default: 30000, or 0 with --created-then-ok).
+    #[arg(long = "wait-ms", value_name = "MS", value_parser = milliseconds, help_heading = LIMITS)]
+    pub wait: Option<Duration>,
+    /// How long the backend may be idle before the client gets 504
+    ///
+    /// For a request with a key, the proxy keeps waiting, and a retry gets the late response.
+    #[arg(long = "backend-timeout-ms", value_name = "MS", value_parser = milliseconds)]
+    #[arg(default_value = "600000", help_heading = LIMITS)]
+    pub backend_timeout: Duration,
+    /// How long GETs wait for a backend that refuses connections
+    #[arg(long = "restart-wait-ms", value_name = "MS", value_parser = milliseconds)]
+    #[arg(default_value = "10000", help_heading = LIMITS)]
+    pub restart_wait: Duration,
+    /// How long a client may be idle, or take to send its request headers
+    #[arg(long = "client-timeout-ms", value_name = "MS", value_parser = milliseconds)]
+    #[arg(default_value = "60000", help_heading = LIMITS)]
+    pub client_timeout: Duration,
+    /// How long the proxy keeps serving after SIGTERM while /healthz returns 503
+    #[arg(long = "shutdown-delay-ms", value_name = "MS", value_parser = milliseconds)]
+    #[arg(default_value = "0", help_heading = LIMITS)]
+    pub shutdown_delay: Duration,
+    /// How long shutdown waits for requests in flight and for their responses to be stored
+    #[arg(long = "drain-ms", value_name = "MS", value_parser = milliseconds)]
+    #[arg(default_value = "30000", help_heading = LIMITS)]
+    pub drain: Duration,
+    /// The maximum size of a buffered body, such as 512k or 16M
+    ///
+    /// A larger request with a key gets 413. A larger response is streamed to its caller, and is
+    /// neither shared nor stored.
+    #[arg(long, value_name = "BYTES", value_parser = size)]
+    #[arg(default_value = "16777216", help_heading = LIMITS)]
+    pub max_body: usize,
+    /// The maximum memory for all buffered bodies
+    ///
+    /// At the limit, requests with a key get 503, and other responses are not shared.
+    #[arg(long, value_name = "BYTES", value_parser = size)]
+    #[arg(default_value = "1073741824", help_heading = LIMITS)]
+    pub max_body_memory: usize,
+    /// The maximum memory for keys and their responses without --store
+    ///
+    /// At the limit, new keys get 503 until others expire. Stored responses are still replayed.
+    #[arg(long, value_name = "BYTES", value_parser = size)]
+    #[arg(default_value = "1073741824", help_heading = LIMITS)]
+    pub max_kept: usize,
+    /// The maximum number of client connections, such as 4096
+    ///
+    /// Further clients wait to be accepted. By default, the file descriptor limit applies, and
+    /// idle connections are closed to admit new ones.
+    #[arg(long, value_name = "N", help_heading = LIMITS)]
+    pub max_connections: Option<usize>,
+    /// The maximum number of distinct requests in flight that others can join
+    ///
+    /// Further requests with a key get 503.
+    #[arg(long, value_name = "N", default_value = "65536", help_heading = LIMITS)]
+    pub max_in_flight: usize,
+
+    /// Log every request; RUST_LOG sets the level for each module
+    #[arg(short, long, help_heading = LOGGING)]
+    pub verbose: bool,
+    /// Log why requests were not coalesced
+    #[arg(long, help_heading = LOGGING)]
+    pub explain: bool,
+    /// The format of the log on stderr
+    #[arg(long, value_name = "FORMAT", default_value = "text", help_heading = LOGGING)]
+    log: LogFormat,
+
+    /// The store's URL, from whichever source provides it.
+    #[arg(skip)]
+    pub store: Option<String>,
+    #[arg(skip)]
+    pub identity: Identity,
+    #[arg(skip)]
+    settings: Settings,
+}
+
+// These flags define which requests without a key are identical. A reload applies them.
+#[derive(Args)]
+#[command(next_help_heading = COALESCING)]
+struct IdentityArgs {
+    /// Share these pages between all users, such as '/blog/*'
+    ///
+    /// They are shared despite no-store or no-cache, and regardless of PHPSESSID and consent
+    /// cookies. A response that is private, sets a cookie or contains an idempotency key is never
+    /// shared. Repeatable.
+    #[arg(long, value_name = "PATHS", value_parser = values::paths)]
+    public: Vec<String>,
+    /// The methods to coalesce, separated by commas [default: get,head]
+    ///
+    /// Any of get, head, post, put, patch, delete and options. With post, two equal concurrent
+    /// orders become one, unless a header such as Authorization or Cookie differs; --window-ms
+    /// extends that period. Each order is executed if the response starts a session, exceeds
+    /// --max-body, or takes longer than --wait-ms.
+    #[arg(long, value_name = "METHODS", value_parser = values::methods)]
+    #[arg(num_args = 1.., action = ArgAction::Set)]
+    coalesce: Option<Vec<MethodList>>,
+    /// Coalesce GETs that differ in this header (repeatable)
+    ///
+    /// Applies if the response has Cache-Control: public or matches --public. Headers that
+    /// browsers and gateways add, such as User-Agent, Referer, Traceparent and X-Request-Id, are
+    /// already ignored unless Vary names them.
+    #[arg(long, value_name = "NAME", value_parser = values::ignorable_header)]
+    ignore_header: Vec<HeaderName>,
+    /// Never coalesce GETs that differ in this header (repeatable)
+    ///
+    /// Name X-Forwarded-For if the backend's response depends on the client's address.
+    #[arg(long, value_name = "NAME", value_parser = values::header)]
+    count_header: Vec<HeaderName>,
+    /// Like --ignore-header, for a cookie (repeatable)
+    ///
+    /// _ab* matches every name with that prefix. Analytics and load-balancer cookies are already
+    /// ignored. The last flag that matches a name wins.
+    #[arg(long, value_name = "NAME", value_parser = values::cookie)]
+    ignore_cookie: Vec<String>,
+    /// Like --count-header, for a cookie (repeatable)
+    #[arg(long, value_name = "NAME", value_parser = values::cookie)]
+    count_cookie: Vec<String>,
+    /// Like --ignore-header, for a query parameter (repeatable)
+    ///
+    /// Tracking parameters such as utm_source and gclid are already ignored.
+    #[arg(long, value_name = "NAME", value_parser = values::parameter)]
+    ignore_parameter: Vec<String>,
+    /// Like --count-header, for a query parameter (repeatable)
+    #[arg(long, value_name = "NAME", value_parser = values::parameter)]
+    count_parameter: Vec<String>,
+    /// Declare that writes to these paths change no page, such as '/analytics/*' (repeatable)
+    ///
+    /// After any other write, no GET joins a GET that started before the write.
+    #[arg(long, value_name = "PATHS", value_parser = values::paths)]
+    ignore_writes: Vec<String>,
+}
+
+/// The methods in one word of `--coalesce`. The alias hides the inner `Vec` from clap's derive.
+type MethodList = Vec<Method>;
+
+pub fn command() -> Command {
+    command::subcommand::<ProxyOptions>("proxy", &COMMON).mut_arg("url", |store| {
+        store.long_help(format!(
+            "{}\n\nWithout a store, keys are kept in memory until the proxy exits.",
+            command::STORE_HELP
+        ))
+    })
 }
 
 impl ProxyOptions {
-    /// Without any flag.
-    pub fn usual() -> Self {
-        Self {
-            ttl: Defaults::PROXY.keep,
-            lease: Duration::from_secs(30),
-            apart: Duration::from_secs(600),
-            backend_timeout: Duration::from_secs(600),
-            client_timeout: Duration::from_secs(60),
-            restart_wait: Duration::from_secs(10),
-            drain: Duration::from_secs(30),
-            max_body: 16 << 20,
-            max_body_memory: 1 << 30,
-            max_kept: 1 << 30,
-            max_in_flight: 65536,
-            ..Self::default()
-        }
-    }
-
+    /// Parses the arguments after `proxy`, and reads the files that they name.
     pub fn parse(arguments: &[OsString]) -> Result<Self, Failed> {
-        let mut options = Self::usual();
-        options.read(lexopt::Parser::from_args(arguments))?;
-        options.store = command::store(options.store.as_ref(), options.store_file.as_ref())?;
-        options.check_flags()?;
+        let (mut parser, mut settings) = (command(), Settings::default());
+        settings.read(&mut parser, arguments)?;
+        let merged = settings.list.iter().map(settings::Setting::to_argument);
+        let mut options = Self::from_arg_matches(&settings::parse(&mut parser, merged)?)?;
+        // The last matching rule wins across flags, so the rules are applied one at a time.
+        for setting in settings.list.iter().filter(|it| IdentityArgs::has(&it.flag)) {
+            let matches = settings::parse(&mut parser, [setting.to_argument()])?;
+            IdentityArgs::from_arg_matches(&matches)?.apply(&mut options.identity)?;
+        }
+        options.settings = settings;
+        options.store = options.store_args.resolve()?;
+        options.aliases.extend(options.one_host.then(|| "*".into()));
+        if let Some(pages) = &mut options.login_pages {
+            *pages = values::members(&pages.join(",")).map(Into::into).collect();
+        }
+        options.validate()?;
         Ok(options)
     }
 
-    fn check_flags(&self) -> Result<(), Failed> {
-        let has_room = self.max_connections != Some(0) && self.max_in_flight > 0;
-        require(has_room, "nothing could be served within limits of 0")?;
+    /// Checks the rules that involve several flags, which may come from different files.
+    fn validate(&self) -> Result<(), Failed> {
+        require(self.max_connections != Some(0), "--max-connections must be at least 1")?;
+        require(self.max_in_flight > 0, "--max-in-flight must be at least 1")?;
         require(
             self.max_body_memory >= self.max_body.saturating_mul(2).max(1 << 20),
-            "--max-body-memory: it has to be twice --max-body, and 1 MiB, at least",
+            "--max-body-memory must be at least twice --max-body, and at least 1 MiB",
         )?;
         let is_pair = self.tls_cert.is_some() == self.tls_key.is_some();
-        require(is_pair, "--tls-cert and --tls-key need each other")?;
+        require(is_pair, "--tls-cert and --tls-key must be used together")?;
         let is_pair = self.backend_cert.is_some() == self.backend_key.is_some();
-        require(is_pair, "--backend-cert and --backend-key need each other")?;
-        let is_clear = !self.at_most_once || !self.take_over;
-        require(is_clear, "--at-most-once and --take-over are opposites")?;
+        require(is_pair, "--backend-cert and --backend-key must be used together")?;
+        let conflicts = self.at_most_once && self.take_over;
+        require(!conflicts, "--at-most-once cannot be used with --take-over")?;
         if let [only] = &self.aliases[..] {
             let others = format!("--alias {only}: name the other hosts of the service, too");
             require(only == "*", &others)?;
         }
-        require(!self.lease.is_zero(), "--lease: a lease of 0 would be over at once")?;
-        let shortest = self.backend_timeout.min(self.client_timeout);
-        require(!shortest.is_zero(), "no answer arrives within a timeout of 0")
+        let methods = self.identity_args.coalesce.as_ref();
+        require(
+            methods.is_none_or(|lists| !lists.concat().is_empty()),
+            "--coalesce names no method; write, for example, --coalesce get,head,post",
+        )?;
+        require(!self.lease.is_zero(), "--lease must be longer than 0")?;
+        require(!self.backend_timeout.is_zero(), "--backend-timeout-ms must be longer than 0")?;
+        require(!self.client_timeout.is_zero(), "--client-timeout-ms must be longer than 0")
     }
 
     /// The URL of the store, if other processes may have the same records.
@@ -142,236 +456,130 @@ impl ProxyOptions {
         self.store.as_ref().filter(|url| *url != "memory:")
     }
 
-    /// The header that says who calls.
+    /// Returns the header that identifies the caller.
     pub fn scope_header(&self) -> HeaderName {
         self.scope_header.clone().unwrap_or(AUTHORIZATION)
     }
 
-    /// Whether flags that can't be parsed ask for a log in JSON.
+    pub fn ttl(&self) -> Duration {
+        self.explicit_ttl.unwrap_or(Defaults::PROXY.keep)
+    }
+
+    pub fn logs_json(&self) -> bool {
+        self.log == LogFormat::Json
+    }
+
+    /// Returns whether a command line that may be invalid asks for a JSON log.
     pub fn wants_json(arguments: &[OsString]) -> bool {
-        let mut options = Self::default();
-        let _ = options.read(lexopt::Parser::from_args(arguments));
-        options.log_json
+        let mut settings = Settings::default();
+        let _ = settings.read(&mut command().ignore_errors(true), arguments);
+        settings.values("log").last() == Some(&"json")
             || arguments.iter().any(|it| it == "--log=json")
             || arguments.windows(2).any(|pair| pair == ["--log", "json"])
     }
 
-    /// The flags that differ in `new`, and that a reload doesn't take over.
-    pub fn needs_restart_for(&self, new: &Self) -> Vec<String> {
-        let is_reloaded = |flag: &str| RELOADED.split(' ').any(|it| it == flag);
-        let differs = |flag: &&String| self.given.get(*flag) != new.given.get(*flag);
-        let flags = self.given.keys().chain(new.given.keys()).filter(differs);
-        let flags = flags.filter(|flag| !is_reloaded(flag)).map(String::as_str);
-        // Its URL may come from a file.
-        let flags = flags.chain((self.store != new.store).then_some("store"));
-        let mut flags: Vec<_> = flags.map(|flag| format!("--{flag}")).collect();
-        flags.sort_unstable();
-        flags.dedup();
-        flags
+    /// Returns the effective settings as the lines of a settings file, without secrets.
+    pub fn to_lines(&self) -> Vec<String> {
+        self.settings.to_lines(&mut command(), self.store.as_deref())
     }
 
-    /// Logs what recipes have chosen, and what flags do that could show somebody another's page.
+    /// Returns the flags that differ in `new` and that a reload does not apply.
+    pub fn needs_restart_for(&self, new: &Self) -> Vec<String> {
+        let all = self.settings.list.iter().chain(&new.settings.list).map(|it| it.flag.as_str());
+        let changed = all.filter(|flag| self.settings.values(flag) != new.settings.values(flag));
+        let flags = changed.filter(|flag| *flag != "error-page" && !IdentityArgs::has(flag));
+        // The store's URL may come from a file whose name has not changed.
+        let flags = flags.chain((self.store != new.store).then_some("store"));
+        flags.collect::<BTreeSet<_>>().into_iter().map(|flag| format!("--{flag}")).collect()
+    }
+
+    /// Logs the flags that recipes set, and warns of flags that could expose a user's page.
     pub fn log(&self) {
-        for (note, flags) in self.recipes.iter().filter_map(|it| it[2..].split_once('\n')) {
+        for (note, flags) in self.settings.recipes.iter().filter_map(|it| it[2..].split_once('\n'))
+        {
             log::info!("the recipe has --{}. {note}", flags.trim_end().replace('\n', " --"));
         }
         for flag in ["ignore-cookie", "ignore-header", "ignore-parameter"] {
-            let Some(names) = self.given.get(flag) else { continue };
-            let names: Vec<_> = names.iter().map(|name| name.to_string_lossy()).collect();
+            let names = self.settings.values(flag);
+            if !names.is_empty() {
+                log::warn!(
+                    "--{flag} {}: that may say who asks. Visitors who differ in it share a page \
+                     only if the backend says Cache-Control: public, or --public names the page",
+                    names.join(", ")
+                );
+            }
+        }
+        if !self.identity_args.public.is_empty() {
             log::warn!(
-                "--{flag} {}: that may say who asks. Visitors who differ in it share a page only if the backend says \
-                 Cache-Control: public, or --public names the page",
-                names.join(", ")
+                "--public: visitors share these pages whatever their PHPSESSID is. If one shows \
+                 who is logged in, give it Cache-Control: private, or say --count-cookie PHPSESSID"
             );
         }
-        if self.given.contains_key("public") {
-            log::warn!(
-                "--public: visitors share these pages whatever their PHPSESSID is. If one shows who is logged in, give it \
-                 Cache-Control: private, or say --count-cookie PHPSESSID"
-            );
-        }
+    }
+}
+
+impl IdentityArgs {
+    fn has(flag: &str) -> bool {
+        let group = Self::augment_args(Command::new("identity"));
+        group.get_arguments().any(|arg| arg.get_long() == Some(flag))
     }
 
-    fn read(&mut self, mut arguments: lexopt::Parser) -> Result<(), Failed> {
-        while let Some(argument) = arguments.next()? {
-            // Borrowed from the parser, and so said once before its value is taken.
-            let flag = match argument {
-                Long(name) => name.to_owned(),
-                Short('h') => "help".into(),
-                Short('v') => "verbose".into(),
-                other => return Err(other.unexpected().into()),
-            };
-            let mut ahead = arguments.clone();
-            let values = ahead.values().into_iter().flatten();
-            self.given.entry(flag.clone()).or_default().extend(values);
-            self.set(&flag, &mut arguments).map_err(|error| error.at(&format!("--{flag}")))?;
-        }
+    fn apply(&self, identity: &mut Identity) -> Result<(), Failed> {
+        self.public.iter().for_each(|paths| identity.public(paths));
+        self.coalesce.iter().for_each(|lists| identity.coalesce(lists.concat()));
+        self.ignore_header.iter().try_for_each(|name| identity.ignore(name.clone()))?;
+        self.count_header.iter().for_each(|name| count_header(identity, name));
+        self.ignore_cookie.iter().for_each(|name| identity.ignore_cookie(name));
+        self.count_cookie.iter().for_each(|name| identity.count_cookie(name));
+        self.ignore_parameter.iter().for_each(|name| identity.ignore_parameter(name));
+        self.count_parameter.iter().for_each(|name| identity.count_parameter(name));
+        self.ignore_writes.iter().for_each(|paths| identity.ignore_writes(paths));
         Ok(())
     }
+}
 
-    fn read_file(&mut self, path: &str) -> Result<(), Failed> {
-        let text = text::read(path).map_err(|error| Failed::Usage(format!("{path}: {error}")))?;
-        self.read_lines(path, &String::from_utf8_lossy(&text))
-    }
-
-    fn read_recipe(&mut self, name: &str) -> Result<(), Failed> {
-        let mut recipes =
-            RECIPES.split("\n\n").filter_map(|it| it.strip_prefix('[')?.split_once("]\n"));
-        let names: Vec<_> = recipes.clone().map(|(name, _)| name).collect();
-        let wanted = if name.eq_ignore_ascii_case("woocommerce") { "wordpress" } else { name };
-        let Some((_, recipe)) = recipes.find(|(it, _)| it.eq_ignore_ascii_case(wanted)) else {
-            return Err(Failed::Usage(format!("{name:?} is none of {}", names.join(", "))));
-        };
-        self.recipes.push(recipe);
-        self.read_lines(name, recipe)
-    }
-
-    /// Flags in a file: one a line, with or without its dashes, and its value behind it.
-    fn read_lines(&mut self, path: &str, text: &str) -> Result<(), Failed> {
-        for (number, line) in (1..).zip(text.lines()) {
-            let line = line.trim();
-            if line.is_empty() || line.starts_with('#') {
-                continue;
-            }
-            let (name, value) = line.split_once([' ', '\t', '=']).unwrap_or((line, ""));
-            let flag = format!("--{}", name.trim_start_matches('-'));
-            let value = Some(value.trim()).filter(|value| !value.is_empty());
-            let read = self.read(lexopt::Parser::from_args([&*flag].into_iter().chain(value)));
-            read.map_err(|error| error.at(&format!("{path}, line {number}")))?;
-        }
-        Ok(())
-    }
-
-    fn set(&mut self, flag: &str, arguments: &mut lexopt::Parser) -> Result<(), Failed> {
-        let ms = |arguments: &mut lexopt::Parser| arguments.value()?.parse_with(milliseconds);
-        match flag {
-            "config" => self.read_file(&value(arguments)?)?,
-            "recipe" => self.read_recipe(&value(arguments)?)?,
-            "backend" => self.backend = Some(value(arguments)?),
-            "backend-host" => self.backend_host = Some(host(value(arguments)?)?),
-            "backend-http2" => self.backend_http2 = true,
-            "backend-cert" => self.backend_cert = Some(value(arguments)?),
-            "backend-key" => self.backend_key = Some(value(arguments)?),
-            "error-page" => self.error_page = Some(value(arguments)?),
-            "listen" => self.listen = Some(value(arguments)?),
-            "store" => self.store = Some(value(arguments)?),
-            "store-file" => self.store_file = Some(value(arguments)?),
-            "admin" => self.admin = Some(value(arguments)?),
-            "tls-cert" => self.tls_cert = Some(value(arguments)?),
-            "tls-key" => self.tls_key = Some(value(arguments)?),
-            "forwarded" => self.hop_headers.forwarded = true,
-            "via" => self.hop_headers.via = true,
-            "observe" => self.observe = true,
-            "require-key" => self.require_key = true,
-            "strict-keys" => self.strict_keys = true,
-            "lenient-keys" => self.strict_keys = false,
-            "created-then-ok" => self.created_then_ok = true,
-            "scope-header" => self.scope_header = Some(arguments.value()?.parse()?),
-            "caller-cookie" => self.caller_cookie = Some(cookie(value(arguments)?)?),
-            "replay-all" => self.replay_all = true,
-            "login-pages" => {
-                self.login_pages = Some(members(&list(arguments)?).map(Into::into).collect());
-            }
-            "alias" => self.aliases.push(value(arguments)?),
-            "one-host" => self.aliases.push("*".into()),
-            "ignore-field" => self.ignored_fields.push(value(arguments)?),
-            "unique-keys" => self.unique_keys = true,
-            "old-names" => self.old_names = true,
-            "badges" => self.badges = true,
-            "ttl" => (self.ttl, self.is_ttl_set) = (arguments.value()?.parse_with(time)?, true),
-            "lease" => self.lease = arguments.value()?.parse_with(time)?,
-            "at-most-once" | "hold" => self.at_most_once = true,
-            "take-over" => self.take_over = true,
-            "ignore-header" => self.identity.ignore(arguments.value()?.parse()?)?,
-            "count-header" => self.count(&arguments.value()?.parse()?),
-            "ignore-cookie" => self.identity.ignore_cookie(&value(arguments)?),
-            "count-cookie" => self.identity.count_cookie(&value(arguments)?),
-            "ignore-parameter" => self.identity.ignore_parameter(&value(arguments)?),
-            "count-parameter" => self.identity.count_parameter(&value(arguments)?),
-            "public" => self.identity.public(paths(&value(arguments)?)?),
-            "ignore-writes" => self.identity.ignore_writes(paths(&value(arguments)?)?),
-            "coalesce" => self.identity.coalesce(methods(&list(arguments)?)?),
-            "window-ms" => self.window = ms(arguments)?,
-            "apart-ms" => self.apart = ms(arguments)?,
-            "wait-ms" => self.wait = Some(ms(arguments)?),
-            "backend-timeout-ms" => self.backend_timeout = ms(arguments)?,
-            "client-timeout-ms" => self.client_timeout = ms(arguments)?,
-            "restart-wait-ms" => self.restart_wait = ms(arguments)?,
-            "shutdown-delay-ms" => self.shutdown_delay = ms(arguments)?,
-            "drain-ms" => self.drain = ms(arguments)?,
-            "max-body" => self.max_body = arguments.value()?.parse_with(size)?,
-            "max-body-memory" => self.max_body_memory = arguments.value()?.parse_with(size)?,
-            "max-kept" => self.max_kept = arguments.value()?.parse_with(size)?,
-            "max-connections" => self.max_connections = Some(arguments.value()?.parse()?),
-            "max-in-flight" => self.max_in_flight = arguments.value()?.parse()?,
-            "verbose" => self.verbose = true,
-            "explain" => self.explain = true,
-            "check" => self.check = true,
-            "log" => match value(arguments)?.as_str() {
-                "json" => self.log_json = true,
-                "text" => self.log_json = false,
-                _ => return Err(Failed::Usage("it is text or json".into())),
-            },
-            "demo-exit" => self.demo_exit = true,
-            "help" => return Err(Failed::Help(include_str!("help.txt"))),
-            _ => return Err(Failed::Usage("there is no such flag".into())),
-        }
-        Ok(())
-    }
-
-    fn count(&mut self, name: &HeaderName) {
-        self.identity.count(name);
-        // The proxy adds the client's address to these after requests were compared.
-        if [FORWARDED, FORWARDED_FOR].contains(name) {
-            self.identity.add(|head| match head.extensions.get::<Requester>() {
-                Some(requester) => requester.client.name.as_bytes().to_vec(),
-                None => Vec::new(),
-            });
-        }
+fn count_header(identity: &mut Identity, name: &HeaderName) {
+    identity.count(name);
+    // The proxy adds the client's address to these headers only after requests are compared.
+    if [FORWARDED, FORWARDED_FOR].contains(name) {
+        identity.add(|head| match head.extensions.get::<Requester>() {
+            Some(requester) => requester.client.name.as_bytes().to_vec(),
+            None => Vec::new(),
+        });
     }
 }
 
-fn host(text: String) -> Result<HeaderValue, Failed> {
-    let is_host = text.parse::<Authority>().is_ok() && !text.contains('@');
-    let host = HeaderValue::try_from(text).ok().filter(|_| is_host);
-    host.ok_or_else(|| {
-        Failed::Usage("it is a host without http://, such as api.example.com".into())
-    })
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-fn cookie(name: String) -> Result<String, Failed> {
-    let beginning = name.strip_suffix('*').unwrap_or(&name);
-    let is_name = !beginning.is_empty() && !beginning.contains(['=', ';', ' ', ',', '*']);
-    let why =
-        format!("{name:?} isn't a cookie's name, such as sessionid, or its beginning and a *");
-    require(is_name, &why).map(|()| name)
-}
+    fn parse(line: &str) -> ProxyOptions {
+        let arguments: Vec<_> = line.split(' ').map(OsString::from).collect();
+        ProxyOptions::parse(&arguments).unwrap()
+    }
 
-/// In a file, quotes may stand around it, as on the command line.
-fn paths(pattern: &str) -> Result<&str, Failed> {
-    let bare = pattern.trim_matches(['\'', '"']);
-    let is_path = bare.starts_with(['/', '*']) && bare.bytes().all(|byte| byte.is_ascii_graphic());
-    let why = format!("{pattern:?} isn't a path as in a URL, such as '/blog/*' or /gr%C3%BCn");
-    require(is_path, &why).map(|()| bare)
-}
+    #[test]
+    fn later_flags_override_earlier_ones() {
+        assert_eq!(parse("--lease 1s --via --via --lease=2s").lease, Duration::from_secs(2));
+        assert!(!parse("--strict-keys --lenient-keys").strict_keys);
+        assert!(parse("--lenient-keys --strict-keys").strict_keys);
+        let cookie = |line| parse(line).caller_cookie.unwrap();
+        assert_eq!(cookie("--caller-cookie sid --recipe django"), "sessionid");
+        assert_eq!(cookie("--recipe django --caller-cookie sid"), "sid");
+    }
 
-/// The value of a flag that takes a list. It is several arguments if there are spaces after the commas.
-fn list(arguments: &mut lexopt::Parser) -> Result<String, lexopt::Error> {
-    Ok(arguments.values()?.map(ValueExt::string).collect::<Result<Vec<_>, _>>()?.join(" "))
-}
+    #[test]
+    fn cookie_rules_apply_in_command_line_order() {
+        let counts = |line| parse(line).identity.counts_cookie(b"lang");
+        assert!(counts("--count-cookie a --ignore-cookie * --count-cookie lang"));
+        assert!(!counts("--ignore-cookie a --count-cookie lang --ignore-cookie *"));
+    }
 
-fn members(list: &str) -> impl Iterator<Item = &str> {
-    list.split([',', ' ']).filter(|member| !member.is_empty())
-}
-
-/// Those that can be coalesced, in any case.
-fn methods(list: &str) -> Result<Vec<Method>, Failed> {
-    let wrong = |why| Failed::Usage(format!("{why}; write, for example, --coalesce get,head,post"));
-    let method = |word: &str| {
-        let mut known = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"].into_iter();
-        let method = known.find(|it| it.eq_ignore_ascii_case(word)).and_then(|it| it.parse().ok());
-        method.ok_or_else(|| wrong(format!("{word:?} is no method that can be coalesced")))
-    };
-    members(list).next().ok_or_else(|| wrong(format!("{list:?} names no method")))?;
-    members(list).map(method).collect()
+    #[test]
+    fn lists_may_have_spaces_after_commas() {
+        let options = parse("--coalesce put --coalesce get, POST --login-pages a , b --via");
+        let coalesced = [Method::POST, Method::PUT].map(|it| options.identity.coalesces(&it));
+        assert_eq!(coalesced, [true, false]);
+        assert_eq!(options.login_pages.unwrap(), ["a", "b"]);
+    }
 }

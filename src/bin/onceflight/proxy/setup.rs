@@ -20,6 +20,7 @@ use super::cookies::CallerCookies;
 use super::demo::Demo;
 use super::error_page::ErrorPage;
 use super::handler::Core;
+use super::headers::HopHeaders;
 use super::metrics::Metrics;
 use super::observe::Observation;
 use super::options::ProxyOptions;
@@ -27,8 +28,8 @@ use super::{Proxy, problem};
 use crate::command::{Failed, secret};
 use crate::net::Endpoint;
 use crate::net::tls::{self, Certificate};
-use crate::scope;
 use crate::server::{ConnectionRoom, Server, ServerSettings, check_address, inherited, listen};
+use crate::{journal, scope};
 
 /// How long a request without a key waits for another's response by default. It is longer than a long poll, or the backend would get each one twice.
 const PAGE_WAIT: Duration = Duration::from_secs(60);
@@ -55,7 +56,8 @@ pub fn check(options: &ProxyOptions) -> Result<(), Failed> {
     if !file.is_some_and(is_new) {
         idempotency(options)?;
     }
-    log::info!("the settings are right");
+    journal::print_settings(options.to_lines(), options.logs_json())?;
+    log::info!("the settings are valid");
     Ok(())
 }
 
@@ -147,7 +149,7 @@ fn backend(
         endpoint,
         limit: options.backend_timeout,
         most_idle: most_idle.clamp(1, MOST_IDLE),
-        hop_headers: options.hop_headers,
+        hop_headers: HopHeaders { forwarded: options.forwarded, via: options.via },
         host: options.backend_host.clone(),
         keep_alive: Default::default(),
         is_http2: options.backend_http2,
@@ -179,16 +181,16 @@ fn table(options: &ProxyOptions) -> Result<IdempotencyTable, Failed> {
         .on_lease_expired(expired);
     let url = options.shared_store();
     // Memory that is full refuses new keys, so there they have to expire.
-    let is_for_good = options.at_most_once && !options.is_ttl_set && url.is_some();
-    let table = if is_for_good { table } else { table.ttl(options.ttl) };
+    let is_for_good = options.at_most_once && options.explicit_ttl.is_none() && url.is_some();
+    let table = if is_for_good { table } else { table.ttl(options.ttl()) };
     let table = if let Some(url) = url {
         table.open_late(url)?
     } else {
         log::info!("without --store, keys are remembered in memory, until this process ends");
         table.over(Arc::new(MemoryStore::bounded(options.max_kept)))?
     };
-    if options.ttl < Duration::from_secs(60) {
-        let ttl = options.ttl;
+    if options.ttl() < Duration::from_secs(60) {
+        let ttl = options.ttl();
         log::warn!("a key is kept for {ttl:?} only (--ttl). A later retry is executed again");
     }
     if options.take_over {

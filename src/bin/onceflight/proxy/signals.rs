@@ -35,7 +35,6 @@ pub fn reload(arguments: &[OsString], running: &ProxyOptions, proxy: &Proxy) {
                 log::warn!("these have changed, and need a restart: {}", flags.join(", "));
             }
         }
-        Err(Failed::Help(_)) => log::error!("nothing is reloaded: it asks for help"),
         Err(Failed::Usage(why)) => log::error!("nothing is reloaded: {why}"),
         Err(Failed::Run(why)) => log::error!("nothing is reloaded: {why}"),
     }

@@ -1,8 +1,11 @@
-//! Exit codes and messages of our own. 124 to 127 mean what they mean for `timeout` and `env`; few programs use the three below them.
+//! Exit codes and messages of our own. 124 to 127 mean what they mean for `timeout` and `env`; few programs use the four below them.
 
 use std::fmt::Display;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 
+use super::options::Options;
+
+pub const WAIT_TIMEOUT: u8 = 120;
 pub const STORE_AWAY: u8 = 121;
 pub const UNKNOWN: u8 = 122;
 pub const OVERTAKEN: u8 = 123;
@@ -51,6 +54,11 @@ impl From<io::Error> for Exit {
             _ => Self::own(error),
         }
     }
+}
+
+/// Returns whether to print progress messages. Under cron, any output would become an email.
+pub fn is_watched(options: &Options) -> bool {
+    options.verbose || io::stderr().is_terminal()
 }
 
 pub fn message(text: impl Display) -> String {

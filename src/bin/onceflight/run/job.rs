@@ -72,8 +72,8 @@ impl<'o> Job<'o> {
     pub fn new(options: &'o Options, signals: &Signals) -> Self {
         let (sender, receiver) = mpsc::channel();
         signals.send_to(sender.clone());
-        let mut command = Command::new(&options.program);
-        command.args(&options.arguments);
+        let mut command = Command::new(options.program());
+        command.args(&options.command[1..]);
         let (terminals, signals) = Default::default();
         let events = Events { receiver, terminals, signals, is_overtaken: false };
         Self { options, command, sender, events }
@@ -181,11 +181,11 @@ fn at_limit(options: &Options) -> String {
 }
 
 fn not_started(options: &Options, error: &io::Error) -> Exit {
-    let name = options.program.to_string_lossy();
+    let name = options.program().to_string_lossy();
     if error.kind() != io::ErrorKind::NotFound {
         return Exit::new(exit::CANNOT_START, format!("{name} can't be started: {error}"));
     }
-    let is_file = std::path::Path::new(&options.program).is_file();
+    let is_file = std::path::Path::new(options.program()).is_file();
     let hint = match (is_file, name.contains('/')) {
         (true, true) => "its first line names a program that isn't there".into(),
         (true, false) => format!("write ./{name}"),

@@ -8,7 +8,8 @@
 //! | `options.rs`, `period.rs` | the command line |
 //! | `slot.rs` | which record a command has, and in which store |
 //! | `wait.rs` | from the first claim until this process leads, or has shown another one's result |
-//! | `lead.rs` | keeps the lease while the job runs, and stores the result |
+//! | `retry.rs` | retries of the first contact with the store |
+//! | `lead.rs`, `lease.rs` | runs the job under a lease, and stores the result |
 //! | `job.rs`, `signals.rs`, `family.rs` | the job's processes, from their start to their end |
 //! | `taps.rs` | catches what the job writes |
 //! | `relay.rs` | passes it on to our own streams |
@@ -24,11 +25,13 @@ mod exit;
 mod family;
 mod job;
 mod lead;
+mod lease;
 mod options;
 mod output;
 mod period;
 mod record;
 mod relay;
+mod retry;
 mod signals;
 pub mod slot;
 mod spool;
@@ -46,20 +49,23 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use onceflight::store::{RecordKey, Store};
-use onceflight::{ErrorKind, Response};
+use onceflight::{Error, ErrorKind, Response};
 
 use crate::command::Failed;
+pub use exit::OWN_ERROR;
 use exit::{Exit, say};
 use job::Job;
 use options::Options;
+pub use options::{command, timestamp};
 use output::Screen;
 use record::Outcome;
 pub use record::Run;
+use retry::ConnectRetry;
 use signals::Signals;
 use wait::NoLead;
 
-/// How long the store may take for an answer.
-const ANSWER: Duration = Duration::from_secs(5);
+/// Timeout for one request to the store.
+const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A job's record, and the store that has it.
 struct Slot {
@@ -67,23 +73,20 @@ struct Slot {
     key: RecordKey,
 }
 
-pub fn run(arguments: lexopt::Parser) -> Result<ExitCode, Failed> {
-    let ended = match Options::parse(arguments) {
-        Ok(options) => once(&options),
-        Err(Failed::Usage(error)) => {
-            Err(Exit::own(format!("{error}\nonceflight run --help says what there is")))
-        }
-        Err(Failed::Run(error)) => Err(Exit::own(error)),
-        Err(help) => return Err(help),
-    };
-    Ok(ended.unwrap_or_else(Exit::report).into())
+pub fn run(options: Options) -> Result<ExitCode, Failed> {
+    Ok(once(&options.resolve()?).unwrap_or_else(Exit::report).into())
 }
 
-/// For `inspect`: shows what a job has written.
+/// Prints the stored output of a job, for `inspect`. Fails if stdout is incomplete.
 pub fn show_output(result: &Response) -> Result<ExitCode, Failed> {
     let unreadable = || io::Error::other("this record isn't the result of a job");
-    Screen::new()?.show_all(&Outcome::decode(result).ok_or_else(unreadable)?.output)?;
-    Ok(ExitCode::SUCCESS)
+    let Outcome { run, output, .. } = Outcome::decode(result).ok_or_else(unreadable)?;
+    let mut screen = Screen::new()?;
+    screen.show_all(&output)?;
+    match screen.missing_stdout(&run) {
+        Some(cause) => Err(Failed::Run(cause.into())),
+        None => Ok(ExitCode::SUCCESS),
+    }
 }
 
 fn once(options: &Options) -> Result<u8, Exit> {
@@ -101,10 +104,11 @@ fn once(options: &Options) -> Result<u8, Exit> {
         return alone();
     }
     let key = slot::key_of(options)?;
-    let away = match slot::open_store(options) {
+    let mut retry = ConnectRetry::new(options);
+    let away = match connect(options, &mut retry) {
         Ok(store) => {
             let slot = Slot { store, key };
-            match wait::for_lead(&slot, options) {
+            match wait::for_lead(&slot, options, retry) {
                 Ok(granted) => return lead::lead(&slot, granted, options, &signals),
                 Err(NoLead::Exit(exit)) => return Err(exit),
                 Err(NoLead::StoreAway(error)) => error,
@@ -119,6 +123,15 @@ fn once(options: &Options) -> Result<u8, Exit> {
     }
     say(format_args!("runs without the store: {away}"));
     alone()
+}
+
+fn connect(options: &Options, retry: &mut ConnectRetry) -> Result<Arc<dyn Store>, Error> {
+    loop {
+        match slot::open_store(options) {
+            Err(error) if error.kind() == ErrorKind::Store => retry.back_off(error)?,
+            opened => return opened,
+        }
+    }
 }
 
 /// Whether something is piped in, or may still be. Cron gives every job a pipe, and closes it at once.

@@ -1,116 +1,236 @@
-//! The command line of `run`.
+//! The flags of `run`. Their doc comments are the text of `--help` and the man page.
+
+#![allow(clippy::doc_markdown, reason = "backticks would appear in the help text")]
 
 use std::ffi::OsString;
 use std::time::{Duration, SystemTime};
 
-use lexopt::prelude::*;
+use clap::{Args, Command, ValueHint};
+use onceflight::store::{Claim, Token};
+use tz::TimeZone;
 
 use super::period::{self, Period, Span};
 use crate::amount;
-use crate::command::{self, Failed, require, value};
-
-const HELP: &str = include_str!("help.txt");
+use crate::command::{self, Failed, StoreArgs, require};
 
 pub const DAY: Duration = Duration::from_secs(24 * 3600);
 
-#[derive(Default)]
-#[allow(clippy::struct_excessive_bools, reason = "flags that don't depend on each other")]
+/// How long after a job's start its result is cached with `--key` alone. The next daily start
+/// finds it expired, even if the scheduler is early or daylight saving time shortens the day.
+const KEY_TTL: Duration = Duration::from_secs(22 * 3600);
+
+/// The flags that `-h` shows.
+const COMMON: [&str; 10] = [
+    "store",
+    "key",
+    "once-a",
+    "ttl",
+    "retry-failed",
+    "no-capture",
+    "skip",
+    "wait",
+    "anew",
+    "verbose",
+];
+
+const AFTER_HELP: &str = "\
+Examples:
+  onceflight run -- ./report.sh
+  onceflight run --no-capture --key sync --ttl 0 --skip -- ./sync.sh
+  onceflight run --store postgres://db/jobs --key report --once-a day -- ./report.sh
+
+Exit status:
+  The job's exit code, 128 plus the number of the signal that killed it, or:
+  120  --wait timed out
+  121  the store is unavailable
+  122  a run with --at-most-once was lost
+  123  the job was stopped because another command took over
+  124  --time-limit was reached
+  125  an invalid flag, incomplete replayed stdout, or another onceflight error
+  126  the job cannot be started
+  127  the job was not found";
+
+/// Run a job once, even if it is started many times or on many machines
+///
+/// When equal commands overlap, one runs the job. The others wait, and get its output and exit
+/// code. Commands are equal if they have the same --key, or else the same command line, directory
+/// and user. Environment variables are not compared.
+#[derive(Args)]
+#[command(override_usage = "onceflight run [OPTIONS] [--] <COMMAND>...")]
+#[command(after_long_help = AFTER_HELP)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub struct Options {
-    pub program: OsString,
-    pub arguments: Vec<OsString>,
-    pub store: Option<String>,
-    pub secret: [u8; 16],
+    /// The job and its arguments; no shell is involved
+    #[arg(required = true, trailing_var_arg = true, value_hint = ValueHint::CommandWithArguments)]
+    pub command: Vec<OsString>,
+    #[command(flatten)]
+    store_args: StoreArgs,
+    /// Name the job; its result is cached for 22 hours
+    ///
+    /// Commands with the same key are equal, whatever they run. The 22 hours count from the job's
+    /// start; --once-a or --ttl replaces them. Without a key, no result is cached by default, and
+    /// a command with piped input always runs, or is rejected with --once-a or --at-most-once.
+    #[arg(long, value_parser = key)]
     pub key: Option<String>,
-    /// When this process began, in seconds since 1970. A run counts for the period of that moment, however long it has waited.
-    pub asked: i64,
-    pub period: Option<Span>,
-    ttl: Duration,
+    /// Run once per minute, hour, day, week or month
+    ///
+    /// The result is cached until the period ends. Periods such as 15m and 6h also work.
+    #[arg(long, value_name = "PERIOD", value_parser = Period::parse)]
+    once_a: Option<Period>,
+    /// The time zone of --once-a, such as Europe/Berlin, or a POSIX rule [default: UTC]
+    #[arg(long, value_parser = period::zone)]
+    zone: Option<TimeZone>,
+    /// Cache the result this long after the job ends
+    ///
+    /// For example 90s, 1h30m or 7d. With 0, a key only prevents overlapping runs.
+    #[arg(long, value_name = "TIME", value_parser = time, conflicts_with = "once_a")]
+    ttl: Option<Duration>,
+    /// Cache the result only if the exit code is 0
+    ///
+    /// A failure that another command has cached is ignored too, unless that command had
+    /// --at-most-once.
+    #[arg(long)]
     pub retry_failed: bool,
+    /// Pass stdin, stdout and stderr through; store no output
+    ///
+    /// Pagers and dialogs work, and stdout and stderr keep their order. The store records only who
+    /// ran the job, when, and its exit code. A command that does not run the job prints no output.
+    #[arg(long)]
+    pub no_capture: bool,
+    /// Exit with 0 if the job is already running
+    #[arg(long)]
     pub skip: bool,
+    /// Exit with 120 after waiting this long for another run
+    #[arg(long, value_name = "TIME", value_parser = time, conflicts_with = "skip")]
+    pub wait: Option<Duration>,
+    /// Run the job despite a cached result or a lost run
+    ///
+    /// A run in progress finishes first. Waiting --anew commands share a run only if their jobs
+    /// and arguments are equal.
+    #[arg(long)]
     pub anew: bool,
+    /// Stop the job after this time with SIGTERM, and 10 seconds later with SIGKILL
+    #[arg(long, value_name = "TIME", value_parser = time)]
     pub time_limit: Option<Duration>,
+    /// Do not repeat a lost or interrupted run before --anew or the next period
+    #[arg(long)]
     pub at_most_once: bool,
+    /// Run the job without the store if the store is unavailable
+    ///
+    /// By default, the first connection is retried for 10 seconds, and the job does not run
+    /// without it.
+    #[arg(long)]
     pub anyway: bool,
+    /// How long after a machine is lost another one takes over; at least 1s
+    #[arg(long, value_name = "TIME", value_parser = time, default_value = "30s")]
     pub lease: Duration,
+    /// Report where the job runs, and whether it is a replay
+    #[arg(short, long)]
     pub verbose: bool,
+
+    /// The store's URL, from whichever source provides it.
+    #[arg(skip)]
+    pub store: Option<String>,
+    #[arg(skip)]
+    pub secret: [u8; 16],
+    /// When this process started, in seconds since 1970. A run belongs to the period of that
+    /// instant, however long it waited.
+    #[arg(skip)]
+    pub asked: i64,
+    #[arg(skip)]
+    pub period: Option<Span>,
+}
+
+pub fn command() -> Command {
+    command::subcommand::<Options>("run", &COMMON).mut_arg("url", |store| {
+        store.long_help(format!(
+            "{}\n\nWithout a store, jobs are coordinated on this machine only, in \
+             ~/.local/state/onceflight/run.db or below XDG_STATE_HOME.",
+            command::STORE_HELP
+        ))
+    })
 }
 
 impl Options {
-    pub fn parse(mut arguments: lexopt::Parser) -> Result<Self, Failed> {
-        let mut options = Self { lease: Duration::from_secs(30), asked: now(), ..Self::default() };
-        let (mut store, mut file, mut every, mut zone, mut ttl) = (None, None, None, None, None);
-        let missing =
-            || Failed::Usage("which command? For example: onceflight run -- ./report.sh".into());
-        loop {
-            match arguments.next()?.ok_or_else(missing)? {
-                Long("store") => store = Some(value(&mut arguments)?),
-                Long("store-file") => file = Some(value(&mut arguments)?),
-                Long("key") => options.key = Some(value(&mut arguments)?),
-                Long("once-a") => every = Some(arguments.value()?.parse_with(Period::parse)?),
-                Long("zone") => zone = Some(arguments.value()?.parse_with(period::zone)?),
-                Long("ttl") => ttl = Some(time(&mut arguments)?),
-                Long("retry-failed") => options.retry_failed = true,
-                Long("skip") => options.skip = true,
-                Long("anew") => options.anew = true,
-                Long("time-limit") => options.time_limit = Some(time(&mut arguments)?),
-                Long("at-most-once") => options.at_most_once = true,
-                Long("anyway") => options.anyway = true,
-                Long("lease") => options.lease = time(&mut arguments)?,
-                Long("verbose") | Short('v') => options.verbose = true,
-                Long("help") | Short('h') => return Err(Failed::Help(HELP)),
-                Value(program) => break options.program = program,
-                other => return Err(other.unexpected().into()),
-            }
-        }
-        options.arguments = arguments.raw_args()?.collect();
-        // With `--key $UNSET -- COMMAND`, the key would be `--`.
-        let has_value =
-            options.key.as_ref().is_none_or(|key| !key.is_empty() && !key.starts_with("--"));
-        require(has_value, "--key has no value, as if a variable weren't set")?;
-        let why = "a --lease below 1s would end while the machine is merely busy";
-        require(options.lease >= Duration::from_secs(1), why)?;
+    /// Validates the flags, and fills in the fields that come from the environment and the clock.
+    pub fn resolve(mut self) -> Result<Self, Failed> {
+        let why = "--lease must be at least 1s, or it would expire on a busy machine";
+        require(self.lease >= Duration::from_secs(1), why)?;
         let why = "--time-limit 0 would stop the command at once; leave the flag out";
-        require(options.time_limit != Some(Duration::ZERO), why)?;
-        let why = "--once-a and --ttl both say how long the result stays; choose one";
-        require(every.is_none() || ttl.is_none(), why)?;
+        require(self.time_limit != Some(Duration::ZERO), why)?;
         let why = "--zone says when the periods of --once-a begin; add --once-a";
-        require(every.is_some() || zone.is_none(), why)?;
-        let zone = zone.unwrap_or_else(tz::TimeZone::utc);
-        let period = every.map(|every| every.around(options.asked, &zone)).transpose();
-        options.period = period.map_err(|error| Failed::Usage(format!("--zone: {error}")))?;
-        options.ttl = ttl.unwrap_or(if options.key.is_some() { DAY } else { Duration::ZERO });
-        options.store = command::store(store.as_ref(), file.as_ref())?;
-        // A template or a secret has left it empty. With a file of its own, every machine would run the job.
-        if options.store.is_none() && std::env::var_os("ONCEFLIGHT_STORE").is_some() {
-            let why = "ONCEFLIGHT_STORE is empty: give it a store's URL, or unset it for this machine alone";
-            return Err(Failed::Usage(why.into()));
+        require(self.once_a.is_some() || self.zone.is_none(), why)?;
+        self.asked = now();
+        let zone = self.zone.take().unwrap_or_else(TimeZone::utc);
+        let period = self.once_a.map(|period| period.around(self.asked, &zone)).transpose();
+        self.period = period.map_err(|error| Failed::Usage(format!("--zone: {error}")))?;
+        self.store = self.store_args.resolve()?;
+        // If a template left the variable empty, each machine would use its own default store and
+        // run the job.
+        require(
+            self.store.is_some() || std::env::var_os("ONCEFLIGHT_STORE").is_none(),
+            "ONCEFLIGHT_STORE is empty: give it a store's URL, or unset it for this machine alone",
+        )?;
+        self.secret = command::secret()?;
+        Ok(self)
+    }
+
+    pub fn program(&self) -> &OsString {
+        &self.command[0]
+    }
+
+    /// Returns how long from now the result of a job is cached. `started` is in seconds since 1970.
+    pub fn ttl(&self, started: i64) -> Duration {
+        let expiry = match (&self.period, self.ttl, &self.key) {
+            (Some(period), ..) => moment(period.end),
+            (None, Some(ttl), _) => return ttl,
+            // The job cannot have started in the future, but the clock may have been set back.
+            (None, None, Some(_)) => moment(started.min(now())) + KEY_TTL,
+            (None, None, None) => return Duration::ZERO,
+        };
+        expiry.duration_since(SystemTime::now()).unwrap_or_default()
+    }
+
+    /// Returns how long an outage of the store is tolerated once a run has started.
+    pub fn outage_timeout(&self) -> Duration {
+        (self.lease * 2).max(super::STORE_TIMEOUT)
+    }
+
+    /// Returns a claim on the job's record that neither takes over nor waits.
+    pub fn claim(&self, token: Token) -> Claim<'static> {
+        Claim {
+            token,
+            fingerprint: None,
+            lease: Some(self.lease),
+            keep: (!self.at_most_once).then_some(DAY),
+            take_over: false,
+            watch: false,
+            following: None,
         }
-        options.secret = command::secret()?;
-        Ok(options)
-    }
-
-    /// How long a result stays from now on.
-    pub fn ttl(&self) -> Duration {
-        let Some(period) = &self.period else { return self.ttl };
-        moment(period.end).duration_since(SystemTime::now()).unwrap_or_default()
-    }
-
-    /// How long a store that has gone away during a run is waited for.
-    pub fn patience(&self) -> Duration {
-        (self.lease * 2).max(super::ANSWER)
     }
 }
 
-/// At most a century, so that it can be added to any clock.
-fn time(arguments: &mut lexopt::Parser) -> Result<Duration, lexopt::Error> {
-    Ok(arguments.value()?.parse_with(amount::time)?.min(DAY * 36_500))
+/// With `--key $UNSET -- COMMAND`, the key would be `--`.
+fn key(text: &str) -> Result<String, &'static str> {
+    let is_missing = text.is_empty() || text.starts_with("--");
+    if is_missing { Err("--key has no value; is a variable unset?") } else { Ok(text.into()) }
 }
 
-/// In seconds since 1970.
+/// Times are capped at a century, so that they can be added to any clock.
+fn time(text: &str) -> Result<Duration, String> {
+    Ok(amount::time(text)?.min(DAY * 36_500))
+}
+
+/// Returns the current time in seconds since 1970.
 pub fn now() -> i64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed()
 }
 
 pub fn moment(seconds: i64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(seconds.max(0).cast_unsigned())
+}
+
+/// Formats seconds since 1970 as in RFC 3339.
+pub fn timestamp(seconds: i64) -> String {
+    humantime::format_rfc3339_seconds(moment(seconds)).to_string()
 }

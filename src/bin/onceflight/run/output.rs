@@ -8,6 +8,7 @@ use std::io::{self, Write};
 use std::os::fd::AsFd;
 
 use super::exit::say;
+use super::record::Run;
 use super::system;
 
 /// So many bytes of output the store gets.
@@ -169,22 +170,31 @@ pub struct Screen {
     out: File,
     err: File,
     shown: u64,
+    /// The number of bytes written to stdout, out of `shown`.
+    stdout_len: u64,
+    has_gap: bool,
 }
 
 impl Screen {
     pub fn new() -> io::Result<Self> {
-        Ok(Self { out: Stream::Out.open()?, err: Stream::Err.open()?, shown: 0 })
+        let (out, err) = (Stream::Out.open()?, Stream::Err.open()?);
+        Ok(Self { out, err, shown: 0, stdout_len: 0, has_gap: false })
     }
 
     pub fn show(&mut self, piece: &Piece) -> io::Result<()> {
         if piece.at > self.shown {
             let missing = piece.at - self.shown;
+            self.has_gap = true;
             say(format_args!(
                 "{missing} bytes of output are left out here: the store has its beginning and end"
             ));
         }
         let to = if piece.stream == Stream::Out { &self.out } else { &self.err };
-        write_all(to, &piece.bytes[piece.before(self.shown)..])?;
+        let new = &piece.bytes[piece.before(self.shown)..];
+        write_all(to, new)?;
+        if piece.stream == Stream::Out {
+            self.stdout_len += new.len() as u64;
+        }
         self.shown = self.shown.max(piece.end());
         Ok(())
     }
@@ -193,8 +203,19 @@ impl Screen {
         output.pieces.iter().try_for_each(|piece| self.show(piece))
     }
 
+    /// Returns the cause if the stdout of a finished run was not shown completely. A gap that
+    /// affects only stderr does not count.
+    pub fn missing_stdout(&self, run: &Run) -> Option<&'static str> {
+        if !run.is_captured {
+            return Some("the job ran with --no-capture, so its output was not stored");
+        }
+        let is_truncated = self.has_gap && run.stdout_len != Some(self.stdout_len);
+        is_truncated.then_some("stdout is truncated, because it was too large for the store")
+    }
+
     /// What comes from now on is another run's.
     pub fn begin_anew(&mut self) {
+        (self.stdout_len, self.has_gap) = (0, false);
         if std::mem::take(&mut self.shown) > 0 {
             say("that run has no result; the output begins anew");
         }

@@ -20,20 +20,64 @@ pub enum Period {
     Month,
 }
 
-pub fn zone(name: &str) -> Result<TimeZone, &'static str> {
+pub fn zone(name: &str) -> Result<TimeZone, String> {
+    reject_ambiguous_offset(name)?;
     match name {
         "UTC" | "utc" => Ok(TimeZone::utc()),
-        "localtime" => Err("machines may differ in that; name a zone, such as Europe/Berlin"),
-        _ => TimeZone::from_posix_tz(name).map_err(
-            |_| "this machine has no such zone; write it like Europe/Berlin, and install tzdata",
-        ),
+        "localtime" => {
+            Err("machines may differ in that; name a zone, such as Europe/Berlin".into())
+        }
+        _ => TimeZone::from_posix_tz(name).map_err(|_| {
+            "this machine has no such zone; write it like Europe/Berlin, and install tzdata".into()
+        }),
     }
+}
+
+/// Rejects an offset such as `UTC+8`. People mean eight hours east of Greenwich, but POSIX counts
+/// westwards. Zone names, POSIX rules with daylight saving time, and the usual POSIX spellings such
+/// as `JST-9` and `EST5` are accepted.
+fn reject_ambiguous_offset(zone: &str) -> Result<(), String> {
+    /// These are common ways to write American zones, which POSIX would place in Asia.
+    const AMERICAN: [&str; 8] =
+        ["EST-5", "EDT-4", "CST-6", "CDT-5", "MST-7", "MDT-6", "PST-8", "PDT-7"];
+    let zone = zone.trim().to_ascii_uppercase();
+    let offset = zone.trim_start_matches(|c: char| c.is_ascii_alphabetic());
+    let (name, offset) = (&zone[..zone.len() - offset.len()], offset.trim_start());
+    let digits = offset.trim_start_matches(['+', '-']);
+    let (hours, minutes) = match digits.split_once(':') {
+        Some((hours, rest)) => (hours, rest.split(':').next().unwrap_or(rest)),
+        None if digits.len() == 4 => digits.split_at_checked(2).unwrap_or_default(),
+        None => (digits, "0"),
+    };
+    let (Ok(hours), Ok(minutes)) = (hours.parse::<u8>(), minutes.parse::<u8>()) else {
+        return Ok(());
+    };
+    let is_ambiguous = ["", "UT", "UTC", "GMT"].contains(&name)
+        || offset.starts_with('+')
+        || AMERICAN.contains(&zone.as_str());
+    if !is_ambiguous || (hours, minutes) == (0, 0) {
+        return Ok(());
+    }
+    let (sign, posix_sign, side) =
+        if offset.starts_with('-') { ('-', "", "west") } else { ('+', "-", "east") };
+    let (label, time) = match minutes {
+        0 => (format!("{hours:02}"), hours.to_string()),
+        _ => (format!("{hours:02}{minutes:02}"), format!("{hours}:{minutes:02}")),
+    };
+    Err(format!(
+        "the sign of this offset is ambiguous; name a zone such as Asia/Singapore or \
+         America/New_York, or write '<{sign}{label}>{posix_sign}{time}' for {time} hours {side} \
+         of Greenwich"
+    ))
 }
 
 impl Period {
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         if text.eq_ignore_ascii_case("month") {
             return Ok(Self::Month);
+        }
+        if text.trim_end().ends_with('M') {
+            return Err("M could mean minutes or months; write minute, 15min or month");
         }
         // A unit alone, such as `day`, is one of it.
         let time = amount::time(text).or_else(|_| amount::time(&format!("1{text}")));
@@ -142,8 +186,29 @@ mod tests {
     }
 
     #[test]
+    fn ambiguous_offset_is_rejected_with_a_spelling_that_works() {
+        for (name, minutes_east) in [
+            ("UTC+8", 480),
+            ("utc +8", 480),
+            ("GMT-5", -300),
+            ("UTC8", 480),
+            ("+05:30", 330),
+            ("UTC-0330", -210),
+            ("CET+1", 60),
+            ("EST-5", -300),
+        ] {
+            let error = zone(name).unwrap_err();
+            let suggested = zone(error.split('\'').nth(1).expect(&error)).unwrap();
+            assert_eq!(suggested.find_local_time_type(0).unwrap().ut_offset(), minutes_east * 60);
+        }
+        for name in ["UTC0", "GMT+0", "JST-9", "EST5", "EST+5EDT,M3.2.0,M11.1.0", SANTIAGO] {
+            assert!(zone(name).is_ok(), "{name}");
+        }
+    }
+
+    #[test]
     fn what_is_no_period_is_refused() {
-        for wrong in ["", "0", "0m", "1.5s", "fortnight", "-1h", "9999w"] {
+        for wrong in ["", "0", "0m", "1.5s", "fortnight", "-1h", "9999w", "M", "1M"] {
             assert!(Period::parse(wrong).is_err(), "{wrong}");
         }
     }

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::options::{self, Options};
 use super::output::Output;
+use super::slot;
 
 const FORMAT: u64 = 1;
 
@@ -22,24 +23,40 @@ pub struct Run {
     /// 32 random hexadecimal digits.
     pub id: String,
     pub epoch: u64,
-    host: String,
+    pub host: String,
     process: u64,
     /// As [`Options::asked`].
     pub asked: i64,
-    since: i64,
+    /// When the job started, in seconds since 1970.
+    pub since: i64,
     pub at_most_once: bool,
+    /// Whether the job's output is stored, which `--no-capture` prevents.
+    pub is_captured: bool,
+    /// The hash of the command line, for a run with `--anew` and `--key`.
+    command: Option<String>,
+    /// When the job ended. Checkpoints and the records of earlier versions lack this.
+    pub ended: Option<i64>,
+    /// The number of bytes that the job wrote to stdout. Checkpoints and the records of earlier
+    /// versions lack this.
+    pub stdout_len: Option<u64>,
 }
 
 impl Run {
     pub(super) fn here(held: Held, options: &Options) -> Self {
+        let id = format!("{:032x}", u128::from_be_bytes(held.token.0));
+        let is_compared = options.anew && options.key.is_some();
         Self {
-            id: format!("{:032x}", u128::from_be_bytes(held.token.0)),
+            command: is_compared.then(|| slot::command_hash(options, &id)),
+            id,
             epoch: held.epoch,
             host: whoami::hostname().unwrap_or_else(|_| "a machine without a name".into()),
             process: std::process::id().into(),
             asked: options.asked,
             since: options::now(),
             at_most_once: options.at_most_once,
+            is_captured: !options.no_capture,
+            ended: None,
+            stdout_len: None,
         }
     }
 
@@ -55,10 +72,19 @@ impl Run {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let Self { id, epoch, host, process, asked, since, at_most_once } = self;
         let line = json!({
-            "run": FORMAT, "id": id, "epoch": epoch, "host": host, "process": process, "asked": asked, "since": since,
-            "at_most_once": at_most_once,
+            "run": FORMAT,
+            "id": self.id,
+            "epoch": self.epoch,
+            "host": self.host,
+            "process": self.process,
+            "asked": self.asked,
+            "since": self.since,
+            "at_most_once": self.at_most_once,
+            "captured": self.is_captured,
+            "command": self.command,
+            "ended": self.ended,
+            "stdout_len": self.stdout_len,
         });
         format!("{line}\n").into()
     }
@@ -79,8 +105,18 @@ impl Run {
             asked: time("asked")?,
             since: time("since")?,
             at_most_once: line["at_most_once"] == true,
+            is_captured: line["captured"] != false,
+            command: line["command"].as_str().map(Into::into),
+            ended: time("ended"),
+            stdout_len: line["stdout_len"].as_u64(),
         };
         Some((run, rest))
+    }
+
+    /// Returns whether this run is known to have the command line of `options`. Without `--key`,
+    /// the record's key already contains the command line.
+    pub(super) fn has_command_of(&self, options: &Options) -> bool {
+        options.key.is_none() || self.command == Some(slot::command_hash(options, &self.id))
     }
 
     /// Whether it was meant for a period before the one of this command.
@@ -91,7 +127,7 @@ impl Run {
 
 impl fmt::Display for Run {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let since = humantime::format_rfc3339_seconds(options::moment(self.since));
+        let since = options::timestamp(self.since);
         write!(f, "{} (process {}, since {since})", self.host.escape_debug(), self.process)
     }
 }

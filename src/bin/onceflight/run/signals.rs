@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 
-use super::{ANSWER, system};
+use super::{STORE_TIMEOUT, system};
 
 /// The signals that ask a process to end.
 pub const ENDING: [i32; 4] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM];
@@ -57,7 +57,7 @@ impl Signals {
                 match sent {
                     None if ends => system::die_by(signal),
                     Some(Err(_)) if ends => {
-                        thread::sleep(ANSWER);
+                        thread::sleep(STORE_TIMEOUT);
                         system::die_by(signal);
                     }
                     _ => {}

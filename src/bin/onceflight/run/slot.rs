@@ -28,7 +28,7 @@ pub(super) fn key_of(options: &Options) -> Result<RecordKey, Exit> {
 
 /// Only the first word: somebody may have quoted the whole command line.
 fn name_of(options: &Options) -> String {
-    let program = options.program.to_string_lossy();
+    let program = options.program().to_string_lossy();
     let word = program.split([' ', '\t', '\n', '=']).next().unwrap_or_default();
     word.rsplit('/').next().unwrap_or_default().into()
 }
@@ -40,11 +40,22 @@ fn hash_of(options: &Options) -> Result<RecordId, Exit> {
     // A user has one name on all machines more often than one number.
     let user = whoami::username().unwrap_or_else(|_| system::user().to_string());
     let mut hash = Fingerprinter::keyed(&options.secret);
-    hash.field(user).field(directory.as_os_str().as_bytes()).field(options.program.as_bytes());
-    for argument in &options.arguments {
-        hash.field(argument.as_bytes());
+    hash.field(user).field(directory.as_os_str().as_bytes());
+    Ok(finish_with_command(hash, options))
+}
+
+/// Hashes the job's command line for the record of one run. The run's ID is the salt.
+pub(super) fn command_hash(options: &Options, run_id: &str) -> String {
+    let mut hash = Fingerprinter::keyed(&options.secret);
+    hash.field(run_id);
+    finish_with_command(hash, options).to_string()
+}
+
+fn finish_with_command(mut hash: Fingerprinter, options: &Options) -> RecordId {
+    for word in &options.command {
+        hash.field(word.as_bytes());
     }
-    Ok(RecordId(*hash.finish().as_bytes()))
+    RecordId(*hash.finish().as_bytes())
 }
 
 /// The user's own directory for what `run` keeps.

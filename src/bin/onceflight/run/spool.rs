@@ -109,12 +109,17 @@ impl SpoolReader {
         is_locked(&self.file)
     }
 
-    /// Shows what is new. Returns the exit code, unless the leader was killed before it had stored it.
-    pub fn show(&mut self, screen: &mut Screen) -> io::Result<Option<u8>> {
+    /// Shows the new output, or skips it without a screen. Returns the exit code, unless the leader
+    /// was killed before it stored the result.
+    pub fn show(&mut self, mut screen: Option<&mut Screen>) -> io::Result<Option<u8>> {
         let has_leader = self.has_leader();
         while let Some((head, bytes)) = self.next() {
             match Stream::of(head.kind) {
-                Some(stream) => screen.show(&Piece { stream, at: head.at, bytes })?,
+                Some(stream) => {
+                    if let Some(screen) = &mut screen {
+                        screen.show(&Piece { stream, at: head.at, bytes })?;
+                    }
+                }
                 None if head.kind == EXIT => self.code = bytes.first().copied(),
                 None => self.is_settled |= head.kind == SETTLED,
             }

@@ -15,6 +15,7 @@ use super::{after, system};
 /// Where a job's output goes: to the store, to followers on this machine, and to our own streams.
 pub struct Recording {
     pub output: Output,
+    pub stdout_len: u64,
     pub spool: SpoolWriter,
     pub relay: Relay,
 }
@@ -23,6 +24,9 @@ impl Recording {
     pub fn push(&mut self, stream: Stream, bytes: &[u8]) {
         self.spool.push(stream, self.output.end(), bytes);
         self.output.push(stream, bytes);
+        if stream == Stream::Out {
+            self.stdout_len += bytes.len() as u64;
+        }
         self.relay.push(stream, bytes);
     }
 }

@@ -11,18 +11,22 @@ use onceflight::store::{
 };
 use onceflight::{Error, ErrorKind, Response};
 
-use super::exit::{self, Exit, say};
+use super::exit::{self, Exit, is_watched, say};
 use super::lead::{self, Granted};
-use super::options::{DAY, Options};
+use super::options::Options;
 use super::output::Screen;
 use super::record::{Outcome, Run};
+use super::retry::ConnectRetry;
 use super::spool::SpoolReader;
-use super::{ANSWER, Slot, after};
+use super::{STORE_TIMEOUT, Slot, after};
 use crate::command;
 
 /// How often a follower reads a spool.
 const TICK: Duration = Duration::from_millis(20);
 const SELDOM: Duration = Duration::from_secs(1);
+
+/// How long a command waits before it tells a terminal where the job is running.
+const NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 /// The scope of the records that say who drops a result.
 const DROPPING: &str = "onceflight-run: dropping";
@@ -65,11 +69,16 @@ fn end<T>(code: u8) -> Result<T, NoLead> {
     Err(NoLead::Exit(Exit::silent(code)))
 }
 
-pub fn for_lead(slot: &Slot, options: &Options) -> Result<Granted, NoLead> {
+pub fn for_lead(
+    slot: &Slot,
+    options: &Options,
+    mut retry: ConnectRetry,
+) -> Result<Granted, NoLead> {
     let mut caller = Caller {
         slot,
         options,
         token: Token::draw().map_err(|error| NoLead::Exit(Exit::own(error)))?,
+        must_forget: options.anew,
         may_take_over: false,
         following: None,
         run: None,
@@ -78,11 +87,10 @@ pub fn for_lead(slot: &Slot, options: &Options) -> Result<Granted, NoLead> {
         news: None,
         pause: TICK,
         away_since: None,
-        back_since: None,
+        back_since: retry.has_retried().then(Instant::now),
+        deadline: options.wait.map(after),
+        notice_at: is_watched(options).then(|| after(NOTICE_DELAY)).filter(|_| !options.verbose),
     };
-    if options.anew {
-        caller.forget().map_err(NoLead::StoreAway)?;
-    }
     loop {
         let pause = match caller.claim() {
             Ok(Step::Lead(granted)) => return Ok(granted),
@@ -91,11 +99,14 @@ pub fn for_lead(slot: &Slot, options: &Options) -> Result<Granted, NoLead> {
                 caller.wait_out(&error)?
             }
             Err(NoLead::StoreAway(error)) => {
-                caller.withdraw();
-                return Err(NoLead::StoreAway(error));
+                // The retry reuses the token, so it recovers a grant whose response was lost.
+                caller.away_since.get_or_insert_with(Instant::now);
+                retry.back_off(error).inspect_err(|_| caller.withdraw())?;
+                continue;
             }
             Err(exit) => return Err(exit),
         };
+        let pause = pause.min(caller.check_timers()?);
         let before = std::time::SystemTime::now(); // it goes on while the machine sleeps
         caller.watch(after(pause))?;
         if before.elapsed().is_ok_and(|took| took > pause.saturating_add(options.lease / 4)) {
@@ -109,6 +120,8 @@ struct Caller<'c> {
     slot: &'c Slot,
     options: &'c Options,
     token: Token,
+    /// `--anew` has yet to invalidate the result of the runs that started before this command.
+    must_forget: bool,
     /// The last claim has met a lost run that may be repeated.
     may_take_over: bool,
     /// The epoch of the first lead that it has met.
@@ -122,38 +135,98 @@ struct Caller<'c> {
     pause: Duration,
     away_since: Option<Instant>,
     back_since: Option<Instant>,
+    /// When `--wait` times out.
+    deadline: Option<Instant>,
+    /// When to tell the terminal where the job is running, unless that has been done.
+    notice_at: Option<Instant>,
 }
 
 impl Caller<'_> {
-    /// Drops the result that is there, or that the run in progress will have. A command that skips that run leaves it its result.
-    fn forget(&self) -> Result<bool, Error> {
-        let Slot { store, key } = self.slot;
+    /// Invalidates the cached result, or that of the run in progress, for `--anew`.
+    ///
+    /// A command that may give up on a run in progress leaves that run's result alone, and calls
+    /// this again before its next claim.
+    fn forget(&mut self) -> Result<(), Error> {
+        let Self { slot: Slot { store, key }, options, .. } = *self;
         let is_live = |record: Record| record.lease_left.is_some_and(|left| !left.is_zero());
-        if self.options.skip && store.read(key, after(ANSWER))?.is_some_and(is_live) {
-            return Ok(false);
+        let may_give_up = options.skip || options.wait.is_some();
+        if may_give_up && store.read(key, self.request_deadline())?.is_some_and(is_live) {
+            return Ok(());
         }
-        store.forget(key, after(ANSWER))
+        store.forget(key, self.request_deadline())?;
+        (self.must_forget, self.following, self.spool) = (false, None, None);
+        Ok(())
+    }
+
+    /// Returns whether the result of a run is valid for this command.
+    fn accepts(&self, run: &Run) -> bool {
+        !self.options.anew || !self.must_forget && run.has_command_of(self.options)
+    }
+
+    /// Returns the deadline for a request to the store, which `--wait` shortens for a follower.
+    fn request_deadline(&self) -> Instant {
+        self.limited(STORE_TIMEOUT)
+    }
+
+    fn limited(&self, timeout: Duration) -> Instant {
+        let limit = self.deadline.filter(|_| self.following.is_some());
+        limit.map_or(after(timeout), |limit| after(timeout).min(limit.max(after(SELDOM))))
+    }
+
+    /// Enforces `--wait` and prints the waiting notice. Returns the time until either is due.
+    fn check_timers(&mut self) -> Result<Duration, NoLead> {
+        let now = Instant::now();
+        let Some(deadline) = self.deadline.filter(|_| self.following.is_some()) else {
+            return Ok(self.notify(now));
+        };
+        if now < deadline {
+            return Ok(self.notify(now).min(deadline - now));
+        }
+        if self.away_since.is_some() {
+            self.withdraw();
+        }
+        let wait = humantime::format_duration(self.options.wait.unwrap_or_default());
+        let run = named(self.run.as_ref());
+        refuse(exit::WAIT_TIMEOUT, format!("timed out after waiting {wait} for {run}"))
+    }
+
+    /// Prints the waiting notice if it is due. Returns the time until it is.
+    fn notify(&mut self, now: Instant) -> Duration {
+        match (self.notice_at, &self.run) {
+            (Some(at), _) if now < at => return at - now,
+            (Some(_), Some(run)) => {
+                say(format_args!("waits for the run on {run}"));
+                self.notice_at = None;
+            }
+            _ => {}
+        }
+        Duration::MAX
     }
 
     fn claim(&mut self) -> Result<Step, NoLead> {
         let Self { slot: Slot { store, key }, options, .. } = *self;
+        if self.must_forget {
+            self.forget()?;
+        }
         // No leader could renew its lease during an outage. It gets a whole lease to do so afterwards.
         let is_lenient = self.away_since.is_some()
             || self.back_since.is_some_and(|back| back.elapsed() < options.lease);
         let claim = Claim {
-            token: self.token,
-            fingerprint: None,
-            lease: Some(options.lease),
-            keep: (!options.at_most_once).then_some(DAY),
             take_over: (std::mem::take(&mut self.may_take_over) || options.anew) && !is_lenient,
             watch: !options.skip,
             following: self.following,
+            ..options.claim(self.token)
         };
         // An outage that a lease doesn't survive must be noticed as one.
-        let time = if self.following.is_some() { ANSWER.min(options.lease / 2) } else { ANSWER };
+        let time = if self.following.is_some() {
+            STORE_TIMEOUT.min(options.lease / 2)
+        } else {
+            STORE_TIMEOUT
+        };
         // Or the answer is a large result on a slow line.
-        let time = self.away_since.map_or(time, |away| away.elapsed().clamp(time, ANSWER * 12));
-        let claimed = store.claim(key, &claim, after(time))?;
+        let time =
+            self.away_since.map_or(time, |away| away.elapsed().clamp(time, STORE_TIMEOUT * 12));
+        let claimed = store.claim(key, &claim, self.limited(time))?;
         let was_away = self.away_since.take().is_some();
         if was_away {
             self.back_since = Some(Instant::now());
@@ -175,10 +248,10 @@ impl Caller<'_> {
         let Self { slot: Slot { store, key }, options, .. } = *self;
         let held = Held { token: self.token, epoch: grant.epoch };
         let give_back =
-            || store.release(key, held, Release::of_withdrawn(grant.attempt), after(ANSWER));
+            || store.release(key, held, Release::of_withdrawn(grant.attempt), after(STORE_TIMEOUT));
         if let Some(code) = self.show_spool()? {
             let _ = give_back();
-            return end(code);
+            return self.end_with(code);
         }
         let has_waited = self.following.is_some() && !options.anew;
         let at_most_once =
@@ -196,7 +269,7 @@ impl Caller<'_> {
         }
         if was_away {
             // The grant may be that of a claim long ago, whose answer was lost. If it is stale, the heartbeat stops the job.
-            let _ = store.renew(key, held, Some(options.lease), after(ANSWER));
+            let _ = store.renew(key, held, Some(options.lease), after(STORE_TIMEOUT));
         }
         if grant.taken_over || has_waited {
             let last = last.or(self.run.take());
@@ -210,6 +283,10 @@ impl Caller<'_> {
         let Some(Outcome { run, code, output }) = Outcome::decode(response) else {
             return not_ours();
         };
+        if !self.accepts(&run) {
+            self.must_forget = true;
+            return Ok(Step::Again(Duration::ZERO));
+        }
         let is_replay = self.following.is_none();
         let is_retried = code != 0 && self.options.retry_failed && !run.at_most_once;
         if is_replay && (is_retried || run.is_before(self.options)) {
@@ -219,16 +296,34 @@ impl Caller<'_> {
         if self.run.as_ref().is_some_and(|shown| shown.id != run.id) {
             self.screen.begin_anew();
         }
-        if self.options.verbose {
+        if is_replay && code == 0 && is_watched(self.options) {
+            say(format_args!(
+                "replays the cached result of the run on {run}; --anew runs it again"
+            ));
+        } else if self.options.verbose {
             say(format_args!("shows the result of the run on {run}"));
         }
-        self.screen.show_all(&output)?;
+        if !self.options.no_capture {
+            self.screen.show_all(&output)?;
+        }
         if is_replay && code != 0 {
             say(format_args!(
-                "this failure is the result of the run on {run}; --anew runs it again"
+                "this failure is the cached result of the run on {run}; --anew runs it again"
             ));
         }
-        end(code)
+        self.run = Some(run);
+        self.end_with(code)
+    }
+
+    /// Exits with the code of the run that was shown. If this command's caller expects stdout and
+    /// has not received all of it, that code would pass off a partial result as a complete one.
+    fn end_with<T>(&self, code: u8) -> Result<T, NoLead> {
+        let run = self.run.as_ref().filter(|_| !self.options.no_capture);
+        let Some(cause) = run.and_then(|run| self.screen.missing_stdout(run)) else {
+            return end(code);
+        };
+        let remedy = "use --no-capture if only that code matters, or --anew to run the job again";
+        refuse(exit::OWN_ERROR, format!("{cause}. The job exited with {code}; {remedy}"))
     }
 
     /// A result ends with its period, but the clocks of machines differ. So a command of the next period may have to drop it. So may
@@ -237,15 +332,15 @@ impl Caller<'_> {
     /// A `forget` that came late would hit the next run. So only one command may forget this result, and only if it isn't about to expire.
     fn drop_result(&self, old: &Run) -> Result<(), Error> {
         let Slot { store, key } = self.slot;
-        let enough = ANSWER * 3;
+        let enough = STORE_TIMEOUT * 3;
         let claim = command::claim_for(self.token, enough);
         if let Claimed::Lead(_) =
-            store.claim(&RecordKey::new(DROPPING, &old.id)?, &claim, after(ANSWER))?
-            && let Some(record) = store.read(key, after(ANSWER))?
+            store.claim(&RecordKey::new(DROPPING, &old.id)?, &claim, after(STORE_TIMEOUT))?
+            && let Some(record) = store.read(key, after(STORE_TIMEOUT))?
             && record.epoch == old.epoch
             && record.expires_in.is_none_or(|left| left > enough)
         {
-            store.forget(key, after(ANSWER))?;
+            store.forget(key, after(STORE_TIMEOUT))?;
         }
         Ok(())
     }
@@ -275,7 +370,7 @@ impl Caller<'_> {
             }
         }
         if self.news.is_none()
-            && let Ok(news) = store.listen(after(ANSWER))
+            && let Ok(news) = store.listen(self.request_deadline())
         {
             // The run may have ended before the subscription began.
             (self.news, pause) = (Some(news), TICK);
@@ -291,7 +386,8 @@ impl Caller<'_> {
         }
         self.screen.begin_anew();
         // After `--anew`, the store names a later epoch than that of the run in progress.
-        self.spool = SpoolReader::open(&run).filter(|_| run.epoch >= following);
+        self.spool =
+            SpoolReader::open(&run).filter(|_| run.epoch >= following && self.accepts(&run));
         if self.options.verbose {
             say(format_args!("waits for the run on {run}"));
         }
@@ -302,7 +398,7 @@ impl Caller<'_> {
     /// A run was lost. Its record says whether it may be repeated.
     fn after_loss(&mut self) -> Result<Step, NoLead> {
         self.end_with_spool()?;
-        let record = self.slot.store.read(&self.slot.key, after(ANSWER))?;
+        let record = self.slot.store.read(&self.slot.key, self.request_deadline())?;
         let is_lost = |record: &Record| {
             record.state == RecordState::InProgress && record.lease_left == Some(Duration::ZERO)
         };
@@ -324,7 +420,12 @@ impl Caller<'_> {
     }
 
     fn last_run(&self) -> Result<Option<Run>, Error> {
-        Ok(self.slot.store.read(&self.slot.key, after(ANSWER))?.as_ref().and_then(Run::of))
+        Ok(self
+            .slot
+            .store
+            .read(&self.slot.key, self.request_deadline())?
+            .as_ref()
+            .and_then(Run::of))
     }
 
     /// The store has failed a follower, and may be restarting. Returns how long to wait for the next claim.
@@ -333,7 +434,7 @@ impl Caller<'_> {
             say(format_args!("goes on waiting, though the store is away: {error}"));
         }
         let away = self.away_since.get_or_insert_with(Instant::now).elapsed();
-        if away < self.options.patience()
+        if away < self.options.outage_timeout()
             || self.spool.as_ref().is_some_and(SpoolReader::has_leader)
         {
             return Ok(SELDOM.min(self.options.lease / 4));
@@ -357,7 +458,7 @@ impl Caller<'_> {
             if let Some(code) = self.show_spool()?
                 && self.spool.as_ref().is_some_and(|spool| spool.is_settled)
             {
-                return end(code);
+                return self.end_with(code);
             }
             if has_news || Instant::now() >= until {
                 return Ok(());
@@ -377,12 +478,13 @@ impl Caller<'_> {
 
     /// A result in the spool comes before anything that the store says: it is the one we have shown.
     fn end_with_spool(&mut self) -> Result<(), NoLead> {
-        self.show_spool()?.map_or(Ok(()), end)
+        self.show_spool()?.map_or(Ok(()), |code| self.end_with(code))
     }
 
     /// Returns the exit code, if the spool has it.
     fn show_spool(&mut self) -> std::io::Result<Option<u8>> {
-        self.spool.as_mut().map_or(Ok(None), |spool| spool.show(&mut self.screen))
+        let screen = (!self.options.no_capture).then_some(&mut self.screen);
+        self.spool.as_mut().map_or(Ok(None), |spool| spool.show(screen))
     }
 }
 

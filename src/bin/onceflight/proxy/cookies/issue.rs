@@ -240,7 +240,7 @@ mod tests {
     #[test]
     fn only_the_latest_sessions_of_a_client_are_remembered() {
         let store: Arc<dyn Store> = Arc::new(MemoryStore::new());
-        let callers = CallerCookies::new(&ProxyOptions::usual(), [0; 16], &store);
+        let callers = CallerCookies::new(&ProxyOptions::parse(&[]).unwrap(), [0; 16], &store);
         for nth in 1..20 {
             let owner = callers.owner(Session([nth; 16]), None);
             callers.remember_earlier_owners(Session([nth + 1; 16]), Some(owner));

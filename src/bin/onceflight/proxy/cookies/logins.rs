@@ -5,7 +5,7 @@
 //! | list | decides | the flag |
 //! |-|-|-|
 //! | [`FORMS`] | where a client gets another badge | adds to it |
-//! | `LOGIN` in `src/http/rules.rs`, and in `help.txt` | which redirects free a key (`src/http/answer/redirect.rs`) | replaces it (`setup.rs`) |
+//! | `LOGIN` in `src/http/rules.rs`, and in the flag's help | which redirects free a key (`src/http/answer/redirect.rs`) | replaces it (`setup.rs`) |
 
 use super::SeenRequest;
 

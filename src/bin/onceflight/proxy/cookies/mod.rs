@@ -110,7 +110,7 @@ impl CallerCookies {
             has_shared_store,
             rules_at_start: options.identity.clone(),
             logins: LoginPages::new(options.login_pages.as_deref().unwrap_or_default()),
-            ttl: options.ttl,
+            ttl: options.ttl(),
             earlier_owners: earlier_owners.build(),
             need: BadgeNeed::new(options.badges, may_need.then(|| Arc::clone(store)), &secret),
             has_advised: AtomicBool::new(false),

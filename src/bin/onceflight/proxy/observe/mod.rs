@@ -91,7 +91,7 @@ impl Observation {
             window: options.window,
             gets: DedupTable::default(),
             without_writes: DedupTable::default(),
-            keys: DedupTable::builder().completed_ttl(options.ttl).build(),
+            keys: DedupTable::builder().completed_ttl(options.ttl()).build(),
             writes: AtomicU64::new(0),
             written: Mutex::default(),
             advice: Arc::new(Advice::new(options.caller_cookie.clone())),

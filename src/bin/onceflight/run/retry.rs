@@ -1,0 +1,49 @@
+//! Retries the first contact with the store, so that a restart of the store loses no job.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use onceflight::Error;
+
+use super::after;
+use super::exit::{is_watched, say};
+use super::options::Options;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
+
+/// One budget for opening the store and for the first claim.
+pub struct ConnectRetry {
+    deadline: Instant,
+    backoff: Duration,
+    reports: bool,
+}
+
+impl ConnectRetry {
+    pub fn new(options: &Options) -> Self {
+        // A local file does not restart, so its errors are reported immediately.
+        let is_server = options.store.as_ref().is_some_and(|url| !url.starts_with("sqlite:"));
+        let timeout = if is_server && !options.anyway { TIMEOUT } else { Duration::ZERO };
+        let deadline = after(timeout.min(options.wait.unwrap_or(TIMEOUT)));
+        Self { deadline, backoff: MIN_BACKOFF, reports: is_watched(options) }
+    }
+
+    pub fn has_retried(&self) -> bool {
+        self.backoff > MIN_BACKOFF
+    }
+
+    /// Sleeps until the next attempt, or returns the error if the time is up.
+    pub fn back_off(&mut self, error: Error) -> Result<(), Error> {
+        let left = self.deadline.saturating_duration_since(Instant::now());
+        if left.is_zero() {
+            return Err(error);
+        }
+        if self.reports && !self.has_retried() {
+            say(format_args!("retrying, because the store is unavailable: {error}"));
+        }
+        thread::sleep(self.backoff.min(left));
+        self.backoff = MAX_BACKOFF.min(self.backoff * 2);
+        Ok(())
+    }
+}

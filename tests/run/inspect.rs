@@ -1,0 +1,85 @@
+//! `inspect` lists the jobs of a store, including those that earlier versions recorded.
+
+use std::time::{Duration, Instant};
+
+use onceflight::Response;
+use onceflight::store::{self, Claim, Claimed, Held, RecordKey, Settled, Token};
+use serde_json::{Value, json};
+
+use crate::harness::{GATED, Site, wait_until};
+
+fn jobs(site: &Site) -> Value {
+    serde_json::from_str(&site.shell("$PROGRAM inspect --json").out).unwrap()
+}
+
+#[test]
+fn jobs_are_listed_with_state_exit_code_host_and_times() {
+    let site = Site::shared();
+    site.run("--key report", "true").is(0, "");
+    site.run("--key backup --no-capture", "exit 77").is(77, "");
+    let _running = site.leader("a", "--key sync", GATED);
+    wait_until("the checkpoint", || jobs(&site)[2]["host"].is_string());
+
+    let (jobs, host) = (jobs(&site), site.shell("uname -n").out);
+    let time = |job: usize, name: &str| jobs[job][name].as_str().unwrap();
+    assert!(time(0, "started").starts_with("20") && time(0, "started") <= time(0, "ended"));
+    assert_eq!((&jobs[0]["exit_code"], &jobs[2]["exit_code"]), (&json!(77), &Value::Null));
+    let expected = [
+        ["backup", "completed", "77", host.trim(), time(0, "started"), time(0, "ended")],
+        ["report", "completed", "0", host.trim(), time(1, "started"), time(1, "ended")],
+        ["sync", "in progress", "-", host.trim(), time(2, "started"), "-"],
+    ];
+    let expected = expected.map(|row| row.join("\t") + "\n").concat();
+    site.shell("env -u ONCEFLIGHT_STORE $PROGRAM inspect --store sqlite:jobs.db").is(0, &expected);
+
+    let terminal = site.in_terminal("$PROGRAM inspect").end().out;
+    assert!(terminal.starts_with("KEY     STATE        EXIT  HOST"), "{terminal}");
+    let one = site.shell("$PROGRAM inspect --key report --json").out;
+    assert_eq!(serde_json::from_str::<Value>(&one).unwrap(), json!([jobs[1]]));
+    site.shell("$PROGRAM inspect --key other --json").is(1, "[]\n");
+    site.shell("$PROGRAM inspect --scope shop --json").is(2, "").said("only jobs");
+}
+
+/// Stores a successful result in the format of the previous release, which has no end time, output
+/// length, capture flag or command hash. Each chunk of stdout is given with its offset.
+fn store_legacy_result(site: &Site, key: &str, chunks: &[(u64, &str)]) {
+    let store = store::open(&format!("sqlite:{}", site.dir.join("jobs.db").display())).unwrap();
+    let (key, hour) = (RecordKey::new("onceflight-run", key).unwrap(), Duration::from_secs(3600));
+    let claim = Claim {
+        token: Token::draw().unwrap(),
+        fingerprint: None,
+        lease: Some(hour),
+        keep: Some(hour),
+        take_over: false,
+        watch: false,
+        following: None,
+    };
+    let deadline = Instant::now() + hour;
+    let Ok(Claimed::Lead(grant)) = store.claim(&key, &claim, deadline) else { panic!("no lead") };
+    let run = json!({
+        "asked": 1_767_225_600, "at_most_once": false, "epoch": grant.epoch, "host": "anna",
+        "id": "0123456789abcdef0123456789abcdef", "process": 7, "run": 1, "since": 1_767_225_600,
+    });
+    let mut data = format!("{run}\n").into_bytes();
+    for (offset, text) in chunks {
+        let len = u32::try_from(text.len()).unwrap();
+        data.extend(
+            [&[1][..], &offset.to_le_bytes(), &len.to_le_bytes(), text.as_bytes()].concat(),
+        );
+    }
+    let held = Held { token: claim.token, epoch: grant.epoch };
+    let settled = store.complete(&key, held, &Response::new(0, &data), hour, deadline);
+    assert_eq!(settled.unwrap(), Settled::Done);
+}
+
+#[test]
+fn results_of_the_previous_release_are_listed_and_replayed() {
+    let site = Site::shared();
+    store_legacy_result(&site, "whole", &[(0, "report\n")]);
+    let row = "whole\tcompleted\t0\tanna\t2026-01-01T00:00:00Z\t-\n";
+    site.shell("$PROGRAM inspect").is(0, row);
+    site.run("--key whole", "echo again").is(0, "report\n").was_quiet();
+
+    store_legacy_result(&site, "shortened", &[(0, "first\n"), (100, "last\n")]);
+    site.run("--key shortened", "echo again").is(125, "first\nlast\n").said("truncated");
+}

@@ -1,0 +1,89 @@
+//! A store that is unavailable at the start, loses a record, or fails its TLS handshake.
+
+use std::io::{Read, Write};
+use std::net::TcpListener;
+use std::sync::mpsc;
+use std::thread;
+
+use crate::harness::{GATED, Site, wait_until};
+use crate::servers::Servers;
+
+#[test]
+fn first_connection_is_retried_unless_anyway_is_set() {
+    let servers = Servers::start("redis", &[]);
+    let site = Site::over(&servers.url);
+    servers.order("redis", "kill");
+    let anyway = site.run("--anyway --verbose", "echo $run");
+    assert!(!anyway.is(0, "1\n").said("runs without the store").err.contains("retrying"));
+    let command = site.start("a", "--verbose", "echo $run");
+    command.says("retrying");
+    servers.order("redis", "start");
+    command.end().is(0, "2\n");
+}
+
+#[test]
+fn heartbeat_reclaims_a_lost_record() {
+    let site = Site::shared();
+    let leader = site.leader("a", "--key k --lease 2s", GATED);
+    site.shell("$PROGRAM evict --key k").is(0, "evicted\n");
+    let process = format!("(process {},", leader.child.id());
+    wait_until("the new claim", || site.shell("$PROGRAM inspect --key k").out.contains(&process));
+    site.open_gate();
+    leader.end().is(0, "begin 1\nend 1\n").was_quiet();
+    site.run("--key k", GATED).is(0, "begin 1\nend 1\n");
+}
+
+#[test]
+fn result_is_stored_if_the_record_was_lost_after_the_last_heartbeat() {
+    let site = Site::shared();
+    let leader = site.leader("a", "--key k --lease 1h", GATED);
+    site.shell("$PROGRAM evict --key k").is(0, "evicted\n");
+    site.open_gate();
+    leader.end().is(0, "begin 1\nend 1\n").was_quiet();
+    site.run("--key k", GATED).is(0, "begin 1\nend 1\n");
+    assert!(site.shell("$PROGRAM inspect --key k").out.contains("exit code    0"));
+}
+
+#[test]
+fn leader_stops_if_a_successor_has_finished_with_ttl_zero() {
+    // A process that is paused during a write would keep the lock of an SQLite file.
+    let site = Site::over_server("POSTGRES");
+    let flags = format!("--key {} --ttl 0 --lease 2s", site.dir.display());
+    let paused = site.leader("a", &flags, GATED);
+    paused.prints("begin 1");
+    paused.signal(libc::SIGSTOP);
+    site.start("b", &flags, "echo $run").end().is(0, "2\n");
+    paused.signal(libc::SIGCONT);
+    paused.end().is(123, "begin 1\n");
+}
+
+#[test]
+fn fallback_to_plain_text_warns_with_the_tls_error() {
+    const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
+    const HANDSHAKE_FAILURE_ALERT: [u8; 7] = [21, 3, 3, 0, 2, 2, 40];
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("postgres://ada@{}/jobs", server.local_addr().unwrap());
+    let (plain_login, plain_logins) = mpsc::channel();
+    thread::spawn(move || {
+        for mut client in server.incoming().map(Result::unwrap) {
+            let mut first = [0; 8];
+            client.read_exact(&mut first).unwrap();
+            if first == SSL_REQUEST {
+                client.write_all(b"S").unwrap();
+                client.read_exact(&mut first).unwrap();
+                client.write_all(&HANDSHAKE_FAILURE_ALERT).unwrap();
+                let _ = client.read_to_end(&mut Vec::new());
+            } else {
+                plain_login.send(()).unwrap();
+            }
+        }
+    });
+    let required = Site::over(&format!("{url}?sslmode=require")).run("--wait 0", "true");
+    assert!(!required.is(121, "").err.contains("plain text"));
+    assert!(plain_logins.try_recv().is_err());
+
+    let preferred = Site::over(&url).run("--wait 500ms", "true");
+    preferred.is(121, "").said("falls back to plain text: it refused the TLS handshake");
+    assert_eq!(preferred.err.matches("warning:").count(), 1, "{}", preferred.err);
+    assert!(plain_logins.try_recv().is_ok());
+}

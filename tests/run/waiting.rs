@@ -1,0 +1,42 @@
+//! `--wait`, and the notice that a waiting command prints.
+
+use crate::harness::{GATED, Site};
+
+#[test]
+fn wait_times_out_with_120_and_leaves_the_run_alone() {
+    let site = Site::shared();
+    let leader = site.leader("a", "--key k", GATED);
+    for flags in ["--wait 0", "--wait 200ms", "--wait 200ms --anew"] {
+        let timed_out = site.start("b", &format!("--key k {flags}"), GATED).end();
+        timed_out.is(120, "").said("timed out after waiting");
+    }
+    let patient = site.follower("b", "--key k --wait 1h", GATED);
+    site.open_gate();
+    for command in [leader, patient] {
+        command.end().is(0, "begin 1\nend 1\n");
+    }
+    site.run("--key k --wait 0", GATED).is(0, "begin 1\nend 1\n");
+}
+
+#[test]
+fn wait_does_not_limit_the_job() {
+    Site::new().run("--wait 0", "sleep 0.2; echo done").is(0, "done\n").was_quiet();
+}
+
+#[test]
+fn waiting_command_names_the_host_only_on_a_terminal() {
+    let site = Site::new();
+    let leader = site.leader("a", "--key k", GATED);
+    let redirected = site.start("a", "--key k", GATED);
+    redirected.prints("begin 1");
+    let terminal = site.in_terminal("$PROGRAM run --key k true");
+    let host = site.shell("uname -n").out;
+    terminal.prints(&format!(
+        "waits for the run on {} (process {}",
+        host.trim(),
+        leader.child.id()
+    ));
+    site.open_gate();
+    redirected.end().is(0, "begin 1\nend 1\n").was_quiet();
+    assert!(terminal.end().status.success());
+}
