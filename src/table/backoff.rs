@@ -1,5 +1,6 @@
 //! Exponential backoff for refreshes of a stale result that keep failing.
 
+use super::entry::Refresh;
 use crate::platform::clock::{Moment, Span};
 
 /// The number of consecutive failures after which refreshes are delayed.
@@ -23,9 +24,13 @@ impl Backoff {
         }
     }
 
-    /// Returns whether callers should take the stale result instead of trying again.
-    pub fn is_active(self, now: Moment) -> bool {
-        now < self.retry_at
+    /// Returns whether a caller with this policy takes the stale result instead of refreshing it.
+    pub fn skips(self, policy: Refresh, now: Moment) -> bool {
+        match policy {
+            Refresh::Always => false,
+            Refresh::BackOff => now < self.retry_at,
+            Refresh::Never => true,
+        }
     }
 }
 
@@ -39,8 +44,8 @@ mod tests {
         for seconds in [0, 0, 1, 2, 4, 8, 16].into_iter().chain([30; 100]) {
             backoff.record_failure(0);
             let delay = seconds * FIRST_DELAY;
-            assert!(!backoff.is_active(delay));
-            assert!(delay == 0 || backoff.is_active(delay - 1));
+            assert!(!backoff.skips(Refresh::BackOff, delay));
+            assert!(delay == 0 || backoff.skips(Refresh::BackOff, delay - 1));
         }
     }
 }

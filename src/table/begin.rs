@@ -284,8 +284,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     /// What a request asks for beyond the defaults.
     #[inline(always)]
     fn unusual(&self, ask: &MemoryAsk<'_>) -> Option<Box<Extras<K, R>>> {
-        let Terms { thread, backs_off, .. } = ask.terms;
-        let usual = Terms { thread, backs_off, ..self.defaults } == ask.terms;
+        let Terms { thread, refresh, .. } = ask.terms;
+        let usual = Terms { thread, refresh, ..self.defaults } == ask.terms;
         if usual && ask.fingerprint.is_none() {
             return None;
         }
@@ -353,7 +353,13 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             Arc::new(FollowerState::new(id, ask.follow == Follow::Blocking, waker.cloned()));
         let (MemoryAsk { terms, deadline, .. }, long_from) =
             (*ask, clock::after(self.long_waits.after));
-        let follower = QueuedFollower { state: Arc::clone(&state), terms, deadline, long_from };
+        let follower = QueuedFollower {
+            state: Arc::clone(&state),
+            terms,
+            deadline,
+            long_from,
+            is_paused: false,
+        };
         extras.followers.0.insert(id, follower);
         self.set_alarm(entry, false);
         mine.counters.joined.increment();
@@ -412,6 +418,23 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let is_endless = flight.until() == NEVER && extras.elsewhere.is_none();
         let is_led = matches!(flight.stage(), FlightStage::Led(_));
         (is_led && is_endless && !has_promised(entry.thread)).then(|| serial_of(entry.thread))
+    }
+
+    /// Stops or resumes offering the lead to a follower. Pausing passes on an offer that it has.
+    pub(super) fn set_paused(&self, hash: u32, state: &FollowerState, is_paused: bool) {
+        let mut after = After::default();
+        let mine = self.parts.mine();
+        let mut shard = self.shards.lock(hash);
+        let id = state.id();
+        let Some(slot) = shard.entries.find(hash, |entry| entry.has_follower(id)) else { return };
+        let entry = shard.entries.at(slot);
+        let followers = &mut entry.extras_or_new(&self.defaults).followers;
+        followers.0.entry(id).and_modify(|follower| follower.is_paused = is_paused);
+        if is_paused && entry.flight.is_offered_to(id) {
+            self.pass(&mine, &mut shard.entries, slot, FlightEvent::Pause, None, &mut after);
+        }
+        drop((shard, mine));
+        self.finish(after);
     }
 
     /// A follower leaves the queue. An offer to it passes on. `false`: it had left before, and has an outcome.

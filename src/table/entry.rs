@@ -55,8 +55,19 @@ pub(crate) struct Terms {
     pub thread: u32,
     /// The caller may lead where the last leader was lost, under any policy.
     pub recovers: bool,
-    /// The caller takes the stale result instead of leading while failed refreshes are backing off.
-    pub backs_off: bool,
+    pub refresh: Refresh,
+}
+
+/// Whether a caller that finds a stale result, and no leader, leads its refresh. If it does not, it
+/// receives the stale result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Refresh {
+    /// The policy of `begin`.
+    Always,
+    /// The policy of `run`: refresh unless recent refreshes have failed (see `backoff.rs`).
+    BackOff,
+    /// The policy of a caller that has no capacity for another background refresh.
+    Never,
 }
 
 /// What most flights don't have: followers, terms of their own, a second attempt.
@@ -116,6 +127,8 @@ pub(super) struct QueuedFollower {
     pub deadline: Moment,
     /// From when on its wait is long.
     pub long_from: Moment,
+    /// Its batch is busy with other keys, so it is not offered the lead.
+    pub is_paused: bool,
 }
 
 impl Followers {
@@ -156,8 +169,12 @@ impl FollowerQueue for Followers {
     }
 
     fn first(&self, except: Option<LeadId>, may: impl Fn(bool) -> bool) -> Option<LeadId> {
-        let others = self.0.iter().filter(|(id, _)| Some(**id) != except);
-        others.into_iter().find(|(_, follower)| may(follower.terms.recovers)).map(|(id, _)| *id)
+        let mut others = self.0.iter().filter(|(id, it)| Some(**id) != except && !it.is_paused);
+        others.find(|(_, follower)| may(follower.terms.recovers)).map(|(id, _)| *id)
+    }
+
+    fn has_paused(&self) -> bool {
+        self.0.values().any(|follower| follower.is_paused)
     }
 
     fn blocks(&self, follower: LeadId) -> bool {

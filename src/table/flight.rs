@@ -63,6 +63,8 @@ pub(crate) enum FlightEvent {
     Accept { until: Moment },
     /// The follower that had the offer has left the queue.
     PassOn,
+    /// The follower that had the offer stays in the queue, but cannot lead for now.
+    Pause,
     /// The time has come that `Flight::until` says.
     Time,
     /// The leader has a response.
@@ -149,8 +151,11 @@ impl Effects {
 /// The followers of a flight, as this file has to know them.
 pub(crate) trait FollowerQueue {
     fn len(&self) -> usize;
-    /// The first that `may` lead, other than `except`: by whether it recovers.
+    /// Returns the first follower other than `except` that is not paused and `may` lead, which is
+    /// decided by whether it recovers.
     fn first(&self, except: Option<LeadId>, may: impl Fn(bool) -> bool) -> Option<LeadId>;
+    /// Returns whether a follower is paused, because its batch is busy with other keys.
+    fn has_paused(&self) -> bool;
     /// Whether a thread blocks for that follower, so that it can't miss an offer.
     fn blocks(&self, follower: LeadId) -> bool;
     /// When that follower leaves by itself.
@@ -279,6 +284,11 @@ impl Flight {
                 self.passed_on(self.reason, around)
             }
 
+            (FlightEvent::Pause, FlightStage::Offered { to, .. }) => {
+                let (flight, effects) = self.passed_on(self.reason, around);
+                (flight, Effects { returned: Some(to), ..effects })
+            }
+
             // The lease has ended, or the offer.
             (FlightEvent::Time, _) if !ended => self.stays(ToCaller::Done),
             (FlightEvent::Time, FlightStage::Led(_)) if self.forgotten => {
@@ -347,6 +357,7 @@ impl Flight {
             (
                 FlightEvent::Accept { .. }
                 | FlightEvent::PassOn
+                | FlightEvent::Pause
                 | FlightEvent::Time
                 | FlightEvent::MakeRoom,
                 _,
@@ -394,9 +405,15 @@ impl Flight {
         self.offer_next(reason, None, around).unwrap_or_else(|| self.unled(reason, around))
     }
 
-    /// No follower may lead. A leader whose lease has ended may still settle.
-    fn unled<Q>(self, reason: Reason, around: Around<'_, Q>) -> (Self, Effects) {
-        let answer = ToFollowers::Failed(ErrorKind::Unknown);
+    /// Dismisses the followers, because none of them can lead now. A leader whose lease has ended
+    /// may still settle.
+    fn unled<Q: FollowerQueue>(self, reason: Reason, around: Around<'_, Q>) -> (Self, Effects) {
+        // A paused follower learns whether it may lead when it begins again.
+        let answer = if around.queue.has_paused() {
+            ToFollowers::Again
+        } else {
+            ToFollowers::Failed(ErrorKind::Unknown)
+        };
         if self.leader.is_none() && (reason == Reason::Cancelled || around.closed) {
             self.over(answer)
         } else {

@@ -47,6 +47,7 @@ pub(crate) struct Waiter<K: StoredKey, R: StoredResponse> {
     alarm: Option<AlarmKey>,
     /// Returns whether this follower can receive an error of its leader's work.
     accepts_error: fn(&WorkError) -> bool,
+    is_paused: bool,
     done: bool,
 }
 
@@ -71,6 +72,7 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
             state,
             alarm,
             accepts_error,
+            is_paused: false,
             done,
         };
         waiter.table.watch_waits();
@@ -91,6 +93,14 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
                 Arc::clone(work).downcast().map_or(RunError::Table(error), RunError::Work)
             }
             _ => RunError::Table(error),
+        }
+    }
+
+    /// Stops or resumes offers of the lead. A paused follower still receives the leader's result.
+    pub fn set_paused(&mut self, is_paused: bool) {
+        if is_paused != self.is_paused && !self.table.is_forked() {
+            self.is_paused = is_paused;
+            self.table.set_paused(self.folded(), &self.state, is_paused);
         }
     }
 
@@ -254,6 +264,9 @@ impl<K: StoredKey, R: StoredResponse> Waiter<K, R> {
                 self.cancel_alarm();
                 self.table.watch_waits();
                 self.set_alarm();
+                if self.is_paused {
+                    self.table.set_paused(self.folded(), &self.state, true);
+                }
                 Ok(None)
             }
         }

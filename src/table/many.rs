@@ -4,8 +4,8 @@
 //! waits for one request, and then takes the outcomes that the others have by then. The caller works for the leads of a round, and settles
 //! them before the next one.
 //!
-//! So a batch never waits while it leads. A lead may be on offer to it while it waits. But all batches wait for their keys in the same
-//! order, so such a key comes after the one that it waits for, and no circle closes.
+//! So a batch never waits while it leads. It is offered the lead only for the key that it is waiting
+//! for, and is paused in all other queues, so a busy batch delays no other caller.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -121,6 +121,9 @@ pub(crate) struct Following<K: StoredKey, R: StoredResponse> {
 impl<K: StoredKey, R: StoredResponse> Followers<K, R> {
     pub fn new(mut all: Vec<Following<K, R>>) -> Self {
         all.sort_unstable_by_key(|it| it.hash);
+        for following in &mut all {
+            following.waiter.set_paused(true);
+        }
         Self(all)
     }
 
@@ -134,6 +137,7 @@ impl<K: StoredKey, R: StoredResponse> Followers<K, R> {
         let Some(Following { place, deadline, waiter, .. }) = self.0.first_mut() else {
             return Vec::new();
         };
+        waiter.set_paused(false);
         let leaves = *deadline <= until;
         let arrived = waiter.wait(until.min(*deadline), leaves);
         let is_late = arrived.as_ref().is_err_and(|error| error.kind() == ErrorKind::Timeout);

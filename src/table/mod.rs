@@ -14,7 +14,7 @@
 //! | `table.rs` | an event changes a flight: lock, ask the state machine, carry out the effects | the files above |
 //! | `maintenance.rs`, `long_waits.rs` | alarms, expired responses, room for others, the end of the table; the log of long waits | `table.rs` |
 //! | `lost.rs` | how many flights without a leader are retained | `table.rs` |
-//! | `stale.rs`, `backoff.rs` | results that outlast their ttl, beside the flights that renew them | `table.rs` |
+//! | `stale.rs`, `backoff.rs`, `refresh.rs` | results that outlast their ttl, beside the flights that renew them | `table.rs` |
 //! | `begin.rs`, `settle.rs`, `hand_over.rs` | what callers and leaders do | the files above |
 //! | `shared.rs`, `values.rs`, `bytes.rs` | values that callers share; keys and values of Rust types; keys of bytes | `settle.rs` |
 //! | `lead.rs`, `follower.rs`, `request.rs`, `cache.rs`, `try_run.rs`, `many.rs`, `run_async.rs`, `builder.rs`, this file | the public interface | the files above |
@@ -44,6 +44,7 @@ mod maintenance;
 pub(crate) mod many;
 mod places;
 mod policy;
+mod refresh;
 mod request;
 mod run_async;
 mod settle;
@@ -83,6 +84,7 @@ pub use values::{Key, Value};
 
 use crate::error::Error;
 use crate::hash::RandomState;
+use entry::Refresh;
 use values::{Borrowed, Hooks, ValueTable};
 
 pub(crate) mod internal {
@@ -91,7 +93,7 @@ pub(crate) mod internal {
     pub(crate) use super::bytes::{BytesKey, BytesQuery};
     pub(crate) use super::config::{TableConfig, config_options, stale_options};
     pub(crate) use super::entries::lead_id;
-    pub(crate) use super::entry::{StoredResponse, Terms};
+    pub(crate) use super::entry::{Refresh, StoredResponse, Terms};
     pub(crate) use super::flight::{Age, Staleness};
     pub(crate) use super::follower::Waiter;
     pub(crate) use super::settle::{Completion, Settle};
@@ -289,7 +291,7 @@ where
         Q: Hash + Eq + ToOwned + ?Sized,
         Q::Owned: Into<K>,
     {
-        Request::begin_usual(self, self.query(key), 0, false)
+        Request::begin_usual(self, self.query(key), 0, Refresh::Always)
     }
 
     /// Leads, or waits for the leader for at most `timeout`. Then the error is [`Timeout`](crate::ErrorKind::Timeout). With

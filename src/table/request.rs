@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use super::begin::{Arrived, Follow, MemoryAsk, MemoryBegun};
 use super::config::stale_options;
-use super::entry::Terms;
+use super::entry::{Refresh, Terms};
 use super::flight::Staleness;
 use super::follower::{Follower, Waiter};
 use super::lead::{DetachedLead, Lead, Refused};
-use super::stale::renew_on_thread;
 use super::values::Borrowed;
 use super::{Begin, DedupTable, Key, Outcome, Role, TryBegin, Value};
 use crate::error::Error;
@@ -41,7 +40,7 @@ pub struct Request<'t, 'r, K: Key, V: Value, S, Q: ?Sized> {
     fingerprint: Option<&'r [u8]>,
     recover: bool,
     same_thread: bool,
-    backs_off: bool,
+    pub(super) refresh: Refresh,
 }
 
 impl<K: Key, V: Value, S, Q: ?Sized> std::fmt::Debug for Request<'_, '_, K, V, S, Q> {
@@ -70,7 +69,7 @@ where
             fingerprint: None,
             recover: false,
             same_thread: false,
-            backs_off: false,
+            refresh: Refresh::Always,
         }
     }
 
@@ -117,7 +116,7 @@ where
     /// Marks a request of `run` or one of its variants, which back off after failed refreshes.
     #[inline(always)]
     pub(super) fn for_run(mut self) -> Self {
-        self.backs_off = true;
+        self.refresh = Refresh::BackOff;
         self
     }
 
@@ -125,12 +124,7 @@ where
     pub fn begin(self) -> Result<Begin<'t, K, V>, Error> {
         if self.is_usual() {
             let thread = if self.same_thread { thread::serial() } else { 0 };
-            return Self::begin_usual(
-                self.table,
-                self.table.query(self.key),
-                thread,
-                self.backs_off,
-            );
+            return Self::begin_usual(self.table, self.table.query(self.key), thread, self.refresh);
         }
         let ask = self.blocking_ask();
         let query = self.table.query(self.key);
@@ -155,11 +149,11 @@ where
         table: &'t DedupTable<K, V, S>,
         query: Borrowed<'_, K, Q>,
         thread: u32,
-        backs_off: bool,
+        refresh: Refresh,
     ) -> Result<Begin<'t, K, V>, Error> {
         let arrived = match table.table.begin_fast(query, thread) {
             Some(arrived) => arrived.with_value(),
-            None => Self::begin_slow(table, query, thread, backs_off)?,
+            None => Self::begin_slow(table, query, thread, refresh)?,
         };
         Ok(table.begun(thread, arrived))
     }
@@ -170,9 +164,9 @@ where
         table: &DedupTable<K, V, S>,
         query: Borrowed<'_, K, Q>,
         thread: u32,
-        backs_off: bool,
+        refresh: Refresh,
     ) -> Result<Arrived<V>, Error> {
-        let terms = Terms { thread, backs_off, ..table.table.defaults };
+        let terms = Terms { thread, refresh, ..table.table.defaults };
         let follow = Follow::Blocking;
         let ask = MemoryAsk { terms, fingerprint: None, follow, deadline: NEVER };
         Self::begin_as(table, query, &ask, FOREVER)
@@ -204,7 +198,7 @@ where
 
     /// `try_begin` for a future, whose follower leaves at the request's timeout, and which may go to another thread.
     pub(super) fn begin_for_task(mut self) -> Result<TryBegin<'t, K, V, S>, Error> {
-        (self.same_thread, self.backs_off) = (false, true);
+        self.same_thread = false;
         let ask = self.ask(if self.timeout.is_zero() { Follow::No } else { Follow::Later });
         self.try_begin_as(&MemoryAsk { deadline: clock::from_now(self.timeout), ..ask })
     }
@@ -241,7 +235,8 @@ where
     }
 
     /// [`run`](Self::run) for work that owns what it uses. A thread of its own renews a [stale](Self::stale_for) value, so this caller
-    /// gets the old one at once, too.
+    /// gets the old one at once, too. While 64 refreshes of the table are running in the background,
+    /// callers receive the stale value without starting another.
     ///
     /// ```
     /// use onceflight::DedupTable;
@@ -257,12 +252,12 @@ where
         work: impl FnOnce() -> V + Send + 'static,
     ) -> Result<Outcome<V>, Error> {
         let table = self.table;
-        self.same_thread = false;
-        let (value, role) = match self.for_run().begin()? {
+        (self.same_thread, self.refresh) = (false, table.table.refresher.policy());
+        let (value, role) = match self.begin()? {
             Begin::Lead(lead) => {
                 if let Some(old) = lead.stale() {
                     let mut lead = DetachedLead::new(table, lead);
-                    renew_on_thread(move || {
+                    table.table.refresher.spawn_thread(move || {
                         let value = work();
                         publish(lead.take(), value);
                     });
@@ -294,7 +289,7 @@ where
             staleness: self.staleness.unwrap_or(staleness),
             thread: if self.same_thread { thread::serial() } else { 0 },
             recovers: self.recover,
-            backs_off: self.backs_off,
+            refresh: self.refresh,
         };
         MemoryAsk { terms, fingerprint: self.fingerprint, follow, deadline: NEVER }
     }

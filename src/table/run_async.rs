@@ -9,9 +9,10 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use super::entry::Refresh;
 use super::lead::DetachedLead;
+use super::refresh::Runtime;
 use super::request::publish;
-use super::stale::renew_async;
 use super::work::Share;
 use super::{Begin, DedupTable, Follower, Key, Outcome, Request, Role, TryBegin, Value};
 use crate::error::{Error, RunError};
@@ -104,10 +105,15 @@ where
 
     /// See [`DedupTable::try_run_async`].
     pub async fn try_run_async<E: Send + Sync + 'static>(
-        self,
+        mut self,
         work: impl Future<Output = Result<V, E>> + Send + 'static,
     ) -> Result<Outcome<V>, RunError<E>> {
         let (table, timeout) = (self.table, self.timeout);
+        self.refresh = match table.table.refresher.policy() {
+            // Without a runtime the refresh is in the foreground, where the limit does not apply.
+            Refresh::Never if Runtime::current().is_none() => Refresh::BackOff,
+            policy => policy,
+        };
         let begun = match self.begin_for_task()? {
             TryBegin::Lead(lead) => Begin::Lead(lead),
             TryBegin::Replayed(value) => Begin::Replayed(value),
@@ -116,8 +122,12 @@ where
         let (value, role) = match begun {
             Begin::Lead(lead) => {
                 let (old, lead) = (lead.stale(), DetachedLead::new(table, lead));
-                if let Some(old) = old {
-                    return renew_async(old, || attempt(lead, work)).await;
+                if let Some(old) = old
+                    && let Some(runtime) = Runtime::current()
+                {
+                    let share = Share::new(lead.work(), Duration::ZERO)?;
+                    table.table.refresher.spawn_task(&runtime, share, attempt(lead, work), ());
+                    return Ok(Outcome { value: old, role: Role::Replayed });
                 }
                 let share = Share::new(lead.work(), FOREVER)?;
                 share.lead(attempt(lead, work)).await?

@@ -19,8 +19,8 @@ use crate::platform::clock;
 pub(super) struct Beside<R> {
     /// The result, if its fingerprint is the caller's.
     old: Option<(Age, R)>,
-    /// Whether the caller leaves a stale result unrefreshed, because earlier refreshes have failed.
-    backs_off: bool,
+    /// Whether the caller takes a stale result even if no other caller is refreshing it.
+    skips_refresh: bool,
     /// The lead that produced the result. The caller's flight replaces that result.
     pub made_by: Option<LeadId>,
 }
@@ -33,7 +33,7 @@ impl<R: Clone> Beside<R> {
         terms: &Terms,
     ) -> Result<Self, Error> {
         let Some(kept) = kept else {
-            return Ok(Self { old: None, backs_off: false, made_by: None });
+            return Ok(Self { old: None, skips_refresh: false, made_by: None });
         };
         let age = kept.age(terms.staleness.is_set());
         let is_own = kept.fingerprint() == fingerprint;
@@ -41,16 +41,15 @@ impl<R: Clone> Beside<R> {
             return Err(ErrorKind::Mismatch.into());
         }
         let old = kept.response().filter(|_| is_own).map(|response| (age, response.clone()));
-        let backs_off = terms.backs_off
-            && age == Age::Stale
-            && kept.lasting().is_some_and(|lasting| lasting.backoff.is_active(clock::now()));
-        Ok(Self { old, backs_off, made_by: kept.made_by() })
+        let backoff = kept.lasting().map(|lasting| lasting.backoff).unwrap_or_default();
+        let skips_refresh = age == Age::Stale && backoff.skips(terms.refresh, clock::now());
+        Ok(Self { old, skips_refresh, made_by: kept.made_by() })
     }
 
     /// Returns the result if the caller receives it instead of leading or following.
     pub fn answer(&self, others_lead: bool) -> Option<R> {
         let (age, response) = self.old.as_ref()?;
-        age.answers(others_lead || self.backs_off).then(|| response.clone())
+        age.answers(others_lead || self.skips_refresh).then(|| response.clone())
     }
 }
 

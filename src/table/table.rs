@@ -13,11 +13,12 @@ use std::sync::{Arc, Weak};
 
 use super::config::TableConfig;
 use super::entries::{Entries, Slot};
-use super::entry::{Entry, Followers, StoredKey, StoredResponse, Terms};
+use super::entry::{Entry, Followers, Refresh, StoredKey, StoredResponse, Terms};
 use super::flight::{Around, FlightEvent, FlightStage, FollowerQueue, ToCaller, ToFollowers};
 use super::long_waits::LongWaits;
 use super::lost::{DormantFlights, Ticket};
 use super::policy::{OnLeaseExpired, Policy};
+use super::refresh::Refresher;
 use super::shards::Shards;
 use super::stats::Stats;
 use super::threads::{Mine, Parts, ThreadPart};
@@ -39,6 +40,7 @@ pub(crate) struct MemoryTable<K: StoredKey, R: StoredResponse> {
     pub(super) window: Window,
     pub(super) long_waits: LongWaits,
     pub(super) dormant: DormantFlights,
+    pub refresher: Refresher,
     /// The alarm for the next walk over expired responses.
     pub(super) walk: Mutex<Option<AlarmKey>>,
     /// Before that moment no flight has lost its leader, so a search for one would find nothing.
@@ -118,13 +120,14 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                 staleness: config.staleness,
                 thread: 0,
                 recovers: false,
-                backs_off: false,
+                refresh: Refresh::Always,
             },
             shards: Shards::new(first_id),
             parts: Parts::new(config.max_in_flight),
             window: Window::new(config.max_completed, config.max_bytes, K::ENTRY_OVERHEAD),
             long_waits: LongWaits::new(config.log_wait_after),
             dormant: DormantFlights::default(),
+            refresher: Refresher::default(),
             walk: Mutex::default(),
             lost_from: AtomicU64::new(NEVER),
             reclaiming: Mutex::default(),

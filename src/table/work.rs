@@ -53,7 +53,7 @@ impl SharedWork {
         drop(earlier);
     }
 
-    fn wake_all(&self) {
+    pub(super) fn wake_all(&self) {
         let take = |caller: &mut Caller| caller.waker.take();
         let wakers: Vec<_> = self.0.lock().callers.values_mut().filter_map(take).collect();
         for waker in wakers {
@@ -113,11 +113,24 @@ impl Share {
         &self,
         future: impl Future<Output = T> + Send + 'static,
     ) -> T {
+        self.join(self.start(future)).await
+    }
+
+    /// Makes `future` the work of all callers, without polling it.
+    pub(super) fn start<T: Send + 'static>(
+        &self,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> Arc<Task> {
         let future = Box::pin(async move { Box::new(future.await) as Output });
         let bell = Bell { has_rung: AtomicBool::new(true), work: Arc::downgrade(&self.work) };
         let task = Arc::new(Task { stage: Mutex::new(Stage::Idle(future)), bell: Arc::new(bell) });
         let overtaken = self.work.0.lock().task.replace(Arc::clone(&task));
         drop(overtaken);
+        task
+    }
+
+    /// Polls a task that [`Self::start`] has returned, and returns its output.
+    pub(super) async fn join<T: 'static>(&self, task: Arc<Task>) -> T {
         let ended = poll_fn(|cx| {
             let is_latest = self.watch(cx).is_some_and(|latest| Arc::ptr_eq(&latest, &task));
             task.poll(&self.work, is_latest);
@@ -187,7 +200,7 @@ impl Drop for Share {
 type Output = Box<dyn Any + Send>;
 
 /// The future of one leader.
-struct Task {
+pub(super) struct Task {
     stage: Mutex<Stage>,
     bell: Arc<Bell>,
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use onceflight::{Begin, DedupTable, Error, ErrorKind, Lead, OnLeaseExpired, Outcome, Role};
 
-use crate::support::in_line;
+use crate::support::{LONG, Taken, in_line};
 
 type Table = DedupTable<u64, u64>;
 
@@ -129,4 +129,22 @@ fn work_that_needs_its_own_key_is_refused() {
         doubled(missing)
     });
     assert_eq!(told(outcomes), [Ok((2, Role::Led))]);
+}
+
+#[test]
+fn busy_batch_is_not_offered_the_lead_of_another_key() {
+    for lose in [true, false] {
+        let table = Table::builder().offer(LONG).build();
+        let mut first_leader = Some(table.begin(&1).lead());
+        let outcomes = table.run_many([&1, &2], |keys| {
+            if let Some(lead) = first_leader.take() {
+                assert_eq!(keys, [&2]);
+                if lose { lead.abandon() } else { lead.cancel() }.unwrap();
+                table.begin_timeout(&1, Duration::ZERO).lead().cancel().unwrap();
+            }
+            vec![1; keys.len()]
+        });
+        assert!(outcomes.into_iter().all(|outcome| outcome.unwrap().role == Role::Led));
+        assert_eq!((table.stats().in_flight, table.stats().waiting), (0, 0));
+    }
 }

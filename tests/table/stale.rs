@@ -170,3 +170,36 @@ fn promoted_follower_leads_with_its_own_staleness() {
         assert_eq!(stale, (successor == LONG).then_some(1));
     }
 }
+
+#[test]
+fn background_refreshes_are_limited() {
+    let table = Table::builder().completed_ttl(LONG).renew_before(LONG).build();
+    let gate = std::sync::Arc::new(parking_lot::RwLock::new(()));
+    let closed = gate.write();
+    for key in (0..200).map(|key| key.to_string()) {
+        table.insert(&key, 1).unwrap();
+        let gate = gate.clone();
+        let refresh = move || {
+            drop(gate.read());
+            2
+        };
+        assert_eq!(table.request(&key).run_detached(refresh).unwrap().value, 1);
+    }
+    assert_eq!(table.stats().in_flight, 64);
+    drop(closed);
+    let refreshed = || table.request("199").run_detached(|| 2).unwrap().value == 2;
+    wait_until("capacity for another refresh", refreshed);
+}
+
+#[cfg(feature = "tokio")]
+#[test]
+fn refresh_on_an_idle_runtime_is_polled_by_later_callers() {
+    let [table, _] = stale_tables();
+    let idle = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let entered = idle.enter();
+    assert_eq!(pollster::block_on(table.run_async("k", async { 2 })).unwrap().value, 1);
+    drop(entered);
+    let fresh_only = table.request("k").stale_for(Duration::ZERO).timeout(PATIENCE);
+    let outcome = pollster::block_on(fresh_only.run_async(async { 3 })).unwrap();
+    assert_eq!(outcome, Outcome { value: 2, role: Role::Shared });
+}

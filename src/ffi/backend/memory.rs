@@ -13,7 +13,7 @@ use crate::platform::thread;
 use crate::response::Response;
 use crate::table::internal::{
     Arrived, BytesKey, BytesQuery, Completion, Follow, MemoryAsk, MemoryBegun, MemoryTable, Query,
-    Settle, TableConfig, Terms, Waiter, Waker, lead_id,
+    Refresh, Settle, TableConfig, Terms, Waiter, Waker, lead_id,
 };
 use crate::table::many::{Followers, Following};
 
@@ -99,7 +99,7 @@ impl MemoryBackend {
             staleness: request.staleness(config).unwrap_or(defaults.staleness),
             thread: if request.same_thread { thread::serial() } else { 0 },
             recovers: request.recover,
-            backs_off: request.back_off,
+            refresh: if request.back_off { Refresh::BackOff } else { Refresh::Always },
         };
         let deadline = match follow {
             Follow::Later => clock::after(clock::span(request.timeout)),

@@ -286,6 +286,10 @@ impl FollowerQueue for Line {
         others.find(|it| may(it.recovers)).map(|it| it.id)
     }
 
+    fn has_paused(&self) -> bool {
+        false
+    }
+
     fn blocks(&self, follower: LeadId) -> bool {
         self.0.iter().any(|it| it.id == follower && it.blocks)
     }
