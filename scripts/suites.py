@@ -84,6 +84,7 @@ TEST: Sequence[Stage] = [
             Step("selection", "python3 tests/controls/test_selection.py"),
             Step("folders", "python3 scripts/check_folders_test.py\nscripts/check_folders.py"),
             Step("locks", LOCKS),
+            Step("demo", "CARGO_TARGET_DIR=$TARGET/demo demo/check.sh"),
             Step("models", MODELS),
         ],
     ],
@@ -258,6 +259,9 @@ OLDEST_RUST = Step(
     need=f"rustup run {OLDEST} cargo --version || rustup toolchain install --profile minimal {OLDEST}",
 )
 
+# A user's workspace may stay on an LTS release of tokio.
+TOKIO_LTS = Step("tokio-lts", "CARGO_TARGET_DIR=$TARGET/tokio-lts tests/released/tokio_lts.sh 1.51")
+
 # A new system and a network namespace need root.
 ROOT_ONLY = 'test "$(id -u)" = 0'
 
@@ -321,6 +325,8 @@ NIGHTLY: Sequence[Stage] = [
             python_tests("$TARGET/release", "--all"),
             Step("asan-c", "ffi-tests/run.sh $TARGET/release address"),
             Step("valgrind", "ffi-tests/run.sh $TARGET/release valgrind"),
+            Step("python-types", "ffi-tests/python/check_types.sh"),
+            Step("free-threaded", "ffi-tests/python/free_threaded.sh $TARGET/release"),
             Step("languages", "ffi-tests/languages.sh $TARGET/release"),
             Step("dist", "make dist"),
             Step("clean-root", "packaging/dist_test.sh $TARGET/dist", need=ROOT_ONLY),
@@ -344,6 +350,7 @@ NIGHTLY: Sequence[Stage] = [
             asan("--locked --package onceflight --features capi --lib --tests"),
             *PLATFORMS,
             OLDEST_RUST,
+            TOKIO_LTS,
         ],
         [tsan("--lib --test stress --test fingerprint --test alloc --test session --test idempotency"), TSAN_C, COST],
     ],
