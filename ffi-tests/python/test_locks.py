@@ -111,7 +111,7 @@ class Memory(Cases, unittest.TestCase):
 
         for thread in [Thread(increment) for _ in range(4)]:
             thread.result()
-        self.assertEqual((count, table._core.leading), ([1200], {}))
+        self.assertEqual((count, table._locks._core.leading), ([1200], {}))
 
 
 if __name__ == "__main__":

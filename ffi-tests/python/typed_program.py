@@ -157,6 +157,10 @@ def threads() -> None:
     else:
         assert begun is BYPASS
     table.forget("order")
+    table.insert(("user", 7), None)
+    name: str = table.get("name", "")
+    print(name)
+    table.clear()
     assert_type(table.stats(), Stats)
     table.close()
 

@@ -4,7 +4,7 @@ The response of a run holds no object, only the id of the lead that made it (lea
 a process, and grow with every leader of a key). The object stands here, beside the table, and must
 live as long as somebody can still be handed that id, and no longer. The library calls nobody back
 when a record goes, so an object passes through three places, the next always before it leaves the one
-before; who is handed an id looks in them in the same order:
+before; who is handed an id looks in ``settling`` first:
 
 * ``settling``, by lead: from before the library hears of it until the leader has done the rest.
 * ``kept``, by key: for those who come later, where the library retains the record. Kept for the same
@@ -16,6 +16,9 @@ before; who is handed an id looks in them in the same order:
   that was last when it entered, and with it all that is settled since. When the last holder of a link
   leaves, reference counting frees it. Nothing is counted or swept. A key that nobody waits for has no
   link, and costs its leader one look.
+
+An inserted object has a negative id, which says nothing about its order among the leads. The library decides instead:
+the object stays as long as the key's record has its id.
 
 A caller that finds nothing drops that very response, if the library still has it, and begins again. It
 drops no other response and no flight, since another caller may have begun again before it.
@@ -31,15 +34,17 @@ import weakref
 from typing import Any, Dict, List, Optional, Tuple
 
 from ._common import fork as _fork
+from ._table.native_cache import ENTRY_SIZE, NativeCache
 from ._values.callee import check_shareable
 from ._values.copies import Copier, copier_of
 from ._values.sizes import Blocks, size_of
-from .errors import NotKept
+from .errors import NotKept, TooLarge
 
 INFINITE = float("inf")
 MISSING = object()
 MAX_COMPLETED = 1 << 20  # the library's own defaults
 MAX_COMPLETED_BYTES = 1 << 28
+OVERHEAD = 300  # bytes of an Outcome and of its places in ``kept`` and ``_due``
 MODEL = 16  # a result that takes more than this fraction of the default limit may be a model
 REAP_PAUSE = 0.05  # seconds between two reaps at the least, so that short windows don't spin a thread
 
@@ -47,9 +52,10 @@ REAP_PAUSE = 0.05  # seconds between two reaps at the least, so that short windo
 class Outcome:
     """What one run came to."""
 
-    __slots__ = ("lead", "value", "error", "trace", "copier", "deadline", "size", "blocks")
+    __slots__ = ("lead", "value", "error", "trace", "copier", "deadline", "size", "native_size", "blocks")
     deadline: float  # once it is kept
     size: int
+    native_size: int
     blocks: Blocks
 
     def __init__(self, lead: int, value: Any, error: Optional[BaseException]) -> None:
@@ -98,14 +104,18 @@ class Link:
 class Objects:
     """The objects of one table."""
 
-    def __init__(self, capacity: Optional[int], max_bytes: Optional[int]) -> None:
+    native: NativeCache  # set when a table in memory opens
+
+    def __init__(self, capacity: Optional[int], max_bytes: Optional[int], at_most_once: bool) -> None:
+        self._at_most_once = at_most_once
         self._capacity = MAX_COMPLETED if capacity is None else capacity
         self._max_bytes = MAX_COMPLETED_BYTES if max_bytes is None else max_bytes
         self._is_default_limit = max_bytes is None
-        self._large = MAX_COMPLETED_BYTES // MODEL if max_bytes is None else max_bytes
+        self._large = MAX_COMPLETED_BYTES // MODEL
         self._has_warned = False
         self.bytes = 0
         """What the objects that are kept take, roughly."""
+        self._native_bytes = 0  # what the library's records of them take, which counts towards the same limit
         self._blocks: Dict[int, Tuple[int, int]] = {}  # by address: how many results have it, and its size
         self.settling: Dict[int, Any] = {}  # outcomes, and values that nobody may have asked for
         self.links: Dict[bytes, weakref.ref[Link]] = {}
@@ -162,7 +172,7 @@ class Objects:
             self._attached[key] = attached
         return attached == lead
 
-    def settled(self, key: bytes, lead: int, outcome: Any, ttl_ms: int) -> None:
+    def settled(self, key: bytes, lead: int, outcome: Any, ttl_ms: int, fingerprint_len: int = 0) -> None:
         """The library has answered; ttl 0: it retains nothing."""
         try:
             if type(outcome) is not Outcome:
@@ -170,7 +180,7 @@ class Objects:
             if key in self.links:
                 self._hand_over(key, outcome)
             if ttl_ms or key in self.kept:
-                self._keep(key, outcome, ttl_ms / 1000)
+                self._keep(key, outcome, ttl_ms / 1000, fingerprint_len)
         finally:
             self.settling.pop(lead, None)
 
@@ -186,51 +196,85 @@ class Objects:
                     link = link.next
                 link.outcome, link.next = outcome, following
 
-    def _keep(self, key: bytes, outcome: Outcome, ttl: float) -> None:
-        gone = []  # user objects die outside the lock
+    def _keep(self, key: bytes, outcome: Outcome, ttl: float, fingerprint_len: int) -> None:
         lead = outcome.lead
-        size, blocks = size_of(outcome.value, self._max_bytes) if ttl else (0, {})
-        total = size + sum(blocks.values()) if blocks else size
-        fits, is_full = True, False
-        if total > self._large:
-            size, blocks, fits = self._of_large(outcome.value)
+        if ttl and not self._measure(key, outcome, fingerprint_len):
+            kind = type(outcome.value).__name__
+            self._warn(f"a result of type {kind} isn't kept: it takes")
+            text = f"the work was done, but its result, a {kind}, is larger than the table's max_completed_bytes"
+            outcome = Outcome(lead, None, NotKept(text))
+            if not (self._at_most_once and self._measure(key, outcome, fingerprint_len)):
+                ttl = 0
         with self._lock:
-            if ttl and not (self._detach(key, lead) and fits):
+            if not self._detach(key, lead):
                 ttl = 0
             kept = self.kept.get(key)
-            if kept is not None:
-                if kept.lead > lead:
-                    return
-                gone.append(kept)
-                self._drop(key)
-            if not ttl:
+            if kept is not None and (kept.lead > lead or (kept.lead < 0 and self.native.has(key, kept.lead))):
                 return
-            outcome.deadline = time.monotonic() + ttl
-            outcome.size, outcome.blocks = size, blocks
-            self.kept[key] = outcome
-            self.bytes += size
-            for address in blocks:
-                self._count(address, blocks[address], 1)
-            heapq.heappush(self._due, (outcome.deadline, lead, key))
-            if len(self._due) > 2 * len(self.kept) + 64:
-                self._due = [(o.deadline, o.lead, k) for k, o in self.kept.items()]
-                heapq.heapify(self._due)
-            while (len(self.kept) > self._capacity or self.bytes > self._max_bytes) and self._due:
-                is_full = self.bytes > self._max_bytes
-                gone += self._pop()
-            if outcome.deadline < self._timer_due:
-                self._arm()
-        if is_full and self._is_default_limit:
-            self._warn("results are dropped before their time: together they take")
+            replaced = self._drop(key)  # user objects die outside the lock
+            evicted = self._add(key, outcome, ttl) if ttl else None
+        del replaced
+        if evicted:
+            self._warn_if_full(evicted)
 
-    def _of_large(self, value: Any) -> Tuple[int, Blocks, bool]:
-        """Under a limit that nobody has set, models stay loaded, and so does a row of a large matrix."""
-        for views in (True, False) if self._is_default_limit else ():
-            size, blocks = size_of(value, self._max_bytes, objects=False, views=views)
-            if size + sum(blocks.values()) <= self._max_bytes:
-                return size, blocks, True
-        self._warn(f"a result of type {type(value).__name__} isn't kept: it takes")
-        return 0, {}, False
+    def insert(self, key: bytes, outcome: Outcome, ttl: float) -> None:
+        if not self._measure(key, outcome, 0):
+            raise TooLarge(
+                f"this {type(outcome.value).__name__} is larger than the table's max_completed_bytes, "
+                f"{self._max_bytes}: insert a smaller value, or raise that limit"
+            )
+        try:
+            self.settling[outcome.lead] = outcome
+            with self._lock:
+                self.native.insert(key, outcome.lead)
+                replaced = self._drop(key)
+                evicted = self._add(key, outcome, ttl)
+        finally:
+            self.settling.pop(outcome.lead, None)
+        del replaced
+        self._warn_if_full(evicted)
+
+    def _measure(self, key: bytes, outcome: Outcome, fingerprint_len: int) -> bool:
+        """Sets the outcome's sizes, and returns whether it fits into the table."""
+        own = OVERHEAD + len(key)
+        outcome.native_size = ENTRY_SIZE + len(key) + fingerprint_len
+        most = self._max_bytes - own - outcome.native_size
+        size, blocks = size_of(outcome.value, self._max_bytes)
+        total = size + sum(blocks.values()) if blocks else size
+        # Under a limit that nobody has set, models stay loaded, and so does a row of a large matrix.
+        for views in (True, False) if self._is_default_limit and total > self._large else ():
+            size, blocks = size_of(outcome.value, self._max_bytes, objects=False, views=views)
+            if (total := size + sum(blocks.values())) <= most:
+                break
+        outcome.size, outcome.blocks = size + own, blocks
+        return total <= most
+
+    def _add(self, key: bytes, outcome: Outcome, ttl: float) -> List[Outcome]:
+        """Requires the lock. Returns the outcomes that it has evicted."""
+        outcome.deadline = time.monotonic() + ttl
+        self.kept[key] = outcome
+        self.bytes += outcome.size
+        self._native_bytes += outcome.native_size
+        for address, size in outcome.blocks.items():
+            self._count(address, size, 1)
+        heapq.heappush(self._due, (outcome.deadline, outcome.lead, key))
+        if len(self._due) > 2 * len(self.kept) + 64:
+            self._due = [(o.deadline, o.lead, k) for k, o in self.kept.items()]
+            heapq.heapify(self._due)
+        evicted: List[Outcome] = []
+        while len(self.kept) > self._capacity and self._due:
+            evicted += self._pop()
+        while self.bytes + self._native_bytes > self._max_bytes and self._due:
+            _, lead, oldest = self._due[0]
+            self.native.remove(oldest, lead)  # the library counts only its own share, so it would keep the record
+            evicted += self._pop()
+        if outcome.deadline < self._timer_due:
+            self._arm()
+        return evicted
+
+    def _warn_if_full(self, evicted: List[Outcome]) -> None:
+        if evicted and self._is_default_limit and len(self.kept) < self._capacity:
+            self._warn("results are dropped before their time: together they take")
 
     def _warn(self, what: str) -> None:
         if self._max_bytes and not self._has_warned:
@@ -254,14 +298,12 @@ class Objects:
             outcome = self.settling.get(lead, MISSING)
             if outcome is not MISSING:
                 return outcome if type(outcome) is Outcome else Outcome(lead, outcome, None)
-        outcome = self.kept.get(key)
-        if outcome is not None and outcome.lead == lead:
-            return outcome
-        while link is not None:
+        while link is not None:  # before ``kept``, which has only a NotKept of an oversized result
             if link.outcome is not None and link.outcome.lead == lead:
                 return link.outcome
             link = link.next
-        return None
+        outcome = self.kept.get(key)
+        return outcome if outcome is not None and outcome.lead == lead else None
 
     def forget(self, key: bytes) -> None:
         """To be called before the library forgets: no lead of the time after may be taken for detached."""
@@ -271,12 +313,14 @@ class Objects:
         del gone
 
     def clear(self) -> None:
+        """``forget`` for every key."""
         with self._lock:
+            self._attached.clear()
             gone = self.kept
             self.kept = {}
             self._due = []
             self._blocks = {}
-            self.bytes = 0
+            self.bytes = self._native_bytes = 0
         del gone
 
     def __len__(self) -> int:
@@ -295,6 +339,7 @@ class Objects:
         kept = self.kept.pop(key, None)
         if kept is not None:
             self.bytes -= kept.size
+            self._native_bytes -= kept.native_size
             for address in kept.blocks:
                 self._count(address, 0, -1)
         return kept

@@ -71,7 +71,7 @@ class AsyncTable(AsyncMany):
 
     def one_at_a_time(self, key: object, *, timeout: Optional[Duration] = None) -> AsyncLock:
         """``Table.one_at_a_time``, for ``async with``."""
-        return AsyncLock(self._table, key, timeout)
+        return AsyncLock(self._table._lock_table(), key, timeout)
 
     async def _renew(self, pump: Pump, step: Renew, fn: Callable[[], Awaitable[Any]]) -> None:
         await self._follow(pump, step.name, step.steps(asyncio.current_task()), fn, step.reply)

@@ -17,6 +17,7 @@ from . import _native, _travel, typed_json
 from ._common import checks as _checks
 from ._common.checks import Duration
 from ._table.base import is_child
+from ._table.cache import Cache
 from ._values.callee import ONCE, check_function, is_coroutine_function, is_time_limit
 from ._table.many import Many
 from ._values.names import KEY_LEN
@@ -75,7 +76,7 @@ class Stats(NamedTuple):
     completed_bytes: int
 
 
-class Table(Many, Operators):
+class Table(Cache, Many, Operators):
     """Runs identical calls once, in memory or over a store that processes share: ``sqlite:PATH``, ``postgres://…``,
     ``mysql://…``, ``redis://…``, ``redis-cluster://…``, ``memcached://…``. Threads, event loops and keys can share a table.
 
@@ -99,6 +100,8 @@ class Table(Many, Operators):
 
     A table over a store can be pickled, as for a process pool, Dask or Ray. Its URL goes along, with its password.
     """
+
+    _locks: Optional[Table] = None
 
     def __init__(
         self,
@@ -224,7 +227,18 @@ class Table(Many, Operators):
 
         It also decorates functions and coroutine functions.
         """
-        return Lock(self, key, timeout)
+        return Lock(self._lock_table(), key, timeout)
+
+    def _lock_table(self) -> Table:
+        """In memory, locks have a table of their own, since ``clear`` would let a second caller into a held one."""
+        if self._durable or (self._closed and self._locks is None):
+            return self
+        if self._locks is None:
+            options = {name: value for name, value in self._recipe[1].items() if name in _LOCK_OPTIONS}
+            self.__dict__.setdefault("_locks", Table(**options))
+            if self._closed:  # by another thread, just now
+                self.close()
+        return cast(Table, self._locks)
 
     def _ask_to_renew(
         self, request: _native.Request, ttl: Optional[Duration], stale_for: Optional[Duration], renew_before: Optional[Duration], valid: Any
@@ -390,11 +404,13 @@ class Table(Many, Operators):
             return self.stats()
         check(code)
         stats = Stats(*(getattr(struct, name) for name in Stats._fields))
-        return stats._replace(
+        stats = stats._replace(
+            replayed=stats.replayed - (0 if self._durable else self._objects.native.hits),
             timeouts=stats.timeouts - self._probes,
-            in_flight=len(self._core.leading),  # the library also counts those whose leader was lost
+            in_flight=len(self._core.leading) if self._holds else stats.in_flight,  # without blocked keys
             completed_bytes=stats.completed_bytes + self._objects.bytes,
         )
+        return stats if self._locks is None else Stats(*map(sum, zip(stats, self._locks.stats())))
 
     @property
     def aio(self) -> AsyncTable:
@@ -411,6 +427,8 @@ class Table(Many, Operators):
         core = self.__dict__.get("_core")
         code = lib.table_close(core.pointer) if core is not None else 0
         self._objects.clear()
+        if self._locks is not None:
+            self._locks.close()
         for thread in self._file_users:
             thread.join()
         check(code)
@@ -471,6 +489,7 @@ class Table(Many, Operators):
 
 
 _OPTIONS = frozenset(Table.__init__.__kwdefaults__ or ()) - {"serializer"}
+_LOCK_OPTIONS = frozenset("lease heartbeat max_lead max_in_flight max_waiters max_key_len on_cancel offer".split())
 
 
 def _next(queue: Queue, grant: Grant, seconds: float, green: bool) -> bool:

@@ -49,6 +49,14 @@ def forget(key: Hashable) -> None:
             _open[key].close()
 
 
+def forget_all(owner: object) -> None:
+    """Calls ``forget`` for each key that is a tuple starting with ``owner``."""
+    with _lock:
+        for key in list(_open):
+            if isinstance(key, tuple) and key[0] is owner:
+                forget(key)
+
+
 class Stream:
     def __init__(self, key: Hashable, most: int) -> None:
         self.maker: Any = None

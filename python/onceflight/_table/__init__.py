@@ -21,6 +21,8 @@ waits for keys are refused: finding other deadlocks takes a walk through the pro
 | ``base`` | a table in one process: it opens on first use, and anew after a fork |
 | ``run`` | the steps of ``run``, which ``Table._follow`` and ``AsyncTable._follow`` carry out |
 | ``many``, ``one_at_a_time`` | these calls, made of ``run``'s steps and of ``begin`` |
+| ``cache`` | ``get``, ``insert`` and ``clear`` |
+| ``native_cache`` | the native entries that stand for Python objects |
 | ``stale`` | results that are renewed while callers get the old one |
 | ``open_transaction`` | ``run`` within a transaction of Django's |
 | ``pump``, ``trio``, ``aside`` | how tasks wait: in asyncio, in Trio, and for a call that blocks |

@@ -21,6 +21,7 @@ from .._values.names import KEY_LEN, shortened, to_name
 from ..errors import Closed, OnceflightError, error_for
 from ..outcome import ASKED, Grant, Response
 from . import events
+from .native_cache import NativeCache
 from .stale import Staleness
 
 if TYPE_CHECKING:
@@ -70,13 +71,17 @@ class Base:
                 self._starts_by = monotonic() + (settings["store_timeout_ms"] or 5000) / 1000
             if self._checks_store:
                 self._connect(open_late=int(is_late)).close()
+        elif self._holds:
+            events.flush()  # From now on the library queues its events, such as the warning about a missing TTL.
+            self._open()
+            events.flush()
         else:
             self._open()
         _tables.add(self)
 
     def _start(self) -> None:
         """What belongs to one process."""
-        self._objects = Objects(self._settings["max_completed"], self._settings["max_completed_bytes"])
+        self._objects = Objects(self._settings["max_completed"], self._settings["max_completed_bytes"], self._holds)
         self._probes = 0
         """Begins that only asked whether there is a leader. The library counts them as timeouts."""
         self._probes_lock = threading.RLock()
@@ -166,6 +171,8 @@ class Base:
             except OnceflightError as error:
                 self._failed = monotonic(), error.code, str(error)
                 raise
+            if not self._durable:
+                self._objects.native = NativeCache(self.__dict__.get("_core", core))
             # A finalizer may have opened it meanwhile.
             opened: Core = self.__dict__.setdefault("_core", core)
             self._spares = opened.spares

@@ -37,7 +37,6 @@ import asyncio
 import ctypes
 import hashlib
 import logging
-import sys
 from functools import partial
 from threading import get_ident
 from time import monotonic
@@ -68,14 +67,13 @@ from ..errors import NothingHappened, NotKept, OnceflightError, Stale, TooLarge,
 from ..outcome import ASKED, NOTHING, STARTED, Grant, Response, describe, restore_leader
 from . import open_transaction
 from .base import Base, is_child
+from .native_cache import NUMBER, RUN, object_id
 from .stale import FRESH, takes_stale
 
 if TYPE_CHECKING:
     from .._records import Serializer
     from ..table import Table
 
-RUN = -(2**31)  # the status of a run's response in memory, whose bytes are the lead's number
-NUMBER = 8  # bytes
 MUST_WAIT = E_TIMEOUT  # from a begin that doesn't wait: another caller leads, or the store hasn't been asked yet
 
 PLAIN = frozenset((bool, bytes, dict, float, int, list, str, type(None)))  # which no framework changes
@@ -309,7 +307,7 @@ def steps(
         yield CALL
         if type(reply[0]) is not Raised:
             lasts_ms = ttl_ms + request.stale_for_ms if ttl_ms and request is not None else ttl_ms
-            _share(objects, grant, reply[0], lasts_ms, copies)
+            _share(objects, grant, reply[0], lasts_ms, copies, False, request.fingerprint_len if request else 0)
         elif renews:
             grant.state = ASKED  # so it is cancelled: an outcome would take the place of the old object
         else:
@@ -360,7 +358,15 @@ def _stale_result(table: Base, grant: Grant, name: bytes, serializer: Serializer
     return [found] if _is_valid(found, valid) else []
 
 
-def _share(objects: Objects, grant: Grant, made: Any, ttl_ms: int, copies: bool, has_own_ttl: bool = False) -> None:
+def _share(
+    objects: Objects,
+    grant: Grant,
+    made: Any,
+    ttl_ms: int,
+    copies: bool,
+    has_own_ttl: bool = False,
+    fingerprint_len: int = 0,
+) -> None:
     """In memory all callers get the object itself. The response is only the lead's number.
 
     ``has_own_ttl``: the library hasn't heard of this ttl yet.
@@ -379,7 +385,7 @@ def _share(objects: Objects, grant: Grant, made: Any, ttl_ms: int, copies: bool,
                 restore_leader(core.leading, name, grant.leader, leader)
             grant.leader, grant.state = None, NOTHING
         if ttl_ms or code or objects.links or objects.kept:
-            objects.settled(name, number, outcome, 0 if code else ttl_ms)
+            objects.settled(name, number, outcome, 0 if code else ttl_ms, fingerprint_len)
         else:  # nobody waits for anything, and nothing is kept
             del objects.settling[number]
     except BaseException:  # a Ctrl-C came meanwhile
@@ -492,9 +498,7 @@ def _abandons(table: Base, grant: Grant, request: Optional[_native.Request], err
 
 def _lead_of(response: Response) -> int:
     """The lead of a run whose outcome a response stands for; 0: somebody's own bytes."""
-    if response.status != RUN or len(response) != NUMBER:
-        return 0
-    return int.from_bytes(response.data, sys.byteorder)
+    return object_id(RUN, response.data) if response.status == RUN else 0
 
 
 def _with_value(error: OnceflightError, value: Any) -> OnceflightError:

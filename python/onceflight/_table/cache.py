@@ -1,0 +1,66 @@
+"""``get``, ``insert`` and ``clear``: direct access to the results of an in-memory table."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from .._common import fork, streams
+from .._native import REPLAYED, check, quick
+from .._objects import Outcome
+from ..errors import Unsupported
+from ..outcome import Response
+from .base import Base, is_child
+from .native_cache import next_insert_id
+from .run import _find
+
+
+class Cache(Base):
+    def get(self, key: object, default: object = None) -> Any:
+        """Returns the cached result of a key, or ``default``. It never waits for a leader and never becomes one.
+
+        If the table has ``stale_for``, it also returns a stale result, without refreshing it. For a key that was
+        completed through ``begin``, it returns the Response.
+        """
+        self._require_memory("get", "call look_up(key) for the key's state, or run(key, fn) for its result")
+        name = self._name(key)
+        while True:
+            grant = self._take()
+            grant.event.lead = 0  # A reused grant still has the number of its last lead.
+            code = quick.get(grant.core.pointer, name, len(name), grant.response_out)
+            if is_child(code):
+                continue
+            if check(code) != REPLAYED:
+                grant.spare()
+                return default
+            response = Response(grant, True)
+            found = _find(self._objects, name, response, None, False)
+            if found is not None:
+                return found.take() if type(found) is Outcome else found
+            self._forget_response(name, response)  # Its object was evicted or replaced in the meantime.
+
+    def insert(self, key: object, value: object) -> None:
+        """Caches a value for the table's ``completed_ttl``, replacing any other.
+
+        If the key is in flight, its followers still get their leader's result, but that result is not cached. Raises
+        InvalidArgument if the table caches nothing, and TooLarge if the value exceeds ``max_completed_bytes``.
+        """
+        self._require_memory("insert", "call forget(key), and then run(key, lambda: value)")
+        name = self._name(key)
+        fork.start_anew()
+        self._open()  # A forked child opens its table on first use.
+        outcome = Outcome.of(next_insert_id(), value, False)
+        self._objects.insert(name, outcome, (self._ttl_ms + self._staleness.stale_for) / 1000)
+
+    def clear(self) -> None:
+        """Forgets every key, including those of decorated functions and those that ``at_most_once`` has blocked.
+
+        Running flights still answer their followers, but their results are not cached. Locks stay held.
+        """
+        self._require_memory("clear", "give the table a scope=, and call evict_scope(scope)")
+        self._objects.clear()
+        self._call("clear")
+        streams.forget_all(self)
+
+    def _require_memory(self, method: str, alternative: str) -> None:
+        if self._durable:
+            raise Unsupported(f"{method} works only on a table in memory. Over a store, {alternative}")
