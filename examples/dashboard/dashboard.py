@@ -22,7 +22,9 @@ def query(region: str) -> int:
     return 1000 * len(region)
 
 
-@dedupe(table, key=lambda region: region, ttl=FRESH_FOR, stale_for=24 * 3600)
+# A background refresh is safe because `query` uses nothing of the request. If it used the request's database session,
+# this would need background=False.
+@dedupe(table, ttl=FRESH_FOR, stale_for=24 * 3600)
 def sales(region: str) -> Dict[str, Any]:
     return {"region": region, "sales": query(region), "as of": datetime.now().isoformat(timespec="seconds")}
 

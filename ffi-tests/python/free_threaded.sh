@@ -16,8 +16,8 @@ if [[ ! $python ]]; then
 fi
 PYTHONPATH=python "$python" -c 'import onceflight, sys; sys.exit("the GIL is enabled" if sys._is_gil_enabled() else 0)'
 
-(($#)) || set -- aio cache copies dedupe default_key durations events generators locks many nothing_happened process \
-    quick_path results run sessions settling stale store store_aio table typed_json waits
+(($#)) || set -- aio cache copies dedupe default_key durations events foreground generators locks many nothing_happened process \
+    quick_path refresh results run sessions settling stale store store_aio table typed_json waits
 status=0
 for name in "$@"; do
     "$python" ffi-tests/python/run.py "test_$name." || status=1

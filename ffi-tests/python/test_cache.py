@@ -83,7 +83,9 @@ class DirectAccess(Sqlite, unittest.TestCase):
     def test_inserted_value_expires_and_is_refreshed(self):
         table = Table(completed_ttl=0.001, stale_for=LONG)
         table.insert("k", "old")
-        until(lambda: table.run("k", lambda: "new") == "new", "the refresh")
+        seen = set()
+        until(lambda: seen.add(table.run("k", lambda: table.get("k") + " and new")) or len(seen) == 2, "the refresh")
+        self.assertEqual(seen, {"old", "old and new"})
         table, value = Table(completed_ttl=0.001), Value()
         table.insert("k", value)
         value = weakref.ref(value)

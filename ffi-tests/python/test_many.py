@@ -23,11 +23,42 @@ def never(keys: list[str]) -> list[str]:
     raise AssertionError(f"the work was done for {keys}")
 
 
+class Array:
+    """A sequence that is not registered as one."""
+
+    def __len__(self) -> int:
+        return 2
+
+    def __getitem__(self, index: int) -> str:
+        return ["x", "y"][index]
+
+
+class Frame(Array):
+    """Iterates over the names of its columns, as a dataframe does."""
+
+    columns = ("x", "y")
+
+
 class Cases:
     """What holds in memory and over a store."""
 
     def open(self, **options: Any) -> onceflight.Table:
         raise NotImplementedError
+
+    def test_results_may_be_any_sequence_or_iterator(self):
+        for result in (("x", "y"), iter("xy"), Array(), {1: "x", 2: "y"}.values()):
+            keys = [uuid.uuid4(), uuid.uuid4()]
+            self.assertEqual(self.open().run_many(keys, lambda _: result), ["x", "y"])
+
+    def test_nothing_happened_frees_a_key_only_if_it_was_alone(self):
+        def decline(keys):
+            raise onceflight.NothingHappened
+
+        table = self.open(at_most_once=True)
+        for keys in (["a", "b"], ["c"]):
+            self.assertRaises(onceflight.NothingHappened, table.run_many, keys, decline)
+        results = table.run_many(["a", "b", "c"], doubled, return_exceptions=True)
+        self.assertEqual([type(each) for each in results], [onceflight.Unknown, onceflight.Unknown, str])
 
     def test_each_key_gets_what_run_would(self: Any) -> None:
         table, calls = self.open(completed_ttl=3600), []
@@ -59,6 +90,7 @@ class Cases:
             ({"a": 1}, ValueError, "no result for the key 'b'"),
             (None, TypeError, "one result for each key"),
             ("xy", TypeError, "one result for each key"),
+            (Frame(), TypeError, "one result for each key"),
         ]
         for made, kind, text in wrong:
             self.assertRaisesRegex(kind, text, table.run_many, ["a", "b"], lambda _, made=made: made)
@@ -80,7 +112,7 @@ class Cases:
             self.assertRaises(kind, table.run_many, keys, raises(kind))
             held = table.run_many(keys, never, return_exceptions=True)
             self.assertEqual([type(each) for each in held], [onceflight.Unknown] * 3)
-        self.assertRaises(onceflight.NothingHappened, table.run_many, ["a", "b"], raises(onceflight.NothingHappened))
+        self.assertRaises(onceflight.NothingHappened, table.run_many, ["a"], raises(onceflight.NothingHappened))
         self.assertEqual(table.run_many(["a", "b"], doubled), ["aa", "bb"])
 
     def test_a_batch_works_before_it_waits_and_misses_nothing(self: Any) -> None:

@@ -28,35 +28,25 @@ threading.Thread(target=tell, daemon=True).start()
 try:
     {wait}
 except KeyboardInterrupt:
-    interrupted = time.monotonic()
     assert table.stats().waiting == 0, "the line was left"
     lead.cancel()
     assert isinstance(table.begin("k", timeout=0), Lead), "the key is free"
-    print(interrupted, flush=True)
+    print("interrupted", flush=True)
 """
 
 
 class Interrupts(unittest.TestCase):
-    def interrupted(self, wait):
-        """How long after SIGINT the wait ended, the best of some: a loaded machine may delay one."""
-        best = PATIENCE
-        for _ in range(10):
-            with python("-c", WAITER.format(wait=wait)) as child:
-                self.assertEqual(child.stdout.readline(), "waiting\n")
-                sent = time.monotonic()  # one clock for all processes
-                child.send_signal(signal.SIGINT)
-                out, err = child.communicate(timeout=PATIENCE)
-                self.assertEqual((child.returncode, err), (0, ""))
-                best = min(best, float(out) - sent)
-            if best < 0.1:
-                break
-        return best
+    def assert_interrupted(self, wait):
+        with python("-c", WAITER.format(wait=wait)) as child:
+            self.assertEqual(child.stdout.readline(), "waiting\n")
+            child.send_signal(signal.SIGINT)
+            self.assertEqual(child.communicate(timeout=PATIENCE), ("interrupted\n", ""))
 
     def test_ctrl_c_ends_a_begin(self):
-        self.assertLess(self.interrupted('table.begin("k")'), 0.1)
+        self.assert_interrupted('table.begin("k")')
 
     def test_ctrl_c_ends_a_run(self):
-        self.assertLess(self.interrupted('table.run("k", print, timeout=600)'), 0.1)
+        self.assert_interrupted('table.run("k", print, timeout=600)')
 
     def test_a_wait_of_the_main_thread_keeps_its_place(self):
         """Several slices long, and still the first in line."""

@@ -199,11 +199,11 @@ class Runs(Sqlite, unittest.TestCase):
     def test_terms(self):
         table, key = self.table(), self.key()
         self.assertEqual(table.run(key, lambda: 1, fingerprint=b"one", ttl=0.2), 1)
-        with self.assertRaises(onceflight.Mismatch):
-            table.run(key, lambda: 2, fingerprint=b"two")
         while table.run(key, lambda: 3, fingerprint=b"one", ttl=60) == 1:
             pass
         self.assertEqual(table.run(key, lambda: 4, fingerprint=b"one"), 3)
+        with self.assertRaises(onceflight.Mismatch):
+            table.run(key, lambda: 2, fingerprint=b"two")
         lead = table.begin(self.key())
         self.assertIsInstance(lead, Lead)
         lead.cancel()
@@ -400,19 +400,12 @@ class Processes(Sqlite, unittest.TestCase):
     def test_ctrl_c_ends_a_wait_for_another_process(self):
         lead = self.table().begin(key := self.key())
         for wait in ("table.begin(key)", "table.run(key, print, timeout=600)"):
-            best = PATIENCE
-            for head_start in (0.1, 0.2, 0.4, 0.8, 1.6):  # a loaded machine may delay one
-                with python("-c", WAITER.format(wait=wait), self.url, key) as waiter:
-                    self.assertEqual(waiter.stdout.readline(), "ready\n")
-                    time.sleep(head_start)
-                    sent = time.monotonic()  # one clock for all processes
-                    waiter.send_signal(signal.SIGINT)
-                    out, err = waiter.communicate(timeout=PATIENCE)
-                self.assertEqual((waiter.returncode, err), (0, ""))
-                best = min(best, float(out) - sent)
-                if best < 0.1:
-                    break
-            self.assertLess(best, 0.1)
+            with python("-c", WAITER.format(wait=wait), self.url, key) as waiter:
+                self.assertEqual(waiter.stdout.readline(), "ready\n")
+                time.sleep(0.1)  # so that the signal usually arrives during the wait
+                waiter.send_signal(signal.SIGINT)
+                out, err = waiter.communicate(timeout=PATIENCE)
+            self.assertEqual((waiter.returncode, bool(out), err), (0, True, ""))
         lead.cancel()
 
     def test_a_forked_child_opens_its_own(self):

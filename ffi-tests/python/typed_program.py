@@ -44,7 +44,7 @@ async def fetch(url: str) -> bytes:
     return b""
 
 
-@dedupe(table)
+@dedupe(table, background=False)
 def lines(path: str) -> Iterator[str]:
     yield path
 

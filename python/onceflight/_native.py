@@ -35,7 +35,7 @@ from .errors import OnceflightError, error_for
 
 LEAD, SHARED, REPLAYED, PENDING, BYPASS, REFUSED = 1, 2, 3, 4, 5, 6
 E_TIMEOUT, E_STALE, E_FORKED, E_BUFFER = -4, -5, -12, -15
-RECOVER = 2
+RECOVER, BACK_OFF = 2, 8
 FOREVER = 2**64 - 1
 DEFAULT = 2**64 - 2
 
@@ -232,6 +232,7 @@ _OPTIONS = (
     "completed_ttl_ms", "lease_ms", "heartbeat", "max_lead_ms", "max_in_flight", "max_waiters",
     "max_completed", "max_completed_bytes", "max_key_len", "max_response_len", "on_cancel",
     "on_lease_expired", "offer_ms", "store_timeout_ms", "open_timeout_ms", "log_wait_after_ms", "open_late",
+    "stale_for_ms", "renew_before_ms",
 )  # fmt: skip
 
 _BYTES = [c_char_p, c_size_t]

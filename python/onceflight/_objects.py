@@ -35,7 +35,7 @@ from typing import Any, Dict, List, Optional, Tuple
 
 from ._common import fork as _fork
 from ._table.native_cache import ENTRY_SIZE, NativeCache
-from ._values.callee import check_shareable
+from ._values.callee import check_shareable, used_up
 from ._values.copies import Copier, copier_of
 from ._values.sizes import Blocks, size_of
 from .errors import NotKept, TooLarge
@@ -120,6 +120,7 @@ class Objects:
         self.settling: Dict[int, Any] = {}  # outcomes, and values that nobody may have asked for
         self.links: Dict[bytes, weakref.ref[Link]] = {}
         self._attached: Dict[bytes, int] = {}  # the leads that may be retained
+        self.renewals: Dict[bytes, object] = {}  # the calls of ``renew`` whose results may still be cached
         self.kept: Dict[bytes, Outcome] = {}
         self._due: List[Tuple[float, int, bytes]] = []  # a heap; entries of the replaced stay in until due
         self._start_over()
@@ -227,12 +228,17 @@ class Objects:
             self.settling[outcome.lead] = outcome
             with self._lock:
                 self.native.insert(key, outcome.lead)
+                self.renewals.pop(key, None)
                 replaced = self._drop(key)
                 evicted = self._add(key, outcome, ttl)
         finally:
             self.settling.pop(outcome.lead, None)
         del replaced
         self._warn_if_full(evicted)
+
+    def can_keep(self, key: bytes, value: Any) -> bool:
+        """Whether later callers could use this result. One that they cannot use must not replace an old result."""
+        return used_up(value) is None and self._measure(key, Outcome(0, value, None), 0)
 
     def _measure(self, key: bytes, outcome: Outcome, fingerprint_len: int) -> bool:
         """Sets the outcome's sizes, and returns whether it fits into the table."""
@@ -305,9 +311,16 @@ class Objects:
         outcome = self.kept.get(key)
         return outcome if outcome is not None and outcome.lead == lead else None
 
-    def forget(self, key: bytes) -> None:
+    def end_renewal(self, key: bytes, renewal: object) -> None:
+        with self._lock:
+            if self.renewals.get(key) is renewal:
+                self.renewals.pop(key, None)
+
+    def forget(self, key: bytes, renewal: object = None) -> None:
         """To be called before the library forgets: no lead of the time after may be taken for detached."""
         with self._lock:
+            if self.renewals.get(key) is not renewal:
+                self.renewals.pop(key, None)
             self._attached.pop(key, None)
             gone = self._drop(key)
         del gone
@@ -316,6 +329,7 @@ class Objects:
         """``forget`` for every key."""
         with self._lock:
             self._attached.clear()
+            self.renewals.clear()
             gone = self.kept
             self.kept = {}
             self._due = []

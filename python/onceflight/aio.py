@@ -12,6 +12,7 @@ from . import _native, typed_json
 from ._common import fork as _fork
 from ._common.checks import Duration
 from ._table.aside import aside
+from ._table.background import abandon_tasks_of_closed_loops, log_failure, refresh_in_task
 from ._values.callee import check_async_function, finished, is_time_limit
 from ._table.many import AsyncMany
 from ._native import LEAD, check
@@ -19,7 +20,7 @@ from ._objects import Outcome
 from ._table.one_at_a_time import AsyncLock
 from ._table.pump import Pump
 from ._table.run import CALL, Begin, Drop, Raised, Renew, Reply, Settle, Steps, steps
-from ._table.stale import FRESH, renew_in_task
+from ._table.stale import FRESH, takes_stale
 from ._table.waits import started_by
 from .outcome import Begun
 
@@ -52,12 +53,14 @@ class AsyncTable(AsyncMany):
         stale_for: Optional[Duration] = None,
         renew_before: Optional[Duration] = None,
         valid: Optional[Callable[[T], object]] = None,
+        background: bool = True,
     ) -> T:
         """Awaits fn(), or the task or thread that is doing so; all get the one object, or with ``copy`` their own.
 
         A task that is cancelled while it waits leaves the line, and the flight goes on. A task that
         is cancelled while it leads abandons: the next in line awaits its own fn. Over a store as
-        ``Table.run``; threads of the table's wait for it, not the loop. A task of this loop renews a stale result.
+        ``Table.run``; threads of the table's wait for it, not the loop. A task of this loop renews a stale result,
+        unless ``background`` is false or the previous such task was cancelled.
         """
         check_async_function(fn)
         table, pump = self._table, await self._pump()
@@ -65,16 +68,37 @@ class AsyncTable(AsyncMany):
         request = table._ask_for(name, timeout, ttl, lease, fingerprint)
         if stale_for is not None or renew_before is not None or valid is not None or table._staleness is not FRESH:
             table._ask_to_renew(request, ttl, stale_for, renew_before, valid)
+            if takes_stale(request):
+                abandon_tasks_of_closed_loops()
         reply: Reply = [None]
-        todo = steps(table, name, fn, request, serializer, copy, reply, asyncio.current_task(), valid)
+        todo = steps(table, name, fn, request, serializer, copy, reply, asyncio.current_task(), valid, False, background)
         return await self._follow(pump, name, todo, fn, reply)
 
     def one_at_a_time(self, key: object, *, timeout: Optional[Duration] = None) -> AsyncLock:
         """``Table.one_at_a_time``, for ``async with``."""
         return AsyncLock(self._table._lock_table(), key, timeout)
 
-    async def _renew(self, pump: Pump, step: Renew, fn: Callable[[], Awaitable[Any]]) -> None:
-        await self._follow(pump, step.name, step.steps(asyncio.current_task()), fn, step.reply)
+    async def _renew(self, pump: Pump, step: Renew, fn: Callable[[], Awaitable[Any]]) -> Any:
+        return await self._follow(pump, step.name, step.steps(asyncio.current_task()), fn, step.reply)
+
+    async def _do(self, pump: Pump, step: Any, fn: Callable[[], Awaitable[Any]]) -> Any:
+        """Takes any step but CALL, and returns the reply."""
+        if type(step) is Begin:
+            return await pump.begin(step.request, step.grant, step.name)
+        if type(step) is Drop:
+            return await self.run(step.key, partial(aside, self._table._drop, step), ttl=0, serializer=typed_json)
+        if type(step) is not Renew:
+            return await pump.settle(cast(Settle, step))
+        if step.background:
+            refresh_in_task(step, partial(self._renew, pump, step, fn))
+            return None
+        try:
+            return [await self._renew(pump, step, fn)]
+        except Exception as error:
+            if is_time_limit(error):
+                raise
+            log_failure(step.name, error)
+            return None
 
     async def _follow(self, pump: Pump, name: bytes, todo: Steps, fn: Callable[[], Awaitable[T]], reply: Reply) -> T:
         table = self._table
@@ -101,15 +125,8 @@ class AsyncTable(AsyncMany):
                             await asyncio.sleep(0)
                         except asyncio.CancelledError as error:
                             raised = error
-                elif type(step) is Begin:
-                    reply[0] = await pump.begin(step.request, step.grant, step.name)
-                elif type(step) is Drop:
-                    drop = partial(aside, table._drop, step)
-                    await self.run(step.key, drop, ttl=0, serializer=typed_json)
-                elif type(step) is Renew:
-                    renew_in_task(name, self._renew(pump, step, fn))
                 else:
-                    reply[0] = await pump.settle(cast(Settle, step))
+                    reply[0] = await self._do(pump, step, fn)
             if raised is not None:
                 raise raised
             return cast(T, reply[0].take() if type(reply[0]) is Outcome else reply[0])

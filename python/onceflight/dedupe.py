@@ -5,14 +5,18 @@ from __future__ import annotations
 import functools
 import inspect
 from functools import partial
-from typing import TYPE_CHECKING, Any, Callable, Dict, Optional, Union, cast
+from typing import TYPE_CHECKING, Any, Callable, Dict, List, Optional, Union, cast
 
 from ._common import streams as _streams
 from ._common.checks import Duration, in_seconds
 from ._dedupe.arguments import default_key
 from ._table.aside import aside
 from ._values.callee import _flags, is_coroutine_function
-from ._dedupe.generators import read, read_async, stream_key
+from ._common.loops import run_blocking
+from ._dedupe import foreground, generators
+from ._dedupe.generators import stream_key
+from ._dedupe.renew import Renewal
+from ._dedupe.renew import forget as _forget
 from ._values.names import KEY_LEN, is_empty, to_name
 from ._native import to_ms
 from ._dedupe.moves import check_module
@@ -41,6 +45,7 @@ def dedupe(
     stale_for: Optional[Duration] = None,
     renew_before: Optional[Duration] = None,
     valid: Optional[Callable[[Any], object]] = None,
+    background: bool = True,
 ) -> Decorator:
     """For functions, coroutine functions and generators of both kinds, methods included.
 
@@ -56,7 +61,7 @@ def dedupe(
 
     The decorated function has two more, which take its arguments, a method's object included:
     ``load.forget(day)`` drops the result of that call, and ``load.renew(day)`` makes and returns a
-    new one. Those of a coroutine function are awaited.
+    new one; other callers get the old result until then, also if it fails. Those of a coroutine function are awaited.
 
     A lambda, a bound method, or an inner function that has default values or uses variables of the
     function around it can't be known by its name. Over a store it needs a ``scope``: ``TypeError``.
@@ -74,7 +79,11 @@ def dedupe(
     thread or a task of its own runs the generator. If the table keeps results, it runs to its end, and the list of its
     items is the result. Otherwise it stops when its last reader leaves. Other processes get the items when all are
     there. Beyond ``max_response_len`` bytes, a stream takes no new readers and isn't kept. ``timeout`` limits each wait
-    for an item of another caller's stream.
+    for an item of another caller's stream. After the ``lease`` or the table's ``max_lead``, it takes no new readers.
+
+    With ``background=False``, the first reader runs the generator on its own thread or task, so that it sees that
+    caller's transaction. The others wait for that reader, and the next one continues if it leaves. The generator stops
+    with its last reader, and only a finished one is kept.
     """
     if inspect.isroutine(table):
         raise TypeError("dedupe takes a table first: write @dedupe(table), such as @dedupe(Table(completed_ttl=60))")
@@ -90,6 +99,7 @@ def dedupe(
         if own:
             table._functions[names.prefix] = names
         options: Dict[str, Any] = {"timeout": timeout, "ttl": ttl, "lease": lease, "serializer": serializer, "copy": copy}
+        options["background"] = background
         ages = {"stale_for": stale_for, "renew_before": renew_before, "valid": valid}
         ages = {name: value for name, value in ages.items() if value is not None}
         if ages:
@@ -104,11 +114,11 @@ def dedupe(
         has_terms = has_terms or bool(ages) or any(table._staleness)
         is_quick = not has_terms and not table._durable and type(table).run is Table.run
         if _flags(fn) & inspect.CO_ASYNC_GENERATOR:
-            decorated = _for_async_generators(table, fn, names, terms)
+            decorated = _for_async_generators(table, fn, names, terms, background)
         elif is_coroutine_function(fn):
             decorated = _for_tasks(table, fn, names, terms)
         elif _flags(fn) & inspect.CO_GENERATOR:
-            decorated = _for_generators(table, fn, names, terms)
+            decorated = _for_generators(table, fn, names, terms, background)
         else:
             decorated = _for_threads(table, fn, names, terms, to_ms(ttl, table._ttl_ms) if is_quick else None)
         if scope is None and key is not None and is_for_owners(fn, key):
@@ -168,10 +178,6 @@ class DefaultNames(Names):
 
 Terms = Callable[[Any, Any], Dict[str, Any]]
 
-# A store doesn't forget a key in flight, and that work may have read the old data. So a renewal that has only waited
-# tries once more: whatever runs then has begun after it.
-RENEWALS = 2
-
 
 def _for_threads(table: Table, fn: Callable[..., Any], names: Names, terms: Terms, ttl_ms: Optional[int]) -> Any:
     """``ttl_ms`` None: the quick path can't be taken."""
@@ -185,17 +191,12 @@ def _for_threads(table: Table, fn: Callable[..., Any], names: Names, terms: Term
 
     def forget(*args: Any, **kwargs: Any) -> None:
         check_receiver(fn, "forget", args)
-        table._forget(table._name(names.of(args, kwargs)))
+        _forget(table, names.of(args, kwargs))
 
     def renew(*args: Any, **kwargs: Any) -> Any:
         check_receiver(fn, "renew", args)
-        work = _Work(fn, args, kwargs)
-        for _ in range(RENEWALS if table._durable else 1):
-            forget(*args, **kwargs)
-            result = table.run(names.of(args, kwargs), work.run, **terms(args, kwargs))
-            if work.has_run:
-                break
-        return result
+        work = partial(fn, *args, **kwargs)
+        return run_blocking(Renewal(table, names.of(args, kwargs), work, terms(args, kwargs), False).run())
 
     return _wrap(fn, once, forget, renew)
 
@@ -207,26 +208,22 @@ def _for_tasks(table: Table, fn: Callable[..., Any], names: Names, terms: Terms)
 
     async def forget(*args: Any, **kwargs: Any) -> None:
         check_receiver(fn, "forget", args)
-        name = table._name(names.of(args, kwargs))
         if table._durable:
-            await aside(table._forget, name)
+            await aside(_forget, table, names.of(args, kwargs))
         else:
-            table._forget(name)
+            _forget(table, names.of(args, kwargs))
 
     async def renew(*args: Any, **kwargs: Any) -> Any:
         check_receiver(fn, "renew", args)
-        work = _Work(fn, args, kwargs)
-        for _ in range(RENEWALS if table._durable else 1):
-            await forget(*args, **kwargs)
-            result = await table.aio.run(names.of(args, kwargs), work.run, **terms(args, kwargs))
-            if work.has_run:
-                break
-        return result
+        work = partial(fn, *args, **kwargs)
+        return await Renewal(table, names.of(args, kwargs), work, terms(args, kwargs), True).run()
 
     return _wrap(fn, once, forget, renew)
 
 
-def _for_generators(table: Table, fn: Callable[..., Any], names: Names, terms: Terms) -> Any:
+def _for_generators(table: Table, fn: Callable[..., Any], names: Names, terms: Terms, background: bool) -> Any:
+    read = generators.read if background else foreground.read
+
     def once(*args: Any, **kwargs: Any) -> Any:
         names.check_once()
         yield from read(table, names.of(args, kwargs), partial(fn, *args, **kwargs), terms(args, kwargs))
@@ -234,21 +231,29 @@ def _for_generators(table: Table, fn: Callable[..., Any], names: Names, terms: T
     def forget(*args: Any, **kwargs: Any) -> None:
         check_receiver(fn, "forget", args)
         name = names.of(args, kwargs)
-        table._forget(table._name(name))
+        _forget(table, name)
         _streams.forget(stream_key(table, name, terms(args, kwargs)))
 
     def renew(*args: Any, **kwargs: Any) -> Any:
         check_receiver(fn, "renew", args)
-        forget(*args, **kwargs)
-        return once(*args, **kwargs)
+        name, options = names.of(args, kwargs), terms(args, kwargs)
+        renewal = Renewal(table, name, lambda: list(fn(*args, **kwargs)), options, False)
+        if not run_blocking(renewal.has_old_result()):
+            forget(*args, **kwargs)
+            return once(*args, **kwargs)
+        items = run_blocking(renewal.replace())
+        _streams.forget(stream_key(table, name, options))
+        return (item for item in items)
 
     return _wrap(fn, once, forget, renew)
 
 
-def _for_async_generators(table: Table, fn: Callable[..., Any], names: Names, terms: Terms) -> Any:
+def _for_async_generators(table: Table, fn: Callable[..., Any], names: Names, terms: Terms, background: bool) -> Any:
+    read = generators.read_async if background else foreground.read_async
+
     async def once(*args: Any, **kwargs: Any) -> Any:
         names.check_once()
-        items: Any = read_async(table, names.of(args, kwargs), partial(fn, *args, **kwargs), terms(args, kwargs))
+        items: Any = read(table, names.of(args, kwargs), partial(fn, *args, **kwargs), terms(args, kwargs))
         try:
             async for item in items:
                 yield item
@@ -258,25 +263,28 @@ def _for_async_generators(table: Table, fn: Callable[..., Any], names: Names, te
     async def forget(*args: Any, **kwargs: Any) -> None:
         check_receiver(fn, "forget", args)
         name = names.of(args, kwargs)
-        await aside(table._forget, table._name(name))
+        await aside(_forget, table, name)
         _streams.forget(stream_key(table, name, terms(args, kwargs)))
 
     async def renew(*args: Any, **kwargs: Any) -> Any:
+        async def collect() -> List[Any]:
+            return [item async for item in fn(*args, **kwargs)]
+
+        async def replay(items: List[Any]) -> Any:
+            for item in items:
+                yield item
+
         check_receiver(fn, "renew", args)
-        await forget(*args, **kwargs)
-        return once(*args, **kwargs)
+        name, options = names.of(args, kwargs), terms(args, kwargs)
+        renewal = Renewal(table, name, collect, options, True)
+        if not await renewal.has_old_result():
+            await forget(*args, **kwargs)
+            return once(*args, **kwargs)
+        items = await renewal.replace()
+        _streams.forget(stream_key(table, name, options))
+        return replay(items)
 
     return _wrap(fn, once, forget, renew)
-
-
-class _Work:
-    def __init__(self, fn: Callable[..., Any], args: Any, kwargs: Any) -> None:
-        self._call = partial(fn, *args, **kwargs)
-        self.has_run = False
-
-    def run(self) -> Any:
-        self.has_run = True
-        return self._call()
 
 
 def _wrap(fn: Callable[..., Any], once: Any, forget: Callable[..., Any], renew: Callable[..., Any]) -> Any:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Callable, NamedTuple, Optional, Tuple, Ty
 from . import _native, _travel, typed_json
 from ._common import checks as _checks
 from ._common.checks import Duration
+from ._table.background import log_failure, refresh_on_thread
 from ._table.base import is_child
 from ._table.cache import Cache
 from ._values.callee import ONCE, check_function, is_coroutine_function, is_time_limit
@@ -40,7 +41,7 @@ from ._table.one_at_a_time import Lock
 from ._operators import Operators, to_scope
 from ._request import make_request
 from ._table.run import CALL, Begin, Drop, Raised, Renew, Reply, Steps, call, steps
-from ._table.stale import FRESH, renew_on_thread, warn_of_constant_renewals, without_ttl
+from ._table.stale import FRESH, warn_of_constant_renewals, without_ttl
 from ._table.waits import Wait
 from .aio import AsyncTable
 from .errors import InvalidArgument, Timeout
@@ -153,6 +154,8 @@ class Table(Cache, Many, Operators):
             "open_timeout_ms": _ms("open_timeout", open_timeout, 60, positive=False),
             "log_wait_after_ms": FOREVER,  # _table/waits.py logs them, with the key and the leader's line
         }
+        if _native.in_memory(url) and settings["completed_ttl_ms"]:  # for get and insert; requests have their own
+            settings["stale_for_ms"], settings["renew_before_ms"] = self._staleness
         super().__init__(url, settings, serializer)
         self._has_warned_of_renewals = False
         self._check_renew_before(self._staleness.renew_before, None)
@@ -174,6 +177,7 @@ class Table(Cache, Many, Operators):
         stale_for: Optional[Duration] = None,
         renew_before: Optional[Duration] = None,
         valid: Optional[Callable[[T], object]] = None,
+        background: bool = True,
     ) -> T:
         """Calls fn, or waits for the caller that is calling it. All get the same object; with ``copy``, each gets its own.
         Responses of Flask, Django and Starlette are always copied, since these frameworks change them.
@@ -196,7 +200,9 @@ class Table(Cache, Many, Operators):
 
         For ``stale_for`` seconds after its ttl, and for ``renew_before`` seconds before, a result is stale: callers get
         it at once, and one thread of one process calls fn for a new one. If that fails, the old result stays, and the
-        logger ``onceflight`` says why.
+        logger ``onceflight`` says why. By default that refresh runs on a new thread, after this call has returned, so fn
+        must not use the request's connection or session. With ``background=False``, the caller that refreshes runs fn
+        itself and waits for it, while all others get the old result.
 
         ``valid`` gets each result that was kept, such as a path. If it returns false, fn runs again, once for all
         callers that find it so.
@@ -215,7 +221,8 @@ class Table(Cache, Many, Operators):
             made: T = call(self, name, fn, (), {}, self._ttl_ms)
             return made
         reply: Reply = [None]
-        return self._follow(steps(self, name, fn, request, serializer, copy, reply, None, valid), fn, reply)
+        todo = steps(self, name, fn, request, serializer, copy, reply, None, valid, False, background)
+        return self._follow(todo, fn, reply)
 
     def one_at_a_time(self, key: object, *, timeout: Optional[Duration] = None) -> Lock:
         """``with table.one_at_a_time(player):`` lets one caller at a time into the block, of all that share the table
@@ -255,6 +262,8 @@ class Table(Cache, Many, Operators):
             raise without_ttl()
         if staleness.renew_before:
             self._check_renew_before(staleness.renew_before, ttl)
+        if any(staleness):
+            request.flags |= _native.BACK_OFF
         staleness.put(request)
 
     def _check_renew_before(self, renew_before_ms: int, ttl: Optional[Duration]) -> None:
@@ -295,8 +304,17 @@ class Table(Cache, Many, Operators):
                 del result
         return cast(T, result)
 
-    def _renew(self, step: Renew, fn: Callable[[], Any]) -> None:
-        renew_on_thread(step.name, lambda: self._follow(step.steps(None), fn, step.reply))
+    def _renew(self, step: Renew, fn: Callable[[], Any]) -> Optional[Reply]:
+        if step.background:
+            refresh_on_thread(step.name, lambda: self._follow(step.steps(None), fn, step.reply), step.reply[0].let_go)
+            return None
+        try:
+            return [self._follow(step.steps(None), fn, step.reply)]
+        except Exception as error:
+            if is_time_limit(error):
+                raise
+            log_failure(step.name, error)
+            return None
 
     def _do(self, step: Any) -> Any:
         if type(step) is Begin:

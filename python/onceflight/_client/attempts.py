@@ -39,7 +39,8 @@ from .._client_options import WAIT, ForVisitors, caller, key_of_wish
 from .._common import loops, streams
 from .._common.keys import Key, to_key
 from .._native import Request
-from .._table.stale import FRESH, log_failure, renew_on_thread
+from .._table.background import log_failure, refresh_on_thread
+from .._table.stale import FRESH
 from .._table.trio import begin_in_trio
 from .._values.callee import finished
 from ..errors import Timeout
@@ -243,7 +244,7 @@ class SharedAttempt(Attempt):
             if call.is_async:
                 loops.spawn(partial(self._renew, lead))
             else:
-                renew_on_thread(self.key, lambda: loops.run_blocking(self._renew(lead)))
+                refresh_on_thread(self.key, lambda: loops.run_blocking(self._renew(lead)), lead.cancel)
             self.report("replayed")
             return old
         shared = self.coalesce._shared[self.key] = SharedRequest(call, lead, self.generation, _me(), self.report)

@@ -6,7 +6,8 @@
 | is longer than ``most`` | gets a new stream | goes on when the fastest reader wants more |
 | has ended, or has no reader and doesn't finish | gets a new stream | stops |
 
-A slow reader holds up nobody. Its items wait for it, until it is ``most`` bytes behind the fastest one.
+Readers that join with an ``owner`` make the items themselves instead, the oldest one first. Otherwise a slow reader
+holds up nobody. Its items wait for it, until it is ``most`` bytes behind the fastest one.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ import os
 from contextlib import suppress
 from functools import partial
 from threading import Condition, RLock
+from time import monotonic
 from types import TracebackType
 from typing import Any, Callable, Dict, Hashable, Optional, Set, Tuple
 
@@ -26,20 +28,27 @@ END: Any = object()
 """What a reader gets after the last item."""
 SILENT: Any = object()
 """What it gets if its time is up."""
+TURN: Any = object()
+"""What it gets if it has to produce the next item itself."""
 
 _open: Dict[Hashable, Stream] = {}
 _lock = RLock()  # of all streams. Reentrant: the garbage collector may close a reader anywhere
 
 
-def join(key: Hashable, most: int) -> Reader:
-    """Reads the stream that is open under this key, or a new one that nobody has started."""
+def join(key: Hashable, most: int, owner: object = None) -> Reader:
+    """Reads the stream that is open under this key, or a new one that nobody has started.
+
+    ``owner`` is the reader's thread or task, if the readers produce the items themselves.
+    """
     with _lock:
+        if key in _open and _open[key].expires_at <= monotonic():
+            forget(key)
         stream = _open.get(key) or Stream(key, most)
-        reader = Reader(stream)
+        reader = Reader(stream, owner)
         if stream.is_open:  # else a finalizer has just closed its last reader
             _open[key] = stream
             return reader
-    return join(key, most)
+    return join(key, most, owner)
 
 
 def forget(key: Hashable) -> None:
@@ -65,14 +74,19 @@ class Stream:
         self.runs_ahead = False
         """Callers in other processes may wait for its end, so it doesn't wait for the readers here."""
         self.is_too_long = False
+        self.lease: Optional[float] = None
+        """The seconds for which its maker may work before another one takes over."""
+        self.expires_at = float("inf")
         self.on_unwanted: Callable[[], object] = lambda: None
         """Interrupts a maker that waits for its source. Any thread may call it."""
         self._key, self._most, self._finishes = key, most, False
         self._items: Dict[int, Tuple[Any, int]] = {}  # with their sizes
         self._first = self._count = self._size = 0
         self._places: Dict[object, int] = {}  # of each reader: its next item
+        self._owners: Dict[object, object] = {}  # of readers that produce the items themselves, oldest first
+        self._driver: object = None  # the owner of the oldest one
         self._asking: Set[object] = set()  # the readers that wait for an item
-        self._has_ended = False
+        self.has_ended = False
         self._error: Optional[BaseException] = None
         self._trace: Optional[TracebackType] = None
         self._process = os.getpid()
@@ -95,6 +109,11 @@ class Stream:
     def is_wanted(self) -> bool:
         return bool(self._places) or self._finishes
 
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether its last reader has left. A forked child leaves its parent's streams alone."""
+        return not self._places and self._process == os.getpid()
+
     def wait_for_demand(self) -> bool:
         """Returns whether to make another item."""
         self._wait(self._is_due, None)
@@ -110,7 +129,7 @@ class Stream:
     def wait_until_finished(self, timeout: float) -> None:
         """Unless it is one that ends with its last reader."""
         if self._process == os.getpid():
-            self._wait(lambda: self._has_ended or not self._finishes, timeout)
+            self._wait(lambda: self.has_ended or not self._finishes, timeout)
 
     def add(self, item: Any, size: int) -> None:
         gone = []  # users' objects die outside the lock
@@ -135,7 +154,7 @@ class Stream:
 
     def end(self, error: Optional[BaseException] = None) -> None:
         with _lock:
-            self._has_ended, self._error = True, error
+            self.has_ended, self._error = True, error
             self._trace = None if error is None else error.__traceback__
             self.on_unwanted = lambda: None
             self.close()
@@ -150,6 +169,8 @@ class Stream:
 
     def _notify(self) -> None:
         self._changed.notify_all()
+        if not self._wakers:
+            return
         for wake in self._wakers.copy():
             with suppress(RuntimeError):  # that loop has ended
                 wake()
@@ -190,34 +211,47 @@ class Stream:
 class Reader:
     """One caller's place in a stream. One that is dropped is closed."""
 
-    def __init__(self, stream: Stream) -> None:
-        self.stream, self._me = stream, object()
+    def __init__(self, stream: Stream, owner: object = None) -> None:
+        self.stream, self._me, self._owner = stream, object(), owner
         with _lock:
             stream._places[self._me] = 0
+            if owner is not None:
+                stream._owners[self._me] = owner
+                stream._driver = stream._driver or owner
+
+    @property
+    def position(self) -> int:
+        """How many items it has read."""
+        return self.stream._places.get(self._me, 0)
+
+    def has_turn(self) -> bool:
+        """Whether it has read all items, and may produce the next one."""
+        stream = self.stream
+        return stream._driver == self._owner and not stream.has_ended and stream._places[self._me] == stream._count
 
     def next(self, timeout: Optional[float]) -> Any:
-        """Returns an item, ``END`` or ``SILENT``. Raises the error that the stream has ended with."""
+        """Returns an item, ``END``, ``SILENT`` or ``TURN``. Raises the error that the stream has ended with."""
         self.stream._wait(self._ask(), timeout)
-        return self._take()
+        return self.take()
 
     async def next_async(self, timeout: Optional[float]) -> Any:
         await self.stream._wait_async(self._ask(), timeout)
-        return self._take()
+        return self.take()
 
     @property
     def would_wait(self) -> bool:
-        return not _is_there(self.stream, self._me)
+        return not _is_there(self.stream, self._me, self._owner)
 
     def _ask(self) -> Callable[[], bool]:
         stream = self.stream
-        is_there = partial(_is_there, stream, self._me)
+        is_there = partial(_is_there, stream, self._me, self._owner)
         with _lock:
             if not is_there():
                 stream._asking.add(self._me)
                 stream._notify()
         return is_there
 
-    def _take(self) -> Any:
+    def take(self) -> Any:
         stream = self.stream
         with _lock:
             place = stream._places.get(self._me)
@@ -230,8 +264,8 @@ class Reader:
             if place < stream._count:
                 stream._places[self._me] = place + 1
                 return stream._items[place][0]
-            if not stream._has_ended:
-                return SILENT
+            if not stream.has_ended:
+                return TURN if self._owner is not None and stream._driver == self._owner else SILENT
         if stream._error is not None:
             raise stream._error.with_traceback(stream._trace)  # each raise would lengthen it
         return END
@@ -243,6 +277,8 @@ class Reader:
         with _lock:
             stream._places.pop(self._me, None)
             stream._asking.discard(self._me)
+            if stream._owners.pop(self._me, None) is not None:
+                stream._driver = next(iter(stream._owners.values()), None)
             is_unwanted = not stream.is_wanted
             if is_unwanted:
                 stream.close()
@@ -255,8 +291,9 @@ class Reader:
         self.close()
 
 
-def _is_there(stream: Stream, reader: object) -> bool:
-    return stream._has_ended or stream._places.get(reader, -1) < stream._count
+def _is_there(stream: Stream, reader: object, owner: object) -> bool:
+    has_turn = owner is not None and stream._driver == owner
+    return stream.has_ended or has_turn or stream._places.get(reader, -1) < stream._count
 
 
 def _after_fork() -> None:

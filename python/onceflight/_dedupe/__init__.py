@@ -8,4 +8,6 @@
 | ``moves`` | tells when a function's results lie under the name of another module |
 | ``owners`` | keeps the methods of two objects apart |
 | ``generators`` | the callers of a generator read one stream |
+| ``foreground`` | the readers of a stream run its generator themselves |
+| ``renew`` | ``renew`` and ``forget`` |
 """

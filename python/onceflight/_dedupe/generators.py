@@ -11,19 +11,28 @@ import atexit
 import copy
 from contextvars import ContextVar, copy_context
 from functools import partial
+from math import inf
 from threading import Thread, get_ident
+from time import monotonic
 from typing import TYPE_CHECKING, Any, AsyncIterator, Callable, Dict, Hashable, Iterator, List, Optional, Tuple
 
 from .._common import loops, streams
+from .._common.checks import Duration
 from .._common.streams import END, SILENT, Reader, Stream
+from .._native import FOREVER, to_ms
 from .._table.aside import aside
 from .._values.sizes import size_of
-from ..errors import CalleeFailed, Cancelled, Timeout, WouldDeadlock
+from ..errors import CalleeFailed, Cancelled, Stale, Timeout, WouldDeadlock
 
 if TYPE_CHECKING:
     from ..table import Table
 
-LONGEST = 16 << 20  # the library's max_response_len
+LONGEST = 16 << 20  # the default limit of a stream, in bytes
+STORE_LEASE_MS = 30_000  # the library's default over a store
+
+RESTART: Any = object()
+"""Tells a reader to join a new stream."""
+RECURSION = "this generator would wait for its own items: don't call a key within its own work"
 
 _making: ContextVar[Tuple[Stream, ...]] = ContextVar("onceflight_making", default=())
 
@@ -36,44 +45,105 @@ class Unfinished(Exception):
     __module__ = "onceflight._generators"  # as stores have it
 
 
+class Interrupted(Cancelled):
+    """Ends a stream whose generator was stopped by its caller. Readers that have no item yet start again."""
+
+    def __init__(self, text: str = "the caller that ran this generator was interrupted: read it again") -> None:
+        super().__init__(text)
+
+
 def stream_key(table: Table, name: bytes, terms: Dict[str, Any]) -> Hashable:
     """Another payload has another stream, whose ``run`` gets Mismatch."""
     fingerprint = terms.get("fingerprint")
-    return table, name, None if fingerprint is None else table._name(fingerprint)
+    return table, name, None if fingerprint is None else table._name(fingerprint), terms["background"]
 
 
 def read(table: Table, name: bytes, fn: Callable[[], Any], terms: Dict[str, Any]) -> Iterator[Any]:
-    reader, maker = _join(table, name, fn, terms)
-    try:
-        if maker is not None:
-            try:
-                Thread(target=copy_context().run, args=[maker.run], name="onceflight-stream", daemon=True).start()
-            except RuntimeError as error:
-                reader.stream.end(error)
-        while (item := reader.next(None if maker else terms["timeout"])) is not END:
-            yield _own(item, terms)
-    finally:
-        reader.close()
+    item = RESTART
+    while item is RESTART:
+        reader, maker = _join(table, name, fn, terms)
+        try:
+            if maker is not None:
+                try:
+                    Thread(target=copy_context().run, args=[maker.run], name="onceflight-stream", daemon=True).start()
+                except RuntimeError as error:
+                    reader.stream.end(error)
+            while True:
+                item = reader.next(None) if maker else loops.run_blocking(follow(reader, terms["timeout"], False))
+                if item is END or item is RESTART:
+                    break
+                yield _own(item, terms)
+        finally:
+            reader.close()
 
 
 async def read_async(table: Table, name: bytes, fn: Callable[[], Any], terms: Dict[str, Any]) -> AsyncIterator[Any]:
     asyncio.get_running_loop()  # raises without one, before others can join a stream that nobody makes
-    reader, maker = _join(table, name, fn, terms)
-    try:
-        if maker is not None:
-            loops.start_task(maker.run_async()).add_done_callback(maker.ended)
-        while (item := await reader.next_async(None if maker else terms["timeout"])) is not END:
-            yield _own(item, terms)
-    finally:
-        reader.close()
+    item = RESTART
+    while item is RESTART:
+        reader, maker = _join(table, name, fn, terms)
+        try:
+            if maker is not None:
+                loops.start_task(maker.run_async()).add_done_callback(maker.ended)
+            while True:
+                item = await (reader.next_async(None) if maker else follow(reader, terms["timeout"], True))
+                if item is END or item is RESTART:
+                    break
+                yield _own(item, terms)
+        finally:
+            reader.close()
+
+
+async def follow(reader: Reader, timeout: Optional[float], is_async: bool) -> Any:
+    """Waits for an item of another caller's generator. Returns it, or ``END``, ``TURN`` or ``RESTART``.
+
+    When that caller's lease ends, a reader without items takes over. One that has items cannot continue with those of
+    another run, so it keeps reading for as long as they arrive less than a lease apart.
+    """
+    stream, start = reader.stream, monotonic()
+    deadline = inf if timeout is None else start + timeout
+    while True:
+        lease = stream.lease or inf
+        lost_at = max(stream.expires_at, start + lease) if reader.position else stream.expires_at
+        pause = max(min(deadline, lost_at, monotonic() + lease) - monotonic(), 0)
+        try:
+            item = await reader.next_async(None if pause == inf else pause) if is_async else reader.next(pause)
+        except Interrupted:
+            if reader.position:
+                raise
+            return RESTART
+        if item is not SILENT:
+            return item
+        if monotonic() >= lost_at:
+            if reader.position:
+                raise Stale("the lease of the caller that runs this generator has ended: read it again")
+            return RESTART
+        if monotonic() >= deadline:
+            raise Timeout("another caller's generator has made no item within the timeout: call again, or wait longer")
+
+
+def join(table: Table, name: bytes, terms: Dict[str, Any], owner: object = None) -> Reader:
+    most = table._settings["max_response_len"]
+    reader = streams.join(stream_key(table, name, terms), LONGEST if most is None else most, owner)
+    if reader.stream.maker is None:
+        reader.stream.lease = _lease(table, terms["lease"])
+    return reader
+
+
+def _lease(table: Table, lease: Optional[Duration]) -> Optional[float]:
+    """The seconds after which the table may replace a leader, or None if it never does while this process lives."""
+    settings = table._settings
+    lease_ms = to_ms(lease, settings["lease_ms"] or (STORE_LEASE_MS if table._durable else FOREVER))
+    if lease_ms != FOREVER and (table._durable if settings["heartbeat"] is None else settings["heartbeat"]):
+        lease_ms = max(lease_ms, settings["max_lead_ms"] or FOREVER)
+    return None if lease_ms == FOREVER else lease_ms / 1000
 
 
 def _join(table: Table, name: bytes, fn: Callable[[], Any], terms: Dict[str, Any]) -> Tuple[Reader, Optional[Maker]]:
-    most = table._settings["max_response_len"]
-    reader = streams.join(stream_key(table, name, terms), LONGEST if most is None else most)
+    reader = join(table, name, terms)
     if reader.stream in _making.get():
         reader.close()
-        raise WouldDeadlock("this generator would wait for its own items: don't call a key within its own work")
+        raise WouldDeadlock(RECURSION)
     # A result that is kept has callers that will come for it. Work that mustn't be repeated has one chance.
     is_first = reader.stream.start(fn, finishes=table._holds or table._keeps(terms["ttl"]))
     reader.stream.runs_ahead = table._durable
@@ -81,8 +151,6 @@ def _join(table: Table, name: bytes, fn: Callable[[], Any], terms: Dict[str, Any
 
 
 def _own(item: Any, terms: Dict[str, Any]) -> Any:
-    if item is SILENT:
-        raise Timeout("another caller's generator has made no item within the timeout: call again, or wait longer")
     return copy.deepcopy(item) if terms["copy"] else item
 
 
@@ -143,10 +211,17 @@ class Maker:
             self._stream.add(item, 0)
         self._stream.end()
 
+    def _open_source(self) -> Any:
+        """Calls the generator function, now that this caller has the lead."""
+        self._has_run = True
+        if self._stream.lease is not None:
+            self._stream.expires_at = monotonic() + self._stream.lease
+        return self._fn()
+
     def _work(self) -> List[Any]:
         if get_ident() != self._me:
             return list(self._fn())
-        self._has_run, source = True, self._fn()
+        source = self._open_source()
         try:
             while self._stream.wait_for_demand():
                 if (item := next(source, END)) is END:
@@ -161,7 +236,7 @@ class Maker:
         task, loop = asyncio.current_task(), asyncio.get_running_loop()
         if task is None or task is not self._me:
             return [item async for item in self._fn()]
-        self._has_run, source, is_reading = True, self._fn(), True
+        source, is_reading = self._open_source(), True
 
         def interrupt() -> None:
             if is_reading:
@@ -186,7 +261,7 @@ class Maker:
         """Returns whether the stream has become too long with it."""
         item = _own(item, self._terms)  # the generator may change it later
         size, blocks = size_of(item, LONGEST)
-        self._stream.add(item, size + sum(blocks.values()))
+        self._stream.add(item, size + sum(blocks.values()) if blocks else size)
         if self._items is None:
             return False
         self._items.append(item)

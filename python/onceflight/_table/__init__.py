@@ -24,6 +24,7 @@ waits for keys are refused: finding other deadlocks takes a walk through the pro
 | ``cache`` | ``get``, ``insert`` and ``clear`` |
 | ``native_cache`` | the native entries that stand for Python objects |
 | ``stale`` | results that are renewed while callers get the old one |
+| ``background`` | the threads and tasks that refresh them |
 | ``open_transaction`` | ``run`` within a transaction of Django's |
 | ``pump``, ``trio``, ``aside`` | how tasks wait: in asyncio, in Trio, and for a call that blocks |
 | ``waits`` | refuses a wait that can't end, and logs a long one |

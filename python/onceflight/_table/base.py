@@ -141,8 +141,8 @@ class Base:
     ) -> _native.Request:
         return make_request(name, timeout, ttl, lease, None if fingerprint is None else self._name(fingerprint), flags)
 
-    def _forget(self, name: bytes) -> None:
-        self._objects.forget(name)
+    def _forget(self, name: bytes, renewal: object = None) -> None:
+        self._objects.forget(name, renewal)
         self._call("forget", name, len(name))
 
     def _call(self, function: str, *arguments: object) -> int:

@@ -52,7 +52,7 @@ def flush() -> None:
 
 @atexit.register
 def _flush_at_exit() -> None:
-    if os.getpid() in _locks:
+    if os.getpid() in _listeners:
         flush()
 
 

@@ -11,13 +11,27 @@ import asyncio
 import ctypes
 import inspect
 import threading
-from collections.abc import Callable, Iterable, Mapping, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, ValuesView
 from contextlib import closing
 from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 
 from .._common.checks import Duration
 from .._common.loops import run_blocking
-from .._native import DEFAULT, LEAD, PENDING, Handle, Queue, Request, Slice, StoreCalls, check, failure, lib, quick
+from .._native import (
+    BACK_OFF,
+    DEFAULT,
+    LEAD,
+    PENDING,
+    Handle,
+    Queue,
+    Request,
+    Slice,
+    StoreCalls,
+    check,
+    failure,
+    lib,
+    quick,
+)
 from .._objects import Outcome
 from .._values.callee import check_async_function, check_function, is_time_limit
 from ..errors import OnceflightError, StoreFailed
@@ -89,7 +103,8 @@ class Many(Base):
 
         fn returns one result for each key that it gets, in their order or as a dict. It gets no key twice. It is called
         again with keys whose leaders have given up. If it raises, that is the outcome of all its keys, and is raised
-        here. So is a ValueError for a wrong number of results.
+        here. So is a ValueError for a wrong number of results. With ``at_most_once``, even NothingHappened blocks the
+        keys if fn got more than one, because it may have finished some of them.
 
         If ``run`` would raise for a key, such as Mismatch or Unknown, the other keys are still done. Then the first of
         these exceptions is raised; with ``return_exceptions``, each stands in the list.
@@ -160,8 +175,10 @@ def _one_each(keys: list[Any], made: Any) -> list[Any]:
             if key not in made:
                 raise ValueError(f"the function returned no result for the key {key!r}, so none is kept")
         return [made[key] for key in keys]
-    if isinstance(made, (str, bytes, Set)) or not isinstance(made, Iterable):
-        raise TypeError(f"the function returned a {type(made).__name__}: return a list with one result for each key")
+    if not (isinstance(made, (Iterator, ValuesView)) or _is_sequence(made)):
+        raise TypeError(
+            f"the function returned a {type(made).__name__}: return a list with one result for each key, or a dict"
+        )
     results = list(made)
     if len(results) != len(keys):
         raise ValueError(
@@ -169,6 +186,17 @@ def _one_each(keys: list[Any], made: Any) -> list[Any]:
             "key, in their order"
         )
     return results
+
+
+def _is_sequence(value: Any) -> bool:
+    """Includes arrays and query sets, which are not registered as a ``Sequence``, but no text and no labelled data.
+
+    Iterating over a dataframe yields its columns, and the order of a series need not be that of the keys.
+    """
+    kind = type(value)
+    is_labelled = not isinstance(value, (list, tuple)) and (hasattr(kind, "keys") or hasattr(kind, "columns"))
+    is_text = isinstance(value, (str, bytes, bytearray))
+    return hasattr(kind, "__len__") and hasattr(kind, "__getitem__") and not is_labelled and not is_text
 
 
 class _Run:
@@ -291,7 +319,7 @@ class _Runs:
             name = table._name(key)
             flight = name, None if fingerprint is None else table._name(fingerprint)
             if flight not in distinct:
-                request, reply = table._ask_for(name, *terms, fingerprint), [None]
+                request, reply = table._ask_for(name, *terms, fingerprint, BACK_OFF), [None]
                 table._staleness.put(request)
                 renews = any(table._staleness)  # so its result takes the place of a stale one
                 todo = steps(table, name, fn, request, serializer, copies, reply, self._task, renews=renews)
@@ -363,7 +391,7 @@ class _Runs:
         except Exception as error:
             if is_time_limit(error):  # that is this caller's own, and the next one goes on
                 raise
-            self._failed = Raised(error)
+            self._failed = Raised(error, is_of_batch=len(runs) > 1)
             made = [self._failed] * len(runs)
         for run, value in zip(runs, made):
             run.go(value)

@@ -6,7 +6,7 @@
 | ``CALL`` | calls or awaits the function | what it returned, or ``Raised`` |
 | ``Settle`` | settles the lead over a store | the error, or None |
 | ``Drop`` | forgets a result that this code can't read, or that isn't valid, once for all callers | |
-| ``Renew`` | has a thread or a task drive new ``steps`` with this lead | |
+| ``Renew`` | drives new ``steps`` with this lead, or has a thread or a task do so | ``[result]`` if it has a new one |
 
 ``Table._follow`` is the driver on a thread, and ``AsyncTable._follow`` the one in a task. After an exception that isn't
 for others, a driver closes the generator, which abandons the lead. Replies go through a list of one item, which has the
@@ -88,6 +88,8 @@ class Raised(NamedTuple):
     """The function raised an exception, which its callers share."""
 
     error: Exception
+    is_of_batch: bool = False
+    """The call had several keys, so even NothingHappened proves nothing about this one."""
 
 
 class Begin(NamedTuple):
@@ -122,6 +124,7 @@ class Renew(NamedTuple):
     name: bytes
     steps: Callable[[Optional["asyncio.Task[Any]"]], "Steps"]
     reply: "Reply"
+    background: bool
 
 
 class _Call:
@@ -162,7 +165,7 @@ def call(
                 made = fn(*args, **kwargs)
             except Exception as error:
                 if not is_time_limit(error):
-                    _share_error(table, grant, name, None, error)
+                    _share_error(table, grant, name, None, Raised(error))
                 raise
             _share(objects, grant, made, ttl_ms, False, ttl_ms != table._ttl_ms)
             attached = 0
@@ -208,6 +211,7 @@ def steps(
     task: Optional[asyncio.Task[Any]] = None,
     valid: Valid = None,
     renews: bool = False,
+    background: bool = True,
 ) -> Steps:
     """``request`` None: with the table's own terms, for as long as it takes. ``reply`` may bring a grant whose event
     has the outcome of a first begin. ``fn`` is only for the log. ``renews``: that grant has the lead of a renewal."""
@@ -280,16 +284,18 @@ def steps(
                 return
             table._forget_response(name, response)
 
-        # It leads. With a stale result it returns that, and leaves the work to the background.
+        # It leads. If there is a stale result, separate steps refresh it, and the old one is the fallback.
         if request is not None and not renews and takes_stale(request):
             old = _stale_result(table, grant, name, serializer, copies, valid)
             if old:
                 grant.event.outcome = LEAD
+                # A task that was lost before, as with its event loop, would probably be lost again.
+                background = background and (task is None or _attempt(grant) == 1)
                 theirs: Reply = [grant]
                 grant = None
                 renewal = partial(steps, table, name, fn, request, serializer, copies, theirs, renews=True)
-                yield Renew(name, renewal, theirs)
-                reply[0] = old[0]
+                yield Renew(name, renewal, theirs, background)
+                reply[0] = (reply[0] or old)[0]
                 return
 
         # It does the work, and settles: ``_lead_over_store`` over a store, ``_share`` in memory.
@@ -305,13 +311,14 @@ def steps(
             attached = grant.event.lead
             objects.attach(name, attached)
         yield CALL
-        if type(reply[0]) is not Raised:
+        has_failed = type(reply[0]) is Raised
+        if renews and (has_failed or (name in objects.kept and not objects.can_keep(name, reply[0]))):
+            grant.state = ASKED  # so it is cancelled: an outcome would take the place of the old object
+        elif has_failed:
+            _share_error(table, grant, name, request, reply[0])
+        else:
             lasts_ms = ttl_ms + request.stale_for_ms if ttl_ms and request is not None else ttl_ms
             _share(objects, grant, reply[0], lasts_ms, copies, False, request.fingerprint_len if request else 0)
-        elif renews:
-            grant.state = ASKED  # so it is cancelled: an outcome would take the place of the old object
-        else:
-            _share_error(table, grant, name, request, reply[0].error)
     finally:
         if attached:
             objects.detach(name, attached)
@@ -395,12 +402,12 @@ def _share(
         raise _with_value(failure(code), made)
 
 
-def _share_error(table: Base, grant: Grant, name: bytes, request: Optional[_native.Request], error: Exception) -> None:
+def _share_error(table: Base, grant: Grant, name: bytes, request: Optional[_native.Request], raised: Raised) -> None:
     """Those who wait get the exception. It isn't kept."""
     core, number = grant.core, grant.event.lead
-    outcome = table._objects.settling[number] = Outcome(number, None, error)
+    outcome = table._objects.settling[number] = Outcome(number, None, raised.error)
     try:
-        if _abandons(table, grant, request, error):
+        if _abandons(table, grant, request, raised):
             code = quick.abandon_with(core.pointer, number, RUN, bytes(grant.lead), NUMBER)
         else:
             code = quick.complete_for(core.pointer, number, RUN, bytes(grant.lead), NUMBER, 0)
@@ -427,7 +434,7 @@ def _lead_over_store(
     if type(made) is Raised:
         text = describe(made.error).encode(errors="replace")
         lib.set_failure(grant.core.pointer, grant.event.lead, text, len(text))
-        abandons = _abandons(table, grant, request, made.error)
+        abandons = _abandons(table, grant, request, made)
         yield from _settle_with_error(table, grant, name, made.error, 0, abandons)
         if reply[0] is None or isinstance(reply[0], Stale):
             grant.settled()
@@ -478,22 +485,27 @@ def _settle_with_error(table: Base, grant: Grant, name: bytes, error: Exception,
         table._objects.settled(name, outcome.lead, outcome, 0)
 
 
-def _abandons(table: Base, grant: Grant, request: Optional[_native.Request], error: Exception) -> bool:
+def _abandons(table: Base, grant: Grant, request: Optional[_native.Request], raised: Raised) -> bool:
     """Returns whether a leader abandons its key after its work raised, since that may have had an effect.
 
     With ``at_most_once`` it does, so that nobody repeats the work. With a fingerprint it does, so that only the same
     payload is tried again. After an earlier attempt it does, too: the next leader needs its number and its checkpoint.
     ``NothingHappened`` leaves the key as it was before the attempt.
     """
-    has_effect = not isinstance(error, NothingHappened)
+    has_effect = raised.is_of_batch or not isinstance(raised.error, NothingHappened)
     if has_effect and (table._holds or (request is not None and request.fingerprint is not None)):
         return True
+    return _attempt(grant) > 1
+
+
+def _attempt(grant: Grant) -> int:
+    """Returns 0 if the lead is over."""
     info = LeadInfo(ctypes.sizeof(LeadInfo))
     if lib.lead_details(grant.core.pointer, grant.event.lead, ctypes.byref(info)):
-        return False  # it is over
+        return 0
     if info.checkpoint:
         lib.response_free(info.checkpoint)
-    return bool(info.attempt > 1)
+    return int(info.attempt)
 
 
 def _lead_of(response: Response) -> int:

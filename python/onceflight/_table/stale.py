@@ -1,19 +1,16 @@
-"""``stale_for`` and ``renew_before``: what a request asks for, and where a renewal runs.
+"""``stale_for`` and ``renew_before``: the options of a request that accepts stale results.
 
-The library decides which result is stale, and who renews it. That caller has a lead and the old result. It returns the
-old result, and leaves the lead to a thread or a task.
+The library decides which result is stale, and who renews it. That caller has a lead and the old result. It either
+refreshes the result itself, or returns the old one and leaves the lead to ``background``.
 """
 
 from __future__ import annotations
 
-import asyncio
 import logging
-import threading
-from contextvars import copy_context
-from typing import Any, Callable, Coroutine, NamedTuple, Optional
+from typing import NamedTuple, Optional
 
 from .. import _native
-from .._common import checks, loops
+from .._common import checks
 from .._common.checks import Duration
 from .._native import to_ms
 from ..errors import InvalidArgument
@@ -65,34 +62,3 @@ def warn_of_constant_renewals(renew_before_ms: int, ttl_ms: int) -> None:
         renew_before_ms / 1000,
         ttl_ms / 1000,
     )
-
-
-def renew_on_thread(name: bytes, renew: Callable[[], object]) -> None:
-    """The process waits for this thread before it ends. Otherwise a short program would never have a new result."""
-
-    def run() -> None:
-        try:
-            renew()
-        except BaseException as error:
-            log_failure(name, error)
-
-    try:
-        threading.Thread(target=copy_context().run, args=[run], name="onceflight-renew", daemon=False).start()
-    except RuntimeError as error:  # no more threads: the lead is dropped, and the next caller tries again
-        log_failure(name, error)
-
-
-def renew_in_task(name: bytes, renew: Coroutine[Any, Any, object]) -> None:
-    def ended(task: asyncio.Future[Any]) -> None:
-        if task.cancelled():
-            log_failure(name, "its task was cancelled, as at the end of an event loop")
-        elif (error := task.exception()) is not None:
-            log_failure(name, error)
-
-    loops.start_task(renew).add_done_callback(ended)
-
-
-def log_failure(name: bytes, why: object) -> None:
-    key = name.decode(errors="backslashreplace")[:100]
-    trace = why if isinstance(why, BaseException) else None
-    logger.warning("the renewal of %r has failed, and the old result stays until its end: %s", key, why, exc_info=trace)

@@ -1,0 +1,220 @@
+"""Generators with ``background=False``, and the leases of streams."""
+
+import asyncio
+import itertools
+import threading
+import unittest
+import weakref
+
+from test_generators import LONG, Model, chat
+
+from onceflight import Cancelled, Stale, Table, Timeout, Unknown, WouldDeadlock, dedupe
+from onceflight._common import streams
+
+from stores import Sqlite
+from support import PATIENCE, Thread, until
+
+
+def foreground(table, fn, **options):
+    return chat(table, fn, background=False, **options)
+
+
+def until_readers(table, count):
+    until(
+        lambda: sum(each.readers for key, each in streams._open.copy().items() if key[0] is table) == count, "readers"
+    )
+
+
+def thread_ids(_):
+    for _ in range(3):
+        yield threading.get_ident()
+
+
+class Threads(Sqlite, unittest.TestCase):
+    def tables(self):
+        return Table(completed_ttl=LONG), self.table(scope=self.key())
+
+    def test_first_reader_runs_the_generator_for_all(self):
+        for table in self.tables():
+            ask, mine = foreground(table, thread_ids), [threading.get_ident()] * 3
+            first = ask("k")
+            next(first)
+            other = Thread(list, ask("k"))
+            until_readers(table, 2)
+            self.assertEqual((list(first), other.result(), Thread(list, ask("k")).result()), (mine[1:], mine, mine))
+
+    def test_next_reader_continues_when_the_first_leaves(self):
+        for table in self.tables():
+            ask = foreground(table, thread_ids)
+            first = ask("k")
+            next(first)
+            other = Thread(lambda: (list(ask("k")), threading.get_ident()))
+            until_readers(table, 2)
+            first.close()
+            items, successor = other.result()
+            self.assertEqual((items, list(ask("k"))), ([threading.get_ident(), successor, successor],) * 2)
+
+    def test_readers_on_one_thread_may_alternate(self):
+        ask = foreground(Table(), model := Model("a", "b", "c", None))
+        first, second = ask("k"), ask("k")
+        self.assertEqual([next(first), *second, *first, model.calls], ["a", "a", "b", "c", "b", "c", 1])
+
+    def test_generator_stops_with_its_last_reader_and_is_not_cached(self):
+        for table in self.tables():
+            ask = foreground(table, model := Model("a", "b", None))
+            self.assertEqual((next(ask("k")), model.has_ended.is_set()), ("a", True))
+            self.assertEqual((list(ask("k")), model.calls), (["b"], 2))
+
+    def test_unfinished_generator_blocks_its_key_with_at_most_once(self):
+        ask = foreground(self.table(at_most_once=True), Model("a"))
+        next(ask("k"))
+        self.assertRaises(Unknown, next, ask("k"))
+
+    def test_error_reaches_all_readers_and_is_not_cached(self):
+        for table in self.tables():
+            ask = foreground(table, Model("a", OSError("overloaded"), "b", None))
+            readers = [ask("k"), ask("k")]
+            self.assertEqual([next(each) for each in readers], ["a", "a"])
+            for reader in readers:
+                self.assertRaisesRegex(OSError, "overloaded", next, reader)
+            self.assertEqual(list(ask("k")), ["b"])
+
+    def test_only_the_reader_that_refreshes_waits(self):
+        for table in self.tables():
+            ask = foreground(table, model := Model("old", None), ttl=LONG, renew_before=LONG)
+            list(ask("k"))
+            refreshing = Thread(list, ask("k"))
+            until(lambda: model.calls == 2, "the refresh")
+            self.assertEqual(list(ask("k")), ["old"])
+            model.say("new", None)
+            self.assertEqual(refreshing.result(), ["new"])
+
+    def test_follower_times_out_while_the_first_reader_pauses(self):
+        ask = foreground(Table(), thread_ids, timeout=0.01)
+        first = ask("k")
+        next(first)
+        self.assertRaises(Timeout, Thread(list, ask("k")).result)
+        self.assertEqual(len(list(first)), 2)
+
+    def test_stream_above_the_limit_is_not_shared_or_cached(self):
+        for table in (Table(completed_ttl=LONG, max_response_len=1000), self.table(max_response_len=1000)):
+            runs = itertools.count()
+            ask = foreground(table, lambda _: (yield from [next(runs)] * 200))
+            first = ask("k")
+            self.assertEqual(list(itertools.islice(first, 100)), [0] * 100)
+            self.assertEqual([list(ask("k")), list(first), list(ask("k"))], [[1] * 200, [0] * 100, [2] * 200])
+
+    def test_generator_that_reads_itself_is_rejected(self):
+        ask = foreground(Table(), lambda key: (yield from ask(key)))
+        self.assertRaises(WouldDeadlock, list, ask("k"))
+
+    def test_items_are_freed_without_the_garbage_collector(self):
+        ask = foreground(Table(), lambda _: (yield Model()))
+        self.assertEqual([each() for each in list(map(weakref.ref, ask("k")))], [None])
+
+    def test_many_readers_that_come_and_go_see_the_same_items(self):
+        ask = foreground(Table(), lambda _: (yield from range(50)))
+
+        def read(step):
+            for count in range(1, 60, step):
+                self.assertEqual(list(itertools.islice(ask("k"), count)), list(range(min(count, 50))))
+
+        for thread in [Thread(read, step) for step in (1, 2, 3, 5)]:
+            thread.result()
+
+
+class Leases(Sqlite, unittest.TestCase):
+    def hanging(self, items):
+        """Yields functions whose first run hangs after these items."""
+        for table in (Table(lease=0.2), self.table(lease=0.2, max_lead=0.2)):
+            for background in (True, False):
+                started, resumed = threading.Event(), threading.Event()
+
+                @dedupe(table, scope=self.key(), ttl=0, background=background)
+                def ask():
+                    if not started.is_set():
+                        started.set()
+                        yield from items
+                        resumed.wait(PATIENCE)
+                    yield "last"
+
+                leader = Thread(list, ask())
+                started.wait(PATIENCE)
+                yield ask
+                resumed.set()
+                self.assertRaises(Stale, leader.result)
+
+    def test_reader_without_items_takes_over(self):
+        for ask in self.hanging([]):
+            self.assertEqual(list(ask()), ["last"])
+
+    def test_reader_with_items_gets_stale_and_can_read_again(self):
+        for ask in self.hanging(["first"]):
+            reader = ask()
+            if next(reader) == "first":  # On a slow machine the lease has ended already, and this reader took over.
+                self.assertRaises(Stale, next, reader)
+            reader.close()
+            self.assertEqual(list(ask()), ["last"])
+
+
+class Tasks(Sqlite, unittest.IsolatedAsyncioTestCase):
+    def chat(self, table, **options):
+        self.words, self.tasks, self.calls = asyncio.Queue(), [], 0
+
+        async def ask(_):
+            self.calls += 1
+            while (word := await self.words.get()) is not None:
+                self.tasks.append(asyncio.current_task())
+                yield word
+
+        return foreground(table, ask, **options)
+
+    def say(self, *words):
+        for word in words:
+            self.words.put_nowait(word)
+
+    async def start_reading(self, items):
+        async def read():
+            return [item async for item in items]
+
+        task = asyncio.ensure_future(read())
+        await asyncio.sleep(0)
+        return task
+
+    async def test_first_reader_runs_the_generator_and_the_next_continues(self):
+        for table in (Table(completed_ttl=LONG), self.table()):
+            ask = self.chat(table)
+            self.say("a", "b", None)
+            first = ask("k")
+            await first.__anext__()
+            other = await self.start_reading(ask("k"))
+            await first.aclose()
+            self.assertEqual((await other, self.tasks), (["a", "b"], [asyncio.current_task(), other]))
+            self.assertEqual(([word async for word in ask("k")], self.calls), (["a", "b"], 1))
+
+    async def test_reader_without_items_starts_again_if_the_first_is_cancelled(self):
+        ask = self.chat(Table())
+        first, other = await self.start_reading(ask("k")), await self.start_reading(ask("k"))
+        first.cancel()
+        self.say("a", None)
+        self.assertEqual((await other, self.calls), (["a"], 2))
+
+    async def test_reader_with_items_gets_an_error_if_the_first_is_cancelled(self):
+        ask = self.chat(Table(completed_ttl=LONG))
+        self.say("a")
+        first, other = await self.start_reading(ask("k")), await self.start_reading(ask("k"))
+        first.cancel()
+        with self.assertRaises(Cancelled):
+            await other
+        self.say("b", None)
+        self.assertEqual([word async for word in ask("k")], ["b"])
+
+    async def test_refresh_runs_in_the_readers_task(self):
+        ask = self.chat(Table(), ttl=LONG, renew_before=LONG)
+        self.say("old", None, "new", None)
+        self.assertEqual([word async for word in ask("k")] + [word async for word in ask("k")], ["old", "new"])
+        self.assertEqual(set(self.tasks), {asyncio.current_task()})
+
+
+if __name__ == "__main__":
+    unittest.main()

@@ -1,0 +1,219 @@
+"""Where refreshes of stale results run, how many run at a time, and ``renew``."""
+
+import asyncio
+import itertools
+import threading
+import unittest
+import warnings
+from unittest import mock
+
+from test_stale import LONG, InMemory, Query, renewals_end
+
+from onceflight import Table, dedupe
+from onceflight._common import loops
+from onceflight._table import background
+
+from stores import Sqlite, on_every_store
+from support import Thread, until, until_waiting
+
+ALWAYS_STALE = {"ttl": LONG, "renew_before": LONG}
+
+
+class Cases:
+    def decorated(self, fn, **options):
+        return dedupe(self.table(), key=lambda: "k", scope=self.key(), **options)(fn)
+
+    def test_foreground_refresh_runs_on_its_caller_while_others_get_the_old_result(self):
+        results = []
+
+        def query():
+            results.append(Thread(load).result() if results else "first")
+            return threading.get_ident(), len(results)
+
+        load = self.decorated(query, background=False, **ALWAYS_STALE)
+        me = threading.get_ident()
+        self.assertEqual([load(), load(), results], [(me, 1), (me, 2), ["first", (me, 1)]])
+
+    def test_foreground_refresh_runs_in_its_callers_task(self):
+        tasks = []
+
+        async def query():
+            tasks.append(asyncio.current_task())
+            if len(tasks) == 3:
+                raise OSError("no database")
+            return len(tasks)
+
+        async def main():
+            load = self.decorated(query, background=False, **ALWAYS_STALE)
+            self.assertEqual([await load() for _ in range(4)], [1, 2, 2, 4])
+            self.assertEqual(set(tasks), {asyncio.current_task()})
+
+        with self.assertLogs("onceflight"):
+            asyncio.run(main())
+
+    def test_failed_foreground_refresh_returns_the_old_result(self):
+        load = self.decorated(Query("old", OSError("no database"), "new"), background=False, **ALWAYS_STALE)
+        with self.assertLogs("onceflight") as log:
+            self.assertEqual([load(), load(), load()], ["old", "old", "new"])
+        self.assertIn("no database", str(log.output))
+
+    def test_uncacheable_refresh_leaves_the_old_result(self):
+        load = self.decorated(Query("old", iter([]), OSError()), background=False, **ALWAYS_STALE)
+        with self.assertLogs("onceflight"):
+            load(), load()
+            self.assertEqual(load(), "old")
+
+    def test_refresh_threads_are_bounded(self):
+        table, keys, query = self.table(), [self.key() for _ in range(5)], Query()
+        for key in keys:
+            table.run(key, lambda: "old", **ALWAYS_STALE)
+        with mock.patch.object(background, "_slots", threading.Semaphore(2)):
+            for batch in (keys, keys[2:]):
+                self.assertEqual({table.run(key, query, **ALWAYS_STALE) for key in batch}, {"old"})
+                self.assertEqual([thread.name for thread in threading.enumerate()].count("onceflight-renew"), 2)
+                query.answers.put("new"), query.answers.put("new")
+                renewals_end()
+        self.assertEqual(query.calls, 4)
+
+    def test_refresh_tasks_are_bounded(self):
+        table, keys = self.table(), [self.key() for _ in range(5)]
+
+        async def main():
+            gate = asyncio.Event()
+            for key in keys:
+                await table.aio.run(key, lambda: "old", **ALWAYS_STALE)
+                self.assertEqual(await table.aio.run(key, gate.wait, **ALWAYS_STALE), "old")
+            self.assertEqual(len(loops.tasks), 2)
+            gate.set()
+            await asyncio.gather(*loops.tasks)
+
+        with mock.patch.object(background, "_slots", threading.Semaphore(2)):
+            asyncio.run(main())
+            self.assertTrue(background._slots.acquire(blocking=False))
+
+    def test_refresh_that_ended_with_its_loop_is_repeated_in_the_foreground(self):
+        def close_without_cancelling(coroutine):
+            loop = asyncio.new_event_loop()
+            try:
+                return loop.run_until_complete(coroutine)
+            finally:
+                loop.close()
+
+        for run in (asyncio.run, close_without_cancelling):
+            numbers = itertools.count(1)
+
+            async def query():
+                if asyncio.current_task() in loops.tasks:
+                    await asyncio.Event().wait()
+                return next(numbers)
+
+            load = self.decorated(query, **ALWAYS_STALE)
+            with self.subTest(run.__name__), self.assertLogs("onceflight"):
+                self.assertEqual([run(load()), run(load())], [1, 1])
+                until(lambda: run(load()) == 2, "a refresh in the foreground")
+
+    def test_callers_get_the_old_result_during_and_after_a_failed_renew(self):
+        for options in ({}, {"stale_for": LONG}):
+            query = Query("old")
+            load = self.decorated(query, ttl=LONG, **options)
+            load()
+            renewal = Thread(load.renew)
+            until(lambda: query.calls == 2, "the renewal")
+            self.assertEqual(load(), "old")
+            query.answers.put(OSError("no database"))
+            self.assertRaises(OSError, renewal.result)
+            query.answers.put("new")
+            self.assertEqual([load(), load.renew(), load(), query.calls], ["old", "new", "new", 3])
+
+    def test_renew_that_was_overtaken_is_not_cached(self):
+        for overtake in ("forget", "renew"):
+            results = iter(["old", "outdated", "new"])
+
+            def query():
+                if (result := next(results)) == "outdated":
+                    Thread(getattr(load, overtake)).result()
+                return result
+
+            load = self.decorated(query, ttl=LONG)
+            self.assertEqual([load(), load.renew(), load()], ["old", "outdated", "new"])
+
+    def test_uncacheable_renew_leaves_the_old_result(self):
+        load = self.decorated(Query("old", iter("x")), ttl=LONG)
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")
+            self.assertEqual([load(), *load.renew(), load()], ["old", "x", "old"])
+
+    def test_failed_renew_of_coroutines_and_generators_leaves_the_old_result(self):
+        async def coroutine():
+            return query()
+
+        async def stream():
+            yield query()
+
+        async def read(items):
+            return (
+                [item async for item in await items] if asyncio.iscoroutine(items) else [item async for item in items]
+            )
+
+        for fn, get in (
+            (coroutine, asyncio.run),
+            (lambda: (yield query()), lambda items: list(items)[0]),
+            (stream, lambda items: asyncio.run(read(items))[0]),
+        ):
+            query = Query("old", OSError(), "new")
+            load = self.decorated(fn, ttl=LONG)
+            get(load())
+            self.assertRaises(OSError, lambda: get(load.renew()))
+            self.assertEqual([get(load()), get(load.renew()), get(load())], ["old", "new", "new"])
+
+
+class Memory(InMemory, Cases, unittest.TestCase):
+    def test_failing_refreshes_back_off(self):
+        query = Query("old", *[OSError("rate limit")] * 100)
+        load = self.decorated(query, background=False, **ALWAYS_STALE)
+        with self.assertLogs("onceflight"):
+            self.assertEqual({load() for _ in range(100)}, {"old"})
+        self.assertIn(query.calls, range(4, 50))
+
+    def test_oversized_refresh_leaves_the_old_result(self):
+        table = Table(completed_ttl=LONG, renew_before=LONG, max_completed_bytes=10_000)
+        table.run("k", lambda: "old")
+        self.assertEqual(table.run("k", lambda: bytes(20_000), background=False), bytes(20_000))
+        self.assertEqual(table.get("k"), "old")
+
+
+@on_every_store
+class Stores(Sqlite, Cases, unittest.TestCase):
+    def test_forget_in_another_process_discards_a_running_renew(self):
+        query, scope = Query("old"), self.key()
+        load, other = (dedupe(self.table(), key=lambda: "k", scope=scope)(query) for _ in range(2))
+        load()
+        renewal = Thread(load.renew)
+        until(lambda: query.calls == 2, "the renewal")
+        other.forget()
+        query.answers.put("outdated"), query.answers.put("new")
+        self.assertEqual([renewal.result(), load()], ["outdated", "new"])
+
+    def test_old_result_stays_while_renew_waits_for_a_running_refresh(self):
+        table, refresh = self.table(scope=self.key()), Query()
+        work = iter([lambda: "old", refresh, lambda: "new"])
+        load = dedupe(table, key=lambda: "k", scope="", **ALWAYS_STALE)(lambda: next(work)())
+        load.renew(), load()
+        until(lambda: refresh.calls, "the refresh")
+        renewal = Thread(load.renew)
+        until_waiting(table, 1)
+        self.assertEqual(load(), "old")
+        refresh.answers.put("outdated")
+        self.assertEqual(renewal.result(), "new")
+        with table.begin("k", **ALWAYS_STALE) as lead:
+            self.assertEqual(lead.stale().data, b'"new"')
+
+    def test_renew_outlasts_its_lease(self):
+        results = iter(["old", "new"])
+        table = self.table(lease=0.01, heartbeat=False)
+        load = dedupe(table, scope=self.key())(lambda: threading.Event().wait(0.1) or next(results))
+        self.assertEqual([load(), load.renew(), load()], ["old", "new", "new"])
+
+
+if __name__ == "__main__":
+    unittest.main()

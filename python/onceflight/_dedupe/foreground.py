@@ -1,0 +1,262 @@
+"""Generators with ``background=False``: the oldest reader of a stream runs the generator on its own thread or task.
+
+The *producer* is a generator that takes the steps of ``run``, and suspends after each item that it adds to the stream.
+It belongs to the stream, so the next reader resumes it when the oldest one leaves. Closing it abandons its lead.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import closing
+from threading import Lock, get_ident
+from typing import TYPE_CHECKING, Any, AsyncGenerator, Callable, Generator
+
+from .._common.loops import run_blocking
+from .._common.streams import END, TURN, Reader, Stream
+from .._objects import Outcome
+from .._table.aside import aside
+from .._table.run import CALL, Raised, Renew, Reply, Steps, steps
+from .._values.callee import is_time_limit
+from ..errors import CalleeFailed, WouldDeadlock
+from .generators import RECURSION, RESTART, Interrupted, Maker, Unfinished, _own, follow, join
+
+if TYPE_CHECKING:
+    from ..table import Table
+
+REFRESH: Any = object()
+"""A producer yields this before it refreshes a stale result, for which only its own reader is to wait."""
+
+RETRY_PAUSE = 0.001
+"""Seconds until a reader retries if another reader that joined on its thread is advancing the producer."""
+
+
+def read(table: Table, name: bytes, fn: Callable[[], Any], terms: dict[str, Any]) -> Generator[Any, None, None]:
+    item = RESTART
+    while item is RESTART:
+        reader, producer = _join(table, name, fn, terms, get_ident(), Producer.produce)
+        try:
+            while True:
+                if not reader.has_turn():
+                    item = run_blocking(follow(reader, terms["timeout"], False))
+                elif not producer.acquire(get_ident()):
+                    time.sleep(RETRY_PAUSE)
+                    continue
+                else:
+                    try:
+                        step = next(producer.steps, END)
+                        if step is not None and producer.reached(step):
+                            next(producer.steps, END)
+                    except BaseException as error:
+                        producer.fail(error)
+                        raise
+                    finally:
+                        producer.release()
+                    if step is REFRESH:
+                        yield from producer.cached
+                        return
+                    item = reader.take()
+                if item is END or item is RESTART:
+                    break
+                if item is not TURN:
+                    yield _own(item, terms)
+        finally:
+            if producer.is_left_by(reader):
+                producer.steps.close()
+
+
+async def read_async(
+    table: Table, name: bytes, fn: Callable[[], Any], terms: dict[str, Any]
+) -> AsyncGenerator[Any, None]:
+    item = RESTART
+    while item is RESTART:
+        reader, producer = _join(table, name, fn, terms, asyncio.current_task(), Producer.produce_async)
+        try:
+            while True:
+                if not reader.has_turn():
+                    item = await follow(reader, terms["timeout"], True)
+                elif not producer.acquire(asyncio.current_task()):
+                    await asyncio.sleep(RETRY_PAUSE)
+                    continue
+                else:
+                    try:
+                        step = await _advance(producer.steps)
+                        if step is not None and producer.reached(step):
+                            await _advance(producer.steps)
+                    except BaseException as error:
+                        producer.fail(error)
+                        raise
+                    finally:
+                        producer.release()
+                    if step is REFRESH:
+                        for item in producer.cached:
+                            yield item
+                        return
+                    item = reader.take()
+                if item is END or item is RESTART:
+                    break
+                if item is not TURN:
+                    yield _own(item, terms)
+        finally:
+            if producer.is_left_by(reader):
+                await producer.steps.aclose()
+
+
+async def _advance(producer: AsyncGenerator[Any, None]) -> Any:
+    try:
+        return await producer.__anext__()
+    except StopAsyncIteration:
+        return END
+
+
+def _join(
+    table: Table, name: bytes, fn: Callable[[], Any], terms: dict[str, Any], owner: object, start: Callable[..., Any]
+) -> tuple[Reader, Producer]:
+    reader = join(table, name, terms, owner)
+    producer = Producer(table, name, fn, terms, reader.stream)
+    producer.steps = start(producer)
+    if reader.stream.start(producer, finishes=False):
+        return reader, producer
+    producer.steps = None
+    return reader, reader.stream.maker
+
+
+class Producer(Maker):
+    def __init__(self, table: Table, name: bytes, fn: Callable[[], Any], terms: dict[str, Any], stream: Stream) -> None:
+        super().__init__(table, name, fn, terms, stream)
+        self.steps: Any = None
+        """The generator of ``produce`` or ``produce_async``."""
+        self.cached: Any = None
+        """The result of ``run``, once the producer has finished."""
+        self._running = Lock()
+
+    def acquire(self, runner: object) -> bool:
+        """Tries to get the exclusive right to advance the producer."""
+        if self._running.acquire(blocking=False):
+            self._me = runner
+            return True
+        if self._me == runner:
+            raise WouldDeadlock(RECURSION)
+        return False
+
+    def release(self) -> None:
+        self._me = None
+        self._running.release()
+
+    def reached(self, step: object) -> bool:
+        """Ends the stream after ``END`` or ``REFRESH``. Returns whether the producer has a refresh left to do."""
+        if self._stream.has_ended:
+            return False
+        if self.cached is not None:
+            self._end(self.cached)
+        else:  # Before a refresh, the other readers start again and get the old result.
+            self._stream.end(Interrupted())
+        return step is REFRESH
+
+    def fail(self, error: BaseException) -> None:
+        is_shared = isinstance(error, Exception) and not is_time_limit(error)
+        self._stream.end(error if is_shared else Interrupted())
+
+    def is_left_by(self, reader: Reader) -> bool:
+        """Closes the reader, and returns whether it was the last one, which has to close the producer."""
+        reader.close()
+        if not self._stream.is_abandoned or not self._running.acquire(blocking=False):
+            return False
+        self._stream.maker = END  # Without this reference cycle, the items are freed immediately.
+        return True
+
+    def produce(self) -> Generator[Any, None, None]:
+        table = self._table
+        while self.cached is None:
+            reply: Reply = [None]
+            try:
+                with closing(self._run_steps(reply, None)) as todo:
+                    for step in todo:
+                        if type(step) is Renew:
+                            yield REFRESH
+                            reply[0] = table._renew(step, lambda: list(self._fn()))
+                        elif step is not CALL:
+                            reply[0] = table._do(step)
+                        else:
+                            try:
+                                with closing(self._open_source()) as source:
+                                    for item in source:
+                                        if self._add(item):
+                                            self._forget()
+                                        yield None
+                            except Exception as error:
+                                if not is_time_limit(error):
+                                    reply[0] = Raised(error)
+                                    for settle in todo:
+                                        reply[0] = table._do(settle)
+                                raise
+                            reply[0] = self._items
+                            if self._items is None:  # The stream is too long to cache.
+                                break
+                self._finish_with(reply[0])
+            except (Unfinished, CalleeFailed) as error:
+                self._check(error)
+
+    async def produce_async(self) -> AsyncGenerator[Any, None]:
+        aio = self._table.aio
+
+        async def collect() -> list[Any]:
+            return [item async for item in self._fn()]
+
+        async def take(step: Any) -> Any:
+            return await aio._do(await aio._pump(), step, collect)  # The next reader may have another loop.
+
+        await aio._pump()  # This opens the table without blocking the loop.
+        while self.cached is None:
+            reply: Reply = [None]
+            try:
+                with closing(self._run_steps(reply, asyncio.current_task())) as todo:
+                    for step in todo:
+                        if type(step) is Renew:
+                            yield REFRESH
+                        if step is not CALL:
+                            reply[0] = await take(step)
+                            continue
+                        source = self._open_source()
+                        try:
+                            async for item in source:
+                                if self._add(item):
+                                    await aside(self._forget)
+                                yield None
+                                if source.ag_frame is None:  # The loop of an earlier reader has closed it.
+                                    return
+                        except Exception as error:
+                            if not is_time_limit(error):
+                                reply[0] = Raised(error)
+                                for settle in todo:
+                                    reply[0] = await take(settle)
+                            raise
+                        finally:
+                            await source.aclose()
+                        reply[0] = self._items
+                        if self._items is None:  # The stream is too long to cache.
+                            break
+                self._finish_with(reply[0])
+            except (Unfinished, CalleeFailed) as error:
+                self._check(error)
+
+    def _run_steps(self, reply: Reply, task: asyncio.Task[Any] | None) -> Steps:
+        table, terms = self._table, self._terms
+        name, ttl, valid = table._name(self._name), terms["ttl"], terms.get("valid")
+        request = table._ask_for(name, terms["timeout"], ttl, terms["lease"], terms.get("fingerprint"))
+        table._ask_to_renew(request, ttl, terms.get("stale_for"), terms.get("renew_before"), valid)
+        return steps(
+            table, name, self._fn, request, terms["serializer"], terms["copy"], reply, task, valid, background=False
+        )
+
+    def _open_source(self) -> Any:
+        leader = self._table._core.leading.get(self._table._name(self._name))
+        if leader is not None:
+            leader[:2] = 0, None  # Any reader may settle this lead, so a wait of this thread for it can end.
+        return super()._open_source()
+
+    def _finish_with(self, result: Any) -> None:
+        if self._has_run:
+            self.cached = ()
+        else:
+            self.cached = result.take() if type(result) is Outcome else result

@@ -1,0 +1,101 @@
+"""Runs refreshes of stale results on threads or tasks, up to a limit for the whole process."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+from contextlib import suppress
+from contextvars import copy_context
+from typing import TYPE_CHECKING, Any, Callable, Coroutine
+
+from .._common import fork, loops
+from ..outcome import STARTED, Grant
+
+if TYPE_CHECKING:
+    from .run import Renew
+
+LIMIT = 64
+
+logger = logging.getLogger("onceflight")
+
+_slots = threading.Semaphore(LIMIT)
+_tasks: dict[asyncio.Task[Any], tuple[Renew, Coroutine[Any, Any, object]]] = {}
+
+
+def refresh_on_thread(name: bytes, refresh: Callable[[], object], cancel: Callable[[], object]) -> None:
+    """Calls ``refresh`` on a new thread, or ``cancel`` if there is no capacity.
+
+    The process waits for the thread before it exits. Otherwise a short program would never get a new result.
+    """
+    slots = _slots  # A fork replaces the global.
+
+    def run() -> None:
+        try:
+            refresh()
+        except BaseException as error:
+            log_failure(name, error)
+        finally:
+            slots.release()
+
+    if not slots.acquire(blocking=False):
+        cancel()
+        return
+    try:
+        threading.Thread(target=copy_context().run, args=[run], name="onceflight-renew", daemon=False).start()
+    except RuntimeError as error:  # The process is out of threads. The next caller tries again.
+        slots.release()
+        cancel()
+        log_failure(name, error)
+
+
+def refresh_in_task(step: Renew, refresh: Callable[[], Coroutine[Any, Any, object]]) -> None:
+    if not _slots.acquire(blocking=False):
+        step.reply[0].let_go()
+        return
+    coroutine = refresh()
+    task = loops.start_task(coroutine)
+    _tasks[task] = step, coroutine
+    task.add_done_callback(_finish)
+
+
+def abandon_tasks_of_closed_loops() -> None:
+    """A loop that is closed without cancelling its tasks would keep their leads forever."""
+    for task in _tasks.copy():
+        if task.get_loop().is_closed():
+            loops.tasks.discard(task)
+            _finish(task)
+
+
+def _finish(task: asyncio.Task[Any]) -> None:
+    entry = _tasks.pop(task, None)
+    if entry is None:
+        return
+    step, coroutine = entry
+    _slots.release()
+    if task.done() and not task.cancelled():
+        if (error := task.exception()) is not None:
+            log_failure(step.name, error)
+        return
+    # The lead is abandoned even if the task never started, so that the next leader sees a lost attempt.
+    if step.reply and type(grant := step.reply[0]) is Grant:
+        grant.state = STARTED
+        grant.let_go()
+    with suppress(Exception):  # The work's cleanup may need the closed loop.
+        coroutine.close()
+    log_failure(step.name, "its task was cancelled, as at the end of an event loop")
+
+
+def log_failure(name: bytes, why: object) -> None:
+    key = name.decode(errors="backslashreplace")[:100]
+    trace = why if isinstance(why, BaseException) else None
+    logger.warning("the renewal of %r has failed, and the old result stays until its end: %s", key, why, exc_info=trace)
+
+
+def _after_fork() -> None:
+    global _slots
+    _slots = threading.Semaphore(LIMIT)
+    _tasks.clear()
+
+
+fork.in_child(_after_fork)
