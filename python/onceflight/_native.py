@@ -263,6 +263,7 @@ _PROTOTYPES: Dict[str, Tuple[Any, List[Any]]] = {
     "decline": (c_int32, [c_void_p, c_uint64]),
     "cancel_with": (c_int32, [c_void_p, c_uint64, c_int32, *_BYTES]),
     "abandon_with": (c_int32, [c_void_p, c_uint64, c_int32, *_BYTES]),
+    "fail_with": (c_int32, [c_void_p, c_uint64, c_int32, *_BYTES]),
     "renew": (c_int32, [c_void_p, c_uint64, c_uint64]),
     "checkpoint": (c_int32, [c_void_p, c_uint64, *_BYTES]),
     "followers": (c_uint64, [c_void_p, c_uint64]),

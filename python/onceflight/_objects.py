@@ -31,13 +31,14 @@ import logging
 import threading
 import time
 import weakref
+from sys import getsizeof
 from typing import Any, Dict, List, Optional, Tuple
 
 from ._common import fork as _fork
 from ._table.native_cache import ENTRY_SIZE, NativeCache
 from ._values.callee import check_shareable, used_up
 from ._values.copies import Copier, copier_of
-from ._values.sizes import Blocks, size_of
+from ._values.sizes import ATOMS, BLOCK, NO_BLOCKS, Blocks, size_of
 from .errors import NotKept, TooLarge
 
 INFINITE = float("inf")
@@ -162,23 +163,17 @@ class Objects:
                 if self._attached.get(key, 0) < lead:
                     self._attached[key] = lead
 
-    def detach(self, key: bytes, lead: int) -> bool:
-        """False: it was forgotten, or another leads."""
+    def detach(self, key: bytes, lead: int) -> None:
         with self._lock:
-            return self._detach(key, lead)
-
-    def _detach(self, key: bytes, lead: int) -> bool:
-        attached = self._attached.pop(key, 0)
-        if attached > lead and self._attached.get(key, 0) < attached:
-            self._attached[key] = attached
-        return attached == lead
+            if self._attached.get(key) == lead:  # else it was forgotten, or another leads
+                self._attached.pop(key, None)
 
     def settled(self, key: bytes, lead: int, outcome: Any, ttl_ms: int, fingerprint_len: int = 0) -> None:
         """The library has answered; ttl 0: it retains nothing."""
         try:
             if type(outcome) is not Outcome:
                 outcome = Outcome(lead, outcome, None)
-            if key in self.links:
+            if self.links and key in self.links:
                 self._hand_over(key, outcome)
             if ttl_ms or key in self.kept:
                 self._keep(key, outcome, ttl_ms / 1000, fingerprint_len)
@@ -207,14 +202,17 @@ class Objects:
             if not (self._at_most_once and self._measure(key, outcome, fingerprint_len)):
                 ttl = 0
         with self._lock:
-            if not self._detach(key, lead):
+            if self._attached.get(key) == lead:
+                self._attached.pop(key, None)
+            else:
                 ttl = 0
             kept = self.kept.get(key)
-            if kept is not None and (kept.lead > lead or (kept.lead < 0 and self.native.has(key, kept.lead))):
-                return
-            replaced = self._drop(key)  # user objects die outside the lock
+            if kept is not None:
+                if kept.lead > lead or (kept.lead < 0 and self.native.has(key, kept.lead)):
+                    return
+                self._drop(key)
             evicted = self._add(key, outcome, ttl) if ttl else None
-        del replaced
+        del kept  # user objects die outside the lock
         if evicted:
             self._warn_if_full(evicted)
 
@@ -242,17 +240,21 @@ class Objects:
 
     def _measure(self, key: bytes, outcome: Outcome, fingerprint_len: int) -> bool:
         """Sets the outcome's sizes, and returns whether it fits into the table."""
-        own = OVERHEAD + len(key)
-        outcome.native_size = ENTRY_SIZE + len(key) + fingerprint_len
-        most = self._max_bytes - own - outcome.native_size
+        length = len(key)
+        outcome.native_size = native_size = ENTRY_SIZE + length + fingerprint_len
+        most = self._max_bytes - OVERHEAD - length - native_size
+        if type(outcome.value) in ATOMS and (size := getsizeof(outcome.value)) < BLOCK:  # as size_of, without a call
+            outcome.size, outcome.blocks = size + OVERHEAD + length, NO_BLOCKS
+            return size <= most
         size, blocks = size_of(outcome.value, self._max_bytes)
         total = size + sum(blocks.values()) if blocks else size
-        # Under a limit that nobody has set, models stay loaded, and so does a row of a large matrix.
-        for views in (True, False) if self._is_default_limit and total > self._large else ():
-            size, blocks = size_of(outcome.value, self._max_bytes, objects=False, views=views)
-            if (total := size + sum(blocks.values())) <= most:
-                break
-        outcome.size, outcome.blocks = size + own, blocks
+        if total > self._large and self._is_default_limit:
+            # Under a limit that nobody has set, models stay loaded, and so does a row of a large matrix.
+            for views in (True, False):
+                size, blocks = size_of(outcome.value, self._max_bytes, objects=False, views=views)
+                if (total := size + sum(blocks.values())) <= most:
+                    break
+        outcome.size, outcome.blocks = size + OVERHEAD + length, blocks
         return total <= most
 
     def _add(self, key: bytes, outcome: Outcome, ttl: float) -> List[Outcome]:
@@ -261,15 +263,18 @@ class Objects:
         self.kept[key] = outcome
         self.bytes += outcome.size
         self._native_bytes += outcome.native_size
-        for address, size in outcome.blocks.items():
-            self._count(address, size, 1)
+        if outcome.blocks:
+            for address, size in outcome.blocks.items():
+                self._count(address, size, 1)
         heapq.heappush(self._due, (outcome.deadline, outcome.lead, key))
-        if len(self._due) > 2 * len(self.kept) + 64:
+        count = len(self.kept)
+        if len(self._due) > 2 * count + 64:
             self._due = [(o.deadline, o.lead, k) for k, o in self.kept.items()]
             heapq.heapify(self._due)
         evicted: List[Outcome] = []
-        while len(self.kept) > self._capacity and self._due:
+        while count > self._capacity and self._due:
             evicted += self._pop()
+            count = len(self.kept)
         while self.bytes + self._native_bytes > self._max_bytes and self._due:
             _, lead, oldest = self._due[0]
             self.native.remove(oldest, lead)  # the library counts only its own share, so it would keep the record

@@ -99,7 +99,8 @@ def dedupe(
         if own:
             table._functions[names.prefix] = names
         options: Dict[str, Any] = {"timeout": timeout, "ttl": ttl, "lease": lease, "serializer": serializer, "copy": copy}
-        options["background"] = background
+        if not background:  # A subclass's `run` may not know this option.
+            options["background"] = False
         ages = {"stale_for": stale_for, "renew_before": renew_before, "valid": valid}
         ages = {name: value for name, value in ages.items() if value is not None}
         if ages:

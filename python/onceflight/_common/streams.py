@@ -91,6 +91,7 @@ class Stream:
         self._trace: Optional[TracebackType] = None
         self._process = os.getpid()
         self._changed = Condition(_lock)
+        self._waiting = 0  # threads in `_wait`; without any, an item needs no notification
         self._wakers: Set[Callable[[], object]] = set()
 
     def start(self, maker: object, finishes: bool) -> bool:
@@ -168,7 +169,8 @@ class Stream:
                 _open.pop(self._key, None)
 
     def _notify(self) -> None:
-        self._changed.notify_all()
+        if self._waiting:
+            self._changed.notify_all()
         if not self._wakers:
             return
         for wake in self._wakers.copy():
@@ -177,7 +179,11 @@ class Stream:
 
     def _wait(self, is_there: Callable[[], bool], timeout: Optional[float]) -> None:
         with self._changed:
-            self._changed.wait_for(is_there, None if timeout is None or timeout > 1e9 else timeout)
+            self._waiting += 1
+            try:
+                self._changed.wait_for(is_there, None if timeout is None or timeout > 1e9 else timeout)
+            finally:
+                self._waiting -= 1
 
     async def _wait_async(self, is_there: Callable[[], bool], timeout: Optional[float]) -> None:
         if is_there():

@@ -132,7 +132,7 @@ class Producer(Maker):
 
     def acquire(self, runner: object) -> bool:
         """Tries to get the exclusive right to advance the producer."""
-        if self._running.acquire(blocking=False):
+        if self._running.acquire(False):
             self._me = runner
             return True
         if self._me == runner:

@@ -55,7 +55,7 @@ class Interrupted(Cancelled):
 def stream_key(table: Table, name: bytes, terms: Dict[str, Any]) -> Hashable:
     """Another payload has another stream, whose ``run`` gets Mismatch."""
     fingerprint = terms.get("fingerprint")
-    return table, name, None if fingerprint is None else table._name(fingerprint), terms["background"]
+    return table, name, None if fingerprint is None else table._name(fingerprint), terms.get("background")
 
 
 def read(table: Table, name: bytes, fn: Callable[[], Any], terms: Dict[str, Any]) -> Iterator[Any]:
@@ -259,7 +259,8 @@ class Maker:
 
     def _add(self, item: Any) -> bool:
         """Returns whether the stream has become too long with it."""
-        item = _own(item, self._terms)  # the generator may change it later
+        if self._terms["copy"]:  # the generator may change it later
+            item = copy.deepcopy(item)
         size, blocks = size_of(item, LONGEST)
         self._stream.add(item, size + sum(blocks.values()) if blocks else size)
         if self._items is None:

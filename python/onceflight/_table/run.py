@@ -91,6 +91,11 @@ class Raised(NamedTuple):
     is_of_batch: bool = False
     """The call had several keys, so even NothingHappened proves nothing about this one."""
 
+    @property
+    def has_effect(self) -> bool:
+        """Whether the work may have had an effect."""
+        return self.is_of_batch or not isinstance(self.error, NothingHappened)
+
 
 class Begin(NamedTuple):
     request: _native.Request
@@ -407,10 +412,12 @@ def _share_error(table: Base, grant: Grant, name: bytes, request: Optional[_nati
     core, number = grant.core, grant.event.lead
     outcome = table._objects.settling[number] = Outcome(number, None, raised.error)
     try:
-        if _abandons(table, grant, request, raised):
+        if table._holds and not raised.has_effect:  # `fail_with` would block the key.
+            code = quick.complete_for(core.pointer, number, RUN, bytes(grant.lead), NUMBER, 0)
+        elif raised.has_effect and request is not None and request.fingerprint is not None:  # See `_abandons`.
             code = quick.abandon_with(core.pointer, number, RUN, bytes(grant.lead), NUMBER)
         else:
-            code = quick.complete_for(core.pointer, number, RUN, bytes(grant.lead), NUMBER, 0)
+            code = quick.fail_with(core.pointer, number, RUN, bytes(grant.lead), NUMBER)
         if code == 0 or code == E_STALE:
             grant.settled()
     finally:
@@ -492,8 +499,7 @@ def _abandons(table: Base, grant: Grant, request: Optional[_native.Request], rai
     payload is tried again. After an earlier attempt it does, too: the next leader needs its number and its checkpoint.
     ``NothingHappened`` leaves the key as it was before the attempt.
     """
-    has_effect = raised.is_of_batch or not isinstance(raised.error, NothingHappened)
-    if has_effect and (table._holds or (request is not None and request.fingerprint is not None)):
+    if raised.has_effect and (table._holds or (request is not None and request.fingerprint is not None)):
         return True
     return _attempt(grant) > 1
 
