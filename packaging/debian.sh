@@ -2,7 +2,7 @@
 # Builds a Debian package of the program, the libraries and the headers: packaging/debian.sh BUILD_DIR [DIRECTORY]
 #
 # BUILD_DIR (target/release) holds what `cargo build --release --features cli` and `make lib` have built. The package goes to DIRECTORY, or to
-# BUILD_DIR. $CROSS_COMPILE, such as aarch64-linux-gnu-, names another processor.
+# BUILD_DIR. $CROSS_COMPILE, such as aarch64-linux-gnu-, names another processor, and $CARGO_BUILD_TARGET its Rust target.
 set -eu
 [ $# -ge 1 ] || { sed -n 2,5p "$0" >&2 && exit 2; }
 root=$(cd "$(dirname "$0")/.." && pwd)
@@ -16,7 +16,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 chmod 755 "$work"
-DESTDIR=$work "$root/packaging/install.sh" /usr "$from"
+DESTDIR=$work LIBDIR=lib "$root/packaging/install.sh" /usr "$from"
 # install -D makes the directories.
 put() { install -D -m "$1" "$root/$2" "$work/$3"; }
 "${CROSS_COMPILE:-}strip" --strip-unneeded -o "$work/program" "$from/onceflight"
@@ -28,6 +28,8 @@ put 644 packaging/onceflight.default etc/default/onceflight
 put 644 packaging/completion.bash usr/share/bash-completion/completions/onceflight
 put 644 LICENSE-MIT usr/share/doc/onceflight/LICENSE-MIT
 put 644 LICENSE-APACHE usr/share/doc/onceflight/LICENSE-APACHE
+"$root/packaging/notices.py" "$work/usr/share/doc/onceflight/THIRD-PARTY-NOTICES.txt" \
+    --package onceflight --package onceflight-c --features onceflight/cli
 put 644 packaging/onceflight.1 usr/share/man/man1/onceflight.1
 gzip -9n "$work/usr/share/man/man1/onceflight.1"
 

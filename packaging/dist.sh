@@ -59,10 +59,13 @@ release() (
     install -D -m 644 packaging/onceflight.1 "$work/$name/share/man/man1/onceflight.1"
     install -D -m 644 packaging/completion.bash "$work/$name/share/bash-completion/completions/onceflight"
     install -D -m 644 -t "$work/$name/share/doc/onceflight" LICENSE-MIT LICENSE-APACHE
+    packaging/notices.py "$work/$name/share/doc/onceflight/THIRD-PARTY-NOTICES.txt" --target "$target" \
+        --package onceflight --package onceflight-c --features onceflight/cli
 
     if [[ $target == *-gnu ]]; then
         "${build[@]}" --package onceflight-c
-        packaging/install.sh "$work/$name" "$from" >/dev/null
+        LIBDIR=lib packaging/install.sh "$work/$name" "$from" >/dev/null
+        export CARGO_BUILD_TARGET=$target # This selects the crates in the licence notices.
         packaging/debian.sh "$from" "$dist"
         ONCEFLIGHT_LIBRARY=$from/libonceflight.so _PYTHON_HOST_PLATFORM=linux-${target%%-*} sh python/build_wheel.sh "$work/wheel"
         mv "$work"/wheel/*.whl "$dist"

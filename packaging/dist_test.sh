@@ -69,6 +69,12 @@ c_program() {
         prints opened inside /user
 }
 
+# lists_crates DIRECTORY CRATE...: the licence notices in the new system name these crates.
+lists_crates() {
+    local crate
+    for crate in "${@:2}"; do grep "^$crate [0-9.]*: " "$root$1/THIRD-PARTY-NOTICES.txt" || return; done
+}
+
 check checksums env -C "$dist" sha256sum --check SHA256SUMS
 for archive in "$dist"/*.tar.gz; do
     name=$(basename "$archive" .tar.gz)
@@ -76,6 +82,7 @@ for archive in "$dist"/*.tar.gz; do
     processor=${target%%-*}
     new_system "$processor"
     tar -xzf "$archive" -C "$root/opt"
+    check "$target notices" lists_crates "/opt/$name/share/doc/onceflight" hyper ring
     check "$target run" runs_once "/opt/$name/bin/onceflight"
     check "$target proxy" inside "/opt/$name/bin/onceflight" proxy --demo-exit
     [[ $target == *-gnu ]] || continue
@@ -84,9 +91,11 @@ for archive in "$dist"/*.tar.gz; do
     check "$target static library" c_program "/opt/$name" -l:libonceflight.a $(cat packaging/static-libs)
     debian=${processor/x86_64/amd64}
     check "$target package" install_package "/dist/$(basename "$dist"/*_"${debian/aarch64/arm64}".deb)"
+    check "$target package's notices" lists_crates /usr/share/doc/onceflight hyper ring
     check "$target package's program" runs_once /usr/bin/onceflight
     check "$target package's library" c_program /usr -lonceflight
     check "$target wheel" install_wheel "/dist/$(basename "$dist"/*manylinux*_"$processor".whl)"
+    check "$target wheel's notices" lists_crates "$(cd "$root" && find . -type d -path '*/onceflight/_lib' -printf '/%P')" ring
     check "$target wheel's package" prints 'first first' inside /venv/bin/python3 -c "$python"
 done
 report

@@ -11,7 +11,7 @@ dist=$(cd "${1:-$here/dist}" && pwd)
 python=${PYTHON:-python3}
 
 if [ -z "${ONCEFLIGHT_LIBRARY:-}" ]; then
-    (cd "$here/.." && cargo build --release --package onceflight-c)
+    (cd "$here/.." && cargo build --locked --release --package onceflight-c)
     ONCEFLIGHT_LIBRARY=${CARGO_TARGET_DIR:-$here/../target}/release/libonceflight.so
 fi
 ONCEFLIGHT_LIBRARY=$(realpath "$ONCEFLIGHT_LIBRARY")
@@ -22,6 +22,8 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 trap 'exit 1' INT TERM
 cp -RL "$here/onceflight" "$here/pyproject.toml" "$here/setup.py" "$here/README.md" "$here"/LICENSE-* "$work"
+export ONCEFLIGHT_NOTICES="$work/notices.txt"
+"$python" "$here/../packaging/notices.py" "$ONCEFLIGHT_NOTICES" --package onceflight-c
 
 tools="import setuptools
 try:

@@ -5,7 +5,7 @@
 | in a clone | ``..`` |
 | in a source distribution | ``rust``, with a manifest that has no tests, examples or program |
 
-``ONCEFLIGHT_LIBRARY`` names a library that is built already.
+``ONCEFLIGHT_LIBRARY`` names a library that is built already, and ``ONCEFLIGHT_NOTICES`` its licence notices.
 """
 
 import json
@@ -14,6 +14,7 @@ import platform
 import re
 import shutil
 import subprocess
+import sys
 import sysconfig
 from pathlib import Path
 
@@ -35,10 +36,12 @@ NAME = "libonceflight.dylib" if platform.system() == "Darwin" else "liboncefligh
 SOURCE = ["Cargo.lock", "LICENSE-APACHE", "LICENSE-MIT", "build.rs", "capi", "packaging", "src"]
 
 
-def library() -> Path:
-    """The one that is named, or a new one."""
+def library(notices: Path) -> Path:
+    """Returns the library that is named, or builds one. Writes its licence notices to `notices`."""
     named = os.environ.get("ONCEFLIGHT_LIBRARY")
     if named:
+        if os.environ.get("ONCEFLIGHT_NOTICES"):
+            shutil.copyfile(os.environ["ONCEFLIGHT_NOTICES"], notices)
         return Path(named).resolve()
     root = next((root for root in (HERE / "rust", HERE.parent) if (root / "capi" / "Cargo.toml").exists()), None)
     if root is None:
@@ -46,7 +49,11 @@ def library() -> Path:
     if not shutil.which("cargo"):
         raise SystemExit("onceflight is built from Rust source, and there is no cargo: install Rust (https://rustup.rs)")
     build = ["cargo", "build", "--release", "--package", "onceflight-c", "--message-format=json-render-diagnostics"]
+    # In a source distribution, Cargo must remove the tests' dependencies from the lock file.
+    if root == HERE.parent:
+        build.append("--locked")
     told = subprocess.run(build, cwd=root, check=True, stdout=subprocess.PIPE).stdout
+    subprocess.run([sys.executable, root / "packaging" / "notices.py", notices, "--package", "onceflight-c"], check=True)
     built = [path for line in told.splitlines() for path in json.loads(line).get("filenames", [])]
     return next(Path(path) for path in built if path.endswith(NAME))
 
@@ -57,7 +64,7 @@ class Build(build_py):
         package = HERE / "onceflight" if self.editable_mode else Path(self.build_lib) / "onceflight"
         (package / "_lib").mkdir(parents=True, exist_ok=True)
         to = package / "_lib" / NAME
-        shutil.copyfile(library(), to)
+        shutil.copyfile(library(to.with_name("THIRD-PARTY-NOTICES.txt")), to)
         strip = os.environ.get("CROSS_COMPILE", "") + "strip"
         if shutil.which(strip):
             subprocess.run([strip, "-S", str(to)], check=True)
