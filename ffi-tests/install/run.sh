@@ -8,8 +8,10 @@ libraries=$(cd "${1:?where are the libraries?}" && pwd) || exit 2
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 prefix=$work/opt/onceflight home=$work/home moved=$work/moved
+home_lib=$home/lib/arch
+unset DESTDIR LIBDIR
 DESTDIR=$work "$root/packaging/install.sh" /opt/onceflight "$libraries" || exit 1
-"$root/packaging/install.sh" "$home" "$libraries" || exit 1
+LIBDIR=$home_lib "$root/packaging/install.sh" "$home" "$libraries" || exit 1
 mv "$prefix" "$moved" # a path that doesn't move with it is noticed
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' "$root/Cargo.toml" | head -n 1)
 soname=libonceflight.so.${version%%.*}
@@ -52,6 +54,16 @@ through_a_link() { # as /lib is one to /usr/lib
     mkdir "$work/system" && ln -s "$moved/lib" "$work/system/lib" && configure linked "" "$work/system" &&
         cmake --build "$work/linked" --target cpp && runs_shared "$work/linked/cpp"
 }
+cmake_honours_libdir() {
+    cmake -S "$here/program" -B "$work/libdir" -Donceflight_DIR="$home_lib/cmake/onceflight" &&
+        cmake --build "$work/libdir" --target shared && ldd "$work/libdir/shared" | grep "$home_lib/$soname"
+}
+
+# links_beside_rust LINKER ARCHIVE ARCHIVE: both archives contain Rust's standard library.
+links_beside_rust() {
+    # shellcheck disable=SC2046 # Each flag is a separate word.
+    built runs gcc -fuse-ld="$1" -I"$moved/include" "$here/second_library/user.c" "${@:2}" $(cat "$root/packaging/static-libs")
+}
 
 check "files in place" in_place
 check "nothing names the prefix" fails names_a_place
@@ -67,10 +79,16 @@ c=$here/program/user.c flags=(pkg-config --cflags --libs onceflight)
         gcc "$c" $("${flags[@]}" --static | sed 's/-lonceflight/-l:libonceflight.a/')
     check "a wholly static program" built runs gcc -static "$c" $("${flags[@]}" --static)
     # As the manual says, with nothing in the environment.
-    check "a program starts at once" built runs gcc "$c" $(PKG_CONFIG_LIBDIR=$home/lib/pkgconfig "${flags[@]}")
+    check "a program starts at once" built runs gcc "$c" $(PKG_CONFIG_LIBDIR=$home_lib/pkgconfig "${flags[@]}")
 }
+rustc --edition 2024 --crate-type staticlib -o "$work/libsecond.a" "$here/second_library/second.rs" || exit 1
+for linker in bfd lld; do
+    check "$linker, before another Rust archive" links_beside_rust $linker "$moved/lib/libonceflight.a" "$work/libsecond.a"
+    check "$linker, after another Rust archive" links_beside_rust $linker "$work/libsecond.a" "$moved/lib/libonceflight.a"
+done
 check "CMake shared, static, C++" by_cmake
 check "CMake without a version" configure any ""
 check "CMake through a link" through_a_link
+check "CMake with LIBDIR" cmake_honours_libdir
 check "CMake refuses a later version" fails configure refused 99.0
 report
