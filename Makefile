@@ -1,7 +1,8 @@
 # make help      this list
-# make lib       the C libraries, shared and static, in target/release
-# make header    include/onceflight.h anew from src/ffi
-# make install   headers, libraries, pkg-config and CMake files into PREFIX (/usr/local), under DESTDIR if given
+# make lib       the C libraries, shared and static, in target/release; FEATURES selects their contents (docs/c-install.md)
+# make install   headers, libraries, pkg-config and CMake files into PREFIX (/usr/local); takes FEATURES, LIBDIR and DESTDIR
+# make notices   the licence notices of the crates in the C libraries, in target/release; takes FEATURES
+# make header    regenerates the C headers in include/ from src/ffi
 # make wheel     the Python wheel, in python/dist
 # make package   a Debian package of the program, the libraries and the headers, in target/release
 # make dist      what a release has, in target/dist: archives, Debian packages, wheels, checksums; TARGETS names Rust's targets
@@ -13,31 +14,41 @@
 # make clean     everything that was built
 
 PREFIX ?= /usr/local
+LIBDIR ?= lib
 DESTDIR ?=
 CARGO ?= cargo
+# Only the command line sets FEATURES, because Portage exports an unrelated variable of that name.
+FEATURES = full
 TARGET = $(or $(CARGO_TARGET_DIR),target)
+C_PACKAGE = --package onceflight-c --no-default-features --features '$(FEATURES)'
 export BASE ?= HEAD~1
 
 help:
 	@sed -n '/^#/!q; s/^# //p' Makefile
 
 lib:
-	$(CARGO) build --release --package onceflight-c
+	$(CARGO) build --locked --release $(C_PACKAGE)
+
+# Under sudo, cargo is often not on the PATH. In that case this installs what `make lib` has built.
+install:
+	@if command -v $(CARGO) >/dev/null; then $(MAKE) lib; else test -e '$(TARGET)/release/libonceflight.so' || \
+	    { echo 'onceflight: cargo was not found and nothing is built: run `make lib` first' >&2; exit 1; }; fi
+	DESTDIR='$(DESTDIR)' LIBDIR='$(LIBDIR)' packaging/install.sh '$(PREFIX)' '$(TARGET)/release'
+
+notices:
+	CARGO='$(CARGO)' packaging/notices.py '$(TARGET)/release/THIRD-PARTY-NOTICES.txt' $(C_PACKAGE)
 
 header:
 	ONCEFLIGHT_HEADER_DIR='$(CURDIR)/include' $(CARGO) check --locked --no-default-features --features header
 
-# Root often has no cargo, as under sudo. Then this installs what `make lib` has built.
-install:
-	@if command -v $(CARGO) >/dev/null; then $(MAKE) lib; else test -e '$(TARGET)/release/libonceflight.so' || \
-	    { echo 'onceflight: no cargo here, and nothing built: run `make lib` first' >&2; exit 1; }; fi
-	DESTDIR='$(DESTDIR)' packaging/install.sh '$(PREFIX)' '$(TARGET)/release'
+# Python and the Debian package need the whole library.
+wheel package: override FEATURES = full
 
 wheel: lib
 	ONCEFLIGHT_LIBRARY='$(abspath $(TARGET))/release/libonceflight.so' sh python/build_wheel.sh
 
 package: lib
-	$(CARGO) build --release --features cli --bin onceflight
+	$(CARGO) build --locked --release --features cli --bin onceflight
 	packaging/debian.sh '$(TARGET)/release'
 
 dist:
@@ -51,4 +62,4 @@ clean:
 	$(CARGO) clean
 	rm -rf python/dist
 
-.PHONY: help lib header install wheel package dist test sanitize verify nightly soak clean
+.PHONY: help lib install notices header wheel package dist test sanitize verify nightly soak clean
