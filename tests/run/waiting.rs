@@ -19,6 +19,16 @@ fn wait_times_out_with_120_and_leaves_the_run_alone() {
 }
 
 #[test]
+fn wait_limits_waiting_for_a_failure_to_expire() {
+    let site = Site::new();
+    // A result that is about to expire is not dropped, because that could hit the next run.
+    site.run("--key short --ttl 15s", "exit 3").is(3, "");
+    site.run("--key short --retry-failed --wait 0", "true").is(120, "");
+    site.run("--key long --ttl 1h", "exit 3").is(3, "");
+    site.run("--key long --retry-failed --wait 0", "echo again").is(0, "again\n");
+}
+
+#[test]
 fn wait_does_not_limit_the_job() {
     Site::new().run("--wait 0", "sleep 0.2; echo done").is(0, "done\n").was_quiet();
 }

@@ -54,11 +54,15 @@ Backend headers:
   may have happened. The backend can decide whether a response is stored with
   Onceflight-Keep: yes, no, unknown, or a TTL such as 90s.
 
-Signals:
+Reload:
   SIGHUP reloads the certificates, the error page and the rules for identical
-  requests, and logs other changed flags, which need a restart. SIGTERM and
-  SIGINT finish the requests in flight and exit with 0. A second signal exits
-  immediately with 1.
+  requests, and logs other changed flags, which need a restart.
+
+Shutdown:
+  After SIGTERM or SIGINT, /healthz returns 503, and two phases follow:
+  --shutdown-delay-ms  keep serving until load balancers have noticed
+  --drain-ms           stop accepting, and finish the requests in flight
+  The proxy then exits with 0. A second signal exits immediately with 1.
 
 docs/slow-server.md explains which responses are shared, and docs/http.md
 which responses are stored for a key.";

@@ -8,6 +8,7 @@
 //! | `options.rs`, `period.rs` | the command line |
 //! | `slot.rs` | which record a command has, and in which store |
 //! | `wait.rs` | from the first claim until this process leads, or has shown another one's result |
+//! | `wait_timer.rs` | `--wait`, and the notice of a waiting command |
 //! | `retry.rs` | retries of the first contact with the store |
 //! | `lead.rs`, `lease.rs` | runs the job under a lease, and stores the result |
 //! | `job.rs`, `signals.rs`, `family.rs` | the job's processes, from their start to their end |
@@ -39,6 +40,7 @@ mod spool;
 mod system;
 mod taps;
 mod wait;
+mod wait_timer;
 
 use std::fs::File;
 use std::io::{self, Seek};

@@ -18,15 +18,13 @@ use super::output::Screen;
 use super::record::{Outcome, Run};
 use super::retry::ConnectRetry;
 use super::spool::SpoolReader;
+use super::wait_timer::WaitTimer;
 use super::{STORE_TIMEOUT, Slot, after};
 use crate::command;
 
 /// How often a follower reads a spool.
 const TICK: Duration = Duration::from_millis(20);
 const SELDOM: Duration = Duration::from_secs(1);
-
-/// How long a command waits before it tells a terminal where the job is running.
-const NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 /// The scope of the records that say who drops a result.
 const DROPPING: &str = "onceflight-run: dropping";
@@ -88,8 +86,8 @@ pub fn for_lead(
         pause: TICK,
         away_since: None,
         back_since: retry.has_retried().then(Instant::now),
-        deadline: options.wait.map(after),
-        notice_at: is_watched(options).then(|| after(NOTICE_DELAY)).filter(|_| !options.verbose),
+        is_blocked: false,
+        timer: WaitTimer::start(options),
     };
     loop {
         let pause = match caller.claim() {
@@ -106,7 +104,7 @@ pub fn for_lead(
             }
             Err(exit) => return Err(exit),
         };
-        let pause = pause.min(caller.check_timers()?);
+        let pause = pause.min(caller.check_timer()?);
         let before = std::time::SystemTime::now(); // it goes on while the machine sleeps
         caller.watch(after(pause))?;
         if before.elapsed().is_ok_and(|took| took > pause.saturating_add(options.lease / 4)) {
@@ -135,10 +133,10 @@ struct Caller<'c> {
     pause: Duration,
     away_since: Option<Instant>,
     back_since: Option<Instant>,
-    /// When `--wait` times out.
-    deadline: Option<Instant>,
-    /// When to tell the terminal where the job is running, unless that has been done.
-    notice_at: Option<Instant>,
+    /// The last claim found no run to follow, but a lost run or an outdated result that this
+    /// command may not replace yet.
+    is_blocked: bool,
+    timer: WaitTimer,
 }
 
 impl Caller<'_> {
@@ -150,10 +148,10 @@ impl Caller<'_> {
         let Self { slot: Slot { store, key }, options, .. } = *self;
         let is_live = |record: Record| record.lease_left.is_some_and(|left| !left.is_zero());
         let may_give_up = options.skip || options.wait.is_some();
-        if may_give_up && store.read(key, self.request_deadline())?.is_some_and(is_live) {
+        if may_give_up && store.read(key, self.deadline(STORE_TIMEOUT))?.is_some_and(is_live) {
             return Ok(());
         }
-        store.forget(key, self.request_deadline())?;
+        store.forget(key, self.deadline(STORE_TIMEOUT))?;
         (self.must_forget, self.following, self.spool) = (false, None, None);
         Ok(())
     }
@@ -164,23 +162,16 @@ impl Caller<'_> {
     }
 
     /// Returns the deadline for a request to the store, which `--wait` shortens for a follower.
-    fn request_deadline(&self) -> Instant {
-        self.limited(STORE_TIMEOUT)
+    fn deadline(&self, timeout: Duration) -> Instant {
+        after(if self.following.is_some() { self.timer.limit(timeout) } else { timeout })
     }
 
-    fn limited(&self, timeout: Duration) -> Instant {
-        let limit = self.deadline.filter(|_| self.following.is_some());
-        limit.map_or(after(timeout), |limit| after(timeout).min(limit.max(after(SELDOM))))
-    }
-
-    /// Enforces `--wait` and prints the waiting notice. Returns the time until either is due.
-    fn check_timers(&mut self) -> Result<Duration, NoLead> {
-        let now = Instant::now();
-        let Some(deadline) = self.deadline.filter(|_| self.following.is_some()) else {
-            return Ok(self.notify(now));
-        };
-        if now < deadline {
-            return Ok(self.notify(now).min(deadline - now));
+    /// Enforces `--wait`, and returns the longest pause that the timers allow.
+    fn check_timer(&mut self) -> Result<Duration, NoLead> {
+        let is_waiting = std::mem::take(&mut self.is_blocked) || self.following.is_some();
+        let pause = if is_waiting { self.timer.poll(self.run.as_ref()) } else { Some(SELDOM) };
+        if let Some(pause) = pause {
+            return Ok(pause);
         }
         if self.away_since.is_some() {
             self.withdraw();
@@ -188,19 +179,6 @@ impl Caller<'_> {
         let wait = humantime::format_duration(self.options.wait.unwrap_or_default());
         let run = named(self.run.as_ref());
         refuse(exit::WAIT_TIMEOUT, format!("timed out after waiting {wait} for {run}"))
-    }
-
-    /// Prints the waiting notice if it is due. Returns the time until it is.
-    fn notify(&mut self, now: Instant) -> Duration {
-        match (self.notice_at, &self.run) {
-            (Some(at), _) if now < at => return at - now,
-            (Some(_), Some(run)) => {
-                say(format_args!("waits for the run on {run}"));
-                self.notice_at = None;
-            }
-            _ => {}
-        }
-        Duration::MAX
     }
 
     fn claim(&mut self) -> Result<Step, NoLead> {
@@ -226,7 +204,7 @@ impl Caller<'_> {
         // Or the answer is a large result on a slow line.
         let time =
             self.away_since.map_or(time, |away| away.elapsed().clamp(time, STORE_TIMEOUT * 12));
-        let claimed = store.claim(key, &claim, self.limited(time))?;
+        let claimed = store.claim(key, &claim, self.deadline(time))?;
         let was_away = self.away_since.take().is_some();
         if was_away {
             self.back_since = Some(Instant::now());
@@ -238,7 +216,10 @@ impl Caller<'_> {
             Claimed::Lead(grant) => self.lead(&grant, was_away),
             Claimed::Completed(response) => self.show_result(&response),
             Claimed::InProgress { epoch, lease_left } => self.follow(epoch, lease_left),
-            Claimed::Unknown if is_lenient => Ok(Step::Again(SELDOM.min(options.lease / 4))),
+            Claimed::Unknown if is_lenient => {
+                self.is_blocked = true;
+                Ok(Step::Again(SELDOM.min(options.lease / 4)))
+            }
             Claimed::Unknown => self.after_loss(),
             Claimed::Mismatch => not_ours(),
         }
@@ -290,7 +271,7 @@ impl Caller<'_> {
         let is_replay = self.following.is_none();
         let is_retried = code != 0 && self.options.retry_failed && !run.at_most_once;
         if is_replay && (is_retried || run.is_before(self.options)) {
-            self.drop_result(&run)?;
+            self.is_blocked = !self.drop_result(&run)?;
             return Ok(Step::Again(TICK * 5));
         }
         if self.run.as_ref().is_some_and(|shown| shown.id != run.id) {
@@ -330,7 +311,8 @@ impl Caller<'_> {
     /// `--retry-failed`, if a command without it has stored a failure.
     ///
     /// A `forget` that came late would hit the next run. So only one command may forget this result, and only if it isn't about to expire.
-    fn drop_result(&self, old: &Run) -> Result<(), Error> {
+    /// Returns whether this command has dropped it.
+    fn drop_result(&self, old: &Run) -> Result<bool, Error> {
         let Slot { store, key } = self.slot;
         let enough = STORE_TIMEOUT * 3;
         let claim = command::claim_for(self.token, enough);
@@ -341,8 +323,9 @@ impl Caller<'_> {
             && record.expires_in.is_none_or(|left| left > enough)
         {
             store.forget(key, after(STORE_TIMEOUT))?;
+            return Ok(true);
         }
-        Ok(())
+        Ok(false)
     }
 
     fn follow(&mut self, epoch: u64, lease_left: Option<Duration>) -> Result<Step, NoLead> {
@@ -370,7 +353,7 @@ impl Caller<'_> {
             }
         }
         if self.news.is_none()
-            && let Ok(news) = store.listen(self.request_deadline())
+            && let Ok(news) = store.listen(self.deadline(STORE_TIMEOUT))
         {
             // The run may have ended before the subscription began.
             (self.news, pause) = (Some(news), TICK);
@@ -398,7 +381,7 @@ impl Caller<'_> {
     /// A run was lost. Its record says whether it may be repeated.
     fn after_loss(&mut self) -> Result<Step, NoLead> {
         self.end_with_spool()?;
-        let record = self.slot.store.read(&self.slot.key, self.request_deadline())?;
+        let record = self.slot.store.read(&self.slot.key, self.deadline(STORE_TIMEOUT))?;
         let is_lost = |record: &Record| {
             record.state == RecordState::InProgress && record.lease_left == Some(Duration::ZERO)
         };
@@ -423,7 +406,7 @@ impl Caller<'_> {
         Ok(self
             .slot
             .store
-            .read(&self.slot.key, self.request_deadline())?
+            .read(&self.slot.key, self.deadline(STORE_TIMEOUT))?
             .as_ref()
             .and_then(Run::of))
     }

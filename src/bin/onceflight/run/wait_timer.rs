@@ -1,0 +1,55 @@
+//! The timers of a command that waits for another run: `--wait`, and the notice on a terminal.
+
+use std::time::{Duration, Instant};
+
+use super::after;
+use super::exit::{is_watched, say};
+use super::options::Options;
+use super::record::Run;
+
+/// How long a command waits before it tells a terminal where the job is running.
+const NOTICE_DELAY: Duration = Duration::from_secs(1);
+
+/// A request to the store gets at least this long, even if `--wait` ends sooner.
+const MIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub struct WaitTimer {
+    deadline: Option<Instant>,
+    /// When the notice is due, unless it has been printed or is not wanted.
+    notice_at: Option<Instant>,
+}
+
+impl WaitTimer {
+    pub fn start(options: &Options) -> Self {
+        // `--verbose` reports each run immediately, so it needs no notice.
+        let wants_notice = is_watched(options) && !options.verbose;
+        Self {
+            deadline: options.wait.map(after),
+            notice_at: wants_notice.then(|| after(NOTICE_DELAY)),
+        }
+    }
+
+    /// Shortens the timeout of a request so that it does not outlast `--wait`.
+    pub fn limit(&self, timeout: Duration) -> Duration {
+        timeout.min(self.remaining().max(MIN_REQUEST_TIMEOUT))
+    }
+
+    /// Prints the notice about `run` if it is due. Returns how long the caller may sleep before the
+    /// next call, or `None` if `--wait` has timed out.
+    pub fn poll(&mut self, run: Option<&Run>) -> Option<Duration> {
+        let remaining = Some(self.remaining()).filter(|it| !it.is_zero())?;
+        match (self.notice_at.map(|at| at.saturating_duration_since(Instant::now())), run) {
+            (Some(Duration::ZERO), Some(run)) => {
+                say(format_args!("waits for the run on {run}"));
+                self.notice_at = None;
+            }
+            (Some(Duration::ZERO) | None, _) => {}
+            (Some(until_notice), _) => return Some(remaining.min(until_notice)),
+        }
+        Some(remaining)
+    }
+
+    fn remaining(&self) -> Duration {
+        self.deadline.map_or(Duration::MAX, |it| it.saturating_duration_since(Instant::now()))
+    }
+}
