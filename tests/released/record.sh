@@ -1,31 +1,45 @@
 #!/usr/bin/env bash
-# Builds 5f91736 from git, and records its interface and its stored formats: record.sh [interface | data]
+# Builds releases from git, and records the latest interface and their stored formats: record.sh [interface | data]
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 here=$PWD/tests/released
-release=5f91736
+latest=5f91736
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 python=$target/tools/bin/python
-
-# The release has its own target directory, because its C library would overwrite the current one.
-source=$target/release-$release
-if [[ ! -e $source ]]; then
-    mkdir -p "$source.partial"
-    git archive "$release" | tar -x -C "$source.partial"
-    mv "$source.partial" "$source"
-fi
-source=$(realpath "$source")
-in_release() { (cd "$source" && CARGO_TARGET_DIR=$source/target "$@"); }
 packages=(--locked --package onceflight --package onceflight-c --all-features)
-in_release cargo build "${packages[@]}" --lib --bins --test header
-scripts/tools.sh
-export ONCEFLIGHT_PROGRAM=$source/target/debug/onceflight ONCEFLIGHT_LIBRARY=$source/target/debug/libonceflight.so
-export PYTHONPATH=$source/python:$here/formats
 
+# Each release has its own target directory, because its C library would overwrite the current one.
+in_release() { (cd "$source" && CARGO_TARGET_DIR=$source/target "$@"); }
+
+# use_release COMMIT: builds it in `source`, and makes the following commands use its program, library and package.
+use_release() {
+    source=$target/release-$1
+    if [[ ! -e $source ]]; then
+        mkdir -p "$source.partial"
+        git archive "$1" | tar -x -C "$source.partial"
+        mv "$source.partial" "$source"
+    fi
+    source=$(realpath "$source")
+    in_release cargo build "${packages[@]}" --lib --bins --test header
+    export ONCEFLIGHT_PROGRAM=$source/target/debug/onceflight ONCEFLIGHT_LIBRARY=$source/target/debug/libonceflight.so
+    export PYTHONPATH=$source/python:$here/formats
+}
+
+# write COMMIT MODULE...: calls `write` in these modules of formats/.
+write() {
+    use_release "$1"
+    mkdir -p "$here/stored/$1"
+    for module in "${@:2}"; do
+        scripts/servers.sh run "$python" -c "import $module; $module.write('$1')"
+    done
+}
+
+scripts/tools.sh
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 if [[ ${1:-interface} == interface ]]; then
+    use_release $latest
     # For documentation tests, cargo passes the compiled crate and its dependencies to rustdoc.
     printf '#!/bin/sh\nprintf "%%s\\n" "$@" >"%s"\n' "$work/arguments" >"$work/rustdoc"
     chmod +x "$work/rustdoc"
@@ -38,11 +52,8 @@ if [[ ${1:-interface} == interface ]]; then
 fi
 
 if [[ ${1:-data} == data ]]; then
-    mkdir -p "$here/stored/$release"
-    subjects=(program sessions tables views)
-    for subject in "${subjects[@]}"; do
-        scripts/servers.sh run "$python" -c "import $subject; $subject.write('$release')"
-    done
-    # The release must pass the checks that later versions have to pass.
-    scripts/servers.sh run "$python" -m unittest "${subjects[@]}"
+    write d6d4f8b program views
+    write 5f91736 program sessions tables views
+    # The latest release must pass the checks that later versions have to pass.
+    scripts/servers.sh run "$python" -m unittest program sessions tables views
 fi

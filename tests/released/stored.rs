@@ -144,9 +144,9 @@ fn responses_of_the_proxy() {
     run("python3", &[&script[..], &[env!("CARGO_BIN_EXE_onceflight")]].concat());
 }
 
-/// `run.sh` checks the other formats of 5f91736, which need the C library.
+/// `run.sh` checks the other fixtures of later releases, which need the C library.
 #[test]
-fn jobs_and_proxy_records_of_5f91736_are_read() {
+fn jobs_and_proxy_records_of_later_releases_are_read() {
     let program = concat!("ONCEFLIGHT_PROGRAM=", env!("CARGO_BIN_EXE_onceflight"));
     let modules = "PYTHONPATH=tests/released/formats";
     run("env", &[program, modules, "python3", "-m", "unittest", "program"]);

@@ -123,29 +123,35 @@ def write_orders(store: Sqlite) -> str:
         callers = [ADA, {"Cookie": "sid=ada"}, {}]
         for number, caller in enumerate(callers):
             assert old.order(uuid(number), caller) == old.order("7", caller) == "201 old"
-    with proxy(store, b"old", "--take-over") as old:
-        # Bob retries a UUID that failed for Ada, so the record has Ada's fingerprint and Bob's response.
-        assert old.order(uuid(3), ADA, 502) == "502 old"
-        assert old.order(uuid(3), BOB) == "201 old"
     with proxy(store, b"old", *SESSION) as old:
         assert old.order("8", {"Cookie": "sid=ada; theme=dark"}) == "201 old"
         with closing(old.send("login", {}, 200, "/login")) as connection:
             cookies = connection.getresponse().headers.get_all("Set-Cookie") or []
         client_id = next(it.partition(";")[0] for it in cookies if re.match("onceflight(?!-first-)", it))
         assert old.order("9", {"Cookie": f"sid=first; {client_id}"}) == "201 old"
+    return client_id
+
+
+def write_failed_orders(store: Sqlite) -> None:
+    with proxy(store, b"old", "--take-over") as old:
+        # Bob retries a UUID that failed for Ada, so the record has Ada's fingerprint and Bob's response.
+        assert old.order(uuid(3), ADA, 502) == "502 old"
+        assert old.order(uuid(3), BOB) == "201 old"
     with proxy(store, b"old", "--at-most-once") as old:
         connection = old.send(uuid(4), ADA, "never", "/orders")
         assert old.backend.has_request.wait(PATIENCE)
     connection.close()
-    return client_id
 
 
 def write(release: str) -> None:
     with closing(Sqlite()) as store:
-        write_jobs(store)
-        store.save(f"{release}/jobs", user=getpass.getuser())
-    with closing(Sqlite()) as store:
-        store.save(f"{release}/proxy", client_id=write_orders(store))
+        client_id = write_orders(store)
+        write_failed_orders(store)
+        store.save(f"{release}/proxy", client_id=client_id)
+    if release != "d6d4f8b":  # It had no command `run`.
+        with closing(Sqlite()) as store:
+            write_jobs(store)
+            store.save(f"{release}/jobs", user=getpass.getuser())
 
 
 class Case(unittest.TestCase):
@@ -189,7 +195,7 @@ class Jobs(Case):
 
 
 class Orders(Case):
-    fixture = "5f91736/proxy"
+    fixture, has_notes = "5f91736/proxy", True
 
     def test_uuid_is_replayed_to_its_caller_alone(self) -> None:
         with proxy(self.store, b"new") as new:
@@ -216,10 +222,25 @@ class Orders(Case):
             self.assertEqual(new.order("9", {"Cookie": f"sid=first; {self.notes['client_id']}"}), "201 old")
             self.assertEqual(new.order("9", {"Cookie": "sid=first"}), "201 new")
 
-    def test_lost_request_is_listed_with_its_note_and_not_repeated(self) -> None:
+    def test_lost_request_is_listed_and_not_repeated(self) -> None:
         _, listing, _ = call(self.store, "inspect", "--unknown")
-        [line] = listing.decode().splitlines()
-        self.assertIn(uuid(4), line)
-        self.assertIn("shop.example/orders", line)
+        [line] = [line for line in listing.decode().splitlines() if uuid(4) in line]
+        self.assertEqual("shop.example/orders" in line, self.has_notes, line)
         with proxy(self.store, b"new", "--at-most-once") as new:
             self.assertEqual(new.order(uuid(4), ADA), "409 outcome-unknown")
+
+
+class OrdersOfD6d4f8b(Orders):
+    """That release stored a UUID under its caller's name, like any other key, and wrote no notes."""
+
+    fixture, has_notes = "d6d4f8b/proxy", False
+
+    def test_uuid_is_replayed_to_its_caller_alone(self) -> None:
+        with proxy(self.store, b"new") as new:
+            for number, caller in enumerate([ADA, {"Cookie": "sid=ada"}, {}]):
+                self.assertEqual(new.order(uuid(number), caller), "201 old")
+            self.assertEqual(new.order(uuid(0), BOB), "201 new")
+
+    def test_retried_uuid_is_replayed_to_the_caller_that_succeeded(self) -> None:
+        with proxy(self.store, b"new") as new:
+            self.assertEqual(new.order(uuid(3), BOB), "201 old")

@@ -65,24 +65,23 @@ def flask_shop(url: str, label: str, after_work: Callable[[], object] = lambda: 
 
 @contextmanager
 def django_shop(store: Sqlite, label: str) -> Iterator[Post]:
-    """Django can be configured only once in a process."""
     import django
     from django.conf import settings
     from django.db import connections
     from django.http import HttpResponse
-    from django.test import Client
+    from django.test import Client, override_settings
     from django.urls import path
 
-    urls = ModuleType("urls")
-    settings.configure(
-        ALLOWED_HOSTS=["*"],
-        DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": store.path}},
-        INSTALLED_APPS=["onceflight.django"],
-        MIDDLEWARE=["onceflight.django.IdempotencyMiddleware"],
-        ROOT_URLCONF=urls,
-        SECRET_KEY="test",
-    )
-    django.setup()
+    if not settings.configured:
+        settings.configure(
+            ALLOWED_HOSTS=["*"],
+            DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3"}},
+            INSTALLED_APPS=["onceflight.django"],
+            MIDDLEWARE=["onceflight.django.IdempotencyMiddleware"],
+            SECRET_KEY="test",
+        )
+        django.setup()
+    settings.DATABASES["default"]["NAME"] = store.path
     from onceflight.django import once
 
     @once
@@ -93,6 +92,7 @@ def django_shop(store: Sqlite, label: str) -> Iterator[Post]:
     def pay(request, order):
         return HttpResponse(label, status=201)
 
+    urls = ModuleType("urls")
     urls.urlpatterns = [path("django/orders", orders), path("django/pay/<order>", pay)]
 
     def post(path: str, key: str, user: str) -> str:
@@ -100,7 +100,8 @@ def django_shop(store: Sqlite, label: str) -> Iterator[Post]:
         response = Client().post(f"/django{path}", {"item": "tea"}, "application/json", headers=headers)
         return summary(response.status_code, response.content)
 
-    yield post
+    with override_settings(ROOT_URLCONF=urls):
+        yield post
     connections.close_all()
 
 
@@ -165,7 +166,7 @@ def write(release: str) -> None:
             in_child(partial(write_responses, partial(flask_shop, url, "old")))
             for path in ("/committed", "/uncommitted", "/repeatable"):
                 in_child(partial(crash_in_view, url, path), crashes=True)
-            for path in ("/atomic", "/declined"):
+            for path in ("/atomic", "/declined") if release != "d6d4f8b" else ():  # That release had no marks.
                 in_child(partial(crash_after_last_commit, url, path), crashes=True)
             for shop in (django_shop, fastapi_shop) if kind is Sqlite else ():
                 in_child(partial(write_responses, partial(shop, store, "old")))
@@ -174,6 +175,7 @@ def write(release: str) -> None:
 
 class Checks:
     kind: type[Sqlite | Postgres | Mysql]
+    release: str
 
     @classmethod
     def setUpClass(cls) -> None:
@@ -181,25 +183,19 @@ class Checks:
         cls.addClassCleanup(logging.disable, logging.NOTSET)
         cls.store = cls.kind()
         cls.addClassCleanup(cls.store.close)
-        cls.store.load("5f91736/views")
+        cls.store.load(f"{cls.release}/views")
 
     def post(self, path: str, key: str = "7", user: str = "ada") -> str:
         with flask_shop(self.store.sqlalchemy_url, "new") as post:
             return post(path, key, user)
 
     def test_responses_are_replayed(self) -> None:
-        for path, key in [*COMPLETED, ("/orders", UUID.upper())]:
+        for path, key in COMPLETED:
             self.assertEqual(self.post(path, key), "201 old")
 
     def test_client_key_belongs_to_its_user_and_route_key_to_all(self) -> None:
         self.assertEqual(self.post("/orders", user="bob"), "201 new")
         self.assertEqual(self.post("/pay/7", user="bob"), "409")
-
-    def test_mark_with_response_is_replayed(self) -> None:
-        self.assertEqual(self.post("/atomic"), "201 old")
-
-    def test_mark_of_declined_request_frees_the_key(self) -> None:
-        self.assertEqual(self.post("/declined"), "201 new")
 
     def test_repeatable_view_without_mark_is_executed_again(self) -> None:
         self.assertEqual(self.post("/repeatable"), "201 new")
@@ -210,30 +206,61 @@ class Checks:
         self.addCleanup(engine.dispose)
         with Session(engine) as session, session.begin():
             outcomes = unknown_outcomes(session)
+            has_marks = isinstance(self, MarkChecks)
             self.assertEqual(
                 {outcome.request: outcome.has_committed for outcome in outcomes},
-                {"POST /committed, user ada": True, "POST /uncommitted, user ada": False},
+                {"POST /committed, user ada": has_marks, "POST /uncommitted, user ada": False},
             )
             for outcome in outcomes:
-                self.assertTrue(decide(session, outcome, happened=outcome.has_committed))
+                self.assertTrue(decide(session, outcome, happened="/committed" in outcome.request))
         self.assertEqual([self.post("/committed"), self.post("/uncommitted")], ["409", "201 new"])
 
 
-class InSqlite(Checks, unittest.TestCase):
-    kind = Sqlite
+class MarkChecks:
+    """Commit marks and second names are new in 5f91736."""
 
+    def test_uuid_is_found_in_either_case(self) -> None:
+        self.assertEqual(self.post("/orders", UUID.upper()), "201 old")
+
+    def test_mark_with_response_is_replayed(self) -> None:
+        self.assertEqual(self.post("/atomic"), "201 old")
+
+    def test_mark_of_declined_request_frees_the_key(self) -> None:
+        self.assertEqual(self.post("/declined"), "201 new")
+
+
+class FrameworkChecks:
     def test_django_and_fastapi_replay_their_responses(self) -> None:
         for shop in (django_shop, fastapi_shop):
             with shop(self.store, "new") as post:
                 for path, key in COMPLETED:
                     self.assertEqual(post(path, key, "ada"), "201 old")
-                # Only the UUID's second name leads a caller with a renewed token to the record.
+
+
+class InSqlite(Checks, MarkChecks, FrameworkChecks, unittest.TestCase):
+    kind, release = Sqlite, "5f91736"
+
+    def test_uuid_is_found_by_its_second_name_after_a_token_renewal(self) -> None:
+        for shop in (django_shop, fastapi_shop):
+            with shop(self.store, "new") as post:
                 self.assertEqual(post("/orders", UUID, "renewed token"), "409")
 
 
-class InPostgres(Checks, unittest.TestCase):
-    kind = Postgres
+class InPostgres(Checks, MarkChecks, unittest.TestCase):
+    kind, release = Postgres, "5f91736"
 
 
-class InMysql(Checks, unittest.TestCase):
-    kind = Mysql
+class InMysql(Checks, MarkChecks, unittest.TestCase):
+    kind, release = Mysql, "5f91736"
+
+
+class InSqliteOfD6d4f8b(Checks, FrameworkChecks, unittest.TestCase):
+    kind, release = Sqlite, "d6d4f8b"
+
+
+class InPostgresOfD6d4f8b(Checks, unittest.TestCase):
+    kind, release = Postgres, "d6d4f8b"
+
+
+class InMysqlOfD6d4f8b(Checks, unittest.TestCase):
+    kind, release = Mysql, "d6d4f8b"
