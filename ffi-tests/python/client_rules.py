@@ -331,6 +331,7 @@ class Rules(Adapters):
         with mock.patch("onceflight._client.attempts.WAIT", 0.1):
             client = self.client(wait=0.1)
             clicks = [self.pool.submit(client.send, "POST", self.server.url, content=b"100") for _ in range(2)]
+            self.until(lambda: self.coalesce_of(client).table.stats().waiting)
             with self.assertRaises(futures.TimeoutError):
                 wait_for_one(clicks, 0.5)
             self.server.answer(201, b"paid")
