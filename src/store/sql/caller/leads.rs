@@ -124,6 +124,38 @@ pub(super) struct Put<'a> {
     pub ttl: Option<Duration>,
 }
 
+impl Wish {
+    fn claim(&self) -> Claim<'_> {
+        Claim {
+            token: self.token,
+            fingerprint: self.fingerprint.as_deref(),
+            // If a transaction commits its claim and no end, the lead is silent at once.
+            lease: Some(self.lease.unwrap_or_default()),
+            keep: None,
+            take_over: false,
+            watch: false,
+            following: None,
+        }
+    }
+}
+
+impl Signpost {
+    /// Returns the outcome for a caller whose signpost `post` points to the record `first`, or
+    /// `None` if that record belongs to another verified user.
+    fn outcome(&self, post: &Stored, id: RecordId, first: &Stored) -> Option<Outcome> {
+        let (owner, user) = (&post.checkpoint, &self.user);
+        match first.state {
+            _ if !owner.is_empty() && !user.is_empty() && owner != user => None,
+            2 => {
+                let response = Response::new(first.status, &first.body);
+                Some(Outcome::Completed { response, is_by_signpost: true })
+            }
+            _ if first.is_live => Some(Outcome::InProgress),
+            _ => Some(Outcome::Silent { id, epoch: first.held.epoch }),
+        }
+    }
+}
+
 impl Lead {
     pub fn mark_name(&self) -> RecordKey {
         RecordKey::new(MARKS, format!("{} {}", self.id, self.held.epoch)).expect("a short scope")
@@ -136,16 +168,7 @@ impl Lead {
 
 impl Caller {
     pub(super) async fn claim(&self, wish: &Wish) -> Result<Outcome, Error> {
-        let claim = Claim {
-            token: wish.token,
-            fingerprint: wish.fingerprint.as_deref(),
-            // If a transaction commits its claim and no end, the lead is silent at once.
-            lease: Some(wish.lease.unwrap_or_default()),
-            keep: None,
-            take_over: false,
-            watch: false,
-            following: None,
-        };
+        let claim = wish.claim();
         let checkpoint =
             [&[if wish.is_repeatable { REPEATABLE } else { HELD }], &*wish.note].concat();
         let asked = SqlClaim { key: &wish.key, claim: &claim, checkpoint: Some(&checkpoint) };
@@ -185,6 +208,30 @@ impl Caller {
         Ok(Outcome::Lead(lead))
     }
 
+    /// Returns the outcome that a claim would have, without writing or locking anything. `None`
+    /// means that the claim would lead.
+    pub(super) async fn find(&self, wish: &Wish) -> Result<Option<Outcome>, Error> {
+        let id = wish.key.id();
+        let asked = SqlClaim { key: &wish.key, claim: &wish.claim(), checkpoint: None };
+        if let Some((claimed, row)) = self.answer_without_lock(asked).await? {
+            let cells = Cells { row: &row.unwrap_or_default(), id };
+            return Ok(Some(match claimed {
+                Claimed::Completed(response) => {
+                    Outcome::Completed { response, is_by_signpost: false }
+                }
+                Claimed::Unknown => Outcome::Silent { id, epoch: cells.number(column::EPOCH)? },
+                Claimed::Lead(_) => return Ok(None),
+                Claimed::InProgress { .. } => Outcome::InProgress,
+                Claimed::Mismatch => Outcome::Mismatch,
+            }));
+        }
+        let Some(signpost) = &wish.signpost else { return Ok(None) };
+        let name = RecordKey::new(SIGNPOSTS, &signpost.key)?;
+        let Some(post) = self.read(name.id(), "").await? else { return Ok(None) };
+        let target = self.target_of(&post, id).await?;
+        Ok(target.and_then(|(id, first)| signpost.outcome(&post, id, &first)))
+    }
+
     /// Claims in the order that suits the database. `is_within`: the transaction goes on with the work.
     async fn judged(
         &self,
@@ -214,8 +261,13 @@ impl Caller {
         SqlClaim { key, claim, .. }: SqlClaim<'_>,
     ) -> Result<Option<claim::Judged<Row>>, Error> {
         let id = key.id();
-        let params =
-            [("id", (&id.0).into()), ("scope", key.scope().into()), ("key", key.key().into())];
+        let params = [
+            ("id", (&id.0).into()),
+            ("scope", key.scope().into()),
+            ("key", key.key().into()),
+            ("token", (&claim.token.0).into()),
+            ("follows", false.into()),
+        ];
         let Some(row) = self.statement(SqlStatement::Find, &params).await?.rows.pop() else {
             return Ok(None);
         };
@@ -245,28 +297,25 @@ impl Caller {
         let put = Put { name, status: 0, body: &lead.id.0, checkpoint: user, ttl };
         while !self.put(lead, &put).await? {
             let Some(post) = self.read(name.id(), "").await? else { continue };
-            let named = post.body.as_slice().try_into().map(RecordId);
-            if let Some(id) = named.ok().filter(|id| *id != lead.id)
-                && let Some(first) = self.read(id, "").await?
-                && matches!(first.state, 1 | 2)
-                && !first.is_expired
-            {
-                let is_anothers =
-                    !post.checkpoint.is_empty() && !user.is_empty() && post.checkpoint != user;
-                return Ok(match first.state {
-                    _ if is_anothers => None,
-                    2 => {
-                        let response = Response::new(first.status, &first.body);
-                        Some(Outcome::Completed { response, is_by_signpost: true })
-                    }
-                    _ if first.is_live => Some(Outcome::InProgress),
-                    _ => Some(Outcome::Silent { id, epoch: first.held.epoch }),
-                });
+            if let Some((id, first)) = self.target_of(&post, lead.id).await? {
+                return Ok(signpost.outcome(&post, id, &first));
             }
             // By its token: another lead may have taken it meanwhile, also one of the record that it names.
             self.drop_row(name, &lead.with_token(post.held.token)).await?;
         }
         Ok(None)
+    }
+
+    /// Returns the record that a signpost points to, unless it is `own`, released or expired.
+    async fn target_of(
+        &self,
+        post: &Stored,
+        own: RecordId,
+    ) -> Result<Option<(RecordId, Stored)>, Error> {
+        let named = post.body.as_slice().try_into().map(RecordId);
+        let Some(id) = named.ok().filter(|id| *id != own) else { return Ok(None) };
+        let found = self.read(id, "").await?;
+        Ok(found.filter(|it| matches!(it.state, 1 | 2) && !it.is_expired).map(|it| (id, it)))
     }
 
     /// Gives back what a claim may have got whose answer was lost.

@@ -5,11 +5,13 @@
 //! | `verbs.rs` | the names of the steps, their arguments and their results |
 //! | `leads.rs` | a lead from its claim to its end |
 //! | `staff.rs` | what people do about leads that have fallen silent, and about kept answers |
+//! | `aux_rows.rs` | auxiliary rows that a caller stores beside its records |
 //! | `tables.rs` | finds and makes the tables |
 //! | `query.rs` | makes a text that every driver takes |
 //!
 //! Each store has a `dialect.rs` with what its database says in its own way.
 
+mod aux_rows;
 mod leads;
 mod query;
 mod staff;

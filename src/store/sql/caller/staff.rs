@@ -133,6 +133,31 @@ impl Caller {
         Ok(self.query(REPLACE, b"", &params).await?.count)
     }
 
+    /// Returns the note that a lead was claimed with, or nothing if the record is gone.
+    pub(super) async fn note(&self, id: RecordId) -> Result<Vec<u8>, Error> {
+        let checkpoint = self.read(id, "").await?.map(|it| it.checkpoint).unwrap_or_default();
+        Ok(checkpoint.get(1..).unwrap_or_default().into())
+    }
+
+    /// Returns the keys of the completed records in `scope` that end with `suffix`.
+    pub(super) async fn completed(
+        &self,
+        scope: &[u8],
+        suffix: &[u8],
+    ) -> Result<Vec<Vec<u8>>, Error> {
+        const COMPLETED: &str = "SELECT id, {key} FROM {records} WHERE scope = :scope AND state = 2
+            AND substr({key}, length({key}) + 1 - length(:suffix)) = :suffix";
+        let params = [("scope", scope.into()), ("suffix", suffix.into())];
+        let rows = self.query(COMPLETED, b"", &params).await?.rows;
+        rows.iter().map(|row| Ok(Cells { row, id: id_at(row, 0)? }.bytes(1)?.into())).collect()
+    }
+
+    /// Removes a completed record, so that the next claim leads. Returns whether there was one.
+    pub(super) async fn release(&self, id: RecordId) -> Result<bool, Error> {
+        const RELEASE: &str = "{cancel} WHERE id = :id AND state = 2";
+        Ok(self.query(RELEASE, b"", &[("id", (&id.0).into())]).await?.count == 1)
+    }
+
     /// Drops all records, as between two tests.
     pub(super) async fn empty(&self) -> Result<(), Error> {
         self.query("DELETE FROM {records}", b"", &[]).await.map(drop)

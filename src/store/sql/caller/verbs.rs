@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::leads::{End, Lead, Outcome, Signpost, Wish};
+use super::leads::{End, Lead, Outcome, Put, Signpost, Wish};
 use super::staff::Recovered;
 use super::{Caller, NamedValues, Running, SqlValue, named, tables};
 use crate::error::{Error, ErrorKind};
@@ -11,19 +11,25 @@ use crate::store::{Held, RecordId, RecordKey, Response, Token};
 /// Reads the arguments, and returns the steps, which haven't begun.
 pub(super) type Verb = fn(Caller, &mut Arguments) -> Result<Running, Error>;
 
-const VERBS: [(&str, Verb); 13] = [
+const VERBS: [(&str, Verb); 19] = [
     ("tables", |db, _| nothing(async move { tables::make(&db).await })),
     ("claim", claim),
     ("settle", settle),
     ("purge", |db, _| nothing(async move { db.purge().await })),
     ("has_tables", |db, _| done(async move { tables::exist(&db).await })),
+    ("find", find),
     ("withdraw", withdraw),
     ("renew", renew),
     ("mark", mark),
     ("recover", recover),
     ("undecided", undecided),
     ("decide", decide),
+    ("note", note),
+    ("completed", completed),
+    ("release", release),
     ("drop_answers", drop_answers),
+    ("get_row", get_row),
+    ("put_row", put_row),
     ("empty", |db, _| nothing(async move { db.empty().await })),
 ];
 
@@ -47,39 +53,37 @@ pub(super) fn begin(verb: Verb, db: Caller, values: NamedValues) -> Result<Runni
 }
 
 fn claim(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
-    let (user, ttl) = (given.some_bytes("signpost_user")?, given.some_span("signpost_ttl")?);
-    let signpost = given.some_bytes("signpost")?;
-    let wish = Wish {
-        key: given.key()?,
-        fingerprint: given.some_bytes("fingerprint")?,
-        token: if given.has("token") { Token(given.sixteen("token")?) } else { Token::draw()? },
-        lease: given.some_span("lease")?,
-        note: given.some_bytes("note")?.unwrap_or_default(),
-        is_repeatable: given.flag("is_repeatable")?,
-        signpost: signpost.map(|key| Signpost { key, user: user.unwrap_or_default(), ttl }),
-    };
-    steps(async move {
-        Ok(match db.claim(&wish).await? {
-            Outcome::Lead(Lead { id, held, place }) => vec![
-                outcome("lead"),
-                named("id", &id.0),
-                named("token", &held.token.0),
-                named("epoch", held.epoch),
-                named("place", &*place),
-            ],
-            Outcome::Completed { response, is_by_signpost } => vec![
-                outcome("completed"),
-                named("status", response.status()),
-                named("body", response.data()),
-                named("is_by_signpost", is_by_signpost),
-            ],
-            Outcome::Silent { id, epoch } => {
-                vec![outcome("silent"), named("id", &id.0), named("epoch", epoch)]
-            }
-            Outcome::InProgress => vec![outcome("in progress")],
-            Outcome::Mismatch => vec![outcome("mismatch")],
-        })
-    })
+    let wish = given.wish()?;
+    steps(async move { db.claim(&wish).await.map(results_of) })
+}
+
+/// Takes the arguments of `claim`, and has no results if that claim would lead.
+fn find(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
+    let wish = given.wish()?;
+    steps(async move { Ok(db.find(&wish).await?.map(results_of).unwrap_or_default()) })
+}
+
+fn results_of(found: Outcome) -> NamedValues {
+    match found {
+        Outcome::Lead(Lead { id, held, place }) => vec![
+            outcome("lead"),
+            named("id", &id.0),
+            named("token", &held.token.0),
+            named("epoch", held.epoch),
+            named("place", &*place),
+        ],
+        Outcome::Completed { response, is_by_signpost } => vec![
+            outcome("completed"),
+            named("status", response.status()),
+            named("body", response.data()),
+            named("is_by_signpost", is_by_signpost),
+        ],
+        Outcome::Silent { id, epoch } => {
+            vec![outcome("silent"), named("id", &id.0), named("epoch", epoch)]
+        }
+        Outcome::InProgress => vec![outcome("in progress")],
+        Outcome::Mismatch => vec![outcome("mismatch")],
+    }
 }
 
 fn settle(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
@@ -134,6 +138,40 @@ fn undecided(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
 fn decide(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
     let (epoch, end) = (given.number("epoch")?, given.end()?);
     done(async move { db.decide(epoch, &end).await })
+}
+
+fn note(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
+    let id = RecordId(given.sixteen("id")?);
+    steps(async move { Ok(vec![named("note", &*db.note(id).await?)]) })
+}
+
+fn completed(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
+    let (scope, suffix) = (given.bytes("scope")?, given.bytes("suffix")?);
+    steps(async move {
+        Ok(db.completed(&scope, &suffix).await?.iter().map(|key| named("key", &**key)).collect())
+    })
+}
+
+fn release(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
+    let id = given.key()?.id();
+    done(async move { db.release(id).await })
+}
+
+/// Has no results if the row doesn't exist.
+fn get_row(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
+    let (name, place) = (given.key()?, given.some_bytes("place")?.unwrap_or_default());
+    steps(async move {
+        Ok(db.body_of(&name, &place).await?.iter().map(|body| named("body", &**body)).collect())
+    })
+}
+
+/// Inserts a row, or replaces its body if it was written with the same token.
+fn put_row(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
+    let (name, lead) = (given.key()?, given.lead()?);
+    let (body, ttl) = (given.bytes("body")?, given.some_span("ttl")?);
+    done(async move {
+        db.put(&lead, &Put { name: &name, status: 0, body: &body, checkpoint: b"", ttl }).await
+    })
 }
 
 fn drop_answers(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
@@ -222,6 +260,20 @@ impl Arguments {
 
     fn key(&mut self) -> Result<RecordKey, Error> {
         RecordKey::new(self.some_bytes("scope")?.unwrap_or_default(), self.bytes("key")?)
+    }
+
+    fn wish(&mut self) -> Result<Wish, Error> {
+        let (user, ttl) = (self.some_bytes("signpost_user")?, self.some_span("signpost_ttl")?);
+        let signpost = self.some_bytes("signpost")?;
+        Ok(Wish {
+            key: self.key()?,
+            fingerprint: self.some_bytes("fingerprint")?,
+            token: if self.has("token") { Token(self.sixteen("token")?) } else { Token::draw()? },
+            lease: self.some_span("lease")?,
+            note: self.some_bytes("note")?.unwrap_or_default(),
+            is_repeatable: self.flag("is_repeatable")?,
+            signpost: signpost.map(|key| Signpost { key, user: user.unwrap_or_default(), ttl }),
+        })
     }
 
     fn lead(&mut self) -> Result<Lead, Error> {

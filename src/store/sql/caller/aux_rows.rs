@@ -1,0 +1,22 @@
+//! Auxiliary rows that a caller stores in the records table, such as the number of finished
+//! attempts for a lock. Like marks, they are completed records that no claim ever targets.
+
+use super::Caller;
+use crate::error::Error;
+use crate::store::RecordKey;
+use crate::store::sql::rows::Cells;
+
+impl Caller {
+    /// Returns the body of a row as the current transaction sees it. `place` is the table's
+    /// schema, because the transaction may belong to work that has changed its `search_path`.
+    pub(super) async fn body_of(
+        &self,
+        name: &RecordKey,
+        place: &[u8],
+    ) -> Result<Option<Vec<u8>>, Error> {
+        const BODY: &str = "SELECT body FROM {records} WHERE id = :id AND state = 2";
+        let id = name.id();
+        let row = self.query(BODY, place, &[("id", (&id.0).into())]).await?.rows.pop();
+        row.map(|row| Ok(Cells { row: &row, id }.bytes(0)?.into())).transpose()
+    }
+}
