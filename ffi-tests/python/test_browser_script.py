@@ -32,6 +32,9 @@ class Shop(BaseHTTPRequestHandler):
         self.server.keys.append(self.headers["Idempotency-Key"])
         if self.server.says == "declined":
             self.answer(422, form("This card was declined"))
+        elif isinstance(self.server.says, tuple):
+            status, page, headers = self.server.says
+            self.answer(status, page, **headers)
         elif self.server.says == "reused":
             self.answer(422, "This form was sent before", **{"Onceflight-Problem": "key-reused"})
         elif self.server.says == "carried out" and len(set(self.server.keys)) == 1:
@@ -83,13 +86,26 @@ class Customers(unittest.TestCase):
         self.browser.open(url, "Form 3")
         self.assertTrue(keys.isdisjoint(self.pay("paid", "Thank you")))
 
+    def test_only_in_progress_asks_the_customer_to_send_again(self):
+        url = f"http://127.0.0.1:{self.shop.server_port}/"
+        self.browser.open(url, "Form")
+        keys = self.pay((409, "Working", {"Onceflight-Problem": "in-progress"}), "There is no answer yet")
+        for status, problem in (409, ""), (409, "outcome-unknown"), (500, "no-response"), (409, "response-not-kept"):
+            self.browser.open(url, f"Form {self.shop.shown + 1}")
+            keys |= self.pay((status, "The shop's page", {"Onceflight-Problem": problem}), "The shop's page")
+        self.assertEqual(len(keys), 1)
+        self.browser.open(url, f"Form {self.shop.shown + 1}")
+        self.assertTrue(keys.isdisjoint(self.pay("paid", "Thank you")), "response-not-kept has finished the order")
+
+    def test_a_response_that_isnt_html_is_shown_as_text(self):
+        self.browser.open(f"http://127.0.0.1:{self.shop.server_port}/", "Form 1")
+        text = '{"detail": "<b>taken</b> &amp;"}'
+        self.assertEqual(len(self.pay((409, text, {"Content-Type": "application/json"}), text)), 1)
+
     def test_another_payload_costs_a_question(self):
         self.browser.open(f"http://127.0.0.1:{self.shop.server_port}/", "Form 1")
-        self.browser.run(
-            "confirm = () => (form.append('asked ' + ++confirm.count), confirm.count == 2); confirm.count = 0"
-        )
-        keys = self.pay("reused", "asked 1")
-        self.assertEqual(len(keys | self.pay("reused", "asked 3")), 2, "a new key only after a yes")
+        self.browser.run("replies = [true, false]; confirm = () => replies.shift()")
+        self.assertEqual(len(self.pay("reused", "This form was sent before")), 2, "a new key only after a yes")
 
     def test_what_was_carried_out_can_be_sent_as_a_new_order(self):
         self.browser.open(f"http://127.0.0.1:{self.shop.server_port}/", "Form 1")
