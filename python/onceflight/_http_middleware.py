@@ -20,6 +20,7 @@ from functools import partial
 from typing import Any, Callable, ClassVar, Dict, Generic, Iterable, Optional, Tuple, Type, TypeVar, Union
 
 from ._common import checks as _checks
+from ._common.checks import Duration
 from ._http import django_users as _django
 from ._http import rules as rules
 from ._http.cors import Cors
@@ -181,9 +182,9 @@ class Middleware(Generic[App, Asked]):
         payload: Callable[[Asked, bytes], Union[str, bytes]] = whole_body,
         keep: Callable[[int], Keep] = Keep.usual,
         strip: Iterable[str] = (),
-        wait: float = MIDDLEWARE.wait,
-        retry_after: float = MIDDLEWARE.retry_after,
-        finish_within: float = MIDDLEWARE.finish_within,
+        wait: Duration = MIDDLEWARE.wait,
+        retry_after: Duration = MIDDLEWARE.retry_after,
+        finish_within: Duration = MIDDLEWARE.finish_within,
         ignore_fields: Iterable[str] = (),
         max_request: int = 16 << 20,
         successes: Optional[Tuple[int, int]] = None,
