@@ -1,17 +1,16 @@
 """An API that takes orders: `fastapi dev` or `uvicorn main:app`. README.md says what to try."""
 
 import os
-import time
-import uuid
-from typing import Annotated, Iterator
+from typing import Annotated, Iterator, Optional
 
-from fastapi import Depends, FastAPI, HTTPException
+import bank
+from fastapi import Depends, FastAPI, HTTPException, Request
 from fastapi.security import HTTPBasic, HTTPBasicCredentials
 from pydantic import BaseModel
 from sqlalchemy import create_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
-from onceflight.fastapi import IdempotencyMiddleware, once
+from onceflight.fastapi import IdempotencyMiddleware, once, provider_key
 
 engine = create_engine(os.environ.get("DATABASE_URL", "sqlite:///orders.db"))
 app = FastAPI()
@@ -27,7 +26,7 @@ class Order(Base):
     id: Mapped[int] = mapped_column(primary_key=True)
     customer: Mapped[str]
     article: Mapped[str]
-    receipt: Mapped[str]
+    receipt: Mapped[Optional[str]]
 
 
 Base.metadata.create_all(engine)
@@ -35,6 +34,9 @@ Base.metadata.create_all(engine)
 
 class Wanted(BaseModel):
     article: str
+
+
+class Payment(BaseModel):
     card: str
 
 
@@ -49,33 +51,29 @@ def get_current_user(credentials: Annotated[HTTPBasicCredentials, Depends(HTTPBa
     return credentials.username
 
 
+CurrentUser = Annotated[str, Depends(get_current_user)]
+SessionDep = Annotated[Session, Depends(get_session)]
+
+
 @app.post("/orders", status_code=201)
-@once(atomic=True)  # the order is final with its answer
-def order(
-    wanted: Wanted,
-    user: Annotated[str, Depends(get_current_user)],
-    session: Annotated[Session, Depends(get_session)],
-) -> dict[str, object]:
-    try:
-        receipt = charge(wanted.card, f"{wanted.article} for {user}")
-    except Declined as error:
-        raise HTTPException(402, str(error)) from error
-    order = Order(customer=user, article=wanted.article, receipt=receipt)
+@once(repeatable=True)
+def create(wanted: Wanted, user: CurrentUser, session: SessionDep) -> dict[str, int]:
+    order = Order(customer=user, article=wanted.article)
     session.add(order)
     session.commit()
-    return {"order": order.id, "receipt": receipt}
+    return {"order": order.id}
 
 
-class Declined(Exception):
-    pass
-
-
-def charge(card: str, what: str) -> str:
-    """Stands for the payment provider. It keeps no accounts, only a list of what it was asked for."""
-    if card.startswith("0"):
-        raise Declined("Your bank has declined this card.")
-    receipt = str(uuid.uuid4())
-    with open(os.environ.get("SHOP_CHARGES", "charges.txt"), "a") as charges:
-        charges.write(f"{what} {receipt}\n")
-    time.sleep(float(os.environ.get("SHOP_BANK_SECONDS", "1")))
-    return receipt
+@app.post("/orders/{order}/pay")
+@once(lock="order {order}", repeatable=True)
+def pay(order: int, payment: Payment, request: Request, user: CurrentUser, session: SessionDep) -> dict[str, str]:
+    found = session.get(Order, order)
+    if found is None or found.customer != user:
+        raise HTTPException(404)
+    if found.receipt is None:
+        try:
+            found.receipt = bank.charge(payment.card, f"order {order}", idempotency_key=provider_key(request))
+        except bank.Declined as error:
+            raise HTTPException(402, str(error)) from error
+        session.commit()
+    return {"receipt": found.receipt}

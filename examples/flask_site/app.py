@@ -1,15 +1,12 @@
 """A site that sells tickets: `flask run`. README.md says what to try."""
 
-import os
-import time
-import uuid
-
+import bank
 from flask import Flask, flash, redirect, render_template, request, url_for
 from flask.typing import ResponseReturnValue
 from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
-from onceflight.flask import Idempotency, once
+from onceflight.flask import Idempotency, once, provider_key
 
 
 class Base(DeclarativeBase):
@@ -40,7 +37,7 @@ def form() -> ResponseReturnValue:
 
 
 @app.post("/")
-@once(only_database=True)
+@once(repeatable=True)
 def order() -> ResponseReturnValue:
     order = Order(tickets=request.form.get("tickets", 1, type=int))
     db.session.add(order)
@@ -54,29 +51,13 @@ def show(order: int) -> ResponseReturnValue:
 
 
 @app.post("/orders/<int:order>/pay")
-@once(key="order {order}", atomic=True)  # the payment is final with its answer
+@once(lock="order {order}", repeatable=True)
 def pay(order: int) -> ResponseReturnValue:
     found = db.get_or_404(Order, order)
-    back = redirect(url_for("show", order=order))
-    try:
-        found.receipt = charge(request.form["card"], f"order {order}")
-    except Declined as error:
-        flash(str(error), "error")
-        return back
-    db.session.commit()
-    return back
-
-
-class Declined(Exception):
-    pass
-
-
-def charge(card: str, what: str) -> str:
-    """Stands for the payment provider. It keeps no accounts, only a list of what it was asked for."""
-    if card.startswith("0"):
-        raise Declined("Your bank has declined this card.")
-    receipt = str(uuid.uuid4())
-    with open(os.environ.get("SHOP_CHARGES", "charges.txt"), "a") as charges:
-        charges.write(f"{what} {receipt}\n")
-    time.sleep(float(os.environ.get("SHOP_BANK_SECONDS", "1")))
-    return receipt
+    if found.receipt is None:
+        try:
+            found.receipt = bank.charge(request.form["card"], f"order {order}", idempotency_key=provider_key())
+            db.session.commit()
+        except bank.Declined as error:
+            flash(str(error), "error")
+    return redirect(url_for("show", order=order))

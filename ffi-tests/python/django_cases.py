@@ -11,7 +11,9 @@ import django_site
 import django_views
 import pay_once
 from django import urls
-from django.contrib.auth.models import User
+from django.contrib import messages
+from django.contrib.admin.models import LogEntry
+from django.contrib.auth.models import Permission, User
 from django.contrib.messages.storage.cookie import CookieStorage
 from django.core.exceptions import PermissionDenied
 from django.core.files.uploadedfile import SimpleUploadedFile
@@ -32,6 +34,7 @@ from onceflight.django.decorators import terms_of
 from capi import until
 
 HTML = {"Accept": "text/html"}
+ADMIN = "/admin/onceflight/unknownoutcome/"
 
 
 def new_key():
@@ -74,6 +77,7 @@ class Site(Orders, TransactionTestCase):
 
     def serve_plain(self, view, decorator=lambda endpoint: endpoint):
         def endpoint(request, number):
+            self.request = request
             return view(request.FILES["file"].read().decode() if request.FILES else request.POST["what"])
 
         name = uuid.uuid4().hex
@@ -106,6 +110,12 @@ class Site(Orders, TransactionTestCase):
     def answer(self, text, status):
         return HttpResponse(text, status=status)
 
+    def provider_key(self):
+        return onceflight.django.provider_key(self.request)
+
+    def in_session(self):
+        return self.request.session
+
     def deny(self):
         raise PermissionDenied
 
@@ -125,6 +135,22 @@ class Keys(pay_once.Keys, pay_once.KeysWithoutOnce, Site):
 class Commits(pay_once.Commits, Site):
     if connection.vendor == "sqlite":  # in memory, where no other process finds anything
         test_an_earlier_release_finds_what_has_committed_before_its_worker_died = None
+
+
+class Payments(pay_once.Payments, Site):
+    def test_an_error_message_doesnt_decide_anything_under_a_lock(self):
+        def view(what):
+            messages.error(self.request, "the mail couldn't be sent")
+            self.charged.append(what)
+            return redirect("/done/")
+
+        path = self.serve(view, lock="order {number}")
+        self.assertEqual([self.pay(path, key).status for key in "112"], [302] * 3)
+        self.assertEqual(self.charged, ["tea"] * 2)
+
+
+class WeakIdentities(pay_once.WeakIdentities, Site):
+    pass
 
 
 class Requests(Orders, TestCase):
@@ -185,19 +211,45 @@ class Requests(Orders, TestCase):
                 self.assertEqual((second.status_code, len(django_views.charges)), (status, charged))
 
     def test_an_unknown_outcome_has_a_page_and_staff_decide(self):
-        User.objects.create_superuser("staff", password="staff")
-        staff, key = Client(), new_key()
-        staff.login(username="staff", password="staff")
+        staff, key = self.clerk("view", "change"), new_key()
         first = self.post("/fails/broken/", key, headers=HTML)
         self.assertContains(first, "know yet whether", status_code=500)
         for action, status in (("nothing_happened", 500), ("it_happened", 409)):
-            self.assertContains(self.post("/fails/broken/", key, headers=HTML), "know yet whether", status_code=409)
-            listed = staff.get("/admin/onceflight/unknownoutcome/")
-            self.assertContains(listed, "POST /fails/broken/, client")
+            page = self.post("/fails/broken/", key, headers=HTML)
+            self.assertContains(page, "know yet whether", status_code=409)
+            reference = re.search(r"reference <strong>(.+?)<", page.content.decode())[1]
+            self.assertNotContains(staff.get(ADMIN, {"q": "another"}), reference)
+            listed = staff.get(ADMIN, {"q": reference.lower().replace("-", " ")})
+            for text in reference, key, "POST /fails/broken/, client", "The customer may have paid":
+                self.assertContains(listed, text)
             chosen = re.findall(r'name="_selected_action" value="(\d+)"', listed.content.decode())
-            staff.post("/admin/onceflight/unknownoutcome/", {"action": action, "_selected_action": chosen})
-            self.assertContains(staff.get("/admin/onceflight/unknownoutcome/"), "0 requests with an unknown")
+            question = staff.post(ADMIN, {"action": action, "_selected_action": chosen}).content.decode()
+            self.assertEqual(len(unknown_outcomes()), 1, "nothing is decided before the confirmation")
+            staff.post(ADMIN, dict(re.findall(r'type="hidden" name="(\w+)" value="(.*?)"', question)))
+            self.assertContains(staff.get(ADMIN), "0 requests with an unknown")
             self.assertEqual(self.post("/fails/broken/", key).status_code, status)
+            logged = LogEntry.objects.latest("pk")
+            self.assertEqual((logged.user.username, logged.object_repr), ("clerk", f"{reference} ({key})"))
+            self.assertIn(action.replace("_", " "), logged.change_message)
+
+    def clerk(self, *permissions):
+        user, client = User.objects.create(username="clerk", is_staff=True), Client()
+        user.user_permissions.set(
+            Permission.objects.filter(codename__in=[f"{it}_unknownoutcome" for it in permissions])
+        )
+        client.force_login(user)
+        return client
+
+    def test_a_clerk_who_may_only_view_cant_decide(self):
+        self.post("/fails/broken/", "1")
+        (found,) = unknown_outcomes()
+        self.clerk("view").post(ADMIN, {"action": "it_happened", "_selected_action": found.number, "confirmed": "yes"})
+        self.assertEqual(unknown_outcomes(), [found])
+
+    def test_a_key_whose_placeholders_are_all_none_is_an_error(self):
+        with self.assertRaisesRegex(ValueError, "gave 'account None', which unrelated requests would share"):
+            self.post("/account/open/", client=Client())
+        self.count(0)
 
     def test_a_view_without_a_transaction(self):
         self.twice("/without/", 1)
@@ -331,7 +383,7 @@ class Shop(Orders, TestCase):
         charge = bank.charge
         self.addCleanup(setattr, bank, "charge", charge)
 
-        def charged(card, what):
+        def charged(card, what, idempotency_key):
             if card.startswith("0"):
                 raise bank.Declined("declined")
             self.charges.append(what)
@@ -355,14 +407,15 @@ class Shop(Orders, TestCase):
         self.assertEqual(self.pay("4242").url, self.page)
         self.assertEqual(len(self.charges), 1)
 
-    def test_somebody_else_is_told_that_it_is_done_and_no_more(self):
-        self.client.get("/form/")
-        self.pay("4242")
-        stranger = Client()
-        stranger.get("/form/")
-        answer = self.pay("4242", stranger, headers=HTML)
-        self.assertContains(answer, "done this already", status_code=409)
-        self.assertNotIn("Location", answer)
+    def test_a_retry_after_a_lost_response_sends_the_same_provider_key(self):
+        with mock.patch("shop.bank.charge", side_effect=[TimeoutError, "receipt"]) as charge:
+            self.assertEqual([self.pay("4242").status_code for _ in range(3)], [500, 302, 302])
+        first, second = charge.call_args_list
+        self.assertEqual(first, second)
+
+    def test_a_second_person_doesnt_pay_again(self):
+        for client in self.client, Client():
+            self.assertEqual(self.pay("4242", client).url, self.page)
         self.assertEqual(len(self.charges), 1)
 
 

@@ -7,12 +7,14 @@ first, and then the answer.
 import logging
 import os
 import signal
+import uuid
 from pathlib import Path
 
 from django_site import *  # noqa: F403
 
 ROOT_URLCONF = "shop.urls"
-MIDDLEWARE = ["django_crashes.Crashes", *MIDDLEWARE]  # noqa: F405
+if not os.environ.get("SHOP_BANK", "").startswith("unreliable"):  # That bank has crashes of its own.
+    MIDDLEWARE = ["django_crashes.Crashes", *MIDDLEWARE]  # noqa: F405
 PLACE = Path(os.environ.get("SHOP_CHARGES", ".")).parent
 POINTS = ("never", "before the charge", "after the charge", "before the commit", "after the commit")
 
@@ -39,7 +41,7 @@ def die(order, point):
 
 class Crashes:
     def __init__(self, get_response):
-        from shop import bank
+        from shop import bank, views
 
         from onceflight._once import leases
         from onceflight._once import work as _work
@@ -49,10 +51,10 @@ class Crashes:
         self.get_response, charge, mark, settle = get_response, bank.charge, _work.Work.mark, _work.Work._settle
         broken = os.environ.get("DJANGO_SITE_BROKEN")
 
-        def charges(card, what):
+        def charges(card, what, **key):
             self.order = int(what.split()[1])
             die(self.order, "before the charge")
-            receipt = charge(card, what)
+            receipt = charge(card, what, **key)
             die(self.order, "after the charge")
             return receipt
 
@@ -68,6 +70,7 @@ class Crashes:
         bank.charge, _work.Work.mark, _work.Work._settle = charges, marks, settles
         if broken == "once":
             middleware.name_request = lambda *_, **__: None
+            views.provider_key = lambda request: str(uuid.uuid4())
 
     def __call__(self, request):
         self.order = 0

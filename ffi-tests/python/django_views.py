@@ -256,6 +256,7 @@ urlpatterns = [
     path("durable/", durable),
     path("pages/", pages),
     path("account/", account),
+    path("account/open/", once(key="account {request.user.pk}")(plain)),
     path("misplaced/", misplaced(once(plain))),
     path("undoable/", once(only_database=True)(transaction.non_atomic_requests(plain))),
     path("form/cached/", cache_page(60)(key)),

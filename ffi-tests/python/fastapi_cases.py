@@ -31,12 +31,12 @@ from starlette.templating import Jinja2Templates
 
 import onceflight.sqlalchemy
 from onceflight._once.work import Work
-from onceflight.fastapi import IdempotencyMiddleware, idempotency_key, once
+from onceflight.fastapi import IdempotencyMiddleware, idempotency_key, once, provider_key
 
 import support  # noqa: F401 # finds the package
 
 
-class Site(pay_once.Keys, pay_once.Commits, Case):
+class Site(Case):
     undoes_after_an_exception = False
     answer, stream, options = PlainTextResponse, StreamingResponse, pay_once.OPTIONS
 
@@ -56,13 +56,14 @@ class Site(pay_once.Keys, pay_once.Commits, Case):
 
     def serve(self, view, **terms):
         def endpoint(
+            request: Request,
             number: int,
             what: Annotated[str, Form()],
             session: Annotated[Session, Depends(self.get_session)],
             user: User,
             file: Annotated[Optional[UploadFile], File()] = None,
         ):
-            self.session = session
+            self.request, self.session = request, session
             return view(file.file.read().decode() if file else what)
 
         name = uuid.uuid4().hex
@@ -84,6 +85,12 @@ class Site(pay_once.Keys, pay_once.Commits, Case):
     def redirect(self, path):
         return RedirectResponse(path, 302)
 
+    def provider_key(self):
+        return provider_key(self.request)
+
+    def in_session(self):
+        return self.request.session
+
     def deny(self):
         raise HTTPException(403)
 
@@ -94,6 +101,21 @@ class Site(pay_once.Keys, pay_once.Commits, Case):
     def sql(self, query):
         with self.engine.connect() as connection:
             return connection.execute(text(query)).all()
+
+
+class Shared(pay_once.Keys, pay_once.Commits, pay_once.Payments, Site):
+    pass
+
+
+class WeakIdentities(pay_once.WeakIdentities, Site):
+    def test_two_users_with_one_display_name_dont_share_a_response(self):
+        @self.app.post("/named")
+        @once
+        def named(session: Annotated[Session, Depends(self.get_session)], user=Depends(lambda: {"name": "Ada"})):  # noqa: B008
+            return "receipt"
+
+        replies = [self.pay("/named", headers={"Authorization": token}) for token in ("one", "another", "one")]
+        self.assertEqual([reply.status for reply in replies], [200, 409, 200])
 
 
 class Endpoints(Case):

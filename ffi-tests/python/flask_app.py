@@ -15,13 +15,14 @@ from flask import (
     redirect,
     render_template,
     request,
+    session,
 )
 from flask_login import LoginManager, UserMixin, login_user
 from flask_sqlalchemy import SQLAlchemy
 from jinja2 import DictLoader
 
 import onceflight.sqlalchemy
-from onceflight.flask import Idempotency, once
+from onceflight.flask import Idempotency, once, provider_key
 
 import support  # noqa: F401 # finds the package
 
@@ -146,6 +147,12 @@ class Site(Case):
     def show_form(self):
         page = self.client.get("/")
         return page.headers, page.text
+
+    def provider_key(self):
+        return provider_key()
+
+    def in_session(self):
+        return session
 
     def deny(self):
         abort(403)

@@ -52,6 +52,12 @@ class Keys(pay_once.Keys, pay_once.KeysWithoutOnce, Site):
     pass
 
 
+class WeakIdentities(pay_once.WeakIdentities, Site):
+    def test_a_value_that_a_hook_changes_in_every_request_doesnt_prevent_a_replay(self):
+        self.app.before_request_funcs[None] = [lambda: session.update(last_seen=str(uuid.uuid4()))]
+        self.assertEqual([self.pay(self.path).text for _ in range(2)], ["tea 1"] * 2)
+
+
 class Requests(Case):
     def views(self, app):
         @app.get("/form")
@@ -462,7 +468,7 @@ class Mistakes(Case):
             app.testing = True
             Idempotency(app, db)
             app.post("/")(once(only_database=True, **terms)(lambda: "ordered"))
-            with self.assertRaisesRegex(RuntimeError, "undoes what a view writes"):
+            with self.assertRaisesRegex(RuntimeError, "rolls back a view that fails"):
                 app.test_client().post("/", headers={"Idempotency-Key": "1"})
 
     def test_an_app_without_sqlalchemy_names_a_file(self):

@@ -375,7 +375,7 @@ class Transactions(Case):
     def test_a_key_is_settled_when_the_database_is_back(self):
         settle, failures = _work.Work._settle, []
 
-        def away(use):
+        def away(use, **_):
             failures.append(use)
             raise _work.Away
 

@@ -10,6 +10,7 @@ import socket
 import sys
 import threading
 import time
+import uuid
 from collections import Counter
 from pathlib import Path
 
@@ -37,7 +38,61 @@ def fastapi_orders():
 def example(folder, module):
     """An app of examples/, for a server."""
     sys.path.insert(0, str(ROOT / "examples" / folder))
+    choose_bank(importlib.import_module("bank"))
     return importlib.import_module(module).app
+
+
+def choose_bank(bank):
+    """Changes an example's bank as $SHOP_BANK says. It has to be called before the example's views are imported."""
+    from onceflight._once import leases
+    from onceflight._once.terms import Terms
+
+    def without_repetition(terms):
+        if terms.lock is not None:
+            terms.__dict__.update(repeatable=False, atomic=True)
+
+    kind, charge = os.environ.get("SHOP_BANK", ""), bank.charge
+    if kind == "without keys":  # Payments then aren't repeatable, so a crash blocks the order.
+        Terms.__post_init__ = without_repetition
+        bank.charge = lambda card, what, idempotency_key: charge(card, what, idempotency_key=str(uuid.uuid4()))
+    elif kind.startswith("unreliable"):
+        leases.LEASE = 2
+        bank.charge = Unreliable(bank, honours_keys=kind == "unreliable").charge
+
+
+class Unreliable:
+    """A bank that replays its first result for each key, including a decline, and loses 5% of its responses. The first
+    charge for every tenth order also kills the worker, along with whatever its other threads are doing."""
+
+    def __init__(self, bank, honours_keys):
+        self.bank, self.inner, self.honours_keys = bank, bank.charge, honours_keys
+        self.folder = bank.CHARGES.parent
+
+    def charge(self, card, what, *, idempotency_key):
+        key = idempotency_key if self.honours_keys else str(uuid.uuid4())
+        with contextlib.suppress(FileExistsError):
+            os.symlink(card, self.folder / key)  # A link and its target are created atomically.
+        if os.readlink(self.folder / key) != card:
+            raise AssertionError(f"the key of {what} was sent again with another card")
+        try:
+            receipt = self.inner(card, what, idempotency_key=key)
+        finally:
+            with (self.folder / f"calls for {what}").open("a") as calls:
+                calls.write(".")
+                is_lost = random.Random(f"{SEED} {what} {calls.tell()}").random() < 0.05
+            if is_lost:
+                raise TimeoutError("the bank's response was lost")
+        if what.endswith("3") and not (died := self.folder / f"killed at {what}").exists():
+            died.touch()
+            os.kill(os.getpid(), signal.SIGKILL)
+        return receipt
+
+
+def django_shop():
+    from django_crashes import shop
+
+    choose_bank(importlib.import_module("shop.bank"))
+    return shop()
 
 
 def free_port():

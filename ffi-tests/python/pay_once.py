@@ -1,7 +1,7 @@
 """What @once does in every framework. django_cases.py, flask_app.py and fastapi_cases.py each give it a site.
 
-`Keys` and `KeysWithoutOnce` show how an adapter reads requests. `Commits` shows what becomes of a view's rows, so it
-is also run on the servers. A site has the `OPTIONS`, and these:
+`Keys` and `KeysWithoutOnce` show how an adapter reads requests. `Commits` and `Payments` involve the view's rows, so
+they are also run on the servers. A site has the `OPTIONS`, and these:
 
 | | |
 |-|-|
@@ -11,6 +11,7 @@ is also run on the servers. A site has the `OPTIONS`, and these:
 | `send(path, headers, fields, file)` | posts a form, and returns the status, the headers and the text |
 | `show_form()` | gets a page with a key that its view calls public, and returns its headers and its text |
 | `add(what)`, `orders()` | charges, writes and commits an order; lists the orders |
+| `provider_key()` | returns the provider key of the request in progress |
 | `staff(name, ...)` | calls that function for staff, and commits |
 | `undoes_after_an_exception` | says whether the framework rolls back what a view has written then |
 | `sql(text)` | returns the rows of a query |
@@ -21,10 +22,11 @@ is also run on the servers. A site has the `OPTIONS`, and these:
 
 import re
 import time
+import uuid
 from collections import namedtuple
 from unittest import mock
 
-from onceflight import NothingHappened
+from onceflight import InvalidArgument, NothingHappened
 from onceflight._once.records import Records
 from onceflight._once.work import Work
 
@@ -171,3 +173,123 @@ class Commits(Views):
     def test_what_is_streamed_is_kept_when_it_ends(self):
         path = self.serve(lambda what: self.add(what) or self.stream(iter(["one", "two"])))
         self.assertEqual(([self.pay(path).text for _ in range(2)], len(self.orders())), (["onetwo"] * 2, 1))
+
+
+class Payments(Views):
+    """`lock=`, `repeatable=True` and the provider key."""
+
+    def shop(self, **terms):
+        """Serves a view that records the provider keys that it sends to the bank."""
+        self.sent = []
+
+        def view(card):
+            if card == "no address":
+                return self.redirect("/address")
+            if card == "invalid":
+                return self.answer("invalid", 422)
+            if "visa" in self.charged and self.orders() and "lock" in terms:
+                return self.answer("already paid", 200)
+            self.sent.append(self.provider_key())
+            if card.isdigit():
+                return self.answer("not charged", int(card))
+            if card == "closed":
+                raise NothingHappened
+            if card == "lost" and "repeatable" not in terms:
+                raise TimeoutError
+            self.add(card)
+            if card == "lost":
+                raise TimeoutError
+            return self.answer("paid", 200)
+
+        return self.serve(view, **terms)
+
+    def test_a_lock_is_released_by_any_response_and_needs_no_key(self):
+        path = self.shop(lock="order {number}")
+        replies = [self.pay(path, None, card) for card in ("no address", "402", "visa", "visa")]
+        self.assertEqual([reply.status for reply in replies], [302, 402, 200, 200])
+        self.assertEqual((replies[-1].text, len(self.orders())), ("already paid", 1))
+
+    def test_a_request_with_a_lock_and_a_key_is_replayed(self):
+        path = self.shop(lock="order {number}", repeatable=True)
+        texts = [self.pay(path, key, "visa").text for key in "112"]
+        self.assertEqual((texts, self.pay(path, "1", "other").status), (["paid", "paid", "already paid"], 422))
+
+    def test_the_provider_key_of_a_lock_survives_everything_but_a_result(self):
+        path = self.shop(lock="order {number}", repeatable=True)
+        cards = ("lost", "invalid", "no address", "closed", "429", "502", "402", "visa")
+        statuses = [self.pay(path, str(uuid.uuid4()), card).status for card in cards]
+        self.assertEqual(statuses, [500, 422, 302, 503, 429, 502, 402, 200])
+        self.assertEqual(self.sent[:-1], self.sent[:1] * 5)
+        self.assertNotEqual(self.sent[-1], self.sent[0])
+        self.assertEqual((len(self.orders()), self.staff("unknown_outcomes")), (1, []))
+
+    def test_the_provider_key_of_a_client_key_changes_after_a_decline(self):
+        path = self.shop(repeatable=True)
+        statuses = [self.pay(path, "1", card).status for card in ("lost", "402", "visa", "visa")]
+        self.pay(path, "2", "visa")
+        self.assertEqual((statuses, len(self.orders())), ([500, 402, 200, 200], 2))
+        self.assertEqual([self.sent.index(key) for key in self.sent], [0, 0, 2, 3])
+
+    def test_a_failure_blocks_a_lock_until_it_is_decided(self):
+        path, other_view = self.shop(lock="order {number}"), self.serve(self.order, lock="order {number}")
+        pages = [self.pay(path, key, "lost", HTML) for key in ("1", "1", "2", None)]
+        self.assertEqual([page.status for page in pages], [500, 409, 409, 409])
+        (found,) = self.staff("unknown_outcomes")
+        self.assertEqual((found.key, found.client_key), ("order 7", "1"))
+        for page in *pages, self.pay(other_view, None):
+            self.assertIn(found.reference, page.text)
+        self.assertTrue(self.staff("decide", found.reference, happened=False))
+        self.assertEqual((self.pay(path, "1", "visa").text, self.staff("unknown_outcomes")), ("paid", []))
+
+    def test_a_blocked_lock_doesnt_prevent_a_replay(self):
+        path = self.shop(lock="order {number}")
+        statuses = [self.pay(path, *it).status for it in (("1", "no address"), ("2", "lost"), ("1", "no address"))]
+        self.assertEqual(statuses, [302, 500, 302])
+
+    def test_deciding_that_it_happened_releases_the_lock_and_finishes_the_client_key(self):
+        path = self.shop(lock="order {number}")
+        self.pay(path, "1", "lost")
+        self.assertTrue(self.staff("decide", "order 7", happened=True))
+        self.assertEqual(self.pay(path, "1", "lost").headers["Onceflight-Problem"], "response-not-kept")
+        self.assertEqual((self.pay(path, "2", "402").status, len(set(self.sent))), (402, 2))
+
+    def test_a_finished_key_is_released_only_on_request(self):
+        path = self.serve(self.order, key="order {number}", name="pay")
+        self.pay(path)
+        self.assertFalse(self.staff("decide", "order 7", happened=False))
+        self.assertRaises(InvalidArgument, self.staff, "decide", "order 7", happened=True, even_if_finished=True)
+        released = [self.staff("decide", key, happened=False, even_if_finished=True) for key in ("7", "order 7")]
+        self.assertEqual((released, self.pay(path).text, self.pay(path).text), ([False, True], "tea 2", "tea 2"))
+
+    def test_a_view_that_is_not_repeatable_and_has_no_lock_gets_no_provider_key(self):
+        self.assertEqual((self.pay(self.shop(), "1", "visa").status, self.sent), (500, []))
+
+
+class WeakIdentities(Views):
+    """The site has a login that onceflight doesn't know. `in_session()` returns the session of the current request."""
+
+    def setUp(self):
+        super().setUp()
+
+        def view(what):
+            self.in_session().update({"basket": "empty"} if what == "tea" else {"account": what})
+            return self.order(what) if what == "tea" else self.answer("", 200)
+
+        self.path = self.serve(view)
+        self.client = self.browser(None)
+
+    def log_in(self, name):
+        self.pay(self.path, str(uuid.uuid4()), name)
+
+    def test_the_next_person_at_the_computer_cant_read_the_response(self):
+        for key in "1", str(uuid.uuid4()):
+            self.log_in("ada")
+            first, retry = self.pay(self.path, key), self.pay(self.path, key)
+            self.assertEqual((retry.text, retry.headers.get("Onceflight-Readers")), (first.text, None))
+            self.log_in("bob")
+            self.assertEqual(self.pay(self.path, key).headers["Onceflight-Problem"], "carried-out")
+        self.assertEqual(len(self.orders()), 2)
+
+    def test_another_token_in_the_same_session_cant_read_the_response(self):
+        replies = [self.pay(self.path, headers={"Authorization": token}) for token in ("ada", "bob", "ada")]
+        self.assertEqual([reply.status for reply in replies], [200, 409, 200])

@@ -1,6 +1,7 @@
 """The verbs of onceflight/_once/records.py in each database, through SQLAlchemy. test_sqlalchemy.py runs this."""
 
 import os
+import re
 import tempfile
 import unittest
 import uuid
@@ -97,6 +98,29 @@ class Sqlite(unittest.TestCase):
         self.do("settle", first, PAID, None)
         self.assertEqual(claim(b"second", b"5"), Kept(201, PAID.data, is_by_signpost=True))
         self.assertIsInstance(claim(b"second", b"6"), SqlLead)
+
+    def test_find_reports_the_outcome_of_a_claim_without_writing(self):
+        signpost = Signpost(b"uuid", b"", 600)
+
+        def find(key=b"k", payload=None, token=None):
+            self.sent.clear()
+            found = self.do("find", Name(SCOPE, key, payload), token or os.urandom(16), signpost)
+            self.assertEqual([sql for sql in self.sent if re.search("INSERT|UPDATE|DELETE", sql)], [])
+            return found
+
+        self.assertIsNone(find())
+        lead = self.claim(signpost=signpost)
+        self.assertEqual([find(), find(payload=b"other"), find(token=lead.token)], [IN_PROGRESS, MISMATCH, None])
+        self.do("settle", lead, PAID, 600)
+        self.assertEqual([find(), find(b"second")], [Kept(201, PAID.data), Kept(201, PAID.data, is_by_signpost=True)])
+
+    def test_a_completed_record_is_found_by_its_suffix_and_released(self):
+        self.do("settle", self.claim(b"pay: order 7"), PAID, None)
+        self.claim(b"refund: order 7")
+        self.assertEqual(self.do("completed", SCOPE, b"order 7"), [b"pay: order 7"])
+        released = [self.do("release", Name(SCOPE, key)) for key in (b"pay: order 7", b"refund: order 7")]
+        self.assertEqual(released, [True, False])
+        self.assertIsInstance(self.claim(b"pay: order 7"), SqlLead)
 
     def test_a_silent_lead_ends_as_its_mark_says(self):
         late = self.claim(lease=0, is_repeatable=True)

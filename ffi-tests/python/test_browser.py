@@ -92,7 +92,7 @@ class Customers(Shop, unittest.TestCase):
         self.pay()
         self.pay(browser=other)
         self.browser.until("Paid")
-        other.until("done this already")
+        other.until("Paid")
         self.charged(1)
 
 

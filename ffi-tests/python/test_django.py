@@ -22,7 +22,9 @@ HERE = Path(__file__).resolve().parent
 PATH = f"{ROOT / 'python'}:{HERE}:{ROOT / 'examples' / 'django_shop'}"
 COMMAND = ["-m", "gunicorn", "--bind", "127.0.0.1:0", "--workers", "2", "shop.wsgi:application"]
 # What a server can change. The other classes are about requests.
-ON_SERVERS = ["django_cases"] if ALL else [f"django_cases.{it}" for it in ("Commits", "LongViews", "Outage")]
+ON_SERVERS = (
+    ["django_cases"] if ALL else [f"django_cases.{it}" for it in ("Commits", "Payments", "LongViews", "Outage")]
+)
 ORDERS = 10
 
 
@@ -100,7 +102,7 @@ class Shops(Sqlite):
             "SHOP_BANK_SECONDS": "0.01",
             **settings,
         }
-        server = wsgi_servers.Server([*COMMAND[:-1], "--preload", "django_crashes:shop()"], **settings, PYTHONPATH=PATH)
+        server = wsgi_servers.Server([*COMMAND[:-1], "--preload", "killed:django_shop()"], **settings, PYTHONPATH=PATH)
         self.addCleanup(server.close)
 
         def customer():
@@ -108,6 +110,8 @@ class Shops(Sqlite):
             _, page = browser.send(browser.open("/")[1], books=1, email="a@example.com")
             order = int(re.search(r"Order (\d+)", page)[1])
             status, _ = browser.send(page, card="4242")
+            if status == 500:  # The page asks the customer to look at the order, which shows a new form.
+                status, _ = browser.send(browser.open(f"/orders/{order}/")[1], card="4242")
             return order, (status, "Paid" in browser.open(f"/orders/{order}/")[1])
 
         threads = [Thread(customer) for _ in range(ORDERS)]
@@ -118,15 +122,20 @@ class Shops(Sqlite):
 class KilledWorkers(Shops, unittest.TestCase):
     def check(self, **settings):
         charged, told = self.shop(**settings)
+        orders = range(1, ORDERS + 1)
+        self.assertEqual((charged, told), (dict.fromkeys(orders, 1), dict.fromkeys(orders, (200, True))))
+
+    def test_each_order_is_paid_and_charged_once(self):
+        self.check()
+
+    def test_without_provider_keys_a_crash_blocks_the_order(self):
+        charged, told = self.shop(SHOP_BANK="without keys")
         self.assertEqual(sorted(told), list(range(1, ORDERS + 1)), "each customer has one order")
         for order, (status, is_paid) in told.items():
             # Nobody knows what died between the charge and the commit. All other orders are paid.
             expected = (409, False) if order % 5 in (1, 2, 3) else (200, True)
             self.assertEqual((status, is_paid), expected, f"order {order}")
             self.assertEqual(charged[order], 0 if order % 5 == 1 else 1, f"order {order}")
-
-    def test_each_order_is_charged_once_at_most_and_none_is_lost(self):
-        self.check()
 
     @unittest.skipUnless("Postgres" in SERVERS, "no Postgres")
     def test_on_postgres(self):
@@ -154,7 +163,7 @@ class Controls(Shops, unittest.TestCase):
         self.assertIn(2, charged.values())
 
     def test_an_answer_that_commits_apart_gets_lost(self):
-        _, told = self.shop(DJANGO_SITE_BROKEN="together")
+        _, told = self.shop(DJANGO_SITE_BROKEN="together", SHOP_BANK="without keys")
         self.assertIn((409, True), told.values())
 
 

@@ -13,25 +13,25 @@ class FastApi(Place):
     def test_workers_are_killed(self):
         port, database, charges = killed.free_port(), self.folder / "orders.db", self.folder / "charges.txt"
         api = {"DATABASE_URL": f"sqlite:///{database}", "SHOP_CHARGES": str(charges), "SHOP_BANK_SECONDS": "0.05"}
+        api["SHOP_BANK"] = "without keys"
         self.start("python", "-c", "import killed; killed.fastapi_orders()", **api).wait()  # makes the tables
         command = f"python -m uvicorn --port {port} --workers 3 --factory killed:fastapi_orders"
         server = self.start(*command.split(), **api)
         self.assertEqual(killed.ask(port, "GET", "/docs", {})[0], 200)
         ada = {"Authorization": "Basic " + b64encode(b"ada:tea").decode(), "Content-Type": "application/json"}
 
-        def order(number):
-            body = json.dumps({"article": f"order {number}", "card": "4242"}).encode()
-            return killed.ask(port, "POST", "/orders", {**ada, "Idempotency-Key": str(number)}, body)
+        def post(path, number, **fields):
+            return killed.ask(port, "POST", path, {**ada, "Idempotency-Key": str(number)}, json.dumps(fields).encode())
 
-        statuses, charged = killed.storm(server, charges, order)
+        for number in range(1, killed.ORDERS + 1):
+            self.assertEqual(post("/orders", number, article="lamp"), (201, f'{{"order":{number}}}'))
+        statuses, charged = killed.storm(server, charges, lambda it: post(f"/orders/{it}/pay", it, card="4242"))
         with sqlite3.connect(database) as connection:
-            ordered = [article for (article,) in connection.execute("SELECT article FROM orders")]
+            paid = dict(connection.execute("SELECT id, receipt IS NOT NULL FROM orders"))
         for number, answers in statuses.items():
-            article = f"order {number}"
-            self.assertLessEqual(charged[f"{article} for ada"], 1)
-            # Either there are the order and its answer, or staff are asked.
-            self.assertEqual(set(answers), {201} if article in ordered else {409}, article)
-            self.assertLessEqual(ordered.count(article), 1)
+            self.assertLessEqual(charged[f"order {number}"], 1)
+            # Either there are the payment and its answer, or staff are asked.
+            self.assertEqual(set(answers), {200} if paid[number] else {409}, f"order {number}")
 
 
 if __name__ == "__main__":

@@ -18,6 +18,7 @@ class Flask(Place):
         site = {
             "FLASK_SQLALCHEMY_DATABASE_URI": f"sqlite:///{self.database}",
             "SHOP_CHARGES": str(self.charges),
+            "SHOP_BANK": "without keys",
             "SHOP_BANK_SECONDS": bank_seconds,
         }
         command = f"python -m gunicorn --preload --bind 127.0.0.1:{self.port} --workers {workers} killed:flask_site()"

@@ -12,7 +12,7 @@ from unittest import mock
 
 from onceflight import NothingHappened, sql
 from onceflight._http.rules import Answer
-from onceflight._once import leases, staff
+from onceflight._once import answers, leases, staff
 from onceflight._once.bodies import of_bytes
 from onceflight._once.callers import caller_of
 from onceflight._once.forms import FORM, hidden_field
@@ -55,11 +55,14 @@ class Works(Sqlite, unittest.TestCase):
         cursor = self.connection.execute(sql, values)
         return cursor.rowcount if cursor.description is None else cursor.fetchall()
 
-    def begin(self, key="k1", *, user=5, guest="", body=b"a=1", kind=FORM, only_database=False, token=None, **headers):
+    def begin(self, key="k1", *, user=5, guest="", body=b"a=1", kind=FORM, token=None, **headers):
+        terms = Terms(
+            **{name: headers.pop(name) for name in ("only_database", "repeatable", "lock") if name in headers}
+        )
         head = Head("POST", "https", "shop.example", "/pay", "", headers.get)
         caller = caller_of(user, guest, headers.get, None if isinstance(key, Route) else key, guest)
-        request = NamedRequest(self.options, head, of_bytes(body, kind), caller, key, token)
-        work = Work(request, Terms(only_database=only_database), self)
+        request = NamedRequest(self.options, head, of_bytes(body, kind), caller, key, token, terms.lock)
+        work = Work(request, terms, self)
         work.wait_for_lead()
         if work.answer_instead is None:
             work.enter()
@@ -167,7 +170,7 @@ class Works(Sqlite, unittest.TestCase):
         with self.without_lease():
             work = self.begin()
         self.assertEqual(self.problem(), "in-progress")
-        work._lease._file.close()  # as the end of its process does
+        work._lease._files[0].close()  # as the end of its process does
         self.assertEqual(self.problem(), "outcome-unknown")
 
     def test_work_that_was_taken_over_cant_commit(self):
@@ -190,6 +193,77 @@ class Works(Sqlite, unittest.TestCase):
             return self.begin(key=key, only_database=True).answer_instead
 
         self.assertEqual((after("k1", 200).body, after("k2", 402), after("k3", None).code), (b"paid", None, 409))
+
+    def crash(self, key, status=None, **terms):
+        """Returns the provider key of a request that dies after the bank's response, or after committing a status."""
+        with self.without_lease():
+            work = self.begin(key, **terms)
+        sent = work.provider_key()
+        if status is not None:
+            work.note_answer(Answer(status, [], b"paid"))
+            work.mark(self.records)
+        work._lease.end()
+        return sent
+
+    def test_a_crash_changes_the_provider_key_only_if_the_result_was_committed(self):
+        terms = {"lock": "order 7", "repeatable": True}
+        ends = ("k1", None), (None, None), ("k2", 402), ("k3", None), ("k4", 200), (None, None)
+        sent = [self.crash(key, status, **terms) for key, status in ends]
+        self.assertEqual([sent.index(key) for key in sent], [0, 0, 0, 3, 3, 5])
+        self.assertEqual((self.begin("k4", **terms).answer_instead.body, self.listed()), (b"paid", []))
+
+    def test_a_leader_that_was_taken_over_cant_change_the_provider_key(self):
+        with self.without_lease():
+            late = self.begin(None, lock="order 7", repeatable=True)
+        late._lease.end()
+        sent = [late.provider_key(), self.crash(None, lock="order 7", repeatable=True)]
+        late.settle(Answer(402, [], b"declined"))
+        self.assertEqual([*sent, self.crash(None, lock="order 7", repeatable=True)], sent[:1] * 3)
+
+    def test_the_provider_key_of_a_uuid_survives_a_renewed_token(self):
+        key = str(uuid.uuid4())
+        self.assertEqual(*(self.crash(key, user=None, authorization=token, repeatable=True) for token in "ab"))
+        self.assertNotEqual(*(self.crash(key, user=user, repeatable=True) for user in (5, 6)))
+
+    def test_provider_keys_differ_between_orders_and_between_databases(self):
+        sent = {self.crash(None, lock=f"order {number}", repeatable=True) for number in (7, 8)}
+        self.records.empty()
+        self.assertEqual(len(sent | {self.crash(None, lock="order 7", repeatable=True)}), 3)
+
+    def test_a_crash_blocks_a_lock_that_isnt_repeatable(self):
+        self.crash("k1", lock="order 7")
+        self.assertEqual([self.problem(key, lock="order 7") for key in ("k1", "k2", None)], ["outcome-unknown"] * 3)
+        self.assertEqual([it.key for it in staff.unknown_outcomes(self.records, self.file, 0)], ["order 7"])
+
+    def test_only_a_request_with_the_holders_key_is_offered_its_response(self):
+        """Any other request has to be sent again in full, so that the view can run."""
+        self.begin("k1", lock="order 7")
+        pages = [self.begin(key, lock="order 7", token="", accept="text/html") for key in ("k1", "k2", None)]
+        self.assertEqual([page.answer_instead.code for page in pages], [409] * 3)
+        self.assertEqual([b"<form" in page.answer_instead.body for page in pages], [True, False, False])
+        self.assertIsNone(self.begin("k2", lock="order 8").answer_instead)
+
+    def test_a_guest_needs_the_cookies_that_the_first_request_arrived_or_left_with(self):
+        cookies = [("Set-Cookie", "receipt=7; Path=/"), ("Set-Cookie", 'cart=""; Max-Age=0')]
+        for key in "k1", str(uuid.uuid4()):
+            self.begin(key, user=None, cookie="login=ada; cart=1").settle(PAID._replace(headers=cookies))
+            retries = "login=ada; cart=1; _ga=5", "receipt=7; login=ada", "login=bob; cart=1", ""
+            problems = [self.problem(key, user=None, cookie=cookie) for cookie in retries]
+            self.assertEqual(problems, [None, None, "carried-out", "carried-out"])
+
+    def test_a_guests_response_that_was_stored_without_readers_is_replayed(self):
+        with mock.patch.object(answers, "ownership", return_value=[]):
+            self.begin(user=None, guest="g").settle(PAID)
+        self.assertEqual(self.begin(user=None, guest="g", cookie="a=1").answer_instead.body, b"paid")
+
+    def test_a_template_is_rejected_only_if_all_its_values_are_none(self):
+        names = {"user": None, "cart": 7}
+        self.assertEqual(Terms(lock="{user} {cart}").lock_name(names), "None 7")
+        self.assertEqual(Terms(lock="import").lock_name(names), "import")
+        for template in "cart {user}", lambda user, cart: user:
+            self.assertRaises(ValueError, Terms(lock=template).lock_name, names)
+            self.assertRaises(ValueError, Terms(template).route, "pay", names)
+        self.assertRaisesRegex(TypeError, "either key= or lock=", Terms, key="a", lock="b")
 
     def test_no_renewal_meets_a_transaction_that_completes_the_record(self):
         """On another node of a cluster, it would abort that transaction."""

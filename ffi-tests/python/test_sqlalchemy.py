@@ -96,6 +96,12 @@ class Cases(unittest.TestCase):
     def test_fastapi(self):
         self.check("fastapi_cases")
 
+    def test_fastapis_dependencies(self):
+        self.check("fastapi_dependency_cases")
+
+    def test_flasks_payments(self):
+        self.check("flask_payment_cases")
+
     def test_fastapis_sessions(self):
         self.check("fastapi_session_cases")
 

@@ -1,12 +1,13 @@
 """Orders, payments and bookings in FastAPI that happen once, however often the client sends them.
 
-from onceflight.fastapi import IdempotencyMiddleware, once
+from onceflight.fastapi import IdempotencyMiddleware, once, provider_key
 
 app.add_middleware(IdempotencyMiddleware)
 
-@app.post("/orders")
-@once
-def order(item: Item, user: CurrentUser, session: SessionDep): ...
+@app.post("/orders/{order}/pay")
+@once(lock="order {order}", repeatable=True)
+def pay(order: int, request: Request, user: CurrentUser, session: SessionDep):
+    ...  # Unless the order is paid, call bank.charge(card, idempotency_key=provider_key(request)).
 
 The route's dependencies have found the user and the session before the work begins. docs/fastapi.md has the rest.
 """
@@ -17,15 +18,15 @@ import inspect
 from typing import Any, Callable, Optional, TypeVar, overload
 
 from fastapi import Header
-from fastapi.params import Depends
-from typing_extensions import Annotated, get_args
+from typing_extensions import Annotated
 
 from ._http.pages import Problem
 from ._once.starlette.endpoint import KEY, decorate, with_parameter
+from ._once.starlette.lookup import user_of, with_lookup
 from ._once.terms import Key, Terms
 from .errors import NothingHappened
 from .sqlalchemy import UnknownOutcome, unknown_outcomes
-from .starlette import IdempotencyMiddleware, idempotency_key
+from .starlette import IdempotencyMiddleware, idempotency_key, provider_key
 
 __all__ = [
     "IdempotencyMiddleware",
@@ -34,13 +35,11 @@ __all__ = [
     "UnknownOutcome",
     "idempotency_key",
     "once",
+    "provider_key",
     "unknown_outcomes",
 ]
 
 View = TypeVar("View", bound=Callable[..., Any])
-
-USERS = ("current_user", "user")
-"""How endpoints call the parameter by which a dependency says who calls."""
 
 HEADER = Header(
     alias="Idempotency-Key",
@@ -53,6 +52,8 @@ def once(view: View) -> View: ...
 @overload
 def once(
     *,
+    lock: Key = None,
+    repeatable: bool = False,
     key: Key = None,
     user: Optional[str] = None,
     atomic: Optional[bool] = None,
@@ -62,57 +63,52 @@ def once(
 def once(
     view: Optional[Callable[..., Any]] = None,
     *,
+    lock: Key = None,
+    repeatable: bool = False,
     key: Key = None,
     user: Optional[str] = None,
     atomic: Optional[bool] = None,
     only_database: bool = False,
     name: Optional[str] = None,
 ) -> Any:
-    """An endpoint that runs once for each key. Every later request with the key gets the first one's answer. Write it
-    below the route.
+    """Protects a view against duplicate requests. Put it below the route.
 
-    ``@once``: the client sends the header ``Idempotency-Key``, or a form has ``{{ idempotency_key(request) }}``. A
-    request without a key is refused.
+    Without ``lock`` or ``key``, each request needs a client key: the header ``Idempotency-Key``, or the hidden field
+    from ``{{ idempotency_key(request) }}``. A retry with the same key receives the first response.
 
-    ``@once(key="order {order}")``: the endpoint's arguments give the key. It then runs once for each order, whoever
-    asks. A function that gets these arguments can make the key, too.
+    ``lock="order {order}"``: requests with the same lock run one at a time, across all views and users. The braces
+    name the view's arguments; a function of those arguments works too. Every finished request releases the lock, so
+    the view must check whether the order is already paid. A client key is optional, and still gets its replay.
 
-    ``name``: in such a key, it stands for the view's own name. Set it before you rename the view, or for two views that
-    share their keys, such as two ways to pay.
+    ``repeatable=True``: after an exception, a 5xx response or a crash, the view's writes are rolled back and a retry
+    runs it again. Pass ``provider_key(request)`` to your payment provider to make that safe. Without this option,
+    such a failure blocks the key and the lock until you call ``decide``.
 
-    ``user``: the parameter by which a dependency says who calls, unless it is ``user`` or ``current_user``.
+    ``only_database=True``: like ``repeatable``, for a view that changes nothing outside the database.
 
-    ``atomic=True``: what the endpoint commits becomes final with its answer, so that a crash leaves both or neither.
-    An exception undoes it only if it is ``NothingHappened``.
-    Without the option, each ``commit()`` is final at once, as without ``@once``.
+    ``atomic=True``: the view's commits become final together with its response, so that a crash leaves both or
+    neither. A repeatable view is always atomic. Otherwise each ``commit()`` is final immediately.
 
-    ``only_database``: the endpoint changes nothing but this database: it calls no bank and sends no mail. So it may run
-    again after an exception or a crash, since all that it did was rolled back. It implies ``atomic=True``.
+    ``key="order {order}"``: the view runs once per value. Its first 2xx or redirect is stored forever, even a redirect
+    to another form, so prefer ``lock``. The key includes the view's name, which ``name`` overrides.
+
+    ``user``: the parameter that a dependency fills with the user, if it isn't called ``user`` or ``current_user``.
+
+    A replay is sent after the route's ``dependencies=``, the user and the session, and before all other dependencies.
+    Permission checks therefore belong in the route's ``dependencies=`` or in the dependency that finds the user.
     """
-    terms = Terms(key, atomic, only_database, name=name)
+    terms = Terms(key, atomic, only_database, name=name, lock=lock, repeatable=repeatable)
 
     def decorated(view: Callable[..., Any]) -> Callable[..., Any]:
         signature = inspect.signature(view)
         if key is None:
             shown = inspect.Parameter(KEY, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=_KeyHeader)
             signature = with_parameter(signature, shown)
-        return decorate(view, terms, signature, user or _user_of(view))
+        caller = user or user_of(view)
+        return decorate(view, terms, with_lookup(view, terms, signature, caller), caller)
 
     return decorated if view is None else decorated(view)
 
 
 _KeyHeader = Annotated[Optional[str], HEADER]
 """So that the API's documentation has it."""
-
-
-def _user_of(view: Callable[..., Any]) -> Optional[str]:
-    """The parameter that a dependency fills with who calls. What a body or a query says of a user is only claimed."""
-    parameters = inspect.signature(view).parameters
-    return next((name for name in USERS if name in parameters and _is_dependency(view, parameters[name])), None)
-
-
-def _is_dependency(view: Callable[..., Any], parameter: inspect.Parameter) -> bool:
-    hint = parameter.annotation
-    if isinstance(hint, str):
-        hint = eval(hint, view.__globals__)  # as FastAPI does
-    return any(isinstance(it, Depends) for it in (parameter.default, *get_args(hint)))

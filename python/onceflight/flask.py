@@ -1,13 +1,14 @@
 """Orders, payments and bookings in Flask that happen once, however often the customer clicks.
 
-from onceflight.flask import Idempotency, once
+from onceflight.flask import Idempotency, once, provider_key
 
-db = SQLAlchemy(app)                            # a template
-Idempotency(app)                                <form method="post">{{ idempotency_key() }} ...
+db = SQLAlchemy(app)
+Idempotency(app)
 
 @app.post("/orders/<int:order>/pay")
-@once
-def pay(order): ...
+@once(lock="order {order}", repeatable=True)
+def pay(order):
+    ...  # Unless the order is paid, call bank.charge(card, idempotency_key=provider_key()).
 
 docs/flask.md has the rest. Views without ``@once`` honour a key too, if their request has one.
 
@@ -24,7 +25,7 @@ import io
 import logging
 from contextlib import ExitStack
 from functools import lru_cache, wraps
-from typing import Any, Callable, Dict, Iterable, List, Mapping, Optional, Tuple, TypeVar, Union, overload
+from typing import Any, Callable, Dict, Iterable, List, Mapping, Optional, Tuple, TypeVar, Union, cast, overload
 from uuid import uuid4
 
 from flask import (
@@ -44,15 +45,19 @@ from werkzeug.formparser import FormDataParser
 from werkzeug.wrappers import Response as BaseResponse
 from werkzeug.wsgi import get_input_stream
 
+from ._common.checks import Duration
 from ._http import cors, rules
 from ._http.pages import Document, Page, Problem
 from ._http.rules import OFF, VIEW_IN_WORKER, Answer, Headers, Refused, key_of, requirement_of
 from ._once import bodies
+from ._once.attempts import NO_PROVIDER_KEY
 from ._once.bodies import Body
 from ._once.callers import GUEST, caller_of
 from ._once.forms import FIELD, FORM, HAS_KEY, UPLOAD, Html, has_errors, hidden_field, is_form, outgoing
 from ._once.naming import Head, NamedRequest
 from ._once.options import Options
+from ._once.readers import NO_SESSION
+from ._once.readers import Session as CallerSession
 from ._once.sqlalchemy.database import SqlalchemyDatabase
 from ._once.sqlalchemy.work import SessionWork
 from ._once.terms import DECLARED, HONOURED, TERMS, Key, Terms, check_order
@@ -60,7 +65,7 @@ from ._wsgi_response import App, Collector, Environ, StartResponse, Write, chang
 from .errors import NothingHappened
 from .sqlalchemy import UnknownOutcome, unknown_outcomes
 
-__all__ = ["Idempotency", "NothingHappened", "Problem", "UnknownOutcome", "once", "unknown_outcomes"]
+__all__ = ["Idempotency", "NothingHappened", "Problem", "UnknownOutcome", "once", "provider_key", "unknown_outcomes"]
 
 View = TypeVar("View", bound=Callable[..., Any])
 
@@ -97,8 +102,8 @@ class Idempotency:
         db: Any = None,
         *,
         user: Optional[Callable[[], Any]] = None,
-        wait: float = VIEW_IN_WORKER.wait,
-        keep_for: float = VIEW_IN_WORKER.keep,
+        wait: Duration = VIEW_IN_WORKER.wait,
+        keep_for: Duration = VIEW_IN_WORKER.keep,
         page: Optional[Page] = None,
         document: Optional[Document] = None,
         secret: Optional[bytes] = None,
@@ -188,19 +193,21 @@ class Idempotency:
         endpoint, header = request.endpoint or "", request.headers.get
         if hasattr(current_app.view_functions.get(endpoint), "view_class"):  # whose methods do different things
             endpoint += f".{request.method.lower()}"
-        route, key = terms.route(endpoint, names), None
+        route, lock, key = terms.route(endpoint, names), terms.lock_name(names), None
         if route is None:
             key = _key(terms)
             length = "" if is_form(request.mimetype) else str(request.content_length or "")
             if not self._options().rules.check(terms.requirement, request.method, key, length, header):
-                return None
-        body = _body() if route is None or request.mimetype == FORM else Body()
+                if lock is None:
+                    return None
+                key = None
+        body = _body() if key is not None or route is not None and request.mimetype == FORM else Body()
         guest = session.get(GUEST, "")
         caller = caller_of(self.user(), guest, header, key, guest)
         path, query = request.script_root + request.path, request.query_string.decode("latin-1")
         head = Head(request.method, request.scheme, request.host, path, query, header)
         token = _csrf_field() if header("Accept") else None
-        return NamedRequest(self._options(), head, body, caller, route or key or "", token)
+        return NamedRequest(self._options(), head, body, caller, route or key, token, lock, _session())
 
     def user(self) -> Optional[str]:
         """What identifies who is logged in."""
@@ -219,36 +226,46 @@ class Idempotency:
 def once(view: View) -> View: ...
 @overload
 def once(
-    *, key: Key = None, atomic: Optional[bool] = None, only_database: bool = False, name: Optional[str] = None
+    *,
+    lock: Key = None,
+    repeatable: bool = False,
+    key: Key = None,
+    atomic: Optional[bool] = None,
+    only_database: bool = False,
+    name: Optional[str] = None,
 ) -> Callable[[View], View]: ...
 def once(
     view: Optional[Callable[..., Any]] = None,
     *,
+    lock: Key = None,
+    repeatable: bool = False,
     key: Key = None,
     atomic: Optional[bool] = None,
     only_database: bool = False,
     name: Optional[str] = None,
 ) -> Any:
-    """A view that runs once for each key. Every later request with the key gets the first one's answer. Write it below
-    the route, and below ``@login_required``.
+    """Protects a view against duplicate requests. Put it below the route and below ``@login_required``.
 
-    ``@once``: each form has a key of its own, from ``{{ idempotency_key() }}``, or the client sends the header
-    ``Idempotency-Key``. A request without a key is refused.
+    Without ``lock`` or ``key``, each request needs a client key: the header ``Idempotency-Key``, or the hidden field
+    from ``{{ idempotency_key() }}``. A retry with the same key receives the first response.
 
-    ``@once(key="order {order}")``: the route gives the key, with the names that the view's URL has. The view then runs
-    once for each order, whoever asks. A function that gets what the view gets can make the key, too.
+    ``lock="order {order}"``: requests with the same lock run one at a time, across all views and users. The braces
+    name the view's arguments; a function of those arguments works too. Every finished request releases the lock, so
+    the view must check whether the order is already paid. A client key is optional, and still gets its replay.
 
-    ``name``: in such a key, it stands for the view's own name. Set it before you rename the view, or for two views that
-    share their keys, such as two ways to pay.
+    ``repeatable=True``: after an exception, a 5xx response or a crash, the view's writes are rolled back and a retry
+    runs it again. Pass ``provider_key()`` to your payment provider to make that safe. Without this option,
+    such a failure blocks the key and the lock until you call ``decide``.
 
-    ``atomic=True``: what the view commits becomes final with its answer, so that a crash leaves both or neither.
-    An exception undoes it only if it is ``NothingHappened``.
-    Without the option, each ``commit()`` is final at once, as without ``@once``.
+    ``only_database=True``: like ``repeatable``, for a view that changes nothing outside the database.
 
-    ``only_database``: the view changes nothing but this database: it calls no bank and sends no mail. So it may run
-    again after an exception or a crash, since all that it did was rolled back. It implies ``atomic=True``.
+    ``atomic=True``: the view's commits become final together with its response, so that a crash leaves both or
+    neither. A repeatable view is always atomic. Otherwise each ``commit()`` is final immediately.
+
+    ``key="order {order}"``: the view runs once per value. Its first 2xx or redirect is stored forever, even a redirect
+    to another form, so prefer ``lock``. The key includes the view's name, which ``name`` overrides.
     """
-    terms = Terms(key, atomic, only_database, name=name)
+    terms = Terms(key, atomic, only_database, name=name, lock=lock, repeatable=repeatable)
 
     def decorate(view: Callable[..., Any]) -> Callable[..., Any]:
         @wraps(view)
@@ -265,6 +282,20 @@ def once(
         return run
 
     return decorate if view is None else decorate(view)
+
+
+def provider_key() -> str:
+    """Returns the idempotency key to send to your payment provider, in a view with ``repeatable`` or ``lock``.
+
+    The key stays the same after a crash, an exception or a 5xx response. It changes once a request that called this
+    function has finished, for example with a declined card. Call it only where you call the provider.
+    """
+    if WILL_SETTLE not in request.environ and requirement_of(request.method) != OFF:
+        return str(uuid4())  # A test calls the view directly.
+    work: Optional[_FlaskWork] = request.environ.get(WORK)
+    if work is None:
+        raise RuntimeError(NO_PROVIDER_KEY)
+    return work.provider_key()
 
 
 def idempotency_key() -> Html:
@@ -359,6 +390,19 @@ def _rest() -> Body:
 def _of_form(form: Any, files: Any) -> Body:
     named = [(name, file.filename or "", file.stream) for name, file in files.items(multi=True)]
     return bodies.of_form(form.items(multi=True), named)
+
+
+def _session() -> CallerSession:
+    """Holds the session object itself, because the response is stored after the request context has ended."""
+    interface, current = current_app.session_interface, cast(Any, session)._get_current_object()
+    if interface.is_null_session(current):
+        return NO_SESSION
+
+    def arrived() -> Mapping[str, Any]:
+        # A hook may have written a value that differs in each request, such as the time of the last visit.
+        return (interface.open_session(current_app, request) or {}) if current.modified else current
+
+    return CallerSession(arrived, lambda: current, [interface.get_cookie_name(current_app)])
 
 
 def _csrf_field() -> str:

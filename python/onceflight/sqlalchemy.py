@@ -33,12 +33,20 @@ def unknown_outcomes(database: Database) -> List[UnknownOutcome]:
     return staff.unknown_outcomes(records_on(connection), file_of(connection))
 
 
-def decide(database: Database, outcome: Union[UnknownOutcome, str], *, happened: bool) -> bool:
-    """Settles a request: one of the list, or the one with this key, such as ``order 7``. If it happened, nobody can
-    send it again; if not, the customer can. Commit afterwards. False: it is settled already, or still at work.
+def decide(
+    database: Database, outcome: Union[UnknownOutcome, str], *, happened: bool, even_if_finished: bool = False
+) -> bool:
+    """Resolves a blocked request. ``outcome`` is an item of `unknown_outcomes`, a key or lock such as ``order 7``, or a
+    reference. If it happened, the client's key can't run the view again; otherwise it can. A lock is released in both
+    cases, so record the payment first.
+
+    With ``happened=False, even_if_finished=True``, this also releases a ``key=`` whose response is stored.
+
+    Returns False if nothing was changed, because the request is resolved already or is still running.
+    Commit afterwards.
     """
     connection = _connection(database)
-    return staff.decide(records_on(connection), file_of(connection), outcome, happened)
+    return staff.decide(records_on(connection), file_of(connection), outcome, happened, even_if_finished)
 
 
 def drop_answers(database: Database, user: Union[str, int]) -> int:

@@ -19,10 +19,11 @@ from uuid import uuid4
 from starlette.requests import Request
 
 from ._http.pages import Problem
+from ._once.attempts import NO_PROVIDER_KEY
 from ._once.callers import GUEST
 from ._once.forms import HAS_KEY, Html, hidden_field
 from ._once.starlette.endpoint import decorate
-from ._once.starlette.middleware import IdempotencyMiddleware
+from ._once.starlette.middleware import EXCHANGE, IdempotencyMiddleware
 from ._once.terms import Key, Terms
 from .errors import NothingHappened
 from .sqlalchemy import UnknownOutcome, unknown_outcomes
@@ -34,6 +35,7 @@ __all__ = [
     "UnknownOutcome",
     "idempotency_key",
     "once",
+    "provider_key",
     "unknown_outcomes",
 ]
 
@@ -44,40 +46,65 @@ View = TypeVar("View", bound=Callable[..., Any])
 def once(view: View) -> View: ...
 @overload
 def once(
-    *, key: Key = None, atomic: Optional[bool] = None, only_database: bool = False, name: Optional[str] = None
+    *,
+    lock: Key = None,
+    repeatable: bool = False,
+    key: Key = None,
+    atomic: Optional[bool] = None,
+    only_database: bool = False,
+    name: Optional[str] = None,
 ) -> Callable[[View], View]: ...
 def once(
     view: Optional[Callable[..., Any]] = None,
     *,
+    lock: Key = None,
+    repeatable: bool = False,
     key: Key = None,
     atomic: Optional[bool] = None,
     only_database: bool = False,
     name: Optional[str] = None,
 ) -> Any:
-    """An endpoint that runs once for each key. Every later request with the key gets the first one's answer.
+    """Protects a view against duplicate requests.
 
-    ``@once``: the client sends the header ``Idempotency-Key``, or a form has ``{{ idempotency_key(request) }}``. A
-    request without a key is refused.
+    Without ``lock`` or ``key``, each request needs a client key: the header ``Idempotency-Key``, or the hidden field
+    from ``{{ idempotency_key(request) }}``. A retry with the same key receives the first response.
 
-    ``@once(key="order {order}")``: the route gives the key, with the names that its path has. The endpoint then runs
-    once for each order, whoever asks. A function that gets these names can make the key, too.
+    ``lock="order {order}"``: requests with the same lock run one at a time, across all views and users. The braces
+    name the view's arguments; a function of those arguments works too. Every finished request releases the lock, so
+    the view must check whether the order is already paid. A client key is optional, and still gets its replay.
 
-    ``name``: in such a key, it stands for the view's own name. Set it before you rename the view, or for two views that
-    share their keys, such as two ways to pay.
+    ``repeatable=True``: after an exception, a 5xx response or a crash, the view's writes are rolled back and a retry
+    runs it again. Pass ``provider_key(request)`` to your payment provider to make that safe. Without this option,
+    such a failure blocks the key and the lock until you call ``decide``.
 
-    ``atomic=True``: what the endpoint commits becomes final with its answer, so that a crash leaves both or neither.
-    An exception undoes it only if it is ``NothingHappened``.
-    Without the option, each ``commit()`` is final at once, as without ``@once``.
+    ``only_database=True``: like ``repeatable``, for a view that changes nothing outside the database.
 
-    ``only_database``: the endpoint changes nothing but this database: it calls no bank and sends no mail. So it may run
-    again after an exception or a crash, since all that it did was rolled back. It implies ``atomic=True``.
+    ``atomic=True``: the view's commits become final together with its response, so that a crash leaves both or
+    neither. A repeatable view is always atomic. Otherwise each ``commit()`` is final immediately.
+
+    ``key="order {order}"``: the view runs once per value. Its first 2xx or redirect is stored forever, even a redirect
+    to another form, so prefer ``lock``. The key includes the view's name, which ``name`` overrides.
     """
-    terms = Terms(key, atomic, only_database, name=name)
+    terms = Terms(key, atomic, only_database, name=name, lock=lock, repeatable=repeatable)
 
     def decorated(view: Callable[..., Any]) -> Callable[..., Any]:
         return decorate(view, terms, inspect.signature(view))
 
     return decorated if view is None else decorated(view)
+
+
+def provider_key(request: Request) -> str:
+    """Returns the idempotency key to send to your payment provider, in a view with ``repeatable`` or ``lock``.
+
+    The key stays the same after a crash, an exception or a 5xx response. It changes once a request that called this
+    function has finished, for example with a declined card. Call it only where you call the provider.
+    """
+    if "app" not in request.scope:  # A test calls the endpoint directly.
+        return str(uuid4())
+    _, exchange = request.scope.get(EXCHANGE, (None, None))
+    if exchange is None or exchange.work is None:
+        raise RuntimeError(NO_PROVIDER_KEY)
+    return str(exchange.work.provider_key())
 
 
 def idempotency_key(request: Request) -> Html:

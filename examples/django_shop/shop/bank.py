@@ -1,8 +1,8 @@
-"""Stands for the payment provider. It keeps no accounts, only a list of what it was asked for."""
+"""A stand-in for a payment provider that accepts idempotency keys. It lists its charges in a file."""
 
+import fcntl
 import os
 import time
-import uuid
 from pathlib import Path
 
 CHARGES = Path(os.environ.get("SHOP_CHARGES", "charges.txt"))
@@ -12,11 +12,14 @@ class Declined(Exception):
     pass
 
 
-def charge(card: str, what: str) -> str:
+def charge(card: str, what: str, *, idempotency_key: str) -> str:
+    """Charges the card unless this key has been charged before, and returns the receipt."""
     if card.startswith("0"):
         raise Declined("Your bank has declined this card.")
-    receipt = str(uuid.uuid4())
-    with CHARGES.open("a") as charges:
-        charges.write(f"{what} {receipt}\n")
+    with CHARGES.open("a+") as charges:
+        fcntl.flock(charges, fcntl.LOCK_EX)
+        charges.seek(0)
+        if idempotency_key not in charges.read():
+            charges.write(f"{what} {idempotency_key}\n")
     time.sleep(float(os.environ.get("SHOP_BANK_SECONDS", "1")))
-    return receipt
+    return f"R-{idempotency_key[:8]}"

@@ -141,6 +141,11 @@ class Keyed(NamedTuple):
         return bool(self.record.operation_len)
 
     @property
+    def reader(self) -> str:
+        """A digest of the caller's credentials, or else of its cookies. It is empty unless the key is unique."""
+        return bytes(self.record.marked_fingerprint)[len(self.record.fingerprint) : self.record.marked_len].hex()
+
+    @property
     def operation(self) -> bytes:
         """The name without a caller. Empty, unless the key is unique."""
         return bytes(self.record)[_OPERATION : _OPERATION + self.record.operation_len]

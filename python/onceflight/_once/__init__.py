@@ -3,7 +3,8 @@
 A framework's adapter takes a request through four steps:
 
 1. It reads who calls (``callers``), the payload (``bodies``) and the key. ``naming`` makes a record's name of them.
-2. ``work`` claims the record. One request gets the *lead*. All others wait, and then get one of the ``answers``.
+2. ``work`` has ``claims`` claim the record, and that of its ``lock=``. One request gets the *lead*. All others wait,
+   and then get one of the ``answers``.
 3. The view runs, while ``leases`` shows that it lives. To each commit of its rows, ``work`` adds one, the *mark*.
 4. ``work`` *settles* the record: it keeps the answer, frees the key, or holds it until ``staff`` decide.
 
@@ -15,13 +16,13 @@ held. The next request then looks for the mark (``recover`` in ``src/store/sql/c
 |-|-|
 | a mark with an answer | gets the replay |
 | a mark that says "nothing happened" | leads |
-| no mark, with ``only_database`` | *bars* the old leader, and leads |
+| no mark, and is repeatable | *bars* the old leader, and leads |
 | anything else | gets 409, until staff decide or an old leader that still lives settles |
 
 To bar a leader, a request or staff insert its mark first. So at every isolation level its own insert fails (``Lost``),
 and it can't commit. On SQLite, a file lock replaces the heartbeat, whose write would make the view's transaction fail.
 
-Earlier releases may share the database. For them, a view with ``only_database`` completes the record in its own commit
+Earlier releases may share the database. For them, a repeatable view completes the record in its own commit
 where the isolation level allows. And a record keeps its caller in its name; a *signpost* leads a UUID to that record.
 
 The adapters are ``onceflight.django``, ``onceflight.flask``, and ``starlette`` here, which also serves FastAPI. The
@@ -31,6 +32,9 @@ last two reach the database through ``sqlalchemy``. The steps stand on these fil
 |-|-|
 | ``options``, ``terms`` | what an application has chosen; what the decorator says of one view |
 | ``forms`` | the hidden field with the key, and our own two forms |
+| ``attempts`` | the stored count of finished attempts, from which the provider key is derived |
+| ``readers`` | who may read a stored response if there is no verified user |
+| ``references`` | the code that identifies a blocked request to its customer and to operators |
 | ``records`` | the C library's queries, on one connection |
 | ``database`` | what an adapter offers for our own short transactions |
 | ``chores`` | what a process does later: renewals, and a second try to settle |

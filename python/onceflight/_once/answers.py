@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
-from .._http.rules import CARRIED_OUT, Answer
+from typing import List, Optional
+
+from .._http.rules import CARRIED_OUT, Answer, Headers
 from ..errors import NotKept
 from .forms import FORM, anew_form, media_type, waiting_form
 from .naming import NamedRequest
 from .records import IN_PROGRESS, UNKNOWN, Kept
+from .references import reference
 
 OWNER = "Onceflight-Owner"
 """Is kept with an answer, and never sent: who may read it."""
+READERS = "Onceflight-Readers"
+"""A stored header that is never sent. It lists the digests from ``readers`` if the owner's identity is weak."""
 
 OF_ROUTES = {
     UNKNOWN: {
@@ -20,31 +25,55 @@ OF_ROUTES = {
         "title": "Somebody else has done this already",
         "detail": "The request was executed for another caller, who has the response. Don't send it again.",
     },
+    CARRIED_OUT: {
+        "detail": "The request was executed. Its response is available only with the credentials and the session that"
+        " it was sent with. Look up the result, and don't send it again."
+    },
 }
 """What programs read where the key comes from the route, so that they can't choose another one."""
 
 
-def refusal(request: NamedRequest, reason: int) -> Answer:
+def refusal(
+    request: NamedRequest, reason: int, *, has_lock: bool = False, may_wait: bool = True, blocked: Optional[int] = None
+) -> Answer:
     """``reason`` is the ``code`` of an error such as Unknown, Timeout or StoreFailed; or ``NOT_EXECUTED`` or
-    ``NO_RESPONSE``, if the view has failed."""
-    form = ""
-    if reason == IN_PROGRESS and request.token is not None:
-        form = waiting_form(request.token, request.key, request.name.fingerprint or b"")
-    words = OF_ROUTES.get(reason) if request.is_of_route else None
-    return request.options.rules.refuse(reason, request.native, form, words)
+    ``NO_RESPONSE``, if the view has failed. ``may_wait`` is False if the request has no response of its own to wait
+    for. ``blocked`` is the epoch under which operators see the request."""
+    html, words = "", dict(OF_ROUTES.get(reason, {}) if request.is_of_route or has_lock else {})
+    if reason == IN_PROGRESS and may_wait and request.token is not None and request.name is not None:
+        html = waiting_form(request.token, request.key, request.name.fingerprint or b"")
+    if blocked is not None:
+        words["reference"] = code = reference(blocked)
+        html = f"<p>If you contact us, please quote the reference <strong>{code}</strong>.</p>"
+    return request.options.rules.refuse(reason, request.native, html, words or None)
+
+
+def ownership(request: NamedRequest, answer: Answer) -> Headers:
+    """Returns the headers that are stored with a response to say who may read it."""
+    headers = [(OWNER, request.owner)] if request.owner else []
+    if request.arrived_as is not None:
+        headers.append((READERS, f"{request.arrived_as} {request.reader.left(answer.headers)}"))
+    return headers
 
 
 def replay(request: NamedRequest, kept: Kept) -> Answer:
     """A caller who may not read the answer only learns that the request was executed."""
     rules, body = request.options.rules, request.body
     answer = rules.replay_stored(request.native, kept.status, kept.data)
-    owners = [value for name, value in answer.headers if name.lower() == OWNER.lower()]
-    is_anothers = bool(owners) and owners != [request.owner]
-    if request.is_of_route and is_anothers:
-        return refusal(request, NotKept.code)
-    if not request.is_of_route and (is_anothers or kept.is_by_signpost or not request.caller.may_read):
+    owners, readers = _values(answer, OWNER), _values(answer, READERS)
+    is_anothers = bool(owners) and owners != [request.owner] and not (readers and request.is_owned_by_cookies)
+    has_other_session = bool(readers) and request.reader.arrived not in readers[-1].split()
+    if request.is_of_route:
+        if is_anothers or has_other_session:
+            return refusal(request, NotKept.code if is_anothers else CARRIED_OUT)
+    elif is_anothers or has_other_session or kept.is_by_signpost or not request.caller.may_read:
         is_form = request.head.method == "POST" and media_type(body.content_type or "") == FORM
         has_button = is_form and not body.has_files and not request.only_waits
         form = anew_form(request.token or "", body.payload) if has_button else ""
         return rules.refuse(CARRIED_OUT, request.native, form)
-    return answer._replace(headers=[pair for pair in answer.headers if pair[0].lower() != OWNER.lower()])
+    internal = (OWNER.lower(), READERS.lower())
+    return answer._replace(headers=[pair for pair in answer.headers if pair[0].lower() not in internal])
+
+
+def _values(answer: Answer, header: str) -> List[str]:
+    return [value for name, value in answer.headers if name.lower() == header.lower()]

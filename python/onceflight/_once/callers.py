@@ -24,6 +24,8 @@ class Caller(NamedTuple):
     """Who is logged in, where the principal is the guest who was shown the form."""
     may_read: bool = True
     """False: only its key says who it is, and a key may come from a log."""
+    is_weak: bool = True
+    """Whether several people may share this identity, because it is only a session, a token or a display name."""
 
     @property
     def owner(self) -> str:
@@ -40,9 +42,10 @@ def caller_of(
     session without a guest counts, too: nobody can guess a guest's name."""
     found = GUESTS_KEY.fullmatch(key or "")
     if found and guest in (found[1], ""):
-        return caller_of(None, found[1])._replace(user="" if user is None else str(user), may_read=bool(guest))
+        name = "" if user is None else str(user)
+        return caller_of(None, found[1])._replace(user=name, may_read=bool(guest), is_weak=user is None)
     if user is not None:
-        return Caller(VERIFIED + f"user {user}".encode(), f"user {user}")
+        return Caller(VERIFIED + f"user {user}".encode(), f"user {user}", is_weak=False)
     if session:
         return Caller(VERIFIED + f"session {session}".encode(), "guest")
     return Caller((header("authorization") or "").encode("latin-1", "replace").replace(VERIFIED, b""), CLIENT)

@@ -29,7 +29,7 @@ class Database(Protocol):
     def apart(self, use: Callable[[Records], T], *, needs_transaction: bool = False) -> T:
         """Calls ``use`` outside of the view's transaction, and commits. Raises Away and Contention."""
 
-    def in_background(self, use: Callable[[Records], T]) -> T:
+    def in_background(self, use: Callable[[Records], T], *, needs_transaction: bool = False) -> T:
         """As ``apart``, on a thread that serves no request."""
 
 

@@ -12,11 +12,11 @@ import time
 import weakref
 from contextlib import suppress
 from threading import Lock
-from typing import IO, Optional
+from typing import IO, List, Optional
 
 from .chores import chores
 from .database import Database
-from .records import SqlLead
+from .records import Records, SqlLead
 
 LEASE = 6.0
 """Seconds after a leader's last sign of life from which on others take it for lost."""
@@ -27,17 +27,18 @@ LONG = 100.0
 class Lease:
     """Gives signs of life until its ``end``, or until nobody has the ``work`` any more."""
 
-    _file: Optional[IO[bytes]] = None
     _is_over = _is_stopped = False
 
-    def __init__(self, work: object, note: str, database: Database, lead: SqlLead) -> None:
-        self._work, self._note, self._database, self._lead = weakref.ref(work), note, database, lead
+    def __init__(self, work: object, note: str, database: Database, leads: List[SqlLead]) -> None:
+        self._work, self._note, self._database, self._leads = weakref.ref(work), note, database, leads
         self._long = time.monotonic() + LONG
         self._renewals, self._turn = 0, Lock()  # how many are on their way
+        self._files: List[IO[bytes]] = []
         if database.file:
             try:
-                self._file = open(_path(database.file, lead.epoch), "wb")
-                fcntl.flock(self._file, fcntl.LOCK_EX)
+                for lead in leads:
+                    self._files.append(open(_path(database.file, lead.epoch), "wb"))
+                    fcntl.flock(self._files[-1], fcntl.LOCK_EX)
             except OSError as error:
                 database.log.warning("%s: others can't see that it is at work: %s", note, error)
         if database.file != "":
@@ -55,12 +56,16 @@ class Lease:
                 return
             self._renewals += 1
         try:
-            self._database.in_background(lambda records: records.renew(self._lead, LEASE))
+            self._database.in_background(self._renew)
         except Exception as error:
             self._database.log.warning("%s can't renew its lease: %s", self._note, error)
         finally:
             with self._turn:
                 self._renewals -= 1
+
+    def _renew(self, records: Records) -> None:
+        for lead in self._leads:
+            records.renew(lead, LEASE)
 
     def stop_renewals(self) -> bool:
         """False: one is on its way, and they go on. It may need the caller's event loop, so this doesn't wait."""
@@ -74,10 +79,10 @@ class Lease:
     def end(self) -> None:
         self._is_over = True
         chores.drop(self._beat)
-        if self._file is not None:
+        for file in self._files:
             with suppress(OSError):  # also if a child of a fork has the lock, too
-                os.unlink(self._file.name)
-            self._file.close()
+                os.unlink(file.name)
+            file.close()
 
 
 def is_locked(database: Optional[str], epoch: int) -> bool:

@@ -2,7 +2,8 @@
 
 A client's key belongs to its caller, method, host and path. A route's key is the same for all callers, whatever the
 request says. A *signpost* is a second name of a record. By it, a UUID finds its record after the caller has changed,
-and a route's key finds its record after the view has moved to another module.
+and a route's key finds its record after the view has moved to another module. A lock is a record of its own, which all
+callers and views share.
 """
 
 from __future__ import annotations
@@ -16,7 +17,8 @@ from .bodies import Body
 from .callers import CLIENT, Caller, caller_of
 from .forms import GUESTS_KEY, WAITS
 from .options import Options
-from .records import REQUESTS, ROUTES, Name, Signpost
+from .readers import NO_SESSION, Reader, Session
+from .records import LOCKS, REQUESTS, ROUTES, Name, Signpost
 from .terms import Route
 
 NO_USER = (
@@ -50,6 +52,10 @@ class NamedRequest:
     """The client's, unquoted."""
     owner = ""
     """Who may read the answer, where the record's name doesn't say it."""
+    is_owned_by_cookies = False
+    """Whether ``owner`` is a digest of the raw cookies. It is stored for earlier releases; ``reader`` replaces it."""
+    name: Optional[Name] = None
+    """None if the request has only a lock."""
     signpost: Optional[Signpost] = None
     former_fingerprint: Optional[bytes] = None
     """What an earlier release has stored for this payload."""
@@ -57,14 +63,22 @@ class NamedRequest:
     """The record's name if this caller has sent its UUID in small letters or in capitals before."""
 
     def __init__(
-        self, options: Options, head: Head, body: Body, caller: Caller, key: Union[Route, str], token: Optional[str]
+        self,
+        options: Options,
+        head: Head,
+        body: Body,
+        caller: Caller,
+        key: Union[Route, str, None],
+        token: Optional[str],
+        lock: Optional[str] = None,
+        session: Session = NO_SESSION,
     ) -> None:
         """Raises Refused if the key can't be used. ``token`` is the HTML that a form needs against forgery. With None,
         a person who has to wait gets no form."""
         self.options, self.head, self.body, self.caller, self.token = options, head, body, caller, token
         self.note = f"{head.method} {head.path}, {caller.label}"
         """What staff and the log call it."""
-        self.only_waits = WAITS in body.fields
+        self.only_waits = key is not None and WAITS in body.fields
         """It comes from a page that waits: it asks for the answer, and the view mustn't run."""
         self.is_of_route = isinstance(key, Route)
         self.native = to_request(
@@ -72,7 +86,7 @@ class NamedRequest:
             head.header,
             scheme=head.scheme,
             body_len=len(body.payload),
-            key=b"route" if isinstance(key, Route) else latin(key),
+            key=latin(key) if isinstance(key, str) else b"route",
             principal=caller.principal,
             host=latin(head.host),
             path=head.path.encode("utf-8", "surrogateescape"),
@@ -80,7 +94,19 @@ class NamedRequest:
             content_type=None if body.content_type is None else latin(body.content_type),
             payload=body.payload,
         )
-        self.name = self._by_route(key) if isinstance(key, Route) else self._by_clients_key()
+        self.lock = None if lock is None else Name(LOCKS, lock.encode(errors="replace"))
+        if key is not None:
+            self.name = self._by_route(key) if isinstance(key, Route) else self._by_clients_key()
+        self.reader = Reader(options, head.header, session)
+        self.arrived_as = self.reader.arrived if caller.is_weak and key is not None else None
+        """The reader's digest before the view has changed the session. None if the identity suffices."""
+
+    @property
+    def operation(self) -> Optional[Name]:
+        """What the provider key is derived from. For a UUID, it stays the same when the caller's token changes."""
+        if self.lock is None and self.signpost is not None and not self.is_of_route:
+            return Name(REQUESTS, self.signpost.user + b"\n" + self.signpost.key)
+        return self.lock or self.name
 
     def _by_route(self, route: Route) -> Name:
         self.owner, modules = self.caller.owner, self.options.modules
@@ -101,7 +127,7 @@ class NamedRequest:
         keyed = options.rules.identify(self.native)
         self.key, record = keyed.key, keyed.record
         if keyed.is_unique and not caller.principal:  # its cookies may be a login that nobody has told us of
-            self.owner = bytes(record.marked_fingerprint)[len(record.fingerprint) : record.marked_len].hex()
+            self.owner, self.is_owned_by_cookies = keyed.reader, True
         elif caller.user:
             self.owner = caller_of(caller.user).owner
         if keyed.is_unique or GUESTS_KEY.fullmatch(self.key):

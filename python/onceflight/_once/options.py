@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Dict, Iterable, Optional
 
 from .._common import checks
+from .._common.checks import Duration
 from .._http.pages import Document, Page
 from .._http.rules import VIEW, Rules, checked_fields
 
@@ -14,8 +15,8 @@ class Options:
 
     def __init__(
         self,
-        wait: float = VIEW.wait,
-        keep_for: float = VIEW.keep,
+        wait: Duration = VIEW.wait,
+        keep_for: Duration = VIEW.keep,
         page: Optional[Page] = None,
         document: Optional[Document] = None,
         secret: Optional[bytes] = None,
@@ -30,6 +31,7 @@ class Options:
         """Where the view of each name lives. None: the log has told of two."""
         if secret is not None:
             checks.secret("secret", secret)
+        self.secret = secret
         self.rules = Rules(
             strict_keys=False,
             strip=(),

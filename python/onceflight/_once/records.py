@@ -19,8 +19,8 @@ Reply = Union[int, List[Tuple[Any, ...]]]
 
 MYSQL = ("mysql", "mariadb")
 
-REQUESTS, ROUTES = SCOPES = b"onceflight: requests", b"onceflight: routes"
-"""The scopes of the records: those with a client's key, and those with a route's."""
+REQUESTS, ROUTES, LOCKS = SCOPES = b"onceflight: requests", b"onceflight: routes", b"onceflight: locks"
+"""The scopes of the records: those of a client's key, of ``key=`` and of ``lock=``."""
 
 FREE = Verdict(NOTHING_HAPPENED, None, 0, b"", None)
 HELD = Verdict(MAY_HAVE_HAPPENED, None, 0, b"", None)
@@ -108,10 +108,21 @@ class Records:
         self, name: Name, token: bytes, lease: float, note: str, signpost: Optional[Signpost], is_repeatable: bool
     ) -> Claimed:
         """``token``: 16 random bytes; with the same ones, a claim may be sent again. ``note`` is for staff."""
-        given = {**name._asdict(), "token": token, "lease": _ms(lease), "note": note, "is_repeatable": is_repeatable}
+        given = {"token": token, "lease": _ms(lease), "note": note, "is_repeatable": is_repeatable}
+        claimed = self._outcome("claim", name, signpost, **given)
+        assert claimed is not None, "a claim always has an outcome"
+        return claimed
+
+    def find(self, name: Name, token: bytes, signpost: Optional[Signpost]) -> Optional[Claimed]:
+        """Returns the outcome that a claim would have, without writing. None means that the claim would lead."""
+        return self._outcome("find", name, signpost, token=token)
+
+    def _outcome(self, verb: str, name: Name, signpost: Optional[Signpost], **given: Any) -> Optional[Claimed]:
         if signpost is not None:
             given.update(signpost=signpost.key, signpost_user=signpost.user, signpost_ttl=_ms(signpost.ttl))
-        found = dict(self._call("claim", **given))
+        found = dict(self._call(verb, **name._asdict(), **given))
+        if not found:
+            return None
         outcome = found.pop("outcome")
         if outcome == b"completed":
             return Kept(found["status"], found["body"], bool(found["is_by_signpost"]))
@@ -159,6 +170,26 @@ class Records:
     def decide(self, epoch: int, verdict: Verdict) -> bool:
         """Settles a silent lead for somebody who has found out what happened. False: it isn't open any more."""
         return self._is_done("decide", epoch=epoch, **_end(verdict, None))
+
+    def note(self, silent: Silent) -> bytes:
+        """Returns the note that the lead was claimed with."""
+        return bytes(dict(self._call("note", id=silent.id))["note"])
+
+    def completed(self, scope: bytes, suffix: bytes) -> List[bytes]:
+        """Returns the keys of the completed records that end with ``suffix``."""
+        return [key for _, key in self._call("completed", scope=scope, suffix=suffix)]
+
+    def release(self, name: Name) -> bool:
+        """Removes a completed record, and returns whether there was one."""
+        return self._is_done("release", scope=name.scope, key=name.key)
+
+    def get_row(self, name: Name, place: bytes = b"") -> Optional[bytes]:
+        """Returns the body of an auxiliary row, if it exists."""
+        return dict(self._call("get_row", scope=name.scope, key=name.key, place=place)).get("body")
+
+    def put_row(self, name: Name, lead: SqlLead, body: bytes, ttl: Optional[float] = None) -> None:
+        """Inserts an auxiliary row, or replaces its body if it was written with the same token."""
+        self._call("put_row", scope=name.scope, key=name.key, **lead._asdict(), body=body, ttl=_ms(ttl))
 
     def drop_answers(self, scope: bytes, in_answer: bytes, in_key: bytes) -> int:
         """Drops the answers that contain ``in_answer``, or whose key ends with ``in_key``. Returns how many."""

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from datetime import datetime, timezone
-from typing import List, NamedTuple, Optional, Union
+from typing import Dict, List, NamedTuple, Optional, Union
 
 from ..errors import InvalidArgument
 from . import leases
+from .attempts import Attempts
 from .callers import caller_of
-from .records import DONE, FREE, ROUTES, SCOPES, Records, Values
+from .claims import lock_of
+from .records import DONE, FREE, LOCKS, REQUESTS, ROUTES, SCOPES, Name, Records, SqlLead, Values
+from .references import reference
 
 QUIET = 60.0
 """Seconds after its lease from which on staff see work that hasn't said that it failed. It may only have stalled."""
@@ -25,41 +28,105 @@ class UnknownOutcome(_Listed):
     """A request of which nobody knows whether it took effect. Look at the bank's list, and then `decide`."""
 
     key: str = ""
-    """The client's, or the route's, such as ``order 7``."""
+    """The client's key, or the view's ``lock=`` or ``key=``, such as ``order 7``."""
     has_committed: bool = False
     """The view has committed something to your database."""
+    is_lock: bool = False
+    """Whether ``key`` is a ``lock=``."""
+    client_key: str = ""
+    """The key that the client sent, if any."""
+
+    @property
+    def reference(self) -> str:
+        """The code that the customer's error page shows, such as ``7F3K-29QD``."""
+        return reference(self.number)
 
 
 def unknown_outcomes(records: Records, file: Optional[str], quiet: Optional[float] = None) -> List[UnknownOutcome]:
-    """The latest first. ``file`` is SQLite's."""
+    """The latest first. ``file`` is SQLite's. A request with both a lock and a client key is listed once."""
     quiet = QUIET if quiet is None else quiet
-    found = [_listed(scope, lead) for scope in SCOPES for lead in records.undecided(scope, quiet)]
-    return sorted((it for it in found if not leases.is_locked(file, it.number)), key=lambda it: -it.number)
+    found: Dict[int, UnknownOutcome] = {}
+    for scope in LOCKS, ROUTES, REQUESTS:
+        for lead in records.undecided(scope, quiet):
+            outcome, lock = _listed(scope, lead), lock_of(lead["note"])
+            if lock is not None and lock in found:
+                found[lock].client_key = outcome.key
+            else:
+                found[outcome.number] = outcome
+    return [found[epoch] for epoch in sorted(found, reverse=True) if not leases.is_locked(file, epoch)]
 
 
 def _listed(scope: bytes, lead: Values) -> UnknownOutcome:
     text, note = (lead[name].decode("utf-8", "replace") for name in ("key", "note"))
-    if scope == ROUTES:
+    if scope == LOCKS:
+        request, key = note, text
+    elif scope == ROUTES:
         request, key = ", ".join(filter(None, (note, text))), text.partition(": ")[2]
     else:
         name, _, request = text.partition("\n")
         key = name[32:].rpartition("@")[0] or name[32:]  # between the digits of its scope and its host
     outcome = UnknownOutcome(request, datetime.fromtimestamp(lead["since"], timezone.utc), lead["epoch"])
     outcome.key, outcome.has_committed = key, bool(lead["has_committed"])
+    outcome.is_lock, outcome.client_key = scope == LOCKS, key if scope == REQUESTS else ""
     return outcome
 
 
-def decide(records: Records, file: Optional[str], outcome: Union[UnknownOutcome, str], happened: bool) -> bool:
+def decide(
+    records: Records,
+    file: Optional[str],
+    outcome: Union[UnknownOutcome, str],
+    happened: bool,
+    even_if_finished: bool = False,
+) -> bool:
+    """Must run in a transaction. Releasing a finished key is opt-in, because a late webhook about a declined card
+    would otherwise reopen an order that a second card has paid."""
+    if even_if_finished and (happened or not isinstance(outcome, str)):
+        raise InvalidArgument("even_if_finished releases a key: pass the key as a string, with happened=False")
     if isinstance(outcome, str):
         key, silent = outcome, unknown_outcomes(records, file, 0)
-        named = [it for it in silent if key == it.key or ": " in key and it.request.endswith((f" {key}", f".{key}"))]
-        if len(named) > 1:
-            requests = "; ".join(it.request for it in named)
-            raise InvalidArgument(f"the key {key!r} is that of several requests: {requests}. Pass one of the list")
+        named = [it for it in silent if key and _is_named(it, key)]
+        _check_unique(key, [it.request for it in named], "Pass one of the list")
         if not named:
-            return False
+            return even_if_finished and _release(records, key)
         outcome = named[0]
+    if outcome.is_lock:
+        return _decide_lock(records, outcome, happened)
     return records.decide(outcome.number, DONE if happened else FREE)
+
+
+def _is_named(outcome: UnknownOutcome, key: str) -> bool:
+    return key in (outcome.key, outcome.client_key, outcome.reference) or _names_view(outcome.request, key)
+
+
+def _names_view(text: str, key: str) -> bool:
+    """Returns whether a key such as ``pay: order 7`` is the end of a route's record name."""
+    return ": " in key and f" {text}".endswith((f" {key}", f".{key}"))
+
+
+def _check_unique(key: str, requests: List[str], remedy: str) -> None:
+    if len(requests) > 1:
+        raise InvalidArgument(f"the key {key!r} is that of several requests: {'; '.join(requests)}. {remedy}")
+
+
+def _decide_lock(records: Records, lock: UnknownOutcome, happened: bool) -> bool:
+    """Releases the lock in either case, since the view's own check decides whether the order is paid."""
+    if not records.decide(lock.number, FREE):
+        return False
+    for lead in records.undecided(REQUESTS, 0):
+        if lock_of(lead["note"]) == lock.number:
+            records.decide(lead["epoch"], DONE if happened else FREE)
+    if happened:
+        attempts = Attempts(Name(LOCKS, lock.key.encode()))
+        attempts.stored = attempts.read(records)
+        attempts.save(records, SqlLead(bytes(16), bytes(16), lock.number), is_finished=True)
+    return True
+
+
+def _release(records: Records, key: str) -> bool:
+    texts = [found.decode() for found in records.completed(ROUTES, key.encode())]
+    named = [text for text in texts if text.partition(": ")[2] == key or _names_view(text, key)]
+    _check_unique(key, named, "Pass one of these names")
+    return bool(named) and records.release(Name(ROUTES, named[0].encode()))
 
 
 def drop_answers(records: Records, user: Union[str, int]) -> int:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from string import Formatter
 from typing import Any, Callable, Mapping, NamedTuple, Optional, Union
 
 from .._http.rules import OPTIONAL, REQUIRED
@@ -34,25 +35,59 @@ class Terms:
     only_database: bool = False
     is_key_needed: bool = True
     name: Optional[str] = None
+    lock: Key = None
+    repeatable: bool = False
+
+    def __post_init__(self) -> None:
+        if self.key is not None and self.lock is not None:
+            raise TypeError("@once takes either key= or lock=. Use lock=, and let the view check whether it is done")
+
+    @property
+    def is_repeatable(self) -> bool:
+        """Whether a failed view is rolled back and may run again."""
+        return bool(self.repeatable or self.only_database)
 
     @property
     def requirement(self) -> int:
-        return REQUIRED if self.is_key_needed else OPTIONAL
+        return REQUIRED if self.is_key_needed and self.lock is None else OPTIONAL
 
     def route(self, view: str, names: Mapping[str, Any], module: str = "") -> Optional[Route]:
         """None: the client has to give a key."""
         if self.key is None:
             return None
         view, module = (self.name, "") if self.name else (view, module)
-        if callable(self.key):
-            return Route(view, f"{self.key(**names)}", module)
+        return Route(view, _fill("key", self.key, names), module)
+
+    def lock_name(self, names: Mapping[str, Any]) -> Optional[str]:
+        """Unlike a route's key, a lock doesn't include the view's name, so that several views can share it."""
+        return None if self.lock is None else _fill("lock", self.lock, names)
+
+
+class EmptyKey(ValueError):
+    """A key or lock would be the same for unrelated requests, typically for all visitors who aren't logged in."""
+
+
+def _fill(option: str, template: Union[str, Callable[..., Any]], names: Mapping[str, Any]) -> str:
+    if callable(template):
+        values = [template(**names)]
+        text = f"{values[0]}"
+    else:
+        formatter = Formatter()
+        fields = [field for _, field, _, _ in formatter.parse(template) if field is not None]
         try:
-            return Route(view, self.key.format(**names), module)
+            values = [formatter.get_field(field, (), names)[0] for field in fields]
+            text = template.format(**names)
         except (KeyError, IndexError) as error:
             have = ", ".join(names) or "none"
             raise TypeError(
-                f"@once(key={self.key!r}) names {error}, and the view has these arguments: {have}"
+                f"@once({option}={template!r}) names {error}, and the view has these arguments: {have}"
             ) from error
+    if values and all(value is None for value in values):
+        raise EmptyKey(
+            f"@once({option}={template!r}) gave {text!r}, which unrelated requests would share. Use a value that is"
+            " always set, such as an order number, or require a login in a decorator above @once"
+        )
+    return text
 
 
 HONOURED = Terms(is_key_needed=False)

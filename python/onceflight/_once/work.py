@@ -10,7 +10,7 @@ as the view has it, except that it calls ``mark`` before each commit.
 | running | the view; ``begin`` if a stream follows | the view has answered or raised |
 | ending | ``settle``, or ``fail`` without an answer | the transaction has ended, and then the lead |
 
-``_judge`` asks the library; ``_http/__init__`` has the usual statuses. With ``atomic=True`` or ``only_database``, and
+``_judge`` asks the library; ``_http/__init__`` has the usual statuses. With ``atomic=True`` or a repeatable view, and
 in Django's transaction, rows *wait* for the answer. Rows that commit earlier are *binding*, unless the view says
 ``atomic=False``, or is Django's and has no transaction. The first match decides:
 
@@ -19,12 +19,14 @@ in Django's transaction, rows *wait* for the answer. Rows that commit earlier ar
 | raises ``NothingHappened``, and no rows are binding | are rolled back | is free |
 | raises it, and rows are binding | commit (1) | is held |
 | answers 4xx, also by ``abort(404)``; redirects to a login; or shows a form with errors | commit (1) | is free |
-| raises, or answers 5xx; with ``only_database`` and no binding rows | are rolled back | is free |
+| raises, or answers 5xx; is repeatable and has no binding rows | are rolled back | is free |
 | raises, or answers 5xx | commit (1) | is held |
 | leaves an error message, as by ``flash(…, "error")`` | commit | is free; if it has written, replays for 10 s |
 | answers 2xx or 3xx | commit | replays the answer |
 
 (1) Django rolls them back if the view has raised.
+
+A lock is held whenever the key would be, and is released otherwise. With a lock, error messages are ignored.
 
 If the last commit fails, its error goes to the framework, and the mark tells the next request whether it took effect.
 If it raises ``Lost``, another request has the key: the client gets 503, or that error if rows are binding.
@@ -33,24 +35,37 @@ If it raises ``Lost``, another request has the key: the client gets 503, or that
 from __future__ import annotations
 
 import itertools
-import os
 import time
 from contextlib import suppress
 from threading import Lock
 from typing import Callable, Iterator, Optional, Protocol
 
 from .._http import cors, rules
-from .._http.rules import KEEP, MAY_HAVE_HAPPENED, NOT_EXECUTED, NOTHING_HAPPENED, SAYS, VIEW, Answer, Verdict
+from .._http.rules import (
+    KEEP,
+    MAY_HAVE_HAPPENED,
+    NO_RESPONSE,
+    NOT_EXECUTED,
+    NOTHING_HAPPENED,
+    SAYS,
+    VIEW,
+    Answer,
+    Verdict,
+)
 from ..errors import NothingHappened
 from . import answers, leases
+from .attempts import NO_PROVIDER_KEY, Attempts
 from .chores import chores
+from .claims import SETTLE_WITHIN, Blocked, Claimant, Granted, Outcome
 from .database import Away, Contention, Database, codes_of
 from .naming import NamedRequest, log
-from .records import BUSY, FREE, HELD, IN_PROGRESS, MISMATCH, MYSQL, Claimed, Kept, Name, Records, Silent, SqlLead
+from .records import BUSY, FREE, HELD, IN_PROGRESS, MYSQL, UNKNOWN, Kept, Records, Silent, SqlLead
 from .terms import Terms
 
-SETTLE_WITHIN = 24 * 3600.0
-"""Seconds for which a process tries to settle a key."""
+PROVIDERS_FORGET = 30 * 24 * 3600.0
+"""Seconds for which the count of a client key's attempts outlives its response. Providers forget their keys sooner."""
+INVITES_RETRY = (408, 409, 425, 429)
+"""Statuses below 500 that don't finish an attempt, because a provider's charge may still be in progress behind them."""
 LARGEST, LARGEST_IN_MYSQL = 16 << 20, 8 << 20
 """Bytes of an answer that is kept. MySQL takes a tenth of its redo log, 10 MB. MariaDB takes a packet of 16 MB, where
 quotes count twice."""
@@ -99,29 +114,38 @@ class Work:
     """The view's, from when it is known."""
     is_unknown = False
     """Nobody knows whether the view took effect."""
+    has_waited_for_lock = False
     finish_within = VIEW.finish_within
 
     def __init__(self, request: NamedRequest, terms: Terms, database: Database) -> None:
         self.request, self.terms, self.database = request, terms, database
         self.most = LARGEST_IN_MYSQL if database.dialect in MYSQL else LARGEST
         self._ttl = None if request.is_of_route else request.options.keep_for
-        self._token = os.urandom(16)
-        self._lead: Optional[SqlLead] = None
+        self.attempts: Optional[Attempts] = None
+        if (terms.repeatable or terms.lock is not None) and request.operation is not None:
+            expires = request.lock is None and self._ttl is not None
+            self.attempts = Attempts(
+                request.operation, request.options.keep_for + PROVIDERS_FORGET if expires else None
+            )
+        self._claimant = Claimant(request, database, terms.is_repeatable, self.attempts)
+        self._granted: Optional[Granted] = None
+        self._blocked: Optional[int] = None  # the epoch under which operators see an unknown outcome
         self._lease: Optional[leases.Lease] = None
         self._turn = Lock()  # between a claim in a thread, and a request that is cancelled
         self._has_left = self._has_entered = False  # ``leave`` or ``enter``: only the first of them counts
         self._has_mark = False  # ``mark`` was called, though its transaction may not have committed
         self._has_binding_rows = False
-        self._committed_unmarked = False  # ``only_database`` work has binding rows, and a successor sees no mark
+        self._committed_unmarked = False  # repeatable work has binding rows, and a successor sees no mark
         self._is_whole, self._signs = True, 0
 
     @property
     def is_repeatable(self) -> bool:
         """After a rollback, nothing has happened."""
-        return bool(self.terms.only_database) and not self._has_binding_rows
+        return self.terms.is_repeatable and not self._has_binding_rows
 
     def refuse(self, reason: int) -> Answer:
-        return answers.refusal(self.request, reason)
+        has_lock, may_wait = self.terms.lock is not None, not self._claimant.is_at_lock
+        return answers.refusal(self.request, reason, has_lock=has_lock, may_wait=may_wait, blocked=self._blocked)
 
     # Who does the work?
 
@@ -144,78 +168,65 @@ class Work:
 
     @property
     def leads(self) -> bool:
-        return self._lead is not None and self.answer_instead is None
+        return self._granted is not None and self.answer_instead is None
 
     def claim(self) -> None:
         try:
-            claimed = self._claim_or_recover()
+            outcome = self._claimant.claim()
         except Contention:
-            claimed = BUSY
+            outcome = BUSY
         except BaseException as error:
             self._withdraw()
             if not isinstance(error, Away):
                 raise
-            self.database.log.error("%s is refused, because the database is away: %s", self.request.note, error)
-            self.answer_instead = self.refuse(BUSY)
-            return
-        if isinstance(claimed, SqlLead):
-            self._take(claimed)
-        elif isinstance(claimed, Kept):
-            self.answer_instead = answers.replay(self.request, claimed)
-        elif claimed in (IN_PROGRESS, BUSY):
-            self._waits_for = claimed
-        else:
-            assert isinstance(claimed, int), "a silent lead was looked into"
-            self.answer_instead = self.refuse(claimed)
+            return self._refuse_for(error)
+        self._accept(outcome)
 
-    def _claim_or_recover(self) -> Claimed:
-        while True:
-            try:
-                claimed = self.database.apart(self._claim_by_each_name)
-            except Contention:  # mostly with another click, whose record is there by now
-                claimed = self.database.apart(self._claim_by_each_name)
-            if not isinstance(claimed, Silent):
-                return claimed
-            if leases.is_locked(self.database.file, claimed.epoch):
-                return IN_PROGRESS
-            try:
-                if (reason := self._recover(claimed)) is not None:
-                    return reason
-            except Contention:  # its leader is committing
-                return IN_PROGRESS
+    def look_up(self) -> bool:
+        """Like ``claim``, but takes no lead. Returns False if the key has no record, which ends the ``pauses``."""
+        try:
+            outcome = self._claimant.look_up()
+        except Contention:
+            outcome = BUSY
+        except Away as error:
+            self._refuse_for(error)
+            return True
+        self._accept(outcome)
+        return outcome is not None
 
-    def _claim_by_each_name(self, records: Records) -> Claimed:
-        request, lease = self.request, SETTLE_WITHIN if self.database.file == "" else leases.LEASE
+    def _refuse_for(self, error: Away) -> None:
+        self.database.log.error("%s is refused, because the database is away: %s", self.request.note, error)
+        self.answer_instead = self.refuse(BUSY)
 
-        def by(name: Name) -> Claimed:
-            return records.claim(name, self._token, lease, request.note, request.signpost, self.is_repeatable)
+    def _accept(self, outcome: Outcome) -> None:
+        if isinstance(outcome, Granted):
+            self._take(outcome)
+        elif isinstance(outcome, Kept):
+            self.answer_instead = answers.replay(self.request, outcome)
+        elif isinstance(outcome, Blocked):
+            self._blocked = outcome.epoch
+            self.answer_instead = self.refuse(UNKNOWN)
+        elif outcome == IN_PROGRESS or outcome == BUSY:
+            self._waits_for = outcome
+            self.has_waited_for_lock = self.has_waited_for_lock or self._claimant.is_at_lock
+        elif outcome is not None:
+            self.answer_instead = self.refuse(outcome)
 
-        claimed = by(request.name)
-        if claimed == MISMATCH and request.former_fingerprint is not None:
-            claimed = by(request.name._replace(fingerprint=request.former_fingerprint))
-        for name in request.spellings:
-            if isinstance(claimed, Kept) and claimed.is_by_signpost:
-                claimed = by(name)
-        return claimed
-
-    def _recover(self, silent: Silent) -> Optional[int]:
-        return self.database.apart(lambda records: records.recover(silent), needs_transaction=True)
-
-    def _take(self, lead: SqlLead) -> None:
-        lease = leases.Lease(self, self.request.note, self.database, lead)
+    def _take(self, granted: Granted) -> None:
+        lease = leases.Lease(self, self.request.note, self.database, granted.leads)
         with self._turn:
-            self._lead, self._lease, has_left = lead, lease, self._has_left
+            self._granted, self._lease, has_left = granted, lease, self._has_left
         if self.request.only_waits:  # for an answer that will never come
-            self.answer_instead = self.refuse(NOT_EXECUTED)
+            # A repeatable view also releases its key after a failure that follows a charge.
+            self.answer_instead = self.refuse(NO_RESPONSE if self.terms.repeatable else NOT_EXECUTED)
         if has_left or self.request.only_waits:
             self._settle(FREE)
 
     def _withdraw(self) -> None:
         """A claim that has failed may have been granted, or may still be on its way."""
-        name, token = self.request.name, self._token
         if self.database.file is None:
             for after in (0, leases.LEASE):
-                _owe(self.database, lambda records: records.withdraw(name, token), after)
+                _owe(self.database, self._claimant.withdraw, after)
 
     def enter(self) -> bool:
         """The view begins, unless its request was cancelled."""
@@ -226,24 +237,47 @@ class Work:
     def leave(self) -> bool:
         """The request is cancelled. Waits for nothing. False: its view has begun."""
         with self._turn:
-            self._has_left, lead = not self._has_entered, self._lead
-        if self._has_left and lead is not None:
+            self._has_left, granted = not self._has_entered, self._granted
+        if self._has_left and granted is not None:
             chores.add(lambda: self._settle(FREE, self.database.in_background), 0)
         return self._has_left
 
     # While the view works
 
+    def provider_key(self) -> str:
+        if self.attempts is None:
+            raise RuntimeError(NO_PROVIDER_KEY)
+        return self.attempts.provider_key()
+
     def mark(self, records: Records) -> None:
         """For the view's transaction, just before it commits. Raises Lost."""
-        if self._lead is None:
+        granted = self._granted
+        if granted is None:
             return
-        verdict = None if self.answer is None else self._judge()
+        verdict = HELD if self.answer is None else self._judge()
         is_first, self._has_mark = not self._has_mark, True
         is_ours = None
-        if is_first and self.is_repeatable and verdict is not None and verdict.keep == KEEP:
-            is_ours = self._settle_in_view(self._lead, verdict, records)
-        if not (records.mark(self._lead, verdict, self._ttl) if is_ours is None else is_ours):
+        if is_first and self.is_repeatable and granted.lock is None and verdict.keep == KEEP:
+            is_ours = self._settle_in_view(granted.leads[0], verdict, records)
+        if is_ours is None:
+            is_ours = all(records.mark(lead, its, self._ttl) for lead, its in granted.verdicts(verdict))
+        if not is_ours:
             raise Lost(f"{self.request.note} took too long: another request has taken over, or staff have decided")
+        is_finished = self._finishes_attempt(verdict)
+        if self.attempts is not None and (is_finished or granted.lock is not None):
+            self.attempts.new_version()
+            self.attempts.save(records, granted.leads[0], is_finished=is_finished)
+
+    def _finishes_attempt(self, verdict: Verdict) -> bool:
+        """Returns whether the view has seen the provider's result, so that the next request needs a new provider key.
+
+        A request that never asked for the key doesn't count. Otherwise an invalid form, sent after a crash, would
+        discard the key of a charge that the application hasn't recorded yet."""
+        if self.attempts is None or not self.attempts.is_key_used or self.answer is None or verdict.undoes:
+            return False
+        if verdict.keep == NOTHING_HAPPENED:
+            return self.answer.code < 500 and self.answer.code not in INVITES_RETRY
+        return verdict.keep == KEEP
 
     def _settle_in_view(self, lead: SqlLead, verdict: Verdict, records: Records) -> Optional[bool]:
         """Writes the answer into the record itself. An earlier release knows no marks, and repeats such work if its
@@ -303,7 +337,8 @@ class Work:
         request, view, answer = self.request, self.transaction, self.answer or Answer(500, [], b"")
         view_is_undone = view is not None and view.is_undone
         signs = self._signs | rules.AT_MOST_ONCE | rules.ONLY_DATABASE * self.is_repeatable
-        signs |= rules.SHOWS_ERRORS * self.shows_errors | rules.TELLS_OF_AN_ERROR * self.tells_of_an_error
+        signs |= rules.SHOWS_ERRORS * self.shows_errors
+        signs |= rules.TELLS_OF_AN_ERROR * (self.tells_of_an_error and request.lock is None)
         signs |= rules.HAS_FAILED * (view_is_undone or self.error is not None)
         signs |= rules.HAS_WRITTEN * (view is None or not view_is_undone and view.has_written)
         nothing_happened = isinstance(self.error, (NothingHappened, Lost)) and not self._has_binding_rows
@@ -312,8 +347,8 @@ class Work:
         elif isinstance(self.error, NothingHappened):
             log.warning(HAS_COMMITTED, request.note)
             answer = answer._replace(headers=[(SAYS, "unknown")])
-        elif request.owner:
-            answer = answer._replace(headers=[*answer.headers, (answers.OWNER, request.owner)])
+        elif self.answer is not None:
+            answer = answer._replace(headers=[*answer.headers, *answers.ownership(request, answer)])
         is_whole = self._is_whole and len(answer.body) <= self.most
         verdict = request.options.rules.judge(request.native, answer, is_whole, rules.USUAL, signs)
         if not nothing_happened and not verdict.undoes:
@@ -323,7 +358,7 @@ class Work:
 
     def conclude(self, verdict: Verdict) -> None:
         """Ends the view's transaction, and then settles the record. Raises Lost."""
-        if self._lead is None:
+        if self._granted is None:
             return
         if verdict.fault is not None:
             self.database.log.warning("%s: %s", self.request.note, verdict.fault)
@@ -340,22 +375,34 @@ class Work:
 
     def _settle(self, verdict: Verdict, apart: Optional[Callable[..., bool]] = None) -> None:
         with self._turn:
-            lead, self._lead = self._lead, None
-        if lead is None or self._lease is None:
+            granted, self._granted = self._granted, None
+        if granted is None or self._lease is None:
             return
         database, note, apart = self.database, self.request.note, apart or self.database.apart
         ttl, has_mark, committed_unmarked = self._ttl, self._has_mark, self._committed_unmarked
         self.is_unknown = verdict.keep == MAY_HAVE_HAPPENED and not self.is_repeatable
         if self.is_unknown:
+            self._blocked = granted.leads[0].epoch
             database.log.error("%s: it isn't known whether this took effect", note)
+        is_finished = self._finishes_attempt(verdict)
+        # A view that writes without its session leaves no mark, and must still change the version of its lock.
+        changes_version = granted.lock is not None and self._has_entered and not has_mark
+        attempts = self.attempts if is_finished or changes_version else None
 
         def settle(records: Records) -> bool:
-            if committed_unmarked and verdict.keep == MAY_HAVE_HAPPENED:  # else its work would count as undone
-                records.mark(lead)
-            return records.settle(lead, verdict, ttl, has_mark=has_mark)
+            is_ours = True
+            for lead, its in granted.verdicts(verdict):
+                if committed_unmarked and its.keep == MAY_HAVE_HAPPENED:  # else its work would count as undone
+                    records.mark(lead)
+                is_ours &= records.settle(lead, its, ttl, has_mark=has_mark)
+            if is_ours and attempts is not None:
+                attempts.save(records, granted.leads[0], is_finished=is_finished)
+            return is_ours
 
         try:
-            if not apart(settle) and verdict.keep != NOTHING_HAPPENED and not has_mark:
+            # The next leader must not see a released record together with the old count.
+            is_ours = apart(settle, needs_transaction=self.attempts is not None)
+            if not is_ours and verdict.keep != NOTHING_HAPPENED and not has_mark:
                 database.log.error("%s took too long: another request has taken over, or staff have decided", note)
         except Exception as error:
             database.log.error("%s: its key is settled as soon as the database takes it: %s", note, error)
@@ -363,8 +410,9 @@ class Work:
         self._lease.end()
         with suppress(Exception):  # other requests do both, too
             if verdict.keep == MAY_HAVE_HAPPENED and has_mark:  # an earlier release, which knows no marks, may be next
-                self._recover(Silent(lead.id, lead.epoch))
-            if self._token[0] < 3:  # by chance: a server's epochs may all be odd
+                for lead in granted.leads:
+                    self._claimant.recover(Silent(lead.id, lead.epoch))
+            if self._claimant.token[0] < 3:  # by chance: a server's epochs may all be odd
                 apart(Records.purge)
 
 
@@ -376,7 +424,7 @@ def _owe(
 
     def chore() -> None:
         try:
-            database.in_background(use)
+            database.in_background(use, needs_transaction=True)
         except (Away, Contention):
             waited = time.monotonic() - since
             if waited < SETTLE_WITHIN:

@@ -4,10 +4,12 @@
 INSTALLED_APPS = [..., "onceflight.django"]
 MIDDLEWARE = [..., "onceflight.django.IdempotencyMiddleware"]    # the last one
 
-# a template                                    # views.py
-<form method="post">                            from onceflight.django import once
-  {% csrf_token %}{% idempotency_key %}         @once
-  ...                                           def pay(request, order): ...
+# views.py
+from onceflight.django import once, provider_key
+
+@once(lock="order {order}", repeatable=True)
+def pay(request, order):
+    ...  # Unless the order is paid, call bank.charge(card, idempotency_key=provider_key(request)).
 
 docs/django.md has the rest. This folder is Django's adapter of ``_once``, whose head explains the steps.
 
@@ -24,8 +26,16 @@ docs/django.md has the rest. This folder is Django's adapter of ``_once``, whose
 """
 
 from ..errors import NothingHappened
-from .decorators import once
+from .decorators import once, provider_key
 from .middleware import IdempotencyMiddleware
 from .staff import decide, drop_answers, unknown_outcomes
 
-__all__ = ["IdempotencyMiddleware", "NothingHappened", "decide", "drop_answers", "once", "unknown_outcomes"]
+__all__ = [
+    "IdempotencyMiddleware",
+    "NothingHappened",
+    "decide",
+    "drop_answers",
+    "once",
+    "provider_key",
+    "unknown_outcomes",
+]

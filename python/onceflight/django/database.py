@@ -69,7 +69,7 @@ class DjangoDatabase:
                 raise Away(error) from error
             raise
 
-    def in_background(self, use: Callable[[Records], T]) -> T:
+    def in_background(self, use: Callable[[Records], T], *, needs_transaction: bool = False) -> T:
         try:
             return self.apart(use)
         except (OperationalError, InterfaceError) as error:

@@ -4,43 +4,64 @@ from __future__ import annotations
 
 from functools import wraps
 from typing import Any, Callable, Optional, Tuple, TypeVar, overload
+from uuid import uuid4
 
 from asgiref.sync import iscoroutinefunction
 from django.core.exceptions import ImproperlyConfigured
+from django.http import HttpRequest
 
+from .._once.attempts import NO_PROVIDER_KEY
 from .._once.terms import HONOURED, TERMS, Key, Terms
 
 View = TypeVar("View", bound=Callable[..., Any])
+
+WORK = "_onceflight_work"
+"""A request's attribute while its view works."""
+KEY_ERROR = "_onceflight_key_error"
+"""A request's attribute with an EmptyKey error. ``@once`` raises it, so that a login check above it can run first."""
 
 
 @overload
 def once(view: View) -> View: ...
 @overload
-def once(*, key: Key = None, only_database: bool = False, name: Optional[str] = None) -> Callable[[View], View]: ...
+def once(
+    *,
+    lock: Key = None,
+    repeatable: bool = False,
+    key: Key = None,
+    only_database: bool = False,
+    name: Optional[str] = None,
+) -> Callable[[View], View]: ...
 def once(
     view: Optional[Callable[..., Any]] = None,
     *,
+    lock: Key = None,
+    repeatable: bool = False,
     key: Key = None,
     only_database: bool = False,
     name: Optional[str] = None,
 ) -> Any:
-    """A view that runs once for each key. Every later request with the key gets the first one's answer.
+    """Protects a view against duplicate requests.
 
-    ``@once``: each form has a key of its own, from ``{% idempotency_key %}``, or the client sends the header
-    ``Idempotency-Key``. A request without a key is refused.
+    Without ``lock`` or ``key``, each request needs a client key: the header ``Idempotency-Key``, or the hidden field
+    from ``{% idempotency_key %}``. A retry with the same key receives the first response.
 
-    ``@once(key="order {order}")``: the route gives the key, with the names that the view's URL has. The view then runs
-    once for each order, whoever asks. A function that gets what the view gets can make the key, too.
+    ``lock="order {order}"``: requests with the same lock run one at a time, across all views and users. The braces
+    name the view's arguments; a function of those arguments works too. Every finished request releases the lock, so
+    the view must check whether the order is already paid. A client key is optional, and still gets its replay.
 
-    ``name``: in such a key, it stands for the view's own name. Set it before you rename the view, or for two views that
-    share their keys, such as two ways to pay.
+    ``repeatable=True``: after an exception, a 5xx response or a crash, the view's writes are rolled back and a retry
+    runs it again. Pass ``provider_key(request)`` to your payment provider to make that safe. Without this option,
+    such a failure blocks the key and the lock until you call ``decide``.
 
-    ``only_database``: the view changes nothing but this database: it calls no bank and sends no mail. So it may run
-    again after an exception or a crash, since all that it did was rolled back.
+    ``only_database=True``: like ``repeatable``, for a view that changes nothing outside the database.
 
-    Put it above decorators such as ``api_view``. For a class, use ``@method_decorator(once, name="dispatch")``.
+    ``key="order {order}"``: the view runs once per value. Its first 2xx or redirect is stored forever, even a redirect
+    to another form, so prefer ``lock``. The key includes the view's name, which ``name`` overrides.
+
+    Put ``@once`` above decorators such as ``api_view``. For a class, use ``@method_decorator(once, name="dispatch")``.
     """
-    terms = Terms(key, only_database=only_database, name=name)
+    terms = Terms(key, only_database=only_database, name=name, lock=lock, repeatable=repeatable)
 
     def decorate(view: Callable[..., Any]) -> Callable[..., Any]:
         def check(arguments: Any) -> None:
@@ -53,6 +74,8 @@ def once(
                     f"@once has no effect on {view.__qualname__}. Is onceflight.django.IdempotencyMiddleware in"
                     " MIDDLEWARE? And does @once stand above all other decorators?"
                 )
+            if hasattr(request, KEY_ERROR):
+                raise getattr(request, KEY_ERROR)
 
         if iscoroutinefunction(view):
 
@@ -74,6 +97,20 @@ def once(
         return decorated
 
     return decorate if view is None else decorate(view)
+
+
+def provider_key(request: HttpRequest) -> str:
+    """Returns the idempotency key to send to your payment provider, in a view with ``repeatable`` or ``lock``.
+
+    The key stays the same after a crash, an exception or a 5xx response. It changes once a request that called this
+    function has finished, for example with a declined card. Call it only where you call the provider.
+    """
+    if request.resolver_match is None:  # A test calls the view directly.
+        return str(uuid4())
+    work = getattr(request, WORK, None)
+    if work is None:
+        raise RuntimeError(NO_PROVIDER_KEY)
+    return str(work.provider_key())
 
 
 def terms_of(view: Callable[..., Any], method: str) -> Terms:

@@ -11,7 +11,8 @@ from django.forms import BaseForm
 from django.forms.formsets import BaseFormSet
 from django.http import HttpRequest
 
-from .work import WORK, DjangoWork
+from .decorators import WORK
+from .work import DjangoWork
 
 
 def shows_errors(context: Optional[Mapping[str, Any]]) -> bool:

@@ -17,18 +17,18 @@ from django.http.response import HttpResponseBase
 from .._http.rules import ATTEMPT, NO_RESPONSE, NOT_EXECUTED, OFF, SAYS, Refused, requirement_of, to_request
 from .._once.forms import FOR_CACHES, HAS_KEY, private
 from .._once.records import BUSY
-from .._once.terms import TERMS
+from .._once.terms import TERMS, EmptyKey
 from .._once.work import Lost
 from ..errors import NothingHappened
 from . import pages
 from .conf import database, options
 from .database import DjangoDatabase, is_away
-from .decorators import terms_of
+from .decorators import KEY_ERROR, WORK, terms_of
 from .failures import tells_of_an_error
 from .requests import name_request
-from .work import WORK, DjangoWork
+from .work import DjangoWork
 
-UNDOES = "@once(only_database=True) rolls a view back, so it can't have non_atomic_requests"
+UNDOES = "@once with repeatable or only_database rolls a view back, so it can't have non_atomic_requests"
 
 log = DjangoDatabase.log
 
@@ -105,10 +105,13 @@ class IdempotencyMiddleware:
         if requirement_of(request.method or "") == OFF:
             return None
         uses_transaction = database() not in getattr(view, "_non_atomic_requests", ())
-        if terms.only_database and not uses_transaction:
+        if terms.is_repeatable and not uses_transaction:
             raise ImproperlyConfigured(UNDOES)
         try:
             named = name_request(request, view, terms, names)
+        except EmptyKey as error:
+            setattr(request, KEY_ERROR, error)
+            return None
         except Refused as refused:
             hint = "Does the form have {% idempotency_key %}?"
             log.warning("%s %s has no key that can be used. %s", request.method, request.path, hint)
@@ -148,12 +151,12 @@ class IdempotencyMiddleware:
             except Lost:
                 return self._refuse(request, BUSY)
             if work.is_unknown and response.status_code == 500 and not settings.DEBUG:
-                response = self._tell_unknown(request, response)
+                response = self._tell_unknown(request, work, response)
         return _outgoing(request, response)
 
-    def _tell_unknown(self, request: HttpRequest, response: HttpResponseBase) -> HttpResponseBase:
+    def _tell_unknown(self, request: HttpRequest, work: DjangoWork, response: HttpResponseBase) -> HttpResponseBase:
         """A person who may have paid gets another page than the site's own for errors, which invites another try."""
-        refusal = self._refuse(request, NO_RESPONSE)
+        refusal = pages.answer(request, work.refuse(NO_RESPONSE))
         if not refusal.headers["Content-Type"].startswith("text/html"):
             return response
         refusal._has_been_logged = True  # the error was

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from django.db import models
 
+from .._once import staff
+
 
 class UnknownOutcome(models.Model):
     """A record of the library's. Only those are listed here whose work has ended without a result."""
@@ -13,6 +15,9 @@ class UnknownOutcome(models.Model):
     key = models.BinaryField()
     state = models.SmallIntegerField()
 
+    outcome: staff.UnknownOutcome
+    """The admin sets this on the records that it shows."""
+
     class Meta:
         managed = False
         db_table = "onceflight_records"
@@ -20,4 +25,6 @@ class UnknownOutcome(models.Model):
         verbose_name_plural = "requests with an unknown outcome"
 
     def __str__(self) -> str:
+        if hasattr(self, "outcome"):
+            return f"{self.outcome.reference} ({self.outcome.key})"
         return bytes(self.key).decode("utf-8", "replace").split("\n")[-1]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import ExitStack
 from typing import Any, Callable, Optional
 
+from django.conf import settings
 from django.core.exceptions import SuspiciousOperation
 from django.core.files.uploadhandler import MemoryFileUploadHandler, TemporaryFileUploadHandler
 from django.http import HttpRequest
@@ -17,6 +18,7 @@ from .._once.bodies import Body
 from .._once.callers import GUEST, Caller, caller_of
 from .._once.forms import FIELD, FORM, UPLOAD, is_form
 from .._once.naming import Head, NamedRequest
+from .._once.readers import Session
 from .._once.terms import Terms
 from . import pages
 from .conf import options
@@ -24,9 +26,10 @@ from .decorators import name_of
 
 
 def name_request(request: HttpRequest, view: Callable[..., Any], terms: Terms, names: Any) -> Optional[NamedRequest]:
-    """None: it has no key, and needs none. Raises Refused."""
+    """None: it has no key, and needs none. Raises Refused and EmptyKey."""
     method, header = request.method or "", request.headers.get
     route, key, body = None, None, None
+    lock = terms.lock_name({**names, "request": request})
     if terms.key is not None:
         module, name = name_of(view, method)
         route = terms.route(name, {**names, "request": request}, module)
@@ -39,12 +42,14 @@ def name_request(request: HttpRequest, view: Callable[..., Any], terms: Terms, n
             key = body.fields.get(FIELD, key)
         length = request.META.get("CONTENT_LENGTH") or "" if not is_form(request.content_type) else ""
         if not options().rules.check(terms.requirement, method, key, length, header):
-            return None
+            if lock is None:
+                return None
+            key, body = None, Body()
     if body is None:
         body = _body(request, reads_itself) if route is None or request.content_type == FORM else Body()
     caller, query = _caller(request, view, key), request.META.get("QUERY_STRING", "")
     head = Head(method, request.scheme or "", request.get_host(), request.path, query, header)
-    return NamedRequest(options(), head, body, caller, route or key or "", pages.TOKEN)
+    return NamedRequest(options(), head, body, caller, route or key, pages.TOKEN, lock, _session(request))
 
 
 def _may_have_field(request: HttpRequest, terms: Terms, reads_itself: bool) -> bool:
@@ -103,6 +108,20 @@ def _caller(request: HttpRequest, view: Callable[..., Any], key: Optional[str]) 
     guest = "" if session is None else session.get(GUEST, "")
     session_name = guest or getattr(session, "session_key", None) or ""
     return caller_of(None if number is None else str(number), session_name, request.headers.get, key, guest)
+
+
+def _session(request: HttpRequest) -> Session:
+    session, cookies = getattr(request, "session", None), [settings.CSRF_COOKIE_NAME, "messages"]
+    if session is None:
+        return Session(cookies=cookies)
+
+    def arrived() -> Any:
+        # A middleware may have written a value that differs in each request, such as the time of the last visit.
+        if not getattr(session, "modified", False):
+            return session
+        return type(session)(request.COOKIES.get(settings.SESSION_COOKIE_NAME))
+
+    return Session(arrived, lambda: session, [*cookies, settings.SESSION_COOKIE_NAME])
 
 
 def _user_of_rest_framework(request: HttpRequest, view: Callable[..., Any]) -> Any:

@@ -17,12 +17,17 @@ def unknown_outcomes() -> List[UnknownOutcome]:
     return staff.unknown_outcomes(records(), sqlite_file())
 
 
-def decide(outcome: Union[UnknownOutcome, str], *, happened: bool) -> bool:
-    """Settles a request: one of the list, or the one with this key, such as ``order 7``. If it happened, nobody can
-    send it again; if not, the customer can. False: it is settled already, or still at work.
+def decide(outcome: Union[UnknownOutcome, str], *, happened: bool, even_if_finished: bool = False) -> bool:
+    """Resolves a blocked request. ``outcome`` is an item of `unknown_outcomes`, a key or lock such as ``order 7``, or a
+    reference. If it happened, the client's key can't run the view again; otherwise it can. A lock is released in both
+    cases, so record the payment first.
+
+    With ``happened=False, even_if_finished=True``, this also releases a ``key=`` whose response is stored.
+
+    Returns False if nothing was changed, because the request is resolved already or is still running.
     """
     with transaction.atomic(using=database()):
-        return staff.decide(records(), sqlite_file(), outcome, happened)
+        return staff.decide(records(), sqlite_file(), outcome, happened, even_if_finished)
 
 
 def drop_answers(user: Union[str, int]) -> int:

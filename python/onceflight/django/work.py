@@ -14,9 +14,6 @@ from .conf import database
 from .database import DjangoDatabase, records
 from .late_begin import LateBegin
 
-WORK = "_onceflight_work"
-"""A request's attribute while its view works."""
-
 WRITES = ("INSERT", "UPDATE", "DELETE")
 SESSIONS = "django_session"
 """Django's table of sessions. A write there is no sign that the view has done its work."""

@@ -1,4 +1,4 @@
-"""With ``atomic=True`` or ``only_database=True``, a view's commits wait for its answer: each only moves a savepoint."""
+"""If a view is repeatable or has ``atomic=True``, its commits wait for its answer: each only moves a savepoint."""
 
 from __future__ import annotations
 

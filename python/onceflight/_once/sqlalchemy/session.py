@@ -4,7 +4,7 @@ Listeners note what the view writes, and add the lead's mark to its commits. ``_
 
 Take a view that adds a payment, calls ``commit()``, and answers:
 
-| step | with plain ``@once`` | with ``atomic=True`` or ``only_database`` |
+| step | with plain ``@once`` | with ``atomic=True``, or repeatable |
 |-|-|-|
 | the INSERT | ``_after_execute`` notes the write | the same |
 | ``commit()`` | ``_mark`` adds the mark, and the rows are binding | ``DeferredCommits`` makes it a savepoint |
@@ -27,7 +27,7 @@ from sqlalchemy.sql.expression import ReleaseSavepointClause, RollbackToSavepoin
 from ..work import Work
 from .database import SqlalchemyDatabase, records_on
 from .deferred_commits import DeferredCommits
-from .drivers import commits_by_itself, in_sqlite_transaction, rows_changed
+from .drivers import commits_by_itself, in_sqlite_transaction, rows_changed, unseen
 from .extra import listen
 from .late_begin import LateBegin
 
@@ -59,7 +59,7 @@ class ViewSession:
     # | the transaction ends | are dropped | BEGUN to FAILED | False |
 
     def __init__(self, work: Work, database: SqlalchemyDatabase, session: Session) -> None:
-        defers = bool(work.terms.atomic or work.terms.only_database)
+        defers = bool(work.terms.atomic or work.terms.is_repeatable)
         self._work, self._database, self._session, self._defers = work, database, session, defers
         transaction = session.get_transaction()
         # In a dependency's ``with session.begin()``, nobody commits before the answer.
@@ -83,7 +83,8 @@ class ViewSession:
         if session.in_transaction():
             self._watch(session, None, self._connect())
         if self._deferred is not None:
-            self._deferred.start(self._end_changes, locks=self._work.is_repeatable, is_shared=bool(self._database.file))
+            locks = self._work.terms.only_database
+            self._deferred.start(self._end_changes, locks=locks, is_shared=bool(self._database.file))
 
     @property
     def is_undone(self) -> bool:
@@ -158,6 +159,8 @@ class ViewSession:
                 self._rows_changed = rows_changed(connection)
             terms = self._work.terms
             may_call_a_bank = terms.is_key_needed and terms.atomic is not False and not terms.only_database
+            if is_new and may_call_a_bank and terms.repeatable:
+                _begin_on_sqlite(connection)
             if is_new and may_call_a_bank and self._database.file:
                 self._late_begin = late = LateBegin(connection)
                 self._listen(connection, "after_cursor_execute", late.after)
@@ -215,6 +218,13 @@ class ViewSession:
                 self.last_commit = LastCommit.FAILED
             self._connection, self._is_marked = None, False
             self._end_changes(stay=False)
+
+
+def _begin_on_sqlite(connection: Connection) -> None:
+    """Python's driver begins no transaction for a savepoint, so releasing the view's own savepoint would commit rows
+    that a failure has to roll back. This BEGIN takes no lock."""
+    if connection.dialect.name == "sqlite" and not (in_sqlite_transaction(connection) or commits_by_itself(connection)):
+        unseen(connection, "BEGIN")
 
 
 def _is_read(compiled: Any, sql: str) -> bool:

@@ -3,19 +3,28 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Optional
+from typing import NamedTuple, Optional
 
 from sqlalchemy import Connection
+from sqlalchemy.exc import DBAPIError
 from sqlalchemy.orm import Session
 
-from ..database import is_contention
+from ..database import Away, Contention, codes_of, is_contention
 from ..naming import NamedRequest
-from ..records import BUSY
+from ..records import BUSY, MISMATCH, Kept, Name, Records
 from ..terms import Terms
-from ..work import Lost, Work
-from .database import SqlalchemyDatabase, is_away
+from ..work import OLDER_THAN_THE_TABLE, Lost, Work
+from .database import SqlalchemyDatabase, is_away, records_on
 from .drivers import has_sqlites_lock, in_sqlite_transaction
+from .reload import reload_objects
 from .session import ViewSession
+
+
+class LockVersion(NamedTuple):
+    """The state of a lock at some instant. It changes whenever a holder of the lock commits or finishes."""
+
+    lock: Name
+    stored: Optional[bytes]
 
 
 class SessionWork(Work):
@@ -23,13 +32,19 @@ class SessionWork(Work):
     transaction: Optional[ViewSession]
     _version: Optional[int] = None  # of SQLite's file, while the view's dependencies had its lock
 
+    has_early_checks = False
+    """Whether dependencies that may have checked the order ran before the lock was acquired."""
+    lock_version: Optional[LockVersion] = None
+    """The lock's state before those dependencies ran, if ``look_up`` was able to read it."""
+
     def __init__(
         self, request: NamedRequest, terms: Terms, database: SqlalchemyDatabase, session: Optional[Session]
     ) -> None:
-        if terms.only_database and (session is None or terms.atomic is False):
+        if terms.is_repeatable and (session is None or terms.atomic is False):
+            option = "repeatable" if terms.repeatable else "only_database"
             raise RuntimeError(
-                "@once(only_database=True) undoes what a view writes that fails. It needs the view's session, and can't"
-                " be together with atomic=False"
+                f"@once({option}=True) rolls back a view that fails, so it needs the view's session and can't be"
+                " combined with atomic=False"
             )
         super().__init__(request, terms, database)
         self._session = session
@@ -39,16 +54,75 @@ class SessionWork(Work):
             super().claim()
         else:
             self._claim_on_sqlite()
-        if self._session is not None and self._lead is not None:
-            self.transaction = view = ViewSession(self, self.database, self._session)
-            try:
-                self.database.call(view.start)
-            except BaseException as error:
-                with suppress(Exception):  # the first error tells why
-                    self.fail(error)
-                if not is_away(error) and not is_contention(getattr(error, "orig", None)):
-                    raise
-                self.answer_instead = self.refuse(BUSY)
+        if self._granted is None:
+            return
+        try:
+            self.database.call(self._start)
+        except BaseException as error:
+            with suppress(Exception):  # the first error tells why
+                self.fail(error)
+            if not (isinstance(error, Lost) or is_away(error) or is_contention(getattr(error, "orig", None))):
+                raise
+            self.answer_instead = self.refuse(BUSY)
+
+    def _start(self) -> None:
+        """Raises Lost if the request has read data that the previous holder of its lock may have changed since."""
+        has_lock = self.request.lock is not None
+        if has_lock and (self._has_outdated_checks() or self._has_outdated_snapshot()):
+            raise Lost
+        if self._session is not None:
+            self.transaction = ViewSession(self, self.database, self._session)
+            self.transaction.start()
+            if has_lock:
+                reload_objects(self._session)
+
+    def _has_outdated_checks(self) -> bool:
+        seen = self.lock_version
+        if seen is not None and seen.lock == self.request.lock and self.attempts is not None:
+            return seen.stored != self.attempts.stored
+        return self.has_early_checks and self.has_waited_for_lock
+
+    def _has_outdated_snapshot(self) -> bool:
+        """Above READ COMMITTED, a transaction that began before the lock was released would still see an unpaid order.
+        Restarting it would discard its row locks and ``SET LOCAL`` settings. On SQLite, the claim has restarted it."""
+        attempts, granted = self.attempts, self._granted
+        if attempts is None or granted is None or attempts.stored is None or self.database.dialect == "sqlite":
+            return False
+        if (connection := self._connection()) is None:
+            return False
+        try:
+            return attempts.read(records_on(connection), granted.leads[0].place) != attempts.stored
+        except DBAPIError as error:
+            if OLDER_THAN_THE_TABLE not in codes_of(error.orig):
+                raise
+            return True
+
+    def look_up(self) -> bool:
+        if self.database.dialect == "sqlite" and self.database.call(self._look_up_with_sqlites_lock):
+            return False
+        if self.request.name is not None and super().look_up():
+            return True
+        if self.request.lock is not None:
+            with suppress(Away, Contention):  # The claim reports these.
+                self.database.apart(self._note_lock_version)
+        return False
+
+    def _look_up_with_sqlites_lock(self) -> bool:
+        """Returns whether the session holds SQLite's write lock. If so, waiting would block the leader, so only a
+        finished request is looked up, on the session's own connection."""
+        connection = self._connection()
+        if connection is None or not has_sqlites_lock(connection):
+            _begin_anew(connection)
+            return False
+        records = records_on(connection)
+        found = self._claimant.find(records) if records.has_tables() else None
+        if isinstance(found, Kept) or found == MISMATCH:
+            self._accept(found if isinstance(found, Kept) else MISMATCH)
+        return True
+
+    def _note_lock_version(self, records: Records) -> None:
+        if self.request.lock is not None and self.attempts is not None:
+            self.lock_version = LockVersion(self.request.lock, self.attempts.read(records))
 
     def _claim_on_sqlite(self) -> None:
         """It has one writer, and the key has to be safe before the view begins. So what came before commits.
@@ -61,9 +135,9 @@ class SessionWork(Work):
             super().claim()
         finally:
             locked, database.locked = database.locked, None
-        if locked is not None and self._lead is None:  # the leader needs it
+        if locked is not None and self._granted is None:  # the leader needs it
             database.call(lambda: _begin_anew(locked))
-        elif self._version is not None and self._lead is not None:
+        elif self._version is not None and self._granted is not None:
             if locked is None or database.call(lambda: _version_of(locked)) != self._version:
                 database.call(lambda: _begin_anew(self._connection()))
                 self.fail(Lost())

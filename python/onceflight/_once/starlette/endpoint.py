@@ -24,23 +24,27 @@ from .exchange import running_loop
 from .middleware import EXCHANGE
 from .requests import name_request
 
-REQUEST, KEY = "onceflight_request", "onceflight_key"
+REQUEST = "onceflight_request"
+KEY, LOOKUP, SESSION = HIDDEN = "onceflight_key", "onceflight_lookup", "onceflight_session"
 """Parameters that FastAPI fills for us."""
+CHECKS = "onceflight.checks"
+"""A scope entry that exists if dependencies run before the lock is acquired. It holds their `LockVersion`, if known."""
 
 
 def decorate(
-    view: Callable[..., Any], terms: Terms, signature: inspect.Signature, user: Optional[str] = None
+    view: Callable[..., Any], terms: Terms, shown: inspect.Signature, user: Optional[str] = None
 ) -> Callable[..., Any]:
-    """What ``@once`` makes of an endpoint. ``signature``: what the framework is to call it with."""
+    """What ``@once`` makes of an endpoint. ``shown`` is the signature that the framework sees."""
     if inspect.isgeneratorfunction(view) or inspect.isasyncgenfunction(view):
         raise TypeError(f"@once can't stand above {view.__qualname__}, which yields: return a StreamingResponse")
     variable = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
-    needed = [name for name, it in signature.parameters.items() if name != KEY and it.kind not in variable]
+    signature = inspect.signature(view)
+    needed = [name for name, it in signature.parameters.items() if it.kind not in variable]
 
     @wraps(view)
     def run(*arguments: Any, **names: Any) -> Any:
         request = names.pop(REQUEST, None)
-        names.pop(KEY, None)
+        names = {name: value for name, value in names.items() if name not in HIDDEN}
         bound = signature.bind_partial(*arguments, **names).arguments
         if request is not None:  # FastAPI gives it to one parameter alone, which is ours, and not to the endpoint's own
             own = {name: request for name in needed if name not in bound}
@@ -52,7 +56,7 @@ def decorate(
         return _run(view, terms, request, {**request.path_params, **bound}, caller, partial(view, *arguments, **names))
 
     request = inspect.Parameter(REQUEST, inspect.Parameter.KEYWORD_ONLY, annotation=Request)
-    setattr(run, "__signature__", with_parameter(signature, request))  # noqa: B010
+    setattr(run, "__signature__", with_parameter(shown, request))  # noqa: B010
     setattr(run, TERMS, terms)
     setattr(view, DECLARED, True)
     # Frameworks are to await what it returns.
@@ -77,19 +81,25 @@ async def _run(
     if exchange is None:
         raise RuntimeError("@once needs the middleware: app.add_middleware(IdempotencyMiddleware)")
     middleware.warn_of_twins(view, f"{view.__module__}.{view.__qualname__}", terms)
-    bind, session = _database_of(request, names, middleware.db)
-    route = terms.route(view.__qualname__, names, view.__module__)
+    bind, session = database_of(request, names, middleware.db)
+    if bind is None:
+        raise RuntimeError(
+            "onceflight keeps its records in your database. Give the endpoint its session as an argument, or pass"
+            " an engine: app.add_middleware(IdempotencyMiddleware, db=engine)"
+        )
+    route, lock = terms.route(view.__qualname__, names, view.__module__), terms.lock_name(names)
     try:
-        named = await name_request(middleware.options, request, route, user)
+        named = await name_request(middleware.options, request, terms, route, lock, user)
     except Refused as refused:
-        return _response(refused.answer)
+        return response_of(refused.answer)
     work = SessionWork(named, terms, SqlalchemyDatabase(bind, running_loop()), session)
+    work.has_early_checks, work.lock_version = CHECKS in request.scope, request.scope.get(CHECKS)
     try:
         returned = await exchange.run(work, call, is_async=is_async)
     except NothingHappened as error:
         # Anything else would get the status of a success.
-        return error.response if isinstance(error.response, Response) else _response(work.refuse(NOT_EXECUTED))
-    return returned if work.answer_instead is None else _response(work.answer_instead)
+        return error.response if isinstance(error.response, Response) else response_of(work.refuse(NOT_EXECUTED))
+    return returned if work.answer_instead is None else response_of(work.answer_instead)
 
 
 def with_parameter(signature: inspect.Signature, parameter: inspect.Parameter) -> inspect.Signature:
@@ -99,16 +109,16 @@ def with_parameter(signature: inspect.Signature, parameter: inspect.Parameter) -
     return signature.replace(parameters=[*parameters[:place], parameter, *parameters[place:]])
 
 
-def _response(answer: Answer) -> Response:
+def response_of(answer: Answer) -> Response:
     response = Response(answer.body, answer.code)
     kept = [pair for pair in answer.headers if pair[0].lower() != "content-length"]
     response.raw_headers = encoded([*kept, ("content-length", str(len(answer.body)))])
     return response
 
 
-def _database_of(
+def database_of(
     request: Request, names: Mapping[str, Any], db: Any
-) -> Tuple[Union[Engine, Connection], Optional[Session]]:
+) -> Tuple[Union[Engine, Connection, None], Optional[Session]]:
     given = [*names.values(), *getattr(request.state, "_state", {}).values()]
     given += [part for value in given for part in getattr(value, "__dict__", {}).values()]  # of a repository
     for value in given:
@@ -118,12 +128,13 @@ def _database_of(
             value = value.sync_session
         if isinstance(value, Session):
             return value.get_bind(), value
-    if db is None:
-        raise RuntimeError(
-            "onceflight keeps its records in your database. Give the endpoint its session as an argument, or pass"
-            " an engine: app.add_middleware(IdempotencyMiddleware, db=engine)"
-        )
     return db.sync_engine if _is(db, "AsyncEngine") else db, None
+
+
+def is_session_type(kind: Any) -> bool:
+    module = sys.modules.get("sqlalchemy.ext.asyncio")
+    kinds = (Session, scoped_session, *([module.AsyncSession] if module else []))
+    return any(base in kinds for base in getattr(kind, "__mro__", ()))
 
 
 def _is(value: Any, name: str) -> bool:

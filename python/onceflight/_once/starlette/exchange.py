@@ -46,6 +46,10 @@ class Exchange:
     def is_at_work(self) -> bool:
         return self._at_work is not None
 
+    @property
+    def work(self) -> Optional[SessionWork]:
+        return None if self._at_work is None else self._at_work.work
+
     async def run(self, work: SessionWork, endpoint: Callable[[], Any], *, is_async: bool) -> Any:
         """Calls the endpoint, unless the work gets an ``answer_instead``.
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Callable, Dict, Iterable, List, Optional,
 from sqlalchemy import Engine, create_engine
 
 from ..._asgi_response import App, Receive, Scope, Send, changed, header_of
+from ..._common.checks import Duration
 from ..._http.pages import Document, Page
 from ..._http.rules import ATTEMPT, OFF, VIEW, requirement_of
 from ..forms import HAS_KEY, outgoing
@@ -39,8 +40,8 @@ class IdempotencyMiddleware:
         app: App,
         db: Union[Engine, AsyncEngine, str, None] = None,
         *,
-        wait: float = VIEW.wait,
-        keep_for: float = VIEW.keep,
+        wait: Duration = VIEW.wait,
+        keep_for: Duration = VIEW.keep,
         page: Optional[Page] = None,
         document: Optional[Document] = None,
         secret: Optional[bytes] = None,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
 from functools import partial
 from typing import IO, Any, Optional
 
@@ -12,34 +13,65 @@ from starlette.formparsers import MultiPartException
 from starlette.requests import Request
 
 from ..._asgi_response import Message, Receive, header_of
-from ..._http.rules import REQUIRED, key_of
+from ..._http.rules import key_of
 from .. import bodies
 from ..bodies import PIECE, Body
 from ..callers import GUEST, caller_of
 from ..forms import FIELD, FORM, is_form
 from ..naming import Head, NamedRequest
 from ..options import Options
-from ..terms import Route
+from ..readers import NO_SESSION, Session
+from ..terms import Route, Terms
 
 IDENTITIES = ("id", "pk", "identity", "username", "sub", "email", "name")
 """What tells users apart: the first of these that a user has."""
 
+DISPLAY_NAME = "name "
+"""The prefix of an identity that several users may share."""
+BODY = "onceflight.body"  # in the scope, once it has been read
+SESSION = "onceflight.session"  # in the scope: a copy from before the endpoint's own dependencies ran
+LONGEST_BODY = 16 << 20
 
-async def name_request(options: Options, request: Request, route: Optional[Route], user: Any) -> NamedRequest:
+
+async def name_request(
+    options: Options, request: Request, terms: Terms, route: Optional[Route], lock: Optional[str], user: Any
+) -> NamedRequest:
     """``user`` is who a dependency has found. Raises Refused."""
     scope, header = request.scope, partial(header_of, request.scope)
-    key, body = None, Body()
-    if route is None:
-        body = await _body(request)
-        key = key_of(header) or body.fields.get(FIELD, key_of(header))
-        options.rules.check(REQUIRED, request.method, key, str(len(body.payload)), header)
+    key, body = key_of(header), Body()
+    if route is None and (terms.lock is None or key is not None or is_form(header("content-type") or "")):
+        body = scope[BODY] = scope.get(BODY) or await _body(request)
+        key = key or body.fields.get(FIELD, key)
+        if not options.rules.check(terms.requirement, request.method, key, str(len(body.payload)), header):
+            key = None
     if user is None and "user" in scope and request.user.is_authenticated:
         user = request.user
     guest = request.session.get(GUEST, "") if "session" in scope else ""
-    caller = caller_of(None if user is None else _identity(user), guest, header)
+    identity = None if user is None else _identity(user)
+    caller = caller_of(identity, guest, header)
+    if identity is not None and not isinstance(user, str) and identity.startswith(DISPLAY_NAME):
+        caller = caller._replace(is_weak=True)
     host, query = request.headers.get("host", ""), scope["query_string"].decode("latin-1")
     head = Head(request.method, request.url.scheme, host, scope["path"], query, header)
-    return NamedRequest(options, head, body, caller, route or key or "", None)
+    return NamedRequest(options, head, body, caller, route or key, None, lock, _session(request))
+
+
+def can_buffer_body(request: Request) -> bool:
+    """Returns False for a large or chunked body that is still unread, because a dependency may want to stream it."""
+    if hasattr(request, "_body") or getattr(request, "_form", None) is not None:
+        return True
+    length = request.headers.get("content-length", "0")
+    return "transfer-encoding" not in request.headers and length.isdecimal() and int(length) <= LONGEST_BODY
+
+
+def _session(request: Request) -> Session:
+    if "session" not in request.scope:
+        return NO_SESSION
+    installed = getattr(request.scope.get("app"), "user_middleware", ())
+    names = [it.kwargs["session_cookie"] for it in installed if "session_cookie" in getattr(it, "kwargs", ())]
+    if SESSION not in request.scope:
+        request.scope[SESSION] = deepcopy(dict(request.session))
+    return Session(lambda: request.scope[SESSION], lambda: request.session, names or ["session"])
 
 
 def _identity(user: Any) -> str:

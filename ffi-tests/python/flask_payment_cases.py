@@ -1,0 +1,91 @@
+"""`lock=` and `repeatable=True` with a SQLAlchemy session, in each database. test_sqlalchemy.py runs this file."""
+
+import sqlite3
+from contextlib import closing
+
+import pay_once
+from flask import g, request
+from flask_app import Case, Mysql, Postgres, Site, on
+from sqlalchemy.orm import Session
+
+from onceflight.flask import once, provider_key
+
+from capi import Thread
+
+
+class Payments(pay_once.Payments, Site):
+    pass
+
+
+class Locks(Case):
+    def views(self, app):
+        @app.before_request
+        def load_order():
+            """Reads the order before the lock is acquired, and then lets another request overtake this one."""
+            g.order = self.db.session.get(self.Order, 1)
+            if "overtaken" in request.form:
+                Thread(self.app.test_client().post, "/pay").result()
+
+        @app.post("/pay")
+        @once(lock="order 1", repeatable=True)
+        def pay():
+            order = self.db.session.get(self.Order, 1)
+            if order.what == "unpaid":
+                self.charged.append(provider_key())
+                order.what = "paid"
+                self.db.session.commit()
+            return order.what
+
+    def test_a_request_never_pays_an_order_that_was_paid_while_it_waited(self):
+        with self.app.app_context():
+            self.db.session.add(self.Order(id=1, what="unpaid"))
+            self.db.session.commit()
+            has_snapshot = self.db.session.connection().get_isolation_level() == "REPEATABLE READ"
+        self.assertEqual(self.post("/pay", overtaken=1).status_code, 503 if has_snapshot else 200)
+        self.assertEqual((self.post("/pay", "2").text, len(self.charged)), ("paid", 1))
+
+
+class Repeatable(Case):
+    def test_a_failure_rolls_back_the_views_own_savepoint(self):
+        @self.app.post("/")
+        @once(repeatable=True)
+        def view():
+            with self.db.session.begin_nested():
+                self.db.session.add(self.Order(what="tea"))
+            raise TimeoutError
+
+        self.assertEqual(([it.status_code for it in self.twice()], self.orders()), ([500, 500], []))
+
+    def test_a_pending_row_from_a_second_session_survives_a_failure(self):
+        @self.app.post("/")
+        @once(repeatable=True)
+        def view():
+            self.db.session.query(self.Order).all()
+            with Session(self.db.engine) as other, other.begin():
+                other.merge(self.Order(id=7, what="pending"))
+            raise TimeoutError
+
+        self.assertEqual(([it.status_code for it in self.twice()], self.orders()), ([500, 500], ["pending"]))
+
+
+class RepeatableOnSqlite(Case):
+    def test_others_can_write_while_the_view_calls_the_bank(self):
+        @self.app.post("/")
+        @once(lock="order", repeatable=True)
+        def view():
+            self.db.session.query(self.Order).all()
+            with closing(sqlite3.connect(self.db.engine.url.database, timeout=0)) as other, other:
+                other.execute("INSERT INTO \"order\" (what) VALUES ('other')")
+            self.add()
+            return "paid"
+
+        self.assertEqual((self.post().text, self.orders()), ("paid", ["other", "tea"]))
+
+
+for server in Postgres, Mysql:
+    for cases in Payments, Locks, Repeatable:
+        on(server, cases)
+    on(server, Payments, "AUTOCOMMIT", repeats=True)
+on(Postgres, Locks, "REPEATABLE READ")
+on(Postgres, Payments, "SERIALIZABLE", repeats=True)
+del cases

@@ -1,0 +1,73 @@
+"""The number of finished attempts for a lock or a key, and the provider key that is derived from it.
+
+A payment provider replays its first response for each idempotency key. The key must therefore stay the same while the
+outcome of a charge is unknown, and must change once the application has seen that outcome. The count changes only in a
+transaction that is fenced by the lead: the view's final commit, or the one that settles the record.
+
+Both kinds of row are in the scope ``ATTEMPTS``:
+
+| key | body |
+|-|-|
+| ``salt`` | 16 random bytes, so that two databases with the same order numbers can share an account at the provider |
+| the SHA-256 of the lock or key, in hex | the count, a space, and a random *version* that changes with each commit |
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from typing import Optional
+from uuid import UUID, uuid4
+
+from .records import Name, Records, SqlLead
+
+ATTEMPTS = b"onceflight: attempts"
+SALT = Name(ATTEMPTS, b"salt")
+SHARED_TOKEN = b"\x01" * 16
+"""Every lead writes the count with this token, because a row can only be replaced with the token that wrote it."""
+
+NO_PROVIDER_KEY = (
+    "provider_key() must be called inside a view with @once(repeatable=True) or @once(lock=...), while it handles a"
+    " request such as POST"
+)
+
+
+class Attempts:
+    """The stored count for one lock or key. ``load`` must be called after the claim."""
+
+    stored: Optional[bytes] = None
+    """The row as ``load`` found it."""
+    is_key_used = False
+    """Whether the view has asked for the provider key."""
+
+    def __init__(self, subject: Name, ttl: Optional[float] = None) -> None:
+        digest = hashlib.sha256(subject.scope + b"\n" + subject.key).hexdigest()
+        self._name, self._ttl = Name(ATTEMPTS, digest.encode()), ttl
+        self._salt, self._version = b"", uuid4().hex
+
+    def read(self, records: Records, place: bytes = b"") -> Optional[bytes]:
+        return records.get_row(self._name, place)
+
+    def load(self, records: Records, lead: SqlLead) -> None:
+        self.stored = self.read(records)
+        while (salt := records.get_row(SALT)) is None:
+            # The lead's token is unique, so the first writer wins.
+            records.put_row(SALT, lead, os.urandom(16))
+        self._salt = salt
+
+    @property
+    def _count(self) -> int:
+        return int(self.stored.split()[0]) if self.stored else 0
+
+    def provider_key(self) -> str:
+        self.is_key_used = True
+        digest = hashlib.sha256(b"%s %s %d" % (self._salt, self._name.key, self._count)).digest()
+        return str(UUID(bytes=digest[:16], version=4))
+
+    def new_version(self) -> None:
+        self._version = uuid4().hex
+
+    def save(self, records: Records, lead: SqlLead, *, is_finished: bool) -> None:
+        """Writes an absolute count, so that repeating the call doesn't count an attempt twice."""
+        body = f"{self._count + is_finished} {self._version}".encode()
+        records.put_row(self._name, lead._replace(token=SHARED_TOKEN), body, self._ttl)

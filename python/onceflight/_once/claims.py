@@ -1,0 +1,151 @@
+"""Claims the records of one request: that of its key, that of its lock, or both.
+
+Both records are ordinary leads with the same token. They are marked in the same commit and settled in the same
+transaction, and after a crash each is recovered by its own mark. The lock is claimed first, so a request that dies
+while it waits for the lock leaves nothing behind. The note of the key's record then names the lock's epoch, which lets
+``staff`` present and decide the two as one.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import Callable, List, NamedTuple, Optional, Tuple, Union
+
+from .._http.rules import KEEP, Verdict
+from . import leases
+from .attempts import Attempts
+from .database import Contention, Database
+from .naming import NamedRequest
+from .records import FREE, IN_PROGRESS, MISMATCH, UNKNOWN, Claimed, Kept, Name, Records, Silent, SqlLead
+
+SETTLE_WITHIN = 24 * 3600.0
+"""Seconds for which a process tries to settle a key."""
+
+
+class Granted(NamedTuple):
+    """The leads that a request has obtained. At least one of them is present."""
+
+    lock: Optional[SqlLead]
+    key: Optional[SqlLead]
+
+    @property
+    def leads(self) -> List[SqlLead]:
+        return [lead for lead in self if lead is not None]
+
+    def verdicts(self, verdict: Verdict) -> List[Tuple[SqlLead, Verdict]]:
+        """Pairs each lead with its verdict. A lock stores no response, so a success releases it."""
+        return [(lead, FREE if lead is self.lock and verdict.keep == KEEP else verdict) for lead in self.leads]
+
+
+class Blocked(NamedTuple):
+    """An earlier request has an unknown outcome, and operators see it under this epoch."""
+
+    epoch: int
+
+
+Outcome = Union[Granted, Kept, Blocked, int, None]
+"""An ``int`` is the reason for a rejection. None means that a lookup found no record."""
+Step = Callable[[Records], Union[Granted, Claimed, None]]
+
+
+def lock_note(epoch: int) -> str:
+    return f"lock {epoch}"
+
+
+def lock_of(note: bytes) -> Optional[int]:
+    """Returns the epoch in a ``lock_note``. All other notes start with an HTTP method."""
+    return int(note[5:]) if note.startswith(b"lock ") else None
+
+
+class Claimant:
+    """Its methods raise Away and Contention."""
+
+    is_at_lock = False
+    """Whether the latest outcome is that of the lock, rather than that of the request's own key."""
+
+    def __init__(
+        self, request: NamedRequest, database: Database, is_repeatable: bool, attempts: Optional[Attempts]
+    ) -> None:
+        self._request, self._database = request, database
+        self._is_repeatable, self._attempts = is_repeatable, attempts
+        self.token = os.urandom(16)
+
+    def claim(self) -> Outcome:
+        # With several statements, a failure in between must not leave a lead that nobody renews.
+        return self._resolve(self._claim_all, needs_transaction=self._attempts is not None)
+
+    def look_up(self) -> Outcome:
+        """Claims nothing. It writes only to recover the record of a crashed request."""
+        return self._resolve(self.find)
+
+    def find(self, records: Records) -> Optional[Claimed]:
+        """Reads the record of the request's key."""
+        self.is_at_lock = False
+        return self._by_each_name(lambda name: records.find(name, self.token, self._request.signpost))
+
+    def withdraw(self, records: Records) -> None:
+        """Releases whatever a failed claim may have obtained."""
+        for name in filter(None, (self._request.lock, self._request.name)):
+            records.withdraw(name, self.token)
+
+    def recover(self, silent: Silent) -> Optional[int]:
+        return self._database.apart(lambda records: records.recover(silent), needs_transaction=True)
+
+    def _resolve(self, step: Step, *, needs_transaction: bool = False) -> Outcome:
+        """Repeats ``step`` until its outcome is no longer a silent lead."""
+        while True:
+            try:
+                found = self._database.apart(step, needs_transaction=needs_transaction)
+            except Contention:  # This is usually a second click, whose record exists by now.
+                found = self._database.apart(step, needs_transaction=needs_transaction)
+            if not isinstance(found, Silent):
+                assert not isinstance(found, SqlLead), "steps return their leads as Granted"
+                return found
+            if leases.is_locked(self._database.file, found.epoch):
+                return IN_PROGRESS
+            try:
+                reason = self.recover(found)
+            except Contention:  # The leader is committing.
+                return IN_PROGRESS
+            if reason is not None:
+                return self._blocked(found) if reason == UNKNOWN else reason
+
+    def _blocked(self, silent: Silent) -> Blocked:
+        return Blocked(lock_of(self._database.apart(lambda records: records.note(silent))) or silent.epoch)
+
+    def _claim_all(self, records: Records) -> Union[Granted, Claimed]:
+        request, lock = self._request, None
+        lease = SETTLE_WITHIN if self._database.file == "" else leases.LEASE
+        if request.lock is not None and not request.only_waits:
+            # A replay must not wait for the lock, which another request may hold or have blocked.
+            if (found := self.find(records)) is not None:
+                return found
+            claimed = records.claim(request.lock, self.token, lease, request.note, None, self._is_repeatable)
+            if not isinstance(claimed, SqlLead):
+                self.is_at_lock = True
+                return claimed
+            lock = claimed
+        note = request.note if lock is None else lock_note(lock.epoch)
+        key = self._by_each_name(
+            lambda name: records.claim(name, self.token, lease, note, request.signpost, self._is_repeatable)
+        )
+        if key is not None and not isinstance(key, SqlLead):
+            if lock is not None:
+                records.settle(lock, FREE, None, has_mark=False)
+            return key
+        granted = Granted(lock, key)
+        if self._attempts is not None:
+            self._attempts.load(records, granted.leads[0])
+        return granted
+
+    def _by_each_name(self, by: Callable[[Name], Optional[Claimed]]) -> Optional[Claimed]:
+        request = self._request
+        if request.name is None:
+            return None
+        claimed = by(request.name)
+        if claimed == MISMATCH and request.former_fingerprint is not None:
+            claimed = by(request.name._replace(fingerprint=request.former_fingerprint))
+        for name in request.spellings:
+            if isinstance(claimed, Kept) and claimed.is_by_signpost:
+                claimed = by(name)
+        return claimed

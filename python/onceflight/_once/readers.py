@@ -1,0 +1,74 @@
+"""Decides who may read a stored response when the framework has identified no user.
+
+Such an application may still have a login that onceflight doesn't know about. The response therefore stores digests of
+the first request's credentials and session, as they arrived and as they left, and a retry must match one of them.
+"""
+
+from __future__ import annotations
+
+import hmac
+import json
+import re
+from functools import cached_property
+from typing import Any, Callable, Collection, Dict, Mapping, NamedTuple
+
+from .._http.rules import Field, Headers, latin, to_request
+from .options import Options
+
+TRANSIENT = frozenset({"_flashes", "_messages", "csrf_token", "_csrftoken", "_fresh", "_permanent"})
+"""Session entries of Flask, Django and their extensions that change between pages and say nothing about the user."""
+
+_DELETES = re.compile(r";\s*(max-age=(0|-\d+)\s*(;|$)|expires=[^;]*\b1970\b)", re.IGNORECASE)
+_ANY_UUID = b"00000000-0000-4000-8000-000000000000"
+
+
+class Session(NamedTuple):
+    """A framework's session. It is compared by content, because a signed cookie changes with its timestamp."""
+
+    arrived: Callable[[], Mapping[str, Any]] = dict
+    current: Callable[[], Mapping[str, Any]] = dict
+    cookies: Collection[str] = ()
+    """The names of the framework's own cookies, which are ignored."""
+
+
+NO_SESSION = Session()
+
+
+class Reader:
+    """The credentials and the session of one request."""
+
+    def __init__(self, options: Options, header: Field, session: Session) -> None:
+        self._options, self._session = options, session
+        self._authorization, self._api_key = header("authorization"), header("x-api-key")
+        pairs = (part.strip().partition("=") for part in (header("cookie") or "").split(";"))
+        self._cookies = {name: value for name, _, value in pairs if name}
+
+    @cached_property
+    def arrived(self) -> str:
+        """Must first be read before the view runs."""
+        return self._digest(self._cookies, self._session.arrived())
+
+    def left(self, response: Headers) -> str:
+        """Returns the digest of a retry from a client that has received this response."""
+        cookies = dict(self._cookies)
+        for cookie in (value for name, value in response if name.lower() == "set-cookie"):
+            name, _, value = cookie.partition(";")[0].strip().partition("=")
+            if _DELETES.search(cookie):
+                cookies.pop(name, None)
+            else:
+                cookies[name] = value
+        return self._digest(cookies, self._session.current())
+
+    def _digest(self, cookies: Dict[str, str], session: Mapping[str, Any]) -> str:
+        content = {name: value for name, value in session.items() if name not in TRANSIENT}
+        # The round trip turns integer keys into strings, as storing the session would.
+        content = json.loads(json.dumps(content, default=str, skipkeys=True))
+        parts = [self._authorization or self._cookie_digest(cookies), self._api_key, content]
+        text = json.dumps(parts, sort_keys=True).encode()
+        return hmac.new(self._options.secret or b"", text, "sha256").hexdigest()[:32]
+
+    def _cookie_digest(self, cookies: Dict[str, str]) -> str:
+        """Asks the C library, which knows the analytics cookies that have to be ignored."""
+        header = "; ".join(f"{name}={value}" for name, value in cookies.items() if name not in self._session.cookies)
+        request = to_request("POST", key=_ANY_UUID, host=b"any", path=b"/", cookie=latin(header) or None)
+        return self._options.rules.identify(request).reader
