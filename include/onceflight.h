@@ -1,1798 +1,2039 @@
-/* onceflight: makes identical requests run once.
- *
- * Generated from src/ffi by cbindgen: `make header`. Don't edit.
- *
- * For each key one caller, the leader, does the work and then settles its lead. The others, the followers, get its response.
- *
- * Functions return int32_t: 0 is ONCEFLIGHT_OK, a positive number is an outcome, and a negative one is an error. The same
- * thread gets the detail of its error by onceflight_last_error. Unless a function says otherwise:
- *  - You may call it from any thread, from the creation of the handle until it is freed.
- *  - You may not call it from a signal handler: none of these functions is safe there.
- *  - Pointers have to be valid during the call, and none is kept. A NULL one is ONCEFLIGHT_E_NULL, except that of 0 bytes.
- *  - Out-parameters are first set to 0 or NULL. Then only those of the outcome are filled in.
- *  - Times are in milliseconds, and sizes in bytes.
- *  - You may free handles in any order. Freeing NULL does nothing.
- *  - In the child of a fork, tables, queues and sessions of the parent return ONCEFLIGHT_E_FORKED: make new ones.
- * The library has threads of its own, so it stays loaded after a dlclose. */
-
+/// @file
+/// onceflight makes identical concurrent requests run once.
+///
+/// For each key, one caller (the *leader*) does the work and then *settles* its lead, usually by
+/// completing it with a response. The other callers (the *followers*) wait and receive that
+/// response. A table may also cache responses, in memory or in a store.
+///
+/// @code
+/// #include <onceflight.h>
+/// #include <pthread.h>
+/// #include <stdio.h>
+///
+/// static onceflight_table *table;
+///
+/// // The expensive work. Returns the length of the page, or a negative number on failure.
+/// static int render(char *page, size_t size)
+/// {
+///     puts("rendering");
+///     return snprintf(page, size, "42 pages");
+/// }
+///
+/// static void *serve(void *unused)
+/// {
+///     onceflight_lead lead;
+///     onceflight_response *response;
+///     int32_t rc = onceflight_begin(table, (const uint8_t *)"report", 6, 30000, &lead, &response);
+///     if (rc == ONCEFLIGHT_LEAD) {
+///         char page[64];
+///         int len = render(page, sizeof page);
+///         if (len < 0) {
+///             rc = onceflight_cancel(table, lead); // The next follower tries instead.
+///         } else {
+///             printf("served %s\n", page);
+///             rc = onceflight_complete(table, lead, 200, (const uint8_t *)page, (size_t)len);
+///         }
+///     } else if (rc == ONCEFLIGHT_SHARED || rc == ONCEFLIGHT_REPLAYED) {
+///         printf("served %.*s\n", (int)onceflight_response_len(response),
+///                (const char *)onceflight_response_data(response));
+///         onceflight_response_free(response);
+///     }
+///     if (rc < 0)
+///         fprintf(stderr, "onceflight: %s\n", onceflight_strerror(rc));
+///     return unused;
+/// }
+///
+/// int main(void)
+/// {
+///     pthread_t threads[3];
+///     int started = 0;
+///     onceflight_options *options = onceflight_options_new();
+///     int32_t rc = onceflight_options_set_completed_ttl_ms(options, 60000);
+///     if (rc == ONCEFLIGHT_OK)
+///         rc = onceflight_table_new(options, &table);
+///     onceflight_options_free(options);
+///     if (rc != ONCEFLIGHT_OK) {
+///         fprintf(stderr, "onceflight: %s\n", onceflight_strerror(rc));
+///         return 1;
+///     }
+///     while (started < 3 && pthread_create(&threads[started], NULL, serve, NULL) == 0)
+///         started++;
+///     while (started > 0)
+///         pthread_join(threads[--started], NULL);
+///     onceflight_table_free(table);
+///     return 0;
+/// }
+/// // Output: rendering
+/// // Output: served 42 pages
+/// // Output: served 42 pages
+/// // Output: served 42 pages
+/// @endcode
+///
+/// Build it with `cc -pthread report.c $(pkg-config --cflags --libs onceflight)`.
+///
+/// These conventions hold unless a function says otherwise:
+///
+/// - Functions return ONCEFLIGHT_OK, a positive outcome, or a negative error code. After an error,
+///   onceflight_last_error returns a message on the same thread.
+/// - Any thread may call a function, but a signal handler may not.
+/// - Pointers are borrowed for the duration of the call. A NULL pointer is ONCEFLIGHT_E_NULL,
+///   unless its length is 0.
+/// - Out-parameters are zeroed first, and only those that belong to the outcome are then set.
+/// - Durations are in milliseconds, and sizes are in bytes.
+/// - Handles may be freed in any order, and freeing NULL does nothing.
+/// - After `fork`, the parent's tables, queues and sessions return ONCEFLIGHT_E_FORKED in the
+///   child, which must create its own.
+/// - The library has background threads, so it stays loaded after `dlclose`.
+///
+/// Sections:
+///
+/// - Core calls
+/// - Result codes and errors
+/// - Table options
+/// - Reading and changing the cache
+/// - Per-request options and keys
+/// - More ways to settle a lead
+/// - Leases, checkpoints and attempts
+/// - Sharing objects
+/// - Event loops
+/// - Batches
+/// - Shutdown, statistics, logging and versions
+/// - Stores
+/// - Inspecting and evicting stored records
+/// - Records in your own SQL transaction
+/// - HTTP servers and Idempotency-Key
+/// - Sessions for replicated state machines
+/// - Language bindings and compatibility
+///
+/// `make header` generates this file with cbindgen. Edit src/ffi instead.
 #ifndef ONCEFLIGHT_H
 #define ONCEFLIGHT_H
 
 #include <stddef.h>
 #include <stdint.h>
 
-/* The initial values of structs. */
-#define ONCEFLIGHT_REQUEST_INIT \
-    { sizeof(onceflight_request), NULL, 0, NULL, 0, ONCEFLIGHT_FOREVER, ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT, 0, NULL, \
-      ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT }
-#define ONCEFLIGHT_EVENT_INIT { sizeof(onceflight_event), 0, 0, 0, NULL }
-#define ONCEFLIGHT_STATS_INIT { sizeof(onceflight_stats), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0 }
-#define ONCEFLIGHT_LEAD_INFO_INIT { sizeof(onceflight_lead_info), 0, 0, NULL }
-#define ONCEFLIGHT_SESSION_LIMITS_INIT \
-    { sizeof(onceflight_session_limits), ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT, \
-      ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT, 0 }
-#define ONCEFLIGHT_SESSION_STATS_INIT { sizeof(onceflight_session_stats), 0, 0, 0 }
-#define ONCEFLIGHT_HTTP_OPTIONS_INIT \
-    { sizeof(onceflight_http_options), NULL, NULL, NULL, NULL, ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT, 0, 0, 0, NULL, NULL, 0, 0, \
-      NULL, NULL, 0 }
-#define ONCEFLIGHT_HTTP_REQUEST_INIT \
-    { sizeof(onceflight_http_request), NULL, NULL, 0, NULL, 0, NULL, 0, NULL, 0, NULL, 0, NULL, 0, 0, \
-      NULL, 0, NULL, NULL, 0, NULL, 0, NULL, 0, 0, NULL, 0, NULL, 0, 0, 0 }
-#define ONCEFLIGHT_HTTP_ANSWER_INIT { sizeof(onceflight_http_answer), 0, 0, NULL, 0, NULL, 0, NULL, 0, 0 }
-#define ONCEFLIGHT_HTTP_DEFAULTS_INIT { sizeof(onceflight_http_defaults), 0, 0, 0, 0 }
-#define ONCEFLIGHT_HTTP_VERDICT_INIT { sizeof(onceflight_http_verdict), 0, NULL, 0, 0, { 0 } }
-#define ONCEFLIGHT_HTTP_NAME_INIT \
-    { sizeof(onceflight_http_name), 0, 0, 0, { 0 }, { 0 }, { 0 }, 0, { 0 }, 0, 0, { { 0 } }, { 0 }, 0, { 0 }, 0, { 0 }, \
-      0, { 0 } }
-
-// The call succeeded.
-#define ONCEFLIGHT_OK 0
-
-// This caller leads: do the work, then settle *lead.
-#define ONCEFLIGHT_LEAD 1
-
-// Another caller did the work: *response is its response.
-#define ONCEFLIGHT_SHARED 2
-
-// The work was done earlier: *response was kept by the table or its store.
-#define ONCEFLIGHT_REPLAYED 3
-
-// The outcome will arrive on the queue.
-#define ONCEFLIGHT_PENDING 4
-
-// The leader declined to share its response: do the work yourself. There is nothing to settle.
-#define ONCEFLIGHT_BYPASS 5
-
-// The HTTP request is refused: *response is the answer.
-#define ONCEFLIGHT_REFUSED 6
-
-// A pointer is NULL that must not be.
-#define ONCEFLIGHT_E_NULL -1
-
-// An argument can't be used. The detail says why.
-#define ONCEFLIGHT_E_INVALID -2
-
-// A bug in onceflight. The call did nothing, or only a part of its work.
-#define ONCEFLIGHT_E_PANIC -3
-
-// The time was up before there was an outcome. The leader goes on working.
-#define ONCEFLIGHT_E_TIMEOUT -4
-
-// This lead was settled before, or another leader has taken over. Nothing was changed.
-#define ONCEFLIGHT_E_STALE -5
-
-// The leader cancelled, and the table's on_cancel is ONCEFLIGHT_FAIL_ALL.
-#define ONCEFLIGHT_E_CANCELLED -6
-
-// The key is in use with another fingerprint.
-#define ONCEFLIGHT_E_MISMATCH -7
-
-// The wait would never end: this thread leads what it would wait for.
-#define ONCEFLIGHT_E_WOULD_DEADLOCK -8
-
-// A limit is reached: of keys in flight, or of followers.
-#define ONCEFLIGHT_E_OVERLOADED -9
-
-// The key or the response is longer than the table allows.
-#define ONCEFLIGHT_E_TOO_LARGE -10
-
-// The table or the queue is closed.
-#define ONCEFLIGHT_E_CLOSED -11
-
-// The parent process made this object before the fork.
-#define ONCEFLIGHT_E_FORKED -12
-
-// The store failed, or can't be reached. A begin that returns this has given no lead.
-#define ONCEFLIGHT_E_STORE -13
-
-// An earlier attempt may have taken effect, and the table has at_most_once (or ONCEFLIGHT_HOLD).
-#define ONCEFLIGHT_E_UNKNOWN -14
-
-// The buffer is too small. *size is the size that is needed.
-#define ONCEFLIGHT_E_BUFFER -15
-
-// This build of the library lacks that store or feature.
-#define ONCEFLIGHT_E_UNSUPPORTED -16
-
-// The work was done, and its response wasn't kept.
-#define ONCEFLIGHT_E_NOT_KEPT -17
-
-// The session has expired, or never existed.
-#define ONCEFLIGHT_E_EXPIRED -20
-
-// The client has registered again, and has a later incarnation.
-#define ONCEFLIGHT_E_FENCED -21
-
-// The sequence number is below the window: the client has acknowledged it.
-#define ONCEFLIGHT_E_SEQ_STALE -22
-
-// The sequence number is beyond the window: the client has to acknowledge earlier responses first.
-#define ONCEFLIGHT_E_WINDOW_FULL -23
-
-// The sequence number is in use with another payload.
-#define ONCEFLIGHT_E_CONFLICT -24
-
-// The request contradicts itself.
-#define ONCEFLIGHT_E_MALFORMED -25
-
-// The snapshot is corrupt, or of a version that this library doesn't know.
-#define ONCEFLIGHT_E_FORMAT -26
-
-// The version of this header.
-#define ONCEFLIGHT_VERSION_MAJOR 0
-
-// See ONCEFLIGHT_VERSION_MAJOR.
-#define ONCEFLIGHT_VERSION_MINOR 1
-
-// See ONCEFLIGHT_VERSION_MAJOR.
-#define ONCEFLIGHT_VERSION_PATCH 0
-
-// No limit in time.
-#define ONCEFLIGHT_FOREVER UINT64_MAX
-
-// Leaves a value to its default: for a request that of its table, for a table that of the library.
-#define ONCEFLIGHT_DEFAULT (UINT64_MAX - 1)
-
-// on_cancel: the first follower in line leads. This is the default.
-#define ONCEFLIGHT_PROMOTE 0
-
-// on_cancel: all followers get ONCEFLIGHT_E_CANCELLED.
-#define ONCEFLIGHT_FAIL_ALL 1
-
-// on_lease_expired: the first follower in line leads, or else the next caller. This is the default.
-#define ONCEFLIGHT_TAKE_OVER 0
-
-// on_lease_expired: nobody leads, and all callers get ONCEFLIGHT_E_UNKNOWN.
-#define ONCEFLIGHT_HOLD 1
-
-// The thread that begins will also settle the lead. Then the library finds waits that would never end.
-#define ONCEFLIGHT_SAME_THREAD 1
-
-// This caller may lead although an earlier attempt may have taken effect.
-#define ONCEFLIGHT_RECOVER 2
-
-// Has no effect. Programs that set it keep working.
-#define ONCEFLIGHT_IN_TURN 4
-
-// After three consecutive refreshes of a stale response have failed, this caller receives the
-// stale response instead of the lead, for a period that grows from 1 to 30 seconds. Only in-memory
-// tables support this flag; others ignore it.
-#define ONCEFLIGHT_BACK_OFF 8
-
-// The usual rule: the method decides whether a request needs a key, and the status decides whether a
-// response is kept.
-#define ONCEFLIGHT_HTTP_USUAL 0
-
-// A key is ignored.
-#define ONCEFLIGHT_HTTP_OFF 1
-
-// A key is used if there is one.
-#define ONCEFLIGHT_HTTP_OPTIONAL 2
-
-// A request without a key is refused.
-#define ONCEFLIGHT_HTTP_REQUIRED 3
-
-// The request was executed. Its response is kept and replayed.
-#define ONCEFLIGHT_HTTP_KEEP 4
-
-// The request wasn't executed. Its key is free again.
-#define ONCEFLIGHT_HTTP_NOTHING_HAPPENED 5
-
-// The request may have been executed. The next attempt leads, or nobody does, by the table's
-// on_lease_expired.
-#define ONCEFLIGHT_HTTP_MAY_HAVE_HAPPENED 6
-
-// For onceflight_http_defaults_of: a middleware before any application.
-#define ONCEFLIGHT_HTTP_MIDDLEWARE 0
-
-// For onceflight_http_defaults_of: a view that keeps its records in the application's database.
-#define ONCEFLIGHT_HTTP_VIEW 1
-
-// For onceflight_http_defaults_of: such a view in a server where a request that waits holds one of a few workers.
-#define ONCEFLIGHT_HTTP_VIEW_IN_WORKER 2
-
-// A sign: the view has rendered a form with its errors.
-#define ONCEFLIGHT_HTTP_SHOWS_ERRORS 1
-
-// A sign: the view has left the customer a message of an error, and none of a success.
-#define ONCEFLIGHT_HTTP_TELLS_OF_AN_ERROR 2
-
-// A sign: the view has written to the database, and not undone it.
-#define ONCEFLIGHT_HTTP_HAS_WRITTEN 4
-
-// A sign: the view has raised an exception, or its transaction can't commit.
-#define ONCEFLIGHT_HTTP_HAS_FAILED 8
-
-// A sign: the view changes nothing but the database that has the records, so a rollback undoes it.
-#define ONCEFLIGHT_HTTP_ONLY_DATABASE 16
-
-// A sign: this server repeats nothing that may have happened.
-#define ONCEFLIGHT_HTTP_AT_MOST_ONCE 32
-
-// A sign: the body is still to come. For onceflight_http_judge_answer, before the head of a stream is sent.
-#define ONCEFLIGHT_HTTP_HAS_BEGUN 64
-
-// A sign: the body broke off, or the server has stopped reading it.
-#define ONCEFLIGHT_HTTP_BROKE_OFF 128
-
-// For onceflight_http_refuse: the body ended too early.
-#define ONCEFLIGHT_HTTP_INCOMPLETE 400
-
-// For onceflight_http_refuse: a request with this unique key was executed, perhaps for another caller.
-#define ONCEFLIGHT_HTTP_CARRIED_OUT 409
-
-// For onceflight_http_refuse: the server doesn't know where the body ends.
-#define ONCEFLIGHT_HTTP_LENGTH_REQUIRED 411
-
-// For onceflight_http_refuse: the execution has failed without a response, and nothing happened.
-#define ONCEFLIGHT_HTTP_NOT_EXECUTED 503
-
-// For onceflight_http_refuse: the execution has failed without a response, and may have had an effect.
-#define ONCEFLIGHT_HTTP_NO_RESPONSE 500
-
-// The incarnation of a client that waits for each reply, and counts its requests upwards from any number. A
-// number above all earlier ones of its session is executed. Any other number is a retry: it gets its own
-// response or, if that is gone, the latest one. With a digest it gets its own or ONCEFLIGHT_E_CONFLICT: give one if
-// the numbers come from a clock, which may go back. A client without a session gets one. A client that starts again
-// from 1 has to register first.
-#define ONCEFLIGHT_SEQUENTIAL UINT64_MAX
-
-// The type of SQL's NULL.
-#define ONCEFLIGHT_SQL_NULL 0
-
-// The type of an integer. True is 1, and false is 0.
-#define ONCEFLIGHT_SQL_INTEGER 1
-
-// The type of bytes. A text counts as its bytes.
-#define ONCEFLIGHT_SQL_BYTES 2
-
-// Many requests that are claimed and completed together. One thread at a time may use it.
-typedef struct onceflight_batch onceflight_batch;
-
-// The rules for Idempotency-Key, with a server's choices. docs/http.md explains them. Thread-safe; works in
-// the child of a fork, too.
-typedef struct onceflight_http onceflight_http;
-
-// The options of a table. One thread at a time may use them. Free them once the table is made.
-typedef struct onceflight_options onceflight_options;
-
-// Receives the outcomes of calls that don't block, from any number of tables. You may call its functions
-// from any thread. Only onceflight_queue_free has to wait until all other calls have returned or are
-// blocked.
-typedef struct onceflight_queue onceflight_queue;
-
-// The status and the bytes that a leader completed with. They never change. All holders share one copy, and
-// each of them frees its own hold. A response outlives its table and its queue. Thread-safe.
-typedef struct onceflight_response onceflight_response;
-
-// The rows that onceflight_sessions_save has made. They never change, and outlive their table. Thread-safe.
-typedef struct onceflight_rows onceflight_rows;
-
-// The sessions of a replicated state machine: which requests were executed, and with which responses. They
-// are a part of the state machine. Each replica applies the same log to its own table, and so has the same
-// answers and the same snapshot. The table reads no clock, draws no random numbers and does no I/O. now_ms
-// comes from the log, where the leader has put it. If it goes back, the table's time stands still.
-//
-// client and nonce are any bytes, 255 at most. You may call all functions from any thread, and
-// onceflight_sessions_free last. In the child of a fork, the inherited table returns ONCEFLIGHT_E_FORKED.
-typedef struct onceflight_sessions onceflight_sessions;
-
-// Steps say which query comes next, and what its rows mean. You run the queries on your own connection, so the
-// record of a key and your rows commit together. The library does no I/O for them. One thread at a time may use
-// them.
-typedef struct onceflight_steps onceflight_steps;
-
-// A table of keys and responses. You may call its functions from any thread. Only onceflight_table_free has
-// to wait until all other calls have returned or are blocked. In the child of a fork, the inherited table
-// returns ONCEFLIGHT_E_FORKED.
+#ifdef __cplusplus
+extern "C" {
+#endif
+
+// =================================================================================================
+/// @defgroup core Core calls
+/// @{
+
+/// Tracks the keys that are in flight, and their cached responses. It is thread-safe.
 typedef struct onceflight_table onceflight_table;
 
-// Names a lead in the calls that settle it. Never 0. A call with a lead that is over returns ONCEFLIGHT_E_STALE. Other systems get
-// the fence: see onceflight_lead_details.
+/// The options of a table. They may be used by one thread at a time.
+typedef struct onceflight_options onceflight_options;
+
+/// An immutable, reference-counted status and body. It is thread-safe, and may outlive its table.
+typedef struct onceflight_response onceflight_response;
+
+/// The right to settle a key. A valid lead is never 0.
+///
+/// Using a lead that has ended is safe, and returns ONCEFLIGHT_E_STALE. To identify a leader to
+/// another system, use the fence from onceflight_lead_details instead.
 typedef uint64_t onceflight_lead;
 
-// An outcome that has arrived on a queue; start from ONCEFLIGHT_EVENT_INIT.
-typedef struct onceflight_event {
-    // sizeof(onceflight_event).
-    size_t struct_size;
-    // The tag that the call was given.
-    uint64_t tag;
-    // What the call would have returned if it had waited.
-    int32_t outcome;
-    // The lead, if the outcome is ONCEFLIGHT_LEAD; else 0.
-    onceflight_lead lead;
-    // The response, to be freed, if the outcome is ONCEFLIGHT_SHARED or ONCEFLIGHT_REPLAYED; else NULL.
-    struct onceflight_response *response;
-} onceflight_event;
+/// Creates an in-memory table. `options` may be NULL, for the defaults.
+int32_t onceflight_table_new(const onceflight_options *options, onceflight_table **table);
 
-// What the record of an HTTP request is called; start from ONCEFLIGHT_HTTP_NAME_INIT.
-typedef struct onceflight_http_name {
-    // sizeof(onceflight_http_name).
-    size_t struct_size;
-    // The length of key, in bytes.
-    size_t key_len;
-    // 1: two callers have sent the same key and payload, and each request is executed. Usually this is one
-    // caller whose credentials have changed: log a warning.
-    uint32_t is_from_another;
-    // 1: if a begin with fingerprint returns ONCEFLIGHT_E_MISMATCH, begin again with earlier_fingerprint. An
-    // earlier version may have stored that one. A begin with http_name does so by itself.
-    uint32_t has_earlier;
-    // What identifies the payload.
-    uint8_t fingerprint[16];
-    // See has_earlier.
-    uint8_t earlier_fingerprint[16];
-    // 32 hexadecimal digits for the caller, the method and the path, and then the client's key without quotes.
-    // Programs that don't set http_name in their onceflight_request begin with it.
-    uint8_t key[288];
-    // The length of name, in bytes.
-    size_t name_len;
-    // The record's name, as onceflight inspect and evict take it: the digits, the client's key, and the host. See also operation.
-    uint8_t name[544];
-    // 1: it is the name of release 0.1. For the library.
-    uint32_t is_old;
-    // How many of former_scopes there are.
-    uint32_t former_count;
-    // What release 0.1 may have written in place of those digits. For the library.
-    uint8_t former_scopes[2][16];
-    // What its first builds may have stored in place of fingerprint. For the library.
-    uint8_t first_fingerprint[16];
-    // The length of operation, in bytes. 0: the key belongs to its caller.
-    size_t operation_len;
-    // If the key is unique: the record's name, which has no caller in it.
-    uint8_t operation[544];
-    // The length of marked_fingerprint, in bytes.
-    size_t marked_len;
-    // If the key is unique: fingerprint, and who may read the response. For the library.
-    uint8_t marked_fingerprint[40];
-    // The length of note, in bytes.
-    size_t note_len;
-    // The host, the path and a verified user, for onceflight_undecided after a crash. For the library.
-    uint8_t note[768];
-} onceflight_http_name;
+/// Begins a request. One caller per key becomes the leader, and the others wait for its response.
+///
+/// `timeout_ms` limits the wait, and may be 0 or ONCEFLIGHT_FOREVER.
+///
+/// @retval ONCEFLIGHT_LEAD Do the work, then settle `*lead`. Until you do, the followers wait.
+/// @retval ONCEFLIGHT_SHARED `*response` is the leader's response. Free it.
+/// @retval ONCEFLIGHT_REPLAYED `*response` is a cached response. Free it.
+/// @retval ONCEFLIGHT_BYPASS The leader declined to share. Do the work, and settle nothing.
+/// @retval ONCEFLIGHT_E_TIMEOUT The leader is still working.
+int32_t onceflight_begin(const onceflight_table *table, const uint8_t *key, size_t key_len,
+                         uint64_t timeout_ms, onceflight_lead *lead,
+                         onceflight_response **response);
 
-// A request to begin; start from ONCEFLIGHT_REQUEST_INIT. The library reads it only during the call.
+/// Settles a lead with a response. The followers receive it, and it is cached for the TTL.
+///
+/// The bytes are copied. The meaning of `status` is up to the program.
+///
+/// @retval ONCEFLIGHT_E_STALE Another leader has taken over, so the response was not shared.
+/// @retval ONCEFLIGHT_E_TOO_LARGE The lead is still unsettled. Complete it with fewer bytes, or
+/// call onceflight_complete_oversized. With a store, the work is recorded as done without a
+/// response if you abandon or decline the lead, or leave it unsettled for a minute.
+/// @retval ONCEFLIGHT_E_STORE The lead is still unsettled. Complete it again, or abandon it to make
+/// the library retry storing the response in the background.
+int32_t onceflight_complete(const onceflight_table *table, onceflight_lead lead, int32_t status,
+                            const uint8_t *data, size_t len);
+
+/// Settles a lead whose work failed without any effect.
+///
+/// The first follower becomes the leader, unless the table's `on_cancel` is ONCEFLIGHT_FAIL_ALL.
+int32_t onceflight_cancel(const onceflight_table *table, onceflight_lead lead);
+
+/// Like onceflight_cancel, but gives the followers in this process a response, such as an error
+/// page, instead of making them retry one after another.
+///
+/// The bytes are copied, and the response is not cached. A caller that waits in another process
+/// becomes the leader.
+///
+/// @retval ONCEFLIGHT_E_TOO_LARGE The lead is still unsettled.
+int32_t onceflight_cancel_with(const onceflight_table *table, onceflight_lead lead, int32_t status,
+                               const uint8_t *data, size_t len);
+
+/// Settles a lead whose work failed, but may have taken effect.
+///
+/// The first follower, or else the next caller, becomes the leader. With `at_most_once`, the key is
+/// blocked instead.
+///
+/// @retval ONCEFLIGHT_E_STORE The lead has ended, and the library updates the store later.
+int32_t onceflight_abandon(const onceflight_table *table, onceflight_lead lead);
+
+/// Returns the status that the leader set, or 0 for NULL.
+int32_t onceflight_response_status(const onceflight_response *response);
+
+/// Returns the body, which is valid until this reference is freed. The result is never NULL.
+const uint8_t *onceflight_response_data(const onceflight_response *response);
+
+/// Returns the length of the body, or 0 for NULL.
+size_t onceflight_response_len(const onceflight_response *response);
+
+/// Frees one reference to a response.
+void onceflight_response_free(onceflight_response *response);
+
+/// Returns another reference to the same response, which must be freed too. Returns NULL for NULL.
+onceflight_response *onceflight_response_retain(const onceflight_response *response);
+
+/// Closes the table, abandons its leads, and frees it.
+///
+/// Every other call on the table must have returned or be blocked. Blocked calls return
+/// ONCEFLIGHT_E_CLOSED. An SQLite file is closed on return, unless another table uses it.
+void onceflight_table_free(onceflight_table *table);
+
+/// @}
+
+// =================================================================================================
+/// @defgroup codes Result codes and errors
+/// @{
+
+/// The call succeeded.
+#define ONCEFLIGHT_OK 0
+
+/// The caller is the leader. It must do the work and then settle the lead.
+#define ONCEFLIGHT_LEAD 1
+
+/// The caller waited for the leader and received its response.
+#define ONCEFLIGHT_SHARED 2
+
+/// The caller received a cached or stored response.
+#define ONCEFLIGHT_REPLAYED 3
+
+/// There is no outcome yet. A call that was given a queue delivers it there.
+#define ONCEFLIGHT_PENDING 4
+
+/// The leader declined to share its response. The caller does the work itself and settles nothing.
+#define ONCEFLIGHT_BYPASS 5
+
+/// The HTTP request is rejected, and `*response` is the reply to send.
+#define ONCEFLIGHT_REFUSED 6
+
+/// A required pointer is NULL.
+#define ONCEFLIGHT_E_NULL -1
+
+/// An argument is invalid. onceflight_last_error says why.
+#define ONCEFLIGHT_E_INVALID -2
+
+/// onceflight has a bug. The call may have done part of its work.
+#define ONCEFLIGHT_E_PANIC -3
+
+/// The timeout expired before there was an outcome. The leader continues to work.
+#define ONCEFLIGHT_E_TIMEOUT -4
+
+/// The lead was already settled, or another leader has taken over. Nothing was changed.
+#define ONCEFLIGHT_E_STALE -5
+
+/// The leader cancelled, and the table's `on_cancel` is ONCEFLIGHT_FAIL_ALL.
+#define ONCEFLIGHT_E_CANCELLED -6
+
+/// The key is in use with another fingerprint.
+#define ONCEFLIGHT_E_MISMATCH -7
+
+/// The wait would never end, because it depends on a lead that this thread holds.
+#define ONCEFLIGHT_E_WOULD_DEADLOCK -8
+
+/// The table has reached its limit on keys in flight or on followers.
+#define ONCEFLIGHT_E_OVERLOADED -9
+
+/// The key or the response exceeds a limit.
+#define ONCEFLIGHT_E_TOO_LARGE -10
+
+/// The table or the queue is closed.
+#define ONCEFLIGHT_E_CLOSED -11
+
+/// The object was created by the parent process, before `fork`.
+#define ONCEFLIGHT_E_FORKED -12
+
+/// The store failed or is unreachable. A begin that returns this has not granted a lead.
+#define ONCEFLIGHT_E_STORE -13
+
+/// An earlier attempt may have taken effect, and `at_most_once` has blocked the key.
+#define ONCEFLIGHT_E_UNKNOWN -14
+
+/// The buffer is too small. `*size` is the required size.
+#define ONCEFLIGHT_E_BUFFER -15
+
+/// This build of the library, or this kind of table, does not support the operation.
+#define ONCEFLIGHT_E_UNSUPPORTED -16
+
+/// The work was done, but its response was not stored. Do not repeat the work.
+#define ONCEFLIGHT_E_NOT_KEPT -17
+
+/// The session has expired or never existed.
+#define ONCEFLIGHT_E_EXPIRED -20
+
+/// The client has registered again, with a newer incarnation.
+#define ONCEFLIGHT_E_FENCED -21
+
+/// The sequence number is below the window, because the client has acknowledged it.
+#define ONCEFLIGHT_E_SEQ_STALE -22
+
+/// The sequence number is above the window. The client must acknowledge earlier responses first.
+#define ONCEFLIGHT_E_WINDOW_FULL -23
+
+/// The sequence number is in use with another payload.
+#define ONCEFLIGHT_E_CONFLICT -24
+
+/// The session request is inconsistent.
+#define ONCEFLIGHT_E_MALFORMED -25
+
+/// The snapshot is corrupt or has an unknown version.
+#define ONCEFLIGHT_E_FORMAT -26
+
+/// Returns a static description of a result code.
+const char *onceflight_strerror(int32_t code);
+
+/// Returns the static name of a result code, such as "ONCEFLIGHT_E_STALE".
+const char *onceflight_err_name(int32_t code);
+
+/// Copies the message of the calling thread's last error into `buffer`, with a terminating NUL.
+///
+/// `*size` is the capacity of the buffer on entry, and the required size on return. To query the
+/// size, pass NULL and a capacity of 0. Successful calls do not change the message.
+///
+/// @retval ONCEFLIGHT_E_BUFFER The buffer is too small, and nothing was written.
+int32_t onceflight_last_error(char *buffer, size_t *size);
+
+/// @}
+
+// =================================================================================================
+/// @defgroup options Table options
+/// The defaults are those of a new onceflight_options. Passing ONCEFLIGHT_DEFAULT restores one.
+/// @{
+
+/// As a timeout, TTL or limit: no limit.
+#define ONCEFLIGHT_FOREVER UINT64_MAX
+
+/// Selects the default: the table's value in a request, and the library's value in an option.
+#define ONCEFLIGHT_DEFAULT (UINT64_MAX - 1)
+
+/// Creates options with default values. The result is never NULL.
+onceflight_options *onceflight_options_new(void);
+
+/// Frees options. Tables that were created from them are not affected.
+void onceflight_options_free(onceflight_options *options);
+
+/// Sets how long responses are cached.
+///
+/// Default: 0 in memory, so that only the followers receive a response. With a store it is 24
+/// hours, or unlimited with `at_most_once`.
+int32_t onceflight_options_set_completed_ttl_ms(onceflight_options *options, uint64_t value);
+
+/// Sets how long after its TTL a response is still served while it is being refreshed.
+///
+/// The first caller that finds the response stale becomes the leader. All others receive the stale
+/// response immediately, as ONCEFLIGHT_REPLAYED. If the refresh fails, the stale response remains.
+/// A response with a TTL of 0 is never cached. This option cannot be combined with `at_most_once`.
+/// Default: 0.
+int32_t onceflight_options_set_stale_for_ms(onceflight_options *options, uint64_t value);
+
+/// Sets how long before the end of its TTL a response becomes stale, so that it is refreshed early.
+/// See onceflight_options_set_stale_for_ms. Default: 0.
+int32_t onceflight_options_set_renew_before_ms(onceflight_options *options, uint64_t value);
+
+/// If 1, never repeats work that may have taken effect, such as a payment.
+///
+/// After a leader is lost, the key is blocked without a TTL, and callers receive
+/// ONCEFLIGHT_E_UNKNOWN. The key is unblocked when that leader or a request with ONCEFLIGHT_RECOVER
+/// completes it, or by onceflight_evict (in memory, onceflight_forget).
+///
+/// An in-memory table remembers a success only for `completed_ttl_ms`, so set that too. This option
+/// is the same as setting `on_lease_expired` to ONCEFLIGHT_HOLD.
+int32_t onceflight_options_set_at_most_once(onceflight_options *options, uint64_t value);
+
+/// Sets how long a leader may take before another caller may take over.
+///
+/// Default: ONCEFLIGHT_FOREVER in memory, and 30 seconds with a store.
+int32_t onceflight_options_set_lease_ms(onceflight_options *options, uint64_t value);
+
+/// If 1, renews leases while the process is alive, for up to `max_lead_ms`.
+///
+/// Default: 0 in memory, and 1 with a store.
+int32_t onceflight_options_set_heartbeat(onceflight_options *options, uint64_t value);
+
+/// Limits how long the heartbeat renews the lease of one lead. Default: ONCEFLIGHT_FOREVER.
+int32_t onceflight_options_set_max_lead_ms(onceflight_options *options, uint64_t value);
+
+/// Limits the number of keys in flight. Default: 1048576.
+int32_t onceflight_options_set_max_in_flight(onceflight_options *options, uint64_t value);
+
+/// Limits the number of followers per key. Default: 16384.
+int32_t onceflight_options_set_max_waiters(onceflight_options *options, uint64_t value);
+
+/// Limits the number of responses that an in-memory table caches. A full table evicts a response
+/// that would expire soon. Default: 1048576.
+int32_t onceflight_options_set_max_completed(onceflight_options *options, uint64_t value);
+
+/// Limits the total size of an in-memory table's cached responses, including their keys and
+/// fingerprints. Default: 256 MiB.
+int32_t onceflight_options_set_max_completed_bytes(onceflight_options *options, uint64_t value);
+
+/// Limits the length of a key or a fingerprint. Default: 64 KiB.
+int32_t onceflight_options_set_max_key_len(onceflight_options *options, uint64_t value);
+
+/// Limits the length of a response or a checkpoint.
+///
+/// Default: 16 MiB with a store, and for HTTP responses. Otherwise there is no limit other than
+/// that of the format, which is just under 4 GiB.
+int32_t onceflight_options_set_max_response_len(onceflight_options *options, uint64_t value);
+
+/// The first follower becomes the leader. This is the default for `on_cancel`.
+#define ONCEFLIGHT_PROMOTE 0
+
+/// All followers receive ONCEFLIGHT_E_CANCELLED.
+#define ONCEFLIGHT_FAIL_ALL 1
+
+/// Chooses what happens when a leader cancels: ONCEFLIGHT_PROMOTE or ONCEFLIGHT_FAIL_ALL.
+int32_t onceflight_options_set_on_cancel(onceflight_options *options, uint64_t value);
+
+/// The first follower, or else the next caller, becomes the leader. This is the default for
+/// `on_lease_expired`.
+#define ONCEFLIGHT_TAKE_OVER 0
+
+/// The key is blocked, and all callers receive ONCEFLIGHT_E_UNKNOWN.
+#define ONCEFLIGHT_HOLD 1
+
+/// Chooses what happens when a leader abandons its key or its lease expires: ONCEFLIGHT_TAKE_OVER
+/// or ONCEFLIGHT_HOLD.
+int32_t onceflight_options_set_on_lease_expired(onceflight_options *options, uint64_t value);
+
+/// Sets after how long a wait is logged; see onceflight_log_next. With ONCEFLIGHT_FOREVER, the
+/// table starts no thread for this. Default: 30 seconds.
+int32_t onceflight_options_set_log_wait_after_ms(onceflight_options *options, uint64_t value);
+
+/// @}
+
+// =================================================================================================
+/// @defgroup cache Reading and changing the cache
+/// @{
+
+/// Returns the cached response of a key. This never waits and never takes the lead.
+///
+/// A response within `stale_for_ms` is returned too, without being refreshed. Fingerprints are not
+/// compared.
+///
+/// @retval ONCEFLIGHT_REPLAYED `*response` is the cached response. Free it.
+/// @retval ONCEFLIGHT_OK Nothing is cached, and `*response` is NULL. The key may be in flight.
+/// @retval ONCEFLIGHT_E_NOT_KEPT The work was done, but its response was too large to cache.
+/// @retval ONCEFLIGHT_E_UNSUPPORTED The table has a store.
+int32_t onceflight_get(const onceflight_table *table, const uint8_t *key, size_t key_len,
+                       onceflight_response **response);
+
+/// Caches a response for the table's TTL, replacing any other. The bytes are copied.
+///
+/// If the key is in flight, its followers still receive their leader's response, but that response
+/// is not cached. After an error, the table is unchanged.
+///
+/// @retval ONCEFLIGHT_E_INVALID The table caches nothing. Set `completed_ttl_ms`.
+/// @retval ONCEFLIGHT_E_TOO_LARGE The response exceeds `max_response_len` or `max_completed_bytes`.
+/// @retval ONCEFLIGHT_E_UNSUPPORTED The table has a store.
+int32_t onceflight_insert(const onceflight_table *table, const uint8_t *key, size_t key_len,
+                          int32_t status, const uint8_t *data, size_t len);
+
+/// Removes a key's cached response. It is not an error if there is none.
+///
+/// If the key is in flight, its followers still receive the response, but it is not cached. In
+/// memory, the next caller leads immediately. With a store, it first waits for the current leader.
+int32_t onceflight_forget(const onceflight_table *table, const uint8_t *key, size_t key_len);
+
+/// Like onceflight_forget, but only if `response` is still the key's cached response.
+///
+/// Two callers that both reject a response therefore cannot remove a newer one, or hide a flight
+/// that a third caller has started.
+///
+/// @retval ONCEFLIGHT_E_UNSUPPORTED The table has a store.
+int32_t onceflight_forget_response(const onceflight_table *table, const uint8_t *key,
+                                   size_t key_len, const onceflight_response *response);
+
+/// Forgets every key, as onceflight_forget does, including keys that `at_most_once` has blocked.
+///
+/// The operation is atomic for each key, but not for the table as a whole.
+///
+/// @retval ONCEFLIGHT_E_UNSUPPORTED The table has a store. Use onceflight_evict_scope.
+int32_t onceflight_clear(const onceflight_table *table);
+
+/// @}
+
+// =================================================================================================
+/// @defgroup requests Per-request options and keys
+/// @{
+
+/// Promises that the calling thread will settle the lead, so that the library can detect deadlocks.
+#define ONCEFLIGHT_SAME_THREAD 1
+
+/// Lets this caller lead a key that `at_most_once` has blocked.
+#define ONCEFLIGHT_RECOVER 2
+
+/// After three consecutive refreshes of a stale response have failed, this caller receives the
+/// stale response instead of the lead, for a period that grows from 1 to 30 seconds. Only in-memory
+/// tables support this flag; others ignore it.
+#define ONCEFLIGHT_BACK_OFF 8
+
+struct onceflight_http_name;
+
+/// A key, with options that apply to one call. Initialize it with ONCEFLIGHT_REQUEST_INIT.
 typedef struct onceflight_request {
-    // sizeof(onceflight_request).
+    /// The size of this struct, which the initializer sets.
     size_t struct_size;
-    // Requests with the same key are the same request. May be NULL if key_len is 0.
+    /// Requests with equal keys are deduplicated.
     const uint8_t *key;
-    // In bytes.
+    /// The length of `key`.
     size_t key_len;
-    // Tells payloads apart: a key that is in use with another one is ONCEFLIGHT_E_MISMATCH. NULL: there is
-    // none.
+    /// Identifies the payload, or is NULL. Reusing a key with another fingerprint fails with
+    /// ONCEFLIGHT_E_MISMATCH.
     const uint8_t *fingerprint;
-    // In bytes.
+    /// The length of `fingerprint`.
     size_t fingerprint_len;
-    // How long to wait. 0: not at all. ONCEFLIGHT_FOREVER: as long as it takes.
+    /// How long to wait for the leader. It may be 0 or ONCEFLIGHT_FOREVER.
     uint64_t timeout_ms;
-    // The lease, if this caller leads. ONCEFLIGHT_DEFAULT: the table's.
+    /// The lease if this caller leads, or ONCEFLIGHT_DEFAULT.
     uint64_t lease_ms;
-    // How long the response is kept, if this caller leads. ONCEFLIGHT_DEFAULT: the table's.
+    /// The response's TTL if this caller leads, or ONCEFLIGHT_DEFAULT.
     uint64_t ttl_ms;
-    // ONCEFLIGHT_SAME_THREAD | ONCEFLIGHT_RECOVER | ONCEFLIGHT_IN_TURN.
+    /// Any combination of ONCEFLIGHT_SAME_THREAD, ONCEFLIGHT_RECOVER and ONCEFLIGHT_BACK_OFF.
     uint32_t flags;
-    // What onceflight_http_identify has written, in place of key and fingerprint. NULL: it is no HTTP request.
+    /// The result of onceflight_http_identify, which replaces `key` and `fingerprint`; or NULL.
     const struct onceflight_http_name *http_name;
-    // See onceflight_options_set_stale_for_ms. ONCEFLIGHT_DEFAULT: the table's.
+    /// Overrides onceflight_options_set_stale_for_ms, unless it is ONCEFLIGHT_DEFAULT.
     uint64_t stale_for_ms;
-    // See onceflight_options_set_renew_before_ms. ONCEFLIGHT_DEFAULT: the table's.
+    /// Overrides onceflight_options_set_renew_before_ms, unless it is ONCEFLIGHT_DEFAULT.
     uint64_t renew_before_ms;
 } onceflight_request;
 
-// What onceflight_lead_details tells of a lead; start from ONCEFLIGHT_LEAD_INFO_INIT.
-typedef struct onceflight_lead_info {
-    // sizeof(onceflight_lead_info).
-    size_t struct_size;
-    // Grows with every leader of a key, so another system can refuse a leader that is late. Ask before the work
-    // begins: in memory, a leader gets 1 once another may have taken over.
-    uint64_t fence;
-    // 1 for the first leader of a flight, and one more for each that takes over.
-    uint32_t attempt;
-    // What an earlier leader left by onceflight_checkpoint, to be freed. NULL: nothing.
-    struct onceflight_response *checkpoint;
-} onceflight_lead_info;
+/// The initializer of an onceflight_request, which waits without a timeout.
+#define ONCEFLIGHT_REQUEST_INIT \
+    { sizeof(onceflight_request), NULL, 0, NULL, 0, ONCEFLIGHT_FOREVER, ONCEFLIGHT_DEFAULT, \
+      ONCEFLIGHT_DEFAULT, 0, NULL, ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT }
 
-// What a table has done since it was made; start from ONCEFLIGHT_STATS_INIT.
-typedef struct onceflight_stats {
-    // sizeof(onceflight_stats).
-    size_t struct_size;
-    // Leads given, to first leaders and to their successors.
-    uint64_t leads;
-    // Responses given to followers.
-    uint64_t shared;
-    // Responses given that were kept from earlier.
-    uint64_t replayed;
-    // Followers whose leader declined to share.
-    uint64_t bypassed;
-    // Callers whose time was up, including those with timeout 0.
-    uint64_t timeouts;
-    // Leads cancelled.
-    uint64_t cancels;
-    // Leads given because the leader before cancelled.
-    uint64_t promotions;
-    // Leads given because the leader before was lost or too late.
-    uint64_t takeovers;
-    // Calls that were refused as ONCEFLIGHT_E_STALE.
-    uint64_t stale;
-    // Responses dropped before their time, to make room.
-    uint64_t evictions;
-    // Keys that are in flight now.
-    uint64_t in_flight;
-    // Followers that wait now.
-    uint64_t waiting;
-    // Responses that are kept now.
-    uint64_t completed;
-    // The size of the responses that are kept now, with their keys.
-    uint64_t completed_bytes;
-} onceflight_stats;
+/// Like onceflight_begin, with a fingerprint, a lease, a TTL or flags.
+int32_t onceflight_begin_request(const onceflight_table *table, const onceflight_request *request,
+                                 onceflight_lead *lead, onceflight_response **response);
 
-// Bytes that belong to the caller.
+/// Borrowed bytes.
 typedef struct onceflight_slice {
-    // May be NULL if len is 0.
+    /// The bytes. This may be NULL if `len` is 0.
     const uint8_t *data;
-    // In bytes.
+    /// The length of `data`.
     size_t len;
 } onceflight_slice;
 
-// The choices of a server; start from ONCEFLIGHT_HTTP_OPTIONS_INIT. The library reads them only during the
-// call.
-typedef struct onceflight_http_options {
-    // sizeof(onceflight_http_options).
-    size_t struct_size;
-    // 16 bytes that callers and payloads are hashed with. All processes need the same. NULL: a public value.
-    const uint8_t *secret;
-    // The beginning of each problem's type. NULL: "urn:onceflight:problem:".
-    const char *problems;
-    // A URL where clients can read about keys. NULL: there is none.
-    const char *docs;
-    // Names of headers that aren't kept, separated by spaces. NULL: only those that belong to the
-    // connection.
-    const char *strip;
-    // The longest body of a request with a key, in bytes; ONCEFLIGHT_DEFAULT: 16777216.
-    uint64_t max_request;
-    // How long a client should wait before it tries again; ONCEFLIGHT_DEFAULT: 1000.
-    uint64_t retry_after_ms;
-    // The status of a successful POST or PATCH, the first time. 0: its own.
-    int32_t first_status;
-    // The status of a successful POST or PATCH, when it is repeated. 0: its own.
-    int32_t repeated_status;
-    // 1: keys without quotes are refused.
-    uint32_t strict_keys;
-    // Hosts that are one service, separated by spaces; "*" is any. NULL: each host is a service of its own.
-    const char *aliases;
-    // Parts of paths, or whole paths, that are login pages, separated by spaces. NULL: login, signin, sso and
-    // the like.
-    const char *login_pages;
-    // 1: every answer is kept and replayed, whatever it says.
-    uint32_t replay_all;
-    // 1: records are named as by builds up to commit 0fa65cf. Set it while such a build serves the same store.
-    uint32_t old_names;
-    // The page for people who are refused something: HTML with {title}, which says what happened, {payment},
-    // which says whether they have paid, and {advice}, which says what to do; also {status}, and {name}, the last
-    // part of the problem's type. {form} becomes the comment "<!-- form -->". NULL: a plain page.
-    const char *page;
-    // Fields of forms and members of JSON that don't count in a payload, one in each line. NULL: only the usual tokens
-    // of forms.
-    const char *ignore_fields;
-    // 1: all keys are random, so each names its operation, as a UUID of version 4 or 7 does.
-    uint64_t unique_keys;
-} onceflight_http_options;
+/// Derives a 16-byte fingerprint from the fields of a payload.
+///
+/// Field boundaries matter, so "ab", "c" differs from "a", "bc". `secret` has 16 bytes, and NULL
+/// selects a fixed secret that is the same in all processes. `fingerprint` is zeroed on failure.
+int32_t onceflight_fingerprint(const onceflight_slice *fields, size_t count, const uint8_t *secret,
+                               uint8_t *fingerprint);
 
-// The times that docs/http.md lists; start from ONCEFLIGHT_HTTP_DEFAULTS_INIT.
-typedef struct onceflight_http_defaults {
-    // sizeof(onceflight_http_defaults).
-    size_t struct_size;
-    // How long a request waits for another one with its key.
-    uint64_t wait_ms;
-    // How long an answer stays.
-    uint64_t keep_ms;
-    // When a refused client should try again.
-    uint64_t retry_after_ms;
-    // How long a stream may go on after its client has left.
-    uint64_t finish_within_ms;
-} onceflight_http_defaults;
+/// Derives a 16-byte key from an HTTP request's method, URL, relevant headers and body.
+///
+/// Each header is one slice, "Name: value". The case of names is ignored, and so is the order of
+/// headers with different names. `key` is zeroed on failure.
+///
+/// `secret` has 16 bytes. NULL selects a random secret for this process, which suits an in-memory
+/// table. With a store, pass the same secret in every process.
+///
+/// @retval ONCEFLIGHT_E_INVALID A header has no colon, a name that RFC 9110 forbids (such as one
+/// with a trailing space), or a value with CR, LF or NUL.
+int32_t onceflight_request_key(const char *method, const char *url, const onceflight_slice *headers,
+                               size_t header_count, const uint8_t *body, size_t body_len,
+                               const uint8_t *secret, uint8_t *key);
 
-// An HTTP request with its body; start from ONCEFLIGHT_HTTP_REQUEST_INIT. The library reads it only during
-// the call.
-typedef struct onceflight_http_request {
-    // sizeof(onceflight_http_request).
-    size_t struct_size;
-    // Such as "POST".
-    const char *method;
-    // The header Idempotency-Key, or X-Idempotency-Key.
-    const uint8_t *key;
-    // In bytes.
-    size_t key_len;
-    // Who calls. Only the same caller gets a kept response. Pass an identity that was verified, or the
-    // header Authorization. Never pass what a client only claims.
-    const uint8_t *principal;
-    // In bytes.
-    size_t principal_len;
-    // The path, without the query.
-    const uint8_t *path;
-    // In bytes.
-    size_t path_len;
-    // The part after the question mark. NULL: there is none.
-    const uint8_t *query;
-    // In bytes.
-    size_t query_len;
-    // The header Content-Type, or an empty one: the payload is the body, and counts by what it means. NULL:
-    // the payload counts by its bytes.
-    const uint8_t *content_type;
-    // In bytes.
-    size_t content_type_len;
-    // What tells payloads apart: the body, or those parts of it that matter.
-    const uint8_t *payload;
-    // In bytes.
-    size_t payload_len;
-    // The body's length, in bytes.
-    size_t body_len;
-    // The header X-Forwarded-Host, if there is one, or Host, or an empty one. NULL: hosts aren't told apart, and records are named as with old_names.
-    const uint8_t *host;
-    // In bytes.
-    size_t host_len;
-    // "http" or "https", as the client wrote it: X-Forwarded-Proto, if there is one. NULL: it isn't known.
-    const char *scheme;
-    // The header Cookie. A Set-Cookie is replayed only to the client that has the same cookies. NULL: none.
-    const uint8_t *cookie;
-    // In bytes.
-    size_t cookie_len;
-    // The header Content-Encoding. NULL: there is none.
-    const uint8_t *content_encoding;
-    // In bytes.
-    size_t content_encoding_len;
-    // Who calls, as this server has said it with builds up to commit 0fa65cf, if that differs. NULL: the principal.
-    const uint8_t *former_principal;
-    // In bytes.
-    size_t former_principal_len;
-    // 1: the path's percent-encoding was undone.
-    uint32_t path_is_decoded;
-    // The header Accept: where it prefers HTML, a refusal is a page for people. NULL: there is none.
-    const uint8_t *accept;
-    // In bytes.
-    size_t accept_len;
-    // The header Origin: a replay has no Access-Control- headers that were meant for another one. NULL: there is none.
-    const uint8_t *origin;
-    // In bytes.
-    size_t origin_len;
-    // 1: it has the header Onceflight-Attempt, so a onceflight proxy sent it. Then answers tell the proxy what became of
-    // the key.
-    uint64_t is_from_proxy;
-    // 1: the server has verified the user in principal. If two verified users send the same unique key, both requests are
-    // executed.
-    uint64_t is_verified;
-} onceflight_http_request;
+/// @}
 
-// What an application has answered; start from ONCEFLIGHT_HTTP_ANSWER_INIT. The library reads it only during
-// the call.
-typedef struct onceflight_http_answer {
-    // sizeof(onceflight_http_answer).
-    size_t struct_size;
-    // Three digits.
-    int32_t status;
-    // As for onceflight_http_settle.
-    int32_t keep;
-    // The header lines, as HTTP/1.1 sends them.
-    const uint8_t *head;
-    // In bytes.
-    size_t head_len;
-    // All of it.
-    const uint8_t *body;
-    // In bytes. SIZE_MAX: the body is too large to keep.
-    size_t body_len;
-    // The lines behind the body, such as grpc-status. A replay has them as headers, with onceflight-trailer- before
-    // their names.
-    const uint8_t *trailers;
-    // In bytes.
-    size_t trailers_len;
-    // What the server has seen beside the answer: 0, or the signs above, joined by |.
-    uint64_t signs;
-} onceflight_http_answer;
+// =================================================================================================
+/// @defgroup settle More ways to settle a lead
+/// @{
 
-// What a response says about its request; start from ONCEFLIGHT_HTTP_VERDICT_INIT.
-typedef struct onceflight_http_verdict {
-    // sizeof(onceflight_http_verdict).
-    size_t struct_size;
-    // How long the response is kept. ONCEFLIGHT_DEFAULT: as long as any other.
-    uint64_t ttl_ms;
-    // The status and the bytes to store, to be freed.
-    struct onceflight_response *record;
-    // ONCEFLIGHT_HTTP_KEEP: store the record. _NOTHING_HAPPENED: the key is free. _MAY_HAVE_HAPPENED: the lead is
-    // abandoned.
-    int32_t keep;
-    // 1: roll back what the view has written, before you free the key.
-    uint64_t undoes;
-    // The header Onceflight-Keep of the first response, for a onceflight proxy in front. Empty: send none.
-    char told[32];
-} onceflight_http_verdict;
+/// Like onceflight_complete, with a TTL for this response. With 0, only the followers receive it.
+int32_t onceflight_complete_for(const onceflight_table *table, onceflight_lead lead, int32_t status,
+                                const uint8_t *data, size_t len, uint64_t ttl_ms);
 
-// The limits of a table of sessions; start from ONCEFLIGHT_SESSION_LIMITS_INIT, which has ONCEFLIGHT_DEFAULT
-// for all. All replicas need the same limits. A snapshot contains them.
-typedef struct onceflight_session_limits {
-    // sizeof(onceflight_session_limits).
-    size_t struct_size;
-    // How many sessions there may be. One more, and the session whose last use is the longest ago is
-    // dropped. Default: 65536.
-    uint64_t max_sessions;
-    // How many requests a client may have in progress, 1 to 64. Default: 16.
-    uint64_t window;
-    // How long a session lives without being used, by the log's time. Default: 3600000. ONCEFLIGHT_FOREVER:
-    // sessions don't expire.
-    uint64_t timeout_ms;
-    // The longest response that is kept, 2147483648 at most. Default: 1048576.
-    uint64_t max_response_len;
-    // The size of all responses that one session keeps. A response that doesn't fit is treated as too long.
-    // Default: 16777216.
-    uint64_t max_session_bytes;
-    // The size of all responses of all sessions, not below max_session_bytes. Beyond it, the sessions whose
-    // last use is the longest ago are dropped. Default: 268435456.
-    uint64_t max_bytes;
-    // 1: a full table drops no session, whose client may still retry. It refuses new clients with
-    // ONCEFLIGHT_E_OVERLOADED until a session expires or ends, and a response beyond max_bytes is treated as
-    // too long.
-    uint64_t refuse_when_full;
-} onceflight_session_limits;
+/// Like onceflight_complete, and sets `*followers` to the number of callers in this process that
+/// received the response. With a store, callers that join during the call may not be counted.
+int32_t onceflight_complete_counted(const onceflight_table *table, onceflight_lead lead,
+                                    int32_t status, const uint8_t *data, size_t len,
+                                    uint64_t *followers);
 
-// The state of a table of sessions; start from ONCEFLIGHT_SESSION_STATS_INIT.
-typedef struct onceflight_session_stats {
-    // sizeof(onceflight_session_stats).
-    size_t struct_size;
-    // How many sessions there are.
-    uint64_t sessions;
-    // The size of all their responses.
-    uint64_t response_bytes;
-    // The log's time: the highest now_ms of all changes.
-    uint64_t now_ms;
-} onceflight_session_stats;
+/// Settles a lead whose work was done, but whose response is too large or cannot be serialized.
+/// Other callers receive ONCEFLIGHT_E_NOT_KEPT for the TTL, so that the work is not repeated.
+int32_t onceflight_complete_unkept(const onceflight_table *table, onceflight_lead lead,
+                                   int32_t status);
 
-// A parameter of a query, or a result. Its pointers are valid until the next onceflight_steps_next.
+/// Settles a lead after its completion has failed with ONCEFLIGHT_E_TOO_LARGE.
+///
+/// If the table has a store or `at_most_once`, this calls onceflight_complete_unkept, so that the
+/// work is not repeated. Otherwise it calls onceflight_decline, so that each follower does the work
+/// itself.
+int32_t onceflight_complete_oversized(const onceflight_table *table, onceflight_lead lead,
+                                      int32_t status);
+
+/// Like onceflight_abandon, but gives the followers in this process a response.
+///
+/// The bytes are copied, and the response is not cached. The next caller, or one that waits in
+/// another process, becomes the leader. With `at_most_once`, the key is blocked instead.
+///
+/// @retval ONCEFLIGHT_E_TOO_LARGE The lead is still unsettled.
+/// @retval ONCEFLIGHT_E_STORE The lead has ended, and the library updates the store later.
+int32_t onceflight_abandon_with(const onceflight_table *table, onceflight_lead lead, int32_t status,
+                                const uint8_t *data, size_t len);
+
+/// Settles a lead whose work has failed, and gives the followers in this process a response that
+/// describes the failure. The bytes are copied, and the response is not cached.
+///
+/// An in-memory table then forgets the key, so that a retry may have another fingerprint. If the
+/// table has a store or `at_most_once`, the key has a checkpoint, or an earlier leader was lost,
+/// this is the same as onceflight_abandon_with.
+int32_t onceflight_fail_with(const onceflight_table *table, onceflight_lead lead, int32_t status,
+                             const uint8_t *data, size_t len);
+
+/// Settles a lead whose response must not be shared. The followers receive ONCEFLIGHT_BYPASS.
+int32_t onceflight_decline(const onceflight_table *table, onceflight_lead lead);
+
+/// @}
+
+// =================================================================================================
+/// @defgroup leads Leases, checkpoints and attempts
+/// A leader may use these calls until it settles.
+/// @{
+
+/// The result of onceflight_lead_details. Initialize it with ONCEFLIGHT_LEAD_INFO_INIT.
+typedef struct onceflight_lead_info {
+    /// The size of this struct, which the initializer sets.
+    size_t struct_size;
+    /// A fencing token. It increases with every leader of a key, so another system can reject a
+    /// superseded leader. Read it before the work starts: in memory, it is 1 once another leader
+    /// may have taken over.
+    uint64_t fence;
+    /// 1 for the first leader of a flight, and one more for each successor.
+    uint32_t attempt;
+    /// What a previous leader saved with onceflight_checkpoint, or NULL. Free it.
+    struct onceflight_response *checkpoint;
+} onceflight_lead_info;
+
+/// The initializer of an onceflight_lead_info.
+#define ONCEFLIGHT_LEAD_INFO_INIT { sizeof(onceflight_lead_info), 0, 0, NULL }
+
+/// Returns the fence, the attempt number and the checkpoint of an unsettled lead.
+int32_t onceflight_lead_details(const onceflight_table *table, onceflight_lead lead,
+                                onceflight_lead_info *info);
+
+/// Returns the number of callers in this process that wait for a lead. Returns 0 if the lead has
+/// ended or `table` is NULL.
+uint64_t onceflight_followers(const onceflight_table *table, onceflight_lead lead);
+
+/// Extends a lease so that it expires `lease_ms` from now. ONCEFLIGHT_DEFAULT selects the lease's
+/// original length.
+int32_t onceflight_renew(const onceflight_table *table, onceflight_lead lead, uint64_t lease_ms);
+
+/// Saves progress for the next leader, in case this one is lost. The bytes are copied, and replace
+/// any previous checkpoint.
+int32_t onceflight_checkpoint(const onceflight_table *table, onceflight_lead lead,
+                              const uint8_t *data, size_t len);
+
+/// Sets a failure message in UTF-8, which is stored when the lead is settled.
+///
+/// The next attempt reads it with onceflight_last_failure, and operators with `onceflight inspect`.
+/// It is truncated to 4096 bytes. An in-memory table retains it only if the lead is abandoned.
+int32_t onceflight_set_failure(const onceflight_table *table, onceflight_lead lead,
+                               const uint8_t *text, size_t len);
+
+/// Returns the failure message of the previous attempt as the body of `*text`, or NULL. Free the
+/// response. If the table has a store, this call queries it.
+int32_t onceflight_last_failure(const onceflight_table *table, onceflight_lead lead,
+                                onceflight_response **text);
+
+/// Returns the stale response that a lead is refreshing, or NULL. Free the response.
+///
+/// With it, the leader can reply immediately and leave the refresh to another thread. This call
+/// never blocks.
+int32_t onceflight_stale(const onceflight_table *table, onceflight_lead lead,
+                         onceflight_response **response);
+
+/// @}
+
+// =================================================================================================
+/// @defgroup objects Sharing objects
+/// An in-memory table can share a pointer instead of copying bytes.
+/// @{
+
+/// Completes a lead with an object instead of bytes. Other callers read it with
+/// onceflight_response_object.
+///
+/// `destroy(object)` is called once, when the last reference to the response is released, unless
+/// `destroy` is NULL. That may happen on any thread, including one of the library's when the TTL
+/// expires. onceflight_table_close_wait waits for such a call, and so do `exit` and the end of
+/// `main`, for up to 8 seconds. The plugin that contains `destroy` stays loaded; see
+/// onceflight_keep_loaded.
+///
+/// After an error, the caller still owns the object. `*followers` is as in
+/// onceflight_complete_counted.
+///
+/// @retval ONCEFLIGHT_E_INVALID The table has a store.
+int32_t onceflight_complete_object(const onceflight_table *table, onceflight_lead lead,
+                                   void *object, void (*destroy)(void *object),
+                                   uint64_t *followers);
+
+/// Like onceflight_complete_object, with a TTL and a weight for this object.
+///
+/// `ttl_ms` may be ONCEFLIGHT_DEFAULT. `weight` is the number of bytes that the object counts
+/// towards `max_completed_bytes`. An object that outweighs the whole limit is shared with the
+/// followers, but not cached.
+int32_t onceflight_complete_object_for(const onceflight_table *table, onceflight_lead lead,
+                                       void *object, void (*destroy)(void *object), uint64_t ttl_ms,
+                                       size_t weight, uint64_t *followers);
+
+/// Returns the response's object, or NULL if it has none. The object is valid until this reference
+/// is freed.
+void *onceflight_response_object(const onceflight_response *response);
+
+/// Like onceflight_insert, but caches an object.
+///
+/// `object`, `destroy` and `weight` are as in onceflight_complete_object_for. After an error, the
+/// caller still owns the object.
+int32_t onceflight_insert_object(const onceflight_table *table, const uint8_t *key, size_t key_len,
+                                 void *object, void (*destroy)(void *object), size_t weight);
+
+/// Like onceflight_abandon_with, but the response also carries an object, such as an exception.
+///
+/// `object`, `destroy` and `*followers` are as in onceflight_complete_object, except that a plugin
+/// stays loaded only if there were followers.
+///
+/// @retval ONCEFLIGHT_E_INVALID The table has a store.
+int32_t onceflight_abandon_with_object(const onceflight_table *table, onceflight_lead lead,
+                                       int32_t status, const uint8_t *data, size_t len,
+                                       void *object, void (*destroy)(void *object),
+                                       uint64_t *followers);
+
+/// Keeps the plugin that contains this address loaded until the process exits, even after
+/// `dlclose`.
+///
+/// onceflight_complete_object does this too. Call it before you begin if another plugin's
+/// constructor may wait for the object, because the dynamic loader is locked while that constructor
+/// runs.
+///
+/// @retval ONCEFLIGHT_E_UNSUPPORTED The loader cannot keep the plugin.
+int32_t onceflight_keep_loaded(const void *code);
+
+/// @}
+
+// =================================================================================================
+/// @defgroup queues Event loops
+/// These calls never block. An outcome that is not known immediately arrives on a queue, whose file
+/// descriptor the event loop watches.
+/// @{
+
+/// Delivers the outcomes of non-blocking calls on any number of tables. It is thread-safe.
+typedef struct onceflight_queue onceflight_queue;
+
+/// An outcome from a queue. Initialize it with ONCEFLIGHT_EVENT_INIT.
+typedef struct onceflight_event {
+    /// The size of this struct, which the initializer sets.
+    size_t struct_size;
+    /// The tag that was passed to the call.
+    uint64_t tag;
+    /// The result code that the blocking form of the call would have returned.
+    int32_t outcome;
+    /// The lead if the outcome is ONCEFLIGHT_LEAD, and otherwise 0.
+    onceflight_lead lead;
+    /// The response if the outcome is ONCEFLIGHT_SHARED or ONCEFLIGHT_REPLAYED, and otherwise NULL.
+    /// Free it.
+    struct onceflight_response *response;
+} onceflight_event;
+
+/// The initializer of an onceflight_event.
+#define ONCEFLIGHT_EVENT_INIT { sizeof(onceflight_event), 0, 0, 0, NULL }
+
+/// Creates a queue that has a file descriptor.
+int32_t onceflight_queue_new(onceflight_queue **queue);
+
+/// Creates a queue without a file descriptor, which is cheap enough to have one per thread.
+int32_t onceflight_queue_new_blocking(onceflight_queue **queue);
+
+/// Returns a file descriptor that is readable while the queue has an event, for poll, epoll or
+/// libuv. Returns -1 if the queue has none or is NULL.
+///
+/// Do not close the descriptor. If your event loop reads from it, call onceflight_queue_next
+/// afterwards until it returns ONCEFLIGHT_E_TIMEOUT.
+int onceflight_queue_fd(const onceflight_queue *queue);
+
+/// Like onceflight_begin_request, but never blocks.
+///
+/// A lead that is delivered through the queue is only an offer. It passes to the next follower if
+/// it stays unread for `offer_ms`, or if the queue is freed.
+///
+/// If the request's timeout expires while another caller leads, the event's outcome is
+/// ONCEFLIGHT_E_TIMEOUT. A slow store may delay that event by up to two seconds.
+///
+/// @retval ONCEFLIGHT_PENDING The outcome will arrive on the queue, as an event with `tag`. With a
+/// store, every successful call returns this.
+int32_t onceflight_begin_async(const onceflight_table *table, const onceflight_request *request,
+                               const onceflight_queue *queue, uint64_t tag, onceflight_lead *lead,
+                               onceflight_response **response);
+
+/// Takes the next event, waiting up to `timeout_ms`, which may be 0 or ONCEFLIGHT_FOREVER.
+///
+/// @retval ONCEFLIGHT_OK `*event` is set. If its outcome is an error, onceflight_last_error has the
+/// message.
+/// @retval ONCEFLIGHT_E_TIMEOUT No event arrived in time.
+int32_t onceflight_queue_next(const onceflight_queue *queue, uint64_t timeout_ms,
+                              onceflight_event *event);
+
+/// Cancels the waits with this tag, so that no event is delivered for them.
+///
+/// @retval ONCEFLIGHT_E_INVALID There is no such wait. Its event may have been taken already.
+int32_t onceflight_queue_leave(const onceflight_queue *queue, uint64_t tag);
+
+/// Frees a queue. Its waits are cancelled, its unread responses are freed, and its unread leads
+/// pass to the next followers.
+///
+/// Every other call on the queue must have returned or be blocked. Blocked calls return
+/// ONCEFLIGHT_E_CLOSED.
+void onceflight_queue_free(onceflight_queue *queue);
+
+/// Like onceflight_complete_for, but never blocks. `ttl_ms` may be ONCEFLIGHT_DEFAULT.
+///
+/// @retval ONCEFLIGHT_OK The lead is settled, and no event follows. This is always so in memory.
+/// @retval ONCEFLIGHT_PENDING A thread of the library updates the store, and an event with `tag`
+/// reports the result. The response is stored even if you first free the table or the queue, or
+/// call onceflight_queue_leave.
+int32_t onceflight_complete_async(const onceflight_table *table, onceflight_lead lead,
+                                  int32_t status, const uint8_t *data, size_t len, uint64_t ttl_ms,
+                                  const onceflight_queue *queue, uint64_t tag);
+
+/// Like onceflight_complete_unkept, but never blocks. See onceflight_complete_async.
+int32_t onceflight_complete_unkept_async(const onceflight_table *table, onceflight_lead lead,
+                                         int32_t status, const onceflight_queue *queue,
+                                         uint64_t tag);
+
+/// Like onceflight_cancel, but never blocks. See onceflight_complete_async.
+int32_t onceflight_cancel_async(const onceflight_table *table, onceflight_lead lead,
+                                const onceflight_queue *queue, uint64_t tag);
+
+/// Like onceflight_abandon, but never blocks. See onceflight_complete_async.
+int32_t onceflight_abandon_async(const onceflight_table *table, onceflight_lead lead,
+                                 const onceflight_queue *queue, uint64_t tag);
+
+/// Sets how long a lead may stay unread in a queue before it passes to the next follower. Default:
+/// 5 seconds.
+int32_t onceflight_options_set_offer_ms(onceflight_options *options, uint64_t value);
+
+/// @}
+
+// =================================================================================================
+/// @defgroup batches Batches
+/// Create a batch, and call onceflight_batch_next until it returns ONCEFLIGHT_OK. Whenever it names
+/// requests that need work, do the work and call onceflight_batch_complete.
+/// @{
+
+/// Requests that are begun and completed together. A batch may be used by one thread at a time.
+typedef struct onceflight_batch onceflight_batch;
+
+/// Creates a batch from an array of `count` requests. Requests with the same key and fingerprint
+/// count as one.
+int32_t onceflight_batch_new(const onceflight_table *table, const onceflight_request *requests,
+                             size_t count, onceflight_batch **batch);
+
+/// Waits until some requests need work, or all have an outcome.
+///
+/// `timeout_ms` limits this call, and each request also has its own timeout. Unsettled leads from
+/// the previous call are abandoned first, so a batch never waits while it leads. `places` must have
+/// one element for each request of the batch.
+///
+/// @retval ONCEFLIGHT_LEAD Do the work for `*count` requests, whose indexes are in `places`.
+/// @retval ONCEFLIGHT_OK All requests have an outcome.
+/// @retval ONCEFLIGHT_PENDING The batch is still waiting for request `places[0]`. Call again.
+int32_t onceflight_batch_next(onceflight_batch *batch, uint64_t timeout_ms, size_t *places,
+                              size_t *count);
+
+/// Completes `count` of the requests that onceflight_batch_next last returned.
+///
+/// Request `places[i]` is completed with `statuses[i]` and `results[i]`. `statuses` may be NULL,
+/// for all zeros. The bytes are copied.
+///
+/// If some requests fail, the others are still completed, and the first error is returned. After
+/// ONCEFLIGHT_E_TOO_LARGE or ONCEFLIGHT_E_STORE you may continue, because the batch records that
+/// the work was done.
+///
+/// @retval ONCEFLIGHT_E_INVALID An index is repeated or needs no work. Nothing was completed.
+int32_t onceflight_batch_complete(onceflight_batch *batch, const size_t *places,
+                                  const int32_t *statuses, const onceflight_slice *results,
+                                  size_t count);
+
+/// Returns the outcome of the request at index `place`, which may be any error of onceflight_begin
+/// or onceflight_complete.
+///
+/// @retval ONCEFLIGHT_OK You completed the request with `*response`. Free it.
+/// @retval ONCEFLIGHT_SHARED Another caller completed it with `*response`. Free it.
+/// @retval ONCEFLIGHT_REPLAYED `*response` was cached. Free it.
+/// @retval ONCEFLIGHT_LEAD It needs work. Use `*lead` for a fence or a checkpoint, or to settle the
+/// request in another way.
+/// @retval ONCEFLIGHT_BYPASS It needs work, and has no lead.
+/// @retval ONCEFLIGHT_PENDING It has no outcome yet.
+/// @retval ONCEFLIGHT_E_CANCELLED Its leader cancelled, or you provided no result for it.
+int32_t onceflight_batch_outcome(const onceflight_batch *batch, size_t place, onceflight_lead *lead,
+                                 onceflight_response **response);
+
+/// Abandons a batch's unsettled leads, and frees it.
+void onceflight_batch_free(onceflight_batch *batch);
+
+/// @}
+
+// =================================================================================================
+/// @defgroup monitoring Shutdown, statistics, logging and versions
+/// @{
+
+/// Rejects new requests and ends all waits with ONCEFLIGHT_E_CLOSED, including those on queues.
+///
+/// Leads can still be settled. An SQLite file is closed on return, unless the table still has a
+/// lead or another table uses the file.
+int32_t onceflight_table_close(const onceflight_table *table);
+
+/// Closes the table, and waits for the object destructors that are running on the library's
+/// threads. See onceflight_complete_object.
+///
+/// @retval ONCEFLIGHT_E_TIMEOUT A destructor was still running after `timeout_ms`.
+/// @retval ONCEFLIGHT_E_WOULD_DEADLOCK The caller is such a destructor.
+int32_t onceflight_table_close_wait(const onceflight_table *table, uint64_t timeout_ms);
+
+/// A table's counters and gauges. Initialize it with ONCEFLIGHT_STATS_INIT.
+typedef struct onceflight_stats {
+    /// The size of this struct, which the initializer sets.
+    size_t struct_size;
+    /// Leads granted, including those of successors.
+    uint64_t leads;
+    /// Responses delivered to followers.
+    uint64_t shared;
+    /// Responses served from the cache or the store.
+    uint64_t replayed;
+    /// Followers whose leader declined to share.
+    uint64_t bypassed;
+    /// Calls that timed out, including those with a timeout of 0.
+    uint64_t timeouts;
+    /// Leads cancelled.
+    uint64_t cancels;
+    /// Leads granted because the previous leader cancelled.
+    uint64_t promotions;
+    /// Leads granted because the previous leader was lost or its lease expired.
+    uint64_t takeovers;
+    /// Calls rejected with ONCEFLIGHT_E_STALE.
+    uint64_t stale;
+    /// Responses evicted before their TTL because the table was full.
+    uint64_t evictions;
+    /// Keys currently in flight.
+    uint64_t in_flight;
+    /// Followers currently waiting.
+    uint64_t waiting;
+    /// Responses currently cached.
+    uint64_t completed;
+    /// The size of the cached responses, as counted towards `max_completed_bytes`.
+    uint64_t completed_bytes;
+} onceflight_stats;
+
+/// The initializer of an onceflight_stats.
+#define ONCEFLIGHT_STATS_INIT { sizeof(onceflight_stats), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0 }
+
+/// Returns the counters since the table was created, and its current gauges.
+///
+/// With a store, they cover only this process, and `completed`, `completed_bytes` and `evictions`
+/// are 0.
+int32_t onceflight_table_stats(const onceflight_table *table, onceflight_stats *stats);
+
+/// Takes the next line from the library's log, waiting up to `timeout_ms`.
+///
+/// The log has the warnings that no call returns: for example, a store became unavailable or
+/// recovered, a lead was taken over, or a caller has waited for a long time. It never contains
+/// keys, payloads or passwords. Lines are collected from the first call on, and the last 256 are
+/// retained. `buffer` and `size` are as in onceflight_last_error.
+///
+/// @retval ONCEFLIGHT_E_TIMEOUT No line arrived in time.
+/// @retval ONCEFLIGHT_E_BUFFER The buffer is too small. The line remains in the log.
+/// @retval ONCEFLIGHT_E_UNSUPPORTED This is a Rust program whose own logger receives the lines.
+int32_t onceflight_log_next(uint64_t timeout_ms, char *buffer, size_t *size);
+
+/// The major version of this header.
+#define ONCEFLIGHT_VERSION_MAJOR 0
+
+/// The minor version of this header.
+#define ONCEFLIGHT_VERSION_MINOR 1
+
+/// The patch version of this header.
+#define ONCEFLIGHT_VERSION_PATCH 0
+
+/// Returns the library's version as `major * 1000000 + minor * 1000 + patch`.
+uint32_t onceflight_version_number(void);
+
+/// Returns the library's version as a static string.
+const char *onceflight_version_string(void);
+
+/// @}
+
+// =================================================================================================
+/// @defgroup stores Stores
+/// With a store, processes share their leads and responses, and responses survive a restart. The
+/// options in this section have no effect on an in-memory table.
+/// @{
+
+/// Opens a table whose records are in a store, which several processes may share.
+///
+/// `url` is "sqlite:PATH", "postgres://...", "mysql://...", "redis://...",
+/// "redis-cluster://HOST:PORT,HOST:PORT" or "memcached://HOST:PORT,HOST:PORT"; docs/stores.md has
+/// the full syntax. "memory:" creates an in-memory table. `options` may be NULL. Some defaults
+/// differ from those of an in-memory table.
+///
+/// @retval ONCEFLIGHT_E_UNSUPPORTED The library was built without this store. onceflight_last_error
+/// names the feature.
+/// @retval ONCEFLIGHT_E_STORE The store is unreachable or unusable.
+int32_t onceflight_table_open(const char *url, const onceflight_options *options,
+                              onceflight_table **table);
+
+/// Sets the namespace of the table's keys in its store, for example to separate tenants. The scope
+/// has at most 1024 bytes, which are copied. Default: empty.
+int32_t onceflight_options_set_scope(onceflight_options *options, const uint8_t *scope, size_t len);
+
+/// Sets how long the store may take to respond, including when it is opened. Settling a lead is
+/// retried for the same time. Default: 5 seconds.
+int32_t onceflight_options_set_store_timeout_ms(onceflight_options *options, uint64_t value);
+
+/// Sets how long onceflight_table_open waits for a store that is starting. Default: the value of
+/// `store_timeout_ms`.
+int32_t onceflight_options_set_open_timeout_ms(onceflight_options *options, uint64_t value);
+
+/// If 1, onceflight_table_open succeeds without waiting, even if the server is unavailable.
+///
+/// Calls return ONCEFLIGHT_E_STORE until the server responds. An invalid URL, or a server that
+/// rejects the client, is still an error. Default: 0.
+int32_t onceflight_options_set_open_late(onceflight_options *options, uint64_t value);
+
+/// Returns 1 if the store has a record of the key in any state, and otherwise 0. This is cheaper
+/// than a begin. An in-memory table returns 0.
+int32_t onceflight_stored(const onceflight_table *table, const uint8_t *key, size_t key_len);
+
+/// @}
+
+// =================================================================================================
+/// @defgroup operators Inspecting and evicting stored records
+/// These functions exist only in a library that was built with a store.
+/// @{
+
+/// Describes the record of a key or, if `key` is NULL, up to `max` records in no particular order.
+///
+/// The body of `*records` is a JSON array. Free the response. Each element has these members:
+///
+/// - "scope" and "key", in hexadecimal;
+/// - "state": "in progress", "lost", "completed", "cancelled", or "unknown" for a blocked key;
+/// - "attempt" and "fence";
+/// - "failure": the message from onceflight_set_failure, or null.
+///
+/// @retval ONCEFLIGHT_E_UNSUPPORTED The table is in memory, or its store cannot list records.
+int32_t onceflight_inspect(const onceflight_table *table, const uint8_t *key, size_t key_len,
+                           size_t max, onceflight_response **records);
+
+/// Like onceflight_inspect without a key, for any scope.
+int32_t onceflight_list_scope(const onceflight_table *table, const uint8_t *scope, size_t scope_len,
+                              size_t max, onceflight_response **records);
+
+/// Lists up to `max` keys that `at_most_once` has blocked because an attempt may have taken effect.
+/// If you find that the work was not done, call onceflight_evict.
+///
+/// `*records` is as in onceflight_inspect, without "fence". "since" is the number of seconds for
+/// which the key has been blocked, and "note" describes an HTTP request. Either may be null.
+int32_t onceflight_undecided(const onceflight_table *table, size_t max,
+                             onceflight_response **records);
+
+/// Removes a key's record, even if it is in progress. Returns 1 if there was one, and otherwise 0.
+///
+/// The current leader then receives ONCEFLIGHT_E_STALE, and the next caller leads. `scope` is the
+/// table's scope, or the decoded "scope" from onceflight_undecided.
+///
+/// @retval ONCEFLIGHT_E_UNSUPPORTED The table is in memory. Use onceflight_forget.
+int32_t onceflight_evict(const onceflight_table *table, const uint8_t *scope, size_t scope_len,
+                         const uint8_t *key, size_t key_len);
+
+/// Evicts all records of a scope, and sets `*count` to their number. Keys that are begun during the
+/// call may remain.
+///
+/// @retval ONCEFLIGHT_E_STORE Some records may remain. Call again.
+/// @retval ONCEFLIGHT_E_UNSUPPORTED The table is in memory, or its store cannot list records.
+int32_t onceflight_evict_scope(const onceflight_table *table, const uint8_t *scope,
+                               size_t scope_len, uint64_t *count);
+
+/// @}
+
+// =================================================================================================
+/// @defgroup sql Records in your own SQL transaction
+/// You run the queries on your own connection, so that a key's record and your rows commit
+/// together. These functions exist only in a library that was built with a store.
+/// @{
+
+/// A state machine that produces SQL queries and interprets their rows, without doing any I/O. It
+/// may be used by one thread at a time.
+typedef struct onceflight_steps onceflight_steps;
+
+/// The type of SQL's NULL.
+#define ONCEFLIGHT_SQL_NULL 0
+
+/// The type of integers, and of booleans as 0 or 1.
+#define ONCEFLIGHT_SQL_INTEGER 1
+
+/// The type of binary data and of text.
+#define ONCEFLIGHT_SQL_BYTES 2
+
+/// A query parameter or a result. Its pointers are valid until the next onceflight_steps_next.
 typedef struct onceflight_value {
-    // Without the colon.
+    /// The name, without the colon.
     const char *name;
-    // ONCEFLIGHT_SQL_NULL, ONCEFLIGHT_SQL_INTEGER or ONCEFLIGHT_SQL_BYTES.
+    /// ONCEFLIGHT_SQL_NULL, ONCEFLIGHT_SQL_INTEGER or ONCEFLIGHT_SQL_BYTES.
     int32_t kind;
-    // The integer.
+    /// The value of an integer.
     int64_t number;
-    // The bytes. Never NULL.
+    /// The value of bytes. This is never NULL.
     const uint8_t *data;
-    // How many bytes there are.
+    /// The length of `data`.
     size_t len;
 } onceflight_value;
 
-#ifdef __cplusplus
-extern "C" {
-#endif // __cplusplus
-
-// Returns the text of a code. It is static: don't free it.
-const char *onceflight_strerror(int32_t code);
-
-// Returns the name of a code, such as "ONCEFLIGHT_E_STALE". It is static: don't free it.
-const char *onceflight_err_name(int32_t code);
-
-// Writes the detail of this thread's last error into buffer, with a NUL at its end. *size is the capacity of
-// buffer, and then the size that is needed. If buffer is too small, nothing is written, and the result is
-// ONCEFLIGHT_E_BUFFER. To ask for the size alone, pass NULL and *size = 0. A call that succeeds doesn't
-// change the detail.
-int32_t onceflight_last_error(char *buffer, size_t *size);
-
-// Returns the library's version: MAJOR * 1000000 + MINOR * 1000 + PATCH.
-uint32_t onceflight_version_number(void);
-
-// Returns the library's version as text. It is static: don't free it.
-const char *onceflight_version_string(void);
-
-// Returns new options, which have their defaults. Never NULL.
-struct onceflight_options *onceflight_options_new(void);
-
-// Frees options. Tables that were made from them keep their settings.
-void onceflight_options_free(struct onceflight_options *options);
-
-// Keeps equal keys apart in a store, such as those of two tenants: in two scopes they are two keys. At most 1024 bytes, which are
-// copied. By default the scope is empty.
-int32_t onceflight_options_set_scope(struct onceflight_options *options,
-                                     const uint8_t *scope,
-                                     size_t len);
-
-// Sets the option of that name: "lease_ms" is what onceflight_options_set_lease_ms sets. For languages in
-// which each function has to be declared.
-int32_t onceflight_options_set(struct onceflight_options *options, const char *name, uint64_t value);
-
-// How long a response is kept after its completion. Default: 0, so only callers that already wait get it;
-// over a store 24 hours, and with at_most_once for good.
-int32_t onceflight_options_set_completed_ttl_ms(struct onceflight_options *options, uint64_t value);
-
-// How long a leader may take before another caller may take over. Default: ONCEFLIGHT_FOREVER; over a store
-// 30000.
-int32_t onceflight_options_set_lease_ms(struct onceflight_options *options, uint64_t value);
-
-// After how long a wait is logged, with its leader: see onceflight_log_next. Default: 30000. ONCEFLIGHT_FOREVER:
-// never, and the table starts no thread for that.
-int32_t onceflight_options_set_log_wait_after_ms(struct onceflight_options *options,
-                                                 uint64_t value);
-
-// 1: leases are renewed while the process lives, or for max_lead_ms. Default: 0; over a store 1.
-int32_t onceflight_options_set_heartbeat(struct onceflight_options *options, uint64_t value);
-
-// How long a heartbeat renews the lease of a lead that isn't settled. Default: ONCEFLIGHT_FOREVER.
-int32_t onceflight_options_set_max_lead_ms(struct onceflight_options *options, uint64_t value);
-
-// How long an ONCEFLIGHT_LEAD may stay unread on a queue before the next follower gets it. Default: 5000.
-int32_t onceflight_options_set_offer_ms(struct onceflight_options *options, uint64_t value);
-
-// How long a store may be silent, also when it is opened. A settle is retried for as long. Default:
-// 5000. No effect on a table in memory.
-int32_t onceflight_options_set_store_timeout_ms(struct onceflight_options *options, uint64_t value);
-
-// How long onceflight_table_open waits for a store that is still starting. Default: as long as store_timeout_ms.
-// No effect on a table in memory.
-int32_t onceflight_options_set_open_timeout_ms(struct onceflight_options *options,
-                                               uint64_t value);
-
-// 1: onceflight_table_open succeeds though no server answers, and doesn't wait for one that is starting. Calls
-// return ONCEFLIGHT_E_STORE until it answers. A wrong URL, or a server that refuses, is still an error. Default: 0.
-int32_t onceflight_options_set_open_late(struct onceflight_options *options,
-                                         uint64_t value);
-
-// How many keys may be in flight at once. Default: 1048576.
-int32_t onceflight_options_set_max_in_flight(struct onceflight_options *options, uint64_t value);
-
-// How many followers a key may have at once. Default: 16384.
-int32_t onceflight_options_set_max_waiters(struct onceflight_options *options, uint64_t value);
-
-// How many responses are kept. To make room, one that would expire soon goes. Default: 1048576. No
-// effect over a store.
-int32_t onceflight_options_set_max_completed(struct onceflight_options *options, uint64_t value);
-
-// The size of all responses that are kept, with their keys. Default: 268435456. No effect over a store.
-int32_t onceflight_options_set_max_completed_bytes(struct onceflight_options *options, uint64_t value);
-
-// The length of the longest key. Default: 65536.
-int32_t onceflight_options_set_max_key_len(struct onceflight_options *options, uint64_t value);
-
-// Limits the length of a response or a checkpoint.
-//
-// Default: 16 MiB with a store, and for HTTP responses. Otherwise there is no limit other than
-// that of the format, which is just under 4 GiB.
-int32_t onceflight_options_set_max_response_len(struct onceflight_options *options, uint64_t value);
-
-// What the followers get when their leader cancels: ONCEFLIGHT_PROMOTE or ONCEFLIGHT_FAIL_ALL.
-int32_t onceflight_options_set_on_cancel(struct onceflight_options *options, uint64_t value);
-
-// Who leads after a leader that abandoned, or whose lease has ended: ONCEFLIGHT_TAKE_OVER or ONCEFLIGHT_HOLD.
-int32_t onceflight_options_set_on_lease_expired(struct onceflight_options *options, uint64_t value);
-
-// 1: work that may have happened is never repeated, as money wants it. After a leader was lost, callers get
-// ONCEFLIGHT_E_UNKNOWN until somebody has decided: the leader completes after all, a request with
-// ONCEFLIGHT_RECOVER does, or the key is evicted (in memory: forgotten). Such a key has no ttl. Over a store,
-// responses are kept for good, unless completed_ttl_ms is set. This is another name for on_lease_expired with ONCEFLIGHT_HOLD.
-int32_t onceflight_options_set_at_most_once(struct onceflight_options *options,
-                                            uint64_t value);
-
-// Returns the status that the leader gave. 0 for NULL.
-int32_t onceflight_response_status(const struct onceflight_response *response);
-
-// Returns the bytes. Never NULL. They are valid until this hold is freed.
-const uint8_t *onceflight_response_data(const struct onceflight_response *response);
-
-// Returns the number of bytes. 0 for NULL.
-size_t onceflight_response_len(const struct onceflight_response *response);
-
-// Returns the object that the leader settled with. It is valid until this hold is freed. NULL: the leader settled
-// with bytes alone.
-void *onceflight_response_object(const struct onceflight_response *response);
-
-// Returns another hold on the same response, to be freed too. NULL for NULL.
-struct onceflight_response *onceflight_response_retain(const struct onceflight_response *response);
-
-// Frees this hold on a response.
-void onceflight_response_free(struct onceflight_response *response);
-
-// Makes a table in memory. options may be NULL, for the defaults.
-int32_t onceflight_table_new(const struct onceflight_options *options, struct onceflight_table **table);
-
-// Opens a table by URL: "memory:", "sqlite:PATH", "postgres://…", "mysql://…", "redis://…",
-// "redis-cluster://H:P,H:P", "memcached://H:P,H:P" and more, which docs/stores.md lists. options may be NULL, for the defaults; a table
-// over a store has others than a table in memory. ONCEFLIGHT_E_UNSUPPORTED: this build lacks that store.
-// ONCEFLIGHT_E_STORE: the store can't be reached or used.
-int32_t onceflight_table_open(const char *url,
-                              const struct onceflight_options *options,
-                              struct onceflight_table **table);
-
-// Refuses new begins, and ends all waits with ONCEFLIGHT_E_CLOSED, also those on queues. Leads can still be
-// settled. An SQLite file is closed when this returns, unless the table still leads or another table uses
-// the file.
-int32_t onceflight_table_close(const struct onceflight_table *table);
-
-// Does what onceflight_table_close does. Then it waits until the library's threads have destroyed what they took out of the
-// table: see onceflight_complete_object. ONCEFLIGHT_E_TIMEOUT: that takes longer. ONCEFLIGHT_E_WOULD_DEADLOCK: one of
-// these threads calls this, from such a destructor.
-int32_t onceflight_table_close_wait(const struct onceflight_table *table,
-                                    uint64_t timeout_ms);
-
-// Closes the table, abandons its leads, and frees it. Blocked calls return ONCEFLIGHT_E_CLOSED. An SQLite
-// file is closed when this returns, unless another table uses it.
-void onceflight_table_free(struct onceflight_table *table);
-
-// Begins a request. Of all callers with the same key, one leads and does the work. The others wait for its
-// response, for timeout_ms at most (0: not at all; ONCEFLIGHT_FOREVER).
-//
-// ONCEFLIGHT_LEAD: do the work, then settle *lead. ONCEFLIGHT_SHARED, ONCEFLIGHT_REPLAYED: read *response,
-// then free it. ONCEFLIGHT_BYPASS: do the work yourself, and settle nothing.
-int32_t onceflight_begin(const struct onceflight_table *table,
-                         const uint8_t *key,
-                         size_t key_len,
-                         uint64_t timeout_ms,
-                         onceflight_lead *lead,
-                         struct onceflight_response **response);
-
-// onceflight_begin with timeout 0, for languages in which each argument takes time. *event gets the lead or the response,
-// and nothing else.
-int32_t onceflight_begin_event(const struct onceflight_table *table,
-                               const uint8_t *key,
-                               size_t key_len,
-                               struct onceflight_event *event);
-
-// onceflight_begin with a fingerprint, a lease, a ttl or flags.
-int32_t onceflight_begin_request(const struct onceflight_table *table,
-                                 const struct onceflight_request *request,
-                                 onceflight_lead *lead,
-                                 struct onceflight_response **response);
-
-// Settles a lead with a response. All followers get it, and it is kept for the ttl of the request or the
-// table. The bytes are copied.
-//
-// ONCEFLIGHT_E_TOO_LARGE: the lead isn't settled. Complete it with fewer bytes, or call
-// onceflight_complete_unkept. Over a store the latter happens by itself if you abandon or decline the lead,
-// or don't settle it within a minute. ONCEFLIGHT_E_STORE: the lead isn't settled. Complete it again, or
-// abandon it: then this process goes on storing the response.
-int32_t onceflight_complete(const struct onceflight_table *table,
-                            onceflight_lead lead,
-                            int32_t status,
-                            const uint8_t *data,
-                            size_t len);
-
-// onceflight_complete with a ttl of its own. 0: only the followers get the response.
-int32_t onceflight_complete_for(const struct onceflight_table *table,
-                                onceflight_lead lead,
-                                int32_t status,
-                                const uint8_t *data,
-                                size_t len,
-                                uint64_t ttl_ms);
-
-// onceflight_complete that also returns how many callers of this process got the response. Over a store,
-// *followers may lack callers that join during this call.
-int32_t onceflight_complete_counted(const struct onceflight_table *table,
-                                    onceflight_lead lead,
-                                    int32_t status,
-                                    const uint8_t *data,
-                                    size_t len,
-                                    uint64_t *followers);
-
-// Settles the lead of an event with a response that names it: its status is INT32_MIN, and its 8 bytes are the lead as this
-// machine writes it. For languages that keep the result themselves, in which each argument takes time.
-int32_t onceflight_complete_event(const struct onceflight_table *table,
-                                  const struct onceflight_event *event);
-
-// Settles a lead whose response is too large, or can't be written as bytes. All other callers get
-// ONCEFLIGHT_E_NOT_KEPT for as long as a response would be kept, so nobody does the work again.
-int32_t onceflight_complete_unkept(const struct onceflight_table *table,
-                                   onceflight_lead lead,
-                                   int32_t status);
-
-// Settles a lead after its completion has failed with ONCEFLIGHT_E_TOO_LARGE.
-//
-// If the table has a store or `at_most_once`, this calls onceflight_complete_unkept, so that the
-// work is not repeated. Otherwise it calls onceflight_decline, so that each follower does the work
-// itself.
-int32_t onceflight_complete_oversized(const struct onceflight_table *table,
-                                      onceflight_lead lead,
-                                      int32_t status);
-
-// Settles a lead whose work had no effect. The first follower in line leads, or all followers get
-// ONCEFLIGHT_E_CANCELLED, by the table's on_cancel.
-int32_t onceflight_cancel(const struct onceflight_table *table, onceflight_lead lead);
-
-// Settles a lead whose work may have had an effect. The first follower in line leads, or else the next
-// caller; or nobody does, by the table's on_lease_expired. ONCEFLIGHT_E_STORE: the lead is over, and this
-// process tells the store later.
-int32_t onceflight_abandon(const struct onceflight_table *table, onceflight_lead lead);
-
-// Settles a lead whose work had no effect, with a response for the callers that wait in this process. The
-// response isn't kept. Over a store, a caller that waits in another process leads. The bytes are copied.
-// ONCEFLIGHT_E_TOO_LARGE: the lead isn't settled.
-int32_t onceflight_cancel_with(const struct onceflight_table *table,
-                               onceflight_lead lead,
-                               int32_t status,
-                               const uint8_t *data,
-                               size_t len);
-
-// Settles a lead whose work may have had an effect, with a response for the callers that wait in this
-// process. The response isn't kept. The next caller leads, also one that waits in another process; or nobody
-// does, by the table's on_lease_expired. The bytes are copied. ONCEFLIGHT_E_TOO_LARGE: the lead isn't
-// settled. ONCEFLIGHT_E_STORE: as with onceflight_abandon.
-int32_t onceflight_abandon_with(const struct onceflight_table *table,
-                                onceflight_lead lead,
-                                int32_t status,
-                                const uint8_t *data,
-                                size_t len);
-
-// Settles a lead whose work has failed, and gives the followers in this process a response that
-// describes the failure. The bytes are copied, and the response is not cached.
-//
-// An in-memory table then forgets the key, so that a retry may have another fingerprint. If the
-// table has a store or `at_most_once`, the key has a checkpoint, or an earlier leader was lost,
-// this is the same as onceflight_abandon_with.
-int32_t onceflight_fail_with(const struct onceflight_table *table,
-                             onceflight_lead lead,
-                             int32_t status,
-                             const uint8_t *data,
-                             size_t len);
-
-// Settles a lead whose response isn't for others. All followers get ONCEFLIGHT_BYPASS.
-int32_t onceflight_decline(const struct onceflight_table *table, onceflight_lead lead);
-
-// Completes a lead with an object instead of bytes. Other callers read it with
-// onceflight_response_object.
-//
-// `destroy(object)` is called once, when the last reference to the response is released, unless
-// `destroy` is NULL. That may happen on any thread, including one of the library's when the TTL
-// expires. onceflight_table_close_wait waits for such a call, and so do `exit` and the end of
-// `main`, for up to 8 seconds. The plugin that contains `destroy` stays loaded; see
-// onceflight_keep_loaded.
-//
-// After an error, the caller still owns the object. `*followers` is as in
-// onceflight_complete_counted.
-//
-// @retval ONCEFLIGHT_E_INVALID The table has a store.
-int32_t onceflight_complete_object(const struct onceflight_table *table,
-                                   onceflight_lead lead,
-                                   void *object,
-                                   void (*destroy)(void *object),
-                                   uint64_t *followers);
-
-// Like onceflight_complete_object, with a TTL and a weight for this object.
-//
-// `ttl_ms` may be ONCEFLIGHT_DEFAULT. `weight` is the number of bytes that the object counts
-// towards `max_completed_bytes`. An object that outweighs the whole limit is shared with the
-// followers, but not cached.
-int32_t onceflight_complete_object_for(const struct onceflight_table *table,
-                                       onceflight_lead lead,
-                                       void *object,
-                                       void (*destroy)(void *object),
-                                       uint64_t ttl_ms,
-                                       size_t weight,
-                                       uint64_t *followers);
-
-// onceflight_abandon_with, whose response also has an object of this process, such as the exception that the work
-// threw. The object, destroy and *followers are as in onceflight_complete_object; a plugin stays loaded only if
-// there were followers. After an error the object is still yours. ONCEFLIGHT_E_INVALID: the table is over a store.
-int32_t onceflight_abandon_with_object(const struct onceflight_table *table,
-                                       onceflight_lead lead,
-                                       int32_t status,
-                                       const uint8_t *data,
-                                       size_t len,
-                                       void *object,
-                                       void (*destroy)(void *object),
-                                       uint64_t *followers);
-
-// Keeps the plugin that has this address loaded until the process ends, also after its dlclose.
-// onceflight_complete_object does that, too. Call this before the begin if a constructor of another plugin may wait for
-// the object: while that plugin is being loaded, the loader answers nobody else. ONCEFLIGHT_E_UNSUPPORTED: the loader can't
-// keep the plugin.
-int32_t onceflight_keep_loaded(const void *code);
-
-// Returns the cached response of a key. This never waits and never takes the lead.
-//
-// A response within `stale_for_ms` is returned too, without being refreshed. Fingerprints are not
-// compared.
-//
-// @retval ONCEFLIGHT_REPLAYED `*response` is the cached response. Free it.
-// @retval ONCEFLIGHT_OK Nothing is cached, and `*response` is NULL. The key may be in flight.
-// @retval ONCEFLIGHT_E_NOT_KEPT The work was done, but its response was too large to cache.
-// @retval ONCEFLIGHT_E_UNSUPPORTED The table has a store.
-int32_t onceflight_get(const struct onceflight_table *table,
-                       const uint8_t *key,
-                       size_t key_len,
-                       struct onceflight_response **response);
-
-// Caches a response for the table's TTL, replacing any other. The bytes are copied.
-//
-// If the key is in flight, its followers still receive their leader's response, but that response
-// is not cached. After an error, the table is unchanged.
-//
-// @retval ONCEFLIGHT_E_INVALID The table caches nothing. Set `completed_ttl_ms`.
-// @retval ONCEFLIGHT_E_TOO_LARGE The response exceeds `max_response_len` or `max_completed_bytes`.
-// @retval ONCEFLIGHT_E_UNSUPPORTED The table has a store.
-int32_t onceflight_insert(const struct onceflight_table *table,
-                          const uint8_t *key,
-                          size_t key_len,
-                          int32_t status,
-                          const uint8_t *data,
-                          size_t len);
-
-// Like onceflight_insert, but caches an object.
-//
-// `object`, `destroy` and `weight` are as in onceflight_complete_object_for. After an error, the
-// caller still owns the object.
-int32_t onceflight_insert_object(const struct onceflight_table *table,
-                                 const uint8_t *key,
-                                 size_t key_len,
-                                 void *object,
-                                 void (*destroy)(void *object),
-                                 size_t weight);
-
-// Forgets every key, as onceflight_forget does, including keys that `at_most_once` has blocked.
-//
-// The operation is atomic for each key, but not for the table as a whole.
-//
-// @retval ONCEFLIGHT_E_UNSUPPORTED The table has a store. Use onceflight_evict_scope.
-int32_t onceflight_clear(const struct onceflight_table *table);
-
-// Returns the fence, the attempt and the checkpoint of a lead that isn't settled.
-int32_t onceflight_lead_details(const struct onceflight_table *table,
-                                onceflight_lead lead,
-                                struct onceflight_lead_info *info);
-
-// Returns how many callers of this process wait for the outcome of a lead. 0 if the lead is over, and for
-// NULL.
-uint64_t onceflight_followers(const struct onceflight_table *table, onceflight_lead lead);
-
-// Renews a lease, so that it ends lease_ms from now. ONCEFLIGHT_DEFAULT: the length that it had at first.
-int32_t onceflight_renew(const struct onceflight_table *table, onceflight_lead lead, uint64_t lease_ms);
-
-// Stores bytes for the next leader, should this one be lost. They replace earlier ones, and are copied.
-int32_t onceflight_checkpoint(const struct onceflight_table *table,
-                              onceflight_lead lead,
-                              const uint8_t *data,
-                              size_t len);
-
-// Says what went wrong, as UTF-8 text. It is stored when the lead is settled, in whatever way. The next
-// attempt gets it by onceflight_last_failure, and operators by onceflight inspect. The first 4096 bytes are
-// kept. A table in memory keeps it only if the lead is abandoned.
-int32_t onceflight_set_failure(const struct onceflight_table *table,
-                               onceflight_lead lead,
-                               const uint8_t *text,
-                               size_t len);
-
-// Returns what the last attempt said by onceflight_set_failure. *text is a response with the text as its
-// bytes, to be freed; or NULL. Over a store this call asks the store.
-int32_t onceflight_last_failure(const struct onceflight_table *table,
-                                onceflight_lead lead,
-                                struct onceflight_response **text);
-
-// Returns 1 if the table's store has a record of a key, in whatever state, and else 0. It takes less time
-// than a begin. 0 for a table in memory.
-int32_t onceflight_stored(const struct onceflight_table *table, const uint8_t *key, size_t key_len);
-
-// Drops a response that is kept. If the key is in flight, its followers still get the outcome, but it isn't kept.
-// In memory the next caller leads at once; over a store it waits for the leader first. If there is nothing to drop,
-// the result is ONCEFLIGHT_OK too.
-int32_t onceflight_forget(const struct onceflight_table *table,
-                          const uint8_t *key,
-                          size_t key_len);
-
-// onceflight_forget that drops only this response. If the key is in flight, or has a newer response, nothing
-// changes. So two callers that find the same response useless can't drop what a third one has begun.
-// ONCEFLIGHT_E_UNSUPPORTED: the table is over a store.
-int32_t onceflight_forget_response(const struct onceflight_table *table,
-                                   const uint8_t *key,
-                                   size_t key_len,
-                                   const struct onceflight_response *response);
-
-// How long after its ttl a response is stale. The first caller that finds it so leads, and renews it. All
-// others get it at once, as ONCEFLIGHT_REPLAYED. If that lead ends without a response to keep, the old one
-// stays. A response with a ttl of 0 is never kept. Default: 0. A table with at_most_once refuses it.
-int32_t onceflight_options_set_stale_for_ms(struct onceflight_options *options, uint64_t value);
-
-// How long before the end of its ttl a response is stale: see onceflight_options_set_stale_for_ms. Default: 0.
-int32_t onceflight_options_set_renew_before_ms(struct onceflight_options *options,
-                                               uint64_t value);
-
-// Returns the stale response that a lead renews, to be freed; or NULL. So the leader, too, can answer at once,
-// and leave the lead to another thread. It never blocks.
-int32_t onceflight_stale(const struct onceflight_table *table,
-                         onceflight_lead lead,
-                         struct onceflight_response **response);
-
-// Returns counters since the table was made, and its state now. Over a store they are those of this process.
-// completed, completed_bytes and evictions are 0 there, because the store keeps the responses.
-int32_t onceflight_table_stats(const struct onceflight_table *table, struct onceflight_stats *stats);
-
-// Does nothing. Programs that call it after a begin with ONCEFLIGHT_IN_TURN keep working.
-void onceflight_turn_done(void);
-
-// Makes a queue.
-int32_t onceflight_queue_new(struct onceflight_queue **queue);
-
-// Makes a queue for threads alone: it has no file descriptor, so there can be as many as threads.
-int32_t onceflight_queue_new_blocking(struct onceflight_queue **queue);
-
-// Returns a file descriptor that is readable while an event waits: for poll, epoll, libuv and the like. If
-// your event loop reads from it, call onceflight_queue_next afterwards until that returns
-// ONCEFLIGHT_E_TIMEOUT. Don't close it: onceflight_queue_free does. -1 for NULL, and for a queue without one.
-int onceflight_queue_fd(const struct onceflight_queue *queue);
-
-// Takes the next event, and waits for it for timeout_ms at most (0: not at all; ONCEFLIGHT_FOREVER).
-// ONCEFLIGHT_OK: *event is filled in. If its outcome is an error, onceflight_last_error has the detail.
-// ONCEFLIGHT_E_TIMEOUT: no event came.
-int32_t onceflight_queue_next(const struct onceflight_queue *queue,
-                              uint64_t timeout_ms,
-                              struct onceflight_event *event);
-
-// Ends the waits with that tag: no event with it will come. ONCEFLIGHT_E_INVALID: there is no such wait,
-// maybe because its event was taken already.
-int32_t onceflight_queue_leave(const struct onceflight_queue *queue, uint64_t tag);
-
-// Ends the queue's waits, frees its unread responses, passes its unread leads on to the next followers, and
-// frees the queue. Blocked calls of onceflight_queue_next return ONCEFLIGHT_E_CLOSED.
-void onceflight_queue_free(struct onceflight_queue *queue);
-
-// onceflight_begin_request that never blocks. ONCEFLIGHT_PENDING: the outcome will arrive on the queue, as
-// an event with that tag. If timeout_ms passes while somebody else leads, the event's outcome is
-// ONCEFLIGHT_E_TIMEOUT. A store that is slow to answer may take up to two seconds more.
-//
-// An ONCEFLIGHT_LEAD that arrives is an offer: it passes on to the next follower if it isn't read for the
-// table's offer_ms, or if the queue is freed. Over a store the result is always ONCEFLIGHT_PENDING or an
-// error, since this thread doesn't ask the store.
-int32_t onceflight_begin_async(const struct onceflight_table *table,
-                               const struct onceflight_request *request,
-                               const struct onceflight_queue *queue,
-                               uint64_t tag,
-                               onceflight_lead *lead,
-                               struct onceflight_response **response);
-
-// onceflight_begin_async without a struct: for a key, with the table's lease and ttl.
-int32_t onceflight_begin_queued(const struct onceflight_table *table,
-                                const uint8_t *key,
-                                size_t key_len,
-                                uint64_t timeout_ms,
-                                const struct onceflight_queue *queue,
-                                uint64_t tag,
-                                onceflight_lead *lead,
-                                struct onceflight_response **response);
-
-// onceflight_queue_next without a struct. Each of the last four parameters may be NULL. Without response, the response
-// is freed. Pass lead if any caller began on this queue. Otherwise nobody can settle a lead that arrives, and others
-// wait until its lease ends, which is never by default.
-int32_t onceflight_queue_take(const struct onceflight_queue *queue,
-                              uint64_t timeout_ms,
-                              uint64_t *tag,
-                              int32_t *outcome,
-                              onceflight_lead *lead,
-                              struct onceflight_response **response);
-
-// onceflight_complete_for that never blocks. ttl_ms may be ONCEFLIGHT_DEFAULT. ONCEFLIGHT_OK: the lead is
-// settled, and no event comes; in memory it is always so. ONCEFLIGHT_PENDING: a thread of the table tells
-// the store, and an event with that tag will say how that went. The response isn't lost if you free the
-// table or the queue first. If you leave the queue, only the event is dropped.
-int32_t onceflight_complete_async(const struct onceflight_table *table,
-                                  onceflight_lead lead,
-                                  int32_t status,
-                                  const uint8_t *data,
-                                  size_t len,
-                                  uint64_t ttl_ms,
-                                  const struct onceflight_queue *queue,
-                                  uint64_t tag);
-
-// onceflight_complete_unkept that never blocks; see onceflight_complete_async.
-int32_t onceflight_complete_unkept_async(const struct onceflight_table *table,
-                                         onceflight_lead lead,
-                                         int32_t status,
-                                         const struct onceflight_queue *queue,
-                                         uint64_t tag);
-
-// onceflight_cancel that never blocks; see onceflight_complete_async.
-int32_t onceflight_cancel_async(const struct onceflight_table *table,
-                                onceflight_lead lead,
-                                const struct onceflight_queue *queue,
-                                uint64_t tag);
-
-// onceflight_abandon that never blocks; see onceflight_complete_async.
-int32_t onceflight_abandon_async(const struct onceflight_table *table,
-                                 onceflight_lead lead,
-                                 const struct onceflight_queue *queue,
-                                 uint64_t tag);
-
-// Makes a batch of count requests. Then call onceflight_batch_next, do the work for the requests that it names, and call
-// onceflight_batch_complete, until next returns ONCEFLIGHT_OK. Requests with the same key and fingerprint count as one.
-int32_t onceflight_batch_new(const struct onceflight_table *table,
-                             const struct onceflight_request *requests,
-                             size_t count,
-                             struct onceflight_batch **batch);
-
-// Goes on until there is work, or all requests have an outcome. It waits for other callers for timeout_ms at most; each request also has
-// its own timeout. First it abandons the leads of the last call that aren't settled, so it never waits while it leads. places has room for
-// as many numbers as the batch has requests.
-//
-// ONCEFLIGHT_LEAD: do the work for *count requests. places has their indexes, counted from 0. ONCEFLIGHT_OK: all have an outcome.
-// ONCEFLIGHT_PENDING: it still waits for the request `places[0]`; call again.
-int32_t onceflight_batch_next(struct onceflight_batch *batch,
-                              uint64_t timeout_ms,
-                              size_t *places,
-                              size_t *count);
-
-// Completes count requests that the last onceflight_batch_next has named: each place with the status and the result at its index. statuses may be NULL,
-// for 0. The bytes are copied.
-//
-// Returns the first error that onceflight_complete would for one of them; the others are completed. After ONCEFLIGHT_E_TOO_LARGE and
-// ONCEFLIGHT_E_STORE you may go on: the batch remembers that the work was done. ONCEFLIGHT_E_INVALID: a place needs no work, or is there
-// twice, and none was completed.
-int32_t onceflight_batch_complete(struct onceflight_batch *batch,
-                                  const size_t *places,
-                                  const int32_t *statuses,
-                                  const struct onceflight_slice *results,
-                                  size_t count);
-
-// Returns what has become of one request: an error as from onceflight_begin or onceflight_complete, or one of these.
-//
-// ONCEFLIGHT_OK: you have completed it with *response. ONCEFLIGHT_SHARED, ONCEFLIGHT_REPLAYED: another caller has. Free the response.
-// ONCEFLIGHT_LEAD: it needs the work. *lead is for a fence or a checkpoint, or to settle it in another way. ONCEFLIGHT_BYPASS: it needs the
-// work, and has no lead. ONCEFLIGHT_PENDING: it has no outcome yet. ONCEFLIGHT_E_CANCELLED may also mean that you gave no result for it.
-int32_t onceflight_batch_outcome(const struct onceflight_batch *batch,
-                                 size_t place,
-                                 onceflight_lead *lead,
-                                 struct onceflight_response **response);
-
-// Abandons the leads of a batch that aren't settled, and frees it.
-void onceflight_batch_free(struct onceflight_batch *batch);
-
-// Makes a key of 16 bytes from an HTTP request: its method, its URL, the headers that matter, and its body.
-// Each header is one slice with the whole line, "Name: value". Upper and lower case in names don't matter,
-// nor does the order of different names. secret has 16 bytes. NULL: one that is drawn at random for this
-// process. That is right for a table in memory; over a store, pass a secret of your own. key has 16 bytes,
-// which are 0 if the call fails. ONCEFLIGHT_E_INVALID: a line has no colon, a name with characters that RFC 9110 doesn't allow
-// (such as a space before the colon), or a value with CR, LF or NUL.
-int32_t onceflight_request_key(const char *method,
-                               const char *url,
-                               const struct onceflight_slice *headers,
-                               size_t header_count,
-                               const uint8_t *body,
-                               size_t body_len,
-                               const uint8_t *secret,
-                               uint8_t *key);
-
-// Makes a fingerprint of 16 bytes from the fields of a payload. Each field counts with its length, so "ab",
-// "c" differs from "a", "bc". secret has 16 bytes. NULL: a fixed one, which is the same in all processes.
-// fingerprint has 16 bytes, which are 0 if the call fails.
-int32_t onceflight_fingerprint(const struct onceflight_slice *fields,
-                               size_t count,
-                               const uint8_t *secret,
-                               uint8_t *fingerprint);
-
-// Makes the rules for Idempotency-Key with these choices. options may be NULL, for the defaults.
-int32_t onceflight_http_new(const struct onceflight_http_options *options, struct onceflight_http **http);
-
-// Returns the defaults of a kind of server.
-int32_t onceflight_http_defaults_of(int32_t server, struct onceflight_http_defaults *defaults);
-
-// Frees rules.
-void onceflight_http_free(struct onceflight_http *http);
-
-// Returns whether a request with this method needs a key: ONCEFLIGHT_HTTP_OFF, _OPTIONAL or _REQUIRED.
+/// Creates the steps of the operation `verb`. Put its arguments, and then call
+/// onceflight_steps_next as long as that returns ONCEFLIGHT_PENDING.
+///
+/// `database` is "sqlite", "postgres" or "mysql". "postgresql", "pgsql" and "mariadb" are aliases.
+/// These operations are stable; others are private to the Python package:
+///
+/// - "tables" creates whatever is missing from the schema. Run it in a migration.
+/// - "claim" must come first in your transaction, and makes other transactions with the same key
+///   wait. It takes the bytes "key", and optionally "scope" and "fingerprint".
+/// - "settle" takes all results of "claim", with "outcome" changed to "completed". It also takes
+///   "body", and optionally "status" and "ttl" in milliseconds. Without a TTL, the response never
+///   expires. Roll back unless the result "done" is 1.
+/// - "purge" deletes some expired records. Run it periodically.
+///
+/// | "outcome" of "claim" | Meaning |
+/// |-|-|
+/// | "lead" | Do the work in this transaction and run "settle", or roll back to release the key |
+/// | "completed" | The work was done. The results "status" and "body" are its response |
+/// | "mismatch" | The key is in use with another fingerprint |
+/// | "in progress" | A table or a framework leads the key outside a transaction |
+/// | "silent" | That leader was lost, or a claim committed without "settle". The work may be done |
+///
+/// @retval ONCEFLIGHT_E_INVALID There is no such operation.
+/// @retval ONCEFLIGHT_E_UNSUPPORTED The library was built without this database.
+int32_t onceflight_steps_new(const char *database, const char *verb, onceflight_steps **steps);
+
+/// Passes one value to the steps: `number`, or `len` bytes at `data`, depending on `kind`.
+///
+/// Before the first onceflight_steps_next, the value is the argument `name`. Afterwards it is the
+/// next column of the query's result, row by row, and `name` may be NULL. A number in a row may be
+/// passed as decimal text.
+int32_t onceflight_steps_put(onceflight_steps *steps, const char *name, int32_t kind,
+                             int64_t number, const uint8_t *data, size_t len);
+
+/// Advances to the next query.
+///
+/// `count` is the number of rows that the previous query returned or changed, and 0 on the first
+/// call. If the query failed, pass -1 and continue, so that the steps can release their locks
+/// before they return an error.
+///
+/// @retval ONCEFLIGHT_PENDING Run onceflight_steps_sql with the parameters from
+/// onceflight_steps_get, and put its rows.
+/// @retval ONCEFLIGHT_OK The operation is finished, and onceflight_steps_get has its results.
+/// @retval ONCEFLIGHT_E_INVALID An argument is missing or unknown.
+/// @retval ONCEFLIGHT_E_STORE A query failed, or a record is corrupt. Roll back.
+int32_t onceflight_steps_next(onceflight_steps *steps, int64_t count);
+
+/// Returns the current query, or NULL. It is valid until the next onceflight_steps_next.
+///
+/// Parameters are written as `:name`, and each occurs once. Bind bytes as binary data, not as text.
+const char *onceflight_steps_sql(const onceflight_steps *steps);
+
+/// Reads the query's parameter at `index`, in order of appearance, or a result once the operation
+/// is finished. Returns 1, or 0 if the index is out of range.
+int32_t onceflight_steps_get(const onceflight_steps *steps, size_t index, onceflight_value *value);
+
+/// Frees the steps, whether or not they are finished.
+void onceflight_steps_free(onceflight_steps *steps);
+
+/// Returns a SQL statement to run on your own connection, so that the record and your rows commit
+/// in one transaction. onceflight_steps_new is easier to use.
+///
+/// `url` names the store, as in onceflight_table_open. `buffer` and `size` are as in
+/// onceflight_last_error.
+///
+/// The statement "schema" creates the tables, for use in a migration, and needs no server. In
+/// Postgres it also adds whatever is missing. In SQLite it is for a file without these tables.
+///
+/// **Postgres** has "claim", "complete", "release", "abandon" and "purge", which deletes expired
+/// records. A comment in each statement explains its parameters and columns. `$1` is the
+/// onceflight_fingerprint of the scope and the key, without a secret. With a full URL, this call
+/// queries the server for the schema name and creates missing tables. With "postgres:" alone it
+/// contacts no server, and your connection's `search_path` must include the tables.
+///
+/// **MySQL** ("mysql:") has the same statements, with parameters written as `:name`. No server is
+/// contacted. Your connection must use the database that has the tables. "claim" is a CALL, so read
+/// all of its results. To run "schema" in the `mysql` client, precede it with `DELIMITER $$`.
+///
+/// **SQLite** ("sqlite:") needs no path, because this call opens nothing. The first table that is
+/// opened on a file creates the schema. Run all statements in one transaction that starts with
+/// BEGIN IMMEDIATE. The process may have tables open on the same file only with the shared library
+/// on Linux. Otherwise its two copies of SQLite would release each other's locks.
+///
+/// - "connection": run it after opening your connection, if your SQLite is older than 3.51.3. Those
+///   versions can corrupt the file in a WAL checkpoint, so it leaves checkpoints to the open
+///   tables.
+/// - "look" (`:id :token :fingerprint :following :take_over :boot :now :wall`) reads the record.
+///   Check the row's scope and key, because the ID is only a hash. The column `verdict` is "vacant"
+///   (as for no row: lead with attempt 1 and a NULL checkpoint), "succeed" (lead with the next
+///   attempt and the row's checkpoint), "held" (this token already leads), "completed" (`status`
+///   and `body` are the response), or one of the errors "mismatch", "in progress" and "unknown".
+/// - "lead" (`:id :scope :key :fingerprint :token :attempt :checkpoint :boot :lease_until :ends
+///   :keep`) takes the lead and returns the epoch, which is the fence.
+/// - "complete" (`:id :token :epoch :status :body :expires`) stores the response. It changes one
+///   row unless the lead is stale, as do the next two.
+/// - "cancel" (`:id :token :epoch`) ends a lead whose work had no effect.
+/// - "abandon" (`:id :token :epoch`) ends a lead if this or an earlier attempt may have taken
+///   effect.
+/// - "purge" (`:before :max`) deletes up to `:max` expired records. Set `:before` to a few seconds
+///   before `:wall`, so that waiting callers still receive their response. Run it periodically if
+///   the program has no table open.
+///
+/// | Parameter | Value |
+/// |-|-|
+/// | `:id` | The onceflight_fingerprint of the scope and the key, without a secret |
+/// | `:scope`, `:key` | Bytes. The default scope is empty, not NULL |
+/// | `:fingerprint` | Bytes, or NULL |
+/// | `:token` | 16 random bytes, new for each claim |
+/// | `:boot` | The 16 bytes of `/proc/sys/kernel/random/boot_id`, decoded from hexadecimal |
+/// | `:now` | CLOCK_BOOTTIME in nanoseconds |
+/// | `:wall` | Unix time in milliseconds |
+/// | `:following` | The epoch of the flight that the caller waited for, or NULL |
+/// | `:take_over` | 1 to succeed a lost leader, or 0 for at-most-once |
+/// | `:lease_until` | The end of the lease in the unit of `:now`. NULL if one transaction does all |
+/// | `:ends` | The same in the unit of `:wall` |
+/// | `:keep` | How long a lost lead is remembered, in milliseconds. NULL is forever |
+/// | `:expires` | When the response expires, in the unit of `:wall`. NULL is never |
+/// | `:status`, `:body` | The response: a 32-bit integer, and bytes that are not NULL |
+///
+/// @retval ONCEFLIGHT_E_INVALID There is no such statement.
+/// @retval ONCEFLIGHT_E_UNSUPPORTED The store has no SQL, or the library was built without it.
+/// @retval ONCEFLIGHT_E_STORE The store is unreachable.
+int32_t onceflight_sql(const char *url, const char *statement, char *buffer, size_t *size);
+
+/// @}
+
+// =================================================================================================
+/// @defgroup http HTTP servers and Idempotency-Key
+/// For each request, call onceflight_http_check_for, read the body, and call
+/// onceflight_http_identify and onceflight_begin_request. The leader executes the request and calls
+/// onceflight_http_settle_for. Other callers reply with onceflight_http_replay_for or
+/// onceflight_http_refuse_for. docs/http.md explains the rules.
+///
+/// A *reply* is an onceflight_response with the HTTP status. Its bytes are the header lines, an
+/// empty line and the body, in HTTP/1.1 format. The server must add Content-Length.
+///
+/// These functions exist only in a library that was built with the feature `http`.
+/// @{
+
+/// A server's rules for the Idempotency-Key header. They are thread-safe, and remain usable after
+/// `fork`.
+typedef struct onceflight_http onceflight_http;
+
+/// The options of onceflight_http_new. Initialize it with ONCEFLIGHT_HTTP_OPTIONS_INIT.
+typedef struct onceflight_http_options {
+    /// The size of this struct, which the initializer sets.
+    size_t struct_size;
+    /// The 16-byte key for hashing principals and payloads, which must be the same in all
+    /// processes. NULL selects a public value.
+    const uint8_t *secret;
+    /// The prefix of the `type` in problem responses. NULL selects "urn:onceflight:problem:".
+    const char *problems;
+    /// The URL of your documentation on idempotency keys, or NULL.
+    const char *docs;
+    /// Space-separated names of headers not to store, in addition to hop-by-hop headers; or NULL.
+    const char *strip;
+    /// The maximum body length of a request with a key. ONCEFLIGHT_DEFAULT selects 16 MiB.
+    uint64_t max_request;
+    /// The delay for the Retry-After header. ONCEFLIGHT_DEFAULT selects one second.
+    uint64_t retry_after_ms;
+    /// Overrides the status of a successful POST or PATCH when it is executed, unless it is 0.
+    int32_t first_status;
+    /// Overrides the status of a successful POST or PATCH when it is replayed, unless it is 0.
+    int32_t repeated_status;
+    /// If 1, unquoted keys are rejected.
+    uint32_t strict_keys;
+    /// Space-separated hosts that count as one service, where "*" matches any. With NULL, each host
+    /// is a separate service.
+    const char *aliases;
+    /// Space-separated paths or path segments of login pages. NULL selects "login", "signin", "sso"
+    /// and similar ones.
+    const char *login_pages;
+    /// If 1, every response is stored and replayed, whatever its status.
+    uint32_t replay_all;
+    /// If 1, records have their legacy names. Set this during a rolling upgrade from a release for
+    /// which CHANGELOG.md asks for it.
+    uint32_t old_names;
+    /// The HTML template for rejections that are shown in a browser, or NULL for a plain page. Its
+    /// placeholders are `{title}` (what happened), `{payment}` (whether the user has paid),
+    /// `{advice}` (what to do), `{status}`, `{name}` (the end of the problem type), and `{form}`,
+    /// which becomes the HTML comment "form".
+    const char *page;
+    /// Newline-separated form fields and JSON members to exclude from the fingerprint. With NULL,
+    /// only common form tokens are excluded.
+    const char *ignore_fields;
+    /// If 1, all keys are treated as globally unique, as UUIDs of version 4 and 7 always are.
+    uint64_t unique_keys;
+} onceflight_http_options;
+
+/// The initializer of an onceflight_http_options.
+#define ONCEFLIGHT_HTTP_OPTIONS_INIT \
+    { sizeof(onceflight_http_options), NULL, NULL, NULL, NULL, ONCEFLIGHT_DEFAULT, \
+      ONCEFLIGHT_DEFAULT, 0, 0, 0, NULL, NULL, 0, 0, NULL, NULL, 0 }
+
+/// Creates the rules. `options` may be NULL, for the defaults.
+int32_t onceflight_http_new(const onceflight_http_options *options, onceflight_http **http);
+
+/// Frees the rules.
+void onceflight_http_free(onceflight_http *http);
+
+/// An HTTP request. Initialize it with ONCEFLIGHT_HTTP_REQUEST_INIT.
+typedef struct onceflight_http_request {
+    /// The size of this struct, which the initializer sets.
+    size_t struct_size;
+    /// The method, such as "POST".
+    const char *method;
+    /// The Idempotency-Key or X-Idempotency-Key header.
+    const uint8_t *key;
+    /// The length of `key`.
+    size_t key_len;
+    /// Identifies the client. A response is replayed only to the same principal. Pass a verified
+    /// identity or the Authorization header, and never an unverified claim.
+    const uint8_t *principal;
+    /// The length of `principal`.
+    size_t principal_len;
+    /// The path, without the query.
+    const uint8_t *path;
+    /// The length of `path`.
+    size_t path_len;
+    /// The query without the question mark, or NULL.
+    const uint8_t *query;
+    /// The length of `query`.
+    size_t query_len;
+    /// The Content-Type header, or an empty string if there is none. The payload is then normalized
+    /// for its type. With NULL, the payload is compared byte by byte.
+    const uint8_t *content_type;
+    /// The length of `content_type`.
+    size_t content_type_len;
+    /// The data to fingerprint: the body, or its relevant parts.
+    const uint8_t *payload;
+    /// The length of `payload`.
+    size_t payload_len;
+    /// The length of the whole body.
+    size_t body_len;
+    /// X-Forwarded-Host if present, or else Host, or else an empty string. With NULL, hosts are not
+    /// distinguished, and records are named as with `old_names`.
+    const uint8_t *host;
+    /// The length of `host`.
+    size_t host_len;
+    /// "http" or "https" as the client sees it, from X-Forwarded-Proto if present. NULL if unknown.
+    const char *scheme;
+    /// The Cookie header, or NULL. Set-Cookie is replayed only to a client with the same cookies.
+    const uint8_t *cookie;
+    /// The length of `cookie`.
+    size_t cookie_len;
+    /// The Content-Encoding header, or NULL.
+    const uint8_t *content_encoding;
+    /// The length of `content_encoding`.
+    size_t content_encoding_len;
+    /// The principal that this server passed when it used legacy names (see `old_names`), or NULL
+    /// if that was the same as `principal`.
+    const uint8_t *former_principal;
+    /// The length of `former_principal`.
+    size_t former_principal_len;
+    /// 1 if the path has been percent-decoded.
+    uint32_t path_is_decoded;
+    /// The Accept header, or NULL. If it prefers HTML, a rejection is an HTML page.
+    const uint8_t *accept;
+    /// The length of `accept`.
+    size_t accept_len;
+    /// The Origin header, or NULL. A replay omits CORS headers that were meant for another origin.
+    const uint8_t *origin;
+    /// The length of `origin`.
+    size_t origin_len;
+    /// 1 if the request has the Onceflight-Attempt header, which the onceflight proxy adds. Replies
+    /// then tell the proxy what happened to the key.
+    uint64_t is_from_proxy;
+    /// 1 if the server has authenticated `principal`. If two verified users send the same unique
+    /// key, both requests are executed.
+    uint64_t is_verified;
+} onceflight_http_request;
+
+/// The initializer of an onceflight_http_request.
+#define ONCEFLIGHT_HTTP_REQUEST_INIT \
+    { sizeof(onceflight_http_request), NULL, NULL, 0, NULL, 0, NULL, 0, NULL, 0, NULL, 0, NULL, 0, \
+      0, NULL, 0, NULL, NULL, 0, NULL, 0, NULL, 0, 0, NULL, 0, NULL, 0, 0, 0 }
+
+/// Selects the default rule: the method decides whether a key is needed, and the status decides
+/// whether the response is stored.
+#define ONCEFLIGHT_HTTP_USUAL 0
+
+/// A requirement: the key is ignored.
+#define ONCEFLIGHT_HTTP_OFF 1
+
+/// A requirement: the key is used if there is one.
+#define ONCEFLIGHT_HTTP_OPTIONAL 2
+
+/// A requirement: a request without a key is rejected.
+#define ONCEFLIGHT_HTTP_REQUIRED 3
+
+/// Returns the default requirement for a method: ONCEFLIGHT_HTTP_OFF, ONCEFLIGHT_HTTP_OPTIONAL or
+/// ONCEFLIGHT_HTTP_REQUIRED.
 int32_t onceflight_http_requirement(const char *method);
 
-// Returns what a response with this status means: ONCEFLIGHT_HTTP_KEEP, _NOTHING_HAPPENED or
-// _MAY_HAVE_HAPPENED.
+/// Validates a request's headers before its body is read.
+///
+/// `requirement` is one of the requirements above, or ONCEFLIGHT_HTTP_USUAL. `key` is the
+/// Idempotency-Key header, with commas between several values, or NULL. `content_length` is that
+/// header, or NULL or empty.
+///
+/// @retval ONCEFLIGHT_OK Read the body and call onceflight_http_identify.
+/// @retval ONCEFLIGHT_BYPASS The request needs no key. Execute it normally.
+/// @retval ONCEFLIGHT_REFUSED Send the reply in `*response`, and free it.
+int32_t onceflight_http_check(const onceflight_http *http, int32_t requirement, const char *method,
+                              const uint8_t *key, size_t key_len, const char *content_length,
+                              onceflight_response **response);
+
+/// Like onceflight_http_check, with the whole request, whose payload is not read.
+///
+/// A client that prefers HTML is rejected with an HTML page. A gRPC call needs no key, unless
+/// `requirement` says so.
+int32_t onceflight_http_check_for(const onceflight_http *http, int32_t requirement,
+                                  const onceflight_http_request *request,
+                                  const char *content_length, onceflight_response **response);
+
+/// The identity of an HTTP request's record. Initialize it with ONCEFLIGHT_HTTP_NAME_INIT.
+typedef struct onceflight_http_name {
+    /// The size of this struct, which the initializer sets.
+    size_t struct_size;
+    /// The length of `key`.
+    size_t key_len;
+    /// 1 if another principal has sent the same key and payload, so that both requests are
+    /// executed. Log a warning, because this usually means that one client's credentials have
+    /// changed.
+    uint32_t is_from_another;
+    /// 1 if an older release may have stored `earlier_fingerprint`. Retry with that after
+    /// ONCEFLIGHT_E_MISMATCH. A request with `http_name` does so automatically.
+    uint32_t has_earlier;
+    /// The fingerprint of the payload.
+    uint8_t fingerprint[16];
+    /// See `has_earlier`.
+    uint8_t earlier_fingerprint[16];
+    /// The key for programs that do not set `http_name`: 32 hexadecimal digits that identify the
+    /// principal, the method and the path, followed by the client's unquoted key.
+    uint8_t key[288];
+    /// The length of `name`.
+    size_t name_len;
+    /// The record's name for `onceflight inspect` and `onceflight evict`: the digits, the client's
+    /// key and the host. See also `operation`.
+    uint8_t name[544];
+    /// Private: 1 if `name` is a legacy name.
+    uint32_t is_old;
+    /// Private: the number of `former_scopes`.
+    uint32_t former_count;
+    /// Private: the scopes that older releases may have used instead of the digits.
+    uint8_t former_scopes[2][16];
+    /// Private: the fingerprint that the first release may have stored.
+    uint8_t first_fingerprint[16];
+    /// The length of `operation`. It is 0 unless the key is globally unique.
+    size_t operation_len;
+    /// The record's name for a globally unique key, which does not depend on the principal.
+    uint8_t operation[544];
+    /// The length of `marked_fingerprint`.
+    size_t marked_len;
+    /// Private: for a globally unique key, the fingerprint and who may read the response.
+    uint8_t marked_fingerprint[40];
+    /// The length of `note`.
+    size_t note_len;
+    /// Private: the host, the path and the verified user, for onceflight_undecided.
+    uint8_t note[768];
+} onceflight_http_name;
+
+/// The initializer of an onceflight_http_name.
+#define ONCEFLIGHT_HTTP_NAME_INIT \
+    { sizeof(onceflight_http_name), 0, 0, 0, { 0 }, { 0 }, { 0 }, 0, { 0 }, 0, 0, { { 0 } }, \
+      { 0 }, 0, { 0 }, 0, { 0 }, 0, { 0 } }
+
+/// Computes the identity of a request's record, for the `http_name` of an onceflight_request.
+///
+/// @retval ONCEFLIGHT_REFUSED Send the reply in `*response`, and free it.
+int32_t onceflight_http_identify(const onceflight_http *http,
+                                 const onceflight_http_request *request, onceflight_http_name *name,
+                                 onceflight_response **response);
+
+/// A decision: the request was executed, so its response is stored and replayed.
+#define ONCEFLIGHT_HTTP_KEEP 4
+
+/// A decision: the request was not executed, so its key is released.
+#define ONCEFLIGHT_HTTP_NOTHING_HAPPENED 5
+
+/// A decision: the request may have been executed, so its lead is abandoned.
+#define ONCEFLIGHT_HTTP_MAY_HAVE_HAPPENED 6
+
+/// Returns the default decision for a status: ONCEFLIGHT_HTTP_KEEP,
+/// ONCEFLIGHT_HTTP_NOTHING_HAPPENED or ONCEFLIGHT_HTTP_MAY_HAVE_HAPPENED.
 int32_t onceflight_http_keep(int32_t status);
 
-// Decides whether to read the body of a request. ONCEFLIGHT_OK: read it, and call onceflight_http_identify.
-// ONCEFLIGHT_BYPASS: the request needs no key; execute it as it is. ONCEFLIGHT_REFUSED: *response is the
-// answer, in the form that onceflight_http_replay describes.
-//
-// requirement is ONCEFLIGHT_HTTP_USUAL, _OFF, _OPTIONAL or _REQUIRED. key is the header Idempotency-Key,
-// with commas between several; NULL: there is none. content_length is that header; NULL or empty: there is
-// none.
-int32_t onceflight_http_check(const struct onceflight_http *http,
-                              int32_t requirement,
-                              const char *method,
-                              const uint8_t *key,
-                              size_t key_len,
-                              const char *content_length,
-                              struct onceflight_response **response);
-
-// onceflight_http_check for a server that has the request: where its accept prefers HTML, as browsers do, a refusal
-// is a page for people. A call of gRPC needs no key, unless requirement says so. The payload isn't read.
-int32_t onceflight_http_check_for(const struct onceflight_http *http,
-                                  int32_t requirement,
-                                  const struct onceflight_http_request *request,
-                                  const char *content_length,
-                                  struct onceflight_response **response);
-
-// Returns what the record of a request is called: begin with http_name = name. ONCEFLIGHT_REFUSED: as with
-// onceflight_http_check.
-int32_t onceflight_http_identify(const struct onceflight_http *http,
-                                 const struct onceflight_http_request *request,
-                                 struct onceflight_http_name *name,
-                                 struct onceflight_response **response);
-
-// Settles a lead as its HTTP response says. Whatever this returns, the lead is over, and the client gets its
-// response. (Only without a table, nothing is settled.)
-//
-// keep is ONCEFLIGHT_HTTP_USUAL, or the application's own decision: _KEEP, _NOTHING_HAPPENED or
-// _MAY_HAVE_HAPPENED. head has the header lines as HTTP/1.1 sends them. Don't send the header
-// Onceflight-Keep to the client. body_len is SIZE_MAX if the body is too large to keep: then body isn't
-// read, and later callers learn that the request was executed. ONCEFLIGHT_E_INVALID: an argument can't be used, or
-// a header can't be read. The detail names it. The response isn't kept then.
-int32_t onceflight_http_settle(const struct onceflight_table *table,
-                               onceflight_lead lead,
-                               const struct onceflight_http *http,
-                               int32_t keep,
-                               int32_t status,
-                               const uint8_t *head,
-                               size_t head_len,
-                               const uint8_t *body,
+/// Settles a lead according to its HTTP response. Unless `table` is NULL, the lead has ended
+/// whatever this returns, and the client should receive the response.
+///
+/// `keep` is the application's decision, or ONCEFLIGHT_HTTP_USUAL. `head` has the header lines in
+/// HTTP/1.1 format. Do not send an Onceflight-Keep header to the client. If the body is too large
+/// to store, pass SIZE_MAX as `body_len`: `body` is then not read, and later callers learn only
+/// that the request was executed.
+///
+/// @retval ONCEFLIGHT_E_INVALID An argument or a header is invalid, so the response was not stored.
+/// onceflight_last_error names it.
+int32_t onceflight_http_settle(const onceflight_table *table, onceflight_lead lead,
+                               const onceflight_http *http, int32_t keep, int32_t status,
+                               const uint8_t *head, size_t head_len, const uint8_t *body,
                                size_t body_len);
 
-// onceflight_http_settle for a server that still has the request: some redirects and calls count by it, and a
-// Set-Cookie is replayed to its client alone. request may be NULL.
-int32_t onceflight_http_settle_for(const struct onceflight_table *table,
-                                   onceflight_lead lead,
-                                   const struct onceflight_http *http,
-                                   const struct onceflight_http_request *request,
-                                   int32_t keep,
-                                   int32_t status,
-                                   const uint8_t *head,
-                                   size_t head_len,
-                                   const uint8_t *body,
-                                   size_t body_len);
+/// Like onceflight_http_settle, with the request, which may be NULL. The request is needed to
+/// classify some redirects and RPC responses, and to replay Set-Cookie only to the same client.
+int32_t onceflight_http_settle_for(const onceflight_table *table, onceflight_lead lead,
+                                   const onceflight_http *http,
+                                   const onceflight_http_request *request, int32_t keep,
+                                   int32_t status, const uint8_t *head, size_t head_len,
+                                   const uint8_t *body, size_t body_len);
 
-// onceflight_http_settle_for with all that a server may know of an answer. verdict may be NULL; it gets no record.
-int32_t onceflight_http_settle_answer(const struct onceflight_table *table,
-                                      onceflight_lead lead,
-                                      const struct onceflight_http *http,
-                                      const struct onceflight_http_request *request,
-                                      const struct onceflight_http_answer *answer,
-                                      struct onceflight_http_verdict *verdict);
+/// Returns the status to send when a request is executed. It differs from `status` only if the
+/// option `first_status` is set.
+int32_t onceflight_http_first_status(const onceflight_http *http, const char *method,
+                                     int32_t status);
 
-// Judges a response without settling anything, for programs that complete a request by SQL, in a transaction of
-// their own: see onceflight_sql. The arguments are those of onceflight_http_settle_for. If head can't be read, the
-// result is ONCEFLIGHT_E_INVALID, and the verdict counts anyway: its record says that the response wasn't kept.
-int32_t onceflight_http_judge(const struct onceflight_http *http,
-                              const struct onceflight_http_request *request,
-                              int32_t keep,
-                              int32_t status,
-                              const uint8_t *head,
-                              size_t head_len,
-                              const uint8_t *body,
-                              size_t body_len,
-                              struct onceflight_http_verdict *verdict);
+/// Builds the reply for a request whose begin returned the response `kept`. It is the original
+/// response, marked as a replay, or a rejection if that was not stored. Free `*response`.
+int32_t onceflight_http_replay(const onceflight_http *http, const char *method,
+                               const onceflight_response *kept, onceflight_response **response);
 
-// onceflight_http_judge with all that a server may know of an answer.
-int32_t onceflight_http_judge_answer(const struct onceflight_http *http,
-                                     const struct onceflight_http_request *request,
-                                     const struct onceflight_http_answer *answer,
-                                     struct onceflight_http_verdict *verdict);
+/// Like onceflight_http_replay, with the request. Set-Cookie is replayed only if the client has the
+/// same cookies as the original one.
+int32_t onceflight_http_replay_for(const onceflight_http *http,
+                                   const onceflight_http_request *request,
+                                   const onceflight_response *kept, onceflight_response **response);
 
-// Makes the answer for a request whose begin returned the response kept. It is what the first client got,
-// marked as a replay; or a refusal, if that wasn't kept. *response has the status. Its bytes are the header
-// lines, an empty line and the body, as HTTP/1.1 sends them. Add Content-Length yourself.
-int32_t onceflight_http_replay(const struct onceflight_http *http,
-                               const char *method,
-                               const struct onceflight_response *kept,
-                               struct onceflight_response **response);
+/// Like onceflight_http_replay_for, with a status and bytes from the program's own database.
+int32_t onceflight_http_replay_stored(const onceflight_http *http,
+                                      const onceflight_http_request *request, int32_t status,
+                                      const uint8_t *data, size_t len,
+                                      onceflight_response **response);
 
-// onceflight_http_replay for a server that still has the request: the answer has a Set-Cookie only if the
-// client has the cookies of the first one.
-int32_t onceflight_http_replay_for(const struct onceflight_http *http,
-                                   const struct onceflight_http_request *request,
-                                   const struct onceflight_response *kept,
-                                   struct onceflight_response **response);
+/// A reason for a rejection: the request body was truncated.
+#define ONCEFLIGHT_HTTP_INCOMPLETE 400
 
-// onceflight_http_replay_for with a status and bytes that the program has read from its database.
-int32_t onceflight_http_replay_stored(const struct onceflight_http *http,
-                                      const struct onceflight_http_request *request,
-                                      int32_t status,
-                                      const uint8_t *data,
-                                      size_t len,
-                                      struct onceflight_response **response);
+/// A reason for a rejection: a request with this unique key was executed, possibly for another
+/// principal.
+#define ONCEFLIGHT_HTTP_CARRIED_OUT 409
 
-// Makes the answer for a request that wasn't executed, in the form that onceflight_http_replay describes.
-// reason is the negative result of the begin, ONCEFLIGHT_BYPASS, or one of ONCEFLIGHT_HTTP_INCOMPLETE, _LENGTH_REQUIRED,
-// _CARRIED_OUT, _NOT_EXECUTED and _NO_RESPONSE.
-int32_t onceflight_http_refuse(const struct onceflight_http *http,
-                               int32_t reason,
-                               struct onceflight_response **response);
+/// A reason for a rejection: the length of the body is unknown.
+#define ONCEFLIGHT_HTTP_LENGTH_REQUIRED 411
 
-// onceflight_http_refuse for a server that has the request: where its accept prefers HTML, as browsers do, the answer is a
-// page for people. A call of gRPC is refused by its own status.
-int32_t onceflight_http_refuse_for(const struct onceflight_http *http,
-                                   const struct onceflight_http_request *request,
-                                   int32_t reason,
-                                   struct onceflight_response **response);
+/// A reason for a rejection: the execution failed without a response, and had no effect.
+#define ONCEFLIGHT_HTTP_NOT_EXECUTED 503
 
-// Returns the status that the first client gets. It differs from the given one only if the options have a
-// first_status.
-int32_t onceflight_http_first_status(const struct onceflight_http *http, const char *method, int32_t status);
+/// A reason for a rejection: the execution failed without a response, and may have taken effect.
+#define ONCEFLIGHT_HTTP_NO_RESPONSE 500
 
-// Makes a table without sessions. The parameters are those of onceflight_session_limits; timeout_ms may be
-// ONCEFLIGHT_DEFAULT. All replicas need the same. ONCEFLIGHT_E_INVALID: a limit is out of range, such as 0.
-int32_t onceflight_sessions_new(uint32_t max_sessions,
-                                uint32_t window,
-                                uint64_t timeout_ms,
-                                struct onceflight_sessions **sessions);
+/// Builds the reply for a request that was not executed. Free `*response`.
+///
+/// `reason` is the error that the begin returned, ONCEFLIGHT_BYPASS, or one of the reasons above.
+int32_t onceflight_http_refuse(const onceflight_http *http, int32_t reason,
+                               onceflight_response **response);
 
-// onceflight_sessions_new with more limits.
-int32_t onceflight_sessions_with_limits(const struct onceflight_session_limits *limits,
-                                        struct onceflight_sessions **sessions);
+/// Like onceflight_http_refuse, with the request. A client that prefers HTML receives an HTML page,
+/// and a gRPC client receives a gRPC status.
+int32_t onceflight_http_refuse_for(const onceflight_http *http,
+                                   const onceflight_http_request *request, int32_t reason,
+                                   onceflight_response **response);
 
-// Frees the table. A table that the child of a fork inherited is left alone.
-void onceflight_sessions_free(struct onceflight_sessions *sessions);
+/// A signal: the view rendered a form with validation errors.
+#define ONCEFLIGHT_HTTP_SHOWS_ERRORS 1
 
-// Starts the clock of a node that leads and has applied what was committed before: onceflight_sessions_clock goes on from
-// the last time in the log.
-int32_t onceflight_sessions_start_clock(const struct onceflight_sessions *sessions);
+/// A signal: the view left the user an error message, and no success message.
+#define ONCEFLIGHT_HTTP_TELLS_OF_AN_ERROR 2
 
-// Returns the time for the next entry that this leader proposes: the last time in the log, plus the time
-// since onceflight_sessions_start_clock. It reads no wall clock, so a leader whose clock is wrong expires no
-// session.
-int32_t onceflight_sessions_clock(const struct onceflight_sessions *sessions, uint64_t *now_ms);
+/// A signal: the view wrote to the database, and did not roll back.
+#define ONCEFLIGHT_HTTP_HAS_WRITTEN 4
 
-// Returns the state of the table.
-int32_t onceflight_sessions_stats(const struct onceflight_sessions *sessions,
-                                  struct onceflight_session_stats *stats);
+/// A signal: the view raised an exception, or its transaction cannot commit.
+#define ONCEFLIGHT_HTTP_HAS_FAILED 8
 
-// Returns a snapshot of the table: the bytes of *bytes, to be freed. Store it together with a snapshot of
-// the state that the requests have changed. Other threads wait only a moment, and their later changes aren't
-// in it. Replicas that have applied the same log get the same bytes. ONCEFLIGHT_E_INVALID: a request is
-// being executed. ONCEFLIGHT_E_TOO_LARGE: the snapshot has 4 GiB or more.
-int32_t onceflight_sessions_snapshot(const struct onceflight_sessions *sessions,
-                                     struct onceflight_response **bytes);
+/// A signal: the body is still to come. Pass it to onceflight_http_judge_answer before sending the
+/// headers of a stream.
+#define ONCEFLIGHT_HTTP_HAS_BEGUN 64
 
-// Makes a table from a snapshot, with its limits. ONCEFLIGHT_E_FORMAT: the bytes are no snapshot, are
-// corrupt, or are of a version that this library doesn't know.
-int32_t onceflight_sessions_restore(const uint8_t *data, size_t len, struct onceflight_sessions **sessions);
+/// A signal: the view changes only the database that has the records, so a rollback undoes it.
+#define ONCEFLIGHT_HTTP_ONLY_DATABASE 16
 
-// Gives a client a session, and an incarnation that no other session has had. Draw the nonce at random. The
-// same nonce again is the same registration, with the same answer. Another nonce is another life of that
-// client: requests of the earlier one are ONCEFLIGHT_E_FENCED from then on. Only the last nonce is known, so
-// a late copy of an earlier registration is another life too. ONCEFLIGHT_E_TOO_LARGE: client or nonce is too
-// long.
-int32_t onceflight_sessions_register(struct onceflight_sessions *sessions,
-                                     const uint8_t *client,
-                                     size_t client_len,
-                                     const uint8_t *nonce,
-                                     size_t nonce_len,
-                                     uint64_t now_ms,
-                                     uint64_t *incarnation);
+/// A signal: the server never repeats a request that may have taken effect.
+#define ONCEFLIGHT_HTTP_AT_MOST_ONCE 32
 
-// Starts the timeout of a session anew, so that it doesn't expire.
-int32_t onceflight_sessions_keep_alive(struct onceflight_sessions *sessions,
-                                       const uint8_t *client,
-                                       size_t client_len,
-                                       uint64_t incarnation,
-                                       uint64_t now_ms);
+/// A signal: the body was truncated, or the server stopped reading it.
+#define ONCEFLIGHT_HTTP_BROKE_OFF 128
 
-// Ends the session that this incarnation of a client has. A late copy of the entry changes nothing, since
-// the client's next incarnation has another number. ONCEFLIGHT_E_EXPIRED, ONCEFLIGHT_E_FENCED: that session
-// has ended before. ONCEFLIGHT_E_MALFORMED: incarnation is 0 or ONCEFLIGHT_SEQUENTIAL. The session of a
-// client that doesn't register ends only by expiring, since a late copy of its first request would be
-// executed again.
-int32_t onceflight_sessions_unregister_incarnation(struct onceflight_sessions *sessions,
-                                                   const uint8_t *client,
-                                                   size_t client_len,
+/// The application's response. Initialize it with ONCEFLIGHT_HTTP_ANSWER_INIT.
+typedef struct onceflight_http_answer {
+    /// The size of this struct, which the initializer sets.
+    size_t struct_size;
+    /// The HTTP status.
+    int32_t status;
+    /// The application's decision, or ONCEFLIGHT_HTTP_USUAL.
+    int32_t keep;
+    /// The header lines, in HTTP/1.1 format.
+    const uint8_t *head;
+    /// The length of `head`.
+    size_t head_len;
+    /// The complete body.
+    const uint8_t *body;
+    /// The length of `body`, or SIZE_MAX if it is too large to store.
+    size_t body_len;
+    /// The trailer lines, such as grpc-status. A replay has them as headers, with the prefix
+    /// "onceflight-trailer-".
+    const uint8_t *trailers;
+    /// The length of `trailers`.
+    size_t trailers_len;
+    /// Any combination of the signals above.
+    uint64_t signs;
+} onceflight_http_answer;
+
+/// The initializer of an onceflight_http_answer.
+#define ONCEFLIGHT_HTTP_ANSWER_INIT \
+    { sizeof(onceflight_http_answer), 0, 0, NULL, 0, NULL, 0, NULL, 0, 0 }
+
+/// The decision about a response. Initialize it with ONCEFLIGHT_HTTP_VERDICT_INIT.
+typedef struct onceflight_http_verdict {
+    /// The size of this struct, which the initializer sets.
+    size_t struct_size;
+    /// The response's TTL, or ONCEFLIGHT_DEFAULT.
+    uint64_t ttl_ms;
+    /// The status and the bytes to store. Free it.
+    struct onceflight_response *record;
+    /// ONCEFLIGHT_HTTP_KEEP to store the record, ONCEFLIGHT_HTTP_NOTHING_HAPPENED to release the
+    /// key, or ONCEFLIGHT_HTTP_MAY_HAVE_HAPPENED to abandon the lead.
+    int32_t keep;
+    /// 1 if the view's writes must be rolled back before the key is released.
+    uint64_t undoes;
+    /// The Onceflight-Keep header for a onceflight proxy in front of this server. If it is empty,
+    /// send no such header.
+    char told[32];
+} onceflight_http_verdict;
+
+/// The initializer of an onceflight_http_verdict.
+#define ONCEFLIGHT_HTTP_VERDICT_INIT { sizeof(onceflight_http_verdict), 0, NULL, 0, 0, { 0 } }
+
+/// Like onceflight_http_settle_for, with trailers and signals. `verdict` may be NULL, and its
+/// `record` is not set.
+int32_t onceflight_http_settle_answer(const onceflight_table *table, onceflight_lead lead,
+                                      const onceflight_http *http,
+                                      const onceflight_http_request *request,
+                                      const onceflight_http_answer *answer,
+                                      onceflight_http_verdict *verdict);
+
+/// Classifies a response without settling a lead, for programs that use onceflight_sql. The
+/// arguments are those of onceflight_http_settle_for.
+///
+/// @retval ONCEFLIGHT_E_INVALID If `head` is malformed, `*verdict` still applies, and its record
+/// says that the response was not stored.
+int32_t onceflight_http_judge(const onceflight_http *http, const onceflight_http_request *request,
+                              int32_t keep, int32_t status, const uint8_t *head, size_t head_len,
+                              const uint8_t *body, size_t body_len,
+                              onceflight_http_verdict *verdict);
+
+/// Like onceflight_http_judge, with trailers and signals.
+int32_t onceflight_http_judge_answer(const onceflight_http *http,
+                                     const onceflight_http_request *request,
+                                     const onceflight_http_answer *answer,
+                                     onceflight_http_verdict *verdict);
+
+/// A kind of server: middleware in front of any application.
+#define ONCEFLIGHT_HTTP_MIDDLEWARE 0
+
+/// A kind of server: a view that stores its records in the application's database.
+#define ONCEFLIGHT_HTTP_VIEW 1
+
+/// A kind of server: such a view, where each waiting request occupies one of a few workers.
+#define ONCEFLIGHT_HTTP_VIEW_IN_WORKER 2
+
+/// The default durations from docs/http.md. Initialize it with ONCEFLIGHT_HTTP_DEFAULTS_INIT.
+typedef struct onceflight_http_defaults {
+    /// The size of this struct, which the initializer sets.
+    size_t struct_size;
+    /// How long a request waits for another one with the same key.
+    uint64_t wait_ms;
+    /// The TTL of a response.
+    uint64_t keep_ms;
+    /// The delay for the Retry-After header.
+    uint64_t retry_after_ms;
+    /// How long a stream may continue after its client has disconnected.
+    uint64_t finish_within_ms;
+} onceflight_http_defaults;
+
+/// The initializer of an onceflight_http_defaults.
+#define ONCEFLIGHT_HTTP_DEFAULTS_INIT { sizeof(onceflight_http_defaults), 0, 0, 0, 0 }
+
+/// Returns the defaults for a kind of server.
+int32_t onceflight_http_defaults_of(int32_t server, onceflight_http_defaults *defaults);
+
+/// @}
+
+// =================================================================================================
+/// @defgroup sessions Sessions for replicated state machines
+/// A session table is part of the state machine. Each replica applies the same log to its own
+/// table, and so has the same responses and the same snapshot. The table is deterministic: it uses
+/// no clock, random numbers or I/O. `now_ms` is the timestamp that the leader put into the log
+/// entry, and the table's time never goes backwards. A `client` or `nonce` has up to 255 bytes.
+/// @{
+
+/// Records which client requests have been executed, and their responses. It is thread-safe, except
+/// that onceflight_sessions_free must be the last call.
+typedef struct onceflight_sessions onceflight_sessions;
+
+/// The limits of a session table. Initialize it with ONCEFLIGHT_SESSION_LIMITS_INIT. All replicas
+/// need the same limits, and snapshots include them.
+typedef struct onceflight_session_limits {
+    /// The size of this struct, which the initializer sets.
+    size_t struct_size;
+    /// The maximum number of sessions. A full table evicts the least recently used one. Default:
+    /// 65536.
+    uint64_t max_sessions;
+    /// The maximum number of unacknowledged requests per client, from 1 to 64. Default: 16.
+    uint64_t window;
+    /// The idle timeout of a session in log time, or ONCEFLIGHT_FOREVER. Default: one hour.
+    uint64_t timeout_ms;
+    /// The maximum length of a stored response, up to 2 GiB. Default: 1 MiB.
+    uint64_t max_response_len;
+    /// The maximum size of one session's responses. A response that does not fit is treated as too
+    /// large. Default: 16 MiB.
+    uint64_t max_session_bytes;
+    /// The maximum size of all responses, at least `max_session_bytes`. Above it, the least
+    /// recently used sessions are evicted. Default: 256 MiB.
+    uint64_t max_bytes;
+    /// If 1, a full table evicts no session, since its client may still retry. New clients receive
+    /// ONCEFLIGHT_E_OVERLOADED, and a response that would exceed `max_bytes` is treated as too
+    /// large.
+    uint64_t refuse_when_full;
+} onceflight_session_limits;
+
+/// The initializer of an onceflight_session_limits.
+#define ONCEFLIGHT_SESSION_LIMITS_INIT \
+    { sizeof(onceflight_session_limits), ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT, \
+      ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT, 0 }
+
+/// Creates an empty session table. The parameters are those of onceflight_session_limits, and
+/// `timeout_ms` may be ONCEFLIGHT_DEFAULT.
+///
+/// @retval ONCEFLIGHT_E_INVALID A limit is out of range, for example 0.
+int32_t onceflight_sessions_new(uint32_t max_sessions, uint32_t window, uint64_t timeout_ms,
+                                onceflight_sessions **sessions);
+
+/// Like onceflight_sessions_new, with all limits.
+int32_t onceflight_sessions_with_limits(const onceflight_session_limits *limits,
+                                        onceflight_sessions **sessions);
+
+/// Frees a session table. In the child of a `fork`, this does nothing to an inherited table.
+void onceflight_sessions_free(onceflight_sessions *sessions);
+
+/// Creates a session for a client, and returns its unique incarnation.
+///
+/// The client generates a random nonce each time it starts. Repeating the same nonce returns the
+/// same incarnation. Another nonce starts a new incarnation, and requests of the previous one then
+/// fail with ONCEFLIGHT_E_FENCED. Only the latest nonce is remembered, so a delayed duplicate of an
+/// older registration also starts a new incarnation.
+///
+/// @retval ONCEFLIGHT_E_TOO_LARGE `client` or `nonce` is too long.
+int32_t onceflight_sessions_register(onceflight_sessions *sessions, const uint8_t *client,
+                                     size_t client_len, const uint8_t *nonce, size_t nonce_len,
+                                     uint64_t now_ms, uint64_t *incarnation);
+
+/// The incarnation of a client that sends one request at a time, with increasing sequence numbers
+/// that may start anywhere.
+///
+/// A number above all previous ones is executed. Any other is a retry, and receives its own
+/// response or, if that is gone, the latest one. With a digest, it receives its own response or
+/// ONCEFLIGHT_E_CONFLICT; pass one if the numbers come from a clock, which may go backwards. A
+/// session is created on first use. A client that restarts from 1 must register first.
+#define ONCEFLIGHT_SEQUENTIAL UINT64_MAX
+
+/// Decides whether to execute a request from the log. After an error, do not execute it.
+///
+/// - `incarnation` comes from onceflight_sessions_register, or is ONCEFLIGHT_SEQUENTIAL. With 0,
+///   the client's request number 1 registers it, and without an `ack` its window follows `seq`.
+/// - `seq` is the client's sequence number, starting at 1. Requests may arrive in any order.
+/// - `ack` is the lowest number for which the client has no reply, at most `seq`, or 0. Responses
+///   below it are discarded.
+/// - `digest` identifies the payload by 16 bytes, for example from onceflight_fingerprint. It may
+///   be NULL.
+///
+/// @retval ONCEFLIGHT_LEAD Execute the request, then call onceflight_sessions_record. Until then,
+/// the table rejects snapshots and all other changes.
+/// @retval ONCEFLIGHT_REPLAYED The request was executed, and `*response` is its response. Free it.
+/// @retval ONCEFLIGHT_E_EXPIRED There is no session, so it is unknown which requests were executed.
+/// @retval ONCEFLIGHT_E_FENCED A newer incarnation has registered.
+/// @retval ONCEFLIGHT_E_SEQ_STALE The client has acknowledged the request.
+/// @retval ONCEFLIGHT_E_WINDOW_FULL The client must acknowledge earlier requests first.
+/// @retval ONCEFLIGHT_E_CONFLICT The number was executed with another digest.
+/// @retval ONCEFLIGHT_E_TOO_LARGE The request was executed, but its response was not stored.
+/// @retval ONCEFLIGHT_E_MALFORMED `seq` is 0 or UINT64_MAX, `ack` is above it, or `client` is too
+/// long.
+/// @retval ONCEFLIGHT_E_INVALID Another request is being executed.
+int32_t onceflight_sessions_begin(onceflight_sessions *sessions, const uint8_t *client,
+                                  size_t client_len, uint64_t incarnation, uint64_t seq,
+                                  uint64_t ack, const uint8_t *digest, uint64_t now_ms,
+                                  onceflight_response **response);
+
+/// Records the response of the request that is being executed, for its retries. The bytes are
+/// copied.
+///
+/// @retval ONCEFLIGHT_E_TOO_LARGE The response exceeds a limit. The request has ended, and retries
+/// receive this error. Any other error changes nothing.
+int32_t onceflight_sessions_record(onceflight_sessions *sessions, const uint8_t *client,
+                                   size_t client_len, uint64_t incarnation, uint64_t seq,
+                                   int32_t status, const uint8_t *data, size_t len);
+
+/// Ends the request that is being executed without a response, because it failed or its outcome is
+/// unknown. It is never executed again, and retries receive ONCEFLIGHT_E_TOO_LARGE.
+///
+/// @retval ONCEFLIGHT_E_INVALID This request is not being executed. Nothing was changed.
+int32_t onceflight_sessions_abandon(onceflight_sessions *sessions, const uint8_t *client,
+                                    size_t client_len, uint64_t incarnation, uint64_t seq);
+
+/// Marks the request that is being executed as failed.
+///
+/// The caller may still record or abandon it. Otherwise the next change, save or snapshot abandons
+/// it, so that other clients are not rejected.
+///
+/// @retval ONCEFLIGHT_E_INVALID This request is not being executed. Nothing was changed.
+int32_t onceflight_sessions_fail(onceflight_sessions *sessions, const uint8_t *client,
+                                 size_t client_len, uint64_t incarnation, uint64_t seq);
+
+/// Returns the response of an executed request without changing the table, so that the leader can
+/// reply to a retry without a log entry.
+///
+/// The errors are those of onceflight_sessions_begin. While this replica has unapplied entries,
+/// ONCEFLIGHT_E_EXPIRED is not conclusive, so propose the request in that case too.
+///
+/// @retval ONCEFLIGHT_REPLAYED `*response` is the response. Free it.
+/// @retval ONCEFLIGHT_OK The request is unknown here. Propose it.
+int32_t onceflight_sessions_peek(const onceflight_sessions *sessions, const uint8_t *client,
+                                 size_t client_len, uint64_t incarnation, uint64_t seq,
+                                 onceflight_response **response);
+
+/// Like onceflight_sessions_peek, and compares `digest` as onceflight_sessions_begin does.
+int32_t onceflight_sessions_peek_request(const onceflight_sessions *sessions, const uint8_t *client,
+                                         size_t client_len, uint64_t incarnation, uint64_t seq,
+                                         const uint8_t *digest, onceflight_response **response);
+
+/// Restarts a session's timeout.
+int32_t onceflight_sessions_keep_alive(onceflight_sessions *sessions, const uint8_t *client,
+                                       size_t client_len, uint64_t incarnation, uint64_t now_ms);
+
+/// Ends the session of one incarnation. A delayed duplicate of the entry has no effect.
+///
+/// A client that never registered cannot end its session, because a delayed duplicate of its first
+/// request would then be executed again. Its session has to expire.
+///
+/// @retval ONCEFLIGHT_E_EXPIRED The session has already ended.
+/// @retval ONCEFLIGHT_E_FENCED A newer incarnation has replaced it.
+/// @retval ONCEFLIGHT_E_MALFORMED `incarnation` is 0 or ONCEFLIGHT_SEQUENTIAL.
+int32_t onceflight_sessions_unregister_incarnation(onceflight_sessions *sessions,
+                                                   const uint8_t *client, size_t client_len,
                                                    uint64_t incarnation);
 
-// Ends a client's session, whichever incarnation it has. A late copy of the entry also ends the client's
-// next session, so prefer onceflight_sessions_unregister_incarnation. ONCEFLIGHT_E_EXPIRED: there is no
-// session.
-int32_t onceflight_sessions_unregister(struct onceflight_sessions *sessions,
-                                       const uint8_t *client,
+/// Ends a client's session, whatever its incarnation.
+///
+/// Prefer onceflight_sessions_unregister_incarnation, because a delayed duplicate of this entry
+/// also ends the client's next session.
+///
+/// @retval ONCEFLIGHT_E_EXPIRED There is no session.
+int32_t onceflight_sessions_unregister(onceflight_sessions *sessions, const uint8_t *client,
                                        size_t client_len);
 
-// Drops the sessions whose timeout has passed at now_ms, and returns how many. Every other change with a
-// now_ms does so too. Call this when there are no other changes.
-int32_t onceflight_sessions_expire(struct onceflight_sessions *sessions, uint64_t now_ms, uint64_t *expired);
+/// Removes the sessions that have timed out at `now_ms`, and sets `*expired` to their number. Every
+/// change with a `now_ms` does this too, so the call is needed only when the log is otherwise idle.
+int32_t onceflight_sessions_expire(onceflight_sessions *sessions, uint64_t now_ms,
+                                   uint64_t *expired);
 
-// Changes all limits that aren't ONCEFLIGHT_DEFAULT. refuse_when_full: 1 turns it on, 0 leaves it as it is.
-// Make this an entry of the log, so that all replicas change their limits at the same point. Sessions beyond
-// the new limits are dropped, those whose last use is the longest ago first. ONCEFLIGHT_E_INVALID: a limit
-// is out of range, or the table refuses new clients and has more sessions or bytes already; nothing is
-// changed. Older releases can't read a snapshot of such a table.
-int32_t onceflight_sessions_set_limits(struct onceflight_sessions *sessions,
-                                       const struct onceflight_session_limits *limits);
+/// Starts onceflight_sessions_clock at the last timestamp in the log. Call this once the node is
+/// the leader and has applied all committed entries.
+int32_t onceflight_sessions_start_clock(const onceflight_sessions *sessions);
 
-// From here on, onceflight_sessions_register gives out numbers that are unique also after a restore from a backup. A table
-// whose log an earlier release may have begun counts until then. Make this an entry of the log when all replicas have this
-// release. Earlier ones can't read a snapshot of such a table.
-int32_t onceflight_sessions_upgrade(struct onceflight_sessions *sessions);
+/// Returns the timestamp for the next entry that this leader proposes.
+///
+/// It is the last timestamp in the log plus the time since onceflight_sessions_start_clock, so a
+/// wrong wall clock cannot expire sessions.
+int32_t onceflight_sessions_clock(const onceflight_sessions *sessions, uint64_t *now_ms);
 
-// Decides whether a request of the log is executed now. ONCEFLIGHT_LEAD: execute it, then call
-// onceflight_sessions_record. Until then the table refuses all other changes, and snapshots.
-// ONCEFLIGHT_REPLAYED: it was executed; *response is its response, to be freed. An error: don't execute it.
-//
-// seq is the client's number for the request, from 1 on, in any order. ack is the lowest number whose reply
-// the client lacks, seq at most; responses below it are forgotten. 0: nothing is acknowledged. digest has 16
-// bytes that tell payloads apart, such as those of onceflight_fingerprint. NULL: there is none. incarnation
-// is what onceflight_sessions_register returned, or ONCEFLIGHT_SEQUENTIAL. With 0, the client's request
-// number 1 registers it, and without an ack its window follows seq.
-//
-// ONCEFLIGHT_E_EXPIRED: there is no such session, so nobody knows whether earlier requests were executed.
-// ONCEFLIGHT_E_FENCED: a later incarnation has registered. ONCEFLIGHT_E_SEQ_STALE: the client has
-// acknowledged the request. ONCEFLIGHT_E_WINDOW_FULL: the client has to acknowledge others first.
-// ONCEFLIGHT_E_CONFLICT: the number was executed with another digest. ONCEFLIGHT_E_TOO_LARGE: it was
-// executed, but its response couldn't be kept. ONCEFLIGHT_E_MALFORMED: seq is 0 or UINT64_MAX, ack is above
-// it, or the client's name is too long. ONCEFLIGHT_E_INVALID: another request is being executed.
-int32_t onceflight_sessions_begin(struct onceflight_sessions *sessions,
-                                  const uint8_t *client,
-                                  size_t client_len,
-                                  uint64_t incarnation,
-                                  uint64_t seq,
-                                  uint64_t ack,
-                                  const uint8_t *digest,
-                                  uint64_t now_ms,
-                                  struct onceflight_response **response);
+/// Changes the limits that are not ONCEFLIGHT_DEFAULT. `refuse_when_full` can only be turned on.
+///
+/// Apply this from a log entry, so that all replicas change at the same point. Sessions above the
+/// new limits are evicted, the least recently used first. Older releases cannot read a snapshot of
+/// such a table.
+///
+/// @retval ONCEFLIGHT_E_INVALID A limit is out of range, or the table has `refuse_when_full` and
+/// already exceeds it. Nothing was changed.
+int32_t onceflight_sessions_set_limits(onceflight_sessions *sessions,
+                                       const onceflight_session_limits *limits);
 
-// Records the response of the request that is being executed, which client, incarnation and seq name.
-// Retries get it. The bytes are copied. ONCEFLIGHT_E_TOO_LARGE: the response is longer than the limits
-// allow. The request is closed too, and retries get this error. Any other error changes nothing.
-int32_t onceflight_sessions_record(struct onceflight_sessions *sessions,
-                                   const uint8_t *client,
-                                   size_t client_len,
-                                   uint64_t incarnation,
-                                   uint64_t seq,
-                                   int32_t status,
-                                   const uint8_t *data,
-                                   size_t len);
+/// Switches to incarnations that stay unique even after a restore from a backup.
+///
+/// Until then, a table whose log may have been started by an older release uses a counter. Apply
+/// this from a log entry once all replicas are upgraded, because older releases cannot read a
+/// snapshot of such a table.
+int32_t onceflight_sessions_upgrade(onceflight_sessions *sessions);
 
-// Closes the request that is being executed without a response, because its execution failed or nobody knows
-// how it ended. It is never executed again, and retries get ONCEFLIGHT_E_TOO_LARGE. ONCEFLIGHT_E_INVALID:
-// that request isn't being executed, and nothing is changed.
-int32_t onceflight_sessions_abandon(struct onceflight_sessions *sessions,
-                                    const uint8_t *client,
-                                    size_t client_len,
-                                    uint64_t incarnation,
-                                    uint64_t seq);
+/// Returns a snapshot as the body of `*bytes`. Free the response.
+///
+/// Store it together with the snapshot of your state. Replicas that have applied the same log
+/// produce the same bytes. Other threads are blocked only briefly, and their later changes are not
+/// included.
+///
+/// @retval ONCEFLIGHT_E_INVALID A request is being executed.
+/// @retval ONCEFLIGHT_E_TOO_LARGE The snapshot has 4 GiB or more.
+int32_t onceflight_sessions_snapshot(const onceflight_sessions *sessions,
+                                     onceflight_response **bytes);
 
-// Notes that the execution of a request has ended with an error. The caller may still record the request or abandon it. If
-// it does neither, the next change, save or snapshot of the table abandons it, so other clients aren't refused.
-// ONCEFLIGHT_E_INVALID: that request isn't being executed, and nothing is changed.
-int32_t onceflight_sessions_fail(struct onceflight_sessions *sessions,
-                                 const uint8_t *client,
-                                 size_t client_len,
-                                 uint64_t incarnation,
-                                 uint64_t seq);
+/// Creates a table from a snapshot, including its limits.
+///
+/// @retval ONCEFLIGHT_E_FORMAT The snapshot is corrupt or has an unknown version.
+int32_t onceflight_sessions_restore(const uint8_t *data, size_t len,
+                                    onceflight_sessions **sessions);
 
-// Returns the response of a request that was executed here. So a leader answers a retry without the log.
-// This changes nothing. ONCEFLIGHT_REPLAYED: *response, to be freed. ONCEFLIGHT_OK: the request isn't known
-// here, so propose it. Errors are those of onceflight_sessions_begin. While entries of the log are still to
-// be applied here, ONCEFLIGHT_E_EXPIRED isn't certain: propose the request then, too.
-int32_t onceflight_sessions_peek(const struct onceflight_sessions *sessions,
-                                 const uint8_t *client,
-                                 size_t client_len,
-                                 uint64_t incarnation,
-                                 uint64_t seq,
-                                 struct onceflight_response **response);
+/// The immutable result of onceflight_sessions_save. It is thread-safe, and may outlive its table.
+typedef struct onceflight_rows onceflight_rows;
 
-// onceflight_sessions_peek that also compares the digest, as onceflight_sessions_begin does. digest has 16
-// bytes. NULL: the request has none. ONCEFLIGHT_E_CONFLICT: the number was executed with another digest.
-int32_t onceflight_sessions_peek_request(const struct onceflight_sessions *sessions,
-                                         const uint8_t *client,
-                                         size_t client_len,
-                                         uint64_t incarnation,
-                                         uint64_t seq,
-                                         const uint8_t *digest,
-                                         struct onceflight_response **response);
+/// Returns the changes since the last save, as rows for your own database. Free `*rows`.
+///
+/// The first save returns all rows, except those that onceflight_sessions_load read. Write the rows
+/// in the transaction that changes your state, and reload the table if it does not commit.
+///
+/// @retval ONCEFLIGHT_E_INVALID A request is being executed.
+int32_t onceflight_sessions_save(onceflight_sessions *sessions, onceflight_rows **rows);
 
-// Returns what has changed since the last save, as rows for a database of your own. The first time these are
-// all rows, except those that onceflight_sessions_load read. Write them in the transaction that changes the
-// state. If that doesn't commit, load the table from the database again. *rows is to be freed.
-// ONCEFLIGHT_E_INVALID: a request is being executed.
-int32_t onceflight_sessions_save(struct onceflight_sessions *sessions, struct onceflight_rows **rows);
+/// Returns the number of rows, or 0 for NULL.
+size_t onceflight_rows_count(const onceflight_rows *rows);
 
-// Returns how many rows there are. 0 for NULL.
-size_t onceflight_rows_count(const struct onceflight_rows *rows);
+/// Returns 1 if the database's existing rows must be deleted first, and otherwise 0.
+///
+/// This is the case for the first save of a table that was not loaded. If you leave the old rows,
+/// onceflight_sessions_load skips them and the next save deletes them.
+int32_t onceflight_rows_replace_all(const onceflight_rows *rows);
 
-// Returns 1 if these rows replace all rows in the database, which belong to an earlier table: delete those
-// first. So it is with the first save of a table that wasn't loaded. If you leave the old rows,
-// onceflight_sessions_load passes over them, and the next save deletes them. 0 otherwise, and for NULL.
-int32_t onceflight_rows_replace_all(const struct onceflight_rows *rows);
+/// Returns the row at `index`. Both slices are valid until the rows are freed.
+///
+/// If `client->data` is NULL, this is the table's own row, of which there is one. If `row->data` is
+/// NULL, delete the client's row. Otherwise, replace it.
+///
+/// @retval ONCEFLIGHT_E_INVALID The index is out of range.
+int32_t onceflight_rows_at(const onceflight_rows *rows, size_t index, onceflight_slice *client,
+                           onceflight_slice *row);
 
-// Returns one of the rows, from 0 on. If client.data is NULL, this is the table's own row, of which there is
-// one. If row.data is NULL, delete the client's row. Otherwise the row replaces the client's earlier one.
-// Both are valid until the rows are freed. ONCEFLIGHT_E_INVALID: there is no such row.
-int32_t onceflight_rows_at(const struct onceflight_rows *rows,
-                           size_t index,
-                           struct onceflight_slice *client,
-                           struct onceflight_slice *row);
+/// Frees rows.
+void onceflight_rows_free(onceflight_rows *rows);
 
-// Frees rows.
-void onceflight_rows_free(struct onceflight_rows *rows);
+/// Creates a table from saved rows: the table's own row, and all client rows in any order.
+///
+/// @retval ONCEFLIGHT_E_FORMAT A row is corrupt, missing, unexpected, or of a newer version.
+int32_t onceflight_sessions_load(const uint8_t *table, size_t table_len,
+                                 const onceflight_slice *rows, size_t count,
+                                 onceflight_sessions **sessions);
 
-// Makes a table from the rows that were saved: the table's own row, and the rows of all clients in any
-// order. ONCEFLIGHT_E_FORMAT: a row is corrupt, of a newer version, missing, or one too many.
-int32_t onceflight_sessions_load(const uint8_t *table,
-                                 size_t table_len,
-                                 const struct onceflight_slice *rows,
-                                 size_t count,
-                                 struct onceflight_sessions **sessions);
+/// A session table's gauges. Initialize it with ONCEFLIGHT_SESSION_STATS_INIT.
+typedef struct onceflight_session_stats {
+    /// The size of this struct, which the initializer sets.
+    size_t struct_size;
+    /// The number of sessions.
+    uint64_t sessions;
+    /// The total size of their responses.
+    uint64_t response_bytes;
+    /// The log time, which is the highest `now_ms` of any change.
+    uint64_t now_ms;
+} onceflight_session_stats;
 
-// Returns the text of a SQL statement for a transaction of your own, on your own connection. Then the record and
-// your rows commit together, or not at all. url names the store, as for onceflight_table_open. buffer and size work
-// as with onceflight_last_error. ONCEFLIGHT_E_INVALID: there is no such statement. ONCEFLIGHT_E_UNSUPPORTED: the
-// store has no SQL, or this build lacks it. ONCEFLIGHT_E_STORE: the store can't be reached.
-//
-// "schema" has the statements that make the tables, for a migration of your own. In Postgres, they also make what is missing of them; in
-// SQLite they are for a file without our tables. No server is asked.
-//
-// "postgres://…": this call asks the server for the schema, and makes the tables if they are missing. With "postgres:" alone
-// it asks no server: then your connection's search_path has to lead to the tables. The statements are "claim", "complete", "release", "abandon", and "purge", which deletes expired records. The head of each text
-// explains its parameters and columns. $1 is onceflight_fingerprint of the scope and the key, without a secret.
-//
-// "mysql:": this call asks no server. The statements are those of "postgres:", with parameters that are written :name. Your connection has to
-// be to the database with the tables. "claim" is a CALL: read all its results. To run "schema" in the program mysql, put the line
-// DELIMITER $$ above it.
-//
-// "sqlite:": this call opens nothing, so you may leave the path out. The first table that is opened on a file makes
-// the file's tables. Run all statements in one transaction that starts with BEGIN IMMEDIATE. On Linux, with the
-// shared library, the process may have tables open on the file meanwhile. Elsewhere, and with libonceflight.a, it
-// mustn't: two copies of SQLite in one process take each other's locks away.
-//
-//   "connection" sets up a connection of your own, right after it was opened, if its SQLite is older than 3.51.3. Such a
-//               one can damage the file when it copies the write-ahead log back. From then on it leaves that to the tables
-//               that are in use.
-//   "look"      says in the column verdict whether you may lead. No row, or "vacant": lead with attempt 1
-//               and checkpoint NULL. "succeed": lead with attempt + 1 and the checkpoint of the row.
-//               "held": this token leads already. "completed": status and body are the response.
-//               "mismatch", "in progress", "unknown": as from onceflight_begin. scope and key of the row
-//               must be the caller's, since the id is only a hash. :id :token :fingerprint :following :take_over
-//               :boot :now :wall
-//   "lead"      gives the epoch, which is the fence. :id :scope :key :fingerprint :token :attempt
-//               :checkpoint :boot :lease_until :ends :keep
-//   "complete"  changes one row, or the lead is stale. :id :token :epoch :status :body :expires
-//   "cancel"    ends a lead whose work had no effect. Changes one row, or the lead is stale. :id :token :epoch
-//   "abandon"   the same for a lead whose work, or that of an earlier attempt, may have had an effect.
-//               :id :token :epoch
-//   "purge"     deletes expired records, at most :max of them. :before: a time by the clock of :wall, some seconds
-//               ago, so that callers that wait still get their response. A program that has no table open runs it now and then.
-//
-//   :id            16 bytes: onceflight_fingerprint of scope and key, without a secret
-//   :scope :key    bytes; the scope of a table in C is empty, not NULL
-//   :fingerprint   bytes, or NULL
-//   :token         16 random bytes, drawn for each claim
-//   :boot          16 bytes: /proc/sys/kernel/random/boot_id, from hexadecimal
-//   :now           CLOCK_BOOTTIME, in nanoseconds
-//   :wall          milliseconds since 1970
-//   :following     NULL, or the epoch of a flight that was waited for
-//   :take_over     1, or 0 to hold where a lead was lost
-//   :lease_until   when the lease ends, by the clock of :now, and :ends, by that of :wall; NULL: none is
-//                  needed where the transaction that claims completes too
-//   :keep          milliseconds that a lost lead is remembered; NULL: forever
-//   :expires       when the response is forgotten, by the clock of :wall; NULL: never
-//   :status :body  the response: 32 bits, and bytes that aren't NULL
-int32_t onceflight_sql(const char *url,
-                       const char *statement,
-                       char *buffer,
-                       size_t *size);
+/// The initializer of an onceflight_session_stats.
+#define ONCEFLIGHT_SESSION_STATS_INIT { sizeof(onceflight_session_stats), 0, 0, 0 }
 
-// Makes the steps of a verb. database is "sqlite", "postgres" or "mysql"; "postgresql", "pgsql" and "mariadb" work
-// too. Put the arguments, then call onceflight_steps_next until it doesn't return ONCEFLIGHT_PENDING.
-// ONCEFLIGHT_E_INVALID: there is no such verb. ONCEFLIGHT_E_UNSUPPORTED: this build lacks the database.
-//
-// "tables" makes what is missing of the tables. Run it in a migration.
-//
-// "claim" is the first thing in your transaction. Other transactions with the same key wait for its end. It takes
-// the bytes "key", and if you like "scope" and "fingerprint". Its result "outcome" is one of these:
-//
-//   "lead"         do the work in this transaction, then run "settle"; or roll back, and the key is free
-//   "completed"    the work was done: the results "status" and "body" are its response
-//   "mismatch"     the key is in use with another fingerprint
-//   "in progress"  a table or a framework leads the key outside of a transaction
-//   "silent"       such a lead was lost, or a claim was committed without "settle": the work may have taken effect
-//
-// "settle" takes all results of the claim, but with "outcome" set to "completed", and the response: "body", and if
-// you like "status", and "ttl" in milliseconds. Without a ttl, the response is kept for good. Roll back unless the result "done" is 1.
-//
-// "purge" drops some of the records that have expired. Run it now and then.
-//
-// The other verbs and arguments serve the Python package, and may change.
-int32_t onceflight_steps_new(const char *database,
-                             const char *verb,
-                             struct onceflight_steps **steps);
+/// Returns the table's gauges.
+int32_t onceflight_sessions_stats(const onceflight_sessions *sessions,
+                                  onceflight_session_stats *stats);
 
-// Gives the steps a value, of the type kind: number, or len bytes at data. Before the first onceflight_steps_next it
-// is the argument name. Later it is the next column of the rows that the query has returned, row by row, and name may
-// be NULL. A number in a row may be given as its digits.
-int32_t onceflight_steps_put(struct onceflight_steps *steps,
-                             const char *name,
-                             int32_t kind,
-                             int64_t number,
-                             const uint8_t *data,
-                             size_t len);
+/// @}
 
-// Goes on to the next query. count is how many rows the last one has returned, or else how many it has changed; at
-// first it is 0. If the query has failed, pass -1 and go on: the steps release what they hold, and return an error.
-//
-// ONCEFLIGHT_PENDING: run onceflight_steps_sql with the parameters of onceflight_steps_get, and put its rows.
-// ONCEFLIGHT_OK: the steps have ended, and onceflight_steps_get has the results. ONCEFLIGHT_E_INVALID: an argument
-// is missing or unknown. ONCEFLIGHT_E_STORE: a query has failed, or a record is damaged; roll back.
-int32_t onceflight_steps_next(struct onceflight_steps *steps,
-                              int64_t count);
+// =================================================================================================
+/// @defgroup bindings Language bindings and compatibility
+/// These variants avoid structs or take fewer arguments, which is cheaper in some foreign function
+/// interfaces. C programs do not need them.
+/// @{
 
-// Returns the text of the query, which is valid until the next onceflight_steps_next. NULL: there is none.
-// Parameters are written :name, and each stands once. Bind bytes as binary data, not as text.
-const char *onceflight_steps_sql(const struct onceflight_steps *steps);
+/// Sets an option by name, so that a language binding needs only one declaration. For example,
+/// "lease_ms" selects onceflight_options_set_lease_ms.
+int32_t onceflight_options_set(onceflight_options *options, const char *name, uint64_t value);
 
-// Writes parameter number index of the query into *value, counted from 0 in the order of the text. After the end of
-// the steps, it writes a result. Returns 1, or 0 if there aren't so many.
-int32_t onceflight_steps_get(const struct onceflight_steps *steps,
-                             size_t index,
-                             struct onceflight_value *value);
+/// Like onceflight_begin with a timeout of 0. It writes only the `lead` and `response` of `*event`.
+int32_t onceflight_begin_event(const onceflight_table *table, const uint8_t *key, size_t key_len,
+                               onceflight_event *event);
 
-// Frees the steps, whether they have ended or not.
-void onceflight_steps_free(struct onceflight_steps *steps);
+/// Completes the lead of an event with a response that identifies the lead, for bindings that hold
+/// the result themselves. The status is INT32_MIN, and the body is the 8 bytes of the lead in
+/// native byte order.
+int32_t onceflight_complete_event(const onceflight_table *table, const onceflight_event *event);
 
-// For operators: drops the record of a key, even one in progress. Its leader gets ONCEFLIGHT_E_STALE from then on, and the next caller
-// leads. Returns 1 if there was a record, and else 0. scope: as onceflight_undecided tells it, or as it was set.
-// ONCEFLIGHT_E_UNSUPPORTED: the table is in memory. Call onceflight_forget there.
-int32_t onceflight_evict(const struct onceflight_table *table,
-                         const uint8_t *scope,
-                         size_t scope_len,
-                         const uint8_t *key,
-                         size_t key_len);
+/// Like onceflight_begin_async, for a plain key with the table's options.
+int32_t onceflight_begin_queued(const onceflight_table *table, const uint8_t *key, size_t key_len,
+                                uint64_t timeout_ms, const onceflight_queue *queue, uint64_t tag,
+                                onceflight_lead *lead, onceflight_response **response);
 
-// For operators: tells of the record of a key, or of at most max records, in any order, if key is NULL. The bytes of *records are a JSON
-// array, to be freed. Its objects have "scope" and "key" in hexadecimal digits, "state" ("in progress", "lost", "completed", "cancelled", or
-// "unknown" if somebody has to decide), "attempt", "fence", and "failure", the text of onceflight_set_failure or null.
-// ONCEFLIGHT_E_UNSUPPORTED: the table is in memory, or its store can't list records.
-int32_t onceflight_inspect(const struct onceflight_table *table,
-                           const uint8_t *key,
-                           size_t key_len,
-                           size_t max,
-                           struct onceflight_response **records);
+/// Like onceflight_queue_next, with one out-parameter per field. Each of them may be NULL.
+///
+/// If `response` is NULL, the response is freed. Pass `lead` if any request was begun on this
+/// queue. Otherwise a lead that arrives can never be settled, and by default its followers wait
+/// forever.
+int32_t onceflight_queue_take(const onceflight_queue *queue, uint64_t timeout_ms, uint64_t *tag,
+                              int32_t *outcome, onceflight_lead *lead,
+                              onceflight_response **response);
 
-// For operators: tells of at most max records of a scope, as onceflight_inspect does of the table's own.
-int32_t onceflight_list_scope(const struct onceflight_table *table,
-                              const uint8_t *scope,
-                              size_t scope_len,
-                              size_t max,
-                              struct onceflight_response **records);
+/// Has no effect. It is accepted for compatibility.
+#define ONCEFLIGHT_IN_TURN 4
 
-// For operators: does onceflight_evict for all records of a scope. *count is how many. Keys that are begun meanwhile may stay. After
-// ONCEFLIGHT_E_STORE, call it again. ONCEFLIGHT_E_UNSUPPORTED: the table is in memory, or its store can't list records.
-int32_t onceflight_evict_scope(const struct onceflight_table *table,
-                               const uint8_t *scope,
-                               size_t scope_len,
-                               uint64_t *count);
+/// Does nothing. It exists for programs that use ONCEFLIGHT_IN_TURN.
+void onceflight_turn_done(void);
 
-// For operators: at most max keys that wait for a decision: an attempt may have taken effect, and with ONCEFLIGHT_HOLD nobody leads before
-// somebody has looked. If the work wasn't done, call onceflight_evict. The bytes of *records are those of onceflight_inspect. "state" is
-// "unknown", and "since" says for how many seconds, or null.
-int32_t onceflight_undecided(const struct onceflight_table *table,
-                             size_t max,
-                             struct onceflight_response **records);
-
-// Takes the next event that no call reports, as a line of text: a store went away or came back, a caller
-// took over a lead, or one has waited for 30 s. Waits for timeout_ms at most (ONCEFLIGHT_FOREVER), and then returns
-// ONCEFLIGHT_E_TIMEOUT. *size is the capacity of buffer, and then the size of the text with its NUL.
-// ONCEFLIGHT_E_BUFFER: the event stays where it is. The library keeps events from the first call on, the
-// last 256. The texts contain no keys, payloads or passwords. ONCEFLIGHT_E_UNSUPPORTED: this is a Rust
-// program with a logger of its own, which gets the events.
-int32_t onceflight_log_next(uint64_t timeout_ms,
-                            char *buffer,
-                            size_t *size);
+/// @}
 
 #ifdef __cplusplus
-}  // extern "C"
-#endif  // __cplusplus
+} // extern "C"
+#endif
 
-#endif  /* ONCEFLIGHT_H */
+#endif // ONCEFLIGHT_H

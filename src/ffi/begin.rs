@@ -14,11 +14,15 @@ use crate::platform::thread;
 use crate::response::Response;
 use crate::table::internal::{Arrived, Granted};
 
-/// Begins a request. Of all callers with the same key, one leads and does the work. The others wait for its
-/// response, for timeout_ms at most (0: not at all; ONCEFLIGHT_FOREVER).
+/// Begins a request. One caller per key becomes the leader, and the others wait for its response.
 ///
-/// ONCEFLIGHT_LEAD: do the work, then settle *lead. ONCEFLIGHT_SHARED, ONCEFLIGHT_REPLAYED: read *response,
-/// then free it. ONCEFLIGHT_BYPASS: do the work yourself, and settle nothing.
+/// `timeout_ms` limits the wait, and may be 0 or ONCEFLIGHT_FOREVER.
+///
+/// @retval ONCEFLIGHT_LEAD Do the work, then settle `*lead`. Until you do, the followers wait.
+/// @retval ONCEFLIGHT_SHARED `*response` is the leader's response. Free it.
+/// @retval ONCEFLIGHT_REPLAYED `*response` is a cached response. Free it.
+/// @retval ONCEFLIGHT_BYPASS The leader declined to share. Do the work, and settle nothing.
+/// @retval ONCEFLIGHT_E_TIMEOUT The leader is still working.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_begin(
     table: *const onceflight_table,
@@ -43,8 +47,7 @@ pub unsafe extern "C" fn onceflight_begin(
     })
 }
 
-/// onceflight_begin with timeout 0, for languages in which each argument takes time. *event gets the lead or the response,
-/// and nothing else.
+/// Like onceflight_begin with a timeout of 0. It writes only the `lead` and `response` of `*event`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_begin_event(
     table: *const onceflight_table,
@@ -62,7 +65,7 @@ pub unsafe extern "C" fn onceflight_begin_event(
     }
 }
 
-/// onceflight_begin with a fingerprint, a lease, a ttl or flags.
+/// Like onceflight_begin, with a fingerprint, a lease, a TTL or flags.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_begin_request(
     table: *const onceflight_table,

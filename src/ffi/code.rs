@@ -9,65 +9,65 @@ use crate::error::{Error, ErrorKind};
 
 /// The call succeeded.
 pub const ONCEFLIGHT_OK: i32 = 0;
-/// This caller leads: do the work, then settle *lead.
+/// The caller is the leader. It must do the work and then settle the lead.
 pub const ONCEFLIGHT_LEAD: i32 = 1;
-/// Another caller did the work: *response is its response.
+/// The caller waited for the leader and received its response.
 pub const ONCEFLIGHT_SHARED: i32 = 2;
-/// The work was done earlier: *response was kept by the table or its store.
+/// The caller received a cached or stored response.
 pub const ONCEFLIGHT_REPLAYED: i32 = 3;
-/// The outcome will arrive on the queue.
+/// There is no outcome yet. A call that was given a queue delivers it there.
 pub const ONCEFLIGHT_PENDING: i32 = 4;
-/// The leader declined to share its response: do the work yourself. There is nothing to settle.
+/// The leader declined to share its response. The caller does the work itself and settles nothing.
 pub const ONCEFLIGHT_BYPASS: i32 = 5;
-/// The HTTP request is refused: *response is the answer.
+/// The HTTP request is rejected, and `*response` is the reply to send.
 pub const ONCEFLIGHT_REFUSED: i32 = 6;
-/// A pointer is NULL that must not be.
+/// A required pointer is NULL.
 pub const ONCEFLIGHT_E_NULL: i32 = -1;
-/// An argument can't be used. The detail says why.
+/// An argument is invalid. onceflight_last_error says why.
 pub const ONCEFLIGHT_E_INVALID: i32 = -2;
-/// A bug in onceflight. The call did nothing, or only a part of its work.
+/// onceflight has a bug. The call may have done part of its work.
 pub const ONCEFLIGHT_E_PANIC: i32 = -3;
-/// The time was up before there was an outcome. The leader goes on working.
+/// The timeout expired before there was an outcome. The leader continues to work.
 pub const ONCEFLIGHT_E_TIMEOUT: i32 = -4;
-/// This lead was settled before, or another leader has taken over. Nothing was changed.
+/// The lead was already settled, or another leader has taken over. Nothing was changed.
 pub const ONCEFLIGHT_E_STALE: i32 = -5;
-/// The leader cancelled, and the table's on_cancel is ONCEFLIGHT_FAIL_ALL.
+/// The leader cancelled, and the table's `on_cancel` is ONCEFLIGHT_FAIL_ALL.
 pub const ONCEFLIGHT_E_CANCELLED: i32 = -6;
 /// The key is in use with another fingerprint.
 pub const ONCEFLIGHT_E_MISMATCH: i32 = -7;
-/// The wait would never end: this thread leads what it would wait for.
+/// The wait would never end, because it depends on a lead that this thread holds.
 pub const ONCEFLIGHT_E_WOULD_DEADLOCK: i32 = -8;
-/// A limit is reached: of keys in flight, or of followers.
+/// The table has reached its limit on keys in flight or on followers.
 pub const ONCEFLIGHT_E_OVERLOADED: i32 = -9;
-/// The key or the response is longer than the table allows.
+/// The key or the response exceeds a limit.
 pub const ONCEFLIGHT_E_TOO_LARGE: i32 = -10;
 /// The table or the queue is closed.
 pub const ONCEFLIGHT_E_CLOSED: i32 = -11;
-/// The parent process made this object before the fork.
+/// The object was created by the parent process, before `fork`.
 pub const ONCEFLIGHT_E_FORKED: i32 = -12;
-/// The store failed, or can't be reached. A begin that returns this has given no lead.
+/// The store failed or is unreachable. A begin that returns this has not granted a lead.
 pub const ONCEFLIGHT_E_STORE: i32 = -13;
-/// An earlier attempt may have taken effect, and the table has at_most_once (or ONCEFLIGHT_HOLD).
+/// An earlier attempt may have taken effect, and `at_most_once` has blocked the key.
 pub const ONCEFLIGHT_E_UNKNOWN: i32 = -14;
-/// The buffer is too small. *size is the size that is needed.
+/// The buffer is too small. `*size` is the required size.
 pub const ONCEFLIGHT_E_BUFFER: i32 = -15;
-/// This build of the library lacks that store or feature.
+/// This build of the library, or this kind of table, does not support the operation.
 pub const ONCEFLIGHT_E_UNSUPPORTED: i32 = -16;
-/// The work was done, and its response wasn't kept.
+/// The work was done, but its response was not stored. Do not repeat the work.
 pub const ONCEFLIGHT_E_NOT_KEPT: i32 = -17;
-/// The session has expired, or never existed.
+/// The session has expired or never existed.
 pub const ONCEFLIGHT_E_EXPIRED: i32 = -20;
-/// The client has registered again, and has a later incarnation.
+/// The client has registered again, with a newer incarnation.
 pub const ONCEFLIGHT_E_FENCED: i32 = -21;
-/// The sequence number is below the window: the client has acknowledged it.
+/// The sequence number is below the window, because the client has acknowledged it.
 pub const ONCEFLIGHT_E_SEQ_STALE: i32 = -22;
-/// The sequence number is beyond the window: the client has to acknowledge earlier responses first.
+/// The sequence number is above the window. The client must acknowledge earlier responses first.
 pub const ONCEFLIGHT_E_WINDOW_FULL: i32 = -23;
 /// The sequence number is in use with another payload.
 pub const ONCEFLIGHT_E_CONFLICT: i32 = -24;
-/// The request contradicts itself.
+/// The session request is inconsistent.
 pub const ONCEFLIGHT_E_MALFORMED: i32 = -25;
-/// The snapshot is corrupt, or of a version that this library doesn't know.
+/// The snapshot is corrupt or has an unknown version.
 pub const ONCEFLIGHT_E_FORMAT: i32 = -26;
 
 /// The name and the text of each code. (cbindgen finds no constants inside a macro, so those stand above.)
@@ -219,22 +219,24 @@ pub(super) fn entry(call: impl FnOnce() -> Result<i32, CallFailure>) -> i32 {
     }
 }
 
-/// Returns the text of a code. It is static: don't free it.
+/// Returns a static description of a result code.
 #[unsafe(no_mangle)]
 pub extern "C" fn onceflight_strerror(code: i32) -> *const c_char {
     describe(code).1.as_ptr()
 }
 
-/// Returns the name of a code, such as "ONCEFLIGHT_E_STALE". It is static: don't free it.
+/// Returns the static name of a result code, such as "ONCEFLIGHT_E_STALE".
 #[unsafe(no_mangle)]
 pub extern "C" fn onceflight_err_name(code: i32) -> *const c_char {
     describe(code).0.as_ptr()
 }
 
-/// Writes the detail of this thread's last error into buffer, with a NUL at its end. *size is the capacity of
-/// buffer, and then the size that is needed. If buffer is too small, nothing is written, and the result is
-/// ONCEFLIGHT_E_BUFFER. To ask for the size alone, pass NULL and *size = 0. A call that succeeds doesn't
-/// change the detail.
+/// Copies the message of the calling thread's last error into `buffer`, with a terminating NUL.
+///
+/// `*size` is the capacity of the buffer on entry, and the required size on return. To query the
+/// size, pass NULL and a capacity of 0. Successful calls do not change the message.
+///
+/// @retval ONCEFLIGHT_E_BUFFER The buffer is too small, and nothing was written.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_last_error(buffer: *mut c_char, size: *mut usize) -> i32 {
     // SAFETY: the caller's buffer and size.
@@ -271,14 +273,14 @@ pub(super) unsafe fn write_text(text: &str, buffer: *mut c_char, size: *mut usiz
     ONCEFLIGHT_OK
 }
 
-/// The version of this header.
+/// The major version of this header.
 pub const ONCEFLIGHT_VERSION_MAJOR: u32 = 0;
-/// See ONCEFLIGHT_VERSION_MAJOR.
+/// The minor version of this header.
 pub const ONCEFLIGHT_VERSION_MINOR: u32 = 1;
-/// See ONCEFLIGHT_VERSION_MAJOR.
+/// The patch version of this header.
 pub const ONCEFLIGHT_VERSION_PATCH: u32 = 0;
 
-/// Returns the library's version: MAJOR * 1000000 + MINOR * 1000 + PATCH.
+/// Returns the library's version as `major * 1000000 + minor * 1000 + patch`.
 #[unsafe(no_mangle)]
 pub extern "C" fn onceflight_version_number() -> u32 {
     ONCEFLIGHT_VERSION_MAJOR * 1_000_000
@@ -286,7 +288,7 @@ pub extern "C" fn onceflight_version_number() -> u32 {
         + ONCEFLIGHT_VERSION_PATCH
 }
 
-/// Returns the library's version as text. It is static: don't free it.
+/// Returns the library's version as a static string.
 #[unsafe(no_mangle)]
 pub extern "C" fn onceflight_version_string() -> *const c_char {
     c_str(concat!(env!("CARGO_PKG_VERSION"), "\0")).as_ptr()

@@ -58,12 +58,16 @@ fn queue() -> Arc<Queue> {
     Arc::clone(QUEUE.lock().get_or_insert_default())
 }
 
-/// Takes the next event that no call reports, as a line of text: a store went away or came back, a caller
-/// took over a lead, or one has waited for 30 s. Waits for timeout_ms at most (ONCEFLIGHT_FOREVER), and then returns
-/// ONCEFLIGHT_E_TIMEOUT. *size is the capacity of buffer, and then the size of the text with its NUL.
-/// ONCEFLIGHT_E_BUFFER: the event stays where it is. The library keeps events from the first call on, the
-/// last 256. The texts contain no keys, payloads or passwords. ONCEFLIGHT_E_UNSUPPORTED: this is a Rust
-/// program with a logger of its own, which gets the events.
+/// Takes the next line from the library's log, waiting up to `timeout_ms`.
+///
+/// The log has the warnings that no call returns: for example, a store became unavailable or
+/// recovered, a lead was taken over, or a caller has waited for a long time. It never contains
+/// keys, payloads or passwords. Lines are collected from the first call on, and the last 256 are
+/// retained. `buffer` and `size` are as in onceflight_last_error.
+///
+/// @retval ONCEFLIGHT_E_TIMEOUT No line arrived in time.
+/// @retval ONCEFLIGHT_E_BUFFER The buffer is too small. The line remains in the log.
+/// @retval ONCEFLIGHT_E_UNSUPPORTED This is a Rust program whose own logger receives the lines.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_log_next(
     timeout_ms: u64,

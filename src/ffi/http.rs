@@ -20,73 +20,74 @@ use crate::http::rules::Rules;
 use crate::http::{Keep, Requirement};
 use crate::response::Response;
 
-/// The usual rule: the method decides whether a request needs a key, and the status decides whether a
-/// response is kept.
+/// Selects the default rule: the method decides whether a key is needed, and the status decides
+/// whether the response is stored.
 pub const ONCEFLIGHT_HTTP_USUAL: i32 = 0;
-/// A key is ignored.
+/// A requirement: the key is ignored.
 pub const ONCEFLIGHT_HTTP_OFF: i32 = 1;
-/// A key is used if there is one.
+/// A requirement: the key is used if there is one.
 pub const ONCEFLIGHT_HTTP_OPTIONAL: i32 = 2;
-/// A request without a key is refused.
+/// A requirement: a request without a key is rejected.
 pub const ONCEFLIGHT_HTTP_REQUIRED: i32 = 3;
-/// The request was executed. Its response is kept and replayed.
+/// A decision: the request was executed, so its response is stored and replayed.
 pub const ONCEFLIGHT_HTTP_KEEP: i32 = 4;
-/// The request wasn't executed. Its key is free again.
+/// A decision: the request was not executed, so its key is released.
 pub const ONCEFLIGHT_HTTP_NOTHING_HAPPENED: i32 = 5;
-/// The request may have been executed. The next attempt leads, or nobody does, by the table's
-/// on_lease_expired.
+/// A decision: the request may have been executed, so its lead is abandoned.
 pub const ONCEFLIGHT_HTTP_MAY_HAVE_HAPPENED: i32 = 6;
 
-/// The rules for Idempotency-Key, with a server's choices. docs/http.md explains them. Thread-safe; works in
-/// the child of a fork, too.
+/// A server's rules for the Idempotency-Key header. They are thread-safe, and remain usable after
+/// `fork`.
 pub struct onceflight_http {
     pub(super) rules: Rules,
     pub(super) callers: LatestCallers,
 }
 
-/// The choices of a server; start from ONCEFLIGHT_HTTP_OPTIONS_INIT. The library reads them only during the
-/// call.
+/// The options of onceflight_http_new. Initialize it with ONCEFLIGHT_HTTP_OPTIONS_INIT.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct onceflight_http_options {
-    /// sizeof(onceflight_http_options).
+    /// The size of this struct, which the initializer sets.
     pub struct_size: usize,
-    /// 16 bytes that callers and payloads are hashed with. All processes need the same. NULL: a public value.
+    /// The 16-byte key for hashing principals and payloads, which must be the same in all
+    /// processes. NULL selects a public value.
     pub secret: *const u8,
-    /// The beginning of each problem's type. NULL: "urn:onceflight:problem:".
+    /// The prefix of the `type` in problem responses. NULL selects "urn:onceflight:problem:".
     pub problems: *const c_char,
-    /// A URL where clients can read about keys. NULL: there is none.
+    /// The URL of your documentation on idempotency keys, or NULL.
     pub docs: *const c_char,
-    /// Names of headers that aren't kept, separated by spaces. NULL: only those that belong to the
-    /// connection.
+    /// Space-separated names of headers not to store, in addition to hop-by-hop headers; or NULL.
     pub strip: *const c_char,
-    /// The longest body of a request with a key, in bytes; ONCEFLIGHT_DEFAULT: 16777216.
+    /// The maximum body length of a request with a key. ONCEFLIGHT_DEFAULT selects 16 MiB.
     pub max_request: u64,
-    /// How long a client should wait before it tries again; ONCEFLIGHT_DEFAULT: 1000.
+    /// The delay for the Retry-After header. ONCEFLIGHT_DEFAULT selects one second.
     pub retry_after_ms: u64,
-    /// The status of a successful POST or PATCH, the first time. 0: its own.
+    /// Overrides the status of a successful POST or PATCH when it is executed, unless it is 0.
     pub first_status: i32,
-    /// The status of a successful POST or PATCH, when it is repeated. 0: its own.
+    /// Overrides the status of a successful POST or PATCH when it is replayed, unless it is 0.
     pub repeated_status: i32,
-    /// 1: keys without quotes are refused.
+    /// If 1, unquoted keys are rejected.
     pub strict_keys: u32,
-    /// Hosts that are one service, separated by spaces; "*" is any. NULL: each host is a service of its own.
+    /// Space-separated hosts that count as one service, where "*" matches any. With NULL, each host
+    /// is a separate service.
     pub aliases: *const c_char,
-    /// Parts of paths, or whole paths, that are login pages, separated by spaces. NULL: login, signin, sso and
-    /// the like.
+    /// Space-separated paths or path segments of login pages. NULL selects "login", "signin", "sso"
+    /// and similar ones.
     pub login_pages: *const c_char,
-    /// 1: every answer is kept and replayed, whatever it says.
+    /// If 1, every response is stored and replayed, whatever its status.
     pub replay_all: u32,
-    /// 1: records are named as by builds up to commit 0fa65cf. Set it while such a build serves the same store.
+    /// If 1, records have their legacy names. Set this during a rolling upgrade from a release for
+    /// which CHANGELOG.md asks for it.
     pub old_names: u32,
-    /// The page for people who are refused something: HTML with {title}, which says what happened, {payment},
-    /// which says whether they have paid, and {advice}, which says what to do; also {status}, and {name}, the last
-    /// part of the problem's type. {form} becomes the comment "<!-- form -->". NULL: a plain page.
+    /// The HTML template for rejections that are shown in a browser, or NULL for a plain page. Its
+    /// placeholders are `{title}` (what happened), `{payment}` (whether the user has paid),
+    /// `{advice}` (what to do), `{status}`, `{name}` (the end of the problem type), and `{form}`,
+    /// which becomes the HTML comment "form".
     pub page: *const c_char,
-    /// Fields of forms and members of JSON that don't count in a payload, one in each line. NULL: only the usual tokens
-    /// of forms.
+    /// Newline-separated form fields and JSON members to exclude from the fingerprint. With NULL,
+    /// only common form tokens are excluded.
     pub ignore_fields: *const c_char,
-    /// 1: all keys are random, so each names its operation, as a UUID of version 4 or 7 does.
+    /// If 1, all keys are treated as globally unique, as UUIDs of version 4 and 7 always are.
     pub unique_keys: u64,
 }
 
@@ -95,7 +96,7 @@ unsafe impl Versioned for onceflight_http_options {
     const FIRST: usize = std::mem::offset_of!(Self, strict_keys) + size_of::<u32>(); // without padding
 }
 
-/// Makes the rules for Idempotency-Key with these choices. options may be NULL, for the defaults.
+/// Creates the rules. `options` may be NULL, for the defaults.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_new(
     options: *const onceflight_http_options,
@@ -112,26 +113,26 @@ pub unsafe extern "C" fn onceflight_http_new(
     })
 }
 
-/// For onceflight_http_defaults_of: a middleware before any application.
+/// A kind of server: middleware in front of any application.
 pub const ONCEFLIGHT_HTTP_MIDDLEWARE: i32 = 0;
-/// For onceflight_http_defaults_of: a view that keeps its records in the application's database.
+/// A kind of server: a view that stores its records in the application's database.
 pub const ONCEFLIGHT_HTTP_VIEW: i32 = 1;
-/// For onceflight_http_defaults_of: such a view in a server where a request that waits holds one of a few workers.
+/// A kind of server: such a view, where each waiting request occupies one of a few workers.
 pub const ONCEFLIGHT_HTTP_VIEW_IN_WORKER: i32 = 2;
 
-/// The times that docs/http.md lists; start from ONCEFLIGHT_HTTP_DEFAULTS_INIT.
+/// The default durations from docs/http.md. Initialize it with ONCEFLIGHT_HTTP_DEFAULTS_INIT.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct onceflight_http_defaults {
-    /// sizeof(onceflight_http_defaults).
+    /// The size of this struct, which the initializer sets.
     pub struct_size: usize,
-    /// How long a request waits for another one with its key.
+    /// How long a request waits for another one with the same key.
     pub wait_ms: u64,
-    /// How long an answer stays.
+    /// The TTL of a response.
     pub keep_ms: u64,
-    /// When a refused client should try again.
+    /// The delay for the Retry-After header.
     pub retry_after_ms: u64,
-    /// How long a stream may go on after its client has left.
+    /// How long a stream may continue after its client has disconnected.
     pub finish_within_ms: u64,
 }
 
@@ -140,7 +141,7 @@ unsafe impl Versioned for onceflight_http_defaults {
     const FIRST: usize = size_of::<Self>();
 }
 
-/// Returns the defaults of a kind of server.
+/// Returns the defaults for a kind of server.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_defaults_of(
     server: i32,
@@ -171,7 +172,7 @@ pub unsafe extern "C" fn onceflight_http_defaults_of(
     })
 }
 
-/// Frees rules.
+/// Frees the rules.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_free(http: *mut onceflight_http) {
     if !http.is_null() {
@@ -277,7 +278,8 @@ pub(super) fn parsed(method: &str) -> Method {
     Method::from_bytes(method.as_bytes()).unwrap_or(Method::GET)
 }
 
-/// Returns whether a request with this method needs a key: ONCEFLIGHT_HTTP_OFF, _OPTIONAL or _REQUIRED.
+/// Returns the default requirement for a method: ONCEFLIGHT_HTTP_OFF, ONCEFLIGHT_HTTP_OPTIONAL or
+/// ONCEFLIGHT_HTTP_REQUIRED.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_requirement(method: *const c_char) -> i32 {
     entry(|| {
@@ -291,8 +293,8 @@ pub unsafe extern "C" fn onceflight_http_requirement(method: *const c_char) -> i
     })
 }
 
-/// Returns what a response with this status means: ONCEFLIGHT_HTTP_KEEP, _NOTHING_HAPPENED or
-/// _MAY_HAVE_HAPPENED.
+/// Returns the default decision for a status: ONCEFLIGHT_HTTP_KEEP,
+/// ONCEFLIGHT_HTTP_NOTHING_HAPPENED or ONCEFLIGHT_HTTP_MAY_HAVE_HAPPENED.
 #[unsafe(no_mangle)]
 pub extern "C" fn onceflight_http_keep(status: i32) -> i32 {
     entry(|| Ok(code_of(Keep::usual(self::status(status)?))))

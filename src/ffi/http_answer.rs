@@ -27,48 +27,48 @@ use crate::http::record::NOT_KEPT;
 use crate::response::Response;
 use crate::table::internal::Settle;
 
-/// A sign: the view has rendered a form with its errors.
+/// A signal: the view rendered a form with validation errors.
 pub const ONCEFLIGHT_HTTP_SHOWS_ERRORS: u64 = 1;
-/// A sign: the view has left the customer a message of an error, and none of a success.
+/// A signal: the view left the user an error message, and no success message.
 pub const ONCEFLIGHT_HTTP_TELLS_OF_AN_ERROR: u64 = 2;
-/// A sign: the view has written to the database, and not undone it.
+/// A signal: the view wrote to the database, and did not roll back.
 pub const ONCEFLIGHT_HTTP_HAS_WRITTEN: u64 = 4;
-/// A sign: the view has raised an exception, or its transaction can't commit.
+/// A signal: the view raised an exception, or its transaction cannot commit.
 pub const ONCEFLIGHT_HTTP_HAS_FAILED: u64 = 8;
-/// A sign: the view changes nothing but the database that has the records, so a rollback undoes it.
+/// A signal: the view changes only the database that has the records, so a rollback undoes it.
 pub const ONCEFLIGHT_HTTP_ONLY_DATABASE: u64 = 16;
-/// A sign: this server repeats nothing that may have happened.
+/// A signal: the server never repeats a request that may have taken effect.
 pub const ONCEFLIGHT_HTTP_AT_MOST_ONCE: u64 = 32;
-/// A sign: the body is still to come. For onceflight_http_judge_answer, before the head of a stream is sent.
+/// A signal: the body is still to come. Pass it to onceflight_http_judge_answer before sending the
+/// headers of a stream.
 pub const ONCEFLIGHT_HTTP_HAS_BEGUN: u64 = 64;
-/// A sign: the body broke off, or the server has stopped reading it.
+/// A signal: the body was truncated, or the server stopped reading it.
 pub const ONCEFLIGHT_HTTP_BROKE_OFF: u64 = 128;
 
-/// What an application has answered; start from ONCEFLIGHT_HTTP_ANSWER_INIT. The library reads it only during
-/// the call.
+/// The application's response. Initialize it with ONCEFLIGHT_HTTP_ANSWER_INIT.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct onceflight_http_answer {
-    /// sizeof(onceflight_http_answer).
+    /// The size of this struct, which the initializer sets.
     pub struct_size: usize,
-    /// Three digits.
+    /// The HTTP status.
     pub status: i32,
-    /// As for onceflight_http_settle.
+    /// The application's decision, or ONCEFLIGHT_HTTP_USUAL.
     pub keep: i32,
-    /// The header lines, as HTTP/1.1 sends them.
+    /// The header lines, in HTTP/1.1 format.
     pub head: *const u8,
-    /// In bytes.
+    /// The length of `head`.
     pub head_len: usize,
-    /// All of it.
+    /// The complete body.
     pub body: *const u8,
-    /// In bytes. SIZE_MAX: the body is too large to keep.
+    /// The length of `body`, or SIZE_MAX if it is too large to store.
     pub body_len: usize,
-    /// The lines behind the body, such as grpc-status. A replay has them as headers, with onceflight-trailer- before
-    /// their names.
+    /// The trailer lines, such as grpc-status. A replay has them as headers, with the prefix
+    /// "onceflight-trailer-".
     pub trailers: *const u8,
-    /// In bytes.
+    /// The length of `trailers`.
     pub trailers_len: usize,
-    /// What the server has seen beside the answer: 0, or the signs above, joined by |.
+    /// Any combination of the signals above.
     pub signs: u64,
 }
 
@@ -77,22 +77,23 @@ unsafe impl Versioned for onceflight_http_answer {
     const FIRST: usize = size_of::<Self>();
 }
 
-/// What a response says about its request; start from ONCEFLIGHT_HTTP_VERDICT_INIT.
+/// The decision about a response. Initialize it with ONCEFLIGHT_HTTP_VERDICT_INIT.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct onceflight_http_verdict {
-    /// sizeof(onceflight_http_verdict).
+    /// The size of this struct, which the initializer sets.
     pub struct_size: usize,
-    /// How long the response is kept. ONCEFLIGHT_DEFAULT: as long as any other.
+    /// The response's TTL, or ONCEFLIGHT_DEFAULT.
     pub ttl_ms: u64,
-    /// The status and the bytes to store, to be freed.
+    /// The status and the bytes to store. Free it.
     pub record: *mut onceflight_response,
-    /// ONCEFLIGHT_HTTP_KEEP: store the record. _NOTHING_HAPPENED: the key is free. _MAY_HAVE_HAPPENED: the lead is
-    /// abandoned.
+    /// ONCEFLIGHT_HTTP_KEEP to store the record, ONCEFLIGHT_HTTP_NOTHING_HAPPENED to release the
+    /// key, or ONCEFLIGHT_HTTP_MAY_HAVE_HAPPENED to abandon the lead.
     pub keep: i32,
-    /// 1: roll back what the view has written, before you free the key.
+    /// 1 if the view's writes must be rolled back before the key is released.
     pub undoes: u64,
-    /// The header Onceflight-Keep of the first response, for a onceflight proxy in front. Empty: send none.
+    /// The Onceflight-Keep header for a onceflight proxy in front of this server. If it is empty,
+    /// send no such header.
     pub told: [c_char; 32],
 }
 
@@ -101,14 +102,16 @@ unsafe impl Versioned for onceflight_http_verdict {
     const FIRST: usize = std::mem::offset_of!(Self, keep) + size_of::<i32>();
 }
 
-/// Settles a lead as its HTTP response says. Whatever this returns, the lead is over, and the client gets its
-/// response. (Only without a table, nothing is settled.)
+/// Settles a lead according to its HTTP response. Unless `table` is NULL, the lead has ended
+/// whatever this returns, and the client should receive the response.
 ///
-/// keep is ONCEFLIGHT_HTTP_USUAL, or the application's own decision: _KEEP, _NOTHING_HAPPENED or
-/// _MAY_HAVE_HAPPENED. head has the header lines as HTTP/1.1 sends them. Don't send the header
-/// Onceflight-Keep to the client. body_len is SIZE_MAX if the body is too large to keep: then body isn't
-/// read, and later callers learn that the request was executed. ONCEFLIGHT_E_INVALID: an argument can't be used, or
-/// a header can't be read. The detail names it. The response isn't kept then.
+/// `keep` is the application's decision, or ONCEFLIGHT_HTTP_USUAL. `head` has the header lines in
+/// HTTP/1.1 format. Do not send an Onceflight-Keep header to the client. If the body is too large
+/// to store, pass SIZE_MAX as `body_len`: `body` is then not read, and later callers learn only
+/// that the request was executed.
+///
+/// @retval ONCEFLIGHT_E_INVALID An argument or a header is invalid, so the response was not stored.
+/// onceflight_last_error names it.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_settle(
     table: *const onceflight_table,
@@ -126,8 +129,8 @@ pub unsafe extern "C" fn onceflight_http_settle(
     unsafe { onceflight_http_settle_answer(table, lead, http, null(), answer, null_mut()) }
 }
 
-/// onceflight_http_settle for a server that still has the request: some redirects and calls count by it, and a
-/// Set-Cookie is replayed to its client alone. request may be NULL.
+/// Like onceflight_http_settle, with the request, which may be NULL. The request is needed to
+/// classify some redirects and RPC responses, and to replay Set-Cookie only to the same client.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_settle_for(
     table: *const onceflight_table,
@@ -146,7 +149,8 @@ pub unsafe extern "C" fn onceflight_http_settle_for(
     unsafe { onceflight_http_settle_answer(table, lead, http, request, answer, null_mut()) }
 }
 
-/// onceflight_http_settle_for with all that a server may know of an answer. verdict may be NULL; it gets no record.
+/// Like onceflight_http_settle_for, with trailers and signals. `verdict` may be NULL, and its
+/// `record` is not set.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_settle_answer(
     table: *const onceflight_table,
@@ -181,9 +185,11 @@ pub unsafe extern "C" fn onceflight_http_settle_answer(
     })
 }
 
-/// Judges a response without settling anything, for programs that complete a request by SQL, in a transaction of
-/// their own: see onceflight_sql. The arguments are those of onceflight_http_settle_for. If head can't be read, the
-/// result is ONCEFLIGHT_E_INVALID, and the verdict counts anyway: its record says that the response wasn't kept.
+/// Classifies a response without settling a lead, for programs that use onceflight_sql. The
+/// arguments are those of onceflight_http_settle_for.
+///
+/// @retval ONCEFLIGHT_E_INVALID If `head` is malformed, `*verdict` still applies, and its record
+/// says that the response was not stored.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_judge(
     http: *const onceflight_http,
@@ -201,7 +207,7 @@ pub unsafe extern "C" fn onceflight_http_judge(
     unsafe { onceflight_http_judge_answer(http, request, &raw const answer, verdict) }
 }
 
-/// onceflight_http_judge with all that a server may know of an answer.
+/// Like onceflight_http_judge, with trailers and signals.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_judge_answer(
     http: *const onceflight_http,

@@ -6,50 +6,52 @@ use std::ptr::NonNull;
 use super::code::CallFailure;
 use crate::fingerprint::Fingerprint;
 
-/// What the record of an HTTP request is called; start from ONCEFLIGHT_HTTP_NAME_INIT.
+/// The identity of an HTTP request's record. Initialize it with ONCEFLIGHT_HTTP_NAME_INIT.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct onceflight_http_name {
-    /// sizeof(onceflight_http_name).
+    /// The size of this struct, which the initializer sets.
     pub struct_size: usize,
-    /// The length of key, in bytes.
+    /// The length of `key`.
     pub key_len: usize,
-    /// 1: two callers have sent the same key and payload, and each request is executed. Usually this is one
-    /// caller whose credentials have changed: log a warning.
+    /// 1 if another principal has sent the same key and payload, so that both requests are
+    /// executed. Log a warning, because this usually means that one client's credentials have
+    /// changed.
     pub is_from_another: u32,
-    /// 1: if a begin with fingerprint returns ONCEFLIGHT_E_MISMATCH, begin again with earlier_fingerprint. An
-    /// earlier version may have stored that one. A begin with http_name does so by itself.
+    /// 1 if an older release may have stored `earlier_fingerprint`. Retry with that after
+    /// ONCEFLIGHT_E_MISMATCH. A request with `http_name` does so automatically.
     pub has_earlier: u32,
-    /// What identifies the payload.
+    /// The fingerprint of the payload.
     pub fingerprint: [u8; 16],
-    /// See has_earlier.
+    /// See `has_earlier`.
     pub earlier_fingerprint: [u8; 16],
-    /// 32 hexadecimal digits for the caller, the method and the path, and then the client's key without quotes.
-    /// Programs that don't set http_name in their onceflight_request begin with it.
+    /// The key for programs that do not set `http_name`: 32 hexadecimal digits that identify the
+    /// principal, the method and the path, followed by the client's unquoted key.
     pub key: [u8; 288],
-    /// The length of name, in bytes.
+    /// The length of `name`.
     pub name_len: usize,
-    /// The record's name, as onceflight inspect and evict take it: the digits, the client's key, and the host. See also operation.
+    /// The record's name for `onceflight inspect` and `onceflight evict`: the digits, the client's
+    /// key and the host. See also `operation`.
     pub name: [u8; 544],
-    /// 1: it is the name of release 0.1. For the library.
+    /// Private: 1 if `name` is a legacy name.
     pub is_old: u32,
-    /// How many of former_scopes there are.
+    /// Private: the number of `former_scopes`.
     pub former_count: u32,
-    /// What release 0.1 may have written in place of those digits. For the library.
+    /// Private: the scopes that older releases may have used instead of the digits.
     pub former_scopes: [[u8; 16]; 2],
-    /// What its first builds may have stored in place of fingerprint. For the library.
+    /// Private: the fingerprint that the first release may have stored.
     pub first_fingerprint: [u8; 16],
-    /// The length of operation, in bytes. 0: the key belongs to its caller.
+    /// The length of `operation`. It is 0 unless the key is globally unique.
     pub operation_len: usize,
-    /// If the key is unique: the record's name, which has no caller in it.
+    /// The record's name for a globally unique key, which does not depend on the principal.
     pub operation: [u8; 544],
-    /// The length of marked_fingerprint, in bytes.
+    /// The length of `marked_fingerprint`.
     pub marked_len: usize,
-    /// If the key is unique: fingerprint, and who may read the response. For the library.
+    /// Private: for a globally unique key, the fingerprint and who may read the response.
     pub marked_fingerprint: [u8; 40],
-    /// The length of note, in bytes.
+    /// The length of `note`.
     pub note_len: usize,
-    /// The host, the path and a verified user, for onceflight_undecided after a crash. For the library.
+    /// Private: the host, the path and the verified user, for onceflight_undecided.
     pub note: [u8; 768],
 }
 

@@ -19,20 +19,20 @@ use crate::http::reply::Reply;
 use crate::http::request::{Recipient, cookies};
 use crate::http::rules::Rules;
 
-/// For onceflight_http_refuse: the body ended too early.
+/// A reason for a rejection: the request body was truncated.
 pub const ONCEFLIGHT_HTTP_INCOMPLETE: i32 = 400;
-/// For onceflight_http_refuse: a request with this unique key was executed, perhaps for another caller.
+/// A reason for a rejection: a request with this unique key was executed, possibly for another
+/// principal.
 pub const ONCEFLIGHT_HTTP_CARRIED_OUT: i32 = 409;
-/// For onceflight_http_refuse: the server doesn't know where the body ends.
+/// A reason for a rejection: the length of the body is unknown.
 pub const ONCEFLIGHT_HTTP_LENGTH_REQUIRED: i32 = 411;
-/// For onceflight_http_refuse: the execution has failed without a response, and nothing happened.
+/// A reason for a rejection: the execution failed without a response, and had no effect.
 pub const ONCEFLIGHT_HTTP_NOT_EXECUTED: i32 = 503;
-/// For onceflight_http_refuse: the execution has failed without a response, and may have had an effect.
+/// A reason for a rejection: the execution failed without a response, and may have taken effect.
 pub const ONCEFLIGHT_HTTP_NO_RESPONSE: i32 = 500;
 
-/// Makes the answer for a request whose begin returned the response kept. It is what the first client got,
-/// marked as a replay; or a refusal, if that wasn't kept. *response has the status. Its bytes are the header
-/// lines, an empty line and the body, as HTTP/1.1 sends them. Add Content-Length yourself.
+/// Builds the reply for a request whose begin returned the response `kept`. It is the original
+/// response, marked as a replay, or a rejection if that was not stored. Free `*response`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_replay(
     http: *const onceflight_http,
@@ -52,8 +52,8 @@ pub unsafe extern "C" fn onceflight_http_replay(
     }
 }
 
-/// onceflight_http_replay for a server that still has the request: the answer has a Set-Cookie only if the
-/// client has the cookies of the first one.
+/// Like onceflight_http_replay, with the request. Set-Cookie is replayed only if the client has the
+/// same cookies as the original one.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_replay_for(
     http: *const onceflight_http,
@@ -72,7 +72,7 @@ pub unsafe extern "C" fn onceflight_http_replay_for(
     }
 }
 
-/// onceflight_http_replay_for with a status and bytes that the program has read from its database.
+/// Like onceflight_http_replay_for, with a status and bytes from the program's own database.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_replay_stored(
     http: *const onceflight_http,
@@ -98,9 +98,9 @@ fn replay<'k>(rules: &Rules, request: &HttpRequest<'_>, kept: (i32, &'k [u8])) -
     rules.replay(&received.recipient, client, &parsed(received.method), kept)
 }
 
-/// Makes the answer for a request that wasn't executed, in the form that onceflight_http_replay describes.
-/// reason is the negative result of the begin, ONCEFLIGHT_BYPASS, or one of ONCEFLIGHT_HTTP_INCOMPLETE, _LENGTH_REQUIRED,
-/// _CARRIED_OUT, _NOT_EXECUTED and _NO_RESPONSE.
+/// Builds the reply for a request that was not executed. Free `*response`.
+///
+/// `reason` is the error that the begin returned, ONCEFLIGHT_BYPASS, or one of the reasons above.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_refuse(
     http: *const onceflight_http,
@@ -116,8 +116,8 @@ pub unsafe extern "C" fn onceflight_http_refuse(
     }
 }
 
-/// onceflight_http_refuse for a server that has the request: where its accept prefers HTML, as browsers do, the answer is a
-/// page for people. A call of gRPC is refused by its own status.
+/// Like onceflight_http_refuse, with the request. A client that prefers HTML receives an HTML page,
+/// and a gRPC client receives a gRPC status.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_refuse_for(
     http: *const onceflight_http,
@@ -160,8 +160,8 @@ fn problem(reason: i32) -> Result<Problem, CallFailure> {
     })
 }
 
-/// Returns the status that the first client gets. It differs from the given one only if the options have a
-/// first_status.
+/// Returns the status to send when a request is executed. It differs from `status` only if the
+/// option `first_status` is set.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_first_status(
     http: *const onceflight_http,

@@ -17,76 +17,77 @@ use crate::http::request::{ReceivedRequest, Recipient, key};
 use crate::http::rules::Rules;
 use crate::http::{Problem, Requirement};
 
-/// An HTTP request with its body; start from ONCEFLIGHT_HTTP_REQUEST_INIT. The library reads it only during
-/// the call.
+/// An HTTP request. Initialize it with ONCEFLIGHT_HTTP_REQUEST_INIT.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct onceflight_http_request {
-    /// sizeof(onceflight_http_request).
+    /// The size of this struct, which the initializer sets.
     pub struct_size: usize,
-    /// Such as "POST".
+    /// The method, such as "POST".
     pub method: *const c_char,
-    /// The header Idempotency-Key, or X-Idempotency-Key.
+    /// The Idempotency-Key or X-Idempotency-Key header.
     pub key: *const u8,
-    /// In bytes.
+    /// The length of `key`.
     pub key_len: usize,
-    /// Who calls. Only the same caller gets a kept response. Pass an identity that was verified, or the
-    /// header Authorization. Never pass what a client only claims.
+    /// Identifies the client. A response is replayed only to the same principal. Pass a verified
+    /// identity or the Authorization header, and never an unverified claim.
     pub principal: *const u8,
-    /// In bytes.
+    /// The length of `principal`.
     pub principal_len: usize,
     /// The path, without the query.
     pub path: *const u8,
-    /// In bytes.
+    /// The length of `path`.
     pub path_len: usize,
-    /// The part after the question mark. NULL: there is none.
+    /// The query without the question mark, or NULL.
     pub query: *const u8,
-    /// In bytes.
+    /// The length of `query`.
     pub query_len: usize,
-    /// The header Content-Type, or an empty one: the payload is the body, and counts by what it means. NULL:
-    /// the payload counts by its bytes.
+    /// The Content-Type header, or an empty string if there is none. The payload is then normalized
+    /// for its type. With NULL, the payload is compared byte by byte.
     pub content_type: *const u8,
-    /// In bytes.
+    /// The length of `content_type`.
     pub content_type_len: usize,
-    /// What tells payloads apart: the body, or those parts of it that matter.
+    /// The data to fingerprint: the body, or its relevant parts.
     pub payload: *const u8,
-    /// In bytes.
+    /// The length of `payload`.
     pub payload_len: usize,
-    /// The body's length, in bytes.
+    /// The length of the whole body.
     pub body_len: usize,
-    /// The header X-Forwarded-Host, if there is one, or Host, or an empty one. NULL: hosts aren't told apart, and records are named as with old_names.
+    /// X-Forwarded-Host if present, or else Host, or else an empty string. With NULL, hosts are not
+    /// distinguished, and records are named as with `old_names`.
     pub host: *const u8,
-    /// In bytes.
+    /// The length of `host`.
     pub host_len: usize,
-    /// "http" or "https", as the client wrote it: X-Forwarded-Proto, if there is one. NULL: it isn't known.
+    /// "http" or "https" as the client sees it, from X-Forwarded-Proto if present. NULL if unknown.
     pub scheme: *const c_char,
-    /// The header Cookie. A Set-Cookie is replayed only to the client that has the same cookies. NULL: none.
+    /// The Cookie header, or NULL. Set-Cookie is replayed only to a client with the same cookies.
     pub cookie: *const u8,
-    /// In bytes.
+    /// The length of `cookie`.
     pub cookie_len: usize,
-    /// The header Content-Encoding. NULL: there is none.
+    /// The Content-Encoding header, or NULL.
     pub content_encoding: *const u8,
-    /// In bytes.
+    /// The length of `content_encoding`.
     pub content_encoding_len: usize,
-    /// Who calls, as this server has said it with builds up to commit 0fa65cf, if that differs. NULL: the principal.
+    /// The principal that this server passed when it used legacy names (see `old_names`), or NULL
+    /// if that was the same as `principal`.
     pub former_principal: *const u8,
-    /// In bytes.
+    /// The length of `former_principal`.
     pub former_principal_len: usize,
-    /// 1: the path's percent-encoding was undone.
+    /// 1 if the path has been percent-decoded.
     pub path_is_decoded: u32,
-    /// The header Accept: where it prefers HTML, a refusal is a page for people. NULL: there is none.
+    /// The Accept header, or NULL. If it prefers HTML, a rejection is an HTML page.
     pub accept: *const u8,
-    /// In bytes.
+    /// The length of `accept`.
     pub accept_len: usize,
-    /// The header Origin: a replay has no Access-Control- headers that were meant for another one. NULL: there is none.
+    /// The Origin header, or NULL. A replay omits CORS headers that were meant for another origin.
     pub origin: *const u8,
-    /// In bytes.
+    /// The length of `origin`.
     pub origin_len: usize,
-    /// 1: it has the header Onceflight-Attempt, so a onceflight proxy sent it. Then answers tell the proxy what became of
-    /// the key.
+    /// 1 if the request has the Onceflight-Attempt header, which the onceflight proxy adds. Replies
+    /// then tell the proxy what happened to the key.
     pub is_from_proxy: u64,
-    /// 1: the server has verified the user in principal. If two verified users send the same unique key, both requests are
-    /// executed.
+    /// 1 if the server has authenticated `principal`. If two verified users send the same unique
+    /// key, both requests are executed.
     pub is_verified: u64,
 }
 
@@ -100,13 +101,15 @@ unsafe impl Versioned for onceflight_http_name {
     const FIRST: usize = std::mem::offset_of!(Self, name_len);
 }
 
-/// Decides whether to read the body of a request. ONCEFLIGHT_OK: read it, and call onceflight_http_identify.
-/// ONCEFLIGHT_BYPASS: the request needs no key; execute it as it is. ONCEFLIGHT_REFUSED: *response is the
-/// answer, in the form that onceflight_http_replay describes.
+/// Validates a request's headers before its body is read.
 ///
-/// requirement is ONCEFLIGHT_HTTP_USUAL, _OFF, _OPTIONAL or _REQUIRED. key is the header Idempotency-Key,
-/// with commas between several; NULL: there is none. content_length is that header; NULL or empty: there is
-/// none.
+/// `requirement` is one of the requirements above, or ONCEFLIGHT_HTTP_USUAL. `key` is the
+/// Idempotency-Key header, with commas between several values, or NULL. `content_length` is that
+/// header, or NULL or empty.
+///
+/// @retval ONCEFLIGHT_OK Read the body and call onceflight_http_identify.
+/// @retval ONCEFLIGHT_BYPASS The request needs no key. Execute it normally.
+/// @retval ONCEFLIGHT_REFUSED Send the reply in `*response`, and free it.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_check(
     http: *const onceflight_http,
@@ -126,8 +129,10 @@ pub unsafe extern "C" fn onceflight_http_check(
     }
 }
 
-/// onceflight_http_check for a server that has the request: where its accept prefers HTML, as browsers do, a refusal
-/// is a page for people. A call of gRPC needs no key, unless requirement says so. The payload isn't read.
+/// Like onceflight_http_check, with the whole request, whose payload is not read.
+///
+/// A client that prefers HTML is rejected with an HTML page. A gRPC call needs no key, unless
+/// `requirement` says so.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_check_for(
     http: *const onceflight_http,
@@ -171,8 +176,9 @@ pub unsafe extern "C" fn onceflight_http_check_for(
     }
 }
 
-/// Returns what the record of a request is called: begin with http_name = name. ONCEFLIGHT_REFUSED: as with
-/// onceflight_http_check.
+/// Computes the identity of a request's record, for the `http_name` of an onceflight_request.
+///
+/// @retval ONCEFLIGHT_REFUSED Send the reply in `*response`, and free it.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_identify(
     http: *const onceflight_http,

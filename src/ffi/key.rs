@@ -6,13 +6,13 @@ use super::code::{CallFailure, ONCEFLIGHT_OK, entry};
 use super::out::Out;
 use crate::fingerprint::{Fingerprint, RequestKey};
 
-/// Bytes that belong to the caller.
+/// Borrowed bytes.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct onceflight_slice {
-    /// May be NULL if len is 0.
+    /// The bytes. This may be NULL if `len` is 0.
     pub data: *const u8,
-    /// In bytes.
+    /// The length of `data`.
     pub len: usize,
 }
 
@@ -87,12 +87,16 @@ unsafe fn read_secret(secret: *const u8) -> Option<[u8; 16]> {
     unsafe { secret.cast::<[u8; 16]>().as_ref() }.copied()
 }
 
-/// Makes a key of 16 bytes from an HTTP request: its method, its URL, the headers that matter, and its body.
-/// Each header is one slice with the whole line, "Name: value". Upper and lower case in names don't matter,
-/// nor does the order of different names. secret has 16 bytes. NULL: one that is drawn at random for this
-/// process. That is right for a table in memory; over a store, pass a secret of your own. key has 16 bytes,
-/// which are 0 if the call fails. ONCEFLIGHT_E_INVALID: a line has no colon, a name with characters that RFC 9110 doesn't allow
-/// (such as a space before the colon), or a value with CR, LF or NUL.
+/// Derives a 16-byte key from an HTTP request's method, URL, relevant headers and body.
+///
+/// Each header is one slice, "Name: value". The case of names is ignored, and so is the order of
+/// headers with different names. `key` is zeroed on failure.
+///
+/// `secret` has 16 bytes. NULL selects a random secret for this process, which suits an in-memory
+/// table. With a store, pass the same secret in every process.
+///
+/// @retval ONCEFLIGHT_E_INVALID A header has no colon, a name that RFC 9110 forbids (such as one
+/// with a trailing space), or a value with CR, LF or NUL.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_request_key(
     method: *const c_char,
@@ -131,9 +135,10 @@ pub unsafe extern "C" fn onceflight_request_key(
     })
 }
 
-/// Makes a fingerprint of 16 bytes from the fields of a payload. Each field counts with its length, so "ab",
-/// "c" differs from "a", "bc". secret has 16 bytes. NULL: a fixed one, which is the same in all processes.
-/// fingerprint has 16 bytes, which are 0 if the call fails.
+/// Derives a 16-byte fingerprint from the fields of a payload.
+///
+/// Field boundaries matter, so "ab", "c" differs from "a", "bc". `secret` has 16 bytes, and NULL
+/// selects a fixed secret that is the same in all processes. `fingerprint` is zeroed on failure.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_fingerprint(
     fields: *const onceflight_slice,

@@ -11,18 +11,19 @@ use super::settle::limited_bytes;
 use super::table::{onceflight_lead, onceflight_table, table_ref, with_backend};
 use crate::response::Response;
 
-/// What onceflight_lead_details tells of a lead; start from ONCEFLIGHT_LEAD_INFO_INIT.
+/// The result of onceflight_lead_details. Initialize it with ONCEFLIGHT_LEAD_INFO_INIT.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct onceflight_lead_info {
-    /// sizeof(onceflight_lead_info).
+    /// The size of this struct, which the initializer sets.
     pub struct_size: usize,
-    /// Grows with every leader of a key, so another system can refuse a leader that is late. Ask before the work
-    /// begins: in memory, a leader gets 1 once another may have taken over.
+    /// A fencing token. It increases with every leader of a key, so another system can reject a
+    /// superseded leader. Read it before the work starts: in memory, it is 1 once another leader
+    /// may have taken over.
     pub fence: u64,
-    /// 1 for the first leader of a flight, and one more for each that takes over.
+    /// 1 for the first leader of a flight, and one more for each successor.
     pub attempt: u32,
-    /// What an earlier leader left by onceflight_checkpoint, to be freed. NULL: nothing.
+    /// What a previous leader saved with onceflight_checkpoint, or NULL. Free it.
     pub checkpoint: *mut onceflight_response,
 }
 
@@ -31,7 +32,7 @@ unsafe impl Versioned for onceflight_lead_info {
     const FIRST: usize = size_of::<Self>();
 }
 
-/// Returns the fence, the attempt and the checkpoint of a lead that isn't settled.
+/// Returns the fence, the attempt number and the checkpoint of an unsettled lead.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_lead_details(
     table: *const onceflight_table,
@@ -49,8 +50,8 @@ pub unsafe extern "C" fn onceflight_lead_details(
     })
 }
 
-/// Returns how many callers of this process wait for the outcome of a lead. 0 if the lead is over, and for
-/// NULL.
+/// Returns the number of callers in this process that wait for a lead. Returns 0 if the lead has
+/// ended or `table` is NULL.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_followers(
     table: *const onceflight_table,
@@ -67,7 +68,8 @@ pub unsafe extern "C" fn onceflight_followers(
     followers
 }
 
-/// Renews a lease, so that it ends lease_ms from now. ONCEFLIGHT_DEFAULT: the length that it had at first.
+/// Extends a lease so that it expires `lease_ms` from now. ONCEFLIGHT_DEFAULT selects the lease's
+/// original length.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_renew(
     table: *const onceflight_table,
@@ -82,7 +84,8 @@ pub unsafe extern "C" fn onceflight_renew(
     unsafe { with_backend(table, |backend| backend.renew(lead, lease)) }
 }
 
-/// Stores bytes for the next leader, should this one be lost. They replace earlier ones, and are copied.
+/// Saves progress for the next leader, in case this one is lost. The bytes are copied, and replace
+/// any previous checkpoint.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_checkpoint(
     table: *const onceflight_table,
@@ -100,9 +103,10 @@ pub unsafe extern "C" fn onceflight_checkpoint(
     })
 }
 
-/// Says what went wrong, as UTF-8 text. It is stored when the lead is settled, in whatever way. The next
-/// attempt gets it by onceflight_last_failure, and operators by onceflight inspect. The first 4096 bytes are
-/// kept. A table in memory keeps it only if the lead is abandoned.
+/// Sets a failure message in UTF-8, which is stored when the lead is settled.
+///
+/// The next attempt reads it with onceflight_last_failure, and operators with `onceflight inspect`.
+/// It is truncated to 4096 bytes. An in-memory table retains it only if the lead is abandoned.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_set_failure(
     table: *const onceflight_table,
@@ -120,8 +124,8 @@ pub unsafe extern "C" fn onceflight_set_failure(
     })
 }
 
-/// Returns what the last attempt said by onceflight_set_failure. *text is a response with the text as its
-/// bytes, to be freed; or NULL. Over a store this call asks the store.
+/// Returns the failure message of the previous attempt as the body of `*text`, or NULL. Free the
+/// response. If the table has a store, this call queries it.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_last_failure(
     table: *const onceflight_table,

@@ -20,7 +20,7 @@ use crate::response::Response;
 use crate::table::internal::Arrived;
 use crate::table::many::firsts;
 
-/// Many requests that are claimed and completed together. One thread at a time may use it.
+/// Requests that are begun and completed together. A batch may be used by one thread at a time.
 pub struct onceflight_batch {
     source: Box<dyn Batch>,
     /// For each request, the place of the first one with its key and fingerprint.
@@ -41,8 +41,8 @@ enum KeyState {
     Failed(CallFailure),
 }
 
-/// Makes a batch of count requests. Then call onceflight_batch_next, do the work for the requests that it names, and call
-/// onceflight_batch_complete, until next returns ONCEFLIGHT_OK. Requests with the same key and fingerprint count as one.
+/// Creates a batch from an array of `count` requests. Requests with the same key and fingerprint
+/// count as one.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_batch_new(
     table: *const onceflight_table,
@@ -70,12 +70,15 @@ pub unsafe extern "C" fn onceflight_batch_new(
     })
 }
 
-/// Goes on until there is work, or all requests have an outcome. It waits for other callers for timeout_ms at most; each request also has
-/// its own timeout. First it abandons the leads of the last call that aren't settled, so it never waits while it leads. places has room for
-/// as many numbers as the batch has requests.
+/// Waits until some requests need work, or all have an outcome.
 ///
-/// ONCEFLIGHT_LEAD: do the work for *count requests. places has their indexes, counted from 0. ONCEFLIGHT_OK: all have an outcome.
-/// ONCEFLIGHT_PENDING: it still waits for the request `places[0]`; call again.
+/// `timeout_ms` limits this call, and each request also has its own timeout. Unsettled leads from
+/// the previous call are abandoned first, so a batch never waits while it leads. `places` must have
+/// one element for each request of the batch.
+///
+/// @retval ONCEFLIGHT_LEAD Do the work for `*count` requests, whose indexes are in `places`.
+/// @retval ONCEFLIGHT_OK All requests have an outcome.
+/// @retval ONCEFLIGHT_PENDING The batch is still waiting for request `places[0]`. Call again.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_batch_next(
     batch: *mut onceflight_batch,
@@ -100,12 +103,16 @@ pub unsafe extern "C" fn onceflight_batch_next(
     })
 }
 
-/// Completes count requests that the last onceflight_batch_next has named: each place with the status and the result at its index. statuses may be NULL,
-/// for 0. The bytes are copied.
+/// Completes `count` of the requests that onceflight_batch_next last returned.
 ///
-/// Returns the first error that onceflight_complete would for one of them; the others are completed. After ONCEFLIGHT_E_TOO_LARGE and
-/// ONCEFLIGHT_E_STORE you may go on: the batch remembers that the work was done. ONCEFLIGHT_E_INVALID: a place needs no work, or is there
-/// twice, and none was completed.
+/// Request `places[i]` is completed with `statuses[i]` and `results[i]`. `statuses` may be NULL,
+/// for all zeros. The bytes are copied.
+///
+/// If some requests fail, the others are still completed, and the first error is returned. After
+/// ONCEFLIGHT_E_TOO_LARGE or ONCEFLIGHT_E_STORE you may continue, because the batch records that
+/// the work was done.
+///
+/// @retval ONCEFLIGHT_E_INVALID An index is repeated or needs no work. Nothing was completed.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_batch_complete(
     batch: *mut onceflight_batch,
@@ -141,11 +148,17 @@ pub unsafe extern "C" fn onceflight_batch_complete(
     })
 }
 
-/// Returns what has become of one request: an error as from onceflight_begin or onceflight_complete, or one of these.
+/// Returns the outcome of the request at index `place`, which may be any error of onceflight_begin
+/// or onceflight_complete.
 ///
-/// ONCEFLIGHT_OK: you have completed it with *response. ONCEFLIGHT_SHARED, ONCEFLIGHT_REPLAYED: another caller has. Free the response.
-/// ONCEFLIGHT_LEAD: it needs the work. *lead is for a fence or a checkpoint, or to settle it in another way. ONCEFLIGHT_BYPASS: it needs the
-/// work, and has no lead. ONCEFLIGHT_PENDING: it has no outcome yet. ONCEFLIGHT_E_CANCELLED may also mean that you gave no result for it.
+/// @retval ONCEFLIGHT_OK You completed the request with `*response`. Free it.
+/// @retval ONCEFLIGHT_SHARED Another caller completed it with `*response`. Free it.
+/// @retval ONCEFLIGHT_REPLAYED `*response` was cached. Free it.
+/// @retval ONCEFLIGHT_LEAD It needs work. Use `*lead` for a fence or a checkpoint, or to settle the
+/// request in another way.
+/// @retval ONCEFLIGHT_BYPASS It needs work, and has no lead.
+/// @retval ONCEFLIGHT_PENDING It has no outcome yet.
+/// @retval ONCEFLIGHT_E_CANCELLED Its leader cancelled, or you provided no result for it.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_batch_outcome(
     batch: *const onceflight_batch,
@@ -185,7 +198,7 @@ pub unsafe extern "C" fn onceflight_batch_outcome(
     })
 }
 
-/// Abandons the leads of a batch that aren't settled, and frees it.
+/// Abandons a batch's unsettled leads, and frees it.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_batch_free(batch: *mut onceflight_batch) {
     entry(|| {

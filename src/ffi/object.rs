@@ -62,9 +62,12 @@ pub unsafe extern "C" fn onceflight_complete_object_for(
     })
 }
 
-/// onceflight_abandon_with, whose response also has an object of this process, such as the exception that the work
-/// threw. The object, destroy and *followers are as in onceflight_complete_object; a plugin stays loaded only if
-/// there were followers. After an error the object is still yours. ONCEFLIGHT_E_INVALID: the table is over a store.
+/// Like onceflight_abandon_with, but the response also carries an object, such as an exception.
+///
+/// `object`, `destroy` and `*followers` are as in onceflight_complete_object, except that a plugin
+/// stays loaded only if there were followers.
+///
+/// @retval ONCEFLIGHT_E_INVALID The table has a store.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_abandon_with_object(
     table: *const onceflight_table,
@@ -96,10 +99,14 @@ pub unsafe extern "C" fn onceflight_abandon_with_object(
     })
 }
 
-/// Keeps the plugin that has this address loaded until the process ends, also after its dlclose.
-/// onceflight_complete_object does that, too. Call this before the begin if a constructor of another plugin may wait for
-/// the object: while that plugin is being loaded, the loader answers nobody else. ONCEFLIGHT_E_UNSUPPORTED: the loader can't
-/// keep the plugin.
+/// Keeps the plugin that contains this address loaded until the process exits, even after
+/// `dlclose`.
+///
+/// onceflight_complete_object does this too. Call it before you begin if another plugin's
+/// constructor may wait for the object, because the dynamic loader is locked while that constructor
+/// runs.
+///
+/// @retval ONCEFLIGHT_E_UNSUPPORTED The loader cannot keep the plugin.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_keep_loaded(code: *const c_void) -> i32 {
     entry(|| keep_loaded(code).map(|()| ONCEFLIGHT_OK))

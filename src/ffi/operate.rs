@@ -16,9 +16,12 @@ use crate::idempotency::internal::StoreTable;
 use crate::response::Response;
 use crate::store::{Record, RecordKey, RecordState, Undecided};
 
-/// For operators: drops the record of a key, even one in progress. Its leader gets ONCEFLIGHT_E_STALE from then on, and the next caller
-/// leads. Returns 1 if there was a record, and else 0. scope: as onceflight_undecided tells it, or as it was set.
-/// ONCEFLIGHT_E_UNSUPPORTED: the table is in memory. Call onceflight_forget there.
+/// Removes a key's record, even if it is in progress. Returns 1 if there was one, and otherwise 0.
+///
+/// The current leader then receives ONCEFLIGHT_E_STALE, and the next caller leads. `scope` is the
+/// table's scope, or the decoded "scope" from onceflight_undecided.
+///
+/// @retval ONCEFLIGHT_E_UNSUPPORTED The table is in memory. Use onceflight_forget.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_evict(
     table: *const onceflight_table,
@@ -38,10 +41,16 @@ pub unsafe extern "C" fn onceflight_evict(
     })
 }
 
-/// For operators: tells of the record of a key, or of at most max records, in any order, if key is NULL. The bytes of *records are a JSON
-/// array, to be freed. Its objects have "scope" and "key" in hexadecimal digits, "state" ("in progress", "lost", "completed", "cancelled", or
-/// "unknown" if somebody has to decide), "attempt", "fence", and "failure", the text of onceflight_set_failure or null.
-/// ONCEFLIGHT_E_UNSUPPORTED: the table is in memory, or its store can't list records.
+/// Describes the record of a key or, if `key` is NULL, up to `max` records in no particular order.
+///
+/// The body of `*records` is a JSON array. Free the response. Each element has these members:
+///
+/// - "scope" and "key", in hexadecimal;
+/// - "state": "in progress", "lost", "completed", "cancelled", or "unknown" for a blocked key;
+/// - "attempt" and "fence";
+/// - "failure": the message from onceflight_set_failure, or null.
+///
+/// @retval ONCEFLIGHT_E_UNSUPPORTED The table is in memory, or its store cannot list records.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_inspect(
     table: *const onceflight_table,
@@ -66,7 +75,7 @@ pub unsafe extern "C" fn onceflight_inspect(
     }
 }
 
-/// For operators: tells of at most max records of a scope, as onceflight_inspect does of the table's own.
+/// Like onceflight_inspect without a key, for any scope.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_list_scope(
     table: *const onceflight_table,
@@ -84,8 +93,11 @@ pub unsafe extern "C" fn onceflight_list_scope(
     }
 }
 
-/// For operators: does onceflight_evict for all records of a scope. *count is how many. Keys that are begun meanwhile may stay. After
-/// ONCEFLIGHT_E_STORE, call it again. ONCEFLIGHT_E_UNSUPPORTED: the table is in memory, or its store can't list records.
+/// Evicts all records of a scope, and sets `*count` to their number. Keys that are begun during the
+/// call may remain.
+///
+/// @retval ONCEFLIGHT_E_STORE Some records may remain. Call again.
+/// @retval ONCEFLIGHT_E_UNSUPPORTED The table is in memory, or its store cannot list records.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_evict_scope(
     table: *const onceflight_table,
@@ -103,9 +115,11 @@ pub unsafe extern "C" fn onceflight_evict_scope(
     })
 }
 
-/// For operators: at most max keys that wait for a decision: an attempt may have taken effect, and with ONCEFLIGHT_HOLD nobody leads before
-/// somebody has looked. If the work wasn't done, call onceflight_evict. The bytes of *records are those of onceflight_inspect. "state" is
-/// "unknown", and "since" says for how many seconds, or null.
+/// Lists up to `max` keys that `at_most_once` has blocked because an attempt may have taken effect.
+/// If you find that the work was not done, call onceflight_evict.
+///
+/// `*records` is as in onceflight_inspect, without "fence". "since" is the number of seconds for
+/// which the key has been blocked, and "note" describes an HTTP request. Either may be null.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_undecided(
     table: *const onceflight_table,

@@ -10,22 +10,23 @@ use crate::platform::clock::{FOREVER, span};
 use crate::table::internal::TableConfig;
 use crate::{OnCancel, OnLeaseExpired};
 
-/// No limit in time.
+/// As a timeout, TTL or limit: no limit.
 pub const ONCEFLIGHT_FOREVER: u64 = u64::MAX;
-/// Leaves a value to its default: for a request that of its table, for a table that of the library.
+/// Selects the default: the table's value in a request, and the library's value in an option.
 pub const ONCEFLIGHT_DEFAULT: u64 = u64::MAX - 1;
 
-/// on_cancel: the first follower in line leads. This is the default.
+/// The first follower becomes the leader. This is the default for `on_cancel`.
 pub const ONCEFLIGHT_PROMOTE: u64 = 0;
-/// on_cancel: all followers get ONCEFLIGHT_E_CANCELLED.
+/// All followers receive ONCEFLIGHT_E_CANCELLED.
 pub const ONCEFLIGHT_FAIL_ALL: u64 = 1;
 
-/// on_lease_expired: the first follower in line leads, or else the next caller. This is the default.
+/// The first follower, or else the next caller, becomes the leader. This is the default for
+/// `on_lease_expired`.
 pub const ONCEFLIGHT_TAKE_OVER: u64 = 0;
-/// on_lease_expired: nobody leads, and all callers get ONCEFLIGHT_E_UNKNOWN.
+/// The key is blocked, and all callers receive ONCEFLIGHT_E_UNKNOWN.
 pub const ONCEFLIGHT_HOLD: u64 = 1;
 
-/// The options of a table. One thread at a time may use them. Free them once the table is made.
+/// The options of a table. They may be used by one thread at a time.
 #[derive(Clone, Default)]
 pub struct onceflight_options(BTreeMap<String, u64>, Box<[u8]>);
 
@@ -133,13 +134,13 @@ fn some_time(ms: u64) -> Result<Duration, CallFailure> {
     Ok(duration(ms))
 }
 
-/// Returns new options, which have their defaults. Never NULL.
+/// Creates options with default values. The result is never NULL.
 #[unsafe(no_mangle)]
 pub extern "C" fn onceflight_options_new() -> *mut onceflight_options {
     Box::into_raw(Box::default())
 }
 
-/// Frees options. Tables that were made from them keep their settings.
+/// Frees options. Tables that were created from them are not affected.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_free(options: *mut onceflight_options) {
     if !options.is_null() {
@@ -148,8 +149,8 @@ pub unsafe extern "C" fn onceflight_options_free(options: *mut onceflight_option
     }
 }
 
-/// Keeps equal keys apart in a store, such as those of two tenants: in two scopes they are two keys. At most 1024 bytes, which are
-/// copied. By default the scope is empty.
+/// Sets the namespace of the table's keys in its store, for example to separate tenants. The scope
+/// has at most 1024 bytes, which are copied. Default: empty.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_scope(
     options: *mut onceflight_options,
@@ -187,8 +188,8 @@ pub(super) unsafe fn set(options: *mut onceflight_options, name: &str, value: u6
     })
 }
 
-/// Sets the option of that name: "lease_ms" is what onceflight_options_set_lease_ms sets. For languages in
-/// which each function has to be declared.
+/// Sets an option by name, so that a language binding needs only one declaration. For example,
+/// "lease_ms" selects onceflight_options_set_lease_ms.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set(
     options: *mut onceflight_options,
@@ -203,8 +204,10 @@ pub unsafe extern "C" fn onceflight_options_set(
     })
 }
 
-/// How long a response is kept after its completion. Default: 0, so only callers that already wait get it;
-/// over a store 24 hours, and with at_most_once for good.
+/// Sets how long responses are cached.
+///
+/// Default: 0 in memory, so that only the followers receive a response. With a store it is 24
+/// hours, or unlimited with `at_most_once`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_completed_ttl_ms(
     options: *mut onceflight_options,
@@ -214,8 +217,9 @@ pub unsafe extern "C" fn onceflight_options_set_completed_ttl_ms(
     unsafe { set(options, "completed_ttl_ms", value) }
 }
 
-/// How long a leader may take before another caller may take over. Default: ONCEFLIGHT_FOREVER; over a store
-/// 30000.
+/// Sets how long a leader may take before another caller may take over.
+///
+/// Default: ONCEFLIGHT_FOREVER in memory, and 30 seconds with a store.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_lease_ms(
     options: *mut onceflight_options,
@@ -225,8 +229,8 @@ pub unsafe extern "C" fn onceflight_options_set_lease_ms(
     unsafe { set(options, "lease_ms", value) }
 }
 
-/// After how long a wait is logged, with its leader: see onceflight_log_next. Default: 30000. ONCEFLIGHT_FOREVER:
-/// never, and the table starts no thread for that.
+/// Sets after how long a wait is logged; see onceflight_log_next. With ONCEFLIGHT_FOREVER, the
+/// table starts no thread for this. Default: 30 seconds.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_log_wait_after_ms(
     options: *mut onceflight_options,
@@ -236,7 +240,9 @@ pub unsafe extern "C" fn onceflight_options_set_log_wait_after_ms(
     unsafe { set(options, "log_wait_after_ms", value) }
 }
 
-/// 1: leases are renewed while the process lives, or for max_lead_ms. Default: 0; over a store 1.
+/// If 1, renews leases while the process is alive, for up to `max_lead_ms`.
+///
+/// Default: 0 in memory, and 1 with a store.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_heartbeat(
     options: *mut onceflight_options,
@@ -246,7 +252,7 @@ pub unsafe extern "C" fn onceflight_options_set_heartbeat(
     unsafe { set(options, "heartbeat", value) }
 }
 
-/// How long a heartbeat renews the lease of a lead that isn't settled. Default: ONCEFLIGHT_FOREVER.
+/// Limits how long the heartbeat renews the lease of one lead. Default: ONCEFLIGHT_FOREVER.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_max_lead_ms(
     options: *mut onceflight_options,
@@ -256,7 +262,8 @@ pub unsafe extern "C" fn onceflight_options_set_max_lead_ms(
     unsafe { set(options, "max_lead_ms", value) }
 }
 
-/// How long an ONCEFLIGHT_LEAD may stay unread on a queue before the next follower gets it. Default: 5000.
+/// Sets how long a lead may stay unread in a queue before it passes to the next follower. Default:
+/// 5 seconds.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_offer_ms(
     options: *mut onceflight_options,
@@ -266,8 +273,8 @@ pub unsafe extern "C" fn onceflight_options_set_offer_ms(
     unsafe { set(options, "offer_ms", value) }
 }
 
-/// How long a store may be silent, also when it is opened. A settle is retried for as long. Default:
-/// 5000. No effect on a table in memory.
+/// Sets how long the store may take to respond, including when it is opened. Settling a lead is
+/// retried for the same time. Default: 5 seconds.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_store_timeout_ms(
     options: *mut onceflight_options,
@@ -277,8 +284,8 @@ pub unsafe extern "C" fn onceflight_options_set_store_timeout_ms(
     unsafe { set(options, "store_timeout_ms", value) }
 }
 
-/// How long onceflight_table_open waits for a store that is still starting. Default: as long as store_timeout_ms.
-/// No effect on a table in memory.
+/// Sets how long onceflight_table_open waits for a store that is starting. Default: the value of
+/// `store_timeout_ms`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_open_timeout_ms(
     options: *mut onceflight_options,
@@ -288,8 +295,10 @@ pub unsafe extern "C" fn onceflight_options_set_open_timeout_ms(
     unsafe { set(options, "open_timeout_ms", value) }
 }
 
-/// 1: onceflight_table_open succeeds though no server answers, and doesn't wait for one that is starting. Calls
-/// return ONCEFLIGHT_E_STORE until it answers. A wrong URL, or a server that refuses, is still an error. Default: 0.
+/// If 1, onceflight_table_open succeeds without waiting, even if the server is unavailable.
+///
+/// Calls return ONCEFLIGHT_E_STORE until the server responds. An invalid URL, or a server that
+/// rejects the client, is still an error. Default: 0.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_open_late(
     options: *mut onceflight_options,
@@ -299,7 +308,7 @@ pub unsafe extern "C" fn onceflight_options_set_open_late(
     unsafe { set(options, "open_late", value) }
 }
 
-/// How many keys may be in flight at once. Default: 1048576.
+/// Limits the number of keys in flight. Default: 1048576.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_max_in_flight(
     options: *mut onceflight_options,
@@ -309,7 +318,7 @@ pub unsafe extern "C" fn onceflight_options_set_max_in_flight(
     unsafe { set(options, "max_in_flight", value) }
 }
 
-/// How many followers a key may have at once. Default: 16384.
+/// Limits the number of followers per key. Default: 16384.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_max_waiters(
     options: *mut onceflight_options,
@@ -319,8 +328,8 @@ pub unsafe extern "C" fn onceflight_options_set_max_waiters(
     unsafe { set(options, "max_waiters", value) }
 }
 
-/// How many responses are kept. To make room, one that would expire soon goes. Default: 1048576. No
-/// effect over a store.
+/// Limits the number of responses that an in-memory table caches. A full table evicts a response
+/// that would expire soon. Default: 1048576.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_max_completed(
     options: *mut onceflight_options,
@@ -330,7 +339,8 @@ pub unsafe extern "C" fn onceflight_options_set_max_completed(
     unsafe { set(options, "max_completed", value) }
 }
 
-/// The size of all responses that are kept, with their keys. Default: 268435456. No effect over a store.
+/// Limits the total size of an in-memory table's cached responses, including their keys and
+/// fingerprints. Default: 256 MiB.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_max_completed_bytes(
     options: *mut onceflight_options,
@@ -340,7 +350,7 @@ pub unsafe extern "C" fn onceflight_options_set_max_completed_bytes(
     unsafe { set(options, "max_completed_bytes", value) }
 }
 
-/// The length of the longest key. Default: 65536.
+/// Limits the length of a key or a fingerprint. Default: 64 KiB.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_max_key_len(
     options: *mut onceflight_options,
@@ -363,7 +373,7 @@ pub unsafe extern "C" fn onceflight_options_set_max_response_len(
     unsafe { set(options, "max_response_len", value) }
 }
 
-/// What the followers get when their leader cancels: ONCEFLIGHT_PROMOTE or ONCEFLIGHT_FAIL_ALL.
+/// Chooses what happens when a leader cancels: ONCEFLIGHT_PROMOTE or ONCEFLIGHT_FAIL_ALL.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_on_cancel(
     options: *mut onceflight_options,
@@ -373,7 +383,8 @@ pub unsafe extern "C" fn onceflight_options_set_on_cancel(
     unsafe { set(options, "on_cancel", value) }
 }
 
-/// Who leads after a leader that abandoned, or whose lease has ended: ONCEFLIGHT_TAKE_OVER or ONCEFLIGHT_HOLD.
+/// Chooses what happens when a leader abandons its key or its lease expires: ONCEFLIGHT_TAKE_OVER
+/// or ONCEFLIGHT_HOLD.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_on_lease_expired(
     options: *mut onceflight_options,
@@ -383,10 +394,14 @@ pub unsafe extern "C" fn onceflight_options_set_on_lease_expired(
     unsafe { set(options, "on_lease_expired", value) }
 }
 
-/// 1: work that may have happened is never repeated, as money wants it. After a leader was lost, callers get
-/// ONCEFLIGHT_E_UNKNOWN until somebody has decided: the leader completes after all, a request with
-/// ONCEFLIGHT_RECOVER does, or the key is evicted (in memory: forgotten). Such a key has no ttl. Over a store,
-/// responses are kept for good, unless completed_ttl_ms is set. This is another name for on_lease_expired with ONCEFLIGHT_HOLD.
+/// If 1, never repeats work that may have taken effect, such as a payment.
+///
+/// After a leader is lost, the key is blocked without a TTL, and callers receive
+/// ONCEFLIGHT_E_UNKNOWN. The key is unblocked when that leader or a request with ONCEFLIGHT_RECOVER
+/// completes it, or by onceflight_evict (in memory, onceflight_forget).
+///
+/// An in-memory table remembers a success only for `completed_ttl_ms`, so set that too. This option
+/// is the same as setting `on_lease_expired` to ONCEFLIGHT_HOLD.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_at_most_once(
     options: *mut onceflight_options,

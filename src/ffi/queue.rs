@@ -37,9 +37,7 @@ use crate::platform::timer::{AlarmKind, Timer};
 use crate::response::Response;
 use crate::table::internal::{Arrived, Waker};
 
-/// Receives the outcomes of calls that don't block, from any number of tables. You may call its functions
-/// from any thread. Only onceflight_queue_free has to wait until all other calls have returned or are
-/// blocked.
+/// Delivers the outcomes of non-blocking calls on any number of tables. It is thread-safe.
 pub struct onceflight_queue(Arc<CompletionQueue>);
 
 pub(super) struct CompletionQueue {
@@ -261,7 +259,7 @@ pub(super) unsafe fn share(
     Ok(Arc::clone(&queue.0))
 }
 
-/// Makes a queue.
+/// Creates a queue that has a file descriptor.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_queue_new(queue: *mut *mut onceflight_queue) -> i32 {
     // SAFETY: the same contract.
@@ -285,7 +283,7 @@ pub unsafe extern "C" fn onceflight_queue_new(queue: *mut *mut onceflight_queue)
     }
 }
 
-/// Makes a queue for threads alone: it has no file descriptor, so there can be as many as threads.
+/// Creates a queue without a file descriptor, which is cheap enough to have one per thread.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_queue_new_blocking(queue: *mut *mut onceflight_queue) -> i32 {
     // SAFETY: the same contract.
@@ -314,9 +312,11 @@ unsafe fn make(
     })
 }
 
-/// Returns a file descriptor that is readable while an event waits: for poll, epoll, libuv and the like. If
-/// your event loop reads from it, call onceflight_queue_next afterwards until that returns
-/// ONCEFLIGHT_E_TIMEOUT. Don't close it: onceflight_queue_free does. -1 for NULL, and for a queue without one.
+/// Returns a file descriptor that is readable while the queue has an event, for poll, epoll or
+/// libuv. Returns -1 if the queue has none or is NULL.
+///
+/// Do not close the descriptor. If your event loop reads from it, call onceflight_queue_next
+/// afterwards until it returns ONCEFLIGHT_E_TIMEOUT.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_queue_fd(queue: *const onceflight_queue) -> std::ffi::c_int {
     // SAFETY: NULL, or a queue that the caller hasn't freed.
@@ -324,9 +324,11 @@ pub unsafe extern "C" fn onceflight_queue_fd(queue: *const onceflight_queue) -> 
     queue.and_then(|queue| queue.0.pipe.as_ref()).map_or(-1, |(reader, _)| reader.as_raw_fd())
 }
 
-/// Takes the next event, and waits for it for timeout_ms at most (0: not at all; ONCEFLIGHT_FOREVER).
-/// ONCEFLIGHT_OK: *event is filled in. If its outcome is an error, onceflight_last_error has the detail.
-/// ONCEFLIGHT_E_TIMEOUT: no event came.
+/// Takes the next event, waiting up to `timeout_ms`, which may be 0 or ONCEFLIGHT_FOREVER.
+///
+/// @retval ONCEFLIGHT_OK `*event` is set. If its outcome is an error, onceflight_last_error has the
+/// message.
+/// @retval ONCEFLIGHT_E_TIMEOUT No event arrived in time.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_queue_next(
     queue: *const onceflight_queue,
@@ -342,8 +344,9 @@ pub unsafe extern "C" fn onceflight_queue_next(
     })
 }
 
-/// Ends the waits with that tag: no event with it will come. ONCEFLIGHT_E_INVALID: there is no such wait,
-/// maybe because its event was taken already.
+/// Cancels the waits with this tag, so that no event is delivered for them.
+///
+/// @retval ONCEFLIGHT_E_INVALID There is no such wait. Its event may have been taken already.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_queue_leave(queue: *const onceflight_queue, tag: u64) -> i32 {
     entry(|| {
@@ -380,8 +383,11 @@ pub unsafe extern "C" fn onceflight_queue_leave(queue: *const onceflight_queue, 
     })
 }
 
-/// Ends the queue's waits, frees its unread responses, passes its unread leads on to the next followers, and
-/// frees the queue. Blocked calls of onceflight_queue_next return ONCEFLIGHT_E_CLOSED.
+/// Frees a queue. Its waits are cancelled, its unread responses are freed, and its unread leads
+/// pass to the next followers.
+///
+/// Every other call on the queue must have returned or be blocked. Blocked calls return
+/// ONCEFLIGHT_E_CLOSED.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_queue_free(queue: *mut onceflight_queue) {
     entry(|| {
@@ -408,13 +414,16 @@ pub unsafe extern "C" fn onceflight_queue_free(queue: *mut onceflight_queue) {
     });
 }
 
-/// onceflight_begin_request that never blocks. ONCEFLIGHT_PENDING: the outcome will arrive on the queue, as
-/// an event with that tag. If timeout_ms passes while somebody else leads, the event's outcome is
-/// ONCEFLIGHT_E_TIMEOUT. A store that is slow to answer may take up to two seconds more.
+/// Like onceflight_begin_request, but never blocks.
 ///
-/// An ONCEFLIGHT_LEAD that arrives is an offer: it passes on to the next follower if it isn't read for the
-/// table's offer_ms, or if the queue is freed. Over a store the result is always ONCEFLIGHT_PENDING or an
-/// error, since this thread doesn't ask the store.
+/// A lead that is delivered through the queue is only an offer. It passes to the next follower if
+/// it stays unread for `offer_ms`, or if the queue is freed.
+///
+/// If the request's timeout expires while another caller leads, the event's outcome is
+/// ONCEFLIGHT_E_TIMEOUT. A slow store may delay that event by up to two seconds.
+///
+/// @retval ONCEFLIGHT_PENDING The outcome will arrive on the queue, as an event with `tag`. With a
+/// store, every successful call returns this.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_begin_async(
     table: *const onceflight_table,
@@ -435,7 +444,7 @@ pub unsafe extern "C" fn onceflight_begin_async(
     })
 }
 
-/// onceflight_begin_async without a struct: for a key, with the table's lease and ttl.
+/// Like onceflight_begin_async, for a plain key with the table's options.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_begin_queued(
     table: *const onceflight_table,
@@ -458,9 +467,11 @@ pub unsafe extern "C" fn onceflight_begin_queued(
     })
 }
 
-/// onceflight_queue_next without a struct. Each of the last four parameters may be NULL. Without response, the response
-/// is freed. Pass lead if any caller began on this queue. Otherwise nobody can settle a lead that arrives, and others
-/// wait until its lease ends, which is never by default.
+/// Like onceflight_queue_next, with one out-parameter per field. Each of them may be NULL.
+///
+/// If `response` is NULL, the response is freed. Pass `lead` if any request was begun on this
+/// queue. Otherwise a lead that arrives can never be settled, and by default its followers wait
+/// forever.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_queue_take(
     queue: *const onceflight_queue,

@@ -4,19 +4,20 @@ use super::request::Versioned;
 use super::response::onceflight_response;
 use super::table::onceflight_lead;
 
-/// An outcome that has arrived on a queue; start from ONCEFLIGHT_EVENT_INIT.
+/// An outcome from a queue. Initialize it with ONCEFLIGHT_EVENT_INIT.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct onceflight_event {
-    /// sizeof(onceflight_event).
+    /// The size of this struct, which the initializer sets.
     pub struct_size: usize,
-    /// The tag that the call was given.
+    /// The tag that was passed to the call.
     pub tag: u64,
-    /// What the call would have returned if it had waited.
+    /// The result code that the blocking form of the call would have returned.
     pub outcome: i32,
-    /// The lead, if the outcome is ONCEFLIGHT_LEAD; else 0.
+    /// The lead if the outcome is ONCEFLIGHT_LEAD, and otherwise 0.
     pub lead: onceflight_lead,
-    /// The response, to be freed, if the outcome is ONCEFLIGHT_SHARED or ONCEFLIGHT_REPLAYED; else NULL.
+    /// The response if the outcome is ONCEFLIGHT_SHARED or ONCEFLIGHT_REPLAYED, and otherwise NULL.
+    /// Free it.
     pub response: *mut onceflight_response,
 }
 

@@ -9,45 +9,45 @@ use super::options::{Lengths, ONCEFLIGHT_DEFAULT, ONCEFLIGHT_FOREVER, duration};
 use crate::platform::clock::{FOREVER, span};
 use crate::table::internal::{Staleness, TableConfig};
 
-/// The thread that begins will also settle the lead. Then the library finds waits that would never end.
+/// Promises that the calling thread will settle the lead, so that the library can detect deadlocks.
 pub const ONCEFLIGHT_SAME_THREAD: u32 = 1;
-/// This caller may lead although an earlier attempt may have taken effect.
+/// Lets this caller lead a key that `at_most_once` has blocked.
 pub const ONCEFLIGHT_RECOVER: u32 = 2;
-/// Has no effect. Programs that set it keep working.
+/// Has no effect. It is accepted for compatibility.
 pub const ONCEFLIGHT_IN_TURN: u32 = 4;
 /// After three consecutive refreshes of a stale response have failed, this caller receives the
 /// stale response instead of the lead, for a period that grows from 1 to 30 seconds. Only in-memory
 /// tables support this flag; others ignore it.
 pub const ONCEFLIGHT_BACK_OFF: u32 = 8;
 
-/// A request to begin; start from ONCEFLIGHT_REQUEST_INIT. The library reads it only during the call.
+/// A key, with options that apply to one call. Initialize it with ONCEFLIGHT_REQUEST_INIT.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct onceflight_request {
-    /// sizeof(onceflight_request).
+    /// The size of this struct, which the initializer sets.
     pub struct_size: usize,
-    /// Requests with the same key are the same request. May be NULL if key_len is 0.
+    /// Requests with equal keys are deduplicated.
     pub key: *const u8,
-    /// In bytes.
+    /// The length of `key`.
     pub key_len: usize,
-    /// Tells payloads apart: a key that is in use with another one is ONCEFLIGHT_E_MISMATCH. NULL: there is
-    /// none.
+    /// Identifies the payload, or is NULL. Reusing a key with another fingerprint fails with
+    /// ONCEFLIGHT_E_MISMATCH.
     pub fingerprint: *const u8,
-    /// In bytes.
+    /// The length of `fingerprint`.
     pub fingerprint_len: usize,
-    /// How long to wait. 0: not at all. ONCEFLIGHT_FOREVER: as long as it takes.
+    /// How long to wait for the leader. It may be 0 or ONCEFLIGHT_FOREVER.
     pub timeout_ms: u64,
-    /// The lease, if this caller leads. ONCEFLIGHT_DEFAULT: the table's.
+    /// The lease if this caller leads, or ONCEFLIGHT_DEFAULT.
     pub lease_ms: u64,
-    /// How long the response is kept, if this caller leads. ONCEFLIGHT_DEFAULT: the table's.
+    /// The response's TTL if this caller leads, or ONCEFLIGHT_DEFAULT.
     pub ttl_ms: u64,
-    /// ONCEFLIGHT_SAME_THREAD | ONCEFLIGHT_RECOVER | ONCEFLIGHT_IN_TURN.
+    /// Any combination of ONCEFLIGHT_SAME_THREAD, ONCEFLIGHT_RECOVER and ONCEFLIGHT_BACK_OFF.
     pub flags: u32,
-    /// What onceflight_http_identify has written, in place of key and fingerprint. NULL: it is no HTTP request.
+    /// The result of onceflight_http_identify, which replaces `key` and `fingerprint`; or NULL.
     pub http_name: *const onceflight_http_name,
-    /// See onceflight_options_set_stale_for_ms. ONCEFLIGHT_DEFAULT: the table's.
+    /// Overrides onceflight_options_set_stale_for_ms, unless it is ONCEFLIGHT_DEFAULT.
     pub stale_for_ms: u64,
-    /// See onceflight_options_set_renew_before_ms. ONCEFLIGHT_DEFAULT: the table's.
+    /// Overrides onceflight_options_set_renew_before_ms, unless it is ONCEFLIGHT_DEFAULT.
     pub renew_before_ms: u64,
 }
 

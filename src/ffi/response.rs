@@ -6,8 +6,7 @@ use std::ptr::NonNull;
 
 use crate::response::{BlockHead, Response};
 
-/// The status and the bytes that a leader completed with. They never change. All holders share one copy, and
-/// each of them frees its own hold. A response outlives its table and its queue. Thread-safe.
+/// An immutable, reference-counted status and body. It is thread-safe, and may outlive its table.
 pub struct onceflight_response(#[allow(dead_code)] BlockHead); // only `borrow` reads it
 
 /// Turns one hold into a pointer for C.
@@ -25,14 +24,14 @@ pub(super) unsafe fn borrow(handle: *const onceflight_response) -> Option<Manual
     Some(ManuallyDrop::new(unsafe { Response::from_handle(head) }))
 }
 
-/// Returns the status that the leader gave. 0 for NULL.
+/// Returns the status that the leader set, or 0 for NULL.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_response_status(response: *const onceflight_response) -> i32 {
     // SAFETY: the same contract.
     unsafe { borrow(response) }.map_or(0, |response| response.status())
 }
 
-/// Returns the bytes. Never NULL. They are valid until this hold is freed.
+/// Returns the body, which is valid until this reference is freed. The result is never NULL.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_response_data(
     response: *const onceflight_response,
@@ -41,15 +40,15 @@ pub unsafe extern "C" fn onceflight_response_data(
     unsafe { borrow(response) }.map_or([0u8; 0].as_ptr(), |response| response.data().as_ptr())
 }
 
-/// Returns the number of bytes. 0 for NULL.
+/// Returns the length of the body, or 0 for NULL.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_response_len(response: *const onceflight_response) -> usize {
     // SAFETY: the same contract.
     unsafe { borrow(response) }.map_or(0, |response| response.data().len())
 }
 
-/// Returns the object that the leader settled with. It is valid until this hold is freed. NULL: the leader settled
-/// with bytes alone.
+/// Returns the response's object, or NULL if it has none. The object is valid until this reference
+/// is freed.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_response_object(
     response: *const onceflight_response,
@@ -59,7 +58,7 @@ pub unsafe extern "C" fn onceflight_response_object(
     object.map_or(std::ptr::null_mut(), |object| object.at)
 }
 
-/// Returns another hold on the same response, to be freed too. NULL for NULL.
+/// Returns another reference to the same response, which must be freed too. Returns NULL for NULL.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_response_retain(
     response: *const onceflight_response,
@@ -69,7 +68,7 @@ pub unsafe extern "C" fn onceflight_response_retain(
     held.map_or(std::ptr::null_mut(), |response| into_handle(Response::clone(&response)))
 }
 
-/// Frees this hold on a response.
+/// Frees one reference to a response.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_response_free(response: *mut onceflight_response) {
     // SAFETY: the same contract, and the caller gives this hold up. What destroys an object is a C function, so

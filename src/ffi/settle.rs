@@ -12,13 +12,16 @@ use super::table::{onceflight_lead, onceflight_table, table_ref, with_backend};
 use crate::response::Response;
 use crate::table::internal::Settle;
 
-/// Settles a lead with a response. All followers get it, and it is kept for the ttl of the request or the
-/// table. The bytes are copied.
+/// Settles a lead with a response. The followers receive it, and it is cached for the TTL.
 ///
-/// ONCEFLIGHT_E_TOO_LARGE: the lead isn't settled. Complete it with fewer bytes, or call
-/// onceflight_complete_unkept. Over a store the latter happens by itself if you abandon or decline the lead,
-/// or don't settle it within a minute. ONCEFLIGHT_E_STORE: the lead isn't settled. Complete it again, or
-/// abandon it: then this process goes on storing the response.
+/// The bytes are copied. The meaning of `status` is up to the program.
+///
+/// @retval ONCEFLIGHT_E_STALE Another leader has taken over, so the response was not shared.
+/// @retval ONCEFLIGHT_E_TOO_LARGE The lead is still unsettled. Complete it with fewer bytes, or
+/// call onceflight_complete_oversized. With a store, the work is recorded as done without a
+/// response if you abandon or decline the lead, or leave it unsettled for a minute.
+/// @retval ONCEFLIGHT_E_STORE The lead is still unsettled. Complete it again, or abandon it to make
+/// the library retry storing the response in the background.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_complete(
     table: *const onceflight_table,
@@ -31,7 +34,7 @@ pub unsafe extern "C" fn onceflight_complete(
     unsafe { onceflight_complete_for(table, lead, status, data, len, ONCEFLIGHT_DEFAULT) }
 }
 
-/// onceflight_complete with a ttl of its own. 0: only the followers get the response.
+/// Like onceflight_complete, with a TTL for this response. With 0, only the followers receive it.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_complete_for(
     table: *const onceflight_table,
@@ -49,8 +52,8 @@ pub unsafe extern "C" fn onceflight_complete_for(
     })
 }
 
-/// onceflight_complete that also returns how many callers of this process got the response. Over a store,
-/// *followers may lack callers that join during this call.
+/// Like onceflight_complete, and sets `*followers` to the number of callers in this process that
+/// received the response. With a store, callers that join during the call may not be counted.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_complete_counted(
     table: *const onceflight_table,
@@ -73,8 +76,9 @@ pub unsafe extern "C" fn onceflight_complete_counted(
     })
 }
 
-/// Settles the lead of an event with a response that names it: its status is INT32_MIN, and its 8 bytes are the lead as this
-/// machine writes it. For languages that keep the result themselves, in which each argument takes time.
+/// Completes the lead of an event with a response that identifies the lead, for bindings that hold
+/// the result themselves. The status is INT32_MIN, and the body is the 8 bytes of the lead in
+/// native byte order.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_complete_event(
     table: *const onceflight_table,
@@ -89,8 +93,8 @@ pub unsafe extern "C" fn onceflight_complete_event(
     unsafe { onceflight_complete(table, event.lead, i32::MIN, name.as_ptr(), name.len()) }
 }
 
-/// Settles a lead whose response is too large, or can't be written as bytes. All other callers get
-/// ONCEFLIGHT_E_NOT_KEPT for as long as a response would be kept, so nobody does the work again.
+/// Settles a lead whose work was done, but whose response is too large or cannot be serialized.
+/// Other callers receive ONCEFLIGHT_E_NOT_KEPT for the TTL, so that the work is not repeated.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_complete_unkept(
     table: *const onceflight_table,
@@ -123,8 +127,9 @@ pub unsafe extern "C" fn onceflight_complete_oversized(
     }
 }
 
-/// Settles a lead whose work had no effect. The first follower in line leads, or all followers get
-/// ONCEFLIGHT_E_CANCELLED, by the table's on_cancel.
+/// Settles a lead whose work failed without any effect.
+///
+/// The first follower becomes the leader, unless the table's `on_cancel` is ONCEFLIGHT_FAIL_ALL.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_cancel(
     table: *const onceflight_table,
@@ -134,9 +139,12 @@ pub unsafe extern "C" fn onceflight_cancel(
     unsafe { with_backend(table, |backend| backend.settle(lead, Settle::Cancel)) }
 }
 
-/// Settles a lead whose work may have had an effect. The first follower in line leads, or else the next
-/// caller; or nobody does, by the table's on_lease_expired. ONCEFLIGHT_E_STORE: the lead is over, and this
-/// process tells the store later.
+/// Settles a lead whose work failed, but may have taken effect.
+///
+/// The first follower, or else the next caller, becomes the leader. With `at_most_once`, the key is
+/// blocked instead.
+///
+/// @retval ONCEFLIGHT_E_STORE The lead has ended, and the library updates the store later.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_abandon(
     table: *const onceflight_table,
@@ -146,9 +154,13 @@ pub unsafe extern "C" fn onceflight_abandon(
     unsafe { with_backend(table, |backend| backend.settle(lead, Settle::Abandon)) }
 }
 
-/// Settles a lead whose work had no effect, with a response for the callers that wait in this process. The
-/// response isn't kept. Over a store, a caller that waits in another process leads. The bytes are copied.
-/// ONCEFLIGHT_E_TOO_LARGE: the lead isn't settled.
+/// Like onceflight_cancel, but gives the followers in this process a response, such as an error
+/// page, instead of making them retry one after another.
+///
+/// The bytes are copied, and the response is not cached. A caller that waits in another process
+/// becomes the leader.
+///
+/// @retval ONCEFLIGHT_E_TOO_LARGE The lead is still unsettled.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_cancel_with(
     table: *const onceflight_table,
@@ -161,10 +173,13 @@ pub unsafe extern "C" fn onceflight_cancel_with(
     unsafe { settle_with(table, lead, Settle::CancelWith, status, data, len) }
 }
 
-/// Settles a lead whose work may have had an effect, with a response for the callers that wait in this
-/// process. The response isn't kept. The next caller leads, also one that waits in another process; or nobody
-/// does, by the table's on_lease_expired. The bytes are copied. ONCEFLIGHT_E_TOO_LARGE: the lead isn't
-/// settled. ONCEFLIGHT_E_STORE: as with onceflight_abandon.
+/// Like onceflight_abandon, but gives the followers in this process a response.
+///
+/// The bytes are copied, and the response is not cached. The next caller, or one that waits in
+/// another process, becomes the leader. With `at_most_once`, the key is blocked instead.
+///
+/// @retval ONCEFLIGHT_E_TOO_LARGE The lead is still unsettled.
+/// @retval ONCEFLIGHT_E_STORE The lead has ended, and the library updates the store later.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_abandon_with(
     table: *const onceflight_table,
@@ -201,7 +216,7 @@ pub unsafe extern "C" fn onceflight_fail_with(
     })
 }
 
-/// Settles a lead whose response isn't for others. All followers get ONCEFLIGHT_BYPASS.
+/// Settles a lead whose response must not be shared. The followers receive ONCEFLIGHT_BYPASS.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_decline(
     table: *const onceflight_table,

@@ -11,10 +11,12 @@ use super::table::{onceflight_lead, onceflight_table, table_ref};
 use crate::response::Response;
 use crate::table::internal::{Settle, Waker};
 
-/// onceflight_complete_for that never blocks. ttl_ms may be ONCEFLIGHT_DEFAULT. ONCEFLIGHT_OK: the lead is
-/// settled, and no event comes; in memory it is always so. ONCEFLIGHT_PENDING: a thread of the table tells
-/// the store, and an event with that tag will say how that went. The response isn't lost if you free the
-/// table or the queue first. If you leave the queue, only the event is dropped.
+/// Like onceflight_complete_for, but never blocks. `ttl_ms` may be ONCEFLIGHT_DEFAULT.
+///
+/// @retval ONCEFLIGHT_OK The lead is settled, and no event follows. This is always so in memory.
+/// @retval ONCEFLIGHT_PENDING A thread of the library updates the store, and an event with `tag`
+/// reports the result. The response is stored even if you first free the table or the queue, or
+/// call onceflight_queue_leave.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_complete_async(
     table: *const onceflight_table,
@@ -36,7 +38,7 @@ pub unsafe extern "C" fn onceflight_complete_async(
     }
 }
 
-/// onceflight_complete_unkept that never blocks; see onceflight_complete_async.
+/// Like onceflight_complete_unkept, but never blocks. See onceflight_complete_async.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_complete_unkept_async(
     table: *const onceflight_table,
@@ -53,7 +55,7 @@ pub unsafe extern "C" fn onceflight_complete_unkept_async(
     }
 }
 
-/// onceflight_cancel that never blocks; see onceflight_complete_async.
+/// Like onceflight_cancel, but never blocks. See onceflight_complete_async.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_cancel_async(
     table: *const onceflight_table,
@@ -65,7 +67,7 @@ pub unsafe extern "C" fn onceflight_cancel_async(
     unsafe { settle(table, lead, Settle::Cancel, queue, tag) }
 }
 
-/// onceflight_abandon that never blocks; see onceflight_complete_async.
+/// Like onceflight_abandon, but never blocks. See onceflight_complete_async.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_abandon_async(
     table: *const onceflight_table,

@@ -7,59 +7,69 @@ use super::code::{
 };
 use super::key::text;
 
-/// Returns the text of a SQL statement for a transaction of your own, on your own connection. Then the record and
-/// your rows commit together, or not at all. url names the store, as for onceflight_table_open. buffer and size work
-/// as with onceflight_last_error. ONCEFLIGHT_E_INVALID: there is no such statement. ONCEFLIGHT_E_UNSUPPORTED: the
-/// store has no SQL, or this build lacks it. ONCEFLIGHT_E_STORE: the store can't be reached.
+/// Returns a SQL statement to run on your own connection, so that the record and your rows commit
+/// in one transaction. onceflight_steps_new is easier to use.
 ///
-/// "schema" has the statements that make the tables, for a migration of your own. In Postgres, they also make what is missing of them; in
-/// SQLite they are for a file without our tables. No server is asked.
+/// `url` names the store, as in onceflight_table_open. `buffer` and `size` are as in
+/// onceflight_last_error.
 ///
-/// "postgres://…": this call asks the server for the schema, and makes the tables if they are missing. With "postgres:" alone
-/// it asks no server: then your connection's search_path has to lead to the tables. The statements are "claim", "complete", "release", "abandon", and "purge", which deletes expired records. The head of each text
-/// explains its parameters and columns. $1 is onceflight_fingerprint of the scope and the key, without a secret.
+/// The statement "schema" creates the tables, for use in a migration, and needs no server. In
+/// Postgres it also adds whatever is missing. In SQLite it is for a file without these tables.
 ///
-/// "mysql:": this call asks no server. The statements are those of "postgres:", with parameters that are written :name. Your connection has to
-/// be to the database with the tables. "claim" is a CALL: read all its results. To run "schema" in the program mysql, put the line
-/// DELIMITER $$ above it.
+/// **Postgres** has "claim", "complete", "release", "abandon" and "purge", which deletes expired
+/// records. A comment in each statement explains its parameters and columns. `$1` is the
+/// onceflight_fingerprint of the scope and the key, without a secret. With a full URL, this call
+/// queries the server for the schema name and creates missing tables. With "postgres:" alone it
+/// contacts no server, and your connection's `search_path` must include the tables.
 ///
-/// "sqlite:": this call opens nothing, so you may leave the path out. The first table that is opened on a file makes
-/// the file's tables. Run all statements in one transaction that starts with BEGIN IMMEDIATE. On Linux, with the
-/// shared library, the process may have tables open on the file meanwhile. Elsewhere, and with libonceflight.a, it
-/// mustn't: two copies of SQLite in one process take each other's locks away.
+/// **MySQL** ("mysql:") has the same statements, with parameters written as `:name`. No server is
+/// contacted. Your connection must use the database that has the tables. "claim" is a CALL, so read
+/// all of its results. To run "schema" in the `mysql` client, precede it with `DELIMITER $$`.
 ///
-///   "connection" sets up a connection of your own, right after it was opened, if its SQLite is older than 3.51.3. Such a
-///               one can damage the file when it copies the write-ahead log back. From then on it leaves that to the tables
-///               that are in use.
-///   "look"      says in the column verdict whether you may lead. No row, or "vacant": lead with attempt 1
-///               and checkpoint NULL. "succeed": lead with attempt + 1 and the checkpoint of the row.
-///               "held": this token leads already. "completed": status and body are the response.
-///               "mismatch", "in progress", "unknown": as from onceflight_begin. scope and key of the row
-///               must be the caller's, since the id is only a hash. :id :token :fingerprint :following :take_over
-///               :boot :now :wall
-///   "lead"      gives the epoch, which is the fence. :id :scope :key :fingerprint :token :attempt
-///               :checkpoint :boot :lease_until :ends :keep
-///   "complete"  changes one row, or the lead is stale. :id :token :epoch :status :body :expires
-///   "cancel"    ends a lead whose work had no effect. Changes one row, or the lead is stale. :id :token :epoch
-///   "abandon"   the same for a lead whose work, or that of an earlier attempt, may have had an effect.
-///               :id :token :epoch
-///   "purge"     deletes expired records, at most :max of them. :before: a time by the clock of :wall, some seconds
-///               ago, so that callers that wait still get their response. A program that has no table open runs it now and then.
+/// **SQLite** ("sqlite:") needs no path, because this call opens nothing. The first table that is
+/// opened on a file creates the schema. Run all statements in one transaction that starts with
+/// BEGIN IMMEDIATE. The process may have tables open on the same file only with the shared library
+/// on Linux. Otherwise its two copies of SQLite would release each other's locks.
 ///
-///   :id            16 bytes: onceflight_fingerprint of scope and key, without a secret
-///   :scope :key    bytes; the scope of a table in C is empty, not NULL
-///   :fingerprint   bytes, or NULL
-///   :token         16 random bytes, drawn for each claim
-///   :boot          16 bytes: /proc/sys/kernel/random/boot_id, from hexadecimal
-///   :now           CLOCK_BOOTTIME, in nanoseconds
-///   :wall          milliseconds since 1970
-///   :following     NULL, or the epoch of a flight that was waited for
-///   :take_over     1, or 0 to hold where a lead was lost
-///   :lease_until   when the lease ends, by the clock of :now, and :ends, by that of :wall; NULL: none is
-///                  needed where the transaction that claims completes too
-///   :keep          milliseconds that a lost lead is remembered; NULL: forever
-///   :expires       when the response is forgotten, by the clock of :wall; NULL: never
-///   :status :body  the response: 32 bits, and bytes that aren't NULL
+/// - "connection": run it after opening your connection, if your SQLite is older than 3.51.3. Those
+///   versions can corrupt the file in a WAL checkpoint, so it leaves checkpoints to the open
+///   tables.
+/// - "look" (`:id :token :fingerprint :following :take_over :boot :now :wall`) reads the record.
+///   Check the row's scope and key, because the ID is only a hash. The column `verdict` is "vacant"
+///   (as for no row: lead with attempt 1 and a NULL checkpoint), "succeed" (lead with the next
+///   attempt and the row's checkpoint), "held" (this token already leads), "completed" (`status`
+///   and `body` are the response), or one of the errors "mismatch", "in progress" and "unknown".
+/// - "lead" (`:id :scope :key :fingerprint :token :attempt :checkpoint :boot :lease_until :ends
+///   :keep`) takes the lead and returns the epoch, which is the fence.
+/// - "complete" (`:id :token :epoch :status :body :expires`) stores the response. It changes one
+///   row unless the lead is stale, as do the next two.
+/// - "cancel" (`:id :token :epoch`) ends a lead whose work had no effect.
+/// - "abandon" (`:id :token :epoch`) ends a lead if this or an earlier attempt may have taken
+///   effect.
+/// - "purge" (`:before :max`) deletes up to `:max` expired records. Set `:before` to a few seconds
+///   before `:wall`, so that waiting callers still receive their response. Run it periodically if
+///   the program has no table open.
+///
+/// | Parameter | Value |
+/// |-|-|
+/// | `:id` | The onceflight_fingerprint of the scope and the key, without a secret |
+/// | `:scope`, `:key` | Bytes. The default scope is empty, not NULL |
+/// | `:fingerprint` | Bytes, or NULL |
+/// | `:token` | 16 random bytes, new for each claim |
+/// | `:boot` | The 16 bytes of `/proc/sys/kernel/random/boot_id`, decoded from hexadecimal |
+/// | `:now` | CLOCK_BOOTTIME in nanoseconds |
+/// | `:wall` | Unix time in milliseconds |
+/// | `:following` | The epoch of the flight that the caller waited for, or NULL |
+/// | `:take_over` | 1 to succeed a lost leader, or 0 for at-most-once |
+/// | `:lease_until` | The end of the lease in the unit of `:now`. NULL if one transaction does all |
+/// | `:ends` | The same in the unit of `:wall` |
+/// | `:keep` | How long a lost lead is remembered, in milliseconds. NULL is forever |
+/// | `:expires` | When the response expires, in the unit of `:wall`. NULL is never |
+/// | `:status`, `:body` | The response: a 32-bit integer, and bytes that are not NULL |
+///
+/// @retval ONCEFLIGHT_E_INVALID There is no such statement.
+/// @retval ONCEFLIGHT_E_UNSUPPORTED The store has no SQL, or the library was built without it.
+/// @retval ONCEFLIGHT_E_STORE The store is unreachable.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sql(
     url: *const c_char,

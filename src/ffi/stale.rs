@@ -6,9 +6,12 @@ use super::out::Out;
 use super::response::{into_handle, onceflight_response};
 use super::table::{onceflight_lead, onceflight_table, table_ref};
 
-/// How long after its ttl a response is stale. The first caller that finds it so leads, and renews it. All
-/// others get it at once, as ONCEFLIGHT_REPLAYED. If that lead ends without a response to keep, the old one
-/// stays. A response with a ttl of 0 is never kept. Default: 0. A table with at_most_once refuses it.
+/// Sets how long after its TTL a response is still served while it is being refreshed.
+///
+/// The first caller that finds the response stale becomes the leader. All others receive the stale
+/// response immediately, as ONCEFLIGHT_REPLAYED. If the refresh fails, the stale response remains.
+/// A response with a TTL of 0 is never cached. This option cannot be combined with `at_most_once`.
+/// Default: 0.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_stale_for_ms(
     options: *mut onceflight_options,
@@ -18,7 +21,8 @@ pub unsafe extern "C" fn onceflight_options_set_stale_for_ms(
     unsafe { set(options, "stale_for_ms", value) }
 }
 
-/// How long before the end of its ttl a response is stale: see onceflight_options_set_stale_for_ms. Default: 0.
+/// Sets how long before the end of its TTL a response becomes stale, so that it is refreshed early.
+/// See onceflight_options_set_stale_for_ms. Default: 0.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_set_renew_before_ms(
     options: *mut onceflight_options,
@@ -28,8 +32,10 @@ pub unsafe extern "C" fn onceflight_options_set_renew_before_ms(
     unsafe { set(options, "renew_before_ms", value) }
 }
 
-/// Returns the stale response that a lead renews, to be freed; or NULL. So the leader, too, can answer at once,
-/// and leave the lead to another thread. It never blocks.
+/// Returns the stale response that a lead is refreshing, or NULL. Free the response.
+///
+/// With it, the leader can reply immediately and leave the refresh to another thread. This call
+/// never blocks.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_stale(
     table: *const onceflight_table,

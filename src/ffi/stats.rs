@@ -5,39 +5,39 @@ use super::request::{OutFields, Versioned};
 use super::table::{onceflight_table, table_ref};
 use crate::Stats;
 
-/// What a table has done since it was made; start from ONCEFLIGHT_STATS_INIT.
+/// A table's counters and gauges. Initialize it with ONCEFLIGHT_STATS_INIT.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct onceflight_stats {
-    /// sizeof(onceflight_stats).
+    /// The size of this struct, which the initializer sets.
     pub struct_size: usize,
-    /// Leads given, to first leaders and to their successors.
+    /// Leads granted, including those of successors.
     pub leads: u64,
-    /// Responses given to followers.
+    /// Responses delivered to followers.
     pub shared: u64,
-    /// Responses given that were kept from earlier.
+    /// Responses served from the cache or the store.
     pub replayed: u64,
     /// Followers whose leader declined to share.
     pub bypassed: u64,
-    /// Callers whose time was up, including those with timeout 0.
+    /// Calls that timed out, including those with a timeout of 0.
     pub timeouts: u64,
     /// Leads cancelled.
     pub cancels: u64,
-    /// Leads given because the leader before cancelled.
+    /// Leads granted because the previous leader cancelled.
     pub promotions: u64,
-    /// Leads given because the leader before was lost or too late.
+    /// Leads granted because the previous leader was lost or its lease expired.
     pub takeovers: u64,
-    /// Calls that were refused as ONCEFLIGHT_E_STALE.
+    /// Calls rejected with ONCEFLIGHT_E_STALE.
     pub stale: u64,
-    /// Responses dropped before their time, to make room.
+    /// Responses evicted before their TTL because the table was full.
     pub evictions: u64,
-    /// Keys that are in flight now.
+    /// Keys currently in flight.
     pub in_flight: u64,
-    /// Followers that wait now.
+    /// Followers currently waiting.
     pub waiting: u64,
-    /// Responses that are kept now.
+    /// Responses currently cached.
     pub completed: u64,
-    /// The size of the responses that are kept now, with their keys.
+    /// The size of the cached responses, as counted towards `max_completed_bytes`.
     pub completed_bytes: u64,
 }
 
@@ -46,8 +46,10 @@ unsafe impl Versioned for onceflight_stats {
     const FIRST: usize = size_of::<Self>();
 }
 
-/// Returns counters since the table was made, and its state now. Over a store they are those of this process.
-/// completed, completed_bytes and evictions are 0 there, because the store keeps the responses.
+/// Returns the counters since the table was created, and its current gauges.
+///
+/// With a store, they cover only this process, and `completed`, `completed_bytes` and `evictions`
+/// are 0.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_table_stats(
     table: *const onceflight_table,

@@ -10,14 +10,13 @@ use crate::store::{NamedValues, SqlValue, Step, Steps};
 
 /// The type of SQL's NULL.
 pub const ONCEFLIGHT_SQL_NULL: i32 = 0;
-/// The type of an integer. True is 1, and false is 0.
+/// The type of integers, and of booleans as 0 or 1.
 pub const ONCEFLIGHT_SQL_INTEGER: i32 = 1;
-/// The type of bytes. A text counts as its bytes.
+/// The type of binary data and of text.
 pub const ONCEFLIGHT_SQL_BYTES: i32 = 2;
 
-/// Steps say which query comes next, and what its rows mean. You run the queries on your own connection, so the
-/// record of a key and your rows commit together. The library does no I/O for them. One thread at a time may use
-/// them.
+/// A state machine that produces SQL queries and interprets their rows, without doing any I/O. It
+/// may be used by one thread at a time.
 pub struct onceflight_steps {
     steps: Steps,
     /// What was put since the last step.
@@ -27,42 +26,45 @@ pub struct onceflight_steps {
     values: Vec<(CString, SqlValue)>,
 }
 
-/// A parameter of a query, or a result. Its pointers are valid until the next onceflight_steps_next.
+/// A query parameter or a result. Its pointers are valid until the next onceflight_steps_next.
 #[repr(C)]
 pub struct onceflight_value {
-    /// Without the colon.
+    /// The name, without the colon.
     pub name: *const c_char,
     /// ONCEFLIGHT_SQL_NULL, ONCEFLIGHT_SQL_INTEGER or ONCEFLIGHT_SQL_BYTES.
     pub kind: i32,
-    /// The integer.
+    /// The value of an integer.
     pub number: i64,
-    /// The bytes. Never NULL.
+    /// The value of bytes. This is never NULL.
     pub data: *const u8,
-    /// How many bytes there are.
+    /// The length of `data`.
     pub len: usize,
 }
 
-/// Makes the steps of a verb. database is "sqlite", "postgres" or "mysql"; "postgresql", "pgsql" and "mariadb" work
-/// too. Put the arguments, then call onceflight_steps_next until it doesn't return ONCEFLIGHT_PENDING.
-/// ONCEFLIGHT_E_INVALID: there is no such verb. ONCEFLIGHT_E_UNSUPPORTED: this build lacks the database.
+/// Creates the steps of the operation `verb`. Put its arguments, and then call
+/// onceflight_steps_next as long as that returns ONCEFLIGHT_PENDING.
 ///
-/// "tables" makes what is missing of the tables. Run it in a migration.
+/// `database` is "sqlite", "postgres" or "mysql". "postgresql", "pgsql" and "mariadb" are aliases.
+/// These operations are stable; others are private to the Python package:
 ///
-/// "claim" is the first thing in your transaction. Other transactions with the same key wait for its end. It takes
-/// the bytes "key", and if you like "scope" and "fingerprint". Its result "outcome" is one of these:
+/// - "tables" creates whatever is missing from the schema. Run it in a migration.
+/// - "claim" must come first in your transaction, and makes other transactions with the same key
+///   wait. It takes the bytes "key", and optionally "scope" and "fingerprint".
+/// - "settle" takes all results of "claim", with "outcome" changed to "completed". It also takes
+///   "body", and optionally "status" and "ttl" in milliseconds. Without a TTL, the response never
+///   expires. Roll back unless the result "done" is 1.
+/// - "purge" deletes some expired records. Run it periodically.
 ///
-///   "lead"         do the work in this transaction, then run "settle"; or roll back, and the key is free
-///   "completed"    the work was done: the results "status" and "body" are its response
-///   "mismatch"     the key is in use with another fingerprint
-///   "in progress"  a table or a framework leads the key outside of a transaction
-///   "silent"       such a lead was lost, or a claim was committed without "settle": the work may have taken effect
+/// | "outcome" of "claim" | Meaning |
+/// |-|-|
+/// | "lead" | Do the work in this transaction and run "settle", or roll back to release the key |
+/// | "completed" | The work was done. The results "status" and "body" are its response |
+/// | "mismatch" | The key is in use with another fingerprint |
+/// | "in progress" | A table or a framework leads the key outside a transaction |
+/// | "silent" | That leader was lost, or a claim committed without "settle". The work may be done |
 ///
-/// "settle" takes all results of the claim, but with "outcome" set to "completed", and the response: "body", and if
-/// you like "status", and "ttl" in milliseconds. Without a ttl, the response is kept for good. Roll back unless the result "done" is 1.
-///
-/// "purge" drops some of the records that have expired. Run it now and then.
-///
-/// The other verbs and arguments serve the Python package, and may change.
+/// @retval ONCEFLIGHT_E_INVALID There is no such operation.
+/// @retval ONCEFLIGHT_E_UNSUPPORTED The library was built without this database.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_steps_new(
     database: *const c_char,
@@ -82,9 +84,11 @@ pub unsafe extern "C" fn onceflight_steps_new(
     })
 }
 
-/// Gives the steps a value, of the type kind: number, or len bytes at data. Before the first onceflight_steps_next it
-/// is the argument name. Later it is the next column of the rows that the query has returned, row by row, and name may
-/// be NULL. A number in a row may be given as its digits.
+/// Passes one value to the steps: `number`, or `len` bytes at `data`, depending on `kind`.
+///
+/// Before the first onceflight_steps_next, the value is the argument `name`. Afterwards it is the
+/// next column of the query's result, row by row, and `name` may be NULL. A number in a row may be
+/// passed as decimal text.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_steps_put(
     steps: *mut onceflight_steps,
@@ -111,12 +115,17 @@ pub unsafe extern "C" fn onceflight_steps_put(
     })
 }
 
-/// Goes on to the next query. count is how many rows the last one has returned, or else how many it has changed; at
-/// first it is 0. If the query has failed, pass -1 and go on: the steps release what they hold, and return an error.
+/// Advances to the next query.
 ///
-/// ONCEFLIGHT_PENDING: run onceflight_steps_sql with the parameters of onceflight_steps_get, and put its rows.
-/// ONCEFLIGHT_OK: the steps have ended, and onceflight_steps_get has the results. ONCEFLIGHT_E_INVALID: an argument
-/// is missing or unknown. ONCEFLIGHT_E_STORE: a query has failed, or a record is damaged; roll back.
+/// `count` is the number of rows that the previous query returned or changed, and 0 on the first
+/// call. If the query failed, pass -1 and continue, so that the steps can release their locks
+/// before they return an error.
+///
+/// @retval ONCEFLIGHT_PENDING Run onceflight_steps_sql with the parameters from
+/// onceflight_steps_get, and put its rows.
+/// @retval ONCEFLIGHT_OK The operation is finished, and onceflight_steps_get has its results.
+/// @retval ONCEFLIGHT_E_INVALID An argument is missing or unknown.
+/// @retval ONCEFLIGHT_E_STORE A query failed, or a record is corrupt. Roll back.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_steps_next(steps: *mut onceflight_steps, count: i64) -> i32 {
     entry(|| {
@@ -136,8 +145,9 @@ pub unsafe extern "C" fn onceflight_steps_next(steps: *mut onceflight_steps, cou
     })
 }
 
-/// Returns the text of the query, which is valid until the next onceflight_steps_next. NULL: there is none.
-/// Parameters are written :name, and each stands once. Bind bytes as binary data, not as text.
+/// Returns the current query, or NULL. It is valid until the next onceflight_steps_next.
+///
+/// Parameters are written as `:name`, and each occurs once. Bind bytes as binary data, not as text.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_steps_sql(steps: *const onceflight_steps) -> *const c_char {
     // SAFETY: NULL, or the caller's handle.
@@ -145,8 +155,8 @@ pub unsafe extern "C" fn onceflight_steps_sql(steps: *const onceflight_steps) ->
     sql.map_or(ptr::null(), |sql| sql.as_ptr())
 }
 
-/// Writes parameter number index of the query into *value, counted from 0 in the order of the text. After the end of
-/// the steps, it writes a result. Returns 1, or 0 if there aren't so many.
+/// Reads the query's parameter at `index`, in order of appearance, or a result once the operation
+/// is finished. Returns 1, or 0 if the index is out of range.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_steps_get(
     steps: *const onceflight_steps,
@@ -181,7 +191,7 @@ pub unsafe extern "C" fn onceflight_steps_get(
     })
 }
 
-/// Frees the steps, whether they have ended or not.
+/// Frees the steps, whether or not they are finished.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_steps_free(steps: *mut onceflight_steps) {
     if !steps.is_null() {

@@ -6,8 +6,8 @@ use super::response::{borrow, onceflight_response};
 use super::table::{onceflight_table, table_ref};
 use crate::response::Response;
 
-/// Returns 1 if the table's store has a record of a key, in whatever state, and else 0. It takes less time
-/// than a begin. 0 for a table in memory.
+/// Returns 1 if the store has a record of the key in any state, and otherwise 0. This is cheaper
+/// than a begin. An in-memory table returns 0.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_stored(
     table: *const onceflight_table,
@@ -24,9 +24,10 @@ pub unsafe extern "C" fn onceflight_stored(
     })
 }
 
-/// Drops a response that is kept. If the key is in flight, its followers still get the outcome, but it isn't kept.
-/// In memory the next caller leads at once; over a store it waits for the leader first. If there is nothing to drop,
-/// the result is ONCEFLIGHT_OK too.
+/// Removes a key's cached response. It is not an error if there is none.
+///
+/// If the key is in flight, its followers still receive the response, but it is not cached. In
+/// memory, the next caller leads immediately. With a store, it first waits for the current leader.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_forget(
     table: *const onceflight_table,
@@ -43,9 +44,12 @@ pub unsafe extern "C" fn onceflight_forget(
     })
 }
 
-/// onceflight_forget that drops only this response. If the key is in flight, or has a newer response, nothing
-/// changes. So two callers that find the same response useless can't drop what a third one has begun.
-/// ONCEFLIGHT_E_UNSUPPORTED: the table is over a store.
+/// Like onceflight_forget, but only if `response` is still the key's cached response.
+///
+/// Two callers that both reject a response therefore cannot remove a newer one, or hide a flight
+/// that a third caller has started.
+///
+/// @retval ONCEFLIGHT_E_UNSUPPORTED The table has a store.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_forget_response(
     table: *const onceflight_table,

@@ -10,16 +10,16 @@ use super::out::Out;
 use super::request::timeout;
 use crate::error::Error;
 
-/// A table of keys and responses. You may call its functions from any thread. Only onceflight_table_free has
-/// to wait until all other calls have returned or are blocked. In the child of a fork, the inherited table
-/// returns ONCEFLIGHT_E_FORKED.
+/// Tracks the keys that are in flight, and their cached responses. It is thread-safe.
 pub struct onceflight_table(Table);
 
-/// Names a lead in the calls that settle it. Never 0. A call with a lead that is over returns ONCEFLIGHT_E_STALE. Other systems get
-/// the fence: see onceflight_lead_details.
+/// The right to settle a key. A valid lead is never 0.
+///
+/// Using a lead that has ended is safe, and returns ONCEFLIGHT_E_STALE. To identify a leader to
+/// another system, use the fence from onceflight_lead_details instead.
 pub type onceflight_lead = u64;
 
-/// Makes a table in memory. options may be NULL, for the defaults.
+/// Creates an in-memory table. `options` may be NULL, for the defaults.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_table_new(
     options: *const onceflight_options,
@@ -29,10 +29,16 @@ pub unsafe extern "C" fn onceflight_table_new(
     unsafe { open(options, table, || Ok(None)) }
 }
 
-/// Opens a table by URL: "memory:", "sqlite:PATH", "postgres://…", "mysql://…", "redis://…",
-/// "redis-cluster://H:P,H:P", "memcached://H:P,H:P" and more, which docs/stores.md lists. options may be NULL, for the defaults; a table
-/// over a store has others than a table in memory. ONCEFLIGHT_E_UNSUPPORTED: this build lacks that store.
-/// ONCEFLIGHT_E_STORE: the store can't be reached or used.
+/// Opens a table whose records are in a store, which several processes may share.
+///
+/// `url` is "sqlite:PATH", "postgres://...", "mysql://...", "redis://...",
+/// "redis-cluster://HOST:PORT,HOST:PORT" or "memcached://HOST:PORT,HOST:PORT"; docs/stores.md has
+/// the full syntax. "memory:" creates an in-memory table. `options` may be NULL. Some defaults
+/// differ from those of an in-memory table.
+///
+/// @retval ONCEFLIGHT_E_UNSUPPORTED The library was built without this store. onceflight_last_error
+/// names the feature.
+/// @retval ONCEFLIGHT_E_STORE The store is unreachable or unusable.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_table_open(
     url: *const c_char,
@@ -68,9 +74,10 @@ unsafe fn open<'a>(
     })
 }
 
-/// Refuses new begins, and ends all waits with ONCEFLIGHT_E_CLOSED, also those on queues. Leads can still be
-/// settled. An SQLite file is closed when this returns, unless the table still leads or another table uses
-/// the file.
+/// Rejects new requests and ends all waits with ONCEFLIGHT_E_CLOSED, including those on queues.
+///
+/// Leads can still be settled. An SQLite file is closed on return, unless the table still has a
+/// lead or another table uses the file.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_table_close(table: *const onceflight_table) -> i32 {
     entry(|| {
@@ -82,9 +89,11 @@ pub unsafe extern "C" fn onceflight_table_close(table: *const onceflight_table) 
     })
 }
 
-/// Does what onceflight_table_close does. Then it waits until the library's threads have destroyed what they took out of the
-/// table: see onceflight_complete_object. ONCEFLIGHT_E_TIMEOUT: that takes longer. ONCEFLIGHT_E_WOULD_DEADLOCK: one of
-/// these threads calls this, from such a destructor.
+/// Closes the table, and waits for the object destructors that are running on the library's
+/// threads. See onceflight_complete_object.
+///
+/// @retval ONCEFLIGHT_E_TIMEOUT A destructor was still running after `timeout_ms`.
+/// @retval ONCEFLIGHT_E_WOULD_DEADLOCK The caller is such a destructor.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_table_close_wait(
     table: *const onceflight_table,
@@ -102,8 +111,10 @@ pub unsafe extern "C" fn onceflight_table_close_wait(
     })
 }
 
-/// Closes the table, abandons its leads, and frees it. Blocked calls return ONCEFLIGHT_E_CLOSED. An SQLite
-/// file is closed when this returns, unless another table uses it.
+/// Closes the table, abandons its leads, and frees it.
+///
+/// Every other call on the table must have returned or be blocked. Blocked calls return
+/// ONCEFLIGHT_E_CLOSED. An SQLite file is closed on return, unless another table uses it.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_table_free(table: *mut onceflight_table) {
     entry(|| {

@@ -1,5 +1,5 @@
 //! A call that older programs make.
 
-/// Does nothing. Programs that call it after a begin with ONCEFLIGHT_IN_TURN keep working.
+/// Does nothing. It exists for programs that use ONCEFLIGHT_IN_TURN.
 #[unsafe(no_mangle)]
 pub extern "C" fn onceflight_turn_done() {}

@@ -5,11 +5,14 @@ use crate::ffi::code::{ONCEFLIGHT_OK, entry};
 use crate::ffi::key::bytes;
 use crate::ffi::out::Out;
 
-/// Gives a client a session, and an incarnation that no other session has had. Draw the nonce at random. The
-/// same nonce again is the same registration, with the same answer. Another nonce is another life of that
-/// client: requests of the earlier one are ONCEFLIGHT_E_FENCED from then on. Only the last nonce is known, so
-/// a late copy of an earlier registration is another life too. ONCEFLIGHT_E_TOO_LARGE: client or nonce is too
-/// long.
+/// Creates a session for a client, and returns its unique incarnation.
+///
+/// The client generates a random nonce each time it starts. Repeating the same nonce returns the
+/// same incarnation. Another nonce starts a new incarnation, and requests of the previous one then
+/// fail with ONCEFLIGHT_E_FENCED. Only the latest nonce is remembered, so a delayed duplicate of an
+/// older registration also starts a new incarnation.
+///
+/// @retval ONCEFLIGHT_E_TOO_LARGE `client` or `nonce` is too long.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_register(
     sessions: *mut onceflight_sessions,
@@ -32,7 +35,7 @@ pub unsafe extern "C" fn onceflight_sessions_register(
     })
 }
 
-/// Starts the timeout of a session anew, so that it doesn't expire.
+/// Restarts a session's timeout.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_keep_alive(
     sessions: *mut onceflight_sessions,
@@ -49,11 +52,14 @@ pub unsafe extern "C" fn onceflight_sessions_keep_alive(
     })
 }
 
-/// Ends the session that this incarnation of a client has. A late copy of the entry changes nothing, since
-/// the client's next incarnation has another number. ONCEFLIGHT_E_EXPIRED, ONCEFLIGHT_E_FENCED: that session
-/// has ended before. ONCEFLIGHT_E_MALFORMED: incarnation is 0 or ONCEFLIGHT_SEQUENTIAL. The session of a
-/// client that doesn't register ends only by expiring, since a late copy of its first request would be
-/// executed again.
+/// Ends the session of one incarnation. A delayed duplicate of the entry has no effect.
+///
+/// A client that never registered cannot end its session, because a delayed duplicate of its first
+/// request would then be executed again. Its session has to expire.
+///
+/// @retval ONCEFLIGHT_E_EXPIRED The session has already ended.
+/// @retval ONCEFLIGHT_E_FENCED A newer incarnation has replaced it.
+/// @retval ONCEFLIGHT_E_MALFORMED `incarnation` is 0 or ONCEFLIGHT_SEQUENTIAL.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_unregister_incarnation(
     sessions: *mut onceflight_sessions,
@@ -69,9 +75,12 @@ pub unsafe extern "C" fn onceflight_sessions_unregister_incarnation(
     })
 }
 
-/// Ends a client's session, whichever incarnation it has. A late copy of the entry also ends the client's
-/// next session, so prefer onceflight_sessions_unregister_incarnation. ONCEFLIGHT_E_EXPIRED: there is no
-/// session.
+/// Ends a client's session, whatever its incarnation.
+///
+/// Prefer onceflight_sessions_unregister_incarnation, because a delayed duplicate of this entry
+/// also ends the client's next session.
+///
+/// @retval ONCEFLIGHT_E_EXPIRED There is no session.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_unregister(
     sessions: *mut onceflight_sessions,
@@ -86,8 +95,8 @@ pub unsafe extern "C" fn onceflight_sessions_unregister(
     })
 }
 
-/// Drops the sessions whose timeout has passed at now_ms, and returns how many. Every other change with a
-/// now_ms does so too. Call this when there are no other changes.
+/// Removes the sessions that have timed out at `now_ms`, and sets `*expired` to their number. Every
+/// change with a `now_ms` does this too, so the call is needed only when the log is otherwise idle.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_expire(
     sessions: *mut onceflight_sessions,

@@ -6,32 +6,31 @@ use crate::ffi::options::ONCEFLIGHT_DEFAULT;
 use crate::ffi::request::{Versioned, read};
 use crate::session::Builder;
 
-/// The limits of a table of sessions; start from ONCEFLIGHT_SESSION_LIMITS_INIT, which has ONCEFLIGHT_DEFAULT
-/// for all. All replicas need the same limits. A snapshot contains them.
+/// The limits of a session table. Initialize it with ONCEFLIGHT_SESSION_LIMITS_INIT. All replicas
+/// need the same limits, and snapshots include them.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct onceflight_session_limits {
-    /// sizeof(onceflight_session_limits).
+    /// The size of this struct, which the initializer sets.
     pub struct_size: usize,
-    /// How many sessions there may be. One more, and the session whose last use is the longest ago is
-    /// dropped. Default: 65536.
+    /// The maximum number of sessions. A full table evicts the least recently used one. Default:
+    /// 65536.
     pub max_sessions: u64,
-    /// How many requests a client may have in progress, 1 to 64. Default: 16.
+    /// The maximum number of unacknowledged requests per client, from 1 to 64. Default: 16.
     pub window: u64,
-    /// How long a session lives without being used, by the log's time. Default: 3600000. ONCEFLIGHT_FOREVER:
-    /// sessions don't expire.
+    /// The idle timeout of a session in log time, or ONCEFLIGHT_FOREVER. Default: one hour.
     pub timeout_ms: u64,
-    /// The longest response that is kept, 2147483648 at most. Default: 1048576.
+    /// The maximum length of a stored response, up to 2 GiB. Default: 1 MiB.
     pub max_response_len: u64,
-    /// The size of all responses that one session keeps. A response that doesn't fit is treated as too long.
-    /// Default: 16777216.
+    /// The maximum size of one session's responses. A response that does not fit is treated as too
+    /// large. Default: 16 MiB.
     pub max_session_bytes: u64,
-    /// The size of all responses of all sessions, not below max_session_bytes. Beyond it, the sessions whose
-    /// last use is the longest ago are dropped. Default: 268435456.
+    /// The maximum size of all responses, at least `max_session_bytes`. Above it, the least
+    /// recently used sessions are evicted. Default: 256 MiB.
     pub max_bytes: u64,
-    /// 1: a full table drops no session, whose client may still retry. It refuses new clients with
-    /// ONCEFLIGHT_E_OVERLOADED until a session expires or ends, and a response beyond max_bytes is treated as
-    /// too long.
+    /// If 1, a full table evicts no session, since its client may still retry. New clients receive
+    /// ONCEFLIGHT_E_OVERLOADED, and a response that would exceed `max_bytes` is treated as too
+    /// large.
     pub refuse_when_full: u64,
 }
 
@@ -51,11 +50,14 @@ pub(super) const DEFAULTS: onceflight_session_limits = onceflight_session_limits
     refuse_when_full: 0,
 };
 
-/// Changes all limits that aren't ONCEFLIGHT_DEFAULT. refuse_when_full: 1 turns it on, 0 leaves it as it is.
-/// Make this an entry of the log, so that all replicas change their limits at the same point. Sessions beyond
-/// the new limits are dropped, those whose last use is the longest ago first. ONCEFLIGHT_E_INVALID: a limit
-/// is out of range, or the table refuses new clients and has more sessions or bytes already; nothing is
-/// changed. Older releases can't read a snapshot of such a table.
+/// Changes the limits that are not ONCEFLIGHT_DEFAULT. `refuse_when_full` can only be turned on.
+///
+/// Apply this from a log entry, so that all replicas change at the same point. Sessions above the
+/// new limits are evicted, the least recently used first. Older releases cannot read a snapshot of
+/// such a table.
+///
+/// @retval ONCEFLIGHT_E_INVALID A limit is out of range, or the table has `refuse_when_full` and
+/// already exceeds it. Nothing was changed.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_set_limits(
     sessions: *mut onceflight_sessions,
@@ -70,9 +72,11 @@ pub unsafe extern "C" fn onceflight_sessions_set_limits(
     })
 }
 
-/// From here on, onceflight_sessions_register gives out numbers that are unique also after a restore from a backup. A table
-/// whose log an earlier release may have begun counts until then. Make this an entry of the log when all replicas have this
-/// release. Earlier ones can't read a snapshot of such a table.
+/// Switches to incarnations that stay unique even after a restore from a backup.
+///
+/// Until then, a table whose log may have been started by an older release uses a counter. Apply
+/// this from a log entry once all replicas are upgraded, because older releases cannot read a
+/// snapshot of such a table.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_upgrade(sessions: *mut onceflight_sessions) -> i32 {
     entry(|| {

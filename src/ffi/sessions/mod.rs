@@ -25,21 +25,18 @@ use crate::platform::sync::{Mutex, MutexGuard};
 use crate::response::Response;
 use crate::session::{ClusterClock, MAX_NAME, SessionTable};
 
-/// The sessions of a replicated state machine: which requests were executed, and with which responses. They
-/// are a part of the state machine. Each replica applies the same log to its own table, and so has the same
-/// answers and the same snapshot. The table reads no clock, draws no random numbers and does no I/O. now_ms
-/// comes from the log, where the leader has put it. If it goes back, the table's time stands still.
-///
-/// client and nonce are any bytes, 255 at most. You may call all functions from any thread, and
-/// onceflight_sessions_free last. In the child of a fork, the inherited table returns ONCEFLIGHT_E_FORKED.
+/// Records which client requests have been executed, and their responses. It is thread-safe, except
+/// that onceflight_sessions_free must be the last call.
 pub struct onceflight_sessions {
     table: Mutex<SessionTable>,
     clock: Mutex<ClusterClock>,
     generation: u64,
 }
 
-/// Makes a table without sessions. The parameters are those of onceflight_session_limits; timeout_ms may be
-/// ONCEFLIGHT_DEFAULT. All replicas need the same. ONCEFLIGHT_E_INVALID: a limit is out of range, such as 0.
+/// Creates an empty session table. The parameters are those of onceflight_session_limits, and
+/// `timeout_ms` may be ONCEFLIGHT_DEFAULT.
+///
+/// @retval ONCEFLIGHT_E_INVALID A limit is out of range, for example 0.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_new(
     max_sessions: u32,
@@ -53,7 +50,7 @@ pub unsafe extern "C" fn onceflight_sessions_new(
     unsafe { onceflight_sessions_with_limits(&raw const limits, sessions) }
 }
 
-/// onceflight_sessions_new with more limits.
+/// Like onceflight_sessions_new, with all limits.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_with_limits(
     limits: *const onceflight_session_limits,
@@ -68,7 +65,7 @@ pub unsafe extern "C" fn onceflight_sessions_with_limits(
     }
 }
 
-/// Frees the table. A table that the child of a fork inherited is left alone.
+/// Frees a session table. In the child of a `fork`, this does nothing to an inherited table.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_free(sessions: *mut onceflight_sessions) {
     entry(|| {
@@ -83,8 +80,8 @@ pub unsafe extern "C" fn onceflight_sessions_free(sessions: *mut onceflight_sess
     });
 }
 
-/// Starts the clock of a node that leads and has applied what was committed before: onceflight_sessions_clock goes on from
-/// the last time in the log.
+/// Starts onceflight_sessions_clock at the last timestamp in the log. Call this once the node is
+/// the leader and has applied all committed entries.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_start_clock(
     sessions: *const onceflight_sessions,
@@ -97,9 +94,10 @@ pub unsafe extern "C" fn onceflight_sessions_start_clock(
     })
 }
 
-/// Returns the time for the next entry that this leader proposes: the last time in the log, plus the time
-/// since onceflight_sessions_start_clock. It reads no wall clock, so a leader whose clock is wrong expires no
-/// session.
+/// Returns the timestamp for the next entry that this leader proposes.
+///
+/// It is the last timestamp in the log plus the time since onceflight_sessions_start_clock, so a
+/// wrong wall clock cannot expire sessions.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_clock(
     sessions: *const onceflight_sessions,
@@ -114,17 +112,17 @@ pub unsafe extern "C" fn onceflight_sessions_clock(
     })
 }
 
-/// The state of a table of sessions; start from ONCEFLIGHT_SESSION_STATS_INIT.
+/// A session table's gauges. Initialize it with ONCEFLIGHT_SESSION_STATS_INIT.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct onceflight_session_stats {
-    /// sizeof(onceflight_session_stats).
+    /// The size of this struct, which the initializer sets.
     pub struct_size: usize,
-    /// How many sessions there are.
+    /// The number of sessions.
     pub sessions: u64,
-    /// The size of all their responses.
+    /// The total size of their responses.
     pub response_bytes: u64,
-    /// The log's time: the highest now_ms of all changes.
+    /// The log time, which is the highest `now_ms` of any change.
     pub now_ms: u64,
 }
 
@@ -133,7 +131,7 @@ unsafe impl Versioned for onceflight_session_stats {
     const FIRST: usize = size_of::<Self>();
 }
 
-/// Returns the state of the table.
+/// Returns the table's gauges.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_stats(
     sessions: *const onceflight_sessions,
@@ -152,10 +150,14 @@ pub unsafe extern "C" fn onceflight_sessions_stats(
     })
 }
 
-/// Returns a snapshot of the table: the bytes of *bytes, to be freed. Store it together with a snapshot of
-/// the state that the requests have changed. Other threads wait only a moment, and their later changes aren't
-/// in it. Replicas that have applied the same log get the same bytes. ONCEFLIGHT_E_INVALID: a request is
-/// being executed. ONCEFLIGHT_E_TOO_LARGE: the snapshot has 4 GiB or more.
+/// Returns a snapshot as the body of `*bytes`. Free the response.
+///
+/// Store it together with the snapshot of your state. Replicas that have applied the same log
+/// produce the same bytes. Other threads are blocked only briefly, and their later changes are not
+/// included.
+///
+/// @retval ONCEFLIGHT_E_INVALID A request is being executed.
+/// @retval ONCEFLIGHT_E_TOO_LARGE The snapshot has 4 GiB or more.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_snapshot(
     sessions: *const onceflight_sessions,
@@ -179,8 +181,9 @@ pub unsafe extern "C" fn onceflight_sessions_snapshot(
     })
 }
 
-/// Makes a table from a snapshot, with its limits. ONCEFLIGHT_E_FORMAT: the bytes are no snapshot, are
-/// corrupt, or are of a version that this library doesn't know.
+/// Creates a table from a snapshot, including its limits.
+///
+/// @retval ONCEFLIGHT_E_FORMAT The snapshot is corrupt or has an unknown version.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_restore(
     data: *const u8,

@@ -8,29 +8,37 @@ use crate::ffi::out::Out;
 use crate::ffi::response::onceflight_response;
 use crate::session::{SessionBegin, SessionRequest, SessionTable};
 
-/// The incarnation of a client that waits for each reply, and counts its requests upwards from any number. A
-/// number above all earlier ones of its session is executed. Any other number is a retry: it gets its own
-/// response or, if that is gone, the latest one. With a digest it gets its own or ONCEFLIGHT_E_CONFLICT: give one if
-/// the numbers come from a clock, which may go back. A client without a session gets one. A client that starts again
-/// from 1 has to register first.
+/// The incarnation of a client that sends one request at a time, with increasing sequence numbers
+/// that may start anywhere.
+///
+/// A number above all previous ones is executed. Any other is a retry, and receives its own
+/// response or, if that is gone, the latest one. With a digest, it receives its own response or
+/// ONCEFLIGHT_E_CONFLICT; pass one if the numbers come from a clock, which may go backwards. A
+/// session is created on first use. A client that restarts from 1 must register first.
 pub const ONCEFLIGHT_SEQUENTIAL: u64 = u64::MAX;
 
-/// Decides whether a request of the log is executed now. ONCEFLIGHT_LEAD: execute it, then call
-/// onceflight_sessions_record. Until then the table refuses all other changes, and snapshots.
-/// ONCEFLIGHT_REPLAYED: it was executed; *response is its response, to be freed. An error: don't execute it.
+/// Decides whether to execute a request from the log. After an error, do not execute it.
 ///
-/// seq is the client's number for the request, from 1 on, in any order. ack is the lowest number whose reply
-/// the client lacks, seq at most; responses below it are forgotten. 0: nothing is acknowledged. digest has 16
-/// bytes that tell payloads apart, such as those of onceflight_fingerprint. NULL: there is none. incarnation
-/// is what onceflight_sessions_register returned, or ONCEFLIGHT_SEQUENTIAL. With 0, the client's request
-/// number 1 registers it, and without an ack its window follows seq.
+/// - `incarnation` comes from onceflight_sessions_register, or is ONCEFLIGHT_SEQUENTIAL. With 0,
+///   the client's request number 1 registers it, and without an `ack` its window follows `seq`.
+/// - `seq` is the client's sequence number, starting at 1. Requests may arrive in any order.
+/// - `ack` is the lowest number for which the client has no reply, at most `seq`, or 0. Responses
+///   below it are discarded.
+/// - `digest` identifies the payload by 16 bytes, for example from onceflight_fingerprint. It may
+///   be NULL.
 ///
-/// ONCEFLIGHT_E_EXPIRED: there is no such session, so nobody knows whether earlier requests were executed.
-/// ONCEFLIGHT_E_FENCED: a later incarnation has registered. ONCEFLIGHT_E_SEQ_STALE: the client has
-/// acknowledged the request. ONCEFLIGHT_E_WINDOW_FULL: the client has to acknowledge others first.
-/// ONCEFLIGHT_E_CONFLICT: the number was executed with another digest. ONCEFLIGHT_E_TOO_LARGE: it was
-/// executed, but its response couldn't be kept. ONCEFLIGHT_E_MALFORMED: seq is 0 or UINT64_MAX, ack is above
-/// it, or the client's name is too long. ONCEFLIGHT_E_INVALID: another request is being executed.
+/// @retval ONCEFLIGHT_LEAD Execute the request, then call onceflight_sessions_record. Until then,
+/// the table rejects snapshots and all other changes.
+/// @retval ONCEFLIGHT_REPLAYED The request was executed, and `*response` is its response. Free it.
+/// @retval ONCEFLIGHT_E_EXPIRED There is no session, so it is unknown which requests were executed.
+/// @retval ONCEFLIGHT_E_FENCED A newer incarnation has registered.
+/// @retval ONCEFLIGHT_E_SEQ_STALE The client has acknowledged the request.
+/// @retval ONCEFLIGHT_E_WINDOW_FULL The client must acknowledge earlier requests first.
+/// @retval ONCEFLIGHT_E_CONFLICT The number was executed with another digest.
+/// @retval ONCEFLIGHT_E_TOO_LARGE The request was executed, but its response was not stored.
+/// @retval ONCEFLIGHT_E_MALFORMED `seq` is 0 or UINT64_MAX, `ack` is above it, or `client` is too
+/// long.
+/// @retval ONCEFLIGHT_E_INVALID Another request is being executed.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_begin(
     sessions: *mut onceflight_sessions,
@@ -61,9 +69,11 @@ pub unsafe extern "C" fn onceflight_sessions_begin(
     })
 }
 
-/// Records the response of the request that is being executed, which client, incarnation and seq name.
-/// Retries get it. The bytes are copied. ONCEFLIGHT_E_TOO_LARGE: the response is longer than the limits
-/// allow. The request is closed too, and retries get this error. Any other error changes nothing.
+/// Records the response of the request that is being executed, for its retries. The bytes are
+/// copied.
+///
+/// @retval ONCEFLIGHT_E_TOO_LARGE The response exceeds a limit. The request has ended, and retries
+/// receive this error. Any other error changes nothing.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_record(
     sessions: *mut onceflight_sessions,
@@ -86,9 +96,10 @@ pub unsafe extern "C" fn onceflight_sessions_record(
     })
 }
 
-/// Closes the request that is being executed without a response, because its execution failed or nobody knows
-/// how it ended. It is never executed again, and retries get ONCEFLIGHT_E_TOO_LARGE. ONCEFLIGHT_E_INVALID:
-/// that request isn't being executed, and nothing is changed.
+/// Ends the request that is being executed without a response, because it failed or its outcome is
+/// unknown. It is never executed again, and retries receive ONCEFLIGHT_E_TOO_LARGE.
+///
+/// @retval ONCEFLIGHT_E_INVALID This request is not being executed. Nothing was changed.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_abandon(
     sessions: *mut onceflight_sessions,
@@ -101,9 +112,12 @@ pub unsafe extern "C" fn onceflight_sessions_abandon(
     unsafe { end(sessions, (client, client_len), incarnation, seq, SessionTable::abandon) }
 }
 
-/// Notes that the execution of a request has ended with an error. The caller may still record the request or abandon it. If
-/// it does neither, the next change, save or snapshot of the table abandons it, so other clients aren't refused.
-/// ONCEFLIGHT_E_INVALID: that request isn't being executed, and nothing is changed.
+/// Marks the request that is being executed as failed.
+///
+/// The caller may still record or abandon it. Otherwise the next change, save or snapshot abandons
+/// it, so that other clients are not rejected.
+///
+/// @retval ONCEFLIGHT_E_INVALID This request is not being executed. Nothing was changed.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_fail(
     sessions: *mut onceflight_sessions,
@@ -133,10 +147,14 @@ unsafe fn end(
     })
 }
 
-/// Returns the response of a request that was executed here. So a leader answers a retry without the log.
-/// This changes nothing. ONCEFLIGHT_REPLAYED: *response, to be freed. ONCEFLIGHT_OK: the request isn't known
-/// here, so propose it. Errors are those of onceflight_sessions_begin. While entries of the log are still to
-/// be applied here, ONCEFLIGHT_E_EXPIRED isn't certain: propose the request then, too.
+/// Returns the response of an executed request without changing the table, so that the leader can
+/// reply to a retry without a log entry.
+///
+/// The errors are those of onceflight_sessions_begin. While this replica has unapplied entries,
+/// ONCEFLIGHT_E_EXPIRED is not conclusive, so propose the request in that case too.
+///
+/// @retval ONCEFLIGHT_REPLAYED `*response` is the response. Free it.
+/// @retval ONCEFLIGHT_OK The request is unknown here. Propose it.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_peek(
     sessions: *const onceflight_sessions,
@@ -159,8 +177,7 @@ pub unsafe extern "C" fn onceflight_sessions_peek(
     })
 }
 
-/// onceflight_sessions_peek that also compares the digest, as onceflight_sessions_begin does. digest has 16
-/// bytes. NULL: the request has none. ONCEFLIGHT_E_CONFLICT: the number was executed with another digest.
+/// Like onceflight_sessions_peek, and compares `digest` as onceflight_sessions_begin does.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_peek_request(
     sessions: *const onceflight_sessions,

@@ -7,14 +7,16 @@ use crate::ffi::out::Out;
 use crate::session::SessionTable;
 use crate::session::save::{SavedRow, SavedRows};
 
-/// The rows that onceflight_sessions_save has made. They never change, and outlive their table. Thread-safe.
+/// The immutable result of onceflight_sessions_save. It is thread-safe, and may outlive its table.
 #[derive(Default)]
 pub struct onceflight_rows(SavedRows);
 
-/// Returns what has changed since the last save, as rows for a database of your own. The first time these are
-/// all rows, except those that onceflight_sessions_load read. Write them in the transaction that changes the
-/// state. If that doesn't commit, load the table from the database again. *rows is to be freed.
-/// ONCEFLIGHT_E_INVALID: a request is being executed.
+/// Returns the changes since the last save, as rows for your own database. Free `*rows`.
+///
+/// The first save returns all rows, except those that onceflight_sessions_load read. Write the rows
+/// in the transaction that changes your state, and reload the table if it does not commit.
+///
+/// @retval ONCEFLIGHT_E_INVALID A request is being executed.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_save(
     sessions: *mut onceflight_sessions,
@@ -31,25 +33,29 @@ pub unsafe extern "C" fn onceflight_sessions_save(
     })
 }
 
-/// Returns how many rows there are. 0 for NULL.
+/// Returns the number of rows, or 0 for NULL.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_rows_count(rows: *const onceflight_rows) -> usize {
     // SAFETY: NULL, or the caller's rows, for this call.
     unsafe { rows.as_ref() }.map_or(0, |rows| rows.0.rows.len())
 }
 
-/// Returns 1 if these rows replace all rows in the database, which belong to an earlier table: delete those
-/// first. So it is with the first save of a table that wasn't loaded. If you leave the old rows,
-/// onceflight_sessions_load passes over them, and the next save deletes them. 0 otherwise, and for NULL.
+/// Returns 1 if the database's existing rows must be deleted first, and otherwise 0.
+///
+/// This is the case for the first save of a table that was not loaded. If you leave the old rows,
+/// onceflight_sessions_load skips them and the next save deletes them.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_rows_replace_all(rows: *const onceflight_rows) -> i32 {
     // SAFETY: NULL, or the caller's rows, for this call.
     unsafe { rows.as_ref() }.map_or(0, |rows| rows.0.replace_all.into())
 }
 
-/// Returns one of the rows, from 0 on. If client.data is NULL, this is the table's own row, of which there is
-/// one. If row.data is NULL, delete the client's row. Otherwise the row replaces the client's earlier one.
-/// Both are valid until the rows are freed. ONCEFLIGHT_E_INVALID: there is no such row.
+/// Returns the row at `index`. Both slices are valid until the rows are freed.
+///
+/// If `client->data` is NULL, this is the table's own row, of which there is one. If `row->data` is
+/// NULL, delete the client's row. Otherwise, replace it.
+///
+/// @retval ONCEFLIGHT_E_INVALID The index is out of range.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_rows_at(
     rows: *const onceflight_rows,
@@ -99,8 +105,9 @@ pub unsafe extern "C" fn onceflight_rows_free(rows: *mut onceflight_rows) {
     });
 }
 
-/// Makes a table from the rows that were saved: the table's own row, and the rows of all clients in any
-/// order. ONCEFLIGHT_E_FORMAT: a row is corrupt, of a newer version, missing, or one too many.
+/// Creates a table from saved rows: the table's own row, and all client rows in any order.
+///
+/// @retval ONCEFLIGHT_E_FORMAT A row is corrupt, missing, unexpected, or of a newer version.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_load(
     table: *const u8,

@@ -1,0 +1,371 @@
+/// @file
+/// onceflight makes identical concurrent requests run once.
+///
+/// For each key, one caller (the *leader*) does the work and then *settles* its lead, usually by
+/// completing it with a response. The other callers (the *followers*) wait and receive that
+/// response. A table may also cache responses, in memory or in a store.
+///
+/// @code
+/// #include <onceflight.h>
+/// #include <pthread.h>
+/// #include <stdio.h>
+///
+/// static onceflight_table *table;
+///
+/// // The expensive work. Returns the length of the page, or a negative number on failure.
+/// static int render(char *page, size_t size)
+/// {
+///     puts("rendering");
+///     return snprintf(page, size, "42 pages");
+/// }
+///
+/// static void *serve(void *unused)
+/// {
+///     onceflight_lead lead;
+///     onceflight_response *response;
+///     int32_t rc = onceflight_begin(table, (const uint8_t *)"report", 6, 30000, &lead, &response);
+///     if (rc == ONCEFLIGHT_LEAD) {
+///         char page[64];
+///         int len = render(page, sizeof page);
+///         if (len < 0) {
+///             rc = onceflight_cancel(table, lead); // The next follower tries instead.
+///         } else {
+///             printf("served %s\n", page);
+///             rc = onceflight_complete(table, lead, 200, (const uint8_t *)page, (size_t)len);
+///         }
+///     } else if (rc == ONCEFLIGHT_SHARED || rc == ONCEFLIGHT_REPLAYED) {
+///         printf("served %.*s\n", (int)onceflight_response_len(response),
+///                (const char *)onceflight_response_data(response));
+///         onceflight_response_free(response);
+///     }
+///     if (rc < 0)
+///         fprintf(stderr, "onceflight: %s\n", onceflight_strerror(rc));
+///     return unused;
+/// }
+///
+/// int main(void)
+/// {
+///     pthread_t threads[3];
+///     int started = 0;
+///     onceflight_options *options = onceflight_options_new();
+///     int32_t rc = onceflight_options_set_completed_ttl_ms(options, 60000);
+///     if (rc == ONCEFLIGHT_OK)
+///         rc = onceflight_table_new(options, &table);
+///     onceflight_options_free(options);
+///     if (rc != ONCEFLIGHT_OK) {
+///         fprintf(stderr, "onceflight: %s\n", onceflight_strerror(rc));
+///         return 1;
+///     }
+///     while (started < 3 && pthread_create(&threads[started], NULL, serve, NULL) == 0)
+///         started++;
+///     while (started > 0)
+///         pthread_join(threads[--started], NULL);
+///     onceflight_table_free(table);
+///     return 0;
+/// }
+/// // Output: rendering
+/// // Output: served 42 pages
+/// // Output: served 42 pages
+/// // Output: served 42 pages
+/// @endcode
+///
+/// Build it with `cc -pthread report.c $(pkg-config --cflags --libs onceflight)`.
+///
+/// These conventions hold unless a function says otherwise:
+///
+/// - Functions return ONCEFLIGHT_OK, a positive outcome, or a negative error code. After an error,
+///   onceflight_last_error returns a message on the same thread.
+/// - Any thread may call a function, but a signal handler may not.
+/// - Pointers are borrowed for the duration of the call. A NULL pointer is ONCEFLIGHT_E_NULL,
+///   unless its length is 0.
+/// - Out-parameters are zeroed first, and only those that belong to the outcome are then set.
+/// - Durations are in milliseconds, and sizes are in bytes.
+/// - Handles may be freed in any order, and freeing NULL does nothing.
+/// - After `fork`, the parent's tables, queues and sessions return ONCEFLIGHT_E_FORKED in the
+///   child, which must create its own.
+/// - The library has background threads, so it stays loaded after `dlclose`.
+///
+/// Sections:
+///
+/// - Core calls
+/// - Result codes and errors
+/// - Table options
+/// - Reading and changing the cache
+/// - Per-request options and keys
+/// - More ways to settle a lead
+/// - Leases, checkpoints and attempts
+/// - Sharing objects
+/// - Event loops
+/// - Batches
+/// - Shutdown, statistics, logging and versions
+/// - Stores
+/// - Inspecting and evicting stored records
+/// - Records in your own SQL transaction
+/// - HTTP servers and Idempotency-Key
+/// - Sessions for replicated state machines
+/// - Language bindings and compatibility
+///
+/// `make header` generates this file with cbindgen. Edit src/ffi instead.
+#ifndef ONCEFLIGHT_H
+#define ONCEFLIGHT_H
+
+#include <stddef.h>
+#include <stdint.h>
+
+#ifdef __cplusplus
+extern "C" {
+#endif
+
+// =================================================================================================
+/// @defgroup core Core calls
+/// @{
+
+%items onceflight_table onceflight_options onceflight_response onceflight_lead
+%items onceflight_table_new onceflight_begin onceflight_complete onceflight_cancel
+%items onceflight_cancel_with onceflight_abandon
+%items onceflight_response_status onceflight_response_data onceflight_response_len
+%items onceflight_response_free onceflight_response_retain onceflight_table_free
+/// @}
+
+// =================================================================================================
+/// @defgroup codes Result codes and errors
+/// @{
+
+%items ONCEFLIGHT_OK ONCEFLIGHT_LEAD ONCEFLIGHT_SHARED ONCEFLIGHT_REPLAYED ONCEFLIGHT_PENDING
+%items ONCEFLIGHT_BYPASS ONCEFLIGHT_REFUSED ONCEFLIGHT_E_*
+%items onceflight_strerror onceflight_err_name onceflight_last_error
+/// @}
+
+// =================================================================================================
+/// @defgroup options Table options
+/// The defaults are those of a new onceflight_options. Passing ONCEFLIGHT_DEFAULT restores one.
+/// @{
+
+%items ONCEFLIGHT_FOREVER ONCEFLIGHT_DEFAULT onceflight_options_new onceflight_options_free
+%items onceflight_options_set_completed_ttl_ms onceflight_options_set_stale_for_ms
+%items onceflight_options_set_renew_before_ms onceflight_options_set_at_most_once
+%items onceflight_options_set_lease_ms onceflight_options_set_heartbeat onceflight_options_set_max_*
+%items ONCEFLIGHT_PROMOTE ONCEFLIGHT_FAIL_ALL onceflight_options_set_on_cancel
+%items ONCEFLIGHT_TAKE_OVER ONCEFLIGHT_HOLD onceflight_options_set_on_lease_expired
+%items onceflight_options_set_log_wait_after_ms
+/// @}
+
+// =================================================================================================
+/// @defgroup cache Reading and changing the cache
+/// @{
+
+%items onceflight_get onceflight_insert onceflight_forget onceflight_forget_response
+%items onceflight_clear
+/// @}
+
+// =================================================================================================
+/// @defgroup requests Per-request options and keys
+/// @{
+
+%items ONCEFLIGHT_SAME_THREAD ONCEFLIGHT_RECOVER ONCEFLIGHT_BACK_OFF
+struct onceflight_http_name;
+
+%items onceflight_request
+/// The initializer of an onceflight_request, which waits without a timeout.
+#define ONCEFLIGHT_REQUEST_INIT \
+    { sizeof(onceflight_request), NULL, 0, NULL, 0, ONCEFLIGHT_FOREVER, ONCEFLIGHT_DEFAULT, \
+      ONCEFLIGHT_DEFAULT, 0, NULL, ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT }
+
+%items onceflight_begin_request onceflight_slice onceflight_fingerprint onceflight_request_key
+/// @}
+
+// =================================================================================================
+/// @defgroup settle More ways to settle a lead
+/// @{
+
+%items onceflight_complete_for onceflight_complete_counted onceflight_complete_unkept
+%items onceflight_complete_oversized onceflight_abandon_with onceflight_fail_with onceflight_decline
+/// @}
+
+// =================================================================================================
+/// @defgroup leads Leases, checkpoints and attempts
+/// A leader may use these calls until it settles.
+/// @{
+
+%items onceflight_lead_info
+/// The initializer of an onceflight_lead_info.
+#define ONCEFLIGHT_LEAD_INFO_INIT { sizeof(onceflight_lead_info), 0, 0, NULL }
+
+%items onceflight_lead_details onceflight_followers onceflight_renew onceflight_checkpoint
+%items onceflight_set_failure onceflight_last_failure onceflight_stale
+/// @}
+
+// =================================================================================================
+/// @defgroup objects Sharing objects
+/// An in-memory table can share a pointer instead of copying bytes.
+/// @{
+
+%items onceflight_complete_object onceflight_complete_object_for onceflight_response_object
+%items onceflight_insert_object onceflight_abandon_with_object onceflight_keep_loaded
+/// @}
+
+// =================================================================================================
+/// @defgroup queues Event loops
+/// These calls never block. An outcome that is not known immediately arrives on a queue, whose file
+/// descriptor the event loop watches.
+/// @{
+
+%items onceflight_queue onceflight_event
+/// The initializer of an onceflight_event.
+#define ONCEFLIGHT_EVENT_INIT { sizeof(onceflight_event), 0, 0, 0, NULL }
+
+%items onceflight_queue_new onceflight_queue_new_blocking onceflight_queue_fd onceflight_begin_async
+%items onceflight_queue_next onceflight_queue_leave onceflight_queue_free onceflight_complete_async
+%items onceflight_complete_unkept_async onceflight_cancel_async onceflight_abandon_async
+%items onceflight_options_set_offer_ms
+/// @}
+
+// =================================================================================================
+/// @defgroup batches Batches
+/// Create a batch, and call onceflight_batch_next until it returns ONCEFLIGHT_OK. Whenever it names
+/// requests that need work, do the work and call onceflight_batch_complete.
+/// @{
+
+%items onceflight_batch onceflight_batch_*
+/// @}
+
+// =================================================================================================
+/// @defgroup monitoring Shutdown, statistics, logging and versions
+/// @{
+
+%items onceflight_table_close onceflight_table_close_wait onceflight_stats
+/// The initializer of an onceflight_stats.
+#define ONCEFLIGHT_STATS_INIT { sizeof(onceflight_stats), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0 }
+
+%items onceflight_table_stats onceflight_log_next ONCEFLIGHT_VERSION_* onceflight_version_*
+/// @}
+
+// =================================================================================================
+/// @defgroup stores Stores
+/// With a store, processes share their leads and responses, and responses survive a restart. The
+/// options in this section have no effect on an in-memory table.
+/// @{
+
+%items onceflight_table_open onceflight_options_set_scope onceflight_options_set_store_timeout_ms
+%items onceflight_options_set_open_* onceflight_stored
+/// @}
+
+// =================================================================================================
+/// @defgroup operators Inspecting and evicting stored records
+/// These functions exist only in a library that was built with a store.
+/// @{
+
+%items onceflight_inspect onceflight_list_scope onceflight_undecided onceflight_evict
+%items onceflight_evict_scope
+/// @}
+
+// =================================================================================================
+/// @defgroup sql Records in your own SQL transaction
+/// You run the queries on your own connection, so that a key's record and your rows commit
+/// together. These functions exist only in a library that was built with a store.
+/// @{
+
+%items onceflight_steps ONCEFLIGHT_SQL_* onceflight_value onceflight_steps_* onceflight_sql
+/// @}
+
+// =================================================================================================
+/// @defgroup http HTTP servers and Idempotency-Key
+/// For each request, call onceflight_http_check_for, read the body, and call
+/// onceflight_http_identify and onceflight_begin_request. The leader executes the request and calls
+/// onceflight_http_settle_for. Other callers reply with onceflight_http_replay_for or
+/// onceflight_http_refuse_for. docs/http.md explains the rules.
+///
+/// A *reply* is an onceflight_response with the HTTP status. Its bytes are the header lines, an
+/// empty line and the body, in HTTP/1.1 format. The server must add Content-Length.
+///
+/// These functions exist only in a library that was built with the feature `http`.
+/// @{
+
+%items onceflight_http onceflight_http_options
+/// The initializer of an onceflight_http_options.
+#define ONCEFLIGHT_HTTP_OPTIONS_INIT \
+    { sizeof(onceflight_http_options), NULL, NULL, NULL, NULL, ONCEFLIGHT_DEFAULT, \
+      ONCEFLIGHT_DEFAULT, 0, 0, 0, NULL, NULL, 0, 0, NULL, NULL, 0 }
+
+%items onceflight_http_new onceflight_http_free onceflight_http_request
+/// The initializer of an onceflight_http_request.
+#define ONCEFLIGHT_HTTP_REQUEST_INIT \
+    { sizeof(onceflight_http_request), NULL, NULL, 0, NULL, 0, NULL, 0, NULL, 0, NULL, 0, NULL, 0, \
+      0, NULL, 0, NULL, NULL, 0, NULL, 0, NULL, 0, 0, NULL, 0, NULL, 0, 0, 0 }
+
+%items ONCEFLIGHT_HTTP_USUAL ONCEFLIGHT_HTTP_OFF ONCEFLIGHT_HTTP_OPTIONAL ONCEFLIGHT_HTTP_REQUIRED
+%items onceflight_http_requirement onceflight_http_check onceflight_http_check_for
+%items onceflight_http_name
+/// The initializer of an onceflight_http_name.
+#define ONCEFLIGHT_HTTP_NAME_INIT \
+    { sizeof(onceflight_http_name), 0, 0, 0, { 0 }, { 0 }, { 0 }, 0, { 0 }, 0, 0, { { 0 } }, \
+      { 0 }, 0, { 0 }, 0, { 0 }, 0, { 0 } }
+
+%items onceflight_http_identify
+%items ONCEFLIGHT_HTTP_KEEP ONCEFLIGHT_HTTP_NOTHING_HAPPENED ONCEFLIGHT_HTTP_MAY_HAVE_HAPPENED
+%items onceflight_http_keep onceflight_http_settle onceflight_http_settle_for
+%items onceflight_http_first_status onceflight_http_replay*
+%items ONCEFLIGHT_HTTP_INCOMPLETE ONCEFLIGHT_HTTP_CARRIED_OUT ONCEFLIGHT_HTTP_LENGTH_REQUIRED
+%items ONCEFLIGHT_HTTP_NOT_EXECUTED ONCEFLIGHT_HTTP_NO_RESPONSE onceflight_http_refuse*
+%items ONCEFLIGHT_HTTP_SHOWS_ERRORS ONCEFLIGHT_HTTP_TELLS_OF_AN_ERROR ONCEFLIGHT_HTTP_HAS_*
+%items ONCEFLIGHT_HTTP_ONLY_DATABASE ONCEFLIGHT_HTTP_AT_MOST_ONCE ONCEFLIGHT_HTTP_BROKE_OFF
+%items onceflight_http_answer
+/// The initializer of an onceflight_http_answer.
+#define ONCEFLIGHT_HTTP_ANSWER_INIT \
+    { sizeof(onceflight_http_answer), 0, 0, NULL, 0, NULL, 0, NULL, 0, 0 }
+
+%items onceflight_http_verdict
+/// The initializer of an onceflight_http_verdict.
+#define ONCEFLIGHT_HTTP_VERDICT_INIT { sizeof(onceflight_http_verdict), 0, NULL, 0, 0, { 0 } }
+
+%items onceflight_http_settle_answer onceflight_http_judge*
+%items ONCEFLIGHT_HTTP_MIDDLEWARE ONCEFLIGHT_HTTP_VIEW* onceflight_http_defaults
+/// The initializer of an onceflight_http_defaults.
+#define ONCEFLIGHT_HTTP_DEFAULTS_INIT { sizeof(onceflight_http_defaults), 0, 0, 0, 0 }
+
+%items onceflight_http_defaults_of
+/// @}
+
+// =================================================================================================
+/// @defgroup sessions Sessions for replicated state machines
+/// A session table is part of the state machine. Each replica applies the same log to its own
+/// table, and so has the same responses and the same snapshot. The table is deterministic: it uses
+/// no clock, random numbers or I/O. `now_ms` is the timestamp that the leader put into the log
+/// entry, and the table's time never goes backwards. A `client` or `nonce` has up to 255 bytes.
+/// @{
+
+%items onceflight_sessions onceflight_session_limits
+/// The initializer of an onceflight_session_limits.
+#define ONCEFLIGHT_SESSION_LIMITS_INIT \
+    { sizeof(onceflight_session_limits), ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT, \
+      ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT, 0 }
+
+%items onceflight_sessions_new onceflight_sessions_with_limits onceflight_sessions_free
+%items onceflight_sessions_register ONCEFLIGHT_SEQUENTIAL onceflight_sessions_begin
+%items onceflight_sessions_record onceflight_sessions_abandon onceflight_sessions_fail
+%items onceflight_sessions_peek* onceflight_sessions_keep_alive onceflight_sessions_unregister*
+%items onceflight_sessions_expire onceflight_sessions_start_clock onceflight_sessions_clock
+%items onceflight_sessions_set_limits onceflight_sessions_upgrade onceflight_sessions_snapshot
+%items onceflight_sessions_restore onceflight_rows onceflight_sessions_save onceflight_rows_*
+%items onceflight_sessions_load onceflight_session_stats
+/// The initializer of an onceflight_session_stats.
+#define ONCEFLIGHT_SESSION_STATS_INIT { sizeof(onceflight_session_stats), 0, 0, 0 }
+
+%items onceflight_sessions_stats
+/// @}
+
+// =================================================================================================
+/// @defgroup bindings Language bindings and compatibility
+/// These variants avoid structs or take fewer arguments, which is cheaper in some foreign function
+/// interfaces. C programs do not need them.
+/// @{
+
+%items onceflight_options_set onceflight_begin_event onceflight_complete_event
+%items onceflight_begin_queued onceflight_queue_take ONCEFLIGHT_IN_TURN onceflight_turn_done
+/// @}
+
+#ifdef __cplusplus
+} // extern "C"
+#endif
+
+#endif // ONCEFLIGHT_H
