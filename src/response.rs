@@ -9,6 +9,7 @@ use std::mem::ManuallyDrop;
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use crate::platform::sanitizer;
 use crate::table::internal::StoredResponse;
 
 /// Stored as a response's bytes, so that releases without [`NotKept`](crate::ErrorKind::NotKept) find a
@@ -204,8 +205,10 @@ impl Response {
         // SAFETY: the last holder goes, so nobody reads the block any more. It was allocated with this layout.
         unsafe { dealloc(self.0.as_ptr().cast(), layout) };
         if let Some(Object { at, destroy: Some(destroy) }) = object {
+            sanitizer::acquire();
             // SAFETY: the leader gave the object away, with what destroys it, and nobody can get it any more.
             unsafe { destroy(at) };
+            sanitizer::release();
         }
     }
 }

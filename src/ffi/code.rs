@@ -1,11 +1,13 @@
 //! Result codes, their names and texts, and the detail of a thread's last error.
 
+use std::any::Any;
 use std::borrow::Cow;
 use std::cell::RefCell;
 use std::ffi::{CStr, c_char};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::error::{Error, ErrorKind};
+use crate::platform::{dylib, sanitizer};
 
 /// The call succeeded.
 pub const ONCEFLIGHT_OK: i32 = 0;
@@ -197,26 +199,45 @@ thread_local! {
     static DETAIL: RefCell<Cow<'static, str>> = const { RefCell::new(Cow::Borrowed("")) };
 }
 
-/// Runs the body of a C function. A panic becomes ONCEFLIGHT_E_PANIC, and the detail of a failure is stored.
+/// Performs the process-wide setup that every table and queue needs. Later calls are cheap.
+pub(super) fn prepare_process() {
+    dylib::keep_this();
+    sanitizer::detect();
+}
+
+/// Runs the body of a C function. A panic becomes ONCEFLIGHT_E_PANIC, and an error's message is
+/// saved for `onceflight_last_error`.
+#[inline(always)]
 pub(super) fn entry(call: impl FnOnce() -> Result<i32, CallFailure>) -> i32 {
+    sanitizer::release();
+    let code = catch(call);
+    sanitizer::acquire();
+    code
+}
+
+#[inline(always)]
+fn catch(call: impl FnOnce() -> Result<i32, CallFailure>) -> i32 {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(code)) => code,
         Ok(Err(failure)) => failure.report(),
-        Err(panic) => {
-            let text = match panic.downcast::<String>() {
-                Ok(text) => *text,
-                Err(panic) => match panic.downcast::<&str>() {
-                    Ok(text) => (*text).to_owned(),
-                    Err(other) => {
-                        // Its own destructor may panic too.
-                        std::mem::forget(other);
-                        String::new()
-                    }
-                },
-            };
-            CallFailure::new(ONCEFLIGHT_E_PANIC, format!("a bug in onceflight: {text}")).report()
-        }
+        Err(panic) => report_panic(panic),
     }
+}
+
+#[cold]
+fn report_panic(panic: Box<dyn Any + Send>) -> i32 {
+    let text = match panic.downcast::<String>() {
+        Ok(text) => *text,
+        Err(panic) => match panic.downcast::<&str>() {
+            Ok(text) => (*text).to_owned(),
+            Err(other) => {
+                // The payload's destructor might panic too.
+                std::mem::forget(other);
+                String::new()
+            }
+        },
+    };
+    CallFailure::new(ONCEFLIGHT_E_PANIC, format!("a bug in onceflight: {text}")).report()
 }
 
 /// Returns a static description of a result code.

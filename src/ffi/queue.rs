@@ -21,7 +21,7 @@ use super::backend::{EventFollower, Table};
 use super::begin::{Outs, outcome};
 use super::code::{
     CallFailure, ONCEFLIGHT_E_CLOSED, ONCEFLIGHT_E_TIMEOUT, ONCEFLIGHT_OK, ONCEFLIGHT_PENDING,
-    entry,
+    entry, prepare_process,
 };
 use super::options::duration;
 use super::out::Out;
@@ -299,7 +299,7 @@ unsafe fn make(
     entry(|| {
         // SAFETY: the caller's promise.
         let out = unsafe { Out::reset(queue, std::ptr::null_mut(), "queue") }?;
-        crate::platform::dylib::keep_this();
+        prepare_process();
         let made = CompletionQueue {
             state: Mutex::new(State::default()),
             arrived: Condvar::default(),

@@ -4,6 +4,7 @@ use std::ffi::c_void;
 use std::mem::ManuallyDrop;
 use std::ptr::NonNull;
 
+use crate::platform::sanitizer;
 use crate::response::{BlockHead, Response};
 
 /// An immutable, reference-counted status and body. It is thread-safe, and may outlive its table.
@@ -71,6 +72,8 @@ pub unsafe extern "C" fn onceflight_response_retain(
 /// Frees one reference to a response.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_response_free(response: *mut onceflight_response) {
+    // Another thread may run the object's destructor, which must see this thread's accesses.
+    sanitizer::release();
     // SAFETY: the same contract, and the caller gives this hold up. What destroys an object is a C function, so
     // nothing can unwind.
     if let Some(held) = unsafe { borrow(response) } {

@@ -3,15 +3,20 @@
 use std::ffi::c_char;
 
 use super::backend::{BackendRef, Table};
-use super::code::{CallFailure, ONCEFLIGHT_OK, entry};
+use super::code::{CallFailure, ONCEFLIGHT_OK, entry, prepare_process};
 use super::key::text;
 use super::options::onceflight_options;
 use super::out::Out;
 use super::request::timeout;
 use crate::error::Error;
+use crate::platform::thread::join::InUse;
 
 /// Tracks the keys that are in flight, and their cached responses. It is thread-safe.
-pub struct onceflight_table(Table);
+pub struct onceflight_table {
+    table: Table,
+    /// This field is dropped last, after the table has told its threads to stop.
+    _in_use: InUse,
+}
 
 /// The right to settle a key. A valid lead is never 0.
 ///
@@ -67,8 +72,9 @@ unsafe fn open<'a>(
         let out = unsafe { Out::reset(table, std::ptr::null_mut(), "table") }?;
         // SAFETY: NULL, or options that the caller hasn't freed and doesn't change meanwhile.
         let options = unsafe { options.as_ref() }.cloned().unwrap_or_default();
-        crate::platform::dylib::keep_this();
-        let opened = onceflight_table(Table::open(url()?, &options)?);
+        prepare_process();
+        let in_use = InUse::new();
+        let opened = onceflight_table { table: Table::open(url()?, &options)?, _in_use: in_use };
         out.put(Box::into_raw(Box::new(opened)));
         Ok(ONCEFLIGHT_OK)
     })
@@ -133,7 +139,7 @@ pub(super) unsafe fn table_ref<'a>(
     table: *const onceflight_table,
 ) -> Result<&'a Table, CallFailure> {
     // SAFETY: the caller's promise.
-    unsafe { table.as_ref() }.map(|table| &table.0).ok_or_else(|| CallFailure::null("table"))
+    unsafe { table.as_ref() }.map(|it| &it.table).ok_or_else(|| CallFailure::null("table"))
 }
 
 /// Runs one call that may block.

@@ -11,6 +11,7 @@ pub(crate) mod fork;
 #[cfg(feature = "store")]
 pub(crate) mod oneshot;
 pub(crate) mod runtime;
+pub(crate) mod sanitizer;
 pub(crate) mod signals;
 pub(crate) mod sync;
 pub(crate) mod thread;

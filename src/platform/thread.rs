@@ -9,6 +9,7 @@
 //!
 //! A lead may outlive its thread, so it names that by a [`serial`] number, which is never given again.
 
+pub(crate) mod join;
 pub(crate) mod ordinary;
 
 use std::cell::Cell;

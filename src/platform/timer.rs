@@ -268,6 +268,7 @@ mod service {
         if wait_while_ringing(None, clock::after(PATIENCE)).is_err() {
             log::warn!(target: "onceflight", "the process ends in the midst of a destructor, which has taken more than 8 seconds");
         }
+        crate::platform::sanitizer::acquire();
     }
 
     impl Timer {

@@ -14,7 +14,7 @@ pub use requests::*;
 pub use rows::*;
 
 use self::limits::{DEFAULTS, set};
-use super::code::{CallFailure, ONCEFLIGHT_E_TOO_LARGE, ONCEFLIGHT_OK, entry};
+use super::code::{CallFailure, ONCEFLIGHT_E_TOO_LARGE, ONCEFLIGHT_OK, entry, prepare_process};
 use super::key::bytes;
 use super::out::Out;
 use super::request::{OutFields, Versioned, read};
@@ -203,6 +203,7 @@ unsafe fn make(
     entry(|| {
         // SAFETY: the caller's promise.
         let out = unsafe { Out::reset(sessions, std::ptr::null_mut(), "sessions") }?;
+        prepare_process();
         let generation = fork::enrol();
         let table = table()?;
         let clock = Mutex::new(ClusterClock::start(table.now_ms()));

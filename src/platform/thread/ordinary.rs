@@ -10,15 +10,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{Builder, park};
 
+use super::join;
 use crate::platform::signals;
 
-/// Starts a detached thread with all signals blocked.
+/// Starts a background thread with all signals blocked.
 pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let builder = Builder::new().name(name.into());
+    let work = || {
+        work();
+        join::join_finished();
+    };
     if system::is_real_time() {
         spawn_with_default_scheduling(builder, work)
     } else {
-        signals::blocked(|| builder.spawn(work)).map(drop)
+        signals::blocked(|| builder.spawn(work)).map(join::register)
     }
 }
 
@@ -42,6 +47,7 @@ fn spawn_with_default_scheduling(
     system::reset_policy_and_affinity(&thread);
     reset.store(true, Ordering::Release);
     thread.thread().unpark();
+    join::register(thread);
     Ok(())
 }
 
