@@ -496,6 +496,10 @@ int32_t onceflight_clear(const onceflight_table *table);
 /// tables support this flag; others ignore it.
 #define ONCEFLIGHT_BACK_OFF 8
 
+/// This caller receives a stale response, and never leads its refresh. It still leads if nothing is
+/// cached. Only in-memory tables support this flag; others ignore it.
+#define ONCEFLIGHT_NO_REFRESH 16
+
 struct onceflight_http_name;
 
 /// A key, with options that apply to one call. Initialize it with ONCEFLIGHT_REQUEST_INIT.
@@ -517,7 +521,7 @@ typedef struct onceflight_request {
     uint64_t lease_ms;
     /// The response's TTL if this caller leads, or ONCEFLIGHT_DEFAULT.
     uint64_t ttl_ms;
-    /// Any combination of ONCEFLIGHT_SAME_THREAD, ONCEFLIGHT_RECOVER and ONCEFLIGHT_BACK_OFF.
+    /// Any combination of the flags above.
     uint32_t flags;
     /// The result of onceflight_http_identify, which replaces `key` and `fingerprint`; or NULL.
     const struct onceflight_http_name *http_name;
@@ -1232,7 +1236,7 @@ void onceflight_steps_free(onceflight_steps *steps);
 /// | `:wall` | Unix time in milliseconds |
 /// | `:following` | The epoch of the flight that the caller waited for, or NULL |
 /// | `:take_over` | 1 to succeed a lost leader, or 0 for at-most-once |
-/// | `:lease_until` | The end of the lease in the unit of `:now`. NULL if one transaction does all |
+/// | `:lease_until` | The end of the lease in the unit of `:now`. NULL within one transaction |
 /// | `:ends` | The same in the unit of `:wall` |
 /// | `:keep` | How long a lost lead is remembered, in milliseconds. NULL is forever |
 /// | `:expires` | When the response expires, in the unit of `:wall`. NULL is never |

@@ -387,8 +387,12 @@ public:
         const auto *own = std::get_if<Body>(&value_);
         return own ? std::string_view(own->data) : std::get<Response>(value_).body();
     }
-    /// Returns a copy of the bytes, because a view of a temporary would dangle.
-    [[nodiscard]] std::string body() && { return std::string(static_cast<const Answer &>(*this).body()); }
+    /// Moves or copies the bytes out, because a view of a temporary would dangle.
+    [[nodiscard]] std::string body() &&
+    {
+        auto *own = std::get_if<Body>(&value_);
+        return own ? std::move(own->data) : std::string(std::get<Response>(value_).body());
+    }
 
 private:
     friend class Table;

@@ -112,6 +112,20 @@ static void object_has_its_own_weight_and_ttl(void)
     CHECK(destroyed == 10);
 }
 
+static void no_refresh_takes_the_stale_response_but_leads_a_vacant_key(void)
+{
+    /* Every response is stale as soon as it is cached. */
+    onceflight_table *table = table_with(onceflight_options_set_completed_ttl_ms, HOUR_MS,
+                                         onceflight_options_set_renew_before_ms, HOUR_MS);
+    onceflight_request request = request_for("key");
+    request.flags = ONCEFLIGHT_NO_REFRESH | ONCEFLIGHT_BACK_OFF;
+    EXPECT(ONCEFLIGHT_LEAD, probe_request(table, request));
+    EXPECT(ONCEFLIGHT_OK, onceflight_insert(table, BYTES("key"), 200, BYTES("old")));
+    EXPECT(ONCEFLIGHT_REPLAYED, probe_request(table, request));
+    EXPECT(ONCEFLIGHT_LEAD, probe(table, "key"));
+    onceflight_table_free(table);
+}
+
 int main(void)
 {
     RUN(get_neither_waits_nor_leads);
@@ -120,5 +134,6 @@ int main(void)
     RUN(inserted_object_is_destroyed_when_replaced_or_cleared);
     RUN(rejected_insert_changes_nothing);
     RUN(object_has_its_own_weight_and_ttl);
+    RUN(no_refresh_takes_the_stale_response_but_leads_a_vacant_key);
     return check_done("cache");
 }

@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use super::code::{CallFailure, ONCEFLIGHT_E_TOO_LARGE, ONCEFLIGHT_E_UNSUPPORTED};
 use super::http_name::{HttpName, onceflight_http_name};
-use super::key::bytes;
 use super::options::{Lengths, ONCEFLIGHT_DEFAULT, ONCEFLIGHT_FOREVER, duration};
 use crate::platform::clock::{FOREVER, span};
-use crate::table::internal::{Staleness, TableConfig};
+use crate::table::internal::{Refresh, Staleness, TableConfig};
 
 /// Promises that the calling thread will settle the lead, so that the library can detect deadlocks.
 pub const ONCEFLIGHT_SAME_THREAD: u32 = 1;
@@ -19,6 +18,9 @@ pub const ONCEFLIGHT_IN_TURN: u32 = 4;
 /// stale response instead of the lead, for a period that grows from 1 to 30 seconds. Only in-memory
 /// tables support this flag; others ignore it.
 pub const ONCEFLIGHT_BACK_OFF: u32 = 8;
+/// This caller receives a stale response, and never leads its refresh. It still leads if nothing is
+/// cached. Only in-memory tables support this flag; others ignore it.
+pub const ONCEFLIGHT_NO_REFRESH: u32 = 16;
 
 /// A key, with options that apply to one call. Initialize it with ONCEFLIGHT_REQUEST_INIT.
 #[repr(C)]
@@ -41,7 +43,7 @@ pub struct onceflight_request {
     pub lease_ms: u64,
     /// The response's TTL if this caller leads, or ONCEFLIGHT_DEFAULT.
     pub ttl_ms: u64,
-    /// Any combination of ONCEFLIGHT_SAME_THREAD, ONCEFLIGHT_RECOVER and ONCEFLIGHT_BACK_OFF.
+    /// Any combination of the flags above.
     pub flags: u32,
     /// The result of onceflight_http_identify, which replaces `key` and `fingerprint`; or NULL.
     pub http_name: *const onceflight_http_name,
@@ -193,7 +195,7 @@ pub(super) struct Parsed<'a> {
     pub renew_before_ms: u64,
     pub same_thread: bool,
     pub recover: bool,
-    pub back_off: bool,
+    pub refresh: Refresh,
     pub http: Option<HttpName<'a>>,
 }
 
@@ -210,7 +212,7 @@ impl<'a> Parsed<'a> {
             renew_before_ms: ONCEFLIGHT_DEFAULT,
             same_thread: false,
             recover: false,
-            back_off: false,
+            refresh: Refresh::Always,
             http: None,
         }
     }
@@ -238,7 +240,7 @@ pub(super) fn timeout(ms: u64) -> Duration {
 /// wrong.
 ///
 /// # Safety
-/// As for [`bytes`].
+/// `data` is NULL, or points to `len` bytes that do not change while the result is used.
 #[inline(always)]
 pub(super) unsafe fn key_bytes<'a>(
     lengths: &Lengths,
@@ -246,14 +248,28 @@ pub(super) unsafe fn key_bytes<'a>(
     len: usize,
     what: &'static str,
 ) -> Result<&'a [u8], CallFailure> {
-    if len > lengths.key {
-        return Err(CallFailure::new(
-            ONCEFLIGHT_E_TOO_LARGE,
-            format!("the {what} has {len} bytes; max_key_len is {}", lengths.key),
-        ));
+    if data.is_null() || len > lengths.key {
+        check_unusual_key(data, len, lengths.key, what)?;
+        return Ok(&[]);
     }
-    // SAFETY: the caller's promise.
-    unsafe { bytes(data, len, what) }
+    // SAFETY: the pointer is not NULL, the limit is below `isize::MAX`, and the caller promises that
+    // the bytes are readable.
+    Ok(unsafe { std::slice::from_raw_parts(data, len) })
+}
+
+/// Accepts only a NULL pointer with a length of 0. It is separate to keep the hot path short.
+#[cold]
+fn check_unusual_key(
+    data: *const u8,
+    len: usize,
+    max: usize,
+    what: &'static str,
+) -> Result<(), CallFailure> {
+    if len > max {
+        let detail = format!("the {what} has {len} bytes; max_key_len is {max}");
+        return Err(CallFailure::new(ONCEFLIGHT_E_TOO_LARGE, detail));
+    }
+    if data.is_null() && len > 0 { Err(CallFailure::null(what)) } else { Ok(()) }
 }
 
 /// A request with the table's lease and ttl.
@@ -280,8 +296,11 @@ pub(super) unsafe fn parse<'a>(
     request: *const onceflight_request,
     lengths: &Lengths,
 ) -> Result<Parsed<'a>, CallFailure> {
-    const KNOWN: u32 =
-        ONCEFLIGHT_SAME_THREAD | ONCEFLIGHT_RECOVER | ONCEFLIGHT_IN_TURN | ONCEFLIGHT_BACK_OFF;
+    const KNOWN: u32 = ONCEFLIGHT_SAME_THREAD
+        | ONCEFLIGHT_RECOVER
+        | ONCEFLIGHT_IN_TURN
+        | ONCEFLIGHT_BACK_OFF
+        | ONCEFLIGHT_NO_REFRESH;
     let init = plain(std::ptr::null(), 0, ONCEFLIGHT_FOREVER);
     // SAFETY: the caller's promise.
     let request = unsafe { read(request, init, "request") }?;
@@ -313,7 +332,11 @@ pub(super) unsafe fn parse<'a>(
         renew_before_ms: request.renew_before_ms,
         same_thread: request.flags & ONCEFLIGHT_SAME_THREAD != 0,
         recover: request.flags & ONCEFLIGHT_RECOVER != 0,
-        back_off: request.flags & ONCEFLIGHT_BACK_OFF != 0,
+        refresh: match request.flags & (ONCEFLIGHT_BACK_OFF | ONCEFLIGHT_NO_REFRESH) {
+            0 => Refresh::Always,
+            ONCEFLIGHT_BACK_OFF => Refresh::BackOff,
+            _ => Refresh::Never,
+        },
     })
 }
 

@@ -1,8 +1,9 @@
 //! Settling a lead, on a thread that may block.
 
+use std::ptr::NonNull;
 use std::time::Duration;
 
-use super::backend::{BackendRef, Table};
+use super::backend::{Backend, BackendRef, Table};
 use super::code::{CallFailure, ONCEFLIGHT_OK, entry};
 use super::key::bytes;
 use super::options::{ONCEFLIGHT_DEFAULT, duration};
@@ -30,8 +31,11 @@ pub unsafe extern "C" fn onceflight_complete(
     data: *const u8,
     len: usize,
 ) -> i32 {
-    // SAFETY: the same contract.
-    unsafe { onceflight_complete_for(table, lead, status, data, len, ONCEFLIGHT_DEFAULT) }
+    entry(|| {
+        // SAFETY: the caller's pointers are valid during this call.
+        unsafe { complete(table, lead, status, data, len, None) }?;
+        Ok(ONCEFLIGHT_OK)
+    })
 }
 
 /// Like onceflight_complete, with a TTL for this response. With 0, only the followers receive it.
@@ -241,6 +245,34 @@ unsafe fn complete(
 ) -> Result<usize, CallFailure> {
     // SAFETY: the caller's promise.
     let table = unsafe { table_ref(table) }?;
+    if let Some(memory) = table.memory()
+        && !data.is_null()
+        && len <= table.lengths().response
+    {
+        // SAFETY: the pointer is not NULL, the limit is below `isize::MAX`, and the caller promises
+        // that the bytes are readable.
+        let data = unsafe { std::slice::from_raw_parts(data, len) };
+        return Ok(memory.complete(lead, status, Some(data), ttl)?);
+    }
+    // SAFETY: the caller's promise.
+    unsafe { complete_slow(table.into(), lead, status, data, len, ttl) }
+}
+
+/// Handles the cases that `complete` leaves out: a store, and an empty or invalid response.
+///
+/// # Safety
+/// As for `complete`. The table is a pointer because it may be freed while this call is blocked.
+#[inline(never)]
+unsafe fn complete_slow(
+    table: NonNull<Table>,
+    lead: onceflight_lead,
+    status: i32,
+    data: *const u8,
+    len: usize,
+    ttl: Option<Duration>,
+) -> Result<usize, CallFailure> {
+    // SAFETY: the caller's promise.
+    let table = unsafe { table.as_ref() };
     // SAFETY: the caller's promise.
     let data = unsafe { response_bytes(table, lead, status, data, len, ttl) }?;
     Ok(table.backend().complete(lead, status, Some(data), ttl)?)
@@ -250,7 +282,6 @@ unsafe fn complete(
 ///
 /// # Safety
 /// As for `bytes`.
-#[inline(always)]
 pub(super) unsafe fn response_bytes<'a>(
     table: &Table,
     lead: onceflight_lead,

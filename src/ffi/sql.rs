@@ -61,7 +61,7 @@ use super::key::text;
 /// | `:wall` | Unix time in milliseconds |
 /// | `:following` | The epoch of the flight that the caller waited for, or NULL |
 /// | `:take_over` | 1 to succeed a lost leader, or 0 for at-most-once |
-/// | `:lease_until` | The end of the lease in the unit of `:now`. NULL if one transaction does all |
+/// | `:lease_until` | The end of the lease in the unit of `:now`. NULL within one transaction |
 /// | `:ends` | The same in the unit of `:wall` |
 /// | `:keep` | How long a lost lead is remembered, in milliseconds. NULL is forever |
 /// | `:expires` | When the response expires, in the unit of `:wall`. NULL is never |

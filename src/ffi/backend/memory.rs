@@ -8,12 +8,12 @@ use crate::Stats;
 use crate::error::Error;
 use crate::ffi::request::Parsed;
 use crate::hash::RandomState;
-use crate::platform::clock::{self, Moment, NEVER};
+use crate::platform::clock::{self, Moment, NEVER, Span};
 use crate::platform::thread;
 use crate::response::Response;
 use crate::table::internal::{
     Arrived, BytesKey, BytesQuery, Completion, Follow, MemoryAsk, MemoryBegun, MemoryTable, Query,
-    Refresh, Settle, TableConfig, Terms, Waiter, Waker, lead_id,
+    Settle, TableConfig, Terms, Waiter, Waker, lead_id,
 };
 use crate::table::many::{Followers, Following};
 
@@ -65,6 +65,20 @@ impl MemoryBackend {
         self.table.settle_counted(lead_id(lead), how).inspect_err(|_| response.disown())
     }
 
+    /// Completes a lead whose response is shared or cached.
+    #[inline(never)]
+    fn publish(
+        &self,
+        lead: u64,
+        status: i32,
+        data: Option<&[u8]>,
+        ttl: Option<Span>,
+    ) -> Result<usize, Error> {
+        let response = data.map(|data| Response::new(status, data));
+        let completion = Completion { response, weight: 0, keep: true, ttl };
+        self.table.complete(lead_id(lead), completion).map_err(|(error, _)| error)
+    }
+
     /// Leads, replays or follows. With a waker, no thread blocks for the follower.
     fn begin_request(
         &self,
@@ -99,7 +113,7 @@ impl MemoryBackend {
             staleness: request.staleness(config).unwrap_or(defaults.staleness),
             thread: if request.same_thread { thread::serial() } else { 0 },
             recovers: request.recover,
-            refresh: if request.back_off { Refresh::BackOff } else { Refresh::Always },
+            refresh: request.refresh,
         };
         let deadline = match follow {
             Follow::Later => clock::after(clock::span(request.timeout)),
@@ -162,13 +176,11 @@ impl Backend for MemoryBackend {
         data: Option<&[u8]>,
         ttl: Option<Duration>,
     ) -> Result<usize, Error> {
-        let (lead, ttl) = (lead_id(lead), ttl.map(clock::span));
-        if data.is_some() && self.table.complete_unseen(lead, ttl) {
+        let ttl = ttl.map(clock::span);
+        if data.is_some() && self.table.complete_unseen(lead_id(lead), ttl) {
             return Ok(0);
         }
-        let response = data.map(|data| Response::new(status, data));
-        let completion = Completion { response, weight: 0, keep: true, ttl };
-        self.table.complete(lead, completion).map_err(|(error, _)| error)
+        self.publish(lead, status, data, ttl)
     }
 
     fn complete_async(

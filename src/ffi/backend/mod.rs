@@ -1,7 +1,7 @@
 //! The table behind a C handle: in memory, or backed by a store.
 //!
 //! Both kinds implement [`Backend`], so the exported functions need no feature conditions. The
-//! in-memory `begin` and `complete` bypass the trait, because they are the hot path.
+//! in-memory `begin` and `complete` avoid dynamic dispatch, because they are the hot path.
 
 #[cfg(feature = "capi")]
 mod http;
@@ -254,23 +254,6 @@ impl Drop for Table {
 pub(super) enum BackendRef<'a> {
     Memory(&'a MemoryBackend),
     Store(Arc<dyn Backend>),
-}
-
-impl BackendRef<'_> {
-    /// Calls [`Backend::complete`], without dynamic dispatch for an in-memory table.
-    #[inline(always)]
-    pub fn complete(
-        &self,
-        lead: u64,
-        status: i32,
-        data: Option<&[u8]>,
-        ttl: Option<Duration>,
-    ) -> Result<usize, Error> {
-        match self {
-            Self::Memory(memory) => memory.complete(lead, status, data, ttl),
-            Self::Store(store) => store.complete(lead, status, data, ttl),
-        }
-    }
 }
 
 impl Deref for BackendRef<'_> {

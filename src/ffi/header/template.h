@@ -162,7 +162,7 @@ extern "C" {
 /// @defgroup requests Per-request options and keys
 /// @{
 
-%items ONCEFLIGHT_SAME_THREAD ONCEFLIGHT_RECOVER ONCEFLIGHT_BACK_OFF
+%items ONCEFLIGHT_SAME_THREAD ONCEFLIGHT_RECOVER ONCEFLIGHT_BACK_OFF ONCEFLIGHT_NO_REFRESH
 struct onceflight_http_name;
 
 %items onceflight_request
