@@ -1,12 +1,14 @@
 #!/usr/bin/env bash
 # Compiles and runs the C and C++ tests with the libraries in a directory: ffi-tests/run.sh LIBRARIES [HOW]
 #
-#   (none)      each program once, with the oldest standard; quick
-#   all         optimised, each standard of C and C++ with each linkage, each program before every server
-#   address     the C side under ASan and UBSan; it sees the library's memory, since both share one malloc
-#   thread      C and library under TSan; the library must have been built with -Zsanitizer=thread
-#   valgrind    under memcheck
-#   arm64       the C and C++ programs for ARM64, under QEMU
+#   (none)       each program once, with the oldest standard; quick
+#   all          optimised, each standard of C and C++ with each linkage, each program before every server
+#   core         the programs that need no store, with libraries that were built with FEATURES=core
+#   user-thread  C and C++ under TSan as users run it: an ordinary shared library, and include/tsan.supp
+#   address      the C side under ASan and UBSan; it sees the library's memory, since both share one malloc
+#   thread       C and library under TSan; the library must have been built with -Zsanitizer=thread
+#   valgrind     under memcheck
+#   arm64        the C and C++ programs for ARM64, under QEMU
 #
 # The last four need the static library alone. Each checker first has to catch a planted fault.
 # The durable programs run in memory and on SQLite. With `all`, they also run on each server whose URL is set
@@ -35,6 +37,8 @@ linkage=static # of the durable programs, and of the examples' client
 faults= # planted ones, and how the checker calls them
 limit="timeout --foreground 3600" # longer than any program takes on a busy machine; each test in it has an alarm of its own
 runner=$limit
+# The loader looks for the soname, which only an installation has as a file.
+for name in libonceflight.so libonceflight.so.0; do ln -s "$libraries/libonceflight.so" "$work/$name"; done
 case $how in
 '' | all)
     c_builds=c99:shared cpp_builds=c++17:shared
@@ -48,8 +52,17 @@ case $how in
         flags+=" -O0" linkage=shared
     fi
     ! command -v ld.gold >/dev/null || static+=" -fuse-ld=gold -Wl,--strip-debug" # in a third of the time
-    # The loader looks for the soname, which only an installation has as a file.
-    for name in libonceflight.so libonceflight.so.0; do ln -s "$libraries/libonceflight.so" "$work/$name"; done
+    ;;
+core)
+    flags+=" -O0 -DCORE_BUILD"
+    c_builds="c99:shared c11:static" cpp_builds=c++17:shared linkage=shared
+    c_tests="core_build $c_tests" durable_tests=
+    ;;
+user-thread)
+    flags+=" -O0 -fsanitize=thread"
+    export TSAN_OPTIONS="suppressions=$root/include/tsan.supp halt_on_error=1 die_after_fork=0"
+    c_builds=c11:shared cpp_builds=c++17:shared linkage=shared
+    faults=race:data.race
     ;;
 address)
     # Optimised, C++ takes four times as long to compile.
@@ -68,7 +81,7 @@ thread)
 valgrind)
     # One test has an operator new of its own, which is to stay.
     runner+=" valgrind -q --fair-sched=yes --error-exitcode=99 --soname-synonyms=somalloc=nouserintercepts"
-    runner+=" --show-leak-kinds=definite --errors-for-leak-kinds=definite --leak-check=full"
+    runner+=" --leak-check=full"
     faults="overflow:Invalid.read leak:definitely.lost"
     ;;
 arm64)
@@ -77,7 +90,7 @@ arm64)
     ;;
 *) sed -n '2,/^set /s/^# \?//p' "$0" >&2 && exit 2 ;;
 esac
-if [[ $how == @(thread|arm64) ]]; then # they don't support threads in the child of a multi-threaded process
+if [[ $how == @(thread|user-thread|arm64) ]]; then # they don't support threads in the child of a multi-threaded process
     c_tests=${c_tests% forked} durable_tests=${durable_tests% *}
 fi
 
@@ -141,8 +154,9 @@ examples() {
         build "c++17:${as#*:}" "$root/examples/cpp/server.cpp" && check "$as" $limit "$client" "$program" 1
         build "c++17:${as#*:}" "$root/examples/cpp/game_server.cpp" && check "$as" $limit "$program"
         build "$as" "$root/examples/c/replicated_bank.c" && check "$as" $limit "$program"
+        [[ $how != core ]] || continue
         build "$as" "$root/examples/c/idempotency_key.c" && check "$as" $limit "$program"
-        [[ $how != thread ]] || continue # which would have to see into libmicrohttpd
+        [[ $how != *thread ]] || continue # which would have to see into libmicrohttpd
         build "$as" "$root/examples/c/server_microhttpd.c" -lmicrohttpd &&
             check "$as" $limit python3 "$here/c/server_microhttpd_test.py" "$program"
     done
@@ -160,6 +174,18 @@ headers() {
     for standard in $cpp_standards; do header $standard "$here/cpp/header.cpp"; done
     check "onceflight-ffi.h" gcc -std=c99 $warnings -include stddef.h -include stdint.h -fsyntax-only -x c \
         "$root/include/onceflight-ffi.h"
+}
+
+# Compiles and runs the example that opens a header, and compares its "// Output:" lines.
+header_example() { # STANDARD HEADER EXTENSION
+    local source=$work/example.$3
+    sed -n '1,/@code/d; /@endcode/q; s|^/// \?||p' "$root/include/$2" >"$source"
+    build "$1:shared" "$source" && check "the example in $2" prints "$(sed -n 's|^// Output: ||p' "$source")" "$program"
+}
+
+rejects_old_cpp() {
+    ! $cxx -std=c++14 -fsyntax-only -x c++ "$root/include/onceflight.hpp" 2>"$work/errors" &&
+        (($(grep -c 'error:' "$work/errors") == 1)) && grep -q 'requires C++17' "$work/errors"
 }
 
 # ends WITH COMMAND...
@@ -183,13 +209,18 @@ plugins() {
 }
 
 for fault in $faults; do # a checker that doesn't find these checks nothing
-    build c11:static "$here/c/planted.c" && check "planted $fault" finds "${fault#*:}" $runner "$program" "${fault%:*}"
+    build c11:$linkage "$here/c/planted.c" && check "planted $fault" finds "${fault#*:}" $runner "$program" "${fault%:*}"
 done
 c_and_cpp_programs
 [[ -n $how ]] || { build c11:static "$here/c/basics.c" && run c11:static; }
 durable_programs
 [[ $how == @(valgrind|arm64) ]] || examples
+if [[ $how == @(|all|core) ]]; then
+    header_example c99 onceflight.h c
+    header_example c++17 onceflight.hpp cpp
+fi
 if [[ $how == @(|all) ]]; then
+    check "C++14 gets one error" rejects_old_cpp
     headers
     plugins
     build c++17:shared "$here/cpp/stuck.cpp" && check "exit with a destructor that hangs" ends 3 "$program"

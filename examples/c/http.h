@@ -1,5 +1,5 @@
-/* The little HTTP the example servers need, so that they show onceflight and not sockets: one GET a connection,
- * on loopback. Not a server to put on a network. */
+/* Minimal HTTP for the example servers: one GET per connection, on loopback only. It is not
+ * suitable for a real network. */
 #ifndef EXAMPLE_HTTP_H
 #define EXAMPLE_HTTP_H
 
@@ -15,8 +15,10 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "onceflight.h"
+
 #define MAX_REQUEST 4096
-#define MAX_BODY 4608 /* a request's path and some words */
+#define MAX_BODY 4608 /* Enough for a request's path and a short text. */
 
 typedef struct {
     unsigned port, delay_ms, window_ms;
@@ -46,7 +48,17 @@ static inline void die(const char *what)
     exit(1);
 }
 
-/* Listens on loopback and says where. */
+/* Logs the result code of a onceflight call if it is an error, and returns whether it is one. */
+static inline int failed(int32_t code)
+{
+    char message[512];
+    size_t size = sizeof message;
+    if (code < 0)
+        fprintf(stderr, "%s\n", onceflight_last_error(message, &size) == ONCEFLIGHT_OK ? message : onceflight_strerror(code));
+    return code < 0;
+}
+
+/* Listens on loopback, and prints the port. */
 static inline int listen_on(unsigned port)
 {
     struct sockaddr_in address;
@@ -74,7 +86,7 @@ static inline void on_stop_signal(int number)
     (void)number;
 }
 
-/* A descriptor that becomes readable on SIGTERM or SIGINT. */
+/* Returns a descriptor that becomes readable on SIGTERM or SIGINT. */
 static inline int stop_descriptor(void)
 {
     struct sigaction action;
@@ -86,7 +98,7 @@ static inline int stop_descriptor(void)
     return stop_pipe[0];
 }
 
-/* "GET /path": the part of the request line that says what is asked for, and here the key. 0 if it isn't one. */
+/* Returns the length of the "GET /path" prefix, which is the key, or 0 if the request is invalid. */
 static inline size_t request_key_len(const char *request)
 {
     const char *path = strncmp(request, "GET /", 5) == 0 ? request + 4 : NULL;
@@ -94,31 +106,34 @@ static inline size_t request_key_len(const char *request)
     return end != NULL && strncmp(end, " HTTP/1.", 8) == 0 ? (size_t)(end - request) : 0;
 }
 
-/* The answer goes out in one piece: it is smaller than any socket's buffer. */
-static inline void respond(int fd, int status, const char *how, const void *body, size_t len)
+/* One send suffices, because the response is smaller than a socket's buffer. */
+static inline void respond(int fd, int status, const char *role, const void *body, size_t len)
 {
     char message[MAX_BODY + 256];
     int head;
     if (len > MAX_BODY)
         len = MAX_BODY;
     head = snprintf(message, 256, "HTTP/1.1 %d %s\r\nContent-Length: %zu\r\nConnection: close\r\nOnceflight: %s\r\n\r\n",
-                    status, status == 200 ? "OK" : "Error", len, how);
+                    status, status == 200 ? "OK" : "Error", len, role);
     memcpy(message + head, body, len);
     if (send(fd, message, (size_t)head + len, MSG_NOSIGNAL) < 0 && errno != EPIPE && errno != ECONNRESET)
         perror("send");
 }
 
-/* The slow backend. It counts how often it was asked, so that sharing shows. */
-static inline size_t slow_backend(const char *request, size_t len, unsigned delay_ms, char body[MAX_BODY])
+/* Simulates a slow backend, which fails for the path /fail. Returns whether it succeeded. In both
+ * cases it writes a text to `body`, with the number of calls so far to make deduplication visible. */
+static inline int slow_backend(const char *request, size_t len, unsigned delay_ms, char body[MAX_BODY])
 {
     static int runs;
+    const int succeeds = len != 9 || memcmp(request, "GET /fail", 9) != 0;
     struct timespec delay;
     delay.tv_sec = (time_t)(delay_ms / 1000);
     delay.tv_nsec = (long)(delay_ms % 1000) * 1000000;
     while (nanosleep(&delay, &delay) != 0 && errno == EINTR) {
     }
-    return (size_t)snprintf(body, MAX_BODY, "run %d of %.*s\n", __atomic_add_fetch(&runs, 1, __ATOMIC_RELAXED), (int)len,
-                            request);
+    snprintf(body, MAX_BODY, "run %d of %.*s%s\n", __atomic_add_fetch(&runs, 1, __ATOMIC_RELAXED), (int)len, request,
+             succeeds ? "" : " failed");
+    return succeeds;
 }
 
 #endif

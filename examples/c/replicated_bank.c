@@ -1,8 +1,8 @@
-/* A bank as a replicated state machine: clients send a request again until they have a reply, the log so gets some of
- * them twice, and each happens once, on every replica, with one reply.
+/* A bank as a replicated state machine. Clients retry until they have a reply, so the log contains
+ * duplicates. Every replica executes each request once, and gives every retry the same reply.
  *
- * What orders and carries the log (Raft, a queue, a file) isn't part of this: here it is an array. A late replica
- * starts from a snapshot, in which the accounts and the sessions stand together. */
+ * Here the log is an array; in a real system it comes from Raft, a queue or a file. A new replica
+ * starts from a snapshot of both the accounts and the sessions. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -11,15 +11,16 @@
 
 #define ACCOUNTS 2
 
-enum what { REGISTER, DEPOSIT };
+enum status { ACCEPTED, OVERDRAWN };
+enum operation { REGISTER, DEPOSIT };
 
-/* An entry of the log: what a client sent, and the time that the leader gave it. No replica looks at its own clock. */
+/* A log entry: a client's request, with the leader's timestamp. Replicas never read their own clock. */
 typedef struct {
     uint64_t now_ms;
     const char *client;
-    enum what what;
-    const char *nonce;    /* of a registration: the same, and it is the same registration */
-    uint64_t incarnation; /* of a deposit: what the reply to the registration said */
+    enum operation operation;
+    const char *nonce;    /* Identifies a registration. */
+    uint64_t incarnation; /* For a deposit: the result of the registration. */
     uint64_t seq, ack;
     int account;
     int64_t amount;
@@ -29,21 +30,24 @@ static const entry LOG[] = {
     {1000, "alice", REGISTER, "4f1c", 0, 0, 0, 0, 0},
     {1010, "bob", REGISTER, "a2e8", 0, 0, 0, 0, 0},
     {1020, "alice", DEPOSIT, NULL, 1, 1, 0, 0, 100},
-    {1030, "alice", DEPOSIT, NULL, 1, 1, 0, 0, 100}, /* no reply in time, so it was sent again */
+    {1030, "alice", DEPOSIT, NULL, 1, 1, 0, 0, 100}, /* A retry after a timeout. */
     {1040, "bob", DEPOSIT, NULL, 2, 1, 0, 1, 70},
-    {1050, "alice", REGISTER, "4f1c", 0, 0, 0, 0, 0}, /* as was this */
-    {1060, "alice", DEPOSIT, NULL, 1, 3, 2, 0, 5},    /* two in progress, and the later came first */
+    {1050, "alice", REGISTER, "4f1c", 0, 0, 0, 0, 0}, /* A retry. */
+    {1060, "alice", DEPOSIT, NULL, 1, 3, 2, 0, 5},    /* It overtook request 2. */
     {1070, "alice", DEPOSIT, NULL, 1, 2, 2, 1, -30},
-    {1080, "bob", DEPOSIT, NULL, 2, 1, 0, 1, 70}, /* to another leader, which has the reply of the first time */
+    {1080, "bob", DEPOSIT, NULL, 2, 1, 0, 1, 70}, /* A retry that went to a new leader. */
     {1090, "alice", DEPOSIT, NULL, 1, 3, 2, 0, 5},
-    {1100, "alice", DEPOSIT, NULL, 1, 1, 0, 0, 100}, /* a copy from long ago: its reply was acknowledged */
+    {1100, "alice", DEPOSIT, NULL, 1, 1, 0, 0, 100}, /* A duplicate of an acknowledged request. */
+    {1110, "bob", DEPOSIT, NULL, 2, 2, 2, 1, -500},  /* It fails, because the balance is too low. */
+    {1120, "alice", DEPOSIT, NULL, 1, 4, 4, 1, 900},
+    {1130, "bob", DEPOSIT, NULL, 2, 2, 2, 1, -500}, /* The retry gets the same failure. */
 };
 #define ENTRIES ((int)(sizeof LOG / sizeof *LOG))
 
 typedef struct {
     onceflight_sessions *sessions;
     int64_t accounts[ACCOUNTS];
-    int executed, replayed, refused;
+    int executed, replayed, rejected;
 } replica;
 
 static void fail(const char *what, int32_t code)
@@ -52,8 +56,8 @@ static void fail(const char *what, int32_t code)
     exit(1);
 }
 
-/* What the client is told goes out from the leader alone. */
-static void enrol(replica *self, const entry *e)
+/* Only the leader would send the incarnation to the client. */
+static void register_client(replica *self, const entry *e)
 {
     uint64_t incarnation;
     int32_t code = onceflight_sessions_register(self->sessions, (const uint8_t *)e->client, strlen(e->client),
@@ -68,31 +72,34 @@ static void deposit(replica *self, const entry *e)
     const size_t client_len = strlen(e->client);
     onceflight_response *reply;
     char balance[32];
+    int32_t status;
     int32_t code = onceflight_sessions_begin(self->sessions, client, client_len, e->incarnation, e->seq, e->ack, NULL,
                                              e->now_ms, &reply);
     switch (code) {
-    case ONCEFLIGHT_LEAD: /* it is new: do it, and say what came of it */
+    case ONCEFLIGHT_LEAD: /* A failure is recorded too, or a retry could succeed later. */
         self->executed++;
-        self->accounts[e->account] += e->amount;
+        status = self->accounts[e->account] + e->amount < 0 ? OVERDRAWN : ACCEPTED;
+        if (status == ACCEPTED)
+            self->accounts[e->account] += e->amount;
         snprintf(balance, sizeof balance, "%lld", (long long)self->accounts[e->account]);
-        code = onceflight_sessions_record(self->sessions, client, client_len, e->incarnation, e->seq, 0,
+        code = onceflight_sessions_record(self->sessions, client, client_len, e->incarnation, e->seq, status,
                                           (const uint8_t *)balance, strlen(balance));
         if (code != ONCEFLIGHT_OK)
             fail("record", code);
         break;
-    case ONCEFLIGHT_REPLAYED: /* the reply of the first time */
+    case ONCEFLIGHT_REPLAYED: /* `reply` is the original response. */
         self->replayed++;
         onceflight_response_free(reply);
         break;
-    default: /* the client is told why; nothing has happened */
-        self->refused++;
+    default: /* The request was not executed. The leader would send `code` to the client. */
+        self->rejected++;
     }
 }
 
 static void apply(replica *self, int from, int to)
 {
     for (; from < to; from++)
-        (LOG[from].what == REGISTER ? enrol : deposit)(self, &LOG[from]);
+        (LOG[from].operation == REGISTER ? register_client : deposit)(self, &LOG[from]);
 }
 
 static onceflight_response *snapshot_of(const replica *self)
@@ -135,10 +142,10 @@ int main(void)
 
     apply(&first, 6, ENTRIES);
     apply(&late, 6, ENTRIES);
-    printf("%d deposits executed, %d replayed, %d refused; balances %lld and %lld; replicas %s\n", first.executed,
-           first.replayed, first.refused, (long long)first.accounts[0], (long long)first.accounts[1],
+    printf("%d deposits executed, %d replayed, %d rejected; balances %lld and %lld; replicas %s\n", first.executed,
+           first.replayed, first.rejected, (long long)first.accounts[0], (long long)first.accounts[1],
            same_state(&first, &late) ? "agree" : "differ");
-    code = first.executed == 4 && first.accounts[0] == 105 && first.accounts[1] == 40 && same_state(&first, &late);
+    code = first.executed == 6 && first.accounts[0] == 105 && first.accounts[1] == 940 && same_state(&first, &late);
     onceflight_sessions_free(first.sessions);
     onceflight_sessions_free(late.sessions);
     return code ? 0 : 1;

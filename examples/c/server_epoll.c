@@ -1,8 +1,8 @@
-/* A server on one thread and an event loop: nobody blocks, and identical requests still run once.
+/* A server with one epoll loop that never blocks. Identical concurrent requests share one backend call.
  *
- * begin_async answers at once or says PENDING; then the queue's descriptor becomes readable in the same epoll that
- * watches the sockets. Slow work goes to a worker thread together with the lead, and the connection that led waits for
- * the flight like every other: responses reach the loop by one road.
+ * If onceflight_begin_async returns ONCEFLIGHT_PENDING, the outcome arrives on a queue that the same
+ * epoll instance watches. A worker thread does the slow work. The leader's connection waits as a
+ * follower of its own key, so that every response reaches the loop through the queue.
  *
  *     server_epoll --port 8080 &
  *     for i in 1 2 3; do curl -s localhost:8080/report & done
@@ -15,11 +15,11 @@
 #include "onceflight.h"
 
 #define WAIT_MS 30000
-#define MAX_JOBS 4096 /* pointers to so many fit into a pipe, so that handing one over never blocks the loop */
+#define MAX_JOBS 4096 /* This many pointers fit into a pipe, so submitting a job never blocks. */
 
 typedef struct connection {
     int fd;
-    int waiting;   /* for an event whose tag is this connection's address */
+    int waiting;   /* Whether an event is expected. Its tag is this connection's address. */
     size_t len, key_len;
     struct connection *next, **previous;
     char request[MAX_REQUEST + 1];
@@ -37,14 +37,26 @@ static onceflight_queue *queue;
 static int epoll, jobs[2];
 static connection *connections;
 
-/* The worker: does what it is handed until the pipe is closed. */
+/* Shares the backend's result. A failure reaches the followers too, so that they do not retry one
+ * after another, but it is not cached. */
+static void settle(onceflight_lead lead, int succeeded, const char *body)
+{
+    const uint8_t *data = (const uint8_t *)body;
+    const int32_t code = succeeded ? onceflight_complete(table, lead, 200, data, strlen(body))
+                                   : onceflight_cancel_with(table, lead, 502, data, strlen(body));
+    /* An unsettled lead would keep the followers waiting. */
+    if (failed(code) && code != ONCEFLIGHT_E_STALE)
+        failed(onceflight_abandon(table, lead));
+}
+
+/* Runs jobs until the pipe is closed. */
 static void *worker_main(void *unused)
 {
     job *next;
     char body[MAX_BODY];
     while (read(jobs[0], &next, sizeof next) == (ssize_t)sizeof next) {
-        size_t len = slow_backend(next->key, next->key_len, options.delay_ms, body);
-        onceflight_complete(table, next->lead, 200, (const uint8_t *)body, len);
+        const int succeeded = slow_backend(next->key, next->key_len, options.delay_ms, body);
+        settle(next->lead, succeeded, body);
         free(next);
     }
     return unused;
@@ -61,7 +73,7 @@ static job *job_for(onceflight_lead lead, const connection *from)
     return work;
 }
 
-static void hand_to_worker(job *work)
+static void submit(job *work)
 {
     if (write(jobs[1], &work, sizeof work) != (ssize_t)sizeof work)
         die("worker");
@@ -98,7 +110,7 @@ static void accept_connection(int listener)
 static void drop_connection(connection *self)
 {
     if (self->waiting)
-        onceflight_queue_leave(queue, (uint64_t)(uintptr_t)self);
+        failed(onceflight_queue_leave(queue, (uint64_t)(uintptr_t)self));
     *self->previous = self->next;
     if (self->next != NULL)
         self->next->previous = self->previous;
@@ -106,7 +118,7 @@ static void drop_connection(connection *self)
     free(self);
 }
 
-static void answer(connection *self, int32_t outcome, onceflight_response *response)
+static void reply(connection *self, int32_t outcome, onceflight_response *response)
 {
     if (response != NULL)
         respond(self->fd, onceflight_response_status(response), outcome == ONCEFLIGHT_SHARED ? "shared" : "replayed",
@@ -119,16 +131,16 @@ static void answer(connection *self, int32_t outcome, onceflight_response *respo
 
 static void begin(connection *self);
 
-/* In line for its own flight first, so that the worker cannot be done before; then the work. The connection may be gone
- * by then, if the line was full. */
+/* The connection starts to follow before the worker gets the job, so that it cannot miss the result.
+ * The job is created first, because `begin` frees the connection if the key has too many followers. */
 static void lead(connection *self, onceflight_lead token)
 {
     job *work = job_for(token, self);
     begin(self);
-    hand_to_worker(work);
+    submit(work);
 }
 
-/* Never called while this connection waits: a tag is in line once. */
+/* The connection must not be waiting already, or its tag would be in the queue twice. */
 static void begin(connection *self)
 {
     onceflight_request request = ONCEFLIGHT_REQUEST_INIT;
@@ -143,7 +155,7 @@ static void begin(connection *self)
     if (outcome == ONCEFLIGHT_LEAD)
         lead(self, token);
     else if (outcome != ONCEFLIGHT_PENDING)
-        answer(self, outcome, response);
+        reply(self, outcome, response);
 }
 
 static void on_event(const onceflight_event *event)
@@ -153,7 +165,7 @@ static void on_event(const onceflight_event *event)
     if (event->outcome == ONCEFLIGHT_LEAD)
         lead(self, event->lead);
     else
-        answer(self, event->outcome, event->response);
+        reply(self, event->outcome, event->response);
 }
 
 static void on_readable(connection *self)
@@ -171,11 +183,11 @@ static void on_readable(connection *self)
         return;
     self->key_len = request_key_len(self->request);
     if (self->key_len == 0) {
-        respond(self->fd, 400, "not asked", "", 0);
+        respond(self->fd, 400, "rejected", "", 0);
         drop_connection(self);
         return;
     }
-    /* From here only its end is of interest, which epoll tells unasked. */
+    /* Only a hang-up matters from here on, and epoll always reports that. */
     memset(&quiet, 0, sizeof quiet);
     quiet.data.ptr = self;
     if (epoll_ctl(epoll, EPOLL_CTL_MOD, self->fd, &quiet) != 0)
@@ -183,8 +195,8 @@ static void on_readable(connection *self)
     begin(self);
 }
 
-/* Those who haven't asked yet are let go; those who wait are answered first. */
-static void drop_who_has_not_asked(void)
+/* Closes the connections that have sent no request. Those that wait still receive a response. */
+static void drop_idle_connections(void)
 {
     connection *self = connections, *next;
     for (; self != NULL; self = next) {
@@ -201,7 +213,7 @@ static void loop(int stop, int listener)
     watch(listener, EPOLLIN, &connections);
     watch(onceflight_queue_fd(queue), EPOLLIN, &queue);
     while (!stopping || connections != NULL) {
-        struct epoll_event ready; /* one at a time: handling one may free what another in the batch points to */
+        struct epoll_event ready; /* Only one, because handling it may free the connection of another. */
         onceflight_event event = ONCEFLIGHT_EVENT_INIT;
         int count = epoll_wait(epoll, &ready, 1, -1);
         if (count < 0 && errno != EINTR)
@@ -212,11 +224,12 @@ static void loop(int stop, int listener)
             epoll_ctl(epoll, EPOLL_CTL_DEL, stop, NULL);
             close(listener);
             stopping = 1;
-            drop_who_has_not_asked();
+            drop_idle_connections();
         } else if (ready.data.ptr == &connections) {
             accept_connection(listener);
         } else if (ready.data.ptr == &queue) {
-            if (onceflight_queue_next(queue, 0, &event) == ONCEFLIGHT_OK)
+            const int32_t code = onceflight_queue_next(queue, 0, &event);
+            if (code != ONCEFLIGHT_E_TIMEOUT && !failed(code))
                 on_event(&event);
         } else if ((ready.events & EPOLLIN) != 0) {
             on_readable((connection *)ready.data.ptr);
@@ -228,17 +241,14 @@ static void loop(int stop, int listener)
 
 int main(int count, char **arguments)
 {
-    onceflight_options *settings_of_table = onceflight_options_new();
+    onceflight_options *table_options = onceflight_options_new();
     pthread_t worker;
     options = parse_arguments(count, arguments);
-    if (onceflight_options_set_completed_ttl_ms(settings_of_table, options.window_ms) != ONCEFLIGHT_OK ||
-        onceflight_options_set_max_in_flight(settings_of_table, MAX_JOBS) != ONCEFLIGHT_OK ||
-        onceflight_table_new(settings_of_table, &table) != ONCEFLIGHT_OK ||
-        onceflight_queue_new(&queue) != ONCEFLIGHT_OK) {
-        fprintf(stderr, "the table could not be made\n");
+    if (failed(onceflight_options_set_completed_ttl_ms(table_options, options.window_ms)) ||
+        failed(onceflight_options_set_max_in_flight(table_options, MAX_JOBS)) ||
+        failed(onceflight_table_new(table_options, &table)) || failed(onceflight_queue_new(&queue)))
         return 1;
-    }
-    onceflight_options_free(settings_of_table);
+    onceflight_options_free(table_options);
     epoll = epoll_create1(EPOLL_CLOEXEC);
     if (epoll < 0 || pipe(jobs) != 0 || pthread_create(&worker, NULL, worker_main, NULL) != 0)
         die("start");

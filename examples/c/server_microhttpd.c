@@ -1,18 +1,19 @@
-/* Payments by POST with an Idempotency-Key, on libmicrohttpd: a request that is sent again, whatever happened to the
- * first, is executed once. The records outlive the process, and servers that share a store share them.
+/* A payment server on libmicrohttpd that executes each Idempotency-Key once. The records survive a
+ * restart, and all servers that use the same store share them.
  *
  *     server_microhttpd --port 8080 --store sqlite:payments.db &
  *     curl -i localhost:8080/payments -H 'Idempotency-Key: "4f2c81"' -d '100 cents to Ada'    (twice)
  *
- * | a request with the key | answer |
+ * | Request | Response |
  * |-|-|
- * | the first | 201, the payment |
- * | again, done or in progress | the same, with Idempotent-Replayed: true; 409 if that takes too long |
- * | again, with another body | 422 |
- * | while the store is down | 503, and nothing was executed |
+ * | The first with its key | 201 with the receipt |
+ * | A retry | The same with Idempotent-Replayed: true, or 409 if the first takes too long |
+ * | A retry with another body | 422 |
+ * | An empty body, which the bank declines | 402, and the key is released |
+ * | Any, while the store is down | 503, and nothing is executed |
  *
- * Here only the body is kept, and whoever has the key has its response: a server for many callers begins its keys
- * with who is asking, and keeps the headers too. */
+ * This example stores only the body, and replays it to anyone who has the key. A server with many
+ * users should prefix its keys with the user's ID, and store the headers too. */
 #define _POSIX_C_SOURCE 200809L
 #include <arpa/inet.h>
 #include <netinet/in.h>
@@ -28,29 +29,42 @@
 #define WAIT_MS 10000
 #define MAX_BODY 65536
 #define MAX_KEY 255
-#define KEPT_MS (24 * 3600 * 1000)
+#define TTL_MS (24 * 3600 * 1000)
 #define BYTES(text) text, sizeof text - 1
 
 static onceflight_table *table;
 
-/* A request's body, as it comes. */
+/* The part of a request's body that has arrived. */
 typedef struct {
     size_t len;
     int too_long;
     char data[MAX_BODY];
 } upload;
 
-/* The work that must not be done twice. It counts, so that this shows. */
+/* Logs the result code of a onceflight call if it is an error, and returns whether it is one. */
+static int failed(int32_t code)
+{
+    char message[512];
+    size_t size = sizeof message;
+    if (code < 0)
+        fprintf(stderr, "%s\n", onceflight_last_error(message, &size) == ONCEFLIGHT_OK ? message : onceflight_strerror(code));
+    return code < 0;
+}
+
+/* The work that must not be repeated. Returns the receipt's length, or 0 if the payment is declined. */
 static size_t pay(const upload *body, const onceflight_lead_info *info, char *receipt, size_t size)
 {
     static int payments;
-    int len = snprintf(receipt, size, "payment %d, attempt %u: %.*s\n", __atomic_add_fetch(&payments, 1, __ATOMIC_RELAXED),
-                       (unsigned)info->attempt, (int)body->len, body->data);
+    int len;
+    if (body->len == 0)
+        return 0;
+    len = snprintf(receipt, size, "payment %d, attempt %u: %.*s\n", __atomic_add_fetch(&payments, 1, __ATOMIC_RELAXED),
+                   (unsigned)info->attempt, (int)body->len, body->data);
     return len < (int)size ? (size_t)len : size - 1;
 }
 
-static enum MHD_Result answer(struct MHD_Connection *connection, unsigned status, const void *data, size_t len,
-                              const char *name, const char *value)
+static enum MHD_Result reply(struct MHD_Connection *connection, unsigned status, const void *data, size_t len,
+                             const char *name, const char *value)
 {
     struct MHD_Response *response = MHD_create_response_from_buffer(len, (void *)(uintptr_t)data, MHD_RESPMEM_MUST_COPY);
     enum MHD_Result queued;
@@ -63,68 +77,75 @@ static enum MHD_Result answer(struct MHD_Connection *connection, unsigned status
     return queued;
 }
 
-static enum MHD_Result refuse(struct MHD_Connection *connection, unsigned status, const char *why)
+static enum MHD_Result reject(struct MHD_Connection *connection, unsigned status, const char *why)
 {
-    return answer(connection, status, why, strlen(why), status == 409 || status == 503 ? "Retry-After" : NULL, "1");
+    return reply(connection, status, why, strlen(why), status == 409 || status == 503 ? "Retry-After" : NULL, "1");
 }
 
-/* The heart of it: execute and keep the receipt, or give the one that is kept. */
+/* Executes the payment and stores its receipt, or replays the stored one. */
 static enum MHD_Result execute(struct MHD_Connection *connection, const char *key, const upload *body)
 {
     const onceflight_slice payload = {(const uint8_t *)body->data, body->len};
     onceflight_request request = ONCEFLIGHT_REQUEST_INIT;
     onceflight_lead_info info = ONCEFLIGHT_LEAD_INFO_INIT;
-    onceflight_response *kept;
+    onceflight_response *stored;
     onceflight_lead lead;
     uint8_t fingerprint[16];
     enum MHD_Result queued;
     char *receipt;
     size_t len;
     int32_t outcome = onceflight_fingerprint(&payload, 1, NULL, fingerprint);
-    if (outcome != ONCEFLIGHT_OK)
-        return refuse(connection, 500, onceflight_strerror(outcome));
+    if (failed(outcome))
+        return reject(connection, 500, onceflight_strerror(outcome));
     request.key = (const uint8_t *)key;
     request.key_len = strlen(key);
     request.fingerprint = fingerprint;
     request.fingerprint_len = sizeof fingerprint;
     request.timeout_ms = WAIT_MS;
-    outcome = onceflight_begin_request(table, &request, &lead, &kept);
+    outcome = onceflight_begin_request(table, &request, &lead, &stored);
     switch (outcome) {
     case ONCEFLIGHT_LEAD:
         receipt = (char *)malloc(MAX_BODY + 64);
-        if (receipt == NULL || onceflight_lead_details(table, lead, &info) != ONCEFLIGHT_OK) {
+        if (receipt == NULL || failed(onceflight_lead_details(table, lead, &info))) {
             free(receipt);
-            onceflight_cancel(table, lead);
-            return refuse(connection, 503, "Nothing was executed: send it again.\n");
+            failed(onceflight_cancel(table, lead));
+            return reject(connection, 503, "Nothing was executed: send it again.\n");
         }
         onceflight_response_free(info.checkpoint);
         len = pay(body, &info, receipt, MAX_BODY + 64);
-        /* What can't be recorded was done all the same: the next attempt is told that there was one. */
-        if (onceflight_complete(table, lead, 201, (const uint8_t *)receipt, len) != ONCEFLIGHT_OK)
-            onceflight_abandon(table, lead);
-        queued = answer(connection, 201, receipt, len, NULL, NULL);
+        if (len == 0) { /* Nothing was charged, so the client may use the key again. */
+            free(receipt);
+            failed(onceflight_cancel(table, lead));
+            return reject(connection, 402, "The payment was declined.\n");
+        }
+        /* The payment is made even if the store fails. After onceflight_abandon, the library keeps
+         * trying to store the receipt. */
+        if (failed(onceflight_complete(table, lead, 201, (const uint8_t *)receipt, len)))
+            failed(onceflight_abandon(table, lead));
+        queued = reply(connection, 201, receipt, len, NULL, NULL);
         free(receipt);
         return queued;
     case ONCEFLIGHT_SHARED:
     case ONCEFLIGHT_REPLAYED:
-        queued = answer(connection, (unsigned)onceflight_response_status(kept), onceflight_response_data(kept),
-                        onceflight_response_len(kept), "Idempotent-Replayed", "true");
-        onceflight_response_free(kept);
+        queued = reply(connection, (unsigned)onceflight_response_status(stored), onceflight_response_data(stored),
+                        onceflight_response_len(stored), "Idempotent-Replayed", "true");
+        onceflight_response_free(stored);
         return queued;
     case ONCEFLIGHT_E_MISMATCH:
-        return refuse(connection, 422, "The key was used with another payload. Nothing was executed.\n");
+        return reject(connection, 422, "The key was used with another payload. Nothing was executed.\n");
     case ONCEFLIGHT_E_TIMEOUT:
-        return refuse(connection, 409, "A request with this key is in progress.\n");
+        return reject(connection, 409, "A request with this key is in progress.\n");
     case ONCEFLIGHT_E_NOT_KEPT:
-        return refuse(connection, 409, "It was executed, but its receipt wasn't kept: look it up, and don't send it again.\n");
+        return reject(connection, 409, "It was executed, but its receipt wasn't kept: look it up, and don't send it again.\n");
     case ONCEFLIGHT_E_UNKNOWN:
-        return answer(connection, 409, BYTES("An earlier attempt was lost: find out what it did.\n"), NULL, NULL);
+        return reply(connection, 409, BYTES("An earlier attempt was lost: find out what it did.\n"), NULL, NULL);
     default:
-        return refuse(connection, 503, "Nothing was executed: send it again.\n");
+        failed(outcome);
+        return reject(connection, 503, "Nothing was executed: send it again.\n");
     }
 }
 
-/* The key between its quotes; 0 if it can't be used. */
+/* Copies the key without its quotes. Returns 0 if the header is invalid. */
 static int unquoted(const char *header, char key[MAX_KEY + 1])
 {
     size_t len = strlen(header);
@@ -132,7 +153,7 @@ static int unquoted(const char *header, char key[MAX_KEY + 1])
         return 0;
     memcpy(key, header + 1, len - 2);
     key[len - 2] = '\0';
-    return strpbrk(key, "\"\\") == NULL; /* keys with escapes aren't taken here */
+    return strpbrk(key, "\"\\") == NULL; /* This example does not support escapes. */
 }
 
 static enum MHD_Result on_request(void *context, struct MHD_Connection *connection, const char *url, const char *method,
@@ -142,7 +163,7 @@ static enum MHD_Result on_request(void *context, struct MHD_Connection *connecti
     const char *header;
     char key[MAX_KEY + 1];
     (void)context, (void)version;
-    if (body == NULL) { /* the head alone; the body follows, in pieces */
+    if (body == NULL) { /* The first call has only the headers. */
         *state = body = (upload *)calloc(1, sizeof *body);
         return body == NULL ? MHD_NO : MHD_YES;
     }
@@ -156,12 +177,12 @@ static enum MHD_Result on_request(void *context, struct MHD_Connection *connecti
         return MHD_YES;
     }
     if (strcmp(url, "/payments") != 0 || strcmp(method, "POST") != 0)
-        return refuse(connection, 404, "POST /payments\n");
+        return reject(connection, 404, "POST /payments\n");
     if (body->too_long)
-        return refuse(connection, 413, "That is too long.\n");
+        return reject(connection, 413, "That is too long.\n");
     header = MHD_lookup_connection_value(connection, MHD_HEADER_KIND, "Idempotency-Key");
     if (header == NULL || !unquoted(header, key))
-        return refuse(connection, 400, "Idempotency-Key: \"...\", unique to this payment\n");
+        return reject(connection, 400, "Idempotency-Key: \"...\", unique to this payment\n");
     return execute(connection, key, body);
 }
 
@@ -192,16 +213,11 @@ int main(int count, char **arguments)
         fprintf(stderr, "usage: %s [--port N (0: any)] [--store URL]\n", arguments[0]);
         return 2;
     }
-    if (onceflight_options_set_completed_ttl_ms(options, KEPT_MS) != ONCEFLIGHT_OK ||
-        onceflight_table_open(store, options, &table) != ONCEFLIGHT_OK) {
-        char detail[256];
-        size_t size = sizeof detail;
-        if (onceflight_last_error(detail, &size) == ONCEFLIGHT_OK)
-            fprintf(stderr, "%s\n", detail);
+    if (failed(onceflight_options_set_completed_ttl_ms(options, TTL_MS)) ||
+        failed(onceflight_table_open(store, options, &table)))
         return 1;
-    }
     onceflight_options_free(options);
-    /* For every thread from here on: they come to sigwait. */
+    /* Block these signals in all threads, so that sigwait receives them. */
     sigemptyset(&stops);
     sigaddset(&stops, SIGTERM);
     sigaddset(&stops, SIGINT);

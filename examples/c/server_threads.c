@@ -1,5 +1,4 @@
-/* A server with a thread a connection: identical requests that arrive while one is being worked on wait for that
- * one's response, and the slow backend is asked once.
+/* A server with one thread per connection. Identical concurrent requests share one backend call.
  *
  *     server_threads --port 8080 &
  *     for i in 1 2 3; do curl -s localhost:8080/report & done
@@ -19,19 +18,30 @@ static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static pthread_cond_t idle = PTHREAD_COND_INITIALIZER;
 static unsigned connections;
 
-/* The heart of it: lead and do the work, or get the response of who leads. */
-static void answer(int fd, const char *key, size_t key_len)
+/* Shares the backend's result. A failure reaches the followers too, so that they do not retry one
+ * after another, but it is not cached. */
+static void settle(onceflight_lead lead, int succeeded, const char *body)
+{
+    const uint8_t *data = (const uint8_t *)body;
+    const int32_t code = succeeded ? onceflight_complete(table, lead, 200, data, strlen(body))
+                                   : onceflight_cancel_with(table, lead, 502, data, strlen(body));
+    /* An unsettled lead would keep the followers waiting. */
+    if (failed(code) && code != ONCEFLIGHT_E_STALE)
+        failed(onceflight_abandon(table, lead));
+}
+
+static void handle(int fd, const char *key, size_t key_len)
 {
     char body[MAX_BODY];
-    size_t len;
+    int succeeded;
     onceflight_lead lead;
     onceflight_response *response;
     int32_t outcome = onceflight_begin(table, (const uint8_t *)key, key_len, WAIT_MS, &lead, &response);
     switch (outcome) {
     case ONCEFLIGHT_LEAD:
-        len = slow_backend(key, key_len, options.delay_ms, body);
-        onceflight_complete(table, lead, 200, (const uint8_t *)body, len);
-        respond(fd, 200, "led", body, len);
+        succeeded = slow_backend(key, key_len, options.delay_ms, body);
+        settle(lead, succeeded, body);
+        respond(fd, succeeded ? 200 : 502, "led", body, strlen(body));
         break;
     case ONCEFLIGHT_SHARED:
     case ONCEFLIGHT_REPLAYED:
@@ -47,9 +57,9 @@ static void answer(int fd, const char *key, size_t key_len)
 static void serve(int fd)
 {
     char request[MAX_REQUEST + 1] = "";
-    struct timeval patience = {2, 0};
+    struct timeval timeout = {2, 0};
     size_t len = 0, key_len;
-    setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &patience, sizeof patience);
+    setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout);
     while (strstr(request, "\r\n\r\n") == NULL && len < MAX_REQUEST) {
         ssize_t got = recv(fd, request + len, MAX_REQUEST - len, 0);
         if (got <= 0)
@@ -59,9 +69,9 @@ static void serve(int fd)
     }
     key_len = request_key_len(request);
     if (key_len == 0)
-        respond(fd, 400, "not asked", "", 0);
+        respond(fd, 400, "rejected", "", 0);
     else
-        answer(fd, request, key_len);
+        handle(fd, request, key_len);
 }
 
 static void *connection_main(void *argument)
@@ -94,15 +104,13 @@ static void start_connection(int fd)
 
 int main(int count, char **arguments)
 {
-    onceflight_options *settings_of_table = onceflight_options_new();
+    onceflight_options *table_options = onceflight_options_new();
     struct pollfd watched[2];
     options = parse_arguments(count, arguments);
-    if (onceflight_options_set_completed_ttl_ms(settings_of_table, options.window_ms) != ONCEFLIGHT_OK ||
-        onceflight_table_new(settings_of_table, &table) != ONCEFLIGHT_OK) {
-        fprintf(stderr, "the table could not be made\n");
+    if (failed(onceflight_options_set_completed_ttl_ms(table_options, options.window_ms)) ||
+        failed(onceflight_table_new(table_options, &table)))
         return 1;
-    }
-    onceflight_options_free(settings_of_table);
+    onceflight_options_free(table_options);
 
     watched[0].fd = stop_descriptor();
     watched[1].fd = listen_on(options.port);
@@ -118,7 +126,7 @@ int main(int count, char **arguments)
             start_connection(fd);
     }
 
-    /* What was accepted is answered; the table goes last. */
+    /* Finish the open connections before the table is freed. */
     close(watched[1].fd);
     pthread_mutex_lock(&lock);
     while (connections > 0)

@@ -1,4 +1,5 @@
-// A game's server with a thread for each player. Players who enter a level at the same time share one load of it, or its exception.
+// A game server with one thread per player. Players who enter a level at the same time share one
+// loaded Level, or the exception that loading it threw.
 //
 //     c++ -std=c++17 game_server.cpp $(pkg-config --cflags --libs onceflight) -o game_server
 #include <atomic>
@@ -21,7 +22,7 @@ static std::atomic<int> loads{0};
 
 static Level load(const std::string &name)
 {
-    std::this_thread::sleep_for(100ms); // the disk
+    std::this_thread::sleep_for(100ms); // Simulates the disk.
     if (name != "forest")
         throw NoSuchLevel(name);
     ++loads;
@@ -36,14 +37,16 @@ int main()
     for (int player = 0; player < 16; ++player)
         players.emplace_back([&, name = std::string(player % 2 == 0 ? "forest" : "moon")] {
             try {
-                const auto level = levels.run(name, [&] { return load(name); }); // one object for all of them
+                const auto level = levels.run(name, [&] { return load(name); });
                 entered += level->monsters.size() == 2;
-            } catch (const NoSuchLevel &) {
+            } catch (const NoSuchLevel &) { // Exceptions are not cached, so a later player tries again.
                 ++not_found;
+            } catch (const onceflight::Error &error) { // For example, the level has too many followers.
+                std::cerr << error.what() << '\n';
             }
         });
     for (auto &player : players)
         player.join();
-    std::cout << entered << " players entered after " << loads << " load, and " << not_found << " heard \"not found\"\n";
+    std::cout << entered << " players entered after " << loads << " load, and " << not_found << " found no level\n";
     return entered == 8 && loads == 1 && not_found == 8 ? 0 : 1;
 }

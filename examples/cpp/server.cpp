@@ -1,4 +1,5 @@
-// A server with a thread a connection, in C++: Table::run is all there is to it.
+// A server with one thread per connection. Table::run makes identical concurrent requests share
+// one backend call, or its exception.
 //
 //     server --port 8080 &
 //     for i in 1 2 3; do curl -s localhost:8080/report & done
@@ -17,7 +18,10 @@ namespace {
 
 using namespace std::chrono_literals;
 
-// Closes what it owns, whichever way it is left.
+struct BackendError : std::runtime_error {
+    using runtime_error::runtime_error;
+};
+
 class Socket {
 public:
     explicit Socket(int fd) : fd_(fd) {}
@@ -61,7 +65,7 @@ public:
             if (fd >= 0)
                 start(fd);
         }
-        // What was accepted is answered.
+        // Finish the open connections before the table is destroyed.
         std::unique_lock guard(lock_);
         idle_.wait(guard, [this] { return connections_ == 0; });
     }
@@ -87,16 +91,19 @@ private:
         const std::string request = read(fd);
         const auto key_len = request_key_len(request.c_str());
         if (key_len == 0)
-            return respond(fd, 400, "not asked", "", 0);
+            return respond(fd, 400, "rejected", "", 0);
         try {
             onceflight::Request key(std::string_view(request).substr(0, key_len));
             key.timeout = 30s;
             const auto answer = table_.run(key, [&] {
                 char body[MAX_BODY];
-                const auto len = slow_backend(request.data(), key_len, options_.delay_ms, body);
-                return onceflight::Body{200, std::string(body, len)};
+                if (!slow_backend(request.data(), key_len, options_.delay_ms, body))
+                    throw BackendError(body);
+                return onceflight::Body{200, body};
             });
             respond(fd, answer.status(), name(answer.role()), answer.body().data(), answer.body().size());
+        } catch (const BackendError &error) { // The followers catch it too, and it is not cached.
+            respond(fd, 502, "failed", error.what(), strlen(error.what()));
         } catch (const onceflight::Error &error) {
             respond(fd, error.code() == ONCEFLIGHT_E_TIMEOUT ? 504 : 503, error.name(), "", 0);
         }
@@ -104,8 +111,8 @@ private:
 
     static std::string read(int fd)
     {
-        const timeval patience{2, 0};
-        setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &patience, sizeof patience);
+        const timeval timeout{2, 0};
+        setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout);
         std::string request;
         char chunk[1024];
         while (request.find("\r\n\r\n") == std::string::npos && request.size() < MAX_REQUEST) {
@@ -128,5 +135,10 @@ private:
 
 int main(int count, char **arguments)
 {
-    Server(parse_arguments(count, arguments)).run();
+    try {
+        Server(parse_arguments(count, arguments)).run();
+    } catch (const std::exception &error) {
+        fprintf(stderr, "%s\n", error.what());
+        return 1;
+    }
 }

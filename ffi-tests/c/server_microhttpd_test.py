@@ -58,6 +58,12 @@ class Microhttpd(unittest.TestCase):
             self.assertEqual(server.pay(b"100", '"another"'), (201, b"payment 2, attempt 1: 100\n", False))
             self.assertEqual(server.stop(), 0)
 
+    def test_declined_payment_releases_its_key(self):
+        server = self.server()
+        self.assertEqual(server.pay(b"", self.key)[0], 402)
+        status, receipt, replayed = server.pay(b"100", self.key)
+        self.assertEqual((status, receipt[:10], replayed), (201, b"payment 1,", False))
+
     def test_at_once(self):
         server, told = self.server(), []
         threads = [threading.Thread(target=lambda: told.append(server.pay(b"1", self.key))) for _ in range(16)]

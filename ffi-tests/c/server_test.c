@@ -146,6 +146,14 @@ static void a_client_that_leaves_disturbs_nobody(void)
     CHECK(strcmp(body_of(ask(&stays, request)), "run 4 of GET /left\n") == 0);
 }
 
+static void backend_failure_is_reported_and_not_cached(void)
+{
+    static const char request[] = "GET /fail HTTP/1.1\r\n\r\n";
+    client first, second;
+    CHECK(strncmp(ask(&first, request), "HTTP/1.1 502 ", 13) == 0);
+    CHECK(strcmp(body_of(ask(&second, request)), "run 6 of GET /fail failed\n") == 0);
+}
+
 static void sigterm_stops_it_cleanly(void)
 {
     int status = -1, idle = connected();
@@ -166,6 +174,7 @@ int main(int count, char **arguments)
     RUN(other_requests_run_on_their_own);
     RUN(bad_requests_are_refused);
     RUN(a_client_that_leaves_disturbs_nobody);
+    RUN(backend_failure_is_reported_and_not_cached);
     RUN(sigterm_stops_it_cleanly);
     return check_done(strrchr(program, '/') == NULL ? program : strrchr(program, '/') + 1);
 }

@@ -100,7 +100,10 @@ void sessions_return_their_errors()
     EXPECT(ONCEFLIGHT_E_FORMAT, code(Sessions::restore("no snapshot")));
     request.digest = "short";
     EXPECT(ONCEFLIGHT_E_INVALID, code(sessions.apply(request, 3s, [] { return "never made"; })));
-    CHECK(fingerprint({"field"})->size() == 16 && !sql("sqlite:", "no such statement"));
+    CHECK(fingerprint({"field"})->size() == 16);
+#ifndef CORE_BUILD
+    CHECK(!sql("sqlite:", "no such statement"));
+#endif
 }
 
 } // namespace
