@@ -1,11 +1,11 @@
-//! What a table of sessions is built with. All of it is replicated: every replica must have the same,
-//! and a snapshot carries it.
+//! Limits of a session table. They are replicated state: every replica must use the same limits,
+//! and snapshots include them.
 
 use super::SessionTable;
-use super::expiry::REMOVED_AT_ONCE;
+use super::expiry::EXPIRY_BATCH;
 use crate::error::{Error, ErrorKind};
 
-/// The limits of a [`SessionTable`]. All replicas need the same.
+/// Configures the limits of a [`SessionTable`]. All replicas must use the same limits.
 ///
 /// ```
 /// use onceflight::SessionTable;
@@ -27,9 +27,8 @@ pub(super) struct Limits {
     pub refuse_when_full: bool,
 }
 
-/// The widest window.
 pub(super) const MAX_WINDOW: u32 = 64;
-/// A response's length has 32 bits.
+/// Upper bound on `max_response_len`, because the format stores a response's length in 32 bits.
 const MAX_RESPONSE: u64 = 1 << 31;
 
 impl Default for Limits {
@@ -47,16 +46,18 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Until when a session must have been used last to be expired at `now`. `None`: none has expired.
+    /// Returns the latest last-use time that counts as expired at `now`, or `None` if no session
+    /// can have expired yet.
     #[inline]
     pub fn expired_until(&self, now: u64) -> Option<u64> {
-        // Sessions whose timeout ends with time itself are to stay.
+        // The clamp ensures that a timeout of `u64::MAX` never elapses.
         now.min(u64::MAX - 1).checked_sub(self.timeout)
     }
 
-    /// How many bytes a table that has so many can take. One that drops sessions makes room.
+    /// Returns the remaining capacity of a table that holds `bytes`. It is unlimited unless
+    /// `refuse_when_full` is set, because the table can evict sessions.
     #[inline]
-    pub fn room(&self, bytes: u64) -> u64 {
+    pub fn remaining_capacity(&self, bytes: u64) -> u64 {
         if self.refuse_when_full { self.max_bytes.saturating_sub(bytes) } else { u64::MAX }
     }
 
@@ -95,57 +96,60 @@ impl Limits {
 }
 
 impl Builder {
-    /// How many sessions there can be (65,536). If there are more, the least recently used one is dropped.
+    /// Sets the maximum number of sessions. At capacity, a new session evicts the least recently
+    /// used one. Defaults to 65,536.
     #[must_use]
-    pub fn max_sessions(self, most: u32) -> Self {
-        Self(Limits { max_sessions: most, ..self.0 })
+    pub fn max_sessions(self, max: u32) -> Self {
+        Self(Limits { max_sessions: max, ..self.0 })
     }
 
-    /// How many requests of a client can be in progress, 1 to 64 (16).
+    /// Sets the maximum number of unacknowledged requests per client, from 1 to 64. Defaults to 16.
     #[must_use]
     pub fn window(self, window: u32) -> Self {
         Self(Limits { window, ..self.0 })
     }
 
-    /// How long a session lives without use, in milliseconds of the log's time (an hour). With `u64::MAX` sessions don't
-    /// expire.
+    /// Sets the idle timeout of a session, in milliseconds of log time. `u64::MAX` disables expiry.
+    /// Defaults to one hour.
     #[must_use]
     pub fn timeout_ms(self, timeout: u64) -> Self {
         Self(Limits { timeout, ..self.0 })
     }
 
-    /// The longest response that is kept, in bytes (1 MiB). For a longer one, the table only remembers that the request was
-    /// executed.
+    /// Sets the maximum size of a cached response, in bytes. For a larger response, the table
+    /// records only that the request was executed. Defaults to 1 MiB.
     #[must_use]
-    pub fn max_response_len(self, most: usize) -> Self {
-        Self(Limits { max_response_len: most as u64, ..self.0 })
+    pub fn max_response_len(self, max: usize) -> Self {
+        Self(Limits { max_response_len: max as u64, ..self.0 })
     }
 
-    /// How many bytes of responses a session can keep (16 MiB). A response that doesn't fit is treated like one that is too
-    /// long.
+    /// Sets the maximum total size of one session's cached responses, in bytes. A response that
+    /// does not fit is treated like one that exceeds `max_response_len`. Defaults to 16 MiB.
     #[must_use]
-    pub fn max_session_bytes(self, most: usize) -> Self {
-        Self(Limits { max_session_bytes: most as u64, ..self.0 })
+    pub fn max_session_bytes(self, max: usize) -> Self {
+        Self(Limits { max_session_bytes: max as u64, ..self.0 })
     }
 
-    /// How many bytes of responses all sessions can keep (256 MiB). If there are more, the least recently used sessions are
-    /// dropped.
+    /// Sets the maximum total size of all cached responses, in bytes. When it is exceeded, the
+    /// least recently used sessions are evicted. Defaults to 256 MiB.
     #[must_use]
-    pub fn max_bytes(self, most: usize) -> Self {
-        Self(Limits { max_bytes: most as u64, ..self.0 })
+    pub fn max_bytes(self, max: usize) -> Self {
+        Self(Limits { max_bytes: max as u64, ..self.0 })
     }
 
-    /// Makes a full table refuse new clients with [`Overloaded`](ErrorKind::Overloaded) until a session expires or ends. By
-    /// default it drops the least recently used session. The client of that session may still retry, and its first request
-    /// would be executed again.
+    /// Makes a full table reject new clients with [`Overloaded`](ErrorKind::Overloaded) until a
+    /// session expires or is unregistered. By default, the table evicts the least recently used
+    /// session. If that session's client then retries its first request, the request can be
+    /// executed again.
     ///
-    /// With this option, a response that would exceed `max_bytes` is treated like one that is too long.
+    /// With this option, a response that would exceed `max_bytes` is treated like one that exceeds
+    /// `max_response_len`.
     #[must_use]
     pub fn refuse_when_full(self) -> Self {
         Self(Limits { refuse_when_full: true, ..self.0 })
     }
 
-    /// Makes an empty table.
+    /// Builds an empty table.
     ///
     /// # Errors
     /// [`Invalid`](ErrorKind::Invalid): a limit is out of range.
@@ -156,15 +160,18 @@ impl Builder {
 }
 
 impl SessionTable {
-    /// The limits. Change some of them, and pass them to [`set_limits`](Self::set_limits).
+    /// Returns the current limits, which can be modified and passed to
+    /// [`set_limits`](Self::set_limits).
     pub fn limits(&self) -> Builder {
         Builder(self.limits)
     }
 
-    /// Changes the limits. This is an entry of the log, so that all replicas change them at the same point.
+    /// Changes the limits. Apply this as a log entry, so that all replicas switch at the same
+    /// point.
     ///
-    /// If there are too many sessions for the new limits, the least recently used ones are dropped. Replies that are kept stay,
-    /// even if the window is narrower. Versions without this call can't read a snapshot of such a table.
+    /// If the table exceeds the new limits, the least recently used sessions are evicted. Cached
+    /// replies are retained even if the window shrinks. Versions that predate this method cannot
+    /// read snapshots of the table afterwards.
     ///
     /// ```
     /// let mut sessions = onceflight::SessionTable::builder().window(8).build()?;
@@ -173,8 +180,9 @@ impl SessionTable {
     /// ```
     ///
     /// # Errors
-    /// [`Invalid`](ErrorKind::Invalid): a limit is out of range; a request has begun and has no response yet; or the table
-    /// would have to drop sessions, and [refuses new clients](Builder::refuse_when_full) instead. Nothing was changed.
+    /// [`Invalid`](ErrorKind::Invalid): a limit is out of range, a request is still in progress, or
+    /// the table would have to evict sessions although it [rejects new clients when
+    /// full](Builder::refuse_when_full). The limits are unchanged.
     pub fn set_limits(&mut self, limits: Builder) -> Result<(), Error> {
         self.check_closed()?;
         let limits = limits.0;
@@ -182,27 +190,30 @@ impl SessionTable {
         if limits == self.limits {
             return Ok(());
         }
-        // A longer timeout brings nobody back.
+        // Remove expired sessions first, so that a longer timeout cannot revive them.
         self.remove_expired(usize::MAX);
         if limits.refuse_when_full && self.exceeds(&limits) {
-            let detail = "the table has more sessions or bytes than these limits allow, and refuse_when_full forbids to drop any; choose larger limits";
+            let detail = "the table has more sessions or bytes than these limits allow, and refuse_when_full prevents eviction; choose larger limits";
             return Err(Error::new(ErrorKind::Invalid, detail));
         }
         while self.exceeds(&limits) {
-            let Some(oldest) = self.roster.oldest() else { break };
+            let Some(oldest) = self.lru.oldest() else { break };
             self.remove(oldest);
         }
         (self.limits, self.limits_changed) = (limits, true);
-        self.remove_expired(REMOVED_AT_ONCE);
+        self.remove_expired(EXPIRY_BATCH);
         Ok(())
     }
 
-    /// From here on, [`register`](Self::register) gives out numbers that are unique also after a restore from a backup. A table
-    /// whose log a release without this call may have begun counts until then. This is an entry of the log. Write it when all replicas have this
-    /// version: earlier ones can't read a snapshot of the table any more.
+    /// Makes [`register`](Self::register) return incarnations that remain unique after a restore
+    /// from a backup.
+    ///
+    /// A table whose log may have been started by a release without this method uses plain counters
+    /// until it is upgraded. Apply this as a log entry once all replicas run this version, because
+    /// older versions cannot read snapshots of the table afterwards.
     ///
     /// # Errors
-    /// [`Invalid`](ErrorKind::Invalid): a request has begun and has no response yet.
+    /// [`Invalid`](ErrorKind::Invalid): a request is still in progress.
     pub fn upgrade(&mut self) -> Result<(), Error> {
         self.check_closed()?;
         self.incarnations.upgrade();
@@ -210,6 +221,6 @@ impl SessionTable {
     }
 
     fn exceeds(&self, limits: &Limits) -> bool {
-        self.roster.len() > limits.max_sessions as usize || self.bytes > limits.max_bytes
+        self.lru.len() > limits.max_sessions as usize || self.bytes > limits.max_bytes
     }
 }

@@ -1,48 +1,48 @@
-//! One client's session: the window of sequence numbers, and the replies in it.
+//! One client's session: its window of sequence numbers and the replies cached for them.
 //!
-//! | seq | what is known | begin says |
+//! | Sequence number | Meaning | Result of `begin` |
 //! |-|-|-|
-//! | below the floor | acknowledged; the reply is gone | `SeqStale` |
-//! | in the window, no reply | never executed | leads |
-//! | in the window, kept | executed, with this response | `Replayed`; `Conflict` for another digest |
-//! | in the window, too large | executed; the response couldn't be kept | `TooLarge`; `Conflict` for another digest |
-//! | floor + W or above | never executed | `WindowFull` |
+//! | below the floor | acknowledged; the reply was discarded | `SeqStale` |
+//! | in the window, no reply | never executed | `Lead` |
+//! | in the window, cached | executed | `Replayed`; `Conflict` on a digest mismatch |
+//! | in the window, tombstone | executed | `TooLarge`; `Conflict` on a digest mismatch |
+//! | floor + window or above | never executed | `WindowFull` |
 //!
-//! A sequential request has rules of its own: [`Session::repeated`].
+//! Sequential requests follow different rules; see [`Session::sequential_reply`].
 //!
-//! The floor only rises. The ring of replies grows to what the client uses of its window: a client that
-//! waits for each reply has room for one.
+//! The floor never decreases. The ring buffer of replies grows only as far as the client uses its
+//! window, so a client that waits for each reply needs a single slot.
 
 use std::hash::Hasher;
 
 use siphasher::sip::SipHasher24;
 
+use super::name::Name;
 use super::reply::SessionReply;
 use super::ring::Ring;
-use super::short_bytes::Name;
 use crate::error::{Error, ErrorKind};
 use crate::fingerprint::Fingerprint;
 
-/// How many bits of an incarnation are its mark. Clients may have it in JSON, whose numbers are exact up to 53 bits: that is
-/// enough for 500 million registrations.
-pub(super) const MARK: u32 = 24;
+/// Number of low bits of an incarnation that hold its tag. Clients may store incarnations in JSON,
+/// where integers are exact up to 53 bits. The remaining 29 bits allow 500 million registrations.
+pub(super) const TAG_BITS: u32 = 24;
 
 #[derive(Clone, Debug)]
 pub(super) struct Session {
     client: Name,
-    /// What it registered with. `None`: implicitly, by its first request.
+    /// The registration nonce, or `None` if the client's first request created the session.
     pub nonce: Option<Name>,
-    /// Which registration of the table it is.
+    /// The value of the table's registration counter when this session was created.
     pub count: u64,
-    /// The same with its mark: see `incarnation.rs`.
+    /// `count` combined with a tag; see `incarnation.rs`.
     pub incarnation: u64,
-    /// Logical time, in milliseconds.
+    /// Log time of the last use, in milliseconds.
     pub last_used: u64,
-    /// Which use of the table that was: the order of use.
+    /// The value of the table's use counter at the last use. Sorting by it gives the LRU order.
     pub stamp: u64,
-    /// The lowest sequence number that isn't acknowledged.
+    /// The lowest unacknowledged sequence number.
     floor: u64,
-    /// The data of all replies.
+    /// Total size of the cached responses.
     bytes: u64,
     ring: Ring,
 }
@@ -53,7 +53,7 @@ impl Session {
             client: Name::new(client),
             nonce: nonce.map(Name::new),
             count,
-            incarnation: marked(count, client, nonce),
+            incarnation: tagged_incarnation(count, client, nonce),
             last_used: 0,
             stamp: 0,
             floor: 1,
@@ -68,7 +68,7 @@ impl Session {
     }
 
     #[inline]
-    pub fn is_of(&self, client: &[u8]) -> bool {
+    pub fn belongs_to(&self, client: &[u8]) -> bool {
         self.client.is(client)
     }
 
@@ -84,36 +84,37 @@ impl Session {
         self.bytes
     }
 
-    /// What is known of a sequence number, within a window of `window`.
+    /// Returns the cached reply for `seq`, or `None` if the request is new and fits in the window.
     #[inline]
-    pub fn look(&self, seq: u64, window: u32) -> Result<Option<&SessionReply>, Error> {
-        let ahead = seq.checked_sub(self.floor).ok_or(ErrorKind::SeqStale)?;
-        if ahead >= u64::from(window) {
-            return self.look_beyond(seq);
+    pub fn lookup(&self, seq: u64, window: u32) -> Result<Option<&SessionReply>, Error> {
+        let offset = seq.checked_sub(self.floor).ok_or(ErrorKind::SeqStale)?;
+        if offset >= u64::from(window) {
+            return self.lookup_beyond_window(seq);
         }
-        Ok(if ahead < self.ring.len() { self.ring.get(seq) } else { None })
+        Ok(if offset < self.ring.len() { self.ring.get(seq) } else { None })
     }
 
-    /// A reply may be beyond the window, which was wider when the request was executed.
+    /// Looks up a reply beyond the window, which may exist if `set_limits` has shrunk the window.
     #[cold]
     #[inline(never)]
-    fn look_beyond(&self, seq: u64) -> Result<Option<&SessionReply>, Error> {
-        self.known(seq)?.map(Some).ok_or_else(|| ErrorKind::WindowFull.into())
+    fn lookup_beyond_window(&self, seq: u64) -> Result<Option<&SessionReply>, Error> {
+        self.cached_reply(seq)?.map(Some).ok_or_else(|| ErrorKind::WindowFull.into())
     }
 
-    /// The reply to a request that wasn't acknowledged, if it was executed. The client may have acknowledged others since.
+    /// Returns the cached reply for `seq` without checking the upper end of the window.
     #[inline]
-    pub fn known(&self, seq: u64) -> Result<Option<&SessionReply>, Error> {
-        let ahead = seq.checked_sub(self.floor).ok_or(ErrorKind::SeqStale)?;
-        Ok(if ahead < self.ring.len() { self.ring.get(seq) } else { None })
+    pub fn cached_reply(&self, seq: u64) -> Result<Option<&SessionReply>, Error> {
+        let offset = seq.checked_sub(self.floor).ok_or(ErrorKind::SeqStale)?;
+        Ok(if offset < self.ring.len() { self.ring.get(seq) } else { None })
     }
 
-    /// What a [sequential](super::SessionRequest::sequential) request repeats. `None`: its number is above
-    /// all that were executed.
+    /// Returns the reply to replay for a [sequential](super::SessionRequest::sequential) request,
+    /// or `None` if `seq` is higher than every executed request.
     ///
-    /// With a digest, it never gets the response to another request: a client that numbers its requests by a clock sends lower
-    /// numbers once that goes back. A response from before the client gave digests is for its own number.
-    pub fn repeated(
+    /// A request with a digest never receives the response to a different request. This protects
+    /// clients that derive sequence numbers from a clock, which can go backwards. A reply cached
+    /// without a digest matches any digest for the same sequence number.
+    pub fn sequential_reply(
         &self,
         seq: u64,
         digest: Option<&Fingerprint>,
@@ -131,12 +132,13 @@ impl Session {
             {
                 Ok(Some(own))
             }
-            (_, Some(_)) => Err(may_be_a_retry(seq, highest)),
+            (_, Some(_)) => Err(sequential_conflict(seq, highest)),
             (own, None) => Ok(own.or(Some(latest))),
         }
     }
 
-    /// Forgets what is acknowledged. Tells how many bytes of data went, and gives the last of it back.
+    /// Discards the replies below `to`. Returns the number of bytes freed, and the last discarded
+    /// reply so that its allocation can be reused.
     #[inline(always)]
     pub fn raise_floor(&mut self, to: u64) -> (u64, Option<SessionReply>) {
         let (before, mut spare) = (self.bytes, None);
@@ -151,13 +153,13 @@ impl Session {
         (before - self.bytes, spare)
     }
 
-    /// The first number that the ring has no room for.
+    /// Returns the first sequence number beyond the ring buffer's capacity.
     #[inline]
     fn end(&self) -> u64 {
         self.floor.saturating_add(self.ring.len())
     }
 
-    /// Of a sequence number in the window that has none.
+    /// Caches the reply for `seq`, which must be in the window and have no reply yet.
     #[inline(always)]
     pub fn put(&mut self, seq: u64, reply: SessionReply) {
         if seq >= self.end() {
@@ -167,29 +169,29 @@ impl Session {
         self.ring.put(seq, reply);
     }
 
-    /// All replies, in the order of their sequence numbers, which come along.
+    /// Iterates over the cached replies in order of sequence number.
     pub fn replies(&self) -> impl Iterator<Item = (u64, &SessionReply)> {
         (self.floor..self.end()).filter_map(|seq| Some((seq, self.ring.get(seq)?)))
     }
 }
 
-/// The incarnation of a registration. A client that doesn't register has no nonce, and needs no mark.
-fn marked(count: u64, client: &[u8], nonce: Option<&[u8]>) -> u64 {
-    let mark = nonce.map_or(0, |nonce| {
+/// Computes the incarnation of a registration. Implicit sessions have no nonce and get tag 0.
+fn tagged_incarnation(count: u64, client: &[u8], nonce: Option<&[u8]>) -> u64 {
+    let tag = nonce.map_or(0, |nonce| {
         let mut hash = SipHasher24::new();
         for part in [&count.to_le_bytes(), client, nonce] {
             hash.write(&(part.len() as u64).to_le_bytes());
             hash.write(part);
         }
-        hash.finish() >> (u64::BITS - MARK)
+        hash.finish() >> (u64::BITS - TAG_BITS)
     });
-    count << MARK | mark
+    count << TAG_BITS | tag
 }
 
 #[cold]
-fn may_be_a_retry(seq: u64, highest: u64) -> Error {
+fn sequential_conflict(seq: u64, highest: u64) -> Error {
     let detail = format!(
-        "no response to this payload is known, and its number, {seq}, isn't above {highest}, which was executed; if this may be a retry, read the state, since it may have been executed, too; a new request needs a higher number"
+        "no response is cached for this payload, and sequence number {seq} is not above the highest executed one, {highest}; if this is a retry, it may have been executed, so read the state; a new request needs a higher number"
     );
     Error::new(ErrorKind::Conflict, detail)
 }

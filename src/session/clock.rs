@@ -1,13 +1,13 @@
-//! The time that a leader writes into the log.
+//! The clock that a leader uses to timestamp log entries.
 
 use std::time::Instant;
 
-/// The cluster's clock, as `LogCabin` has it: the last time in the log, plus the time that has passed on this leader since
-/// it began to lead.
+/// A cluster clock in the style of `LogCabin`: the last timestamp in the log, plus the time elapsed
+/// on this node since it became the leader.
 ///
-/// No wall clock is read. A leader whose clock is wrong expires no session, and what passes while nobody leads doesn't
-/// count against clients. Each node that becomes the leader starts one; [`Node::now_ms`](super::Node::now_ms) has it
-/// built in.
+/// The wall clock is never read. A leader with a wrong system time therefore cannot expire sessions
+/// early, and time without a leader does not count against clients. Start a new clock whenever a
+/// node becomes the leader, or use [`Node::now_ms`](super::Node::now_ms), which manages one.
 ///
 /// ```
 /// use onceflight::session::ClusterClock;
@@ -26,14 +26,15 @@ pub struct ClusterClock {
 }
 
 impl ClusterClock {
-    /// Starts from the last time in the log, [`SessionTable::now_ms`](super::SessionTable::now_ms).
+    /// Starts the clock at the log's last timestamp,
+    /// [`SessionTable::now_ms`](super::SessionTable::now_ms).
     pub fn start(log_ms: u64) -> Self {
         Self { log_ms, started: Instant::now() }
     }
 
-    /// The time for the next entry, in milliseconds.
+    /// Returns the timestamp for the next log entry, in milliseconds.
     pub fn now_ms(&self) -> u64 {
-        let passed = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.log_ms.saturating_add(passed)
+        let elapsed = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        self.log_ms.saturating_add(elapsed)
     }
 }

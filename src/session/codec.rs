@@ -1,46 +1,53 @@
-//! Bytes and back: the parts that snapshots and rows consist of. All numbers are little-endian.
+//! Binary encoding shared by snapshots and database rows. All integers are little-endian.
 //!
-//! A header, of 72 bytes, or in version 2 of 76 or 84:
+//! The header has 72 bytes in version 1, and 76 or 84 bytes in version 2:
 //!
-//! | offset | bytes | what |
+//! | Offset | Bytes | Field |
 //! |-|-|-|
 //! | 0 | 8 | `1flight` and a line feed |
-//! | 8 | 4 | the version: 1, or 2 if any bit of 72 is set |
-//! | 12 | 4 | W, the window |
+//! | 8 | 4 | version: 2 if any flag is set, otherwise 1 |
+//! | 12 | 4 | window size |
 //! | 16 | 4 | `max_sessions` |
-//! | 20 | 4 | how many sessions there are |
-//! | 24 | 8 | the timeout, in milliseconds |
+//! | 20 | 4 | number of sessions |
+//! | 24 | 8 | timeout, in milliseconds |
 //! | 32, 40, 48 | 8 each | `max_response_len`, `max_session_bytes`, `max_bytes` |
-//! | 56 | 8 | the log's time, in milliseconds |
-//! | 64 | 8 | how many registrations there were |
-//! | 72 | 4 | version 2 alone. Bit 0: a full table refuses new clients. Bit 1: the limits have changed, and replies from before may exceed them. Bit 2: the table has had no request yet. Bit 3: incarnations have marks |
-//! | 76 | 8 | with bit 3 alone: the last registration that may also be named without its mark |
+//! | 56 | 8 | log time, in milliseconds |
+//! | 64 | 8 | registration counter |
+//! | 72 | 4 | flags (version 2 only) |
+//! | 76 | 8 | last registration whose untagged count is still accepted (only with flag bit 3) |
+//!
+//! | Flag bit | Meaning |
+//! |-|-|
+//! | 0 | a full table rejects new clients |
+//! | 1 | the limits have changed, so older replies may exceed them |
+//! | 2 | the table has not seen a request yet |
+//! | 3 | incarnations are tagged |
 //!
 //! A session:
 //!
-//! | bytes | what |
+//! | Bytes | Field |
 //! |-|-|
-//! | 1, n | the client's name: its length, its bytes |
-//! | 1 | 1 if it registered, 0 if its first request did |
-//! | 1, n | if it registered: the nonce's length, its bytes |
-//! | 8 | which registration it is |
-//! | 8 | when it was used last, in milliseconds of the log's time |
-//! | 8 | the floor |
-//! | 1 | how many replies there are |
-//! | … | the replies, in the order of their numbers |
+//! | 1, n | client name: length, bytes |
+//! | 1 | 1 if the client registered, 0 if its first request created the session |
+//! | 1, n | nonce: length, bytes (only if the client registered) |
+//! | 8 | registration count |
+//! | 8 | log time of the last use, in milliseconds |
+//! | 8 | floor |
+//! | 1 | number of replies |
+//! | … | replies, in order of sequence number |
 //!
 //! A reply:
 //!
-//! | bytes | what |
+//! | Bytes | Field |
 //! |-|-|
-//! | 1 | its number, from the floor on |
-//! | 1 | 1: there is a digest; 2: it was too large, so there is no data; 3: both; 0: neither |
-//! | 4 | the status |
-//! | 16 | the digest, if there is one |
-//! | 4, n | if it wasn't too large: the data's length, the data |
+//! | 1 | sequence number, as an offset from the floor |
+//! | 1 | flags: 1 if there is a digest, 2 if the reply is a tombstone without data |
+//! | 4 | status |
+//! | 16 | digest, if any |
+//! | 4, n | data: length, bytes (omitted for a tombstone) |
 //!
-//! A seal, at the end of what stands alone: the SipHash-2-4, with a key of zeros, of all before it, 8
-//! bytes.
+//! Each snapshot and each row ends with an 8-byte checksum: the SipHash-2-4 of all preceding bytes,
+//! with an all-zero key.
 
 use std::hash::Hasher;
 
@@ -49,47 +56,49 @@ use siphasher::sip::SipHasher24;
 use super::MAX_NAME;
 use super::builder::{Limits, MAX_WINDOW};
 use super::client::Session;
-use super::incarnation::{Incarnations, KnownNumbers};
+use super::incarnation::{Incarnations, Numbering};
 use super::reply::SessionReply;
 use crate::error::{Error, ErrorKind};
 use crate::fingerprint::Fingerprint;
 
 const MAGIC: &[u8; 8] = b"1flight\n";
 const VERSION: u32 = 1;
-/// Of tables with properties that version 1 doesn't know. Its readers refuse them, as they can't apply their log.
+/// Used only for tables that set a flag. Version 1 readers reject it, which is intended, because
+/// they could not apply such a table's log correctly.
 const VERSION_WITH_FLAGS: u32 = 2;
 
-const REFUSES_WHEN_FULL: u32 = 1;
+const REFUSE_WHEN_FULL: u32 = 1;
 const LIMITS_CHANGED: u32 = 2;
 const NEW: u32 = 4;
-const MARKED: u32 = 8;
+const TAGGED: u32 = 8;
 
-/// Numbers that only count what has happened don't get there: from below it, they never overflow.
-pub(super) const MANY: u64 = 1 << 63;
+/// Exclusive upper bound on decoded counters. A counter that starts below it cannot overflow in
+/// practice.
+pub(super) const MAX_COUNTER: u64 = 1 << 63;
 
 const DIGEST: u8 = 1;
 const TOO_LARGE: u8 = 2;
 
-/// What a snapshot says before the sessions.
+/// The table-wide state that precedes the sessions.
 #[derive(Clone, Copy)]
 pub(super) struct Header {
     pub limits: Limits,
     pub sessions: u32,
     pub clock: u64,
     pub incarnations: Incarnations,
-    /// Replies may exceed the limits, which were others when the replies were kept.
+    /// Whether cached replies may exceed `limits` because they predate a call to `set_limits`.
     pub limits_changed: bool,
 }
 
 impl Header {
     pub fn write(&self, to: &mut Vec<u8>) {
         let Limits { max_sessions, window, timeout, refuse_when_full, .. } = self.limits;
-        let flags = if refuse_when_full { REFUSES_WHEN_FULL } else { 0 }
+        let flags = if refuse_when_full { REFUSE_WHEN_FULL } else { 0 }
             | if self.limits_changed { LIMITS_CHANGED } else { 0 }
-            | match self.incarnations.numbers {
-                KnownNumbers::New => NEW,
-                KnownNumbers::Counted => 0,
-                KnownNumbers::Marked { .. } => MARKED,
+            | match self.incarnations.numbering {
+                Numbering::New => NEW,
+                Numbering::Counted => 0,
+                Numbering::Tagged { .. } => TAGGED,
             };
         let version = if flags == 0 { VERSION } else { VERSION_WITH_FLAGS };
         to.extend_from_slice(MAGIC);
@@ -104,7 +113,7 @@ impl Header {
         if flags != 0 {
             to.extend_from_slice(&flags.to_le_bytes());
         }
-        if let KnownNumbers::Marked { after } = self.incarnations.numbers {
+        if let Numbering::Tagged { after } = self.incarnations.numbering {
             to.extend_from_slice(&after.to_le_bytes());
         }
     }
@@ -123,24 +132,24 @@ impl Header {
         };
         let (clock, count) = (from.u64()?, from.u64()?);
         let flags = if version == VERSION { 0 } else { from.u32()? };
-        let known = REFUSES_WHEN_FULL | LIMITS_CHANGED | NEW | MARKED;
+        let known = REFUSE_WHEN_FULL | LIMITS_CHANGED | NEW | TAGGED;
         if version != VERSION && !(1..=known).contains(&flags) {
             return Err(format_error(
                 "it has properties that this library doesn't know; upgrade the library",
             ));
         }
-        limits.refuse_when_full = flags & REFUSES_WHEN_FULL != 0;
+        limits.refuse_when_full = flags & REFUSE_WHEN_FULL != 0;
         let limits_changed = flags & LIMITS_CHANGED != 0;
-        let numbers = match flags & (NEW | MARKED) {
-            0 => KnownNumbers::Counted,
-            NEW => KnownNumbers::New,
-            MARKED => KnownNumbers::Marked { after: from.u64()? },
-            _ => return Err(format_error("a new table has no marks")),
+        let numbering = match flags & (NEW | TAGGED) {
+            0 => Numbering::Counted,
+            NEW => Numbering::New,
+            TAGGED => Numbering::Tagged { after: from.u64()? },
+            _ => return Err(format_error("its incarnation flags contradict each other")),
         };
-        let incarnations = Incarnations { count, numbers };
+        let incarnations = Incarnations { count, numbering };
         let header = Self { limits, sessions, clock, incarnations, limits_changed };
         limits.check().map_err(|error| format_error(error.to_string()))?;
-        if count >= MANY {
+        if count >= MAX_COUNTER {
             return Err(format_error("its number of registrations is impossible"));
         }
         if sessions > max_sessions {
@@ -151,8 +160,8 @@ impl Header {
 }
 
 impl Header {
-    /// What the replies keep to.
-    fn limits_of_replies(&self) -> Limits {
+    /// Returns the limits against which decoded replies are validated.
+    fn reply_limits(&self) -> Limits {
         if !self.limits_changed {
             return self.limits;
         }
@@ -186,18 +195,18 @@ pub(super) fn write_session(session: &Session, to: &mut Vec<u8>) {
     }
 }
 
-#[allow(clippy::cast_possible_truncation)] // names have 255 bytes at most
+#[allow(clippy::cast_possible_truncation)] // Names have at most 255 bytes.
 fn write_name(name: &[u8], to: &mut Vec<u8>) {
     debug_assert!(name.len() <= MAX_NAME);
     to.push(name.len() as u8);
     to.extend_from_slice(name);
 }
 
-#[allow(clippy::cast_possible_truncation)] // a window has 64 numbers at most, a response 2^31 bytes
-fn write_reply(ahead: u64, reply: &SessionReply, to: &mut Vec<u8>) {
+#[allow(clippy::cast_possible_truncation)] // `offset` is below 64 and the length at most 2^31.
+fn write_reply(offset: u64, reply: &SessionReply, to: &mut Vec<u8>) {
     let (digest, data, tombstone) = (reply.digest(), reply.data(), reply.is_tombstone());
     let kind = if digest.is_empty() { 0 } else { DIGEST } | if tombstone { TOO_LARGE } else { 0 };
-    to.extend_from_slice(&[ahead as u8, kind]);
+    to.extend_from_slice(&[offset as u8, kind]);
     to.extend_from_slice(&reply.status().to_le_bytes());
     to.extend_from_slice(digest);
     if !tombstone {
@@ -206,12 +215,12 @@ fn write_reply(ahead: u64, reply: &SessionReply, to: &mut Vec<u8>) {
     }
 }
 
-/// A session that such a table can have.
+/// Decodes a session and validates it against the table's header.
 pub(super) fn read_session(
     from: &mut SessionReader<'_>,
     header: &Header,
 ) -> Result<Session, Error> {
-    let (Header { clock, incarnations, .. }, limits) = (header, &header.limits_of_replies());
+    let (Header { clock, incarnations, .. }, limits) = (header, &header.reply_limits());
     let client = from.name()?;
     let nonce = match from.u8()? {
         0 => None,
@@ -231,18 +240,18 @@ pub(super) fn read_session(
     if floor == 0 || floor == u64::MAX {
         return Err(format_error("a session has an impossible sequence number"));
     }
-    let mut least = 0;
+    let mut min_offset = 0;
     for _ in 0..from.u8()? {
-        let ahead = u64::from(from.u8()?);
-        if ahead < least || ahead >= limits.window.into() || u64::MAX - floor <= ahead {
+        let offset = u64::from(from.u8()?);
+        if offset < min_offset || offset >= limits.window.into() || u64::MAX - floor <= offset {
             return Err(format_error("a reply is outside of its window, or out of order"));
         }
-        least = ahead + 1;
+        min_offset = offset + 1;
         let reply = read_reply(from, limits)?;
         if reply.data().len() as u64 > limits.max_session_bytes - session.bytes() {
             return Err(format_error("a session has more bytes than max_session_bytes allows"));
         }
-        session.put(floor + ahead, reply);
+        session.put(floor + offset, reply);
     }
     Ok(session)
 }
@@ -261,49 +270,49 @@ fn read_reply(from: &mut SessionReader<'_>, limits: &Limits) -> Result<SessionRe
     if u64::from(len) > limits.max_response_len {
         return Err(format_error("a response is longer than max_response_len allows"));
     }
-    Ok(SessionReply::kept(status, from.take(len as usize)?, digest.as_ref()).0)
+    Ok(SessionReply::cached(status, from.take(len as usize)?, digest.as_ref()).0)
 }
 
-/// The hash of bytes that come in pieces.
-pub(super) struct Seal(SipHasher24);
+/// An incremental checksum.
+pub(super) struct Checksum(SipHasher24);
 
-const SEAL: usize = 8;
+const CHECKSUM_LEN: usize = 8;
 
-impl Seal {
+impl Checksum {
     pub fn new() -> Self {
         Self(SipHasher24::new())
     }
 
-    pub fn add(&mut self, bytes: &[u8]) {
+    pub fn update(&mut self, bytes: &[u8]) {
         self.0.write(bytes);
     }
 
-    pub fn bytes(&self) -> [u8; SEAL] {
+    pub fn bytes(&self) -> [u8; CHECKSUM_LEN] {
         self.0.finish().to_le_bytes()
     }
 }
 
-/// Puts the seal to what stands alone.
-pub(super) fn seal(mut bytes: Vec<u8>) -> Vec<u8> {
-    let mut seal = Seal::new();
-    seal.add(&bytes);
-    bytes.extend_from_slice(&seal.bytes());
+pub(super) fn append_checksum(mut bytes: Vec<u8>) -> Vec<u8> {
+    let mut checksum = Checksum::new();
+    checksum.update(&bytes);
+    bytes.extend_from_slice(&checksum.bytes());
     bytes
 }
 
-/// What is read, front to back.
+/// A cursor over encoded bytes.
 pub(super) struct SessionReader<'a>(&'a [u8]);
 
 impl<'a> SessionReader<'a> {
-    /// Of bytes that a header begins: it tells the version, and what is newer may be sealed otherwise.
-    pub fn unseal_headed(bytes: &'a [u8]) -> Result<Self, Error> {
+    /// Like [`verified`](Self::verified), for input that starts with a header. The version is
+    /// checked first, because a newer version may use a different checksum.
+    pub fn verified_with_header(bytes: &'a [u8]) -> Result<Self, Error> {
         Self(bytes).version()?;
-        Self::unseal(bytes, "it")
+        Self::verified(bytes, "it")
     }
 
     fn version(&mut self) -> Result<u32, Error> {
         if self.take(MAGIC.len())? != MAGIC {
-            return Err(format_error("it doesn't begin like a snapshot"));
+            return Err(format_error("the data is not a session snapshot"));
         }
         match self.u32()? {
             version @ (VERSION | VERSION_WITH_FLAGS) => Ok(version),
@@ -313,14 +322,14 @@ impl<'a> SessionReader<'a> {
         }
     }
 
-    /// Of bytes that end with a seal, which must be theirs.
-    pub fn unseal(bytes: &'a [u8], what: &str) -> Result<Self, Error> {
-        let cut_off = || format_error(format!("{what} is cut off"));
-        let (body, found) = bytes.split_last_chunk::<SEAL>().ok_or_else(cut_off)?;
-        let mut seal = Seal::new();
-        seal.add(body);
-        if seal.bytes() != *found {
-            return Err(format_error(format!("{what} is damaged: its checksum is wrong")));
+    /// Verifies the trailing checksum and returns a reader over the bytes that precede it.
+    pub fn verified(bytes: &'a [u8], subject: &str) -> Result<Self, Error> {
+        let truncated = || format_error(format!("{subject} is truncated"));
+        let (body, found) = bytes.split_last_chunk::<CHECKSUM_LEN>().ok_or_else(truncated)?;
+        let mut checksum = Checksum::new();
+        checksum.update(body);
+        if checksum.bytes() != *found {
+            return Err(format_error(format!("{subject} is damaged: its checksum is wrong")));
         }
         Ok(Self(body))
     }
@@ -331,13 +340,13 @@ impl<'a> SessionReader<'a> {
 
     pub fn take(&mut self, len: usize) -> Result<&'a [u8], Error> {
         let (head, rest) =
-            self.0.split_at_checked(len).ok_or_else(|| format_error("it is cut off"))?;
+            self.0.split_at_checked(len).ok_or_else(|| format_error("it is truncated"))?;
         self.0 = rest;
         Ok(head)
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], Error> {
-        self.take(N).map(|bytes| bytes.try_into().expect("as many as were taken"))
+        self.take(N).map(|bytes| bytes.try_into().expect("take returns exactly N bytes"))
     }
 
     fn u8(&mut self) -> Result<u8, Error> {
@@ -358,8 +367,7 @@ impl<'a> SessionReader<'a> {
     }
 }
 
-/// Not a snapshot, and why.
 #[cold]
-pub(super) fn format_error(why: impl AsRef<str>) -> Error {
-    Error::new(ErrorKind::Format, format!("the sessions can't be read: {}", why.as_ref()))
+pub(super) fn format_error(reason: impl AsRef<str>) -> Error {
+    Error::new(ErrorKind::Format, format!("the sessions can't be read: {}", reason.as_ref()))
 }

@@ -1,14 +1,14 @@
-//! A request of the log: whether it is executed, and what its client gets.
+//! Applies requests from the log: executes new ones and replays the responses to duplicates.
 
-use super::entry::{Entered, OpenRequest, SessionPlace};
-use super::refusal::not_open;
+use super::errors::request_not_begun;
+use super::lru::ClientSlot;
+use super::open_request::{OpenRequest, RequestLookup, VacantReply};
 use super::reply::SessionReply;
-use super::roster::ClientSlot;
 use super::{SEQUENTIAL, SessionRequest, SessionTable, begins_session};
 use crate::error::{Error, ErrorKind};
 use crate::response::Response;
 
-/// What [`SessionTable::begin`] returns.
+/// The result of [`SessionTable::begin`].
 ///
 /// ```
 /// use onceflight::SessionTable;
@@ -17,21 +17,21 @@ use crate::response::Response;
 /// let mut sessions = SessionTable::builder().build()?;
 /// let request = SessionRequest::implicit(b"client", 1);
 /// if sessions.begin(&request, 1_000)? == SessionBegin::Lead {
-///     sessions.record(&request, 0, b"done")?; // execute the request before
+///     sessions.record(&request, 0, b"done")?; // Execute the request first.
 /// }
 /// assert!(matches!(sessions.begin(&request, 2_000)?, SessionBegin::Replayed(_)));
 /// # Ok::<(), onceflight::Error>(())
 /// ```
-#[must_use = "what leads must be recorded: until then nothing else can be changed"]
+#[must_use = "after `Lead`, the table rejects all changes until `record` or `abandon` is called"]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionBegin {
-    /// The request wasn't executed. Execute it, then call [`record`](SessionTable::record).
+    /// The request is new. Execute it, then call [`record`](SessionTable::record).
     Lead,
-    /// The request was executed, with this response.
+    /// The request was already executed and produced this response.
     Replayed(Response),
 }
 
-/// What [`SessionTable::apply`] returns.
+/// The result of [`SessionTable::apply`].
 ///
 /// ```
 /// use onceflight::SessionTable;
@@ -48,31 +48,37 @@ pub enum SessionBegin {
 pub struct Applied {
     /// The response to send to the client.
     pub response: Response,
-    /// Whether the request was executed earlier.
+    /// Whether the response was replayed from an earlier execution.
     pub replayed: bool,
 }
 
 impl SessionTable {
-    /// Returns whether to execute this request now, or the response to an earlier copy of it.
+    /// Decides whether to execute a request or to replay its cached response.
     ///
-    /// First, sessions that have expired at `now_ms` are removed. Then the client's session is found, and the replies that the
-    /// request acknowledges are dropped. The number of the request decides the rest:
+    /// This first removes the sessions that have expired at `now_ms`, then finds the client's
+    /// session and discards the replies that the request acknowledges. The result depends on the
+    /// sequence number:
     ///
-    /// | number | answer |
+    /// | Sequence number | Result |
     /// |-|-|
-    /// | acknowledged before | [`SeqStale`](ErrorKind::SeqStale) |
-    /// | too far ahead of the last acknowledgement | [`WindowFull`](ErrorKind::WindowFull) |
-    /// | executed, with another digest | [`Conflict`](ErrorKind::Conflict) |
-    /// | executed, but the response wasn't kept | [`TooLarge`](ErrorKind::TooLarge) |
+    /// | already acknowledged | [`SeqStale`](ErrorKind::SeqStale) |
+    /// | beyond the window | [`WindowFull`](ErrorKind::WindowFull) |
+    /// | executed with a different digest | [`Conflict`](ErrorKind::Conflict) |
+    /// | executed, but the response was not cached | [`TooLarge`](ErrorKind::TooLarge) |
     /// | executed | [`Replayed`](SessionBegin::Replayed) |
-    /// | not executed, in any order | [`Lead`](SessionBegin::Lead) |
+    /// | not executed yet (any order is allowed) | [`Lead`](SessionBegin::Lead) |
     ///
     /// # Errors
-    /// Those in the table, and before them [`Expired`](ErrorKind::Expired) and [`Fenced`](ErrorKind::Fenced).
-    /// [`Malformed`](ErrorKind::Malformed): the number is 0 or `u64::MAX`, the acknowledgement is above the number, or the
-    /// client's name is too long. [`Overloaded`](ErrorKind::Overloaded): the client doesn't register, and the table is full and
-    /// [refuses new clients](super::Builder::refuse_when_full). [`Invalid`](ErrorKind::Invalid): another request has begun and has no
-    /// response yet. After none of these errors was anything executed by this call.
+    /// The errors in the table above, and these, which are checked first:
+    ///
+    /// - [`Expired`](ErrorKind::Expired), [`Fenced`](ErrorKind::Fenced): the session has ended.
+    /// - [`Malformed`](ErrorKind::Malformed): the sequence number is 0 or `u64::MAX`, the
+    ///   acknowledgement exceeds the sequence number, or the client name is too long.
+    /// - [`Overloaded`](ErrorKind::Overloaded): the request would create a session, but the table
+    ///   is full and [rejects new clients](super::Builder::refuse_when_full).
+    /// - [`Invalid`](ErrorKind::Invalid): another request is still in progress.
+    ///
+    /// Do not execute the request after an error.
     #[inline]
     pub fn begin(
         &mut self,
@@ -80,49 +86,54 @@ impl SessionTable {
         now_ms: u64,
     ) -> Result<SessionBegin, Error> {
         Ok(match self.enter(request, now_ms)? {
-            Entered::Lead(mut place) => {
-                place.open(request);
+            RequestLookup::Lead(mut vacant) => {
+                vacant.open(request);
                 SessionBegin::Lead
             }
-            Entered::Replayed(response) => SessionBegin::Replayed(response),
+            RequestLookup::Replayed(response) => SessionBegin::Replayed(response),
         })
     }
 
-    /// Begins, and stays in the session.
+    /// The common part of `begin` and `apply`. For a new request, the result borrows the session so
+    /// that `apply` can record the response without a second lookup.
     #[inline(always)]
-    fn enter(&mut self, request: &SessionRequest<'_>, now_ms: u64) -> Result<Entered<'_>, Error> {
+    fn enter(
+        &mut self,
+        request: &SessionRequest<'_>,
+        now_ms: u64,
+    ) -> Result<RequestLookup<'_>, Error> {
         self.check_closed()?;
         request.check()?;
         self.advance(now_ms);
         let slot = self.find_or_admit(request)?;
         let window = self.limits.window;
-        let session = self.roster.touch(slot, self.clock);
+        let session = self.lru.touch(slot, self.clock);
         let seq = request.seq;
-        let follows = || (seq + 1).saturating_sub(window.into());
+        let implicit_ack = || (seq + 1).saturating_sub(window.into());
         let ack = match request.ack {
             ack if request.incarnation == SEQUENTIAL => {
                 if let Some(changes) = &mut self.changes {
                     changes.changed(slot);
                 }
-                if let Some(reply) = session.repeated(seq, request.digest.as_ref())? {
-                    return reply.response().map(Entered::Replayed);
+                if let Some(reply) = session.sequential_reply(seq, request.digest.as_ref())? {
+                    return reply.response().map(RequestLookup::Replayed);
                 }
-                ack.max(follows())
+                ack.max(implicit_ack())
             }
-            0 if session.nonce.is_none() => follows(),
+            0 if session.nonce.is_none() => implicit_ack(),
             ack => ack,
         };
         if let Some(changes) = &mut self.changes {
             changes.changed(slot);
             changes.floor_raised |= ack > session.floor();
         }
-        let (gone, spare) = session.raise_floor(ack);
-        self.bytes -= gone;
-        if let Some(reply) = session.look(seq, window)? {
-            return reply.tell(request.digest.as_ref()).map(Entered::Replayed);
+        let (freed, spare) = session.raise_floor(ack);
+        self.bytes -= freed;
+        if let Some(reply) = session.lookup(seq, window)? {
+            return reply.replay(request.digest.as_ref()).map(RequestLookup::Replayed);
         }
         let (limits, bytes, open) = (&self.limits, self.bytes, &mut self.open);
-        Ok(Entered::Lead(SessionPlace { slot, session, limits, bytes, spare, open }))
+        Ok(RequestLookup::Lead(VacantReply { slot, session, limits, bytes, spare, open }))
     }
 
     #[inline(always)]
@@ -138,15 +149,16 @@ impl SessionTable {
         }
     }
 
-    /// Stores the response of the request that has begun, and ends it in any case.
+    /// Records the response to the request in progress. This ends the request even if the response
+    /// is too large to cache.
     ///
-    /// Send the client the result of this call, because a retry gets the same. If all responses together exceed `max_bytes`,
-    /// the least recently used sessions are dropped.
+    /// Send the result of this call to the client, so that it matches the result of a retry. If the
+    /// cached responses now exceed `max_bytes`, the least recently used sessions are evicted.
     ///
     /// # Errors
-    /// [`TooLarge`](ErrorKind::TooLarge): the response is longer than `max_response_len`, or the session has no room for it.
-    /// The table remembers that the request was executed. [`Invalid`](ErrorKind::Invalid): this request hasn't begun, and
-    /// nothing was changed.
+    /// - [`TooLarge`](ErrorKind::TooLarge): the response exceeds `max_response_len` or the
+    ///   session's remaining capacity. The table still records that the request was executed.
+    /// - [`Invalid`](ErrorKind::Invalid): this request is not in progress. The table is unchanged.
     #[inline]
     pub fn record(
         &mut self,
@@ -155,32 +167,33 @@ impl SessionTable {
         data: &[u8],
     ) -> Result<Response, Error> {
         let OpenRequest { slot, seq, digest, spare, .. } = self.close(request)?;
-        let (limits, session) = (&self.limits, self.roster.get_mut(slot));
+        let (limits, session) = (&self.limits, self.lru.get_mut(slot));
         let (bytes, open) = (self.bytes, &mut self.open);
-        let place = SessionPlace { slot, session, limits, bytes, spare, open };
-        let response = place.answer(seq, digest.as_ref(), status, data)?;
-        self.make_room_for(&response);
+        let vacant = VacantReply { slot, session, limits, bytes, spare, open };
+        let response = vacant.record(seq, digest.as_ref(), status, data)?;
+        self.evict_to_fit(&response);
         Ok(response)
     }
 
-    /// Ends the request that has begun, without a response, because its execution failed or its outcome is unknown. It is never
-    /// executed again: a retry gets [`TooLarge`](ErrorKind::TooLarge).
+    /// Ends the request in progress without a response, because its execution failed or its outcome
+    /// is unknown. The request is never executed again; a retry gets
+    /// [`TooLarge`](ErrorKind::TooLarge).
     ///
     /// # Errors
-    /// [`Invalid`](ErrorKind::Invalid): this request hasn't begun, and nothing was changed.
+    /// [`Invalid`](ErrorKind::Invalid): this request is not in progress. The table is unchanged.
     pub fn abandon(&mut self, request: &SessionRequest<'_>) -> Result<(), Error> {
         let open = self.close(request)?;
-        self.bury(&open);
+        self.put_tombstone(&open);
         Ok(())
     }
 
-    fn bury(&mut self, open: &OpenRequest) {
+    fn put_tombstone(&mut self, open: &OpenRequest) {
         let tombstone = SessionReply::tombstone(0, open.digest.as_ref());
-        self.roster.get_mut(open.slot).put(open.seq, tombstone);
+        self.lru.get_mut(open.slot).put(open.seq, tombstone);
     }
 
-    /// Notes that the execution of the request has ended with an error. Its caller may still record it or abandon it. If it does
-    /// neither, [`abandon_failed`](Self::abandon_failed) does.
+    /// Marks the request in progress as failed. The caller may still record or abandon it;
+    /// otherwise [`abandon_failed`](Self::abandon_failed) abandons it.
     pub(crate) fn fail(&mut self, request: &SessionRequest<'_>) -> Result<(), Error> {
         let mut open = self.close(request)?;
         open.failed = true;
@@ -188,10 +201,11 @@ impl SessionTable {
         Ok(())
     }
 
-    /// Before the next change: an execution that has failed holds up nobody.
+    /// Abandons a request marked by [`fail`](Self::fail), so that it does not block the next
+    /// change.
     pub(crate) fn abandon_failed(&mut self) {
         if let Some(open) = self.open.take_if(|open| open.failed) {
-            self.bury(&open);
+            self.put_tombstone(&open);
         }
     }
 
@@ -200,19 +214,20 @@ impl SessionTable {
         let open = self.open.take_if(|open| {
             open.seq == request.seq
                 && open.incarnation == request.incarnation
-                && self.roster.get(open.slot).is_of(request.client)
+                && self.lru.get(open.slot).belongs_to(request.client)
         });
-        open.ok_or_else(not_open)
+        open.ok_or_else(request_not_begun)
     }
 
-    /// Executes a request unless it was executed before. This is [`begin`](Self::begin), `execute` and [`record`](Self::record)
-    /// in one call. `execute` returns a status of your choice, and the data.
+    /// Executes a request unless it was already executed. This combines [`begin`](Self::begin),
+    /// `execute` and [`record`](Self::record). `execute` returns an application-defined status and
+    /// the response data.
     ///
-    /// If `execute` panics, the state machine may be half changed. Replace this replica, or repair its state and call
-    /// [`abandon`](Self::abandon).
+    /// If `execute` panics, the state machine may be partially updated. Replace this replica, or
+    /// repair its state and call [`abandon`](Self::abandon).
     ///
     /// # Errors
-    /// Those of `begin` and `record`.
+    /// Any error from `begin` or `record`.
     pub fn apply<D: AsRef<[u8]>>(
         &mut self,
         request: &SessionRequest<'_>,
@@ -220,25 +235,27 @@ impl SessionTable {
         execute: impl FnOnce() -> (i32, D),
     ) -> Result<Applied, Error> {
         match self.enter(request, now_ms)? {
-            Entered::Replayed(response) => Ok(Applied { response, replayed: true }),
-            Entered::Lead(mut place) => {
-                let executing = place.executing(request);
+            RequestLookup::Replayed(response) => Ok(Applied { response, replayed: true }),
+            RequestLookup::Lead(mut vacant) => {
+                let guard = vacant.open_on_panic(request);
                 let (status, data) = execute();
                 let data = data.as_ref();
-                std::mem::forget(executing);
-                let response = place.answer(request.seq, request.digest.as_ref(), status, data)?;
-                self.make_room_for(&response);
+                std::mem::forget(guard);
+                let response = vacant.record(request.seq, request.digest.as_ref(), status, data)?;
+                self.evict_to_fit(&response);
                 Ok(Applied { response, replayed: false })
             }
         }
     }
 
-    /// The session that has just recorded it is the last to go, and never has more than `max_bytes`.
+    /// Accounts for a newly cached response and evicts sessions until the table fits in
+    /// `max_bytes`. The session that recorded the response survives, because it is the most
+    /// recently used and cannot exceed `max_bytes` by itself.
     #[inline]
-    fn make_room_for(&mut self, response: &Response) {
+    fn evict_to_fit(&mut self, response: &Response) {
         self.bytes += response.data().len() as u64;
         while self.bytes > self.limits.max_bytes {
-            let Some(oldest) = self.roster.oldest() else { break };
+            let Some(oldest) = self.lru.oldest() else { break };
             self.remove(oldest);
         }
     }

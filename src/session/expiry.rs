@@ -1,22 +1,24 @@
-//! The log's time, and the sessions that end by it.
+//! Log time and session expiry.
 //!
-//! A session that has expired is gone for every caller at once. Its memory is freed by one of the next changes, since a
-//! million sessions may expire together. Until then it is the first to go where room is needed, and it stands in no
-//! snapshot: replicas are equal though one has removed more.
+//! An expired session becomes invisible to callers immediately, but later changes free its memory
+//! in batches, because a million sessions can expire at once. Until it is removed, it is the first
+//! candidate for eviction and is omitted from snapshots. Replicas therefore behave identically even
+//! if they have removed different numbers of expired sessions.
 
 use super::SessionTable;
-use super::roster::ClientSlot;
+use super::lru::ClientSlot;
 use crate::error::Error;
 
-/// How many sessions that have expired a change removes: about a millisecond's work.
-pub(super) const REMOVED_AT_ONCE: usize = 1024;
+/// Maximum number of expired sessions that one change removes. This takes about a millisecond.
+pub(super) const EXPIRY_BATCH: usize = 1024;
 
 impl SessionTable {
-    /// Ends the sessions that have expired at this time, and returns how many. Every other change does this, too. Call it when
-    /// there are no other changes.
+    /// Advances the log time and returns the number of sessions that expired as a result. Other
+    /// changes that take a timestamp also expire sessions, so this is only needed while the log is
+    /// idle.
     ///
     /// # Errors
-    /// [`Invalid`](crate::ErrorKind::Invalid): a request has begun and has no response yet.
+    /// [`Invalid`](crate::ErrorKind::Invalid): a request is still in progress.
     pub fn expire(&mut self, now_ms: u64) -> Result<u64, Error> {
         self.check_closed()?;
         let before = self.len();
@@ -24,34 +26,35 @@ impl SessionTable {
         Ok((before - self.len()) as u64)
     }
 
-    /// How many sessions there are.
+    /// Returns the number of live sessions.
     pub fn len(&self) -> usize {
         let expired = match self.limits.expired_until(self.clock) {
-            Some(time) if self.clock >= self.due => self.roster.count_used_until(time),
+            Some(time) if self.clock >= self.due => self.lru.count_used_until(time),
             _ => 0,
         };
-        self.roster.len() - expired
+        self.lru.len() - expired
     }
 
-    /// Moves the log's time on. What has expired by then is gone for every caller, and some of it is removed.
+    /// Advances the log time and removes a batch of expired sessions.
     #[inline]
     pub(super) fn advance(&mut self, now_ms: u64) {
         self.clock = self.clock.max(now_ms);
         if self.clock >= self.due {
-            self.remove_expired(REMOVED_AT_ONCE);
+            self.remove_expired(EXPIRY_BATCH);
         }
     }
 
-    /// Removes sessions that have expired: `most` of them, and more only where a table that drops no session needs their
-    /// bytes. The rest shows nowhere, so replicas are equal though one has removed more.
+    /// Removes up to `max` expired sessions. A table with `refuse_when_full` removes more if their
+    /// bytes could otherwise cause a response to be rejected. The remaining expired sessions are
+    /// thus unobservable, which keeps replicas consistent.
     #[cold]
-    pub(super) fn remove_expired(&mut self, most: usize) {
+    pub(super) fn remove_expired(&mut self, max: usize) {
         let mut removed = 0;
         self.due = loop {
-            let Some(slot) = self.roster.oldest() else { break u64::MAX };
-            let due = self.expiry(self.roster.get(slot).last_used);
-            // Of all that are used later, none expires earlier.
-            if !self.is_expired_at(due) || removed >= most && self.has_room() {
+            let Some(slot) = self.lru.oldest() else { break u64::MAX };
+            let due = self.expiry(self.lru.get(slot).last_used);
+            // Sessions are in LRU order, so no other session expires before this one.
+            if !self.is_expired_at(due) || removed >= max && self.has_capacity() {
                 break due;
             }
             self.remove(slot);
@@ -59,9 +62,9 @@ impl SessionTable {
         };
     }
 
-    /// Whether no response is refused because of the bytes of sessions that have expired.
-    fn has_room(&self) -> bool {
-        self.limits.room(self.bytes) >= self.limits.max_response_len
+    /// Returns `true` if a response of the maximum size fits in the table.
+    fn has_capacity(&self) -> bool {
+        self.limits.remaining_capacity(self.bytes) >= self.limits.max_response_len
     }
 
     fn is_expired_at(&self, due: u64) -> bool {
@@ -76,13 +79,13 @@ impl SessionTable {
     #[cold]
     #[inline(never)]
     fn is_due(&self, slot: ClientSlot) -> bool {
-        self.is_expired_at(self.expiry(self.roster.get(slot).last_used))
+        self.is_expired_at(self.expiry(self.lru.get(slot).last_used))
     }
 
-    /// A client's session. One that has expired is removed, and isn't found.
+    /// Finds a client's session. If it has expired, removes it and returns `None`.
     #[inline(always)]
     pub(super) fn find_live(&mut self, client: &[u8]) -> Option<ClientSlot> {
-        let slot = self.roster.find(client)?;
+        let slot = self.lru.find(client)?;
         if self.is_expired(slot) {
             self.remove(slot);
             return None;
@@ -90,8 +93,7 @@ impl SessionTable {
         Some(slot)
     }
 
-    /// When a session used at that time expires. Time has an end, and sessions that are to stay don't
-    /// see it.
+    /// Returns the expiry time of a session last used at `last_used`. `u64::MAX` means never.
     pub(super) fn expiry(&self, last_used: u64) -> u64 {
         last_used.saturating_add(self.limits.timeout)
     }

@@ -1,53 +1,55 @@
-//! The number that a registration gets. No other life of the client has it, not even one that a backup doesn't know of.
+//! Incarnation numbers, which identify a registration uniquely even after a restore from a backup.
 //!
-//! Registrations are counted. A table that was restored from a backup counts on from there, and gives out counts that later
-//! lives of its clients have had. So an incarnation is the count, and a mark that depends on the client and its nonce.
+//! The table counts registrations. After a restore, the counter repeats values that were already
+//! issued since the backup was taken. An incarnation therefore combines the count with a tag
+//! derived from the client name and nonce.
 //!
-//! The first releases gave out the count alone, and know no other number. Their logs must have the same effect here, and
-//! they must be able to apply the log of a cluster that they are in. So the log says which numbers are in use:
+//! The first releases issued and accepted only the plain count. Their logs must have the same
+//! effect in this version, and they must be able to apply the log of a mixed-version cluster. The
+//! log itself therefore determines the numbering scheme:
 //!
-//! | [`KnownNumbers`] | the log so far | `register` returns | a client may name |
+//! | [`Numbering`] | Log so far | `register` returns | Accepted from clients |
 //! |-|-|-|-|
-//! | `New` | no requests | the marked number | either |
-//! | `Counted` | the first request named no marked number | the count | either |
-//! | `Marked` | a request named a marked number, or there was an `upgrade` | the marked number | the marked one; the count of a registration from before, too |
+//! | `New` | no requests | tagged | either |
+//! | `Counted` | the first request was untagged | count | either |
+//! | `Tagged` | a tagged request, or `upgrade` | tagged | tagged; count for older registrations |
 
 use super::SEQUENTIAL;
-use super::client::{MARK, Session};
+use super::client::{Session, TAG_BITS};
 use crate::error::{Error, ErrorKind};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum KnownNumbers {
+pub(super) enum Numbering {
     New,
     Counted,
-    Marked {
-        /// The last registration that may also have been told its count alone.
+    Tagged {
+        /// The last registration that may have been issued a plain count.
         after: u64,
     },
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Incarnations {
-    /// How many registrations there were.
+    /// Number of registrations so far.
     pub count: u64,
-    pub numbers: KnownNumbers,
+    pub numbering: Numbering,
 }
 
 impl Incarnations {
-    /// What the client of this session is told.
-    pub fn told(&self, session: &Session) -> u64 {
-        match self.numbers {
-            KnownNumbers::Counted => session.count,
-            KnownNumbers::New | KnownNumbers::Marked { .. } => session.incarnation,
+    /// Returns the incarnation to report to the session's client.
+    pub fn issued(&self, session: &Session) -> u64 {
+        match self.numbering {
+            Numbering::Counted => session.count,
+            Numbering::New | Numbering::Tagged { .. } => session.incarnation,
         }
     }
 
-    /// Whether an entry that names this incarnation is for this session. `0` is the implicit form's.
+    /// Checks that the incarnation in a log entry refers to `session`. Implicit requests use 0.
     #[inline]
-    pub fn check(&self, session: &Session, named: u64) -> Result<(), Error> {
-        match named {
+    pub fn check(&self, session: &Session, requested: u64) -> Result<(), Error> {
+        match requested {
             it if it == session.incarnation => Ok(()),
-            it if it == session.count && self.takes_count(it) => Ok(()),
+            it if it == session.count && self.accepts_count(it) => Ok(()),
             0 if session.nonce.is_none() => Ok(()),
             SEQUENTIAL => Ok(()),
             it if self.count_of(it) < session.count => Err(ErrorKind::Fenced.into()),
@@ -56,36 +58,36 @@ impl Incarnations {
     }
 
     #[inline]
-    fn takes_count(&self, count: u64) -> bool {
-        match self.numbers {
-            KnownNumbers::New | KnownNumbers::Counted => true,
-            KnownNumbers::Marked { after } => count <= after,
+    fn accepts_count(&self, count: u64) -> bool {
+        match self.numbering {
+            Numbering::New | Numbering::Counted => true,
+            Numbering::Tagged { after } => count <= after,
         }
     }
 
-    /// Of an incarnation of either kind.
+    /// Extracts the registration count from a tagged or untagged incarnation.
     fn count_of(&self, incarnation: u64) -> u64 {
-        match incarnation >> MARK {
+        match incarnation >> TAG_BITS {
             0 => incarnation,
             _ if incarnation <= self.count => incarnation,
             count => count,
         }
     }
 
-    /// Learns from an entry for this session which numbers are in use.
+    /// Updates the numbering scheme from the incarnation in a log entry for `session`.
     #[inline]
-    pub fn learn(&mut self, session: &Session, named: u64) {
-        match self.numbers {
-            KnownNumbers::Marked { .. } => {}
-            _ if named == session.incarnation => self.upgrade(),
-            KnownNumbers::New => self.numbers = KnownNumbers::Counted,
-            KnownNumbers::Counted => {}
+    pub fn observe(&mut self, session: &Session, requested: u64) {
+        match self.numbering {
+            Numbering::Tagged { .. } => {}
+            _ if requested == session.incarnation => self.upgrade(),
+            Numbering::New => self.numbering = Numbering::Counted,
+            Numbering::Counted => {}
         }
     }
 
     pub fn upgrade(&mut self) {
-        if !matches!(self.numbers, KnownNumbers::Marked { .. }) {
-            self.numbers = KnownNumbers::Marked { after: self.count };
+        if !matches!(self.numbering, Numbering::Tagged { .. }) {
+            self.numbering = Numbering::Tagged { after: self.count };
         }
     }
 }

@@ -1,57 +1,51 @@
-//! The sessions of a replicated state machine: each request of a client is executed once, even if it is sent again, and even
-//! if the leader changes.
+//! Client sessions for a replicated state machine. Each request is executed once, even if the
+//! client retries it or the leader changes.
 //!
-//! A client numbers its requests, and the table keeps the replies to the last ones. The table is a part of the state machine,
-//! so every replica applies the same log to it. Whichever replica leads next answers a retry with the reply of the first
-//! execution. The method is from the Raft dissertation (Ongaro, 2014, section 6.3), with the acknowledgements of RIFL (Lee
-//! and others, 2015).
+//! Clients number their requests, and the table caches the replies to the most recent ones. The
+//! table is part of the state machine, so every replica applies the same log to it and any future
+//! leader can replay the original reply to a retry. The method comes from the Raft dissertation
+//! (Ongaro, 2014, section 6.3), with the acknowledgements of RIFL (Lee et al., 2015).
 //!
-//! Start at [`SessionTable`]. [`Node`] joins it to the threads that serve clients. For one machine without a log there is
-//! `DurableSessions`, with the feature `sqlite`. `docs/sessions.md` is the guide.
+//! Start with [`SessionTable`]. [`Node`] connects it to the threads that serve clients. For a
+//! single machine without a log, use `DurableSessions` (feature `sqlite`). The guide is
+//! `docs/sessions.md`.
 //!
-//! | the client's session | `begin` | `register`, same nonce | `register`, other nonce | `unregister` | expires, or is dropped |
-//! |-|-|-|-|-|-|
-//! | doesn't exist | `Expired`; an implicit request number 1, or a sequential request, starts a session and leads | starts it | starts it | `Expired` | |
-//! | has a lower incarnation than the request | `Expired` | | | | |
-//! | has a higher incarnation | `Fenced` | | | | |
-//! | has the same incarnation | [by the request's number](SessionTable::begin) | returns the same incarnation | starts a new session | ends it | ends it |
+//! | Session | `begin` | `register` | `unregister` |
+//! |-|-|-|-|
+//! | none | `Expired`, unless the request creates one | creates one | `Expired` |
+//! | lower incarnation than the request | `Expired` | | |
+//! | higher incarnation | `Fenced` | | |
+//! | same incarnation | [depends on `seq`](SessionTable::begin) | depends on the nonce | ends it |
 //!
-//! What always holds:
-//! - The same calls give the same answers and the same snapshot, byte by byte, on every replica. So nothing here reads a
-//!   clock, draws a random number, does I/O, or depends on the order of a hash map.
-//! - The log's time never goes back. Each call first removes the sessions that have expired.
-//! - Between a `begin` that leads and its `record`, every other change is refused.
-//! - While a session lives, none of its requests is executed twice.
+//! An implicit request with sequence number 1, or any sequential request, creates a missing session
+//! and is executed. Registering with the session's nonce returns the same incarnation, and a
+//! different nonce replaces the session. Expiry and eviction also end a session.
 //!
-//! | file | what it has |
-//! |-|-|
-//! | `builder.rs`, `request.rs`, `peek.rs`, this file | the public interface |
-//! | `execute.rs` | the requests: begin, record, and both in one |
-//! | `refusal.rs` | why a call is refused |
-//! | `entry.rs`, `expiry.rs` | the request that has begun; sessions that end by time |
-//! | `incarnation.rs` | the numbers that registrations get |
-//! | `client.rs`, `ring.rs`, `reply.rs`, `short_bytes.rs` | one session: its window, and its replies |
-//! | `roster.rs` | all sessions, by name and in the order of their use |
-//! | `snapshot.rs`, `codec.rs`, `save.rs` | snapshots, their format, and rows for a database |
-//! | `node.rs`, `clock.rs`, `sqlite.rs` | the leader's callers, its time, and `DurableSessions` |
+//! # Invariants
+//!
+//! - The same calls produce the same results and byte-identical snapshots on every replica. Neither
+//!   depends on a clock, a random number, I/O or the iteration order of a hash map.
+//! - Log time never decreases, and each call expires sessions before it does anything else.
+//! - Between a `begin` that returns `Lead` and its `record`, every other change is rejected.
+//! - No request is executed twice during the lifetime of its session.
 
 mod builder;
 mod client;
 mod clock;
 mod codec;
-mod entry;
+mod errors;
 mod execute;
 mod expiry;
 mod incarnation;
+mod lru;
+mod name;
 mod node;
+mod open_request;
 mod peek;
-mod refusal;
 mod reply;
 mod request;
 mod ring;
-mod roster;
 pub(crate) mod save;
-mod short_bytes;
 mod snapshot;
 #[cfg(feature = "sqlite")]
 mod sqlite;
@@ -70,21 +64,23 @@ pub use sqlite::DurableSessions;
 
 use builder::Limits;
 use client::Session;
-use entry::OpenRequest;
-use incarnation::{Incarnations, KnownNumbers};
-use refusal::{check_name, is_full, is_open};
-use roster::{ClientSlot, Roster};
+use errors::{check_name, request_in_progress, table_full};
+use incarnation::{Incarnations, Numbering};
+use lru::{ClientSlot, SessionLru};
+use open_request::OpenRequest;
 use save::SessionChanges;
 
 use crate::error::{Error, ErrorKind};
 
-/// The longest name of a client, and the longest nonce, in bytes.
+/// Maximum length of a client name or nonce, in bytes.
 pub const MAX_NAME: usize = 255;
 
-/// The sessions of a replicated state machine. It remembers which requests were executed, and their responses.
+/// The client sessions of a replicated state machine, which record the executed requests and their
+/// responses.
 ///
-/// The table is a part of the state machine, and only entries of the log change it: see the [module](self). Changes take `&mut
-/// self`. Between them, any number of threads may call [`peek`](Self::peek).
+/// The table is part of the state machine, so only log entries may change it; see the [module
+/// documentation](self). Changes take `&mut self`. Between changes, any number of threads may call
+/// [`peek`](Self::peek).
 ///
 /// ```
 /// use onceflight::SessionTable;
@@ -93,7 +89,7 @@ pub const MAX_NAME: usize = 255;
 /// let mut sessions = SessionTable::builder().window(8).build()?;
 /// let mut balance = 0;
 ///
-/// // Each of these is an entry of the log, with the time that the leader gave it.
+/// // Each call applies a log entry, with the timestamp that the leader assigned.
 /// let incarnation = sessions.register("client", "a nonce", 1_000)?;
 /// let request = SessionRequest::new(b"client", incarnation, 1);
 /// for now in [2_000, 3_000] {
@@ -101,33 +97,33 @@ pub const MAX_NAME: usize = 255;
 ///         balance += 10;
 ///         (0, balance.to_string())
 ///     })?;
-///     assert_eq!(applied.response.data(), b"10"); // of the retry too
+///     assert_eq!(applied.response.data(), b"10"); // The retry gets the same response.
 /// }
 /// assert_eq!(balance, 10);
 /// # Ok::<(), onceflight::Error>(())
 /// ```
 pub struct SessionTable {
     limits: Limits,
-    /// They were others once: replies may exceed them.
+    /// Whether `set_limits` has changed the limits, so that older replies may exceed them.
     limits_changed: bool,
-    roster: Roster,
-    /// Logical time, in milliseconds.
+    lru: SessionLru,
+    /// Log time, in milliseconds.
     clock: u64,
-    /// No session expires before.
+    /// A lower bound on the time at which the next session expires.
     due: u64,
     incarnations: Incarnations,
-    /// The data of all replies.
+    /// Total size of all cached responses.
     bytes: u64,
     open: Option<OpenRequest>,
     changes: Option<SessionChanges>,
 }
 
-/// A session, for operators.
+/// A summary of one session, for monitoring.
 ///
 /// ```
 /// let mut sessions = onceflight::SessionTable::builder().build()?;
 /// sessions.register("client", "a nonce", 1_000)?;
-/// let session = sessions.sessions().next().expect("one has registered");
+/// let session = sessions.sessions().next().expect("a client is registered");
 /// assert_eq!((session.last_used_ms, session.replies), (1_000, 0));
 /// # Ok::<(), onceflight::Error>(())
 /// ```
@@ -137,18 +133,18 @@ pub struct SessionInfo<'a> {
     pub client: &'a [u8],
     /// The client's incarnation.
     pub incarnation: u64,
-    /// When the session was used last, in the log's time.
+    /// Log time of the session's last use, in milliseconds.
     pub last_used_ms: u64,
-    /// The lowest number that isn't acknowledged.
+    /// The lowest unacknowledged sequence number.
     pub floor: u64,
-    /// How many replies are kept.
+    /// The number of cached replies.
     pub replies: usize,
-    /// How many bytes their data has.
+    /// The total size of the cached responses, in bytes.
     pub bytes: u64,
 }
 
 impl SessionTable {
-    /// Sets the limits of a table.
+    /// Returns a builder with the default limits.
     pub fn builder() -> Builder {
         Builder(Limits::default())
     }
@@ -157,31 +153,35 @@ impl SessionTable {
         Self {
             limits,
             limits_changed: false,
-            roster: Roster::new(),
+            lru: SessionLru::new(),
             clock: 0,
             due: u64::MAX,
-            incarnations: Incarnations { count: 0, numbers: KnownNumbers::New },
+            incarnations: Incarnations { count: 0, numbering: Numbering::New },
             bytes: 0,
             open: None,
             changes: None,
         }
     }
 
-    /// Starts a session for `client`, and returns its incarnation, which no other session has. Both names are bytes.
+    /// Starts a session for `client` and returns its unique incarnation. The client name and the
+    /// nonce are arbitrary bytes.
     ///
-    /// That holds also after the table was restored from a backup, which doesn't know of the latest sessions: their clients get
-    /// [`Expired`](ErrorKind::Expired) or [`Fenced`](ErrorKind::Fenced). A log whose first request may be of a release without
-    /// [`upgrade`](Self::upgrade) needs that call first.
+    /// Incarnations remain unique after a restore from a backup. Clients whose sessions are missing
+    /// from the backup get [`Expired`](ErrorKind::Expired) or [`Fenced`](ErrorKind::Fenced). If the
+    /// log may have been started by a release without [`upgrade`](Self::upgrade), this guarantee
+    /// requires calling that method first.
     ///
-    /// A client draws a random nonce each time it starts. The same nonce again is a retry, and gets the same incarnation.
-    /// Another nonce starts a new session: requests of the earlier incarnation get [`Fenced`](ErrorKind::Fenced) from then on.
-    /// The table knows only the last nonce. So a late copy of an earlier registration starts a new session, too, and the client
-    /// has to register again.
+    /// A client should generate a random nonce each time it starts. Registering with the same nonce
+    /// is a retry and returns the same incarnation. A different nonce starts a new session, and
+    /// requests of the previous incarnation then get [`Fenced`](ErrorKind::Fenced). The table
+    /// stores only the latest nonce, so a delayed duplicate of an earlier registration also starts
+    /// a new session, and the client has to register again.
     ///
     /// # Errors
-    /// [`TooLarge`](ErrorKind::TooLarge): a name has more than [`MAX_NAME`] bytes. [`Overloaded`](ErrorKind::Overloaded): the
-    /// table is full, and [refuses new clients](Builder::refuse_when_full). [`Invalid`](ErrorKind::Invalid): a request has
-    /// begun and has no response yet.
+    /// - [`TooLarge`](ErrorKind::TooLarge): the client name or nonce exceeds [`MAX_NAME`] bytes.
+    /// - [`Overloaded`](ErrorKind::Overloaded): the table is full and [rejects new
+    ///   clients](Builder::refuse_when_full).
+    /// - [`Invalid`](ErrorKind::Invalid): a request is still in progress.
     pub fn register(
         &mut self,
         client: impl AsRef<[u8]>,
@@ -194,9 +194,9 @@ impl SessionTable {
         self.check_closed()?;
         self.advance(now_ms);
         if let Some(slot) = self.find_live(client) {
-            let session = self.roster.get(slot);
+            let session = self.lru.get(slot);
             if session.nonce.as_ref().is_some_and(|it| it.get() == nonce) {
-                let incarnation = self.incarnations.told(session);
+                let incarnation = self.incarnations.issued(session);
                 self.touch(slot);
                 return Ok(incarnation);
             }
@@ -205,11 +205,11 @@ impl SessionTable {
         Ok(self.admit(client, Some(nonce))?.1)
     }
 
-    /// Keeps a session from expiring.
+    /// Resets a session's idle timeout.
     ///
     /// # Errors
-    /// [`Expired`](ErrorKind::Expired), [`Fenced`](ErrorKind::Fenced). [`Invalid`](ErrorKind::Invalid): a request has begun and
-    /// has no response yet.
+    /// - [`Expired`](ErrorKind::Expired), [`Fenced`](ErrorKind::Fenced): the session has ended.
+    /// - [`Invalid`](ErrorKind::Invalid): a request is still in progress.
     pub fn keep_alive(
         &mut self,
         client: impl AsRef<[u8]>,
@@ -224,23 +224,25 @@ impl SessionTable {
         Ok(())
     }
 
-    /// Ends the session of this incarnation. A late copy of the entry changes nothing, because the client's next incarnation
-    /// has another number.
+    /// Ends the session with this incarnation. A delayed duplicate of the entry is harmless,
+    /// because the client's next session has a different incarnation.
     ///
-    /// A client that doesn't register has no incarnation, and its session ends by expiring. If it ended earlier, a late copy of
-    /// its first request would be executed again.
+    /// Clients that do not register have no incarnation, and their sessions must be left to expire.
+    /// Ending one earlier would allow a delayed duplicate of its first request to be executed
+    /// again.
     ///
     /// # Errors
-    /// [`Expired`](ErrorKind::Expired), [`Fenced`](ErrorKind::Fenced): the session has ended before.
-    /// [`Malformed`](ErrorKind::Malformed): 0 and [`SEQUENTIAL`] aren't incarnations. [`Invalid`](ErrorKind::Invalid): a
-    /// request has begun and has no response yet.
+    /// - [`Expired`](ErrorKind::Expired), [`Fenced`](ErrorKind::Fenced): the session has already
+    ///   ended.
+    /// - [`Malformed`](ErrorKind::Malformed): `incarnation` is 0 or [`SEQUENTIAL`].
+    /// - [`Invalid`](ErrorKind::Invalid): a request is still in progress.
     pub fn unregister_incarnation(
         &mut self,
         client: impl AsRef<[u8]>,
         incarnation: u64,
     ) -> Result<(), Error> {
         self.check_closed()?;
-        if !names_incarnation(incarnation) {
+        if !has_incarnation(incarnation) {
             let detail = "the client hasn't registered, so it has no incarnation to end; its session ends by expiring";
             return Err(Error::new(ErrorKind::Malformed, detail));
         }
@@ -250,12 +252,13 @@ impl SessionTable {
         Ok(())
     }
 
-    /// Ends the session of a client, whichever incarnation it has. A late copy of the entry ends the client's next session,
-    /// too. If copies can arrive late, use [`unregister_incarnation`](Self::unregister_incarnation).
+    /// Ends a client's session regardless of its incarnation. A delayed duplicate of the entry
+    /// would also end the client's next session, so use
+    /// [`unregister_incarnation`](Self::unregister_incarnation) if duplicates are possible.
     ///
     /// # Errors
-    /// [`Expired`](ErrorKind::Expired): there is no session. [`Invalid`](ErrorKind::Invalid): a request has begun and has no
-    /// response yet.
+    /// - [`Expired`](ErrorKind::Expired): the client has no session.
+    /// - [`Invalid`](ErrorKind::Invalid): a request is still in progress.
     pub fn unregister(&mut self, client: impl AsRef<[u8]>) -> Result<(), Error> {
         self.check_closed()?;
         let slot = self.find_live(client.as_ref()).ok_or(ErrorKind::Expired)?;
@@ -263,28 +266,28 @@ impl SessionTable {
         Ok(())
     }
 
-    /// Whether there are no sessions.
+    /// Returns `true` if there are no live sessions.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The log's time, in milliseconds: the highest time of any change.
+    /// Returns the log time in milliseconds, which is the highest timestamp applied so far.
     pub fn now_ms(&self) -> u64 {
         self.clock
     }
 
-    /// How many bytes all responses have. Sessions that have expired count until they are removed. Each change removes up to
-    /// 1,024 of them.
+    /// Returns the total size of all cached responses, in bytes. This includes expired sessions
+    /// that have not been removed yet; each change removes up to 1,024 of them.
     pub fn response_bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// All sessions, the least recently used first.
+    /// Iterates over the live sessions, least recently used first.
     pub fn sessions(&self) -> impl Iterator<Item = SessionInfo<'_>> {
-        let live = self.roster.slots().skip_while(|&slot| self.is_expired(slot));
-        live.map(|slot| self.roster.get(slot)).map(|session| SessionInfo {
+        let live = self.lru.slots().skip_while(|&slot| self.is_expired(slot));
+        live.map(|slot| self.lru.get(slot)).map(|session| SessionInfo {
             client: session.client(),
-            incarnation: self.incarnations.told(session),
+            incarnation: self.incarnations.issued(session),
             last_used_ms: session.last_used,
             floor: session.floor(),
             replies: session.replies().count(),
@@ -293,32 +296,32 @@ impl SessionTable {
     }
 
     fn check_closed(&self) -> Result<(), Error> {
-        if self.open.is_some() { Err(is_open()) } else { Ok(()) }
+        if self.open.is_some() { Err(request_in_progress()) } else { Ok(()) }
     }
 
-    /// Whether the entry is for this session.
+    /// Checks that `incarnation` refers to the session in `slot`, and updates the numbering scheme.
     #[inline(always)]
     fn check(&mut self, slot: ClientSlot, incarnation: u64) -> Result<(), Error> {
-        let session = self.roster.get(slot);
+        let session = self.lru.get(slot);
         self.incarnations.check(session, incarnation)?;
-        self.incarnations.learn(session, incarnation);
+        self.incarnations.observe(session, incarnation);
         Ok(())
     }
 
-    /// A new session, as the one used last.
+    /// Creates a session as the most recently used, evicting another if the table is full.
     #[cold]
     fn admit(&mut self, client: &[u8], nonce: Option<&[u8]>) -> Result<(ClientSlot, u64), Error> {
-        while self.roster.len() >= self.limits.max_sessions as usize {
-            let Some(oldest) = self.roster.oldest() else { break };
+        while self.lru.len() >= self.limits.max_sessions as usize {
+            let Some(oldest) = self.lru.oldest() else { break };
             if self.limits.refuse_when_full && !self.is_expired(oldest) {
-                return Err(is_full(self.limits.max_sessions));
+                return Err(table_full(self.limits.max_sessions));
             }
             self.remove(oldest);
         }
         self.incarnations.count += 1;
         let session = Session::new(client, nonce, self.incarnations.count);
-        let incarnation = self.incarnations.told(&session);
-        let slot = self.roster.insert(session);
+        let incarnation = self.incarnations.issued(&session);
+        let slot = self.lru.insert(session);
         self.due = self.due.min(self.expiry(self.clock));
         self.touch(slot);
         Ok((slot, incarnation))
@@ -326,10 +329,10 @@ impl SessionTable {
 
     fn touch(&mut self, slot: ClientSlot) {
         self.changed(slot);
-        self.roster.touch(slot, self.clock);
+        self.lru.touch(slot, self.clock);
     }
 
-    /// Its row is to be saved.
+    /// Marks the session's row as needing to be saved.
     #[inline]
     fn changed(&mut self, slot: ClientSlot) {
         if let Some(changes) = &mut self.changes {
@@ -338,7 +341,7 @@ impl SessionTable {
     }
 
     fn remove(&mut self, slot: ClientSlot) {
-        let session = self.roster.remove(slot);
+        let session = self.lru.remove(slot);
         self.bytes -= session.bytes();
         if let Some(changes) = &mut self.changes {
             changes.removed(session.into_client());
@@ -346,7 +349,7 @@ impl SessionTable {
     }
 }
 
-/// Whether a request of a client without a session makes one.
+/// Returns `true` if such a request creates a session when its client has none.
 #[inline]
 fn begins_session(incarnation: u64, seq: u64) -> bool {
     match incarnation {
@@ -355,9 +358,10 @@ fn begins_session(incarnation: u64, seq: u64) -> bool {
     }
 }
 
-/// Whether it is of one registration alone. `0` and [`SEQUENTIAL`] mean whichever session the client has.
+/// Returns `true` if `incarnation` identifies one specific registration. 0 and [`SEQUENTIAL`] refer
+/// to the client's current session instead.
 #[inline]
-fn names_incarnation(incarnation: u64) -> bool {
+fn has_incarnation(incarnation: u64) -> bool {
     !matches!(incarnation, 0 | SEQUENTIAL)
 }
 

@@ -1,19 +1,19 @@
-//! One entry point of a node for "in flight, done, stale": the replicated table, and who waits for what
-//! on this node alone.
+//! Combines the replicated session table with the local callers that wait for log entries.
 //!
-//! | request | on the leader, [`submit`](Node::submit) |
+//! | State of the request | [`submit`](Node::submit) on the leader |
 //! |-|-|
-//! | executed, or certain to be refused | answered at once, without the log, [unless the node is behind](Node::catching_up) |
-//! | being proposed or applied here | joins, and gets the same outcome |
-//! | otherwise | leads: proposes it, and waits until it is applied |
+//! | executed, or sure to be rejected | returns immediately, [unless behind](Node::catching_up) |
+//! | being proposed or applied on this node | joins the flight and shares its outcome |
+//! | otherwise | proposes the entry and waits until it is applied |
 //!
-//! A flight begins with a proposal and ends as its entry is applied, with that outcome; with
-//! `Unknown` when this node stops leading, since the entry may or may not be in the log that survives.
-//! A proposer whose time is up leaves, and the next in line proposes again: the table, not the flight,
-//! is what keeps an entry that is logged twice from being executed twice. Nothing of this is replicated.
+//! A flight starts with a proposal and ends with the outcome of applying its entry. If this node
+//! loses leadership, the flight ends with `Unknown`, because the entry may or may not be in the
+//! surviving log. If the proposer times out, the next waiting caller proposes the entry again. This
+//! is safe because the session table prevents an entry that is logged twice from being executed
+//! twice. Flights are not replicated.
 //!
-//! Locks, none held while another is taken or user code runs: the sessions', the proposals'. A flight's
-//! own stand in the [`DedupTable`].
+//! The `sessions` and `proposals` locks are never held while another lock is acquired or while user
+//! code runs. Flights use the locks of the [`DedupTable`].
 
 use std::collections::HashMap;
 use std::fmt;
@@ -32,11 +32,11 @@ use crate::platform::sync::{AtomicBool, Mutex};
 use crate::response::Response;
 use crate::table::{Begin, DedupTable};
 
-/// A [`SessionTable`] on one node of a cluster, with the callers that wait for its log.
+/// A [`SessionTable`] on one node of a cluster, together with the callers waiting for log entries.
 ///
-/// Threads that serve clients call [`submit`](Self::submit). On every node, the thread that applies the log calls
-/// [`apply`](Self::apply) for each entry. When this node stops leading, call [`step_down`](Self::step_down). All methods may be
-/// called from any thread.
+/// Threads that serve clients call [`submit`](Self::submit). On every node, the thread that applies
+/// the log calls [`apply`](Self::apply) for each entry. Call [`step_down`](Self::step_down) when
+/// this node loses leadership. All methods may be called from any thread.
 ///
 /// ```
 /// use std::sync::mpsc;
@@ -54,7 +54,7 @@ use crate::table::{Begin, DedupTable};
 ///         }
 ///     });
 ///     let propose = || -> Result<(), onceflight::Error> {
-///         log.send(1_000).unwrap(); // to a log that gives it back to all nodes
+///         log.send(1_000).unwrap(); // A real log delivers the entry to all nodes.
 ///         Ok(())
 ///     };
 ///     let response = node.submit(&request, Duration::from_secs(9), propose)?;
@@ -67,71 +67,78 @@ use crate::table::{Begin, DedupTable};
 pub struct Node {
     sessions: Mutex<Sessions>,
     flights: DedupTable<Vec<u8>, ApplyOutcome>,
-    /// Who proposed which entry, and waits for it to be applied: the leader of each flight. By all of the
-    /// request, since another payload or ack under the same number, logged elsewhere, may be applied first.
+    /// Channels to the flight leaders that wait for their entries to be applied. The key covers the
+    /// whole request, because an entry with the same sequence number but a different payload or
+    /// acknowledgement, proposed by another node, may be applied first.
     proposals: Mutex<HashMap<Vec<u8>, Sender<ApplyOutcome>>>,
-    /// Whether committed entries of other leaders may still have to be applied here.
+    /// Whether entries committed by previous leaders may not have been applied here yet.
     behind: AtomicBool,
-    /// Whether this program says when the node starts leading, and when it has caught up.
-    reports: AtomicBool,
+    /// Whether the application reports leadership changes with `catching_up` and `caught_up`.
+    reports_leadership: AtomicBool,
 }
 
-/// The table, and what its entries in progress need.
+/// The state protected by the `sessions` lock.
 struct Sessions {
     table: SessionTable,
-    /// The thread that executes an entry.
+    /// The thread that is executing an entry, if any.
     executing: Option<ThreadId>,
-    /// Callers that wait for a snapshot until the entry has ended.
-    freezing: Vec<Sender<Result<Snapshot, Error>>>,
+    /// Callers of `freeze` that are waiting for the current entry to finish.
+    snapshot_waiters: Vec<Sender<Result<Snapshot, Error>>>,
     clock: ClusterClock,
 }
 
 impl Sessions {
     fn new(table: SessionTable) -> Self {
         let clock = ClusterClock::start(table.now_ms());
-        Self { table, executing: None, freezing: Vec::new(), clock }
+        Self { table, executing: None, snapshot_waiters: Vec::new(), clock }
     }
 
-    /// The entry has ended. Callers get their snapshots before the next one begins, however soon that is.
+    /// Finishes the current entry. Waiting callers get their snapshots here, under the lock, so
+    /// that a steady stream of entries cannot starve them.
     fn end_entry(&mut self) {
         self.executing = None;
-        for caller in self.freezing.drain(..) {
+        for caller in self.snapshot_waiters.drain(..) {
             let _ = caller.try_send(self.table.freeze());
         }
     }
 }
 
-type ApplyOutcome = Result<Told, Error>;
+type ApplyOutcome = Result<Output, Error>;
 
-/// What an applied entry has to say.
+/// The result of successfully applying an entry.
 #[derive(Clone)]
-enum Told {
+enum Output {
     Response(Response),
     Incarnation(u64),
 }
 
 impl Node {
-    /// Uses the table of a new state machine, or of one that was restored.
+    /// Creates a node from a new or restored table.
     pub fn new(sessions: SessionTable) -> Self {
         let flights = DedupTable::new();
         let (sessions, proposals) =
             (Mutex::new(Sessions::new(sessions)), Mutex::new(HashMap::new()));
-        let (behind, reports) = (AtomicBool::new(false), AtomicBool::new(false));
-        Self { sessions, flights, proposals, behind, reports }
+        let (behind, reports_leadership) = (AtomicBool::new(false), AtomicBool::new(false));
+        Self { sessions, flights, proposals, behind, reports_leadership }
     }
 
-    /// On the leader: executes a request through the log, and returns its response. Callers with the same request wait for the
-    /// same entry.
+    /// Executes a request through the log and returns its response. Call this on the leader.
+    /// Concurrent callers with the same request wait for the same entry.
     ///
-    /// `propose` appends the entry to the log, and doesn't wait. Return an `Err` only if the entry is certainly not in the log,
-    /// for example because this node doesn't lead. This caller gets that error, and the next one that waits proposes the entry.
-    /// If you aren't certain, return `Ok`.
+    /// `propose` must append the entry to the log without waiting for it to commit. It may return
+    /// `Err` only if the entry is certainly not in the log, for example because this node is not
+    /// the leader. That error goes to this caller, and the next waiting caller proposes the entry.
+    /// If in doubt, return `Ok`.
     ///
     /// # Errors
-    /// Those of [`SessionTable::begin`] and [`record`](SessionTable::record), and of `propose`.
-    /// [`Unknown`](ErrorKind::Unknown): this node stopped leading. [`Timeout`](ErrorKind::Timeout): the entry wasn't applied in
-    /// time. After these two the request may be executed or not, so the client sends it again with the same number.
-    /// [`Overloaded`](ErrorKind::Overloaded): too many callers wait.
+    /// Any error from [`SessionTable::begin`], [`record`](SessionTable::record) or `propose`, and:
+    ///
+    /// - [`Unknown`](ErrorKind::Unknown): this node lost leadership.
+    /// - [`Timeout`](ErrorKind::Timeout): the entry was not applied in time.
+    /// - [`Overloaded`](ErrorKind::Overloaded): too many callers are waiting.
+    ///
+    /// After `Unknown` or `Timeout`, the request may or may not be executed. The client should
+    /// retry it with the same sequence number.
     pub fn submit<E: From<Error>>(
         &self,
         request: &SessionRequest<'_>,
@@ -141,20 +148,20 @@ impl Node {
         request.check()?;
         let known = || {
             let sessions = self.sessions.lock();
-            Some(sessions.table.certain(request, self.is_behind())?.map(Told::Response))
+            Some(sessions.table.final_result(request, self.is_behind())?.map(Output::Response))
         };
         let digest = request.digest.as_ref().map(|digest| &digest.as_bytes()[..]);
-        let (flight, entry) = (key_of(request), entry_of(request));
-        match self.through(&flight, &entry, digest, timeout, known, propose)? {
-            Told::Response(response) => Ok(response),
-            Told::Incarnation(_) => unreachable!("the keys of registrations are others"),
+        let (flight, entry) = (flight_key(request), entry_key(request));
+        match self.propose_and_wait(&flight, &entry, digest, timeout, known, propose)? {
+            Output::Response(response) => Ok(response),
+            Output::Incarnation(_) => unreachable!("requests and registrations have distinct keys"),
         }
     }
 
-    /// On the leader: registers a client through the log, and returns its incarnation.
+    /// Registers a client through the log and returns its incarnation. Call this on the leader.
     ///
     /// # Errors
-    /// Those of [`submit`](Self::submit), and of [`register`](SessionTable::register).
+    /// Any error from [`submit`](Self::submit) or [`register`](SessionTable::register).
     pub fn submit_registration<E: From<Error>>(
         &self,
         client: &[u8],
@@ -162,17 +169,18 @@ impl Node {
         timeout: Duration,
         propose: impl FnOnce() -> Result<(), E>,
     ) -> Result<u64, E> {
-        super::refusal::check_name(client, "client")?;
-        super::refusal::check_name(nonce, "nonce")?;
-        // That it was registered isn't certain: it may have been again, since.
-        let key = key_of_registration(client, nonce);
-        match self.through(&key, &key, None, timeout, || None, propose)? {
-            Told::Incarnation(incarnation) => Ok(incarnation),
-            Told::Response(_) => unreachable!("the keys of requests are others"),
+        super::errors::check_name(client, "client")?;
+        super::errors::check_name(nonce, "nonce")?;
+        // Registrations always go through the log, because an unapplied entry may have replaced the
+        // session that the table shows.
+        let key = registration_key(client, nonce);
+        match self.propose_and_wait(&key, &key, None, timeout, || None, propose)? {
+            Output::Incarnation(incarnation) => Ok(incarnation),
+            Output::Response(_) => unreachable!("requests and registrations have distinct keys"),
         }
     }
 
-    fn through<E: From<Error>>(
+    fn propose_and_wait<E: From<Error>>(
         &self,
         flight: &[u8],
         entry: &[u8],
@@ -180,7 +188,7 @@ impl Node {
         timeout: Duration,
         known: impl Fn() -> Option<ApplyOutcome>,
         propose: impl FnOnce() -> Result<(), E>,
-    ) -> Result<Told, E> {
+    ) -> Result<Output, E> {
         if let Some(known) = known() {
             return Ok(known?);
         }
@@ -189,74 +197,77 @@ impl Node {
         if let Some(digest) = digest {
             request = request.fingerprint(digest);
         }
-        let lead = match request.begin().map_err(in_flight)? {
+        let lead = match request.begin().map_err(map_join_error)? {
             Begin::Lead(lead) => lead,
             Begin::Shared(outcome) | Begin::Replayed(outcome) => return Ok(outcome?),
-            Begin::Bypass => unreachable!("nobody declines"),
+            Begin::Bypass => unreachable!("session flights are never declined"),
         };
         let (proposal, applied) = bounded(1);
         self.proposals.lock().insert(entry.to_vec(), proposal);
-        // It may have been applied since the first look: a flight that has just ended isn't joined.
+        // Check again: the entry may have been applied, and its flight ended, since the first
+        // check.
         let mut outcome = known();
         if outcome.is_none() {
-            if let Err(refused) = self.withdrawn_by_a_panic(entry, propose) {
+            if let Err(error) = self.withdraw_on_panic(entry, propose) {
                 self.proposals.lock().remove(entry);
                 lead.cancel()?;
-                return Err(refused);
+                return Err(error);
             }
             outcome = self.wait(entry, &applied, deadline);
         }
         let Some(outcome) = outcome else {
-            // The next in line proposes; if there is none, nothing stays of it here.
+            // Cancelling lets the next waiting caller propose the entry, or removes the flight if
+            // there is none.
             lead.cancel()?;
-            return Err(not_in_time().into());
+            return Err(timed_out().into());
         };
         self.proposals.lock().remove(entry);
         lead.complete(outcome.clone()).map_err(Error::from)?;
         Ok(outcome?)
     }
 
-    /// Until the entry is applied. `None`: not in time.
+    /// Waits until the entry is applied. Returns `None` on timeout.
     fn wait(
         &self,
         entry: &[u8],
         applied: &Receiver<ApplyOutcome>,
         deadline: Option<Instant>,
     ) -> Option<ApplyOutcome> {
-        let told = match deadline {
+        let output = match deadline {
             Some(deadline) => applied.recv_deadline(deadline),
             None => applied.recv().map_err(RecvTimeoutError::from),
         };
-        match told {
+        match output {
             Ok(outcome) => Some(outcome),
-            Err(RecvTimeoutError::Disconnected) => Some(Err(not_leading())),
-            // Whoever has taken the proposal away has something to tell, in the last moment.
+            Err(RecvTimeoutError::Disconnected) => Some(Err(leadership_lost())),
+            // If another thread has already removed the proposal, it is about to send the outcome
+            // or drop the sender.
             Err(RecvTimeoutError::Timeout) => match self.proposals.lock().remove(entry) {
                 Some(_) => None,
-                None => Some(applied.recv().unwrap_or_else(|_| Err(not_leading()))),
+                None => Some(applied.recv().unwrap_or_else(|_| Err(leadership_lost()))),
             },
         }
     }
 
-    /// On every node: executes an entry of the log unless it was executed before, as [`SessionTable::apply`] does. Callers that
-    /// wait for it on this node get the response. Apply the entries one after the other. No lock is held while `execute` runs.
+    /// Applies a log entry as [`SessionTable::apply`] does, and passes the response to the callers
+    /// waiting for it on this node. Call this on every node, for one entry at a time. No lock is
+    /// held while `execute` runs.
     ///
     /// # Errors
-    /// Those of [`SessionTable::apply`].
+    /// Any error from [`SessionTable::apply`].
     pub fn apply<D: AsRef<[u8]>>(
         &self,
         request: &SessionRequest<'_>,
         now_ms: u64,
         execute: impl FnOnce() -> (i32, D),
     ) -> Result<Applied, Error> {
-        let entry = entry_of(request);
-        let applied =
-            self.withdrawn_by_a_panic(&entry, || self.apply_entry(request, now_ms, execute));
-        // While this node is behind, the entry is an earlier leader's. One of a client that doesn't register may
-        // belong to a session before the one that a caller here means.
-        if request.names_incarnation() || !self.is_behind() {
-            let told = applied.as_ref().map(|it| Told::Response(it.response.clone()));
-            self.tell(&entry, told.map_err(Error::clone));
+        let entry = entry_key(request);
+        let applied = self.withdraw_on_panic(&entry, || self.apply_entry(request, now_ms, execute));
+        // While this node is behind, the entry comes from a previous leader. If its client does not
+        // register, the entry may belong to an older session than the request waiting here.
+        if request.has_incarnation() || !self.is_behind() {
+            let output = applied.as_ref().map(|it| Output::Response(it.response.clone()));
+            self.notify_proposer(&entry, output.map_err(Error::clone));
         }
         applied
     }
@@ -276,10 +287,10 @@ impl Node {
         match begun {
             SessionBegin::Replayed(response) => Ok(Applied { response, replayed: true }),
             SessionBegin::Lead => {
-                let panics = EndsEntry(self);
+                let guard = EndEntryOnPanic(self);
                 let (status, data) = execute();
-                let data = data.as_ref(); // the user's, and so before the lock
-                std::mem::forget(panics);
+                let data = data.as_ref(); // `as_ref` is user code, so call it before locking.
+                std::mem::forget(guard);
                 let mut sessions = self.sessions.lock();
                 let response = sessions.table.record(request, status, data);
                 sessions.end_entry();
@@ -288,11 +299,11 @@ impl Node {
         }
     }
 
-    /// On every node: applies a registration, as [`SessionTable::register`] does. Callers that wait for it on this node get the
-    /// incarnation.
+    /// Applies a registration as [`SessionTable::register`] does, and passes the incarnation to the
+    /// callers waiting for it on this node. Call this on every node.
     ///
     /// # Errors
-    /// Those of [`SessionTable::register`].
+    /// Any error from [`SessionTable::register`].
     pub fn apply_registration(
         &self,
         client: &[u8],
@@ -300,53 +311,55 @@ impl Node {
         now_ms: u64,
     ) -> Result<u64, Error> {
         let incarnation = self.sessions.lock().table.register(client, nonce, now_ms);
-        let key = key_of_registration(client, nonce);
-        self.tell(&key, incarnation.clone().map(Told::Incarnation));
+        let key = registration_key(client, nonce);
+        self.notify_proposer(&key, incarnation.clone().map(Output::Incarnation));
         incarnation
     }
 
-    /// Calls what is the user's. Whoever waits for an entry that panics is told that nothing is known.
-    fn withdrawn_by_a_panic<R>(&self, entry: &[u8], call: impl FnOnce() -> R) -> R {
-        struct Panics<'a>(&'a Node, &'a [u8]);
+    /// Runs user code. If it panics, withdraws the proposal so that waiting callers get `Unknown`.
+    fn withdraw_on_panic<R>(&self, entry: &[u8], call: impl FnOnce() -> R) -> R {
+        struct Guard<'a>(&'a Node, &'a [u8]);
 
-        impl Drop for Panics<'_> {
+        impl Drop for Guard<'_> {
             fn drop(&mut self) {
                 let proposal = self.0.proposals.lock().remove(self.1);
-                drop(proposal); // its channel says so
+                drop(proposal); // Disconnecting the channel wakes the proposer.
             }
         }
 
-        let panics = Panics(self, entry);
+        let guard = Guard(self, entry);
         let result = call();
-        std::mem::forget(panics);
+        std::mem::forget(guard);
         result
     }
 
-    fn tell(&self, entry: &[u8], outcome: ApplyOutcome) {
+    fn notify_proposer(&self, entry: &[u8], outcome: ApplyOutcome) {
         let proposal = self.proposals.lock().remove(entry);
         if let Some(proposal) = proposal {
-            // It takes one, and whoever isn't there any more needs none.
+            // The channel has capacity for this single message, so sending fails only if the
+            // proposer has gone.
             let _ = proposal.try_send(outcome);
         }
     }
 
-    /// Call this when the node starts, and when it becomes the leader, before it serves a request. Raft libraries report that
-    /// change.
+    /// Reports that the node may be behind the committed log. Call this at startup and on becoming
+    /// the leader, before serving any request. Raft libraries report leadership changes.
     ///
-    /// Some committed entries may not be applied yet. Until [`caught_up`](Self::caught_up), requests of clients that don't
-    /// register go through the log, because the table's replies may belong to earlier requests with the same numbers. This call
-    /// also does what [`step_down`](Self::step_down) does.
+    /// Until [`caught_up`](Self::caught_up), requests from clients that do not register go through
+    /// the log, because the cached replies may belong to earlier requests with the same sequence
+    /// numbers. This method also calls [`step_down`](Self::step_down).
     ///
-    /// A program that never calls this gets answers from the table at any time.
+    /// If this method is never called, `submit` always returns cached replies directly.
     pub fn catching_up(&self) {
-        self.reports.store(true, SeqCst);
+        self.reports_leadership.store(true, SeqCst);
         self.step_down();
         let mut sessions = self.sessions.lock();
         sessions.clock = ClusterClock::start(sessions.table.now_ms());
     }
 
-    /// Call this when the node has applied everything that was committed when it became the leader. A Raft leader begins its
-    /// term with an empty entry: call it when that entry is applied, on the thread that applies the log, before the next entry.
+    /// Reports that the node has applied every entry that was committed when it became the leader.
+    /// A Raft leader starts its term with an empty entry; call this from the thread that applies
+    /// the log, after that entry and before the next.
     pub fn caught_up(&self) {
         self.behind.store(false, SeqCst);
         let mut sessions = self.sessions.lock();
@@ -359,74 +372,76 @@ impl Node {
         self.behind.load(SeqCst)
     }
 
-    /// Call this on every change of leader or term, before the node proposes new entries. All callers that wait get
-    /// [`Unknown`](ErrorKind::Unknown).
+    /// Fails all waiting callers with [`Unknown`](ErrorKind::Unknown). Call this on every change of
+    /// leader or term, before the node proposes new entries.
     pub fn step_down(&self) {
-        if self.reports.load(SeqCst) {
+        if self.reports_leadership.load(SeqCst) {
             self.behind.store(true, SeqCst);
         }
         let proposals = std::mem::take(&mut *self.proposals.lock());
-        drop(proposals); // a channel that has lost its sender says so
+        drop(proposals); // Disconnecting the channels wakes the proposers.
     }
 
-    /// Does what [`SessionTable::keep_alive`] does. This is an entry of the log, too.
+    /// Applies a log entry that calls [`SessionTable::keep_alive`].
     ///
     /// # Errors
-    /// Those of [`SessionTable::keep_alive`].
+    /// Any error from [`SessionTable::keep_alive`].
     pub fn keep_alive(&self, client: &[u8], incarnation: u64, now_ms: u64) -> Result<(), Error> {
         self.sessions.lock().table.keep_alive(client, incarnation, now_ms)
     }
 
-    /// Does what [`SessionTable::unregister_incarnation`] does. This is an entry of the log, too.
+    /// Applies a log entry that calls [`SessionTable::unregister_incarnation`].
     ///
     /// # Errors
-    /// Those of [`SessionTable::unregister_incarnation`].
+    /// Any error from [`SessionTable::unregister_incarnation`].
     pub fn unregister_incarnation(&self, client: &[u8], incarnation: u64) -> Result<(), Error> {
         self.sessions.lock().table.unregister_incarnation(client, incarnation)
     }
 
-    /// Does what [`SessionTable::unregister`] does. This is an entry of the log, too.
+    /// Applies a log entry that calls [`SessionTable::unregister`].
     ///
     /// # Errors
-    /// Those of [`SessionTable::unregister`].
+    /// Any error from [`SessionTable::unregister`].
     pub fn unregister(&self, client: &[u8]) -> Result<(), Error> {
         self.sessions.lock().table.unregister(client)
     }
 
-    /// The limits. Change some of them, and pass them to [`set_limits`](Self::set_limits).
+    /// Returns the current limits, which can be modified and passed to
+    /// [`set_limits`](Self::set_limits).
     pub fn limits(&self) -> Builder {
         self.sessions.lock().table.limits()
     }
 
-    /// Does what [`SessionTable::upgrade`] does. This is an entry of the log, too.
+    /// Applies a log entry that calls [`SessionTable::upgrade`].
     ///
     /// # Errors
-    /// Those of [`SessionTable::upgrade`].
+    /// Any error from [`SessionTable::upgrade`].
     pub fn upgrade(&self) -> Result<(), Error> {
         self.sessions.lock().table.upgrade()
     }
 
-    /// Does what [`SessionTable::set_limits`] does. This is an entry of the log, too.
+    /// Applies a log entry that calls [`SessionTable::set_limits`].
     ///
     /// # Errors
-    /// Those of [`SessionTable::set_limits`].
+    /// Any error from [`SessionTable::set_limits`].
     pub fn set_limits(&self, limits: Builder) -> Result<(), Error> {
         self.sessions.lock().table.set_limits(limits)
     }
 
-    /// Does what [`SessionTable::expire`] does. This is an entry of the log, too.
+    /// Applies a log entry that calls [`SessionTable::expire`].
     ///
     /// # Errors
-    /// Those of [`SessionTable::expire`].
+    /// Any error from [`SessionTable::expire`].
     pub fn expire(&self, now_ms: u64) -> Result<u64, Error> {
         self.sessions.lock().table.expire(now_ms)
     }
 
-    /// Does what [`SessionTable::freeze`] does. Entries can be applied while the snapshot is written. If another thread
-    /// executes an entry, this waits for its end.
+    /// Takes a snapshot as [`SessionTable::freeze`] does. Entries can be applied while the snapshot
+    /// is being written. If another thread is executing an entry, this blocks until it finishes.
     ///
     /// # Errors
-    /// [`Invalid`](ErrorKind::Invalid): this thread executes an entry, or an entry has panicked.
+    /// [`Invalid`](ErrorKind::Invalid): the current thread is executing an entry, or an execution
+    /// has panicked.
     pub fn freeze(&self) -> Result<Snapshot, Error> {
         let frozen = {
             let mut sessions = self.sessions.lock();
@@ -434,28 +449,28 @@ impl Node {
                 return sessions.table.freeze();
             }
             let (caller, frozen) = bounded(1);
-            sessions.freezing.push(caller);
+            sessions.snapshot_waiters.push(caller);
             frozen
         };
-        // The end of the entry answers all who wait.
-        frozen.recv().unwrap_or_else(|_| Err(super::refusal::is_open()))
+        // `end_entry` sends a snapshot to every waiting caller.
+        frozen.recv().unwrap_or_else(|_| Err(super::errors::request_in_progress()))
     }
 
-    /// Does what [`SessionTable::save`] does. Call it on the thread that applies the log. No lock is held while `to` is
-    /// written.
+    /// Saves the changed rows as [`SessionTable::save`] does. Call this from the thread that
+    /// applies the log. No lock is held while writing to `to`.
     ///
     /// # Errors
-    /// Those of [`SessionTable::save`]. After an error of `to`, the next save writes all sessions.
+    /// See [`SessionTable::save`]. After an error from `to`, the next save writes all sessions.
     pub fn save<S: Save>(&self, to: &mut S) -> Result<(), S::Error> {
         let mut rows = SavedRows::default();
         self.sessions.lock().table.save(&mut rows)?;
         rows.write_to(to).inspect_err(|_| self.sessions.lock().table.changes = None)
     }
 
-    /// Makes a node with the table that was saved: see [`SessionTable::load`].
+    /// Creates a node from saved rows. See [`SessionTable::load`].
     ///
     /// # Errors
-    /// Those of [`SessionTable::load`].
+    /// Any error from [`SessionTable::load`].
     pub fn load<R: AsRef<[u8]>>(
         table: &[u8],
         sessions: impl IntoIterator<Item = R>,
@@ -463,43 +478,44 @@ impl Node {
         SessionTable::load(table, sessions).map(Self::new)
     }
 
-    /// The time for the next entry of this leader: the last time in the log, plus the time since
-    /// [`catching_up`](Self::catching_up). See [`ClusterClock`].
+    /// Returns the timestamp for this leader's next entry: the last timestamp in the log plus the
+    /// time elapsed since [`catching_up`](Self::catching_up). See [`ClusterClock`].
     pub fn now_ms(&self) -> u64 {
         let sessions = self.sessions.lock();
         sessions.clock.now_ms().max(sessions.table.now_ms())
     }
 
-    /// Replaces the table by one from the leader's snapshot, and returns the old one. Call [`step_down`](Self::step_down)
-    /// before.
+    /// Replaces the table with one restored from the leader's snapshot, and returns the old table.
+    /// Call [`step_down`](Self::step_down) first.
     pub fn install(&self, sessions: SessionTable) -> SessionTable {
         let mut inner = self.sessions.lock();
         inner.clock = ClusterClock::start(sessions.now_ms());
         std::mem::replace(&mut inner.table, sessions)
     }
 
-    /// How many sessions there are.
+    /// Returns the number of live sessions.
     pub fn len(&self) -> usize {
         self.sessions.lock().table.len()
     }
 
-    /// Whether there are no sessions.
+    /// Returns `true` if there are no live sessions.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
-/// Ends an entry whose execution panics: it stays open in the table, and nobody waits for its end.
-struct EndsEntry<'a>(&'a Node);
+/// Releases the callers of `freeze` if an execution panics. The request stays open in the table.
+struct EndEntryOnPanic<'a>(&'a Node);
 
-impl Drop for EndsEntry<'_> {
+impl Drop for EndEntryOnPanic<'_> {
     fn drop(&mut self) {
         self.0.sessions.lock().end_entry();
     }
 }
 
-/// What follows the client's name has one length.
-fn key_of(request: &SessionRequest<'_>) -> Vec<u8> {
+/// Returns the flight key of a request. It is unambiguous because the fields after the client name
+/// have a fixed length.
+fn flight_key(request: &SessionRequest<'_>) -> Vec<u8> {
     let mut key = Vec::with_capacity(request.client.len() + 17);
     key.push(b'r');
     key.extend_from_slice(request.client);
@@ -508,14 +524,15 @@ fn key_of(request: &SessionRequest<'_>) -> Vec<u8> {
     key
 }
 
-fn key_of_registration(client: &[u8], nonce: &[u8]) -> Vec<u8> {
+fn registration_key(client: &[u8], nonce: &[u8]) -> Vec<u8> {
     let len = u32::try_from(client.len()).unwrap_or(u32::MAX).to_le_bytes();
     [&b"c"[..], &len, client, nonce].concat()
 }
 
-/// All of a request; the last byte tells whether there is a digest.
-fn entry_of(request: &SessionRequest<'_>) -> Vec<u8> {
-    let mut entry = key_of(request);
+/// Returns a key that covers every field of the request. Its last byte indicates whether there is a
+/// digest.
+fn entry_key(request: &SessionRequest<'_>) -> Vec<u8> {
+    let mut entry = flight_key(request);
     entry.extend_from_slice(&request.ack.to_le_bytes());
     if let Some(digest) = &request.digest {
         entry.extend_from_slice(digest.as_bytes());
@@ -524,22 +541,22 @@ fn entry_of(request: &SessionRequest<'_>) -> Vec<u8> {
     entry
 }
 
-/// Why a flight couldn't be joined, in the words of sessions.
-fn in_flight(error: Error) -> Error {
+/// Translates an error from joining a flight into the equivalent session error.
+fn map_join_error(error: Error) -> Error {
     match error.kind() {
         ErrorKind::Mismatch => ErrorKind::Conflict.into(),
-        ErrorKind::Timeout => not_in_time(),
+        ErrorKind::Timeout => timed_out(),
         _ => error,
     }
 }
 
-fn not_in_time() -> Error {
+fn timed_out() -> Error {
     let detail =
         "the request wasn't applied in time, but may still be; send it again with the same number";
     Error::new(ErrorKind::Timeout, detail)
 }
 
-fn not_leading() -> Error {
+fn leadership_lost() -> Error {
     let detail = "this node stopped leading, and the request may or may not be executed; send it again with the same number to the next leader";
     Error::new(ErrorKind::Unknown, detail)
 }

@@ -1,4 +1,4 @@
-//! What a table knows of a request, without an entry of the log. Nothing here changes it.
+//! Read-only lookups, which let a leader respond to a retry without appending to the log.
 
 use super::reply::SessionReply;
 use super::{SEQUENTIAL, SessionRequest, SessionTable, begins_session};
@@ -6,16 +6,17 @@ use crate::error::{Error, ErrorKind};
 use crate::response::Response;
 
 impl SessionTable {
-    /// Returns the response to a request that was executed. So a leader can answer a retry without the log. This changes
-    /// nothing.
+    /// Returns the cached response to a request without changing the table. A leader can use it to
+    /// respond to a retry without appending to the log.
     ///
-    /// `None`: this replica doesn't know the request, so propose it. If the log has entries that aren't applied yet, only a
-    /// response, [`SeqStale`](ErrorKind::SeqStale) and [`Fenced`](ErrorKind::Fenced) are certain: an entry may still start the
+    /// `None` means that this replica has not executed the request, so it should be proposed. While
+    /// the log has unapplied entries, only a response, [`SeqStale`](ErrorKind::SeqStale) and
+    /// [`Fenced`](ErrorKind::Fenced) are final, because one of those entries may create the
     /// session.
     ///
     /// # Errors
-    /// [`Expired`](ErrorKind::Expired), [`Fenced`](ErrorKind::Fenced), [`SeqStale`](ErrorKind::SeqStale),
-    /// [`TooLarge`](ErrorKind::TooLarge).
+    /// [`Expired`](ErrorKind::Expired), [`Fenced`](ErrorKind::Fenced),
+    /// [`SeqStale`](ErrorKind::SeqStale), [`TooLarge`](ErrorKind::TooLarge).
     pub fn peek(
         &self,
         client: impl AsRef<[u8]>,
@@ -26,53 +27,54 @@ impl SessionTable {
         self.find_reply(&request)?.map(SessionReply::response).transpose()
     }
 
-    /// Does what [`peek`](Self::peek) does, and also compares the digest, as [`begin`](Self::begin) does.
+    /// Like [`peek`](Self::peek), but also compares the digest, as [`begin`](Self::begin) does.
     ///
     /// # Errors
-    /// Those of `peek`, and [`Conflict`](ErrorKind::Conflict): the number was used with another digest.
+    /// Any error from `peek`, or [`Conflict`](ErrorKind::Conflict) if the sequence number was used
+    /// with a different digest.
     pub fn peek_request(&self, request: &SessionRequest<'_>) -> Result<Option<Response>, Error> {
         let reply = self.find_reply(request)?;
-        let tell = |reply: &SessionReply| match request.incarnation {
+        let to_response = |reply: &SessionReply| match request.incarnation {
             SEQUENTIAL => reply.response(),
-            _ => reply.tell(request.digest.as_ref()),
+            _ => reply.replay(request.digest.as_ref()),
         };
-        reply.map(tell).transpose()
+        reply.map(to_response).transpose()
     }
 
     #[inline(always)]
     fn find_reply(&self, request: &SessionRequest<'_>) -> Result<Option<&SessionReply>, Error> {
         let SessionRequest { client, incarnation, seq, .. } = *request;
-        let slot = match self.roster.find(client) {
+        let slot = match self.lru.find(client) {
             Some(slot) if !self.is_expired(slot) => slot,
             _ if begins_session(incarnation, seq) => return Ok(None),
             _ => return Err(ErrorKind::Expired.into()),
         };
-        let session = self.roster.get(slot);
+        let session = self.lru.get(slot);
         if incarnation != session.incarnation {
             self.incarnations.check(session, incarnation)?;
             if incarnation == SEQUENTIAL {
-                return session.repeated(seq, request.digest.as_ref());
+                return session.sequential_reply(seq, request.digest.as_ref());
             }
         }
-        session.known(seq)
+        session.cached_reply(seq)
     }
 
-    /// What is certain about a request although entries of the log may still have to be applied here.
+    /// Returns the request's result if no unapplied log entry can change it.
     ///
-    /// A client that doesn't register may have begun another session in those entries, in which it uses its
-    /// numbers again. Its requests are certain only where none `may_follow`.
-    pub(super) fn certain(
+    /// A client that does not register may have started a new session in those entries and reused
+    /// its sequence numbers. Its results are therefore final only if the node is not `behind`.
+    pub(super) fn final_result(
         &self,
         request: &SessionRequest<'_>,
-        may_follow: bool,
+        behind: bool,
     ) -> Option<Result<Response, Error>> {
-        if may_follow && !request.names_incarnation() {
+        if behind && !request.has_incarnation() {
             return None;
         }
-        let slot = self.roster.find(request.client).filter(|&slot| !self.is_expired(slot));
-        let session = self.roster.get(slot?);
+        let slot = self.lru.find(request.client).filter(|&slot| !self.is_expired(slot));
+        let session = self.lru.get(slot?);
         if request.incarnation == SEQUENTIAL {
-            return match session.repeated(request.seq, request.digest.as_ref()) {
+            return match session.sequential_reply(request.seq, request.digest.as_ref()) {
                 Ok(reply) => reply.map(SessionReply::response),
                 Err(error) => Some(Err(error)),
             };
@@ -80,9 +82,9 @@ impl SessionTable {
         let known = self
             .incarnations
             .check(session, request.incarnation)
-            .and_then(|()| session.look(request.seq, self.limits.window));
+            .and_then(|()| session.lookup(request.seq, self.limits.window));
         match known {
-            Ok(reply) => reply.map(|reply| reply.tell(request.digest.as_ref())),
+            Ok(reply) => reply.map(|reply| reply.replay(request.digest.as_ref())),
             Err(error) => match error.kind() {
                 ErrorKind::Fenced | ErrorKind::SeqStale => Some(Err(error)),
                 _ => None,

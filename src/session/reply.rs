@@ -1,80 +1,82 @@
-//! What was said to a request that was executed.
+//! The cached reply to an executed request.
 
 use crate::error::{Error, ErrorKind};
 use crate::fingerprint::Fingerprint;
 use crate::response::Response;
 
-/// One pointer; all of it stands in the response's block, whose label is the digest, if there is one.
-/// Where the data couldn't be kept, that has one byte more.
+/// A cached response or a tombstone, the size of one pointer. The digest, if any, is stored as the
+/// label of the response's allocation. A tombstone has one extra label byte, so its label length is
+/// odd.
 #[derive(Clone, Debug)]
 pub(super) struct SessionReply(Response);
 
-/// The length of a label's mark that the data wasn't kept.
-const MARK: usize = 1;
+/// Number of bytes appended to the label of a tombstone.
+const TOMBSTONE_MARKER: usize = 1;
 
 impl SessionReply {
     #[inline]
-    pub fn kept(status: i32, data: &[u8], digest: Option<&Fingerprint>) -> (Self, Response) {
-        let (response, told) = Response::twice(status, data, label(digest));
-        (Self(response), told)
+    pub fn cached(status: i32, data: &[u8], digest: Option<&Fingerprint>) -> (Self, Response) {
+        let (response, shared) = Response::twice(status, data, label(digest));
+        (Self(response), shared)
     }
 
-    /// In place of one that isn't needed any more: replies of one client tend to have one length.
+    /// Like `cached`, but reuses the allocation of `spare` if possible. This often succeeds because
+    /// one client's responses tend to have the same length.
     #[inline(always)]
-    pub fn over(
+    pub fn reusing(
         spare: Option<Self>,
         status: i32,
         data: &[u8],
         digest: Option<&Fingerprint>,
     ) -> (Self, Response) {
         if let Some(mut reply) = spare
-            && let Some(told) = reply.0.rewrite(status, data, label(digest))
+            && let Some(shared) = reply.0.rewrite(status, data, label(digest))
         {
-            return (reply, told);
+            return (reply, shared);
         }
-        Self::kept(status, data, digest)
+        Self::cached(status, data, digest)
     }
 
     #[cold]
     pub fn tombstone(status: i32, digest: Option<&Fingerprint>) -> Self {
-        Self(Response::twice(status, &[], &[label(digest), &[0; MARK]].concat()).0)
+        Self(Response::twice(status, &[], &[label(digest), &[0; TOMBSTONE_MARKER]].concat()).0)
     }
 
     pub fn is_tombstone(&self) -> bool {
-        self.0.label().len() & MARK != 0
+        self.0.label().len() & TOMBSTONE_MARKER != 0
     }
 
     pub fn status(&self) -> i32 {
         self.0.status()
     }
 
-    /// Of a tombstone, nothing.
+    /// Returns the response data, which is empty for a tombstone.
     #[inline]
     pub fn data(&self) -> &[u8] {
         self.0.data()
     }
 
-    /// Empty: there is none.
+    /// Returns the digest, or an empty slice if the request had none.
     pub fn digest(&self) -> &[u8] {
         let label = self.0.label();
-        &label[..label.len() & !MARK]
+        &label[..label.len() & !TOMBSTONE_MARKER]
     }
 
-    /// What whoever asks is told.
+    /// Returns the response without comparing digests.
     ///
     /// # Errors
-    /// `TooLarge`: it is a tombstone.
+    /// `TooLarge`: the reply is a tombstone.
     #[inline]
     pub fn response(&self) -> Result<Response, Error> {
         if self.is_tombstone() { Err(too_large()) } else { Ok(self.0.clone()) }
     }
 
-    /// What a request with that digest is told.
+    /// Returns the response for a retry with the given digest.
     ///
     /// # Errors
-    /// `Conflict`: its digest is another. `TooLarge`: it is a tombstone.
+    /// `Conflict`: the digests differ. `TooLarge`: the reply is a tombstone.
     #[inline]
-    pub fn tell(&self, digest: Option<&Fingerprint>) -> Result<Response, Error> {
+    pub fn replay(&self, digest: Option<&Fingerprint>) -> Result<Response, Error> {
         if self.digest() == label(digest) {
             self.response()
         } else {
@@ -90,6 +92,6 @@ fn label(digest: Option<&Fingerprint>) -> &[u8] {
 
 #[cold]
 pub(super) fn too_large() -> Error {
-    let detail = "the request was executed, but no response was kept, because it was too large or the execution failed; it won't be executed again, so read the state";
+    let detail = "the request was executed, but its response was not cached, because it was too large or the execution failed; it won't be executed again, so read the state";
     Error::new(ErrorKind::TooLarge, detail)
 }

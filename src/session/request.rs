@@ -1,4 +1,4 @@
-//! What a client sends with each request.
+//! The session fields that a client sends with each request.
 
 use super::MAX_NAME;
 use crate::error::{Error, ErrorKind};
@@ -7,9 +7,10 @@ use crate::fingerprint::Fingerprint;
 /// The incarnation of [sequential](SessionRequest::sequential) requests.
 pub const SEQUENTIAL: u64 = u64::MAX;
 
-/// Identifies a request of a client, and says which replies the client has received.
+/// Identifies a client's request and acknowledges the replies that the client has received.
 ///
-/// All of it comes from the client and is in the log, because every replica must see the same.
+/// All fields come from the client and must be written to the log, so that every replica sees the
+/// same values.
 ///
 /// ```
 /// use onceflight::session::SessionRequest;
@@ -32,78 +33,90 @@ pub struct SessionRequest<'a> {
 }
 
 impl<'a> SessionRequest<'a> {
-    /// Request number `seq`, from 1, of the incarnation that [`register`](super::SessionTable::register) returned.
+    /// Creates a request for an incarnation returned by
+    /// [`register`](super::SessionTable::register). Sequence numbers start at 1.
     pub fn new(client: &'a [u8], incarnation: u64, seq: u64) -> Self {
         Self { client, incarnation, seq, ack: 0, digest: None }
     }
 
-    /// A request of a client that doesn't register. Its request number 1 starts the session. Without an [`ack`](Self::ack), the
-    /// window follows the highest number, so a client that waits for each reply needs no `ack`.
+    /// Creates a request for a client that does not register. Request 1 creates the session.
+    /// Without an [`ack`](Self::ack), the window slides with the highest sequence number, so a
+    /// client that waits for each reply does not need to acknowledge.
     ///
-    /// This is weaker than a registered session. If request number 1 comes again after the session has expired, it is executed
-    /// again. Two clients with one name aren't distinguished.
+    /// The guarantee is weaker than for a registered session: a duplicate of request 1 that arrives
+    /// after the session has expired is executed again, and clients with the same name cannot be
+    /// distinguished.
     pub fn implicit(client: &'a [u8], seq: u64) -> Self {
         Self::new(client, 0, seq)
     }
 
-    /// A request of a client that waits for each reply, and counts upwards from any number.
+    /// Creates a request for a client that waits for each reply and uses increasing sequence
+    /// numbers with any starting value.
     ///
-    /// A number above all earlier ones is executed. Any other is a retry. It gets the response of its own number or, if there
-    /// is none, the latest response. With a [`digest`](Self::digest) it gets only the response to its own number and digest, or
-    /// [`Conflict`](ErrorKind::Conflict), as when a clock that the numbers come from has gone back. A client without a session gets one, so a retry after its
-    /// session has expired is executed again. A client that starts again from 1 registers first.
+    /// A request is executed if its sequence number is higher than all previous ones. Otherwise it
+    /// is a retry and gets the response cached for its number or, if there is none, the latest
+    /// response. With a [`digest`](Self::digest), a retry only gets a response that matches both
+    /// its number and its digest. Anything else is a [`Conflict`](ErrorKind::Conflict), which
+    /// happens, for example, if the numbers come from a clock that has gone backwards.
+    ///
+    /// A session is created on demand, so a retry that arrives after the session has expired is
+    /// executed again. A client that restarts its numbering must register first.
     pub fn sequential(client: &'a [u8], seq: u64) -> Self {
         Self::new(client, SEQUENTIAL, seq)
     }
 
-    /// The lowest number that the client has no reply to, at most `seq`. The table forgets all replies below. The default, 0,
+    /// Acknowledges all replies below `ack`, which the table then discards. Pass the lowest
+    /// sequence number that the client has no reply for, which is at most `seq`. The default, 0,
     /// acknowledges nothing.
     #[must_use]
     pub fn ack(self, ack: u64) -> Self {
         Self { ack, ..self }
     }
 
-    /// Identifies the payload: a [`Fingerprint`], or any 16 bytes. The same number with another digest is an error.
+    /// Sets the digest of the payload: a [`Fingerprint`] or any 16 bytes. Reusing a sequence number
+    /// with a different digest is an error.
     #[must_use]
     pub fn digest(self, digest: impl Into<Fingerprint>) -> Self {
         Self { digest: Some(digest.into()), ..self }
     }
 
-    /// The client's name.
+    /// Returns the client's name.
     pub fn client(&self) -> &'a [u8] {
         self.client
     }
 
-    /// The client's incarnation. 0 if it doesn't register, and [`SEQUENTIAL`] for a sequential client.
+    /// Returns the client's incarnation: 0 for an implicit request, and [`SEQUENTIAL`] for a
+    /// sequential one.
     pub fn incarnation(&self) -> u64 {
         self.incarnation
     }
 
-    /// The number of the request.
+    /// Returns the sequence number.
     pub fn seq(&self) -> u64 {
         self.seq
     }
 
-    /// Whether it is of one registration alone.
-    pub(super) fn names_incarnation(&self) -> bool {
-        super::names_incarnation(self.incarnation)
+    /// Returns `true` if the request refers to one specific registration.
+    pub(super) fn has_incarnation(&self) -> bool {
+        super::has_incarnation(self.incarnation)
     }
 
-    /// Whether a client can have sent it.
+    /// Validates the fields, which come from the client.
     #[inline]
     pub(super) fn check(&self) -> Result<(), Error> {
         let Self { client, seq, ack, .. } = *self;
-        let good = client.len() <= MAX_NAME && (1..u64::MAX).contains(&seq) && ack <= seq;
-        if good { Ok(()) } else { Err(self.malformed()) }
+        let valid = client.len() <= MAX_NAME && (1..u64::MAX).contains(&seq) && ack <= seq;
+        if valid { Ok(()) } else { Err(self.malformed()) }
     }
 
-    /// A name too long too, and not `TooLarge`: that says that it was executed.
+    /// An overlong name is also reported as `Malformed`, because `TooLarge` would tell the client
+    /// that the request was executed.
     #[cold]
     fn malformed(&self) -> Error {
         let detail = match *self {
             Self { client, .. } if client.len() > MAX_NAME => {
                 format!(
-                    "the client's name has {} bytes, and may have {MAX_NAME}; use a shorter one",
+                    "the client's name has {} bytes, but the maximum is {MAX_NAME}; use a shorter one",
                     client.len()
                 )
             }

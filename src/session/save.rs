@@ -1,34 +1,36 @@
-//! Rows: a table of sessions within the user's own database, changed in the same transaction as the
-//! state.
+//! Stores a session table as rows in the application's database, so that it can be updated in the
+//! same transaction as the application's state.
 //!
-//! One row is the table's, and one each session's; what they say is for this library alone. A row is
-//! written whole, with all the replies of its session. `codec` has the parts:
+//! There is one row for the table and one per session. Rows are opaque to the application and are
+//! always written whole, including all of a session's replies. `codec` defines the parts:
 //!
-//! | row | what |
+//! | Row | Contents |
 //! |-|-|
-//! | the table's | the header, the stamps of its sessions (above the first number, up to the second; 8 bytes each), a seal |
-//! | a session's | the stamp of its last use (8 bytes), the session, a seal |
+//! | table | header, stamp range (exclusive start, inclusive end; 8 bytes each), checksum |
+//! | session | stamp of the last use (8 bytes), session, checksum |
 //!
-//! A table that was restored from a snapshot doesn't know which rows an earlier table has left in the database.
-//! Its stamps tell its own rows, since each table begins them at a number of its own. [`SessionTable::load`] passes over
-//! all others, and the next save deletes them. The first releases wrote no stamps into the table's row, and read
-//! none.
+//! A table restored from a snapshot does not know which rows an earlier table left in the database.
+//! Each table starts its stamps at a random number, so the stamp range identifies its own rows.
+//! [`SessionTable::load`] skips all other rows, and the next save deletes them. The first releases
+//! neither wrote nor read the stamp range.
 
 use super::SessionTable;
 use super::client::Session;
-use super::codec::{Header, MANY, SessionReader, format_error, read_session, seal, write_session};
-use super::roster::ClientSlot;
-use super::short_bytes::Name;
+use super::codec::{
+    Header, MAX_COUNTER, SessionReader, append_checksum, format_error, read_session, write_session,
+};
+use super::lru::ClientSlot;
+use super::name::Name;
 use crate::error::Error;
 
-/// Where the rows of a [`SessionTable`] are written: a transaction on your database.
+/// A destination for the rows of a [`SessionTable`], typically a transaction on your database.
 ///
 /// ```
 /// use onceflight::session::Save;
 /// use onceflight::{Error, SessionTable};
 /// use std::collections::BTreeMap;
 ///
-/// /// In place of two tables in your database.
+/// /// Stands in for two tables in your database.
 /// #[derive(Default)]
 /// struct Rows {
 ///     table: Vec<u8>,
@@ -61,13 +63,14 @@ use crate::error::Error;
 /// # Ok::<(), onceflight::Error>(())
 /// ```
 pub trait Save {
-    /// The errors of your database. An error of the table must fit in, too.
+    /// The error type of your database. It must also be able to represent the table's errors.
     type Error: From<Error>;
 
-    /// Deletes all rows. The first save of a table that wasn't loaded begins with this call, because the rows belong to an
-    /// earlier table.
+    /// Deletes all rows. This is called at the start of the first save of a table that was not
+    /// loaded, because any existing rows belong to an earlier table.
     ///
-    /// By default this does nothing. Then [`SessionTable::load`] ignores such rows, and the next save deletes them.
+    /// The default implementation does nothing. [`SessionTable::load`] then ignores such rows, and
+    /// the next save deletes them.
     ///
     /// # Errors
     /// The rows can't be deleted.
@@ -75,13 +78,13 @@ pub trait Save {
         Ok(())
     }
 
-    /// Writes the table's own row, in place of the earlier one.
+    /// Inserts or replaces the table's own row.
     ///
     /// # Errors
     /// The row can't be written.
     fn put_table(&mut self, row: &[u8]) -> Result<(), Self::Error>;
 
-    /// Writes the row of a client's session, in place of the earlier one.
+    /// Inserts or replaces the row of a client's session.
     ///
     /// # Errors
     /// The row can't be written.
@@ -94,39 +97,41 @@ pub trait Save {
     fn delete_session(&mut self, client: &[u8]) -> Result<(), Self::Error>;
 }
 
-/// Which rows are those of a table.
+/// The stamp range that identifies a table's rows.
 struct Stamps {
     since: u64,
-    /// `None`: the first releases wrote it, and all rows are the table's.
+    /// `None` for a table row written by the first releases, in which case all rows belong to the
+    /// table.
     last: Option<u64>,
 }
 
 enum Row {
-    Ours(u64, Session),
-    /// Of an earlier table.
+    Current(u64, Session),
+    /// A row left behind by an earlier table.
     Earlier(Name),
 }
 
 fn read_table(row: &[u8]) -> Result<(Header, Stamps), Error> {
-    let mut from = SessionReader::unseal_headed(row)?;
+    let mut from = SessionReader::verified_with_header(row)?;
     let header = Header::read(&mut from)?;
     if from.is_empty() {
         return Ok((header, Stamps { since: 0, last: None }));
     }
     let (since, last) = (from.u64()?, from.u64()?);
-    if since > last || last >= MANY || !from.is_empty() {
+    if since > last || last >= MAX_COUNTER || !from.is_empty() {
         return Err(format_error("the table's row has impossible stamps"));
     }
     Ok((header, Stamps { since, last: Some(last) }))
 }
 
-/// The stamps of another table are farther away.
-const NEAR: u64 = 1 << 40;
+/// A stamp less than this far beyond the range means that the table row is outdated. The random
+/// stamps of another table are almost certainly farther away.
+const SAME_TABLE_DISTANCE: u64 = 1 << 40;
 
 fn read_row(row: &[u8], header: &Header, stamps: &Stamps) -> Result<Row, Error> {
-    let mut from = SessionReader::unseal(row, "the row of a session")?;
+    let mut from = SessionReader::verified(row, "the row of a session")?;
     let stamp = from.u64()?;
-    if stamps.last.is_some_and(|last| stamp > last && stamp - last < NEAR) {
+    if stamps.last.is_some_and(|last| stamp > last && stamp - last < SAME_TABLE_DISTANCE) {
         return Err(format_error(
             "the table's own row is older than those of its sessions; keep it in a table of its own, since a SQL key may be NULL more than once",
         ));
@@ -138,10 +143,10 @@ fn read_row(row: &[u8], header: &Header, stamps: &Stamps) -> Result<Row, Error> 
     if !from.is_empty() {
         return Err(format_error("a session's row has bytes after the session"));
     }
-    Ok(Row::Ours(stamp, session))
+    Ok(Row::Current(stamp, session))
 }
 
-/// Rows on their way to a database that is written to later.
+/// Buffers the rows of a save so that they can be written to the database later.
 #[derive(Default)]
 pub(crate) struct SavedRows {
     pub replace_all: bool,
@@ -194,16 +199,16 @@ impl Save for SavedRows {
     }
 }
 
-/// What isn't saved yet.
+/// The changes since the last save.
 #[derive(Default)]
 pub(super) struct SessionChanges {
-    /// Slots that have changed; some may be free by now.
+    /// The slots that have changed. Some may have become vacant since.
     slots: Vec<ClientSlot>,
-    marked: Vec<bool>,
+    dirty: Vec<bool>,
     removed: Vec<Name>,
-    /// Whether the rows in the database are of an earlier table.
+    /// Whether the rows in the database belong to an earlier table.
     replaces_all: bool,
-    /// Whether a client has acknowledged replies since.
+    /// Whether a client has acknowledged replies since the last save.
     pub floor_raised: bool,
 }
 
@@ -211,10 +216,10 @@ impl SessionChanges {
     #[inline]
     pub fn changed(&mut self, slot: ClientSlot) {
         let at = slot as usize;
-        if at >= self.marked.len() {
-            self.marked.resize(at + 1, false);
+        if at >= self.dirty.len() {
+            self.dirty.resize(at + 1, false);
         }
-        if !std::mem::replace(&mut self.marked[at], true) {
+        if !std::mem::replace(&mut self.dirty[at], true) {
             self.slots.push(slot);
         }
     }
@@ -229,7 +234,7 @@ impl SessionChanges {
 
     fn clear(&mut self) {
         for slot in self.slots.drain(..) {
-            self.marked[slot as usize] = false;
+            self.dirty[slot as usize] = false;
         }
         self.removed.clear();
         self.replaces_all = false;
@@ -238,58 +243,60 @@ impl SessionChanges {
 }
 
 impl SessionTable {
-    /// Writes the rows that have changed since the last save. The first save writes all rows, except after
-    /// [`load`](Self::load).
+    /// Writes the rows that have changed since the last save. The first save writes all rows,
+    /// except after [`load`](Self::load).
     ///
-    /// Call it in the transaction that changes your state. If that transaction doesn't commit, load the table again, because it
-    /// is ahead of the database.
+    /// Call this in the transaction that changes your state. If that transaction does not commit,
+    /// reload the table, because it is then ahead of the database.
     ///
     /// # Errors
-    /// Those of `to`. The next save writes the same rows again. [`Invalid`](crate::ErrorKind::Invalid): a request has begun and
-    /// has no response yet.
+    /// - Any error from `to`. The next save writes the same rows again.
+    /// - [`Invalid`](crate::ErrorKind::Invalid): a request is still in progress.
     pub fn save<S: Save>(&mut self, to: &mut S) -> Result<(), S::Error> {
         self.check_closed()?;
         let changes = self.changes.get_or_insert_with(|| {
             let mut all = SessionChanges { replaces_all: true, ..SessionChanges::default() };
-            self.roster.slots().for_each(|slot| all.changed(slot));
+            self.lru.slots().for_each(|slot| all.changed(slot));
             all
         });
         if changes.replaces_all {
             to.delete_all()?;
         }
         for client in &changes.removed {
-            // One that came back is among the changed.
-            if self.roster.find(client.get()).is_none() {
+            // If the client has a new session, its row is overwritten below.
+            if self.lru.find(client.get()).is_none() {
                 to.delete_session(client.get())?;
             }
         }
         let mut row = Vec::new();
         for &slot in &changes.slots {
-            let Some(session) = self.roster.at(slot) else { continue };
+            let Some(session) = self.lru.try_get(slot) else { continue };
             row.clear();
             row.extend_from_slice(&session.stamp.to_le_bytes());
             write_session(session, &mut row);
-            row = seal(row);
+            row = append_checksum(row);
             to.put_session(session.client(), &row)?;
         }
         row.clear();
-        // With the sessions that have expired and aren't removed yet: they have rows.
-        let sessions = u32::try_from(self.roster.len()).unwrap_or(u32::MAX);
+        // The count includes expired sessions that have not been removed, because they still have
+        // rows.
+        let sessions = u32::try_from(self.lru.len()).unwrap_or(u32::MAX);
         Header { sessions, ..self.header() }.write(&mut row);
-        for stamp in [self.roster.since, self.roster.uses] {
+        for stamp in [self.lru.since, self.lru.uses] {
             row.extend_from_slice(&stamp.to_le_bytes());
         }
-        to.put_table(&seal(row))?;
+        to.put_table(&append_checksum(row))?;
         if let Some(changes) = &mut self.changes {
             changes.clear();
         }
         Ok(())
     }
 
-    /// Reads a table from its own row, and the rows of all sessions in any order.
+    /// Loads a table from its own row and the rows of all its sessions, in any order.
     ///
     /// # Errors
-    /// [`Format`](crate::ErrorKind::Format): a row is damaged, missing, too many, or from a newer version.
+    /// [`Format`](crate::ErrorKind::Format): a row is corrupt, missing, unexpected or from a newer
+    /// version.
     pub fn load<R: AsRef<[u8]>>(
         table: &[u8],
         sessions: impl IntoIterator<Item = R>,
@@ -298,7 +305,7 @@ impl SessionTable {
         let (mut found, mut changes) = (Vec::new(), SessionChanges::default());
         for row in sessions {
             match read_row(row.as_ref(), &header, &stamps)? {
-                Row::Ours(stamp, session) => found.push((stamp, session)),
+                Row::Current(stamp, session) => found.push((stamp, session)),
                 Row::Earlier(client) => changes.removed(client),
             }
         }
@@ -309,54 +316,57 @@ impl SessionTable {
                 header.sessions
             )));
         }
-        let mut table = Self::of(&header);
-        (table.roster.since, table.roster.uses) = (stamps.since, stamps.since);
-        table.take_back_rows(found, stamps.last.unwrap_or(0))?;
+        let mut table = Self::from_header(&header);
+        (table.lru.since, table.lru.uses) = (stamps.since, stamps.since);
+        table.append_rows(found, stamps.last.unwrap_or(0))?;
         table.changes = Some(changes);
         Ok(table)
     }
 
-    /// Sessions that were used after all that the table has, with their stamps. `last` is the stamp of the table's own row.
-    fn take_back_rows(&mut self, mut rows: Vec<(u64, Session)>, last: u64) -> Result<(), Error> {
+    /// Appends sessions in stamp order. They must be more recently used than all existing sessions.
+    /// `last` is the end of the stamp range in the table row.
+    fn append_rows(&mut self, mut rows: Vec<(u64, Session)>, last: u64) -> Result<(), Error> {
         rows.sort_by_key(|(stamp, _)| *stamp);
         for (stamp, session) in rows {
-            self.take_back(session)?;
+            self.append_restored(session)?;
             self.restamp(stamp)?;
         }
-        self.roster.uses = self.roster.uses.max(last);
+        self.lru.uses = self.lru.uses.max(last);
         Ok(())
     }
 
-    /// Gives the session that was taken back last the stamp that its row has: the others' rows, which stay
-    /// as they are, have theirs.
+    /// Gives the newest session the stamp from its row, so that it remains correctly ordered
+    /// relative to rows that are not rewritten.
     fn restamp(&mut self, stamp: u64) -> Result<(), Error> {
-        let Some(slot) = self.roster.newest() else { return Ok(()) };
-        if stamp < self.roster.uses {
+        let Some(slot) = self.lru.newest() else { return Ok(()) };
+        if stamp < self.lru.uses {
             return Err(format_error("two rows have the same stamp"));
         }
-        if stamp >= MANY {
+        if stamp >= MAX_COUNTER {
             return Err(format_error("the number of uses is impossible"));
         }
-        self.roster.uses = stamp;
-        self.roster.get_mut(slot).stamp = stamp;
+        self.lru.uses = stamp;
+        self.lru.get_mut(slot).stamp = stamp;
         Ok(())
     }
 }
 
-/// The row of a client, as it is in the database now. `None`: it was deleted.
+/// A client name and its current row in the database, or `None` if the row was deleted.
 pub(super) type ClientRow = (Vec<u8>, Option<Vec<u8>>);
 
 impl SessionTable {
-    /// Takes over what others have saved since this table was equal to the database: `rows` are those of all clients
-    /// whose rows have changed. `false`: that isn't possible, and the table must be loaded.
+    /// Applies the changes that other processes have saved since this table last matched the
+    /// database. `rows` must cover every client whose row has changed. Returns `false` if the table
+    /// has to be reloaded instead.
     ///
-    /// Uses that aren't saved yet stay, as the latest: `changes` has no more than those.
+    /// The only unsaved local changes at this point are uses of existing sessions. They are
+    /// preserved, and those sessions become the most recently used.
     pub(super) fn catch_up(&mut self, table: &[u8], rows: Vec<ClientRow>) -> Result<bool, Error> {
         let (header, stamps) = read_table(table)?;
         let Some(changes) = self.changes.as_mut().filter(|changes| !changes.has_removed()) else {
             return Ok(false);
         };
-        let (Some(last), true) = (stamps.last, stamps.since == self.roster.since) else {
+        let (Some(last), true) = (stamps.last, stamps.since == self.lru.since) else {
             return Ok(false);
         };
         if header.limits != self.limits {
@@ -367,11 +377,11 @@ impl SessionTable {
         changes.clear();
         let mut found = Vec::new();
         for (client, row) in rows {
-            if let Some(slot) = self.roster.find(&client) {
-                self.bytes -= self.roster.remove(slot).bytes();
+            if let Some(slot) = self.lru.find(&client) {
+                self.bytes -= self.lru.remove(slot).bytes();
             }
             if let Some(row) = row {
-                let Row::Ours(stamp, session) = read_row(&row, &header, &stamps)? else {
+                let Row::Current(stamp, session) = read_row(&row, &header, &stamps)? else {
                     return Ok(false);
                 };
                 found.push((stamp, session));
@@ -379,24 +389,23 @@ impl SessionTable {
         }
         let mut used_here = Vec::new();
         for slot in unsaved {
-            if self.roster.at(slot).is_some() {
-                used_here.push(self.roster.remove(slot));
+            if self.lru.try_get(slot).is_some() {
+                used_here.push(self.lru.remove(slot));
             }
         }
         self.clock = self.clock.max(header.clock);
         self.incarnations = header.incarnations;
         self.limits_changed = header.limits_changed;
-        self.roster.uses =
-            self.roster.newest().map_or(stamps.since, |slot| self.roster.get(slot).stamp);
-        self.take_back_rows(found, last)?;
+        self.lru.uses = self.lru.newest().map_or(stamps.since, |slot| self.lru.get(slot).stamp);
+        self.append_rows(found, last)?;
         used_here.sort_by_key(|session| session.stamp);
         for session in used_here {
-            let slot = self.roster.insert(session);
+            let slot = self.lru.insert(session);
             self.touch(slot);
         }
         if let Some(changes) = &mut self.changes {
             changes.floor_raised = floor_raised;
         }
-        Ok(self.roster.len() == header.sessions as usize)
+        Ok(self.lru.len() == header.sessions as usize)
     }
 }

@@ -1,8 +1,8 @@
-//! A table as it was at one moment, written while the next entries are applied; and back.
+//! Point-in-time snapshots, which can be written while later entries are being applied.
 //!
-//! A snapshot is a header, the sessions in the order of their last use, and a seal; `codec` has the
-//! parts, byte by byte. Tables that have seen the same calls give the same bytes. A change to the format
-//! is a new version, and what an older version wrote is read for ever.
+//! A snapshot consists of a header, the sessions in LRU order and a checksum; `codec` defines their
+//! encoding. Tables that have received the same calls produce identical bytes. Any change to the
+//! format needs a new version, and all older versions must remain readable.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -11,74 +11,75 @@ use triomphe::Arc;
 
 use super::SessionTable;
 use super::client::Session;
-use super::codec::{Header, Seal, SessionReader, format_error, read_session, write_session};
-use super::roster::RosterChunk;
+use super::codec::{Checksum, Header, SessionReader, format_error, read_session, write_session};
+use super::lru::SessionChunk;
 use crate::error::Error;
 
-/// A [`SessionTable`] at one moment. Later changes of the table don't change it.
+/// A point-in-time view of a [`SessionTable`], unaffected by later changes to the table.
 ///
-/// The snapshot and the table share the sessions. If the table changes one, it first copies that session and up to 31 others. A
-/// snapshot may go to another thread, and outlive the table.
+/// The snapshot shares its sessions with the table. Before the table modifies a shared session, it
+/// copies that session and up to 31 others. A snapshot can be sent to another thread and can
+/// outlive the table.
 ///
 /// ```
 /// use onceflight::SessionTable;
 ///
 /// let mut sessions = SessionTable::builder().build()?;
 /// sessions.register("client", "a nonce", 1_000)?;
-/// let snapshot = sessions.freeze()?.to_bytes(); // store it together with your state
+/// let snapshot = sessions.freeze()?.to_bytes(); // Store it together with your state.
 /// assert_eq!(SessionTable::restore(&snapshot)?.len(), 1);
 /// # Ok::<(), onceflight::Error>(())
 /// ```
 pub struct Snapshot {
     header: Header,
-    chunks: Vec<Arc<RosterChunk>>,
+    chunks: Vec<Arc<SessionChunk>>,
 }
 
-/// As many bytes are handed on at once, or a session if it has more.
-const PIECE: usize = 64 << 10;
+/// The write buffer is flushed when it reaches this size. Sessions are never split across writes.
+const BUFFER_SIZE: usize = 64 << 10;
 
 impl Snapshot {
-    /// Writes the snapshot. This takes 8 bytes of memory for each session.
+    /// Writes the snapshot. This temporarily allocates 8 bytes per session.
     ///
     /// # Errors
-    /// Those of the writer.
+    /// Any error from the writer.
     pub fn write_to(&self, mut to: impl Write) -> io::Result<()> {
-        let mut seal = Seal::new();
-        let mut piece = Vec::with_capacity(PIECE);
-        self.header.write(&mut piece);
-        for session in self.by_use() {
-            write_session(session, &mut piece);
-            if piece.len() >= PIECE {
-                seal.add(&piece);
-                to.write_all(&piece)?;
-                piece.clear();
+        let mut checksum = Checksum::new();
+        let mut buffer = Vec::with_capacity(BUFFER_SIZE);
+        self.header.write(&mut buffer);
+        for session in self.sessions_in_lru_order() {
+            write_session(session, &mut buffer);
+            if buffer.len() >= BUFFER_SIZE {
+                checksum.update(&buffer);
+                to.write_all(&buffer)?;
+                buffer.clear();
             }
         }
-        seal.add(&piece);
-        piece.extend_from_slice(&seal.bytes());
-        to.write_all(&piece)?;
+        checksum.update(&buffer);
+        buffer.extend_from_slice(&checksum.bytes());
+        to.write_all(&buffer)?;
         to.flush()
     }
 
-    /// The snapshot as bytes.
+    /// Serializes the snapshot into a vector.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let written = self.write_to(&mut bytes);
-        debug_assert!(written.is_ok(), "memory takes what is written");
+        debug_assert!(written.is_ok(), "writing to a Vec cannot fail");
         bytes
     }
 
-    /// How many sessions the snapshot has.
+    /// Returns the number of sessions in the snapshot.
     pub fn len(&self) -> usize {
         self.header.sessions as usize
     }
 
-    /// Whether the snapshot has no sessions.
+    /// Returns `true` if the snapshot has no sessions.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    fn by_use(&self) -> Vec<&Session> {
+    fn sessions_in_lru_order(&self) -> Vec<&Session> {
         let expired = self.header.limits.expired_until(self.header.clock);
         let is_live = |session: &&Session| expired.is_none_or(|time| session.last_used > time);
         let sessions = self.chunks.iter().flat_map(|chunk| chunk.sessions());
@@ -90,7 +91,7 @@ impl Snapshot {
 
 impl Drop for Snapshot {
     fn drop(&mut self) {
-        self.chunks.iter().for_each(|chunk| chunk.let_go());
+        self.chunks.iter().for_each(|chunk| chunk.release());
     }
 }
 
@@ -101,14 +102,14 @@ impl fmt::Debug for Snapshot {
 }
 
 impl SessionTable {
-    /// Takes a snapshot of the table, to be written later. This copies one pointer for each 32 sessions. Store it together with
-    /// the state that the requests have changed.
+    /// Takes a snapshot that can be written later. This copies one pointer per 32 sessions. Store
+    /// the snapshot together with the rest of the state machine.
     ///
     /// # Errors
-    /// [`Invalid`](crate::ErrorKind::Invalid): a request has begun and has no response yet.
+    /// [`Invalid`](crate::ErrorKind::Invalid): a request is still in progress.
     pub fn freeze(&self) -> Result<Snapshot, Error> {
         self.check_closed()?;
-        Ok(Snapshot { header: self.header(), chunks: self.roster.share() })
+        Ok(Snapshot { header: self.header(), chunks: self.lru.share() })
     }
 
     pub(super) fn header(&self) -> Header {
@@ -121,18 +122,18 @@ impl SessionTable {
         }
     }
 
-    /// Makes a table from a snapshot. It gives the same answers as the table that the snapshot was taken of.
+    /// Restores a table from a snapshot. The result behaves exactly like the original table.
     ///
     /// # Errors
-    /// [`Format`](crate::ErrorKind::Format): the bytes aren't a snapshot, are damaged, or have a version that this library
-    /// doesn't know.
+    /// [`Format`](crate::ErrorKind::Format): the bytes are not a snapshot, are corrupt or have an
+    /// unsupported version.
     pub fn restore(bytes: &[u8]) -> Result<Self, Error> {
-        let mut from = SessionReader::unseal_headed(bytes)?;
+        let mut from = SessionReader::verified_with_header(bytes)?;
         let header = Header::read(&mut from)?;
-        let mut table = Self::of(&header);
+        let mut table = Self::from_header(&header);
         for _ in 0..header.sessions {
             let session = read_session(&mut from, &header)?;
-            table.take_back(session)?;
+            table.append_restored(session)?;
         }
         if !from.is_empty() {
             return Err(format_error("there are bytes after the last session"));
@@ -140,7 +141,7 @@ impl SessionTable {
         Ok(table)
     }
 
-    pub(super) fn of(header: &Header) -> Self {
+    pub(super) fn from_header(header: &Header) -> Self {
         Self {
             clock: header.clock,
             incarnations: header.incarnations,
@@ -149,13 +150,13 @@ impl SessionTable {
         }
     }
 
-    /// A session that was used after all that were taken back before it.
-    pub(super) fn take_back(&mut self, mut session: Session) -> Result<(), Error> {
-        let previous = self.roster.newest().map(|slot| self.roster.get(slot).last_used);
+    /// Validates a decoded session and appends it as the most recently used.
+    pub(super) fn append_restored(&mut self, mut session: Session) -> Result<(), Error> {
+        let previous = self.lru.newest().map(|slot| self.lru.get(slot).last_used);
         if previous.is_some_and(|previous| session.last_used < previous) {
             return Err(format_error("its sessions are in the wrong order"));
         }
-        if self.roster.find(session.client()).is_some() {
+        if self.lru.find(session.client()).is_some() {
             return Err(format_error("a client has two sessions"));
         }
         self.bytes += session.bytes();
@@ -163,9 +164,9 @@ impl SessionTable {
             return Err(format_error("it has more bytes than its max_bytes allows"));
         }
         self.due = self.due.min(self.expiry(session.last_used));
-        self.roster.uses += 1;
-        session.stamp = self.roster.uses;
-        self.roster.insert(session);
+        self.lru.uses += 1;
+        session.stamp = self.lru.uses;
+        self.lru.insert(session);
         Ok(())
     }
 }

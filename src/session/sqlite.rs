@@ -1,21 +1,25 @@
-//! Sessions on one machine: the requests, what they change and what was said to them, in one SQLite file
-//! and in one transaction.
+//! Durable sessions for a single machine. A request's effects and its response are committed to one
+//! SQLite file in the same transaction.
 //!
-//! | call | transaction | in memory |
+//! | Result of a call | Transaction | In-memory table |
 //! |-|-|-|
-//! | executed; registered, kept alive, ... | the user's rows, the sessions' rows, committed | as in the file |
-//! | replayed, or refused | nothing is written | the use, the ack and the time, saved with the next that writes |
-//! | removed an expired session, or refused because of an ack that isn't saved | the sessions' rows, committed | as in the file |
-//! | failed, anywhere | rolled back | counts for nothing: loaded anew by the next call |
-//! | another process has written | | the rows that have changed are read, or all |
+//! | executed, registered, kept alive, ... | commits user and session rows | matches the file |
+//! | replayed or rejected | writes nothing | use, ack and time are saved by the next write |
+//! | removed an expired session | commits session rows | matches the file |
+//! | rejected because of an unsaved ack | commits session rows | matches the file |
+//! | failed at any point | rolls back | invalid; reloaded by the next call |
+//! | another process has written | | reloads the changed rows, or all rows |
 //!
-//! What is in memory is a copy of the file. The table's own row has the number of the last change, which
-//! every transaction compares: so nothing depends on how the last call ended, nor on who else writes. A ring of the
-//! last changes says whose rows each has written. A process that finds a gap there, since the first releases write
-//! none, loads all sessions.
-//! What a replay or a refusal leaves may be lost with the process: an ack comes again with the next
-//! request, and a session that was only asked for its past expires by its last request. What a refusal
-//! depends on is saved before the caller gets it: after a restart the request is refused too.
+//! The in-memory table is a cache of the file. Every transaction compares the change counter in the
+//! table row with the cached one, so correctness depends neither on how the previous call ended nor
+//! on other writers. A circular change log lists the clients whose rows each recent change wrote.
+//! The first releases do not write this log, so a process that finds a gap in it reloads all
+//! sessions.
+//!
+//! The side effects of a replay or rejection may be lost in a crash. This is safe: the client
+//! repeats its ack with the next request, and a session that only served replays expires relative
+//! to its last executed request. Any state that a rejection depends on is committed before the call
+//! returns, so the request is also rejected after a restart.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -29,12 +33,12 @@ use crate::error::{Error, ErrorKind};
 use crate::platform::fork;
 use crate::store::sqlite::{self, FLAGS, InsideSqlite, Listing, Own, SqliteFault};
 
-/// How long a call waits for another process that writes.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// How long a call waits for another process to release the write lock.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
 const VERSION: i64 = 1;
 
-/// Beside the tables of an application, and those of a store.
+/// These tables may share a file with the application's tables and those of a store.
 const SCHEMA: &str = "
     CREATE TABLE onceflight_session_table (
         one     INTEGER PRIMARY KEY CHECK (one = 1),
@@ -47,20 +51,23 @@ const SCHEMA: &str = "
         row    BLOB NOT NULL
     ) STRICT;";
 
-/// Which clients' rows a change has written: `clients` has their names, each after its length in a byte.
-const RING: &str = "
+/// The circular change log. `clients` lists the clients whose rows a change wrote, each name
+/// prefixed by a length byte.
+const CHANGE_LOG_SCHEMA: &str = "
     CREATE TABLE IF NOT EXISTS onceflight_session_changes (
         place   INTEGER PRIMARY KEY,
         change  INTEGER NOT NULL,
         clients BLOB NOT NULL
     ) STRICT;";
 
-/// How many changes the ring has. To catch up with more takes longer than to load all.
-const CHANGES: i64 = 4096;
+/// Capacity of the change log. Replaying more changes than this is slower than a full reload.
+const CHANGE_LOG_LEN: i64 = 4096;
 
-/// A [`SessionTable`] in a SQLite file. Requests are executed once, even if the process is killed at any moment.
+/// A [`SessionTable`] stored in a SQLite file. Each request is executed once, even if the process
+/// is killed at any point.
 ///
-/// What a request writes to the file is committed together with its response. Several processes may share a file.
+/// A request's writes to the file are committed atomically with its response. Several processes may
+/// share a file.
 ///
 /// ```
 /// use onceflight::SessionTable;
@@ -89,68 +96,73 @@ const CHANGES: i64 = 4096;
 /// ```
 pub struct DurableSessions {
     connection: Own,
-    place: Place,
+    file: DatabaseFile,
     table: SessionTable,
-    /// The change that `table` is a copy of. `None`: of nothing.
-    copied: Option<i64>,
+    /// The change counter that `table` corresponds to, or `None` if `table` must be reloaded.
+    cached_change: Option<i64>,
 }
 
-struct Place {
+struct DatabaseFile {
     path: PathBuf,
-    /// Of a file that was opened here, not by the user.
+    /// `None` if the application opened the connection.
     listing: Option<Listing>,
 }
 
-/// What a call has done to the table in memory.
-enum Done<T> {
-    /// Nothing that must outlive the process.
-    Told(Result<T, Error>),
-    /// Nobody is told before it is on the disk.
+/// The result of a call, classified by its effect on the in-memory table.
+enum Effect<T> {
+    /// The call made no change that needs to survive a crash.
+    Unchanged(Result<T, Error>),
+    /// The call made a change that must be committed before the result is returned.
     Changed(Result<T, Error>),
 }
 
 impl DurableSessions {
-    /// Opens a file with these limits, and creates it if there is none. It uses WAL mode, and syncs every commit to the disk.
+    /// Opens or creates a file with the given limits. The connection uses WAL mode and syncs every
+    /// commit to disk.
     ///
     /// # Errors
-    /// [`Invalid`](ErrorKind::Invalid): a limit is out of range, or differs from those of the file.
-    /// [`Store`](ErrorKind::Store): the file can't be used, or is from a newer version. [`Format`](ErrorKind::Format): the
-    /// file's tables are damaged. [`Forked`](ErrorKind::Forked): the file was open when this process was forked.
+    /// - [`Invalid`](ErrorKind::Invalid): a limit is out of range or differs from the file's.
+    /// - [`Store`](ErrorKind::Store): the file cannot be used or is from a newer version.
+    /// - [`Format`](ErrorKind::Format): the session tables are corrupt.
+    /// - [`Forked`](ErrorKind::Forked): the file was open when this process was forked.
     pub fn open(path: impl AsRef<Path>, limits: Builder) -> Result<Self, Error> {
         let (path, listing) = sqlite::list(path.as_ref())?;
-        let place = Place { path, listing: Some(listing) };
+        let file = DatabaseFile { path, listing: Some(listing) };
         let _inside = InsideSqlite::enter();
-        let connection = connect(&place.path).map_err(|fault| fault.at(&place.path))?;
-        Self::set_up(connection, place, limits)
+        let connection = connect(&file.path).map_err(|fault| fault.at(&file.path))?;
+        Self::set_up(connection, file, limits)
     }
 
-    /// Uses your connection with its settings. They decide what survives a power cut, and how long a call waits for other
-    /// processes.
+    /// Uses an existing connection without changing its settings. Those settings determine
+    /// durability after a power failure and how long a call waits for other processes.
     ///
     /// # Errors
-    /// Those of [`open`](Self::open).
+    /// Any error from [`open`](Self::open).
     pub fn with_connection(connection: Connection, limits: Builder) -> Result<Self, Error> {
         let path = PathBuf::from(connection.path().unwrap_or_default());
-        let place = Place { path, listing: None };
+        let file = DatabaseFile { path, listing: None };
         let _inside = InsideSqlite::enter();
-        Self::set_up(connection, place, limits)
+        Self::set_up(connection, file, limits)
     }
 
-    fn set_up(connection: Connection, place: Place, limits: Builder) -> Result<Self, Error> {
+    fn set_up(connection: Connection, file: DatabaseFile, limits: Builder) -> Result<Self, Error> {
         let connection = Own::new(connection, fork::enrol());
-        let mut sessions = Self { connection, place, table: limits.build()?, copied: None };
-        let Self { connection, place, table, copied } = &mut sessions;
-        prepare(connection, table, copied).map_err(|fault| fault.at(&place.path))?;
+        let mut sessions = Self { connection, file, table: limits.build()?, cached_change: None };
+        let Self { connection, file, table, cached_change } = &mut sessions;
+        prepare(connection, table, cached_change).map_err(|fault| fault.at(&file.path))?;
         Ok(sessions)
     }
 
-    /// Executes a request unless it was executed before, as [`SessionTable::apply`] does. What `execute` writes in the
-    /// transaction is committed together with the response. `execute` must not end the transaction.
+    /// Executes a request unless it was already executed, as [`SessionTable::apply`] does. The
+    /// writes that `execute` makes in the transaction are committed together with the response.
+    /// `execute` must not end the transaction.
     ///
     /// # Errors
-    /// Those of [`SessionTable::apply`]. Those of `execute`: nothing is left of the request, and it may be sent again.
-    /// [`Store`](ErrorKind::Store): if the commit failed, the request may be executed or not, and the next call finds out.
-    /// [`Format`](ErrorKind::Format), [`Forked`](ErrorKind::Forked): see [`open`](Self::open).
+    /// - Any error from [`SessionTable::apply`].
+    /// - Any error from `execute`. The request is rolled back and may be retried.
+    /// - [`Store`](ErrorKind::Store): if the commit failed, the request may or may not have been
+    ///   executed. A retry resolves this.
+    /// - [`Format`](ErrorKind::Format), [`Forked`](ErrorKind::Forked): see [`open`](Self::open).
     pub fn apply<D: AsRef<[u8]>, E: From<Error>>(
         &mut self,
         request: &SessionRequest<'_>,
@@ -159,24 +171,24 @@ impl DurableSessions {
     ) -> Result<Applied, E> {
         self.transact(|table, transaction| {
             Ok(match table.begin(request, now_ms) {
-                Err(refused) => Done::Told(Err(refused)),
+                Err(error) => Effect::Unchanged(Err(error)),
                 Ok(SessionBegin::Replayed(response)) => {
-                    Done::Told(Ok(Applied { response, replayed: true }))
+                    Effect::Unchanged(Ok(Applied { response, replayed: true }))
                 }
                 Ok(SessionBegin::Lead) => {
                     let (status, data) = execute(transaction)?;
                     let recorded = table.record(request, status, data.as_ref());
-                    Done::Changed(recorded.map(|response| Applied { response, replayed: false }))
+                    Effect::Changed(recorded.map(|response| Applied { response, replayed: false }))
                 }
             })
         })
     }
 
-    /// Does what [`SessionTable::register`] does.
+    /// Calls [`SessionTable::register`] and commits the change.
     ///
     /// # Errors
-    /// Those of [`SessionTable::register`], and [`Store`](ErrorKind::Store), [`Format`](ErrorKind::Format),
-    /// [`Forked`](ErrorKind::Forked).
+    /// Any error from [`SessionTable::register`], or [`Store`](ErrorKind::Store),
+    /// [`Format`](ErrorKind::Format), [`Forked`](ErrorKind::Forked).
     pub fn register(
         &mut self,
         client: impl AsRef<[u8]>,
@@ -186,11 +198,11 @@ impl DurableSessions {
         self.change(|table| table.register(client, nonce, now_ms))
     }
 
-    /// Does what [`SessionTable::keep_alive`] does.
+    /// Calls [`SessionTable::keep_alive`] and commits the change.
     ///
     /// # Errors
-    /// Those of [`SessionTable::keep_alive`], and [`Store`](ErrorKind::Store), [`Format`](ErrorKind::Format),
-    /// [`Forked`](ErrorKind::Forked).
+    /// Any error from [`SessionTable::keep_alive`], or [`Store`](ErrorKind::Store),
+    /// [`Format`](ErrorKind::Format), [`Forked`](ErrorKind::Forked).
     pub fn keep_alive(
         &mut self,
         client: impl AsRef<[u8]>,
@@ -200,11 +212,11 @@ impl DurableSessions {
         self.change(|table| table.keep_alive(client, incarnation, now_ms))
     }
 
-    /// Does what [`SessionTable::unregister_incarnation`] does.
+    /// Calls [`SessionTable::unregister_incarnation`] and commits the change.
     ///
     /// # Errors
-    /// Those of [`SessionTable::unregister_incarnation`], and [`Store`](ErrorKind::Store), [`Format`](ErrorKind::Format),
-    /// [`Forked`](ErrorKind::Forked).
+    /// Any error from [`SessionTable::unregister_incarnation`], or [`Store`](ErrorKind::Store),
+    /// [`Format`](ErrorKind::Format), [`Forked`](ErrorKind::Forked).
     pub fn unregister_incarnation(
         &mut self,
         client: impl AsRef<[u8]>,
@@ -213,25 +225,26 @@ impl DurableSessions {
         self.change(|table| table.unregister_incarnation(client, incarnation))
     }
 
-    /// Does what [`SessionTable::unregister`] does.
+    /// Calls [`SessionTable::unregister`] and commits the change.
     ///
     /// # Errors
-    /// Those of [`SessionTable::unregister`], and [`Store`](ErrorKind::Store), [`Format`](ErrorKind::Format),
-    /// [`Forked`](ErrorKind::Forked).
+    /// Any error from [`SessionTable::unregister`], or [`Store`](ErrorKind::Store),
+    /// [`Format`](ErrorKind::Format), [`Forked`](ErrorKind::Forked).
     pub fn unregister(&mut self, client: impl AsRef<[u8]>) -> Result<(), Error> {
         self.change(|table| table.unregister(client))
     }
 
-    /// Does what [`SessionTable::expire`] does.
+    /// Calls [`SessionTable::expire`] and commits the change.
     ///
     /// # Errors
-    /// Those of [`SessionTable::expire`], and [`Store`](ErrorKind::Store), [`Format`](ErrorKind::Format),
-    /// [`Forked`](ErrorKind::Forked).
+    /// Any error from [`SessionTable::expire`], or [`Store`](ErrorKind::Store),
+    /// [`Format`](ErrorKind::Format), [`Forked`](ErrorKind::Forked).
     pub fn expire(&mut self, now_ms: u64) -> Result<u64, Error> {
         self.change(|table| table.expire(now_ms))
     }
 
-    /// Does what [`SessionTable::upgrade`] does. Earlier versions can't open the file any more.
+    /// Calls [`SessionTable::upgrade`] and commits the change. Older versions cannot open the file
+    /// afterwards.
     ///
     /// # Errors
     /// [`Store`](ErrorKind::Store), [`Format`](ErrorKind::Format), [`Forked`](ErrorKind::Forked).
@@ -239,33 +252,33 @@ impl DurableSessions {
         self.change(SessionTable::upgrade)
     }
 
-    /// Does what [`SessionTable::set_limits`] does, for all processes that have the file open. From then on, open the file with
-    /// these limits.
+    /// Calls [`SessionTable::set_limits`] and commits the change, which affects every process that
+    /// has the file open. Later calls to `open` must pass the new limits.
     ///
     /// # Errors
-    /// Those of [`SessionTable::set_limits`], and [`Store`](ErrorKind::Store), [`Format`](ErrorKind::Format),
-    /// [`Forked`](ErrorKind::Forked).
+    /// Any error from [`SessionTable::set_limits`], or [`Store`](ErrorKind::Store),
+    /// [`Format`](ErrorKind::Format), [`Forked`](ErrorKind::Forked).
     pub fn set_limits(&mut self, limits: Builder) -> Result<(), Error> {
         self.change(|table| table.set_limits(limits))
     }
 
-    /// The sessions in the file, to read them.
+    /// Returns an up-to-date, read-only view of the sessions in the file.
     ///
     /// # Errors
     /// [`Store`](ErrorKind::Store), [`Format`](ErrorKind::Format), [`Forked`](ErrorKind::Forked).
     pub fn sessions(&mut self) -> Result<&SessionTable, Error> {
         self.check()?;
         let _inside = InsideSqlite::enter();
-        let Self { connection, place, table, copied } = self;
-        // In a transaction, so that the rows are those of one moment.
+        let Self { connection, file, table, cached_change } = self;
+        // The transaction ensures a consistent view of the rows.
         let transaction = connection.transaction().map_err(SqliteFault::from);
         transaction
-            .and_then(|transaction| copy(&transaction, table, copied))
-            .map_err(|fault| fault.at(&place.path))?;
+            .and_then(|transaction| refresh(&transaction, table, cached_change))
+            .map_err(|fault| fault.at(&file.path))?;
         Ok(table)
     }
 
-    /// The connection, to read what was committed, and to create tables.
+    /// Returns the connection, for reading committed data and creating tables.
     pub fn connection(&self) -> &Connection {
         &self.connection
     }
@@ -274,88 +287,91 @@ impl DurableSessions {
         if !self.connection.is_ours() {
             return Err(ErrorKind::Forked.into());
         }
-        self.place.listing.as_ref().map_or(Ok(()), |listing| listing.check(&self.place.path))
+        self.file.listing.as_ref().map_or(Ok(()), |listing| listing.check(&self.file.path))
     }
 
     fn change<T>(
         &mut self,
-        act: impl FnOnce(&mut SessionTable) -> Result<T, Error>,
+        operation: impl FnOnce(&mut SessionTable) -> Result<T, Error>,
     ) -> Result<T, Error> {
         self.transact(|table, _| {
-            let told = act(table);
-            Ok(if told.is_ok() { Done::Changed(told) } else { Done::Told(told) })
+            let result = operation(table);
+            Ok(if result.is_ok() { Effect::Changed(result) } else { Effect::Unchanged(result) })
         })
     }
 
     fn transact<T, E: From<Error>>(
         &mut self,
-        act: impl FnOnce(&mut SessionTable, &Transaction<'_>) -> Result<Done<T>, E>,
+        operation: impl FnOnce(&mut SessionTable, &Transaction<'_>) -> Result<Effect<T>, E>,
     ) -> Result<T, E> {
         self.check()?;
         let _inside = InsideSqlite::enter();
-        let Self { connection, place, table, copied } = self;
-        let at = |fault: SqliteFault| fault.at(&place.path);
+        let Self { connection, file, table, cached_change } = self;
+        let at = |fault: SqliteFault| fault.at(&file.path);
         let transaction = lock(connection).map_err(at)?;
-        copy(&transaction, table, copied).map_err(at)?;
-        // Whatever ends this early, by an error or a panic: it is rolled back, and copied anew.
-        let change = copied.take();
-        let told = match act(table, &transaction)? {
-            Done::Told(told) if !table.must_save(&told) => told,
-            Done::Told(told) | Done::Changed(told) => {
+        refresh(&transaction, table, cached_change).map_err(at)?;
+        // Invalidate the cache for now. If an error or a panic rolls the transaction back, the next
+        // call reloads the table.
+        let change = cached_change.take();
+        let result = match operation(table, &transaction)? {
+            Effect::Unchanged(result) if !table.must_save(&result) => result,
+            Effect::Unchanged(result) | Effect::Changed(result) => {
                 commit(transaction, table).map_err(at)?;
-                *copied = change.map(|change| change + 1);
-                return Ok(told?);
+                *cached_change = change.map(|change| change + 1);
+                return Ok(result?);
             }
         };
-        *copied = change;
-        Ok(told?)
+        *cached_change = change;
+        Ok(result?)
     }
 }
 
 impl SessionTable {
-    /// Whether the answer may follow from changes that aren't saved. A table that is loaded would execute a request that
-    /// was refused.
-    fn must_save<T>(&self, told: &Result<T, Error>) -> bool {
+    /// Returns `true` if `result` may depend on unsaved changes. Without them, a reloaded table
+    /// could execute a request that has already been rejected.
+    fn must_save<T>(&self, result: &Result<T, Error>) -> bool {
         let Some(changes) = &self.changes else { return false };
-        let stale = matches!(told, Err(error) if error.kind() == ErrorKind::SeqStale);
+        let stale = matches!(result, Err(error) if error.kind() == ErrorKind::SeqStale);
         changes.has_removed() || stale && changes.floor_raised
     }
 }
 
 fn connect(path: &Path) -> Result<Connection, SqliteFault> {
     let connection = Connection::open_with_flags(path, FLAGS)?;
-    connection.busy_timeout(PATIENCE)?;
-    // A commit is on the disk before anybody is told of it.
+    connection.busy_timeout(BUSY_TIMEOUT)?;
+    // A commit must be durable before its result is returned.
     connection.pragma_update(None, "synchronous", "FULL")?;
     connection.pragma_update(None, "fullfsync", true)?; // see store/sqlite/connection.rs
-    let until = sqlite::moment(Instant::now() + PATIENCE);
+    let until = sqlite::moment(Instant::now() + BUSY_TIMEOUT);
     sqlite::use_wal(&connection, path, |tries| sqlite::wait(tries, until))?;
     Ok(connection)
 }
 
-/// With the write lock from the start, so that what is read stays so until the commit.
+/// Begins a transaction that takes the write lock immediately, so that its reads stay valid until
+/// the commit.
 fn lock(connection: &mut Connection) -> Result<Transaction<'_>, SqliteFault> {
     Ok(connection.transaction_with_behavior(TransactionBehavior::Immediate)?)
 }
 
-/// Sees to it that the file has our tables, with the limits of `table`, and copies them.
+/// Creates the session tables if necessary, loads them, and checks that their limits match those of
+/// `table`.
 fn prepare(
     connection: &mut Connection,
     table: &mut SessionTable,
-    copied: &mut Option<i64>,
+    cached_change: &mut Option<i64>,
 ) -> Result<(), SqliteFault> {
     let transaction = lock(connection)?;
-    let ours = "SELECT 1 FROM sqlite_schema WHERE name = 'onceflight_session_table'";
-    let is_new = !transaction.prepare(ours)?.exists([])?;
+    let exists = "SELECT 1 FROM sqlite_schema WHERE name = 'onceflight_session_table'";
+    let is_new = !transaction.prepare(exists)?.exists([])?;
     if is_new {
         transaction.execute_batch(SCHEMA)?;
     }
-    transaction.execute_batch(RING)?;
+    transaction.execute_batch(CHANGE_LOG_SCHEMA)?;
     if is_new {
         table.save(&mut Rows::new(&transaction))?;
     }
     let wanted = table.limits;
-    copy(&transaction, table, copied)?;
+    refresh(&transaction, table, cached_change)?;
     if table.limits != wanted {
         let detail = format!(
             "the file's sessions have other limits: {wanted:?} were given, and the file has {:?}; open it with the limits of the file, then call set_limits",
@@ -366,11 +382,11 @@ fn prepare(
     Ok(transaction.commit()?)
 }
 
-/// Loads the table, unless it is a copy of what is there.
-fn copy(
+/// Brings `table` up to date with the file.
+fn refresh(
     transaction: &Transaction<'_>,
     table: &mut SessionTable,
-    copied: &mut Option<i64>,
+    cached_change: &mut Option<i64>,
 ) -> Result<(), SqliteFault> {
     let state = "SELECT version, change FROM onceflight_session_table";
     let state = transaction
@@ -378,30 +394,36 @@ fn copy(
         .query_row([], |row| Ok((row.get(0)?, row.get(1)?)))
         .optional()?;
     let Some((VERSION, change)) = state else {
-        return Err(SqliteFault::Ours(unknown(state.map_or(0, |(version, _)| version))));
+        return Err(SqliteFault::Ours(unsupported_version(
+            state.map_or(0, |(version, _)| version),
+        )));
     };
-    if *copied != Some(change) && !catch_up(transaction, table, *copied, change)? {
+    if *cached_change != Some(change) && !catch_up(transaction, table, *cached_change, change)? {
         *table = load(transaction)?;
     }
-    *copied = Some(change);
+    *cached_change = Some(change);
     Ok(())
 }
 
-/// Reads what has changed since `copied`. `false`: that isn't known, and the table must be loaded.
+/// Applies the changes made since `cached_change`. Returns `false` if the change log does not cover
+/// them and the table must be reloaded.
 fn catch_up(
     transaction: &Transaction<'_>,
     table: &mut SessionTable,
-    copied: Option<i64>,
+    cached_change: Option<i64>,
     change: i64,
 ) -> Result<bool, SqliteFault> {
-    let Some(copied) = copied.filter(|copied| (1..=CHANGES).contains(&(change - copied))) else {
+    let Some(cached_change) = cached_change
+        .filter(|cached_change| (1..=CHANGE_LOG_LEN).contains(&(change - cached_change)))
+    else {
         return Ok(false);
     };
     let clients = "SELECT clients FROM onceflight_session_changes WHERE place = ?1 AND change = ?2";
     let mut clients = transaction.prepare_cached(clients)?;
     let mut changed = BTreeSet::new();
-    for change in copied + 1..=change {
-        let names = clients.query_row((change % CHANGES, change), |row| row.get::<_, Vec<u8>>(0));
+    for change in cached_change + 1..=change {
+        let names =
+            clients.query_row((change % CHANGE_LOG_LEN, change), |row| row.get::<_, Vec<u8>>(0));
         let Some(names) = names.optional()? else { return Ok(false) };
         let mut names = &names[..];
         while let Some((&len, rest)) = names.split_first() {
@@ -434,25 +456,25 @@ fn load(transaction: &Transaction<'_>) -> Result<SessionTable, SqliteFault> {
 }
 
 fn commit(transaction: Transaction<'_>, table: &mut SessionTable) -> Result<(), SqliteFault> {
-    // SQLite itself may have ended it, at an error that `execute` has passed over.
+    // SQLite may have rolled the transaction back after an error that `execute` ignored.
     if transaction.is_autocommit() {
-        let detail = "the transaction was ended within the request, so its changes may be lost; let the table commit";
+        let detail = "the transaction ended during the request, so its changes may be lost; leave the commit to the table";
         return Err(SqliteFault::Ours(Error::new(ErrorKind::Invalid, detail)));
     }
     table.save(&mut Rows::new(&transaction))?;
     Ok(transaction.commit()?)
 }
 
-fn unknown(version: i64) -> Error {
+fn unsupported_version(version: i64) -> Error {
     Error::store(format!(
         "the tables of sessions have version {version}, and this build knows {VERSION}; use a newer build, or another file"
     ))
 }
 
-/// Where the rows go.
+/// Writes rows within a transaction.
 struct Rows<'t> {
     transaction: &'t Transaction<'t>,
-    /// Whose rows were written, for the ring.
+    /// The clients whose rows were written, encoded for the change log.
     clients: Vec<u8>,
 }
 
@@ -475,9 +497,13 @@ impl Save for Rows<'_> {
             ON CONFLICT DO UPDATE SET change = change + 1, row = excluded.row RETURNING change";
         let put = self.transaction.prepare_cached(put)?.query_row((VERSION, row), |row| row.get(0));
         let change: i64 = put?;
-        let ring = "INSERT OR REPLACE INTO onceflight_session_changes VALUES (?1, ?2, ?3)";
+        let log = "INSERT OR REPLACE INTO onceflight_session_changes VALUES (?1, ?2, ?3)";
         let clients = std::mem::take(&mut self.clients);
-        self.transaction.prepare_cached(ring)?.execute((change % CHANGES, change, clients))?;
+        self.transaction.prepare_cached(log)?.execute((
+            change % CHANGE_LOG_LEN,
+            change,
+            clients,
+        ))?;
         Ok(())
     }
 
@@ -499,6 +525,6 @@ impl Save for Rows<'_> {
 
 impl fmt::Debug for DurableSessions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("DurableSessions").field("path", &self.place.path).finish_non_exhaustive()
+        f.debug_struct("DurableSessions").field("path", &self.file.path).finish_non_exhaustive()
     }
 }

@@ -1,9 +1,9 @@
-//! A call, and what the table and the naive model make of it.
+//! Calls that can be applied to both the real table and the reference model.
 
 use onceflight::session::SessionBegin;
 use onceflight::{Error, ErrorKind, Response, SessionTable};
 
-use crate::model::{Model, Numbers, Terms, Told};
+use crate::model::{Model, ModelResponse, Numbers, Terms};
 
 #[derive(Clone, Debug)]
 pub enum Call {
@@ -20,18 +20,18 @@ pub enum Call {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum Outcome {
     Incarnation(u64),
-    Begun(Told),
-    Recorded(Told),
-    Known(Told),
+    Begun(ModelResponse),
+    Recorded(ModelResponse),
+    Known(ModelResponse),
     Done,
     Limits,
     Expired(u64),
-    Refused(ErrorKind),
+    Rejected(ErrorKind),
 }
 
-impl Answer {
+impl Outcome {
     pub fn name(&self) -> String {
         match self {
             Self::Incarnation(_) => "registrations".into(),
@@ -43,94 +43,100 @@ impl Answer {
             Self::Limits => "limits".into(),
             Self::Expired(0) => "none expired".into(),
             Self::Expired(_) => "expired".into(),
-            Self::Refused(kind) => format!("{kind:?}"),
+            Self::Rejected(kind) => format!("{kind:?}"),
         }
     }
 
-    fn of<T, E>(result: Result<T, E>, answer: impl FnOnce(T) -> Self) -> Self
+    fn of<T, E>(result: Result<T, E>, wrap: impl FnOnce(T) -> Self) -> Self
     where
-        Refusal: From<E>,
+        Rejection: From<E>,
     {
-        result.map_or_else(|error| Self::Refused(Refusal::from(error).0), answer)
+        result.map_or_else(|error| Self::Rejected(Rejection::from(error).0), wrap)
     }
 }
 
-pub struct Refusal(ErrorKind);
+pub struct Rejection(ErrorKind);
 
-impl From<ErrorKind> for Refusal {
+impl From<ErrorKind> for Rejection {
     fn from(kind: ErrorKind) -> Self {
         Self(kind)
     }
 }
 
-impl From<Error> for Refusal {
+impl From<Error> for Rejection {
     fn from(error: Error) -> Self {
         Self(error.kind())
     }
 }
 
-fn told(response: Option<&Response>) -> Told {
+fn to_model_response(response: Option<&Response>) -> ModelResponse {
     response.map(|response| (response.status(), response.data().to_vec()))
 }
 
 impl Call {
-    pub fn of_model(&self, model: &mut Model) -> Answer {
+    pub fn of_model(&self, model: &mut Model) -> Outcome {
         match self {
             Self::Register(client, nonce, now) => {
-                Answer::of(model.register(client, nonce, *now), Answer::Incarnation)
+                Outcome::of(model.register(client, nonce, *now), Outcome::Incarnation)
             }
-            Self::Begin(request, now) => Answer::of(model.begin(request, *now), Answer::Begun),
+            Self::Begin(request, now) => Outcome::of(model.begin(request, *now), Outcome::Begun),
             Self::Record(request, status, data) => {
-                Answer::of(model.record(request, *status, data), Answer::Recorded)
+                Outcome::of(model.record(request, *status, data), Outcome::Recorded)
             }
             Self::Peek(it) => {
-                Answer::of(model.peek(&it.client, it.incarnation, it.seq), Answer::Known)
+                Outcome::of(model.peek(&it.client, it.incarnation, it.seq), Outcome::Known)
             }
             Self::KeepAlive(client, incarnation, now) => {
-                Answer::of(model.keep_alive(client, *incarnation, *now), |()| Answer::Done)
+                Outcome::of(model.keep_alive(client, *incarnation, *now), |()| Outcome::Done)
             }
-            Self::Unregister(client) => Answer::of(model.unregister(client), |()| Answer::Done),
+            Self::Unregister(client) => Outcome::of(model.unregister(client), |()| Outcome::Done),
             Self::UnregisterIncarnation(client, incarnation) => {
-                Answer::of(model.unregister_incarnation(client, *incarnation), |()| Answer::Done)
+                Outcome::of(model.unregister_incarnation(client, *incarnation), |()| Outcome::Done)
             }
-            Self::PeekRequest(it) => Answer::of(model.peek_request(it), Answer::Known),
-            Self::SetLimits(terms) => Answer::of(model.set_limits(*terms), |()| Answer::Limits),
-            Self::Expire(now) => Answer::of(model.expire(*now), Answer::Expired),
+            Self::PeekRequest(it) => Outcome::of(model.peek_request(it), Outcome::Known),
+            Self::SetLimits(terms) => Outcome::of(model.set_limits(*terms), |()| Outcome::Limits),
+            Self::Expire(now) => Outcome::of(model.expire(*now), Outcome::Expired),
         }
     }
 
-    pub fn of_table(&self, table: &mut SessionTable) -> Answer {
+    pub fn of_table(&self, table: &mut SessionTable) -> Outcome {
         match self {
             Self::Register(client, nonce, now) => {
-                Answer::of(table.register(client, nonce, *now), Answer::Incarnation)
+                Outcome::of(table.register(client, nonce, *now), Outcome::Incarnation)
             }
             Self::Begin(request, now) => {
-                Answer::of(table.begin(&request.request(), *now), |begun| match begun {
-                    SessionBegin::Lead => Answer::Begun(None),
-                    SessionBegin::Replayed(response) => Answer::Begun(told(Some(&response))),
+                Outcome::of(table.begin(&request.request(), *now), |begun| match begun {
+                    SessionBegin::Lead => Outcome::Begun(None),
+                    SessionBegin::Replayed(response) => {
+                        Outcome::Begun(to_model_response(Some(&response)))
+                    }
                 })
             }
             Self::Record(request, status, data) => {
                 let recorded = table.record(&request.request(), *status, data);
-                Answer::of(recorded, |response| Answer::Recorded(told(Some(&response))))
+                Outcome::of(recorded, |response| {
+                    Outcome::Recorded(to_model_response(Some(&response)))
+                })
             }
-            Self::Peek(it) => Answer::of(table.peek(&it.client, it.incarnation, it.seq), |known| {
-                Answer::Known(told(known.as_ref()))
-            }),
+            Self::Peek(it) => {
+                Outcome::of(table.peek(&it.client, it.incarnation, it.seq), |known| {
+                    Outcome::Known(to_model_response(known.as_ref()))
+                })
+            }
             Self::KeepAlive(client, incarnation, now) => {
-                Answer::of(table.keep_alive(client, *incarnation, *now), |()| Answer::Done)
+                Outcome::of(table.keep_alive(client, *incarnation, *now), |()| Outcome::Done)
             }
-            Self::Unregister(client) => Answer::of(table.unregister(client), |()| Answer::Done),
+            Self::Unregister(client) => Outcome::of(table.unregister(client), |()| Outcome::Done),
             Self::UnregisterIncarnation(client, incarnation) => {
-                Answer::of(table.unregister_incarnation(client, *incarnation), |()| Answer::Done)
+                Outcome::of(table.unregister_incarnation(client, *incarnation), |()| Outcome::Done)
             }
-            Self::PeekRequest(it) => Answer::of(table.peek_request(&it.request()), |known| {
-                Answer::Known(told(known.as_ref()))
+            Self::PeekRequest(it) => Outcome::of(table.peek_request(&it.request()), |known| {
+                Outcome::Known(to_model_response(known.as_ref()))
             }),
             Self::SetLimits(terms) => {
-                Answer::of(table.set_limits(terms.limits()), |()| Answer::Limits)
+                Outcome::of(table.set_limits(terms.limits()), |()| Outcome::Limits)
             }
-            Self::Expire(now) => Answer::of(table.expire(*now), Answer::Expired),
+            Self::Expire(now) => Outcome::of(table.expire(*now), Outcome::Expired),
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Bytes with a seal of their own that no table has written: told, never believed, never a panic.
+//! Hand-built snapshots with valid checksums. Invalid ones must be rejected without a panic.
 //!
-//! They are put together here by what the format's description says, not by the code that reads them.
+//! The encoder here follows the format description and shares no code with the decoder.
 
 use std::hash::Hasher;
 
@@ -11,13 +11,13 @@ use siphasher::sip::SipHasher24;
 
 use crate::support::{Calls, kind};
 
-/// A snapshot of the terms, the sessions and the replies that a test wants.
+/// A snapshot whose fields a test can set freely.
 #[derive(Clone)]
 pub struct Forged {
     pub version: u32,
     pub window: u32,
     pub max_sessions: u32,
-    /// `None`: as many as there are.
+    /// Overrides the number of sessions.
     pub count: Option<u32>,
     pub timeout: u64,
     pub max_response_len: u64,
@@ -35,7 +35,7 @@ pub struct Session {
     pub incarnation: u64,
     pub last_used: u64,
     pub floor: u64,
-    /// `None`: as many as there are.
+    /// Overrides the number of replies.
     pub count: Option<u8>,
     pub replies: Vec<Reply>,
 }
@@ -44,15 +44,15 @@ pub struct Session {
 pub enum Nonce {
     None,
     Some(&'static [u8]),
-    /// Neither one nor none.
+    /// An arbitrary value for the byte that says whether a nonce follows.
     Other(u8),
 }
 
 #[derive(Clone)]
 pub struct Reply {
-    pub ahead: u8,
+    pub offset: u8,
     pub kind: u8,
-    /// `None`: that of the data.
+    /// Overrides the length of the data.
     pub len: Option<u32>,
     pub data: &'static [u8],
 }
@@ -88,10 +88,9 @@ impl Forged {
         for session in &self.sessions {
             session.write(&mut to);
         }
-        sealed(to)
+        with_checksum(to)
     }
 
-    /// What reading it comes to.
     fn read(&self) -> Result<SessionTable, onceflight::Error> {
         SessionTable::restore(&self.bytes())
     }
@@ -125,8 +124,8 @@ impl Session {
             to.extend(number.to_le_bytes());
         }
         to.push(self.count.unwrap_or(u8::try_from(self.replies.len()).unwrap()));
-        for Reply { ahead, kind, len, data } in &self.replies {
-            to.extend([*ahead, *kind]);
+        for Reply { offset, kind, len, data } in &self.replies {
+            to.extend([*offset, *kind]);
             to.extend(200_u32.to_le_bytes());
             if kind & 1 != 0 {
                 to.extend([9; 16]);
@@ -144,18 +143,18 @@ fn write_name(name: &[u8], to: &mut Vec<u8>) {
     to.extend(name);
 }
 
-pub fn sealed(mut bytes: Vec<u8>) -> Vec<u8> {
+pub fn with_checksum(mut bytes: Vec<u8>) -> Vec<u8> {
     let mut hash = SipHasher24::new();
     hash.write(&bytes);
     bytes.extend(hash.finish().to_le_bytes());
     bytes
 }
 
-fn reply(ahead: u8, data: &'static [u8]) -> Reply {
-    Reply { ahead, kind: 0, len: None, data }
+fn reply(offset: u8, data: &'static [u8]) -> Reply {
+    Reply { offset, kind: 0, len: None, data }
 }
 
-fn usual() -> Forged {
+fn valid() -> Forged {
     let replies = vec![
         reply(0, b"ten bytes."),
         Reply { kind: 2, ..reply(1, b"") },
@@ -168,14 +167,14 @@ fn usual() -> Forged {
     Forged::new(vec![full, other])
 }
 
-/// The description is that of the format: what is put together by it is read, and written the same.
+/// A snapshot built from the format description is restored and re-encoded byte for byte.
 #[test]
-fn the_description_holds() {
-    let mut table = usual().read().unwrap();
-    assert_eq!(usual().bytes(), table.bytes());
+fn format_matches_its_description() {
+    let mut table = valid().read().unwrap();
+    assert_eq!(valid().bytes(), table.bytes());
     assert_eq!(["full", "other"], *table.names());
     assert_eq!((2, 50, 15), (table.len(), table.now_ms(), table.response_bytes()));
-    let request = |ahead| SessionRequest::implicit(b"full", (1_u64 << 40) + ahead);
+    let request = |offset| SessionRequest::implicit(b"full", (1_u64 << 40) + offset);
     let ten = table.replay(&request(0).ack(1));
     assert_eq!((200, &b"ten bytes."[..]), (ten.status(), ten.data()));
     assert_eq!(b"five5", table.replay(&request(2).ack(1).digest([9; 16])).data());
@@ -184,8 +183,8 @@ fn the_description_holds() {
 }
 
 #[test]
-fn every_lie_about_the_table_is_told() {
-    let lies: [fn(&mut Forged); 23] = [
+fn invalid_table_fields_are_rejected() {
+    let corruptions: [fn(&mut Forged); 23] = [
         |it| it.version = 0,
         |it| it.version = 2,
         |it| it.version = u32::MAX,
@@ -210,16 +209,16 @@ fn every_lie_about_the_table_is_told() {
         |it| it.clock = 49,
         |it| it.registrations = 6,
     ];
-    for (at, lie) in lies.iter().enumerate() {
-        let mut forged = usual();
-        lie(&mut forged);
-        assert_eq!(Format, kind(forged.read()), "lie {at}");
+    for (at, corrupt) in corruptions.iter().enumerate() {
+        let mut forged = valid();
+        corrupt(&mut forged);
+        assert_eq!(Format, kind(forged.read()), "corruption {at}");
     }
 }
 
 #[test]
-fn every_lie_about_a_session_is_told() {
-    let lies: [fn(&mut Session); 23] = [
+fn invalid_session_fields_are_rejected() {
+    let corruptions: [fn(&mut Session); 23] = [
         |it| it.client = b"other",
         |it| it.nonce = Nonce::Other(2),
         |it| it.nonce = Nonce::Other(255),
@@ -236,24 +235,24 @@ fn every_lie_about_a_session_is_told() {
         |it| it.count = Some(3),
         |it| it.count = Some(5),
         |it| it.count = Some(255),
-        |it| it.replies[3].ahead = 4,
-        |it| it.replies[3].ahead = 255,
-        |it| it.replies[3].ahead = 2,
+        |it| it.replies[3].offset = 4,
+        |it| it.replies[3].offset = 255,
+        |it| it.replies[3].offset = 2,
         |it| it.replies.swap(0, 1),
         |it| it.replies[1].kind = 4,
         |it| it.replies[0].len = Some(9),
         |it| it.replies[0].len = Some(u32::MAX),
     ];
-    for (at, lie) in lies.iter().enumerate() {
-        let mut forged = usual();
-        lie(&mut forged.sessions[0]);
-        assert_eq!(Format, kind(forged.read()), "lie {at}");
+    for (at, corrupt) in corruptions.iter().enumerate() {
+        let mut forged = valid();
+        corrupt(&mut forged.sessions[0]);
+        assert_eq!(Format, kind(forged.read()), "corruption {at}");
     }
 }
 
 #[test]
-fn sessions_stand_in_the_order_of_their_use() {
-    let mut forged = usual();
+fn sessions_out_of_lru_order_are_rejected() {
+    let mut forged = valid();
     forged.sessions.swap(0, 1);
     assert_eq!(Format, kind(forged.read()));
     forged.sessions[0].last_used = 40;
@@ -261,16 +260,16 @@ fn sessions_stand_in_the_order_of_their_use() {
 }
 
 #[test]
-fn what_is_no_snapshot_says_so() {
-    let mut other = usual().bytes();
+fn arbitrary_bytes_are_rejected() {
+    let mut other = valid().bytes();
     other.truncate(other.len() - 8);
     other[0] = b'2';
     let others = [
         vec![],
         vec![0],
-        sealed(vec![]),
-        sealed(b"1flight\n".to_vec()),
-        sealed(other),
+        with_checksum(vec![]),
+        with_checksum(b"1flight\n".to_vec()),
+        with_checksum(other),
         vec![0; 1 << 16],
     ];
     for bytes in others {
@@ -278,11 +277,11 @@ fn what_is_no_snapshot_says_so() {
     }
 }
 
-/// A newer library may seal otherwise: the version is told before anything else.
+/// A newer version may use a different checksum, so the version is checked first.
 #[test]
-fn a_version_of_the_future_is_told_as_that() {
+fn future_version_is_reported() {
     for version in [3, 77] {
-        let mut bytes = Forged { version, ..usual() }.bytes();
+        let mut bytes = Forged { version, ..valid() }.bytes();
         bytes.truncate(30);
         let error = SessionTable::restore(&bytes).unwrap_err();
         assert_eq!(Format, error.kind());
@@ -290,10 +289,10 @@ fn a_version_of_the_future_is_told_as_that() {
     }
 }
 
-/// As an editor or a transfer of text leaves it.
+/// Simulates the damage done by an editor or a text-mode transfer.
 #[test]
-fn a_snapshot_that_was_treated_as_text_is_refused() {
-    let bytes = usual().bytes();
+fn snapshot_modified_as_text_is_rejected() {
+    let bytes = valid().bytes();
     SessionTable::restore(&bytes).unwrap();
     let marked = ["\u{feff}".as_bytes(), &bytes].concat();
     let lines =
@@ -303,17 +302,17 @@ fn a_snapshot_that_was_treated_as_text_is_refused() {
     }
 }
 
-/// Numbers that no table gets to by itself: there is an answer, and no overflow.
+/// Counters near their maximum must not overflow.
 #[test]
-fn a_table_at_the_end_of_its_numbers_still_answers() {
-    let mut forged = usual();
+fn extreme_counters_do_not_overflow() {
+    let mut forged = valid();
     forged.clock = u64::MAX;
     let mut table = forged.read().unwrap();
     assert_eq!(Expired, kind(table.keep_alive("full", 0, 0)));
     assert!(table.is_empty());
     table.register("full", "n", u64::MAX).unwrap();
 
-    let mut forged = usual();
+    let mut forged = valid();
     forged.sessions[0].replies.truncate(1);
     forged.sessions[0].floor = u64::MAX - 2;
     let mut table = forged.read().unwrap();
@@ -321,8 +320,8 @@ fn a_table_at_the_end_of_its_numbers_still_answers() {
     table.lead(&SessionRequest::new(b"full", 3, u64::MAX - 1), b"last");
     SessionTable::restore(&table.bytes()).unwrap();
 
-    // One without a number for the next registration isn't read at all.
-    let mut forged = usual();
+    // A snapshot whose registration counter could overflow is rejected.
+    let mut forged = valid();
     forged.registrations = 1 << 63;
     assert_eq!(Format, kind(forged.read()));
     forged.registrations -= 1;

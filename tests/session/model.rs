@@ -1,5 +1,5 @@
-//! A table of sessions that is as simple as can be: ordered maps, and a list for the order of use.
-//! What the real one answers, it must answer too.
+//! A naive reference implementation of the session table, built from ordered maps and a list in LRU
+//! order. The real table must return the same results.
 
 use std::collections::BTreeMap;
 use std::hash::Hasher;
@@ -24,7 +24,7 @@ pub struct Terms {
 
 impl Terms {
     pub fn table(&self) -> SessionTable {
-        self.limits().build().expect("terms that can be had")
+        self.limits().build().expect("valid limits")
     }
 
     pub fn limits(&self) -> Builder {
@@ -43,11 +43,12 @@ pub struct Model {
     terms: Terms,
     clock: u64,
     registrations: u64,
-    /// Whether clients are told marked numbers. `None`: the table has had no request yet, and they are.
-    marked: Option<bool>,
-    /// Registrations after it have no other number.
+    /// Whether clients are issued tagged incarnations. `None` before the first request, during
+    /// which they are.
+    tagged: Option<bool>,
+    /// The last registration whose untagged count is accepted.
     counted: u64,
-    /// From the longest unused on.
+    /// Least recently used first.
     sessions: Vec<Session>,
     open: Option<Numbers>,
 }
@@ -55,7 +56,7 @@ pub struct Model {
 struct Session {
     client: Vec<u8>,
     nonce: Option<Vec<u8>>,
-    /// Its count, and that with a mark.
+    /// The untagged and the tagged incarnation.
     numbers: [u64; 2],
     last_used: u64,
     floor: u64,
@@ -64,12 +65,12 @@ struct Session {
 
 struct Reply {
     status: i32,
-    /// `None`: too large.
+    /// `None` for a tombstone.
     data: Option<Vec<u8>>,
     digest: Option<[u8; 16]>,
 }
 
-/// The parts of a request, which the model sees before they are one.
+/// An owned [`SessionRequest`] whose fields the model can read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Numbers {
     pub client: Vec<u8>,
@@ -86,8 +87,8 @@ impl Numbers {
     }
 }
 
-/// `None`: it leads.
-pub type Told = Option<(i32, Vec<u8>)>;
+/// A status and its data, or `None` if the request has not been executed.
+pub type ModelResponse = Option<(i32, Vec<u8>)>;
 
 impl Model {
     pub fn new(terms: Terms) -> Self {
@@ -95,7 +96,7 @@ impl Model {
             terms,
             clock: 0,
             registrations: 0,
-            marked: None,
+            tagged: None,
             counted: u64::MAX,
             sessions: vec![],
             open: None,
@@ -111,15 +112,15 @@ impl Model {
         if let Some(at) = self.find(client) {
             if self.sessions[at].nonce.as_deref() == Some(nonce) {
                 let numbers = self.touch(at).numbers;
-                return Ok(self.told(numbers));
+                return Ok(self.issued(numbers));
             }
             self.sessions.remove(at);
         }
         let numbers = self.admit(client, Some(nonce))?.numbers;
-        Ok(self.told(numbers))
+        Ok(self.issued(numbers))
     }
 
-    pub fn begin(&mut self, request: &Numbers, now: u64) -> Result<Told, ErrorKind> {
+    pub fn begin(&mut self, request: &Numbers, now: u64) -> Result<ModelResponse, ErrorKind> {
         let Numbers { client, seq, ack, .. } = request;
         self.closed()?;
         if client.len() > 255 || *seq == 0 || *seq == u64::MAX || ack > seq {
@@ -129,13 +130,13 @@ impl Model {
         let window = u64::from(self.terms.window);
         let session = match self.find(client) {
             Some(at) => {
-                self.names(at, request.incarnation)?;
+                self.check_and_observe(at, request.incarnation)?;
                 self.touch(at)
             }
             None if request.incarnation == 0 && *seq == 1 => {
                 self.admit(client, None)?;
-                self.marked.get_or_insert(false);
-                self.sessions.last_mut().expect("the one")
+                self.tagged.get_or_insert(false);
+                self.sessions.last_mut().expect("a session was just added")
             }
             None => return Err(Expired),
         };
@@ -143,9 +144,9 @@ impl Model {
         let ack = if follows { (seq + 1).saturating_sub(window) } else { *ack };
         session.floor = session.floor.max(ack);
         session.replies = session.replies.split_off(&session.floor);
-        match session.look(*seq, window)? {
+        match session.lookup(*seq, window)? {
             Some(reply) if reply.digest != request.digest => Err(Conflict),
-            Some(reply) => reply.tell().map(Some),
+            Some(reply) => reply.response().map(Some),
             None => {
                 self.open = Some(request.clone());
                 Ok(None)
@@ -158,39 +159,44 @@ impl Model {
         request: &Numbers,
         status: i32,
         data: &[u8],
-    ) -> Result<Told, ErrorKind> {
+    ) -> Result<ModelResponse, ErrorKind> {
         let name = |of: &Numbers| (of.client.clone(), of.incarnation, of.seq);
         let open = self.open.take_if(|open| name(open) == name(request)).ok_or(Invalid)?;
         let at = self.find(&open.client).expect("an open entry's session");
-        let room = self.terms.max_bytes.saturating_sub(self.bytes());
+        let capacity = self.terms.max_bytes.saturating_sub(self.bytes());
         let session = &mut self.sessions[at];
         let fits = data.len() <= self.terms.max_response_len
             && data.len() <= self.terms.max_session_bytes.saturating_sub(session.bytes())
-            && (data.len() <= room || !self.terms.refuse_when_full);
-        let kept = fits.then(|| data.to_vec());
-        session.replies.insert(open.seq, Reply { status, data: kept, digest: open.digest });
+            && (data.len() <= capacity || !self.terms.refuse_when_full);
+        let cached = fits.then(|| data.to_vec());
+        session.replies.insert(open.seq, Reply { status, data: cached, digest: open.digest });
         while self.bytes() > self.terms.max_bytes {
             self.sessions.remove(0);
         }
         if fits { Ok(Some((status, data.to_vec()))) } else { Err(TooLarge) }
     }
 
-    pub fn peek(&self, client: &[u8], incarnation: u64, seq: u64) -> Result<Told, ErrorKind> {
+    pub fn peek(
+        &self,
+        client: &[u8],
+        incarnation: u64,
+        seq: u64,
+    ) -> Result<ModelResponse, ErrorKind> {
         let Some(found) = self.find(client) else {
-            // It would make its session.
+            // The request would create the session.
             return if (incarnation, seq) == (0, 1) { Ok(None) } else { Err(Expired) };
         };
         let session = &self.sessions[found];
-        self.is(session, incarnation)?;
-        match session.look(seq, self.terms.window.into()) {
-            Ok(Some(reply)) => reply.tell().map(Some),
+        self.check_incarnation(session, incarnation)?;
+        match session.lookup(seq, self.terms.window.into()) {
+            Ok(Some(reply)) => reply.response().map(Some),
             Ok(None) | Err(WindowFull) => Ok(None),
             Err(kind) => Err(kind),
         }
     }
 
-    /// As `peek`, with the payload.
-    pub fn peek_request(&self, request: &Numbers) -> Result<Told, ErrorKind> {
+    /// Like `peek`, but also compares the digest.
+    pub fn peek_request(&self, request: &Numbers) -> Result<ModelResponse, ErrorKind> {
         let known = self.peek(&request.client, request.incarnation, request.seq);
         let session = self.find(&request.client).map(|at| &self.sessions[at]);
         let reply = session.and_then(|session| session.replies.get(&request.seq));
@@ -211,7 +217,7 @@ impl Model {
         self.closed()?;
         self.advance(now);
         let at = self.find(client).ok_or(Expired)?;
-        self.names(at, incarnation)?;
+        self.check_and_observe(at, incarnation)?;
         self.touch(at);
         Ok(())
     }
@@ -233,7 +239,7 @@ impl Model {
             return Err(Malformed);
         }
         let at = self.find(client).ok_or(Expired)?;
-        self.names(at, incarnation)?;
+        self.check_and_observe(at, incarnation)?;
         self.sessions.remove(at);
         Ok(())
     }
@@ -254,7 +260,7 @@ impl Model {
         Ok(())
     }
 
-    /// Which session a request of this client belongs to.
+    /// Returns the registration count of the client's session.
     pub fn session_of(&self, client: &[u8]) -> Option<u64> {
         self.find(client).map(|at| self.sessions[at].numbers[0])
     }
@@ -281,7 +287,7 @@ impl Model {
     pub fn sessions(&self) -> impl Iterator<Item = SessionInfo<'_>> {
         self.sessions.iter().map(|session| SessionInfo {
             client: &session.client,
-            incarnation: self.told(session.numbers),
+            incarnation: self.issued(session.numbers),
             last_used_ms: session.last_used,
             floor: session.floor,
             replies: session.replies.len(),
@@ -289,31 +295,31 @@ impl Model {
         })
     }
 
-    /// What a client is told of these two.
-    fn told(&self, numbers: [u64; 2]) -> u64 {
-        numbers[usize::from(self.marked != Some(false))]
+    /// Selects the incarnation that is reported to the client.
+    fn issued(&self, numbers: [u64; 2]) -> u64 {
+        numbers[usize::from(self.tagged != Some(false))]
     }
 
-    fn is(&self, session: &Session, incarnation: u64) -> Result<(), ErrorKind> {
-        let [count, marked] = session.numbers;
-        if incarnation == marked
+    fn check_incarnation(&self, session: &Session, incarnation: u64) -> Result<(), ErrorKind> {
+        let [count, tagged] = session.numbers;
+        if incarnation == tagged
             || incarnation == count && count <= self.counted
             || incarnation == 0 && session.nonce.is_none()
         {
             return Ok(());
         }
-        // The tests have no million registrations.
+        // Tests make fewer than 2^24 registrations, so small numbers are always untagged.
         let earlier = if incarnation < 1 << 24 { incarnation } else { incarnation >> 24 };
         Err(if earlier < count { Fenced } else { Expired })
     }
 
-    /// An entry for this session tells which numbers the log has.
-    fn names(&mut self, at: usize, incarnation: u64) -> Result<(), ErrorKind> {
-        self.is(&self.sessions[at], incarnation)?;
-        if incarnation == self.sessions[at].numbers[1] && self.marked != Some(true) {
-            (self.marked, self.counted) = (Some(true), self.registrations);
+    /// Checks the incarnation of a log entry and updates the numbering scheme from it.
+    fn check_and_observe(&mut self, at: usize, incarnation: u64) -> Result<(), ErrorKind> {
+        self.check_incarnation(&self.sessions[at], incarnation)?;
+        if incarnation == self.sessions[at].numbers[1] && self.tagged != Some(true) {
+            (self.tagged, self.counted) = (Some(true), self.registrations);
         }
-        self.marked.get_or_insert(false);
+        self.tagged.get_or_insert(false);
         Ok(())
     }
 
@@ -334,7 +340,7 @@ impl Model {
     fn touch(&mut self, at: usize) -> &mut Session {
         let session = self.sessions.remove(at);
         self.sessions.push(session);
-        let session = self.sessions.last_mut().expect("the one");
+        let session = self.sessions.last_mut().expect("a session was just added");
         session.last_used = self.clock;
         session
     }
@@ -350,17 +356,17 @@ impl Model {
         self.sessions.push(Session {
             client: client.to_vec(),
             nonce: nonce.map(<[u8]>::to_vec),
-            numbers: [self.registrations, marked(self.registrations, client, nonce)],
+            numbers: [self.registrations, tagged(self.registrations, client, nonce)],
             last_used: self.clock,
             floor: 1,
             replies: BTreeMap::new(),
         });
-        Ok(self.sessions.last_mut().expect("the one"))
+        Ok(self.sessions.last_mut().expect("a session was just added"))
     }
 }
 
 impl Session {
-    fn look(&self, seq: u64, window: u64) -> Result<Option<&Reply>, ErrorKind> {
+    fn lookup(&self, seq: u64, window: u64) -> Result<Option<&Reply>, ErrorKind> {
         if seq < self.floor {
             Err(SeqStale)
         } else if let Some(reply) = self.replies.get(&seq) {
@@ -378,13 +384,13 @@ impl Session {
 }
 
 impl Reply {
-    fn tell(&self) -> Result<(i32, Vec<u8>), ErrorKind> {
+    fn response(&self) -> Result<(i32, Vec<u8>), ErrorKind> {
         self.data.clone().map(|data| (self.status, data)).ok_or(TooLarge)
     }
 }
 
-/// Depends on who registers, and with what. All versions have to agree.
-fn marked(count: u64, client: &[u8], nonce: Option<&[u8]>) -> u64 {
+/// Computes a tagged incarnation. All versions must agree on this function.
+fn tagged(count: u64, client: &[u8], nonce: Option<&[u8]>) -> u64 {
     let Some(nonce) = nonce else { return count << 24 };
     let mut hash = SipHasher24::new();
     for part in [&count.to_le_bytes(), client, nonce] {

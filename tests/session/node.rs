@@ -1,8 +1,8 @@
-//! One entry point on a leader: what is known is answered, what is in flight is joined, what is new is
-//! proposed.
+//! `Node` on a leader: cached requests are replayed, requests in flight are joined, and new
+//! requests are proposed.
 //!
-//! The log is a channel here: a test that has received a proposal knows that its caller waits, and
-//! applies it when it sees fit.
+//! A channel stands in for the log. Once a test has received a proposal, it knows that the caller
+//! is waiting and can choose when to apply the entry.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -20,15 +20,15 @@ use onceflight::{Error, ErrorKind, Response, SessionTable};
 use crate::rows::Rows;
 use crate::support::{A, Calls, kind, table, with};
 
-/// Longer than anything here takes. Who waits this long has hung.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Long enough that only a hang can reach it.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Of an implicit client: a test needn't register.
+/// Returns an implicit request, so that tests do not need to register.
 fn request(seq: u64) -> SessionRequest<'static> {
     SessionRequest::implicit(A, seq)
 }
 
-/// Applies an entry, and answers how often it was executed.
+/// Applies an entry and returns whether it was executed.
 fn apply(node: &Node, request: &SessionRequest<'_>, data: &str) -> Result<bool, ErrorKind> {
     let applied = node.apply(request, 0, || (0, data));
     applied.map(|it| !it.replayed).map_err(|error| error.kind())
@@ -38,8 +38,8 @@ fn log() -> (Sender<u64>, Receiver<u64>) {
     channel()
 }
 
-/// Hands a request to the log, by its number.
-fn to(
+/// Returns a `propose` callback that sends the request's sequence number to the log.
+fn propose_to(
     log: &Sender<u64>,
     request: &SessionRequest<'_>,
 ) -> impl FnOnce() -> Result<(), Error> + use<> {
@@ -50,82 +50,85 @@ fn to(
     }
 }
 
-/// The next proposal: whoever made it waits for it to be applied.
+/// Receives the next proposal. Its proposer is then waiting for it to be applied.
 fn proposed(entries: &Receiver<u64>) -> u64 {
-    entries.recv_timeout(2 * PATIENCE).expect("a proposal")
+    entries.recv_timeout(2 * TIMEOUT).expect("a proposal")
 }
 
 fn never() -> Result<(), Error> {
     panic!("this needs no log")
 }
 
-fn answer(waiter: ScopedJoinHandle<'_, Result<Response, Error>>) -> Result<Vec<u8>, ErrorKind> {
-    let answer = waiter.join().expect("no panic");
-    answer.map(|response| response.data().to_vec()).map_err(|error| error.kind())
+fn join_result(
+    waiter: ScopedJoinHandle<'_, Result<Response, Error>>,
+) -> Result<Vec<u8>, ErrorKind> {
+    let result = waiter.join().expect("no panic");
+    result.map(|response| response.data().to_vec()).map_err(|error| error.kind())
 }
 
 #[test]
-fn what_is_new_is_proposed_and_answered_once_it_is_applied() {
+fn new_request_is_proposed_and_completes_when_applied() {
     let (node, (log, entries)) = (Node::new(table()), log());
     scope(|scope| {
-        let caller = scope.spawn(|| node.submit(&request(1), PATIENCE, to(&log, &request(1))));
+        let caller =
+            scope.spawn(|| node.submit(&request(1), TIMEOUT, propose_to(&log, &request(1))));
         assert_eq!(1, proposed(&entries));
         assert_eq!(Ok(true), apply(&node, &request(1), "one"));
-        assert_eq!(Ok(b"one".to_vec()), answer(caller));
+        assert_eq!(Ok(b"one".to_vec()), join_result(caller));
     });
-    // Again: from the table, and whoever applies it again executes nothing.
-    assert_eq!(b"one", node.submit(&request(1), PATIENCE, never).unwrap().data());
+    // A retry is served from the table, and a duplicate entry is not executed.
+    assert_eq!(b"one", node.submit(&request(1), TIMEOUT, never).unwrap().data());
     assert_eq!(Ok(false), apply(&node, &request(1), "twice"));
 }
 
-/// What can't change any more, whatever of the log isn't applied yet.
+/// No unapplied entry can change these results.
 #[test]
-fn what_is_certain_needs_no_log() {
+fn final_results_bypass_log() {
     let mut table = with(|builder| builder.max_response_len(4));
     let old = table.register(A, "n", 0).unwrap();
-    let life = table.register(A, "m", 0).unwrap();
-    let request = |seq| SessionRequest::new(A, life, seq);
+    let incarnation = table.register(A, "m", 0).unwrap();
+    let request = |seq| SessionRequest::new(A, incarnation, seq);
     table.lead(&request(1), b"one");
     table.lead(&request(2).ack(2), b"two");
-    let _leads = table.ask(&request(3)).unwrap();
+    let _leads = table.begin_now(&request(3)).unwrap();
     table.record(&request(3), 0, b"three").unwrap_err();
     let node = Node::new(table);
-    let refused = |request: &SessionRequest<'_>| kind(node.submit(request, PATIENCE, never));
-    assert_eq!(SeqStale, refused(&request(1)));
-    assert_eq!(Conflict, refused(&request(2).digest([1; 16])));
-    assert_eq!(TooLarge, refused(&request(3)));
-    assert_eq!(Fenced, refused(&SessionRequest::new(A, old, 1)));
-    assert_eq!(Malformed, refused(&request(0)));
-    assert_eq!(Malformed, refused(&request(4).ack(5)));
-    assert_eq!(Malformed, refused(&SessionRequest::new(&[0; 256], 1, 1)));
-    assert_eq!(b"two", node.submit(&request(2), PATIENCE, never).unwrap().data());
+    let rejected = |request: &SessionRequest<'_>| kind(node.submit(request, TIMEOUT, never));
+    assert_eq!(SeqStale, rejected(&request(1)));
+    assert_eq!(Conflict, rejected(&request(2).digest([1; 16])));
+    assert_eq!(TooLarge, rejected(&request(3)));
+    assert_eq!(Fenced, rejected(&SessionRequest::new(A, old, 1)));
+    assert_eq!(Malformed, rejected(&request(0)));
+    assert_eq!(Malformed, rejected(&request(4).ack(5)));
+    assert_eq!(Malformed, rejected(&SessionRequest::new(&[0; 256], 1, 1)));
+    assert_eq!(b"two", node.submit(&request(2), TIMEOUT, never).unwrap().data());
     let long = [0; 256];
-    assert_eq!(TooLarge, kind(node.submit_registration(&long, b"", PATIENCE, never)));
-    assert_eq!(TooLarge, kind(node.submit_registration(A, &long, PATIENCE, never)));
+    assert_eq!(TooLarge, kind(node.submit_registration(&long, b"", TIMEOUT, never)));
+    assert_eq!(TooLarge, kind(node.submit_registration(A, &long, TIMEOUT, never)));
 }
 
-/// A session, or an ack, may be in the log and not applied yet: only the log can tell.
+/// An unapplied entry may create the session or move the window, so only the log can decide.
 #[test]
-fn what_is_not_certain_is_proposed_and_refused_by_the_log() {
+fn uncertain_rejections_go_through_log() {
     let mut table = table();
-    let life = table.life(A);
+    let incarnation = table.open_session(A);
     let (node, (log, entries)) = (Node::new(table), log());
-    let refused = [
-        (SessionRequest::new(A, life, 5), WindowFull),
-        (SessionRequest::new(A, life + 1, 6), Expired),
+    let rejected = [
+        (SessionRequest::new(A, incarnation, 5), WindowFull),
+        (SessionRequest::new(A, incarnation + 1, 6), Expired),
         (SessionRequest::new(b"nobody", 1, 7), Expired),
     ];
-    for (request, refusal) in refused {
+    for (request, rejection) in rejected {
         scope(|scope| {
-            let caller = scope.spawn(|| node.submit(&request, PATIENCE, to(&log, &request)));
+            let caller = scope.spawn(|| node.submit(&request, TIMEOUT, propose_to(&log, &request)));
             assert_eq!(request.seq(), proposed(&entries));
-            assert_eq!(Err(refusal), apply(&node, &request, "executed"));
-            assert_eq!(Err(refusal), answer(caller));
+            assert_eq!(Err(rejection), apply(&node, &request, "executed"));
+            assert_eq!(Err(rejection), join_result(caller));
         });
     }
 }
 
-/// However many ask, and whenever: there is one proposal, and all have its outcome.
+/// Concurrent duplicates cause one proposal and all share its outcome.
 #[test]
 fn duplicates_in_flight_join() {
     const CALLERS: usize = 8;
@@ -138,9 +141,9 @@ fn duplicates_in_flight_join() {
                 .map(|_| {
                     scope.spawn(|| {
                         together.wait();
-                        node.submit(&request, PATIENCE, || {
+                        node.submit(&request, TIMEOUT, || {
                             proposals.fetch_add(1, Relaxed);
-                            to(&log, &request)()
+                            propose_to(&log, &request)()
                         })
                     })
                 })
@@ -150,81 +153,82 @@ fn duplicates_in_flight_join() {
             let data = seq.to_string();
             assert_eq!(Ok(true), apply(&node, &request, &data));
             for caller in callers {
-                assert_eq!(Ok(data.clone().into_bytes()), answer(caller));
+                assert_eq!(Ok(data.clone().into_bytes()), join_result(caller));
             }
         });
         assert_eq!(1, proposals.into_inner());
     }
 }
 
-/// The response is one: nobody gets a copy.
 #[test]
-fn joined_callers_share_the_response() {
+fn joined_callers_share_one_allocation() {
     let (node, (log, entries)) = (Node::new(table()), log());
     let shared = scope(|scope| {
-        let callers = [(); 4]
-            .map(|()| scope.spawn(|| node.submit(&request(1), PATIENCE, to(&log, &request(1)))));
+        let callers = [(); 4].map(|()| {
+            scope.spawn(|| node.submit(&request(1), TIMEOUT, propose_to(&log, &request(1))))
+        });
         proposed(&entries);
         apply(&node, &request(1), "one").unwrap();
         callers.map(|caller| caller.join().unwrap().unwrap())
     });
-    let places = shared.each_ref().map(|response| response.data().as_ptr());
-    assert_eq!([places[0]; 4], places);
+    let addresses = shared.each_ref().map(|response| response.data().as_ptr());
+    assert_eq!([addresses[0]; 4], addresses);
 }
 
-/// Whoever waits is told that it isn't known; the entry may be in the log that survives.
+/// Waiting callers get `Unknown`, because the entry may be in the surviving log.
 #[test]
-fn stepping_down_tells_all_who_wait() {
+fn step_down_fails_waiting_callers() {
     let mut joined = 0;
-    // Until some have been seen to join; each round is checked.
+    // Repeat until enough callers have joined in time. Every round is checked.
     for _ in 0..10_000 {
         let (node, (log, entries)) = (Node::new(table()), log());
         let together = Barrier::new(4);
         scope(|scope| {
-            let leader = scope.spawn(|| node.submit(&request(1), PATIENCE, to(&log, &request(1))));
+            let leader =
+                scope.spawn(|| node.submit(&request(1), TIMEOUT, propose_to(&log, &request(1))));
             proposed(&entries);
             let others = [(); 3].map(|()| {
                 scope.spawn(|| {
                     together.wait();
-                    // One that comes too late to join proposes, which a node that doesn't lead refuses.
-                    node.submit(&request(1), PATIENCE, || Err(Error::from(ErrorKind::Closed)))
+                    // A caller that arrives too late to join proposes the entry, and the former
+                    // leader rejects it.
+                    node.submit(&request(1), TIMEOUT, || Err(Error::from(ErrorKind::Closed)))
                 })
             });
             together.wait();
             node.step_down();
-            assert_eq!(Err(Unknown), answer(leader));
+            assert_eq!(Err(Unknown), join_result(leader));
             for other in others {
-                match answer(other) {
+                match join_result(other) {
                     Err(Unknown) => joined += 1,
                     late => assert_eq!(Err(ErrorKind::Closed), late),
                 }
             }
         });
-        // Applied after all: the next try is answered by the table.
+        // If the entry is applied after all, a retry is served from the table.
         assert_eq!(Ok(true), apply(&node, &request(1), "one"));
-        assert_eq!(b"one", node.submit(&request(1), PATIENCE, never).unwrap().data());
+        assert_eq!(b"one", node.submit(&request(1), TIMEOUT, never).unwrap().data());
         if joined > 20 {
             return;
         }
     }
-    panic!("nobody ever joined");
+    panic!("no caller joined a flight");
 }
 
-/// Every request and every registration that waits, not one.
 #[test]
-fn stepping_down_is_for_all_keys() {
+fn step_down_fails_all_requests_and_registrations() {
     let (node, (log, entries)) = (Node::new(table()), log());
     scope(|scope| {
         let requests: [_; 3] = [1, 2, 3].map(|seq| {
             let (node, log) = (&node, &log);
-            scope.spawn(move || node.submit(&request(seq), PATIENCE, to(log, &request(seq))))
+            scope.spawn(move || node.submit(&request(seq), TIMEOUT, propose_to(log, &request(seq))))
         });
-        let registration =
-            scope.spawn(|| node.submit_registration(b"b", b"n", PATIENCE, to(&log, &request(9))));
+        let registration = scope
+            .spawn(|| node.submit_registration(b"b", b"n", TIMEOUT, propose_to(&log, &request(9))));
         (0..4).for_each(|_| _ = proposed(&entries));
         node.step_down();
         for request in requests {
-            assert_eq!(Err(Unknown), answer(request));
+            assert_eq!(Err(Unknown), join_result(request));
         }
         assert_eq!(Unknown, kind(registration.join().unwrap()));
     });
@@ -232,104 +236,107 @@ fn stepping_down_is_for_all_keys() {
 }
 
 #[test]
-fn a_proposal_that_fails_is_made_by_the_next() {
+fn next_caller_proposes_after_failed_proposal() {
     for _ in 0..50 {
         let (node, (log, entries)) = (Node::new(table()), log());
         let proposing = Barrier::new(2);
         scope(|scope| {
             let first = scope.spawn(|| {
-                node.submit(&request(1), PATIENCE, || {
+                node.submit(&request(1), TIMEOUT, || {
                     proposing.wait();
                     Err(Error::from(ErrorKind::Closed))
                 })
             });
             let second = scope.spawn(|| {
                 proposing.wait();
-                node.submit(&request(1), PATIENCE, to(&log, &request(1)))
+                node.submit(&request(1), TIMEOUT, propose_to(&log, &request(1)))
             });
-            assert_eq!(Err(ErrorKind::Closed), answer(first));
+            assert_eq!(Err(ErrorKind::Closed), join_result(first));
             assert_eq!(1, proposed(&entries));
             apply(&node, &request(1), "one").unwrap();
-            assert_eq!(Ok(b"one".to_vec()), answer(second));
+            assert_eq!(Ok(b"one".to_vec()), join_result(second));
         });
     }
 }
 
 #[test]
-fn a_proposal_that_panics_is_made_by_the_next() {
+fn next_caller_proposes_after_panicking_proposal() {
     let (node, (log, entries)) = (Node::new(table()), log());
     let panics =
-        || node.submit(&request(1), PATIENCE, || -> Result<(), Error> { panic!("in the log") });
+        || node.submit(&request(1), TIMEOUT, || -> Result<(), Error> { panic!("in the log") });
     catch_unwind(AssertUnwindSafe(panics)).unwrap_err();
     scope(|scope| {
-        let next = scope.spawn(|| node.submit(&request(1), PATIENCE, to(&log, &request(1))));
+        let next = scope.spawn(|| node.submit(&request(1), TIMEOUT, propose_to(&log, &request(1))));
         proposed(&entries);
         apply(&node, &request(1), "one").unwrap();
-        assert_eq!(Ok(b"one".to_vec()), answer(next));
+        assert_eq!(Ok(b"one".to_vec()), join_result(next));
     });
 }
 
 #[test]
-fn who_waits_for_an_entry_that_panics_is_told_that_nothing_is_known() {
+fn panicking_entry_fails_waiters_with_unknown() {
     let (node, (log, entries)) = (Node::new(table()), log());
     scope(|scope| {
-        let caller = scope.spawn(|| node.submit(&request(1), PATIENCE, to(&log, &request(1))));
+        let caller =
+            scope.spawn(|| node.submit(&request(1), TIMEOUT, propose_to(&log, &request(1))));
         proposed(&entries);
         let panics = || node.apply(&request(1), 0, || -> (i32, &str) { panic!("half changed") });
         catch_unwind(AssertUnwindSafe(panics)).unwrap_err();
-        assert_eq!(Err(Unknown), answer(caller));
+        assert_eq!(Err(Unknown), join_result(caller));
     });
 }
 
-/// The entry may be lost: the next in line hands it to the log again, and the table sees to it that it
-/// isn't executed twice.
+/// The first entry may have been lost, so the next caller proposes it again. The table prevents a
+/// second execution.
 #[test]
-fn when_the_proposers_time_is_up_the_next_proposes() {
+fn next_caller_proposes_after_timeout() {
     let (node, (log, entries)) = (Node::new(table()), log());
     let soon = Duration::from_millis(50);
     scope(|scope| {
-        let first = scope.spawn(|| node.submit(&request(1), soon, to(&log, &request(1))));
+        let first = scope.spawn(|| node.submit(&request(1), soon, propose_to(&log, &request(1))));
         proposed(&entries);
-        let second = scope.spawn(|| node.submit(&request(1), PATIENCE, to(&log, &request(1))));
-        assert_eq!(Err(Timeout), answer(first));
+        let second =
+            scope.spawn(|| node.submit(&request(1), TIMEOUT, propose_to(&log, &request(1))));
+        assert_eq!(Err(Timeout), join_result(first));
         proposed(&entries);
-        // Both were logged.
+        // Both proposals reached the log.
         assert_eq!([Ok(true), Ok(false)], [(); 2].map(|()| apply(&node, &request(1), "one")));
-        assert_eq!(Ok(b"one".to_vec()), answer(second));
+        assert_eq!(Ok(b"one".to_vec()), join_result(second));
     });
 }
 
-/// Who joins has a time of its own, and disturbs nobody by leaving.
+/// A follower has its own timeout, and leaving does not affect the flight.
 #[test]
-fn one_that_joined_leaves_when_its_time_is_up() {
+fn follower_times_out_independently() {
     let (node, (log, entries)) = (Node::new(table()), log());
     scope(|scope| {
-        let leader = scope.spawn(|| node.submit(&request(1), PATIENCE, to(&log, &request(1))));
+        let leader =
+            scope.spawn(|| node.submit(&request(1), TIMEOUT, propose_to(&log, &request(1))));
         proposed(&entries);
         for timeout in [Duration::ZERO, Duration::from_millis(5)] {
             assert_eq!(Timeout, kind(node.submit(&request(1), timeout, never)));
         }
         apply(&node, &request(1), "one").unwrap();
-        assert_eq!(Ok(b"one".to_vec()), answer(leader));
+        assert_eq!(Ok(b"one".to_vec()), join_result(leader));
     });
 }
 
-/// For ever is a time too.
 #[test]
-fn a_caller_may_wait_for_ever() {
+fn max_timeout_does_not_overflow() {
     let (node, (log, entries)) = (Node::new(table()), log());
     scope(|scope| {
-        let caller = scope.spawn(|| node.submit(&request(1), Duration::MAX, to(&log, &request(1))));
+        let caller =
+            scope.spawn(|| node.submit(&request(1), Duration::MAX, propose_to(&log, &request(1))));
         proposed(&entries);
         apply(&node, &request(1), "one").unwrap();
-        assert_eq!(Ok(b"one".to_vec()), answer(caller));
+        assert_eq!(Ok(b"one".to_vec()), join_result(caller));
     });
 }
 
-/// The entry of an earlier leader may be applied at any moment around a submit: one is enough, whenever
-/// it comes, though the caller's own is never applied.
+/// A previous leader's entry may be applied at any point during `submit`. It must complete the call
+/// even though the caller's own proposal is never applied.
 #[test]
-fn one_apply_is_enough_whenever_it_comes() {
+fn concurrent_apply_always_completes_submit() {
     let (mut late, mut early) = (0, 0);
     for seq in 1..=500 {
         let node = Node::new(table());
@@ -339,12 +346,12 @@ fn one_apply_is_enough_whenever_it_comes() {
         scope(|scope| {
             scope.spawn(|| {
                 together.wait();
-                // Not always at once, so that it comes here and there.
+                // Vary the delay to cover different interleavings.
                 (0..seq % 50 * 20).for_each(|_| std::hint::spin_loop());
                 assert_eq!(Ok(true), apply(&node, &request, "one"));
             });
             together.wait();
-            let response = node.submit(&request, PATIENCE, || -> Result<(), Error> {
+            let response = node.submit(&request, TIMEOUT, || -> Result<(), Error> {
                 proposed = true;
                 Ok(())
             });
@@ -356,23 +363,24 @@ fn one_apply_is_enough_whenever_it_comes() {
 }
 
 #[test]
-fn another_payload_in_flight_is_a_conflict() {
+fn different_payload_in_flight_conflicts() {
     let (node, (log, entries)) = (Node::new(table()), log());
     let (mine, others) = (request(1).digest([1; 16]), request(1).digest([2; 16]));
     scope(|scope| {
-        let leader = scope.spawn(|| node.submit(&mine, PATIENCE, to(&log, &mine)));
+        let leader = scope.spawn(|| node.submit(&mine, TIMEOUT, propose_to(&log, &mine)));
         proposed(&entries);
-        assert_eq!(Conflict, kind(node.submit(&others, PATIENCE, never)));
-        assert_eq!(Conflict, kind(node.submit(&request(1), PATIENCE, never)));
+        assert_eq!(Conflict, kind(node.submit(&others, TIMEOUT, never)));
+        assert_eq!(Conflict, kind(node.submit(&request(1), TIMEOUT, never)));
         apply(&node, &mine, "mine").unwrap();
-        assert_eq!(Ok(b"mine".to_vec()), answer(leader));
+        assert_eq!(Ok(b"mine".to_vec()), join_result(leader));
     });
-    assert_eq!(Conflict, kind(node.submit(&others, PATIENCE, never)));
+    assert_eq!(Conflict, kind(node.submit(&others, TIMEOUT, never)));
 }
 
-/// An earlier leader had logged another payload under the same number: its response is nobody's here.
+/// A previous leader logged a different payload under the same sequence number. Its response must
+/// not reach this caller.
 #[test]
-fn an_entry_with_another_payload_does_not_answer() {
+fn entry_with_different_payload_does_not_complete_caller() {
     for (mine, others) in [
         (request(1).digest([1; 16]), request(1).digest([2; 16])),
         (request(1), request(1).digest([0; 16])),
@@ -380,55 +388,58 @@ fn an_entry_with_another_payload_does_not_answer() {
     ] {
         let (node, (log, entries)) = (Node::new(table()), log());
         scope(|scope| {
-            let caller = scope.spawn(|| node.submit(&mine, PATIENCE, to(&log, &mine)));
+            let caller = scope.spawn(|| node.submit(&mine, TIMEOUT, propose_to(&log, &mine)));
             proposed(&entries);
             assert_eq!(Ok(true), apply(&node, &others, "the other's"));
             assert_eq!(Err(Conflict), apply(&node, &mine, "mine"));
-            assert_eq!(Err(Conflict), answer(caller));
+            assert_eq!(Err(Conflict), join_result(caller));
         });
     }
 }
 
-/// An earlier leader had logged the same request with an older ack, which the window is too narrow for: that
-/// it wasn't executed then doesn't say that it isn't now.
+/// A previous leader logged the same request with an older ack, which puts it beyond the window.
+/// That rejection must not reach this caller, whose entry is executed.
 #[test]
-fn an_entry_with_another_ack_does_not_answer() {
+fn entry_with_different_ack_does_not_complete_caller() {
     let sessions = SessionTable::builder().window(1).build().unwrap();
     let (node, (log, entries)) = (Node::new(sessions), log());
-    let life = node.apply_registration(A, b"n", 0).unwrap();
-    let (older, mine) =
-        (SessionRequest::new(A, life, 2).ack(1), SessionRequest::new(A, life, 2).ack(2));
+    let incarnation = node.apply_registration(A, b"n", 0).unwrap();
+    let (older, mine) = (
+        SessionRequest::new(A, incarnation, 2).ack(1),
+        SessionRequest::new(A, incarnation, 2).ack(2),
+    );
     scope(|scope| {
-        let caller = scope.spawn(|| node.submit(&mine, PATIENCE, to(&log, &mine)));
+        let caller = scope.spawn(|| node.submit(&mine, TIMEOUT, propose_to(&log, &mine)));
         proposed(&entries);
         assert_eq!(Err(WindowFull), apply(&node, &older, "never"));
         assert_eq!(Ok(true), apply(&node, &mine, "mine"));
-        assert_eq!(Ok(b"mine".to_vec()), answer(caller));
+        assert_eq!(Ok(b"mine".to_vec()), join_result(caller));
     });
 }
 
-/// Without a digest, a name that ends with another's numbers isn't that one's request with a digest.
+/// A client name can end in bytes that imitate another request's numbers. The entry keys must still
+/// differ.
 #[test]
-fn an_entry_of_a_name_that_ends_with_numbers_does_not_answer() {
+fn name_ending_in_numbers_does_not_collide() {
     let mut name = A.to_vec();
     name.extend(0_u64.to_le_bytes()); // the incarnation of A's request
     name.extend(1_u64.to_le_bytes()); // its number
-    let others = SessionRequest::implicit(&name, 1); // and its ack; then the number and the ack of this
+    let others = SessionRequest::implicit(&name, 1); // its ack, then this request's numbers
     let digest: [u8; 16] = std::array::from_fn(|at| u8::from(at == 0));
     let mine = SessionRequest::implicit(A, 1).digest(digest);
     let (node, (log, entries)) = (Node::new(table()), log());
     scope(|scope| {
-        let caller = scope.spawn(|| node.submit(&mine, PATIENCE, to(&log, &mine)));
+        let caller = scope.spawn(|| node.submit(&mine, TIMEOUT, propose_to(&log, &mine)));
         proposed(&entries);
         assert_eq!(Ok(true), apply(&node, &others, "the other's"));
         assert_eq!(Ok(true), apply(&node, &mine, "mine"));
-        assert_eq!(Ok(b"mine".to_vec()), answer(caller));
+        assert_eq!(Ok(b"mine".to_vec()), join_result(caller));
     });
 }
 
-/// Names and numbers that look alike when they are strung together.
+/// These names and numbers would collide if they were concatenated naively.
 #[test]
-fn one_requests_entry_does_not_answer_another() {
+fn similar_requests_do_not_collide() {
     let (node, (log, entries)) = (Node::new(table()), log());
     let request = request(1);
     let others = [
@@ -439,7 +450,7 @@ fn one_requests_entry_does_not_answer_another() {
         SessionRequest::new(b"a", 1, 1),
     ];
     scope(|scope| {
-        let caller = scope.spawn(|| node.submit(&request, PATIENCE, to(&log, &request)));
+        let caller = scope.spawn(|| node.submit(&request, TIMEOUT, propose_to(&log, &request)));
         proposed(&entries);
         for other in others {
             let _ = apply(&node, &other, "the other's");
@@ -447,34 +458,34 @@ fn one_requests_entry_does_not_answer_another() {
         node.apply_registration(A, b"n", 0).unwrap();
         node.unregister(A).unwrap();
         assert_eq!(Ok(true), apply(&node, &request, "mine"));
-        assert_eq!(Ok(b"mine".to_vec()), answer(caller));
+        assert_eq!(Ok(b"mine".to_vec()), join_result(caller));
     });
 }
 
 #[test]
-fn registrations_are_proposed_joined_and_told_alike() {
+fn registrations_go_through_log() {
     let (node, (log, entries)) = (Node::new(table()), log());
     let entry = request(1);
-    let lives = scope(|scope| {
+    let incarnations = scope(|scope| {
         let register =
-            |nonce| node.submit_registration(A, nonce, PATIENCE, to(&log, &entry)).unwrap();
+            |nonce| node.submit_registration(A, nonce, TIMEOUT, propose_to(&log, &entry)).unwrap();
         let first = scope.spawn(move || register(b"n"));
         proposed(&entries);
-        // Another client, another nonce, strung together alike: not its entry.
+        // This client name and nonce concatenate to the same bytes but are a different entry.
         node.apply_registration(b"an", b"", 0).unwrap();
-        let life = node.apply_registration(A, b"n", 0).unwrap();
-        assert_eq!(life, first.join().unwrap());
-        // Its answer was lost: it asks again, and the log says the same.
+        let incarnation = node.apply_registration(A, b"n", 0).unwrap();
+        assert_eq!(incarnation, first.join().unwrap());
+        // A retry after a lost response gets the same incarnation.
         let again = scope.spawn(move || register(b"n"));
         proposed(&entries);
         node.apply_registration(A, b"n", 0).unwrap();
-        (life, again.join().unwrap())
+        (incarnation, again.join().unwrap())
     });
-    assert_eq!(lives.0, lives.1);
+    assert_eq!(incarnations.0, incarnations.1);
 }
 
 #[test]
-fn errors_of_the_log_are_the_callers_own_type() {
+fn propose_errors_keep_caller_type() {
     #[derive(Debug, PartialEq)]
     enum Mine {
         NotLeading(&'static str),
@@ -486,23 +497,23 @@ fn errors_of_the_log_are_the_callers_own_type() {
         }
     }
     let node = Node::new(table());
-    let refused = node.submit(&request(1), PATIENCE, || Err(Mine::NotLeading("ask n2")));
-    assert_eq!(Err(Mine::NotLeading("ask n2")), refused.map(drop));
-    let refused = node.submit(&request(1), Duration::ZERO, || Ok::<(), Mine>(()));
-    assert_eq!(Err(Mine::Sessions(Timeout)), refused.map(drop));
+    let rejected = node.submit(&request(1), TIMEOUT, || Err(Mine::NotLeading("ask n2")));
+    assert_eq!(Err(Mine::NotLeading("ask n2")), rejected.map(drop));
+    let rejected = node.submit(&request(1), Duration::ZERO, || Ok::<(), Mine>(()));
+    assert_eq!(Err(Mine::Sessions(Timeout)), rejected.map(drop));
 }
 
-/// Nodes of the others: nobody waits there, and the tables are the same.
+/// A follower has no waiting callers and behaves like a plain table.
 #[test]
-fn a_node_that_does_not_lead_applies_the_same() {
+fn follower_matches_plain_table() {
     let node = Node::new(table());
     let mut alone = table();
-    let life = alone.register("c", "n", 1).unwrap();
-    assert_eq!(Ok(life), node.apply_registration(b"c", b"n", 1));
+    let incarnation = alone.register("c", "n", 1).unwrap();
+    assert_eq!(Ok(incarnation), node.apply_registration(b"c", b"n", 1));
     apply(&node, &request(1), "one").unwrap();
     alone.apply(&request(1), 0, || (0, "one")).unwrap();
-    assert_eq!(Ok(()), node.keep_alive(b"c", life, 5));
-    alone.keep_alive("c", life, 5).unwrap();
+    assert_eq!(Ok(()), node.keep_alive(b"c", incarnation, 5));
+    alone.keep_alive("c", incarnation, 5).unwrap();
     assert_eq!(alone.expire(7), node.expire(7));
     assert_eq!(alone.bytes(), node.freeze().unwrap().to_bytes());
     assert_eq!(2, node.len());
@@ -511,80 +522,82 @@ fn a_node_that_does_not_lead_applies_the_same() {
     assert!(!node.is_empty());
 }
 
-/// A snapshot of the leader's in place of what a node has.
 #[test]
-fn an_installed_table_answers() {
+fn installed_table_serves_replays() {
     let (mut other, node) = (table(), Arc::new(Node::new(table())));
     other.lead(&request(1), b"of the leader's");
     assert!(node.install(SessionTable::restore(&other.bytes()).unwrap()).is_empty());
-    let response = node.submit(&request(1), PATIENCE, never).unwrap();
+    let response = node.submit(&request(1), TIMEOUT, never).unwrap();
     assert_eq!(b"of the leader's", response.data());
 }
 
-/// Clients that don't register use their numbers again after their sessions have ended, perhaps in entries that this
-/// node hasn't applied yet. Its table has the replies of the earlier session then.
+/// Clients that do not register reuse sequence numbers after their sessions end. If that happened
+/// in entries that this node has not applied yet, its table still holds the old session's replies.
 #[test]
-fn a_leader_that_is_behind_answers_no_client_from_an_earlier_session() {
-    for (request, life) in [(request(1), None), (SessionRequest::sequential(A, 1), Some("n"))] {
+fn lagging_leader_does_not_replay_from_old_session() {
+    for (request, incarnation) in
+        [(request(1), None), (SessionRequest::sequential(A, 1), Some("n"))]
+    {
         let mut table = table();
-        if let Some(nonce) = life {
+        if let Some(nonce) = incarnation {
             table.register(A, nonce, 0).unwrap();
         }
         table.lead(&request, b"earlier");
         let (node, (log, entries)) = (Node::new(table), log());
         node.catching_up();
         scope(|scope| {
-            let caller = scope.spawn(|| node.submit(&request, PATIENCE, to(&log, &request)));
+            let caller = scope.spawn(|| node.submit(&request, TIMEOUT, propose_to(&log, &request)));
             assert_eq!(1, proposed(&entries));
-            // The log of the earlier leaders: a copy of the request, and the end of the session.
+            // The previous leaders' entries: a duplicate of the request, then the end of the
+            // session.
             assert_eq!(Ok(false), apply(&node, &request, "twice"));
             node.unregister(A).unwrap();
             node.caught_up();
             assert_eq!(Ok(true), apply(&node, &request, "now"));
-            assert_eq!(Ok(b"now".to_vec()), answer(caller));
+            assert_eq!(Ok(b"now".to_vec()), join_result(caller));
         });
-        assert_eq!(b"now", node.submit(&request, PATIENCE, never).unwrap().data());
-        // Not leading, it doesn't know what other leaders have logged.
+        assert_eq!(b"now", node.submit(&request, TIMEOUT, never).unwrap().data());
+        // After stepping down, the node cannot know which entries other leaders have logged.
         node.step_down();
-        let refused = node.submit(&request, PATIENCE, || Err(Error::from(ErrorKind::Closed)));
-        assert_eq!(ErrorKind::Closed, kind(refused));
+        let rejected = node.submit(&request, TIMEOUT, || Err(Error::from(ErrorKind::Closed)));
+        assert_eq!(ErrorKind::Closed, kind(rejected));
     }
 }
 
-/// The numbers of an incarnation are used once.
+/// An incarnation never reuses a sequence number, so its cached replies are always valid.
 #[test]
-fn a_leader_that_is_behind_answers_clients_that_register() {
+fn lagging_leader_replays_for_registered_clients() {
     let mut table = table();
     let earlier = table.register(A, "1", 0).unwrap();
-    let life = table.register(A, "2", 0).unwrap();
-    table.lead(&SessionRequest::new(A, life, 1), b"one");
+    let incarnation = table.register(A, "2", 0).unwrap();
+    table.lead(&SessionRequest::new(A, incarnation, 1), b"one");
     let node = Node::new(table);
     node.catching_up();
-    let known = node.submit(&SessionRequest::new(A, life, 1), PATIENCE, never).unwrap();
+    let known = node.submit(&SessionRequest::new(A, incarnation, 1), TIMEOUT, never).unwrap();
     assert_eq!(b"one", known.data());
     let fenced = SessionRequest::new(A, earlier, 1);
-    assert_eq!(Fenced, kind(node.submit(&fenced, PATIENCE, never)));
+    assert_eq!(Fenced, kind(node.submit(&fenced, TIMEOUT, never)));
 }
 
-/// The thread that applies the log never pauses: one entry follows the other.
+/// `freeze` must make progress even if entries are applied back to back.
 #[test]
-fn a_snapshot_waits_for_the_end_of_an_entry() {
+fn freeze_waits_for_current_entry() {
     let node = Node::new(table());
-    let (executing, goes_on) = (Barrier::new(2), Barrier::new(2));
+    let (executing, resume) = (Barrier::new(2), Barrier::new(2));
     scope(|scope| {
         scope.spawn(|| {
             let applied = node.apply(&request(1), 0, || {
-                // Its own thread would wait for itself.
+                // Freezing from the executing thread would deadlock, so it is an error.
                 assert_eq!(ErrorKind::Invalid, kind(node.freeze()));
                 executing.wait();
-                goes_on.wait();
+                resume.wait();
                 (0, "one")
             });
             applied.unwrap();
         });
         executing.wait();
         let frozen = scope.spawn(|| node.freeze().unwrap().to_bytes());
-        goes_on.wait();
+        resume.wait();
         let restored = SessionTable::restore(&frozen.join().unwrap()).unwrap();
         assert_eq!(b"one", restored.peek(A, 0, 1).unwrap().unwrap().data());
     });
@@ -604,7 +617,7 @@ fn a_snapshot_waits_for_the_end_of_an_entry() {
 }
 
 #[test]
-fn a_node_is_saved_and_loaded() {
+fn node_is_saved_and_loaded() {
     let (node, mut rows) = (Node::new(table()), Rows::default());
     apply(&node, &request(1), "one").unwrap();
     node.save(&mut rows).unwrap();
@@ -617,9 +630,9 @@ fn a_node_is_saved_and_loaded() {
     assert_eq!(node.freeze().unwrap().to_bytes(), loaded.freeze().unwrap().to_bytes());
 }
 
-/// Whatever the wall clock says, and however long nobody has led.
+/// The leader's clock ignores the wall clock and time spent without a leader.
 #[test]
-fn a_leaders_time_goes_on_from_the_logs() {
+fn leader_clock_continues_from_log_time() {
     let node = Node::new(table());
     let an_hour = 3_600_000;
     assert!(node.now_ms() < an_hour);

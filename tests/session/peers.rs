@@ -1,23 +1,22 @@
-//! What the tests of others hold, held here, each under its name there.
+//! Scenarios that other implementations test, named after their tests.
 //!
-//! | whose | test |
-//! |-|-|
-//! | Dragonboat, `statemachine` and `session` | a duplicated update, a responded update, an unregistered client, order and eviction of the LRU, saved and restored, an old version of the snapshot |
-//! | LogCabin, `Server/StateMachine` | `expireResponses`, `expireSessions`, `openSession`, a snapshot of an unknown version |
-//! | Ratis, `RetryCache` | a retry on a new leader |
+//! - Dragonboat (`statemachine`, `session`): duplicated and responded updates, unregistered
+//!   clients, LRU order and eviction, save and restore.
+//! - `LogCabin` (`Server/StateMachine`): `expireResponses`, `expireSessions`, `openSession` and
+//!   snapshots of an unknown version.
+//! - Ratis (`RetryCache`): a retry on a new leader.
 
 use onceflight::ErrorKind::{Expired, Format, SeqStale};
 use onceflight::SessionTable;
 use onceflight::session::SessionRequest;
 
-use crate::support::{A, B, Calls, Random, add, counting, kind, table, with};
+use crate::support::{A, B, Calls, Random, add, kind, table, untagged, with};
 
-/// Dragonboat: a duplicated update isn't applied twice.
 #[test]
 fn dragonboat_duplicated_update_will_not_be_applied_twice() {
     let (mut table, mut sum) = (table(), 0);
-    let life = table.life(A);
-    let request = SessionRequest::new(A, life, 1);
+    let incarnation = table.open_session(A);
+    let request = SessionRequest::new(A, incarnation, 1);
     let first = add(&mut table, &request, 1, &mut sum).unwrap();
     for later in 2..10 {
         let again = add(&mut table, &request, later, &mut sum).unwrap();
@@ -26,58 +25,63 @@ fn dragonboat_duplicated_update_will_not_be_applied_twice() {
     }
 }
 
-/// Dragonboat: an update whose response was acknowledged isn't applied again; there it gets no answer.
+/// An acknowledged update is not applied again. Dragonboat sends no response in this case.
 #[test]
 fn dragonboat_responded_update_will_not_be_applied_twice() {
     let (mut table, mut sum) = (table(), 0);
-    let life = table.life(A);
-    add(&mut table, &SessionRequest::new(A, life, 1), 1, &mut sum).unwrap();
-    add(&mut table, &SessionRequest::new(A, life, 2).ack(2), 2, &mut sum).unwrap();
-    assert_eq!(SeqStale, kind(add(&mut table, &SessionRequest::new(A, life, 1), 3, &mut sum)));
+    let incarnation = table.open_session(A);
+    add(&mut table, &SessionRequest::new(A, incarnation, 1), 1, &mut sum).unwrap();
+    add(&mut table, &SessionRequest::new(A, incarnation, 2).ack(2), 2, &mut sum).unwrap();
+    assert_eq!(
+        SeqStale,
+        kind(add(&mut table, &SessionRequest::new(A, incarnation, 1), 3, &mut sum))
+    );
     assert_eq!(2, sum);
 }
 
-/// Dragonboat: an update of a client that didn't register is reported, and not applied.
 #[test]
 fn dragonboat_update_from_an_unregistered_client_is_reported() {
     let (mut table, mut sum) = (table(), 0);
     assert_eq!(Expired, kind(add(&mut table, &SessionRequest::new(A, 12, 1), 1, &mut sum)));
-    let life = table.life(A);
+    let incarnation = table.open_session(A);
     table.unregister(A).unwrap();
-    assert_eq!(Expired, kind(add(&mut table, &SessionRequest::new(A, life, 1), 2, &mut sum)));
+    assert_eq!(
+        Expired,
+        kind(add(&mut table, &SessionRequest::new(A, incarnation, 1), 2, &mut sum))
+    );
     assert_eq!(0, sum);
 }
 
-/// Dragonboat: registered twice with its own retry, which is rejected there.
+/// A retried registration succeeds here, whereas Dragonboat rejects it.
 #[test]
 fn dragonboat_a_registration_that_is_retried_is_the_same() {
     let mut table = table();
-    assert_eq!(table.life(A), table.life(A));
+    assert_eq!(table.open_session(A), table.open_session(A));
     assert_eq!(1, table.len());
 }
 
-/// Dragonboat: the oldest goes, and a look at one makes it the newest.
+/// The least recently used session is evicted, and a use makes a session the most recent.
 #[test]
 fn dragonboat_lru_evicts_in_order() {
-    const MOST: u32 = 64;
-    let mut table = counting(&with(|builder| builder.max_sessions(MOST)));
+    const CAPACITY: u32 = 64;
+    let mut table = untagged(&with(|builder| builder.max_sessions(CAPACITY)));
     let name = |client: u32| client.to_le_bytes();
-    for client in 0..MOST {
-        table.life(&name(client));
+    for client in 0..CAPACITY {
+        table.open_session(&name(client));
     }
-    // Every second is used; so the others go first, in their order, and then these.
-    for client in (0..MOST).step_by(2) {
+    // Use every second session, so that the others are evicted first.
+    for client in (0..CAPACITY).step_by(2) {
         table.keep_alive(name(client), u64::from(client) + 1, 0).unwrap();
     }
-    let order: Vec<u32> = (1..MOST).step_by(2).chain((0..MOST).step_by(2)).collect();
-    for (new, gone) in (MOST..).zip(order) {
+    let order: Vec<u32> = (1..CAPACITY).step_by(2).chain((0..CAPACITY).step_by(2)).collect();
+    for (new, gone) in (CAPACITY..).zip(order) {
         assert!(table.peek(name(gone), u64::from(gone) + 1, 1).is_ok());
-        table.life(&name(new));
+        table.open_session(&name(new));
         assert_eq!(Expired, kind(table.peek(name(gone), u64::from(gone) + 1, 1)));
     }
 }
 
-/// Dragonboat: the LRU is saved and restored with its order; both copies then change alike.
+/// A restored table has the same LRU order, so both copies evolve identically.
 #[test]
 fn dragonboat_lru_is_saved_and_restored_with_its_order() {
     let mut table = with(|builder| builder.max_sessions(20));
@@ -98,12 +102,12 @@ fn dragonboat_lru_is_saved_and_restored_with_its_order() {
     }
 }
 
-/// `LogCabin` `expireResponses`: what is acknowledged is forgotten, and the floor never falls.
+/// Acknowledged responses are discarded, and the floor never decreases.
 #[test]
 fn logcabin_expire_responses() {
     let mut table = with(|builder| builder.window(8));
-    let life = table.life(A);
-    let request = |seq| SessionRequest::new(A, life, seq);
+    let incarnation = table.open_session(A);
+    let request = |seq| SessionRequest::new(A, incarnation, seq);
     for seq in [1, 2, 5] {
         table.lead(&request(seq), b"r");
     }
@@ -120,7 +124,7 @@ fn logcabin_expire_responses() {
     assert_eq!((8, 1), known(&table));
 }
 
-/// `LogCabin` `expireSessions`: those unused since before the timeout go, the others stay.
+/// Only sessions that have been idle for the whole timeout expire.
 #[test]
 fn logcabin_expire_sessions() {
     let mut table = with(|builder| builder.timeout_ms(3600));
@@ -132,17 +136,17 @@ fn logcabin_expire_sessions() {
     assert_eq!(0, table.expire(3602).unwrap());
 }
 
-/// `LogCabin` `openSession`: each has a number of its own, and starts with nothing; there a retry leaks one.
+/// Each session starts empty with its own number. In `LogCabin`, a retry leaks a session.
 #[test]
 fn logcabin_open_session() {
     let mut table = table();
-    let [a, again, b, _] = [A, A, B, B].map(|client| table.life(client));
+    let [a, again, b, _] = [A, A, B, B].map(|client| table.open_session(client));
     assert!(a == again && a != b);
     assert_eq!(2, table.len());
     assert!(table.sessions().all(|session| (session.floor, session.replies) == (1, 0)));
 }
 
-/// `LogCabin`: a snapshot of a format that isn't known stops it there; here it is told.
+/// An unknown snapshot version is an error here, whereas `LogCabin` exits.
 #[test]
 fn logcabin_load_snapshot_of_an_unknown_version() {
     let mut bytes = table().bytes();
@@ -152,32 +156,32 @@ fn logcabin_load_snapshot_of_an_unknown_version() {
     assert!(error.to_string().contains("version 3"), "{error}");
 }
 
-/// Ratis `testRetryOnNewLeader`: whoever leads next answers a retry with the first execution's reply.
-/// The log of both has the request twice.
+/// After Ratis's `testRetryOnNewLeader`. Both logs contain the request twice, and the new leader
+/// replays the original response.
 #[test]
 fn ratis_retry_on_a_new_leader() {
     let (mut old, mut new) = (table(), table());
-    let (mut sums, mut answers) = ([0; 2], vec![]);
+    let (mut sums, mut responses) = ([0; 2], vec![]);
     for (table, sum) in [&mut old, &mut new].into_iter().zip(&mut sums) {
-        let life = table.register(A, "n", 1).unwrap();
-        let request = SessionRequest::new(A, life, 1);
-        add(table, &SessionRequest::new(A, life, 2), 2, sum).unwrap();
+        let incarnation = table.register(A, "n", 1).unwrap();
+        let request = SessionRequest::new(A, incarnation, 1);
+        add(table, &SessionRequest::new(A, incarnation, 2), 2, sum).unwrap();
         for now in [3, 4] {
-            answers.push(add(table, &request, now, sum).unwrap().response);
+            responses.push(add(table, &request, now, sum).unwrap().response);
         }
     }
     assert_eq!([2, 2], sums);
-    assert!(answers.iter().all(|answer| answer.data() == b"2"));
+    assert!(responses.iter().all(|response| response.data() == b"2"));
     assert_eq!(old.bytes(), new.bytes());
 }
 
-/// Ratis: a follower that was given the snapshot instead of the log answers the same; there the cache
-/// isn't part of it.
+/// A follower that installed a snapshot replays the same response. Ratis does not include its retry
+/// cache in snapshots.
 #[test]
 fn ratis_retry_on_a_new_leader_that_had_a_snapshot() {
     let (mut old, mut sum) = (table(), 0);
-    let life = old.life(A);
-    let request = SessionRequest::new(A, life, 1);
+    let incarnation = old.open_session(A);
+    let request = SessionRequest::new(A, incarnation, 1);
     let first = add(&mut old, &request, 2, &mut sum).unwrap();
     let mut new = SessionTable::restore(&old.bytes()).unwrap();
     let again = add(&mut new, &request, 3, &mut sum).unwrap();

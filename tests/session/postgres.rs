@@ -1,5 +1,5 @@
-//! The hooks in a transaction of a server's: what commits is there with its sessions, what doesn't isn't.
-//! The server comes from `scripts/servers.sh run`.
+//! `Save` in a Postgres transaction: sessions and application state commit or roll back together.
+//! Run this under `scripts/servers.sh run`.
 
 use std::{env, process};
 
@@ -9,7 +9,7 @@ use postgres::{Client, NoTls, Transaction};
 
 use crate::support::{A, Calls, add, table};
 
-/// A schema of this test's own, which goes with it.
+/// A connection with its own schema, which is dropped with it.
 struct Server {
     client: Client,
     schema: String,
@@ -51,7 +51,7 @@ impl Drop for Server {
 
 struct Rows<'t, 'c>(&'t mut Transaction<'c>);
 
-/// Either's.
+/// An error from either the table or the database.
 #[derive(Debug)]
 struct Failed(#[allow(dead_code)] String); // shown by a test that fails
 
@@ -90,7 +90,7 @@ impl Save for Rows<'_, '_> {
     }
 }
 
-/// Applies a request, and what it changes, in a transaction that is committed or not.
+/// Applies a request in a transaction, which is committed only if `commit` is set.
 fn apply(
     server: &mut Server,
     table: &mut SessionTable,
@@ -110,24 +110,24 @@ fn apply(
 }
 
 #[test]
-fn what_commits_is_there_with_its_sessions_and_what_does_not_is_not() {
+fn sessions_commit_atomically_with_state() {
     let (mut server, mut table) = (Server::new(), table());
     assert!(!apply(&mut server, &mut table, 1, true).unwrap());
-    table.life(b"gone");
+    table.open_session(b"gone");
     assert!(!apply(&mut server, &mut table, 2, true).unwrap());
     table.unregister("gone").unwrap();
     assert!(!apply(&mut server, &mut table, 3, true).unwrap());
     assert_eq!(table.bytes(), server.load().bytes());
     let committed = table.bytes();
 
-    // It never commits: the table is ahead, and is loaded anew.
+    // After a rollback, the table is ahead of the database and must be reloaded.
     assert!(!apply(&mut server, &mut table, 4, false).unwrap());
     assert!(add(&mut table, &SessionRequest::implicit(A, 4), 4, &mut 0).unwrap().replayed);
     assert_eq!((3, committed), (server.sum(), server.load().bytes()));
     let mut table = server.load();
     assert!(!apply(&mut server, &mut table, 4, true).unwrap());
 
-    // Another process, after a crash.
+    // Simulate a new process after a crash.
     let mut table = server.load();
     for seq in [2, 3, 4] {
         assert!(apply(&mut server, &mut table, seq, true).unwrap());

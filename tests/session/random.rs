@@ -1,11 +1,12 @@
-//! Random calls: every answer is the naive model's; and of four tables that see the same calls, one is
-//! left alone, one is made anew of its snapshot now and then, one of its rows, and one is frozen all the
-//! time. All are the same, byte by byte.
+//! Applies random calls to the reference model and to four tables, which must all return the same
+//! results and produce identical snapshots. One table is left alone, one is periodically restored
+//! from a snapshot, one is reloaded from rows, and one is repeatedly frozen.
 //!
-//! The log has late copies of all entries, and the times of leaders whose clocks differ. Whatever it has: each number of
-//! a session is executed once, and nobody gets a response that its request didn't have.
+//! The log includes delayed duplicates and timestamps from leaders with skewed clocks. Regardless,
+//! each sequence number of a session must be executed once, and no caller may get another request's
+//! response.
 //!
-//! `ONCEFLIGHT_SEQUENCES` says how many sequences there are, `ONCEFLIGHT_SEED` which.
+//! `ONCEFLIGHT_SEQUENCES` sets the number of call sequences, and `ONCEFLIGHT_SEED` the first seed.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -13,15 +14,15 @@ use std::env;
 use onceflight::SessionTable;
 use onceflight::session::Snapshot;
 
-use crate::calls::{Answer, Call};
-use crate::model::{Model, Numbers, Terms, Told};
+use crate::calls::{Call, Outcome};
+use crate::model::{Model, ModelResponse, Numbers, Terms};
 use crate::rows::Rows;
 use crate::support::{Calls, Random, seed};
 
 const CALLS: usize = 120;
 
 #[test]
-fn it_does_what_the_model_does() {
+fn tables_match_reference_model() {
     let sequences =
         env::var("ONCEFLIGHT_SEQUENCES").map_or(600, |it| it.parse().expect("a number"));
     let mut counts = BTreeMap::new();
@@ -37,9 +38,9 @@ fn it_does_what_the_model_does() {
     }
     println!("{counts:#?}");
     if sequences < 100 {
-        return; // one that failed, again
+        return; // A failed seed is being reproduced.
     }
-    // A sequence that gets nowhere proves nothing: each of these must have come up again and again.
+    // Check that the generator reaches every interesting outcome often enough.
     let kinds = [
         "Expired",
         "Fenced",
@@ -50,7 +51,7 @@ fn it_does_what_the_model_does() {
         "TooLarge",
         "Invalid",
     ];
-    for what in kinds.into_iter().chain([
+    for label in kinds.into_iter().chain([
         "Overloaded",
         "leads",
         "replays",
@@ -60,8 +61,8 @@ fn it_does_what_the_model_does() {
         "loads",
         "late copies",
     ]) {
-        let times = counts.get(what).copied().unwrap_or(0);
-        assert!(times >= 50, "{what}: only {times} times");
+        let times = counts.get(label).copied().unwrap_or(0);
+        assert!(times >= 50, "{label}: only {times} times");
     }
 }
 
@@ -72,19 +73,19 @@ struct Tables {
     loaded: SessionTable,
     rows: Rows,
     shared: SessionTable,
-    /// What `shared` was frozen as, and the bytes it must have.
+    /// A snapshot of `shared` and its expected bytes.
     frozen: Option<(Snapshot, Vec<u8>)>,
     executed: Executed,
 }
 
-/// What each number of a session was executed with. `None`: it is being executed, or no response was kept.
-type Executed = BTreeMap<(Vec<u8>, u64, u64), Told>;
+/// The response to each executed request, or `None` if it is in progress or was not cached.
+type Executed = BTreeMap<(Vec<u8>, u64, u64), ModelResponse>;
 
 impl Tables {
     fn new(random: &mut Random) -> Self {
-        let terms = terms(random);
-        let table = || terms.table();
-        let (model, rows) = (Model::new(terms), Rows::default());
+        let limits = random_limits(random);
+        let table = || limits.table();
+        let (model, rows) = (Model::new(limits), Rows::default());
         let (alone, restored, loaded, shared) = (table(), table(), table(), table());
         Self {
             model,
@@ -112,13 +113,13 @@ impl Tables {
                 }
                 None => client.call(random, &self.model),
             };
-            let context = |what: &str| format!("call {at}, {call:?}: {what}");
-            let answer = call.of_model(&mut self.model);
+            let context = |label: &str| format!("call {at}, {call:?}: {label}");
+            let outcome = call.of_model(&mut self.model);
             let tables = [&mut self.alone, &mut self.restored, &mut self.loaded, &mut self.shared];
             for (table, name) in tables.into_iter().zip(["alone", "restored", "loaded", "shared"]) {
                 let real = call.of_table(table);
-                if real != answer {
-                    return Err(context(&format!("{name}: {real:?}, the model {answer:?}")));
+                if real != outcome {
+                    return Err(context(&format!("{name}: {real:?}, the model {outcome:?}")));
                 }
                 let same = table.sessions().eq(self.model.sessions())
                     && table.now_ms() == self.model.now()
@@ -127,43 +128,43 @@ impl Tables {
                     return Err(context(&format!("{name} isn't as the model")));
                 }
             }
-            self.check_once(&call, &answer).map_err(|what| context(&what))?;
-            *counts.entry(answer.name()).or_default() += 1;
+            self.check_once(&call, &outcome).map_err(|label| context(&label))?;
+            *counts.entry(outcome.name()).or_default() += 1;
             if !self.model.is_open() && random.one_in(8) {
-                self.renew(random, counts).map_err(|what| context(&what))?;
+                self.renew(random, counts).map_err(|label| context(&label))?;
             }
         }
         Ok(())
     }
 
-    /// Nothing is executed twice, and no response is another request's.
-    fn check_once(&mut self, call: &Call, answer: &Answer) -> Result<(), String> {
+    /// Checks that no request is executed twice or gets another request's response.
+    fn check_once(&mut self, call: &Call, outcome: &Outcome) -> Result<(), String> {
         let (Call::Begin(request, _) | Call::Record(request, ..) | Call::PeekRequest(request)) =
             call
         else {
             return Ok(());
         };
-        // A response may have pushed its session out.
+        // Recording a response may have evicted the session.
         let Some(session) = self.model.session_of(&request.client) else { return Ok(()) };
         let number = (request.client.clone(), session, request.seq);
-        match answer {
-            Answer::Begun(None) => match self.executed.insert(number, None) {
+        match outcome {
+            Outcome::Begun(None) => match self.executed.insert(number, None) {
                 None => Ok(()),
                 Some(_) => Err("it is executed twice".into()),
             },
-            Answer::Recorded(told) => {
-                self.executed.insert(number, told.clone());
+            Outcome::Recorded(response) => {
+                self.executed.insert(number, response.clone());
                 Ok(())
             }
-            Answer::Begun(told) | Answer::Known(told @ Some(_)) => {
-                let same = self.executed.get(&number) == Some(told);
+            Outcome::Begun(response) | Outcome::Known(response @ Some(_)) => {
+                let same = self.executed.get(&number) == Some(response);
                 same.then_some(()).ok_or_else(|| "that isn't what it was executed with".into())
             }
             _ => Ok(()),
         }
     }
 
-    /// All are the same; some are made anew.
+    /// Checks that all snapshots are identical, then rebuilds some of the tables.
     fn renew(
         &mut self,
         random: &mut Random,
@@ -182,7 +183,7 @@ impl Tables {
         {
             return Err("what was frozen has changed".into());
         }
-        let mut count = |what: &str| *counts.entry(what.to_owned()).or_default() += 1;
+        let mut count = |label: &str| *counts.entry(label.to_owned()).or_default() += 1;
         if random.one_in(2) {
             count("snapshots");
             self.restored = SessionTable::restore(&bytes).map_err(|error| error.to_string())?;
@@ -195,7 +196,7 @@ impl Tables {
             }
         }
         if random.one_in(8) {
-            // A replica that was behind. Its rows are those of the table before.
+            // Simulate a lagging replica that installs a snapshot over the rows of its old table.
             self.loaded = SessionTable::restore(&bytes).map_err(|error| error.to_string())?;
         }
         if random.one_in(2) {
@@ -205,7 +206,7 @@ impl Tables {
     }
 }
 
-fn terms(random: &mut Random) -> Terms {
+fn random_limits(random: &mut Random) -> Terms {
     let window = *random.of(&[1, 2, 3, 4, 5, 8, 17, 64]);
     let max_session_bytes = *random.of(&[0, 8, 20, 1000]);
     Terms {
@@ -219,15 +220,15 @@ fn terms(random: &mut Random) -> Terms {
     }
 }
 
-/// Who makes the calls: mostly what a client would, near enough to it otherwise that it matters.
+/// Generates calls that are mostly valid and otherwise nearly valid.
 struct Client {
     names: Vec<Vec<u8>>,
     open: Option<Numbers>,
-    /// The first request of a sequence that begins late.
+    /// A sequence number that requests occasionally jump to, to cover large values.
     first: u64,
     /// All entries so far.
     log: Vec<Call>,
-    /// How far the leader's clock is ahead of the log, or behind it.
+    /// The skew of the leader's clock relative to the log time.
     ahead: u64,
     behind: u64,
 }
@@ -240,7 +241,7 @@ impl Client {
         Self { names: names.collect(), open: None, first, log: vec![], ahead: 0, behind: 0 }
     }
 
-    /// An entry that was logged before, and is logged again.
+    /// Occasionally returns a duplicate of an earlier entry.
     fn late_copy(&mut self, random: &mut Random, model: &Model) -> Option<Call> {
         if model.is_open() || self.log.is_empty() || !random.one_in(8) {
             return None;
@@ -254,7 +255,7 @@ impl Client {
 
     fn call(&mut self, random: &mut Random, model: &Model) -> Call {
         if random.one_in(40) {
-            // Another node leads.
+            // Simulate a change of leader.
             (self.ahead, self.behind) = (random.within(0..4), *random.of(&[0, 0, 9, 1000]));
         }
         let call = self.next_call(random, model);
@@ -285,7 +286,7 @@ impl Client {
                 let incarnation = Self::incarnation(random, model, &client);
                 Call::UnregisterIncarnation(client, incarnation)
             }
-            3 if random.one_in(4) => Call::SetLimits(terms(random)),
+            3 if random.one_in(4) => Call::SetLimits(random_limits(random)),
             4 if random.one_in(2) => Call::Expire(self.now(random, model)),
             5 => Call::Peek(self.request(random, model, client)),
             6 => Call::PeekRequest(self.request(random, model, client)),
@@ -298,7 +299,7 @@ impl Client {
         }
     }
 
-    /// Mostly on, now and then back, seldom far.
+    /// Returns a timestamp that usually advances slightly, but sometimes jumps or goes backwards.
     fn now(&self, random: &mut Random, model: &Model) -> u64 {
         let now = Self::clock(random, model);
         (now + self.ahead).saturating_sub(self.behind)
@@ -313,22 +314,22 @@ impl Client {
     }
 
     fn incarnation(random: &mut Random, model: &Model, client: &[u8]) -> u64 {
-        let there = model.sessions().find(|session| session.client == client);
-        let there = there.map_or(0, |session| session.incarnation);
+        let current = model.sessions().find(|session| session.client == client);
+        let current = current.map_or(0, |session| session.incarnation);
         match random.within(0..13) {
-            // As the first releases would call it.
+            // The untagged incarnation, as the first releases issued it.
             12 => model.session_of(client).unwrap_or(0),
-            0 => there.saturating_sub(1),
-            1 => there + 1,
+            0 => current.saturating_sub(1),
+            1 => current + 1,
             2 | 3 => 0,
-            _ => there,
+            _ => current,
         }
     }
 
     fn request(&self, random: &mut Random, model: &Model, client: Vec<u8>) -> Numbers {
         let incarnation = Self::incarnation(random, model, &client);
-        let there = model.sessions().find(|session| session.client == client);
-        let floor = there.map_or(1, |session| session.floor);
+        let current = model.sessions().find(|session| session.client == client);
+        let floor = current.map_or(1, |session| session.floor);
         let reach = *random.of(&[2, 4, 8, 70]);
         let mut seq =
             floor.saturating_add(random.within(0..reach)).saturating_sub(random.within(0..2));

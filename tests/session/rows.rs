@@ -1,4 +1,4 @@
-//! Save and load: the rows of a database.
+//! Saving a table to database rows and loading it again.
 
 use std::collections::BTreeMap;
 
@@ -6,19 +6,19 @@ use onceflight::ErrorKind::{self, Format, Store};
 use onceflight::session::{Save, SessionRequest};
 use onceflight::{Error, SessionTable};
 
-use crate::forged::sealed;
-use crate::support::{A, B, Calls, counting, kind, table, with};
+use crate::forged::with_checksum;
+use crate::support::{A, B, Calls, kind, table, untagged, with};
 
-/// A database of rows, which counts what is written to it and may fail at one of the writes.
+/// An in-memory database that counts writes and can be made to fail.
 #[derive(Clone, Default)]
 pub struct Rows {
     pub table: Vec<u8>,
     pub sessions: BTreeMap<Vec<u8>, Vec<u8>>,
-    /// Writes to sessions since the count was set back.
+    /// Number of session rows written or deleted since the last reset.
     pub writes: usize,
-    /// How many writes there may be before one fails.
+    /// Number of writes that succeed before one fails.
     pub good: Option<usize>,
-    /// Whether it deletes the rows of earlier tables when it is told to.
+    /// Whether `delete_all` is implemented.
     pub deletes: bool,
 }
 
@@ -39,7 +39,7 @@ impl Rows {
     }
 }
 
-/// An error of the database's own.
+/// The database's error type.
 #[derive(Debug)]
 pub struct Failed(pub ErrorKind);
 
@@ -81,7 +81,7 @@ impl Save for Rows {
     }
 }
 
-/// How many sessions' rows a save writes.
+/// Saves the table and returns the number of session rows written or deleted.
 fn writes(table: &mut SessionTable, rows: &mut Rows) -> usize {
     rows.writes = 0;
     table.save(rows).unwrap();
@@ -89,25 +89,25 @@ fn writes(table: &mut SessionTable, rows: &mut Rows) -> usize {
 }
 
 #[test]
-fn what_is_saved_is_loaded() {
+fn saved_table_loads_identically() {
     let (mut table, mut rows) = (table(), Rows::default());
     table.lead(&SessionRequest::implicit(A, 1).digest([1; 16]), b"one");
-    let life = table.life(B);
-    table.lead(&SessionRequest::new(B, life, 3), b"three");
+    let incarnation = table.open_session(B);
+    table.lead(&SessionRequest::new(B, incarnation, 3), b"three");
     table.keep_alive(A, 0, 70).unwrap();
     table.save(&mut rows).unwrap();
     assert_eq!(table.bytes(), rows.load().unwrap().bytes());
-    // In whatever order the rows come.
+    // The order of the rows does not matter.
     let backwards = SessionTable::load(&rows.table, rows.sessions.values().rev()).unwrap();
     assert_eq!(table.bytes(), backwards.bytes());
 }
 
-/// The first save writes all; later ones what has changed, and the table's own row.
+/// The first save writes every row. Later saves write the table row and the changed sessions.
 #[test]
-fn a_save_writes_what_has_changed() {
-    let (mut table, mut rows) = (counting(&table()), Rows::default());
+fn save_writes_only_changed_rows() {
+    let (mut table, mut rows) = (untagged(&table()), Rows::default());
     for client in 0_u32..100 {
-        table.life(&client.to_le_bytes());
+        table.open_session(&client.to_le_bytes());
     }
     assert_eq!(100, writes(&mut table, &mut rows));
     assert_eq!(0, writes(&mut table, &mut rows));
@@ -117,45 +117,45 @@ fn a_save_writes_what_has_changed() {
     assert_eq!(1, writes(&mut table, &mut rows));
     table.unregister(name).unwrap();
     assert_eq!(1, writes(&mut table, &mut rows));
-    // One that goes and comes back is one row.
+    // A session that is removed and recreated takes one write.
     table.unregister(8_u32.to_le_bytes()).unwrap();
-    table.life(&8_u32.to_le_bytes());
-    // One that comes and goes is none, but a deletion of what isn't there.
-    table.life(b"mayfly");
+    table.open_session(&8_u32.to_le_bytes());
+    // A session that is created and removed takes one redundant deletion.
+    table.open_session(b"mayfly");
     table.unregister("mayfly").unwrap();
     assert_eq!(2, writes(&mut table, &mut rows));
-    // A refusal changes its session; a peek nothing.
-    table.refusal(&SessionRequest::new(&9_u32.to_le_bytes(), 10, 99));
+    // A rejected request changes its session, but a peek does not.
+    table.rejection(&SessionRequest::new(&9_u32.to_le_bytes(), 10, 99));
     let _ = table.peek(10_u32.to_le_bytes(), 11, 1);
     assert_eq!(1, writes(&mut table, &mut rows));
     assert_eq!(table.bytes(), rows.load().unwrap().bytes());
 }
 
-/// The time is the table's: it is saved though no session has changed.
+/// The log time is in the table row, so it is saved even if no session has changed.
 #[test]
-fn the_time_and_the_registrations_are_saved() {
+fn time_and_registration_count_are_saved() {
     let (mut table, mut rows) = (table(), Rows::default());
-    table.life(A);
+    table.open_session(A);
     table.unregister(A).unwrap();
     table.expire(55).unwrap();
     table.save(&mut rows).unwrap();
     let mut loaded = rows.load().unwrap();
-    assert_eq!((55, table.life(A)), (loaded.now_ms(), loaded.life(A)));
+    assert_eq!((55, table.open_session(A)), (loaded.now_ms(), loaded.open_session(A)));
 }
 
 #[test]
-fn a_loaded_table_saves_its_own_changes_alone() {
-    let (mut table, mut rows) = (counting(&table()), Rows::default());
-    // Used so often that the numbers of their uses are other than those of their places.
+fn loaded_table_saves_only_new_changes() {
+    let (mut table, mut rows) = (untagged(&table()), Rows::default());
+    // Use each session several times, so that stamps differ from positions in the LRU order.
     for _ in 0..3 {
         for client in 0_u32..10 {
-            table.life(&client.to_le_bytes());
+            table.open_session(&client.to_le_bytes());
         }
     }
     table.save(&mut rows).unwrap();
     let mut loaded = rows.load().unwrap();
     assert_eq!(0, writes(&mut loaded, &mut rows));
-    // In another order of use than that of names, and again after that.
+    // Use the sessions in an order that differs from the order of their names.
     for client in [3_u32, 1, 8] {
         loaded.keep_alive(client.to_le_bytes(), u64::from(client) + 1, 5).unwrap();
         assert_eq!(1, writes(&mut loaded, &mut rows));
@@ -165,47 +165,46 @@ fn a_loaded_table_saves_its_own_changes_alone() {
     assert_eq!(loaded.names(), again.names());
 }
 
-/// A restored one has never been saved, wherever it comes from.
 #[test]
-fn a_restored_table_is_saved_whole() {
+fn restored_table_saves_all_rows() {
     let (mut table, mut rows) = (table(), Rows::default());
-    table.life(A);
-    table.life(B);
+    table.open_session(A);
+    table.open_session(B);
     table.save(&mut rows).unwrap();
     let mut restored = SessionTable::restore(&table.bytes()).unwrap();
     assert_eq!(2, writes(&mut restored, &mut rows));
 }
 
-/// All sorts of going: each must take its row along.
+/// Covers unregistration, expiry, and eviction by count and by size.
 #[test]
-fn whoever_goes_takes_the_row_along() {
-    let goes = |go: fn(&mut SessionTable)| {
-        let mut table = counting(&with(|builder| {
+fn removed_sessions_lose_their_rows() {
+    let check = |remove: fn(&mut SessionTable)| {
+        let mut table = untagged(&with(|builder| {
             builder.timeout_ms(100).max_sessions(2).max_session_bytes(3).max_bytes(3)
         }));
         let mut rows = Rows::default();
         table.lead(&SessionRequest::implicit(A, 1), b"1");
         table.register(B, "n", 50).unwrap();
         table.save(&mut rows).unwrap();
-        go(&mut table);
+        remove(&mut table);
         table.save(&mut rows).unwrap();
         assert_eq!(table.bytes(), rows.load().unwrap().bytes());
         assert!(!rows.sessions.contains_key(A));
     };
-    goes(|table| table.unregister(A).unwrap());
-    goes(|table| assert_eq!(1, table.expire(149).unwrap()));
-    goes(|table| assert_eq!(3, table.register(b"c", "n", 50).unwrap()));
-    goes(|table| table.lead(&SessionRequest::new(B, 2, 1), b"333"));
+    check(|table| table.unregister(A).unwrap());
+    check(|table| assert_eq!(1, table.expire(149).unwrap()));
+    check(|table| assert_eq!(3, table.register(b"c", "n", 50).unwrap()));
+    check(|table| table.lead(&SessionRequest::new(B, 2, 1), b"333"));
 }
 
-/// Wherever it fails: what was to be saved still is, and a save that succeeds is the whole of it.
+/// Whichever write fails, the next save must write all outstanding changes.
 #[test]
-fn a_save_that_fails_is_made_good_by_the_next() {
+fn failed_save_is_completed_by_next() {
     let full = 2 + 3 + 1;
     for good in 0..full {
         let (mut table, mut rows) = (table(), Rows::default());
         for client in [A, B, b"c", b"d", b"e"] {
-            table.life(client);
+            table.open_session(client);
         }
         table.save(&mut rows).unwrap();
         table.unregister(A).unwrap();
@@ -223,10 +222,10 @@ fn a_save_that_fails_is_made_good_by_the_next() {
 }
 
 #[test]
-fn the_first_save_that_fails_is_made_good_by_the_next() {
+fn failed_first_save_is_completed_by_next() {
     let (mut table, mut rows) = (table(), Rows { good: Some(1), ..Rows::default() });
-    table.life(A);
-    table.life(B);
+    table.open_session(A);
+    table.open_session(B);
     table.save(&mut rows).unwrap_err();
     table.unregister(A).unwrap();
     rows.good = None;
@@ -234,18 +233,18 @@ fn the_first_save_that_fails_is_made_good_by_the_next() {
     assert_eq!(table.bytes(), rows.load().unwrap().bytes());
 }
 
-/// Rows of another moment, of another client, of another table: they weren't saved together.
+/// Rows from another point in time, client or table cannot have been saved together.
 #[test]
-fn rows_that_do_not_belong_together_are_refused() {
+fn inconsistent_rows_are_rejected() {
     let (mut table, mut rows) = (table(), Rows::default());
     table.lead(&SessionRequest::implicit(A, 1), b"one");
-    let life = table.life(B);
+    let incarnation = table.open_session(B);
     table.expire(60).unwrap();
-    table.keep_alive(B, life, 60).unwrap();
+    table.keep_alive(B, incarnation, 60).unwrap();
     table.save(&mut rows).unwrap();
-    let loads = |spoil: &dyn Fn(&mut Rows)| {
+    let loads = |corrupt: &dyn Fn(&mut Rows)| {
         let mut rows = rows.clone();
-        spoil(&mut rows);
+        corrupt(&mut rows);
         rows.load().map(drop).map_err(|error| error.kind())
     };
     let a = || rows.sessions[A].clone();
@@ -265,18 +264,18 @@ fn rows_that_do_not_belong_together_are_refused() {
     assert_eq!(Err(Format), loads(&|rows| rows.table = a()), "a session's for the table's");
     let header = || rows.table.clone();
     assert_eq!(Err(Format), loads(&|rows| drop(rows.sessions.insert(A.into(), header()))));
-    // With seals of their own: a session and something, two of the same use, a use that no table gets to.
+    // Rows with valid checksums: trailing bytes, a duplicate stamp and stamps out of range.
     let forged = |change: fn(&mut Vec<u8>)| {
         let mut row = a();
         row.truncate(row.len() - 8);
         change(&mut row);
-        sealed(row)
+        with_checksum(row)
     };
     let stamped = |stamp: u64| {
         let mut row = rows.sessions[B].clone();
         row.truncate(row.len() - 8);
         row[..8].copy_from_slice(&stamp.to_le_bytes());
-        sealed(row)
+        with_checksum(row)
     };
     let stamp_of_a = u64::from_le_bytes(a()[..8].try_into().unwrap());
     assert_eq!(
@@ -291,28 +290,27 @@ fn rows_that_do_not_belong_together_are_refused() {
     assert_eq!(Err(Format), loads(&|rows| drop(rows.sessions.insert(B.into(), stamped(1 << 62)))));
 }
 
-/// The next use would have no number.
+/// The stamp of the next use would overflow.
 #[test]
-fn a_use_past_all_others_is_refused() {
+fn overflowing_stamp_is_rejected() {
     let (mut table, mut rows) = (table(), Rows::default());
-    table.life(A);
+    table.open_session(A);
     table.save(&mut rows).unwrap();
     let row = rows.sessions.get_mut(A).unwrap();
     row.truncate(row.len() - 8);
     row[..8].copy_from_slice(&u64::MAX.to_le_bytes());
-    *row = sealed(std::mem::take(row));
+    *row = with_checksum(std::mem::take(row));
     assert_eq!(Format, kind(rows.load()));
-    // The first releases wrote no stamps into the table's row.
+    // The first releases wrote no stamp range in the table row.
     rows.table.truncate(rows.table.len() - 8 - 2 * 8);
-    rows.table = sealed(std::mem::take(&mut rows.table));
+    rows.table = with_checksum(std::mem::take(&mut rows.table));
     assert_eq!(Format, kind(rows.load()));
 }
 
-/// A whole snapshot isn't the row of a table, and the other way round.
 #[test]
-fn a_row_is_no_snapshot() {
+fn rows_and_snapshots_are_not_interchangeable() {
     let (mut table, mut rows) = (table(), Rows::default());
-    table.life(A);
+    table.open_session(A);
     table.save(&mut rows).unwrap();
     assert_eq!(Format, kind(SessionTable::restore(&rows.table)));
     assert_eq!(Format, kind(SessionTable::restore(&rows.sessions[A])));
@@ -320,44 +318,45 @@ fn a_row_is_no_snapshot() {
     assert_eq!(Format, kind(SessionTable::load(&table.bytes(), none)));
 }
 
-/// Catches a session that is lost in silence, and whose requests are executed again: SQL keeps every own row if its key is NULL.
+/// SQL allows duplicate NULL keys, so an application may load an outdated table row. Accepting it
+/// would silently drop sessions and execute their requests again.
 #[test]
-fn an_own_row_that_is_older_than_the_others_is_refused() {
+fn outdated_table_row_is_rejected() {
     let (mut table, mut rows) = (table(), Rows::default());
-    table.life(A);
+    table.open_session(A);
     table.save(&mut rows).unwrap();
     let old = rows.table.clone();
-    table.life(B);
+    table.open_session(B);
     table.save(&mut rows).unwrap();
     assert_eq!(2, rows.load().unwrap().len());
     rows.table = old;
-    let refused = rows.load().map(drop).unwrap_err();
-    assert!(refused.to_string().contains("a table of its own"), "{refused}");
+    let rejected = rows.load().map(drop).unwrap_err();
+    assert!(rejected.to_string().contains("a table of its own"), "{rejected}");
 }
 
-/// A replica that is given a snapshot doesn't know whose rows it has saved before. A database that deletes them all when
-/// it is told so, and one that doesn't know that call: both have the sessions of the snapshot.
+/// A replica that installs a snapshot does not know which rows it saved before. Loading must yield
+/// exactly the snapshot's sessions whether or not the database implements `delete_all`.
 #[test]
-fn the_rows_of_an_earlier_table_are_passed_over_and_deleted() {
+fn rows_of_earlier_table_are_skipped_and_deleted() {
     for deletes in [true, false] {
         let mut rows = Rows { deletes, ..Rows::default() };
         let mut leader = table();
         for client in [A, B, b"c"] {
-            leader.life(client);
+            leader.open_session(client);
         }
         let mut replica = SessionTable::restore(&leader.bytes()).unwrap();
         replica.save(&mut rows).unwrap();
         leader.unregister(A).unwrap();
         leader.unregister(b"c").unwrap();
-        leader.life(b"d");
+        leader.open_session(b"d");
         replica = SessionTable::restore(&leader.bytes()).unwrap();
         replica.save(&mut rows).unwrap();
         assert_eq!(if deletes { 2 } else { 4 }, rows.sessions.len());
 
         let mut loaded = rows.load().unwrap();
         assert_eq!(leader.bytes(), loaded.bytes());
-        // One of them comes back, and keeps its row.
-        loaded.life(b"c");
+        // A client that registers again keeps its new row.
+        loaded.open_session(b"c");
         loaded.save(&mut rows).unwrap();
         assert_eq!(3, rows.sessions.len());
         assert_eq!(loaded.bytes(), rows.load().unwrap().bytes());

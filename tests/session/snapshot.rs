@@ -1,4 +1,4 @@
-//! A table as it was at one moment: it comes back the same, and stays as it was.
+//! Snapshots restore an identical table and are isolated from later changes.
 
 use std::io::{self, Write};
 use std::sync::Barrier;
@@ -8,33 +8,34 @@ use onceflight::ErrorKind::{Conflict, Format, SeqStale, TooLarge};
 use onceflight::SessionTable;
 use onceflight::session::{SessionBegin, SessionRequest, Snapshot};
 
-use crate::support::{A, B, Calls, Random, add, counting, kind, table, with};
+use crate::support::{A, B, Calls, Random, add, kind, table, untagged, with};
 
-/// The first version's, of the table that [`of_all_kinds`] makes. It must be read for ever. A table that began with that version
-/// must write these very bytes, until it is upgraded.
+/// The version 1 snapshot of [`sample_table`], which must remain readable. A table created by that
+/// version must also produce exactly these bytes until it is upgraded.
 const V1: &[u8] = include_bytes!("v1.snapshot");
 
-/// A table that has all there is in a snapshot: sessions of both kinds, names of all lengths, replies
-/// with digests and without, and some that were too large.
-fn of_all_kinds() -> SessionTable {
+/// Returns a table that covers the whole format: both kinds of session, short and long names,
+/// replies with and without digests, and tombstones.
+fn sample_table() -> SessionTable {
     let limits = SessionTable::builder().max_sessions(9).window(5).timeout_ms(1000);
     let limits = limits.max_response_len(20).max_session_bytes(50).max_bytes(200);
-    let mut table = counting(&limits.build().unwrap());
+    let mut table = untagged(&limits.build().unwrap());
     table.lead(&SessionRequest::implicit(b"implicit", 1), b"one");
     let long = [b'l'; 255];
-    let life = table.register(long, long, 5).unwrap();
-    table.lead(&SessionRequest::new(&long, life, 3), b"three");
-    table.lead(&SessionRequest::new(&long, life, 1).digest([1; 16]), b"one");
+    let incarnation = table.register(long, long, 5).unwrap();
+    table.lead(&SessionRequest::new(&long, incarnation, 3), b"three");
+    table.lead(&SessionRequest::new(&long, incarnation, 1).digest([1; 16]), b"one");
     table.register("", "", 10).unwrap();
     let gone = table.register("gone", "", 10).unwrap();
     table.unregister("gone").unwrap();
-    let life = table.register("moved on", "nonce", 20).unwrap();
-    assert_eq!(gone + 1, life);
+    let incarnation = table.register("moved on", "nonce", 20).unwrap();
+    assert_eq!(gone + 1, incarnation);
     for seq in [100, 103, 101] {
-        table.lead(&SessionRequest::new(b"moved on", life, seq).ack(100), &seq.to_le_bytes());
+        table
+            .lead(&SessionRequest::new(b"moved on", incarnation, seq).ack(100), &seq.to_le_bytes());
     }
     for (seq, digest) in [(102, None), (104, Some([4; 16]))] {
-        let request = SessionRequest::new(b"moved on", life, seq);
+        let request = SessionRequest::new(b"moved on", incarnation, seq);
         let request = digest.map_or(request, |digest| request.digest(digest));
         assert_eq!(Ok(SessionBegin::Lead), table.begin(&request, 30));
         assert_eq!(TooLarge, kind(table.record(&request, -7, &[0; 21])));
@@ -44,23 +45,23 @@ fn of_all_kinds() -> SessionTable {
 }
 
 #[test]
-fn the_first_version_is_read_and_written_for_ever() {
-    assert_eq!(V1, of_all_kinds().bytes());
+fn version_1_round_trips() {
+    assert_eq!(V1, sample_table().bytes());
     let mut table = SessionTable::restore(V1).unwrap();
     assert_eq!(V1, table.bytes());
-    assert_eq!(of_all_kinds().names(), table.names());
+    assert_eq!(sample_table().names(), table.names());
     assert_eq!(b"one", table.replay(&SessionRequest::implicit(b"implicit", 1)).data());
     let request = |seq| SessionRequest::new(b"moved on", 5, seq);
-    assert_eq!(SeqStale, table.refusal(&request(99)));
+    assert_eq!(SeqStale, table.rejection(&request(99)));
     assert_eq!(103_u64.to_le_bytes(), table.replay(&request(103)).data());
-    assert_eq!(TooLarge, table.refusal(&request(102)));
-    assert_eq!(Conflict, table.refusal(&request(104)));
-    assert_eq!(TooLarge, table.refusal(&request(104).digest([4; 16])));
+    assert_eq!(TooLarge, table.rejection(&request(102)));
+    assert_eq!(Conflict, table.rejection(&request(104)));
+    assert_eq!(TooLarge, table.rejection(&request(104).digest([4; 16])));
     assert_eq!(6, table.register("new", "", 0).unwrap());
 }
 
 #[test]
-fn every_flipped_bit_is_found() {
+fn flipped_bits_are_detected() {
     let mut bytes = V1.to_vec();
     for at in 0..bytes.len() {
         for bit in 0..8 {
@@ -73,7 +74,7 @@ fn every_flipped_bit_is_found() {
 }
 
 #[test]
-fn every_part_and_more_than_all_is_refused() {
+fn truncated_or_extended_snapshot_is_rejected() {
     for len in 0..V1.len() {
         assert_eq!(Format, kind(SessionTable::restore(&V1[..len])), "the first {len} bytes");
         assert_eq!(Format, kind(SessionTable::restore(&V1[len + 1..])), "all but {}", len + 1);
@@ -83,9 +84,9 @@ fn every_part_and_more_than_all_is_refused() {
     }
 }
 
-/// One that was restored goes on as the other does: see `random` for the same with all there is.
+/// `random` checks this property for all calls.
 #[test]
-fn a_restored_table_goes_on_as_the_other() {
+fn restored_table_behaves_like_original() {
     let mut table = with(|builder| builder.max_sessions(3).timeout_ms(100));
     for client in [A, B, b"c"] {
         table.lead(&SessionRequest::implicit(client, 1), client);
@@ -99,20 +100,20 @@ fn a_restored_table_goes_on_as_the_other() {
         assert_eq!(0, table.expire(109).unwrap());
         assert_eq!(3, table.expire(110).unwrap());
     }
-    assert_eq!(table.life(A), restored.life(A));
+    assert_eq!(table.open_session(A), restored.open_session(A));
     assert_eq!(table.bytes(), restored.bytes());
 }
 
-/// Whichever order they came in: it is the order of use that counts.
+/// The order of use determines the encoding, regardless of the order of registration.
 #[test]
-fn order_is_that_of_use() {
+fn sessions_are_written_in_lru_order() {
     let bytes = |order: [&[u8]; 3]| {
         let mut table = table();
         for client in [A, B, b"c"] {
-            table.life(client);
+            table.open_session(client);
         }
         for client in order {
-            table.keep_alive(client, table.peek_life(client), 0).unwrap();
+            table.keep_alive(client, table.incarnation_of(client), 0).unwrap();
         }
         table.bytes()
     };
@@ -120,18 +121,18 @@ fn order_is_that_of_use() {
     assert_ne!(bytes([A, B, b"c"]), bytes([A, b"c", B]));
 }
 
-trait Life {
-    fn peek_life(&self, client: &[u8]) -> u64;
+trait IncarnationOf {
+    fn incarnation_of(&self, client: &[u8]) -> u64;
 }
 
-impl Life for SessionTable {
-    fn peek_life(&self, client: &[u8]) -> u64 {
+impl IncarnationOf for SessionTable {
+    fn incarnation_of(&self, client: &[u8]) -> u64 {
         self.sessions().find(|session| session.client == client).unwrap().incarnation
     }
 }
 
-/// Changes whatever can change, of a table of some hundred sessions.
-fn turn_over(table: &mut SessionTable, random: &mut Random, times: usize) {
+/// Applies random changes of every kind to a few hundred sessions.
+fn churn(table: &mut SessionTable, random: &mut Random, times: usize) {
     for _ in 0..times {
         let client = random.within(0..300).to_le_bytes();
         let now = table.now_ms() + random.within(0..3);
@@ -149,24 +150,24 @@ fn turn_over(table: &mut SessionTable, random: &mut Random, times: usize) {
     }
 }
 
-fn crowded() -> (SessionTable, Random) {
+fn populated() -> (SessionTable, Random) {
     let (mut table, mut random) = (with(|builder| builder.timeout_ms(2000)), Random(1));
-    turn_over(&mut table, &mut random, 2000);
+    churn(&mut table, &mut random, 2000);
     assert!(table.len() > 100);
     (table, random)
 }
 
 #[test]
-fn a_frozen_one_stays_as_it_was() {
-    let (mut table, mut random) = crowded();
+fn snapshot_is_isolated_from_changes() {
+    let (mut table, mut random) = populated();
     let mut frozen: Vec<(Snapshot, Vec<u8>)> = Vec::new();
     for _ in 0..20 {
-        // Several at once, of different moments, which share what hasn't changed between them.
+        // Keep several snapshots alive, so that they share unchanged chunks.
         let before = table.bytes();
         let snapshot = table.freeze().unwrap();
         assert_eq!((table.len(), table.is_empty()), (snapshot.len(), snapshot.is_empty()));
         frozen.push((snapshot, before));
-        turn_over(&mut table, &mut random, 100);
+        churn(&mut table, &mut random, 100);
         for (snapshot, before) in &frozen {
             assert_eq!(*before, snapshot.to_bytes());
         }
@@ -177,10 +178,10 @@ fn a_frozen_one_stays_as_it_was() {
     }
 }
 
-/// It is written by one thread while another applies the next entries.
+/// One thread writes the snapshot while another applies entries.
 #[test]
-fn a_frozen_one_is_written_by_another_thread() {
-    let (mut table, mut random) = crowded();
+fn snapshot_is_written_concurrently() {
+    let (mut table, mut random) = populated();
     let both = Barrier::new(2);
     for _ in 0..20 {
         let before = table.bytes();
@@ -193,13 +194,13 @@ fn a_frozen_one_is_written_by_another_thread() {
                 bytes
             });
             both.wait();
-            turn_over(&mut table, &mut random, 300);
+            churn(&mut table, &mut random, 300);
             assert_eq!(before, written.join().unwrap());
         });
     }
 }
 
-/// A disk that takes some bytes only.
+/// A writer that accepts only a limited number of bytes.
 struct Full(usize);
 
 impl Write for Full {
@@ -218,18 +219,18 @@ impl Write for Full {
 }
 
 #[test]
-fn what_the_writer_says_is_handed_on() {
-    let snapshot = of_all_kinds().freeze().unwrap();
-    for room in [0, 1, V1.len() - 1] {
-        let error = snapshot.write_to(Full(room)).unwrap_err();
+fn writer_errors_are_propagated() {
+    let snapshot = sample_table().freeze().unwrap();
+    for capacity in [0, 1, V1.len() - 1] {
+        let error = snapshot.write_to(Full(capacity)).unwrap_err();
         assert_eq!(io::ErrorKind::StorageFull, error.kind());
     }
     snapshot.write_to(Full(V1.len())).unwrap();
 }
 
-/// More than is written at once, and responses longer than that.
+/// Both the snapshot and a single response exceed the write buffer.
 #[test]
-fn large_ones_come_back_too() {
+fn large_snapshot_round_trips() {
     let mut table = table();
     for client in 0_u32..2000 {
         let client = client.to_le_bytes();
@@ -242,14 +243,13 @@ fn large_ones_come_back_too() {
     assert_eq!(vec![7; 300_000], restored.replay(&SessionRequest::implicit(A, 1)).data());
 }
 
-/// Of a table that nobody has used: its terms alone.
 #[test]
-fn an_empty_one_carries_the_terms() {
+fn empty_snapshot_preserves_limits() {
     let table = with(|builder| builder.window(1).max_sessions(1).timeout_ms(5).max_response_len(2));
     let mut table = SessionTable::restore(&table.bytes()).unwrap();
     assert!(table.freeze().unwrap().is_empty());
     table.lead(&SessionRequest::implicit(A, 1), b"22");
-    table.life(B);
+    table.open_session(B);
     assert_eq!(["b"], *table.names());
     assert_eq!(1, table.expire(5).unwrap());
 }

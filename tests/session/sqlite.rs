@@ -1,4 +1,4 @@
-//! Sessions in a SQLite file: what a request changes and what was said to it are both there, or neither.
+//! `DurableSessions`: a request's effects and its response are committed atomically.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
@@ -12,10 +12,10 @@ use rusqlite::{Connection, Transaction};
 
 use crate::support::{A, B, Calls, Random, kind, seed};
 
-/// A directory for one file, and what SQLite keeps beside it.
-pub struct Place(pub PathBuf);
+/// A temporary directory for a database and its auxiliary files.
+pub struct TempDatabase(pub PathBuf);
 
-impl Place {
+impl TempDatabase {
     pub fn new() -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let name = format!("onceflight-sessions-{}-{}", process::id(), COUNT.fetch_add(1, Relaxed));
@@ -36,16 +36,16 @@ impl Place {
     }
 
     pub fn error(&self) -> Error {
-        DurableSessions::open(self.file(), limits()).expect_err("an error was due")
+        DurableSessions::open(self.file(), limits()).expect_err("expected an error")
     }
 
-    /// Another program.
+    /// Opens an independent connection, as another program would.
     pub fn other(&self) -> Connection {
         Connection::open(self.file()).expect("a file")
     }
 }
 
-impl Drop for Place {
+impl Drop for TempDatabase {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
@@ -61,7 +61,7 @@ pub fn request(seq: u64) -> SessionRequest<'static> {
 
 type Execute = fn(&Transaction<'_>) -> Result<(i32, String), Failed>;
 
-/// An application's.
+/// The application's error type.
 #[derive(Debug)]
 pub enum Failed {
     Mine,
@@ -81,8 +81,8 @@ impl From<rusqlite::Error> for Failed {
     }
 }
 
-/// Counts one more, and says how many they are.
-fn one_more(transaction: &Transaction<'_>) -> Result<(i32, String), Failed> {
+/// Inserts a row and responds with the row count.
+fn insert_row(transaction: &Transaction<'_>) -> Result<(i32, String), Failed> {
     transaction.execute("INSERT INTO sums VALUES (1)", [])?;
     let count = "SELECT count(*) FROM sums";
     let sum = transaction.query_row(count, [], |row| row.get::<_, i64>(0))?;
@@ -102,7 +102,7 @@ impl Sums for DurableSessions {
     }
 
     fn add(&mut self, seq: u64) -> Result<Applied, Failed> {
-        self.apply(&request(seq), 0, one_more)
+        self.apply(&request(seq), 0, insert_row)
     }
 
     fn snapshot(&mut self) -> Vec<u8> {
@@ -110,72 +110,72 @@ impl Sums for DurableSessions {
     }
 }
 
-/// What is in memory is what is in the file.
+/// Asserts that the in-memory table matches the file.
 #[track_caller]
-pub fn same(place: &Place, sessions: &mut DurableSessions) {
-    assert_eq!(place.open().snapshot(), sessions.snapshot());
+pub fn assert_matches_file(database: &TempDatabase, sessions: &mut DurableSessions) {
+    assert_eq!(database.open().snapshot(), sessions.snapshot());
 }
 
 #[test]
-fn a_retry_after_a_restart_is_replayed() {
-    let place = Place::new();
-    assert_eq!(b"1", place.open().add(1).unwrap().response.data());
-    let mut sessions = place.open();
+fn retry_after_restart_is_replayed() {
+    let database = TempDatabase::new();
+    assert_eq!(b"1", database.open().add(1).unwrap().response.data());
+    let mut sessions = database.open();
     for _ in 0..2 {
         let again = sessions.add(1).unwrap();
         assert_eq!((true, &b"1"[..]), (again.replayed, again.response.data()));
     }
     assert_eq!(b"2", sessions.add(2).unwrap().response.data());
-    assert_eq!(2, place.open().sum());
+    assert_eq!(2, database.open().sum());
 }
 
 #[test]
-fn registrations_and_the_rest_survive_too() {
-    let place = Place::new();
-    let life = place.open().register(A, "n", 5).unwrap();
-    let gone = place.open().register(B, "n", 6).unwrap();
-    assert_eq!(life, place.open().register(A, "n", 7).unwrap());
-    place.open().keep_alive(A, life, 8).unwrap();
-    place.open().unregister(B).unwrap();
-    assert_eq!(Expired, kind(place.open().keep_alive(B, gone, 9)));
-    let mut sessions = place.open();
+fn session_changes_survive_restart() {
+    let database = TempDatabase::new();
+    let incarnation = database.open().register(A, "n", 5).unwrap();
+    let gone = database.open().register(B, "n", 6).unwrap();
+    assert_eq!(incarnation, database.open().register(A, "n", 7).unwrap());
+    database.open().keep_alive(A, incarnation, 8).unwrap();
+    database.open().unregister(B).unwrap();
+    assert_eq!(Expired, kind(database.open().keep_alive(B, gone, 9)));
+    let mut sessions = database.open();
     assert!(gone < sessions.register("c", "n", 10).unwrap());
     let used: Vec<_> = sessions.sessions().unwrap().sessions().map(|it| it.last_used_ms).collect();
     assert_eq!([8, 10], *used);
-    assert_eq!(2, place.open().expire(u64::MAX).unwrap());
-    assert!(place.open().sessions().unwrap().is_empty());
+    assert_eq!(2, database.open().expire(u64::MAX).unwrap());
+    assert!(database.open().sessions().unwrap().is_empty());
 }
 
-/// Whatever goes wrong with a request: it leaves nothing, and is executed when it is sent again.
+/// After any failure, the request is rolled back and a retry executes it.
 #[test]
-fn a_request_that_fails_leaves_no_trace() {
+fn failed_request_is_rolled_back() {
     let fails: [Execute; 5] = [
-        |transaction| one_more(transaction).and(Err(Failed::Mine)),
+        |transaction| insert_row(transaction).and(Err(Failed::Mine)),
         |transaction| {
-            one_more(transaction)?;
+            insert_row(transaction)?;
             transaction.execute_batch("no SQL")?;
             unreachable!()
         },
-        // What the sessions are saved to is gone.
+        // Saving the sessions fails.
         |transaction| {
             transaction.execute_batch("DROP TABLE onceflight_sessions")?;
-            one_more(transaction)
+            insert_row(transaction)
         },
-        // The commit itself is refused.
+        // The commit fails.
         |transaction| {
             transaction.execute("INSERT INTO strict VALUES (9)", [])?;
-            one_more(transaction)
+            insert_row(transaction)
         },
-        // SQLite has rolled it back, and nobody looked.
+        // SQLite rolls the transaction back without the application noticing.
         |transaction| {
-            one_more(transaction)?;
+            insert_row(transaction)?;
             transaction.execute_batch("ROLLBACK")?;
             Ok((0, "done".into()))
         },
     ];
     for (at, fails) in fails.into_iter().enumerate() {
-        let place = Place::new();
-        let mut sessions = place.open();
+        let database = TempDatabase::new();
+        let mut sessions = database.open();
         let strict = "PRAGMA foreign_keys = ON; CREATE TABLE whole (number INTEGER PRIMARY KEY);
             CREATE TABLE strict (number INTEGER REFERENCES whole DEFERRABLE INITIALLY DEFERRED)";
         sessions.connection().execute_batch(strict).unwrap();
@@ -193,74 +193,74 @@ fn a_request_that_fails_leaves_no_trace() {
         assert_eq!(Ok(None), sessions.sessions().unwrap().peek(A, 0, 2));
         let done = sessions.add(2).unwrap();
         assert_eq!((false, &b"2"[..]), (done.replayed, done.response.data()));
-        same(&place, &mut sessions);
+        assert_matches_file(&database, &mut sessions);
     }
 }
 
 #[test]
-fn a_panic_leaves_no_trace() {
-    let place = Place::new();
-    let mut sessions = place.open();
+fn panicking_request_is_rolled_back() {
+    let database = TempDatabase::new();
+    let mut sessions = database.open();
     let panics = |transaction: &Transaction<'_>| -> Result<(i32, String), Failed> {
-        one_more(transaction)?;
+        insert_row(transaction)?;
         panic!("in the application")
     };
     catch_unwind(AssertUnwindSafe(|| sessions.apply(&request(1), 0, panics))).unwrap_err();
     assert_eq!(0, sessions.sum());
     assert_eq!(b"1", sessions.add(1).unwrap().response.data());
-    same(&place, &mut sessions);
+    assert_matches_file(&database, &mut sessions);
 }
 
-/// It was executed: that is kept with what it changed, though its response isn't.
+/// The tombstone is committed together with the request's effects.
 #[test]
-fn a_response_too_large_is_a_tombstone_beside_what_it_changed() {
-    let place = Place::new();
+fn oversized_response_commits_tombstone_and_effects() {
+    let database = TempDatabase::new();
     let large = |transaction: &Transaction<'_>| {
-        one_more(transaction)?;
+        insert_row(transaction)?;
         Ok::<_, Failed>((0, [0; 21]))
     };
     for _ in 0..2 {
-        let refused = place.open().apply(&request(1), 0, large).unwrap_err();
-        assert!(matches!(refused, Failed::Sessions(TooLarge)));
+        let rejected = database.open().apply(&request(1), 0, large).unwrap_err();
+        assert!(matches!(rejected, Failed::Sessions(TooLarge)));
     }
-    assert_eq!(1, place.open().sum());
+    assert_eq!(1, database.open().sum());
 }
 
-/// Nothing to wait for the disk for.
 #[test]
-fn a_replay_and_a_refusal_write_nothing() {
-    let place = Place::new();
-    let mut sessions = place.open();
+fn replay_and_rejection_write_nothing() {
+    let database = TempDatabase::new();
+    let mut sessions = database.open();
     for seq in [1, 2, 3] {
-        sessions.apply(&request(seq).ack(seq - 1), 0, one_more).unwrap();
+        sessions.apply(&request(seq).ack(seq - 1), 0, insert_row).unwrap();
     }
-    let other = place.other();
+    let other = database.other();
     let version =
         || other.query_row("PRAGMA data_version", [], |row| row.get::<_, i64>(0)).unwrap();
     let before = version();
     assert!(sessions.add(2).unwrap().replayed);
-    let mut refused = |seq, ack| sessions.apply(&request(seq).ack(ack), 50, one_more).unwrap_err();
-    assert!(matches!(refused(1, 1), Failed::Sessions(SeqStale)));
-    assert!(matches!(refused(9, 3), Failed::Sessions(WindowFull)));
+    let mut rejected =
+        |seq, ack| sessions.apply(&request(seq).ack(ack), 50, insert_row).unwrap_err();
+    assert!(matches!(rejected(1, 1), Failed::Sessions(SeqStale)));
+    assert!(matches!(rejected(9, 3), Failed::Sessions(WindowFull)));
     assert_eq!(Expired, kind(sessions.unregister(B)));
     assert_eq!(before, version());
-    // Until something does: what they left comes along.
-    let used = |place: &Place| {
-        let mut sessions = place.open();
+    // The next write also saves their side effects.
+    let used = |database: &TempDatabase| {
+        let mut sessions = database.open();
         sessions.sessions().unwrap().sessions().map(|it| (it.last_used_ms, it.floor)).next()
     };
-    assert_eq!(Some((0, 2)), used(&place));
+    assert_eq!(Some((0, 2)), used(&database));
     sessions.expire(0).unwrap();
-    assert_eq!(Some((50, 3)), used(&place));
+    assert_eq!(Some((50, 3)), used(&database));
     assert_ne!(before, version());
-    same(&place, &mut sessions);
+    assert_matches_file(&database, &mut sessions);
 }
 
-/// Each sees what the other did, and numbers no client twice.
+/// Each handle sees the other's changes and issues distinct incarnations.
 #[test]
-fn two_of_one_file_take_turns() {
-    let place = Place::new();
-    let (mut one, mut two) = (place.open(), place.open());
+fn two_handles_share_one_file() {
+    let database = TempDatabase::new();
+    let (mut one, mut two) = (database.open(), database.open());
     for seq in 1..20 {
         let (first, second) =
             if seq % 3 == 0 { (&mut one, &mut two) } else { (&mut two, &mut one) };
@@ -273,13 +273,13 @@ fn two_of_one_file_take_turns() {
     assert_eq!(one.snapshot(), two.snapshot());
 }
 
-/// Random requests, failures and restarts: the sum is that of the requests that were executed, and every
-/// reply is the first one.
+/// Under random failures and restarts, each request takes effect once and every retry gets the
+/// original response.
 #[test]
-fn whatever_fails_each_request_is_executed_once() {
-    let (place, mut random) = (Place::new(), Random(seed()));
+fn requests_execute_once_under_random_failures() {
+    let (database, mut random) = (TempDatabase::new(), Random(seed()));
     let mut replies: Vec<Vec<u8>> = vec![];
-    let mut open = [place.open(), place.open()];
+    let mut open = [database.open(), database.open()];
     let (mut failures, mut replays) = (0, 0);
     while replies.len() < 150 {
         let done = replies.len() as u64;
@@ -287,14 +287,14 @@ fn whatever_fails_each_request_is_executed_once() {
         let seq = random.within(oldest..done + 2);
         let sessions = &mut open[usize::from(random.one_in(2))];
         if random.one_in(20) {
-            *sessions = place.open();
+            *sessions = database.open();
         }
         let fails = random.one_in(4);
         let known = replies.get(usize::try_from(seq - 1).unwrap());
         let applied = sessions.apply(&request(seq).ack(oldest), done, |transaction| {
             assert_eq!(None, known, "executed twice");
-            let told = one_more(transaction)?;
-            if fails { Err(Failed::Mine) } else { Ok(told) }
+            let response = insert_row(transaction)?;
+            if fails { Err(Failed::Mine) } else { Ok(response) }
         });
         match applied {
             Ok(Applied { response, replayed: false }) => replies.push(response.data().to_vec()),
@@ -312,41 +312,42 @@ fn whatever_fails_each_request_is_executed_once() {
     assert!(failures > 20 && replays > 20, "{failures} failures, {replays} replays");
 }
 
-/// A refusal is a promise that the request isn't executed, after a restart too.
+/// A rejection promises that the request will not be executed, even after a restart.
 #[test]
-fn what_was_refused_is_refused_after_a_restart() {
-    let refused = |sessions: &mut DurableSessions, request: SessionRequest<'_>, now| match sessions
-        .apply(&request, now, one_more)
+fn rejection_survives_restart() {
+    let rejected = |sessions: &mut DurableSessions, request: SessionRequest<'_>, now| match sessions
+        .apply(&request, now, insert_row)
     {
         Err(Failed::Sessions(kind)) => kind,
-        other => panic!("a refusal was due: {other:?}"),
+        other => panic!("expected a rejection, got {other:?}"),
     };
-    let place = Place::new();
-    let mut sessions = place.open();
-    let life = sessions.register(A, "n", 0).unwrap();
-    let request = |seq| SessionRequest::new(A, life, seq);
-    sessions.apply(&request(3), 0, one_more).unwrap();
-    // The retry brings an acknowledgement of what was never executed.
-    assert!(sessions.apply(&request(3).ack(3), 0, one_more).unwrap().replayed);
-    assert_eq!(SeqStale, refused(&mut sessions, request(2), 0));
+    let database = TempDatabase::new();
+    let mut sessions = database.open();
+    let incarnation = sessions.register(A, "n", 0).unwrap();
+    let request = |seq| SessionRequest::new(A, incarnation, seq);
+    sessions.apply(&request(3), 0, insert_row).unwrap();
+    // The retry acknowledges a request that was never executed.
+    assert!(sessions.apply(&request(3).ack(3), 0, insert_row).unwrap().replayed);
+    assert_eq!(SeqStale, rejected(&mut sessions, request(2), 0));
     drop(sessions);
-    assert_eq!(SeqStale, refused(&mut place.open(), request(2), 0));
+    assert_eq!(SeqStale, rejected(&mut database.open(), request(2), 0));
 
-    // The clock of a request that is refused ends its session; after the restart the clock is behind.
+    // The timestamp of a rejected request expires its session. After the restart, the clock is
+    // behind.
     let an_hour = 3_600_000;
-    assert_eq!(Expired, refused(&mut place.open(), request(4), an_hour));
-    assert_eq!(Expired, refused(&mut place.open(), request(4), 1));
-    assert_eq!(1, place.open().sum());
+    assert_eq!(Expired, rejected(&mut database.open(), request(4), an_hour));
+    assert_eq!(Expired, rejected(&mut database.open(), request(4), 1));
+    assert_eq!(1, database.open().sum());
 }
 
-/// Another process's changes are read row by row, whatever they are. What this one only remembers stays.
+/// Another process's changes are read incrementally, and unsaved local changes are preserved.
 #[test]
-fn each_process_catches_up_with_the_other() {
-    let (place, mut random) = (Place::new(), Random(seed()));
+fn handles_catch_up_with_each_other() {
+    let (database, mut random) = (TempDatabase::new(), Random(seed()));
     let limits = || limits().max_sessions(6).timeout_ms(40);
     let open = || {
-        // No power cut comes: nothing waits for the disk.
-        let connection = place.other();
+        // Durability is irrelevant here, so skip the syncs.
+        let connection = database.other();
         connection.execute_batch("PRAGMA journal_mode = WAL; PRAGMA synchronous = OFF").unwrap();
         DurableSessions::with_connection(connection, limits()).unwrap()
     };
@@ -367,7 +368,7 @@ fn each_process_catches_up_with_the_other() {
             }
         }
         if random.one_in(4) {
-            // Each saves what it remembers, and all are as a table that is loaded.
+            // Once every handle has saved its changes, all must match a freshly loaded table.
             for it in &mut all {
                 it.expire(now).unwrap();
             }

@@ -1,31 +1,32 @@
-//! What the tests of sessions share.
+//! Helpers for the session tests.
 
 use onceflight::session::{Applied, Builder, SessionBegin, SessionRequest};
 use onceflight::{Error, ErrorKind, Response, SessionTable};
 
-use crate::forged::sealed;
+use crate::forged::with_checksum;
 
 #[path = "../support/random.rs"]
 #[allow(dead_code, reason = "shared")]
 mod random;
 pub use random::Random;
 
-/// The clients of most tests, which have one session or two.
+/// The client names used by most tests.
 pub const A: &[u8] = b"a";
 pub const B: &[u8] = b"b";
 
-/// A window of four, an hour.
+/// Returns a table with a window of 4 and the default timeout.
 pub fn table() -> SessionTable {
     with(|builder| builder)
 }
 
-/// The same on other terms.
-pub fn with(terms: impl FnOnce(Builder) -> Builder) -> SessionTable {
-    terms(SessionTable::builder().window(4)).build().expect("terms that can be had")
+/// Like [`table`], with modified limits.
+pub fn with(configure: impl FnOnce(Builder) -> Builder) -> SessionTable {
+    configure(SessionTable::builder().window(4)).build().expect("valid limits")
 }
 
-/// The same table as the first releases began it: incarnations are 1, 2, 3, ...
-pub fn counting(table: &SessionTable) -> SessionTable {
+/// Converts a new table to the first releases' format, in which incarnations are 1, 2, 3, and so
+/// on.
+pub fn untagged(table: &SessionTable) -> SessionTable {
     let bytes = table.bytes();
     let end = bytes.len() - 8;
     assert_eq!(
@@ -33,49 +34,49 @@ pub fn counting(table: &SessionTable) -> SessionTable {
         (bytes[8..12].try_into().unwrap(), bytes[72..76].try_into().unwrap())
     );
     let first = [&bytes[..8], &1_u32.to_le_bytes(), &bytes[12..72], &bytes[76..end]].concat();
-    SessionTable::restore(&sealed(first)).expect("it is read for ever")
+    SessionTable::restore(&with_checksum(first)).expect("version 1 is readable")
 }
 
-/// Calls at one time, where it is of no matter which.
+/// Shorthands that use time 0, for tests in which time does not matter.
 pub trait Calls {
-    fn life(&mut self, client: &[u8]) -> u64;
-    fn ask(&mut self, request: &SessionRequest<'_>) -> Result<SessionBegin, Error>;
+    fn open_session(&mut self, client: &[u8]) -> u64;
+    fn begin_now(&mut self, request: &SessionRequest<'_>) -> Result<SessionBegin, Error>;
     fn lead(&mut self, request: &SessionRequest<'_>, data: &[u8]);
     fn replay(&mut self, request: &SessionRequest<'_>) -> Response;
-    fn refusal(&mut self, request: &SessionRequest<'_>) -> ErrorKind;
+    fn rejection(&mut self, request: &SessionRequest<'_>) -> ErrorKind;
     fn bytes(&self) -> Vec<u8>;
     fn names(&self) -> Vec<String>;
 }
 
 impl Calls for SessionTable {
-    /// Registers, with a nonce that is always the same.
+    /// Registers a client with a fixed nonce and returns its incarnation.
     #[track_caller]
-    fn life(&mut self, client: &[u8]) -> u64 {
+    fn open_session(&mut self, client: &[u8]) -> u64 {
         self.register(client, "nonce", 0).expect("a session")
     }
 
-    fn ask(&mut self, request: &SessionRequest<'_>) -> Result<SessionBegin, Error> {
+    fn begin_now(&mut self, request: &SessionRequest<'_>) -> Result<SessionBegin, Error> {
         self.begin(request, 0)
     }
 
-    /// Begins what wasn't executed, and records that.
+    /// Begins a new request and records `data` as its response.
     #[track_caller]
     fn lead(&mut self, request: &SessionRequest<'_>, data: &[u8]) {
-        assert_eq!(Ok(SessionBegin::Lead), self.ask(request));
-        assert_eq!(data, self.record(request, 0, data).expect("room").data());
+        assert_eq!(Ok(SessionBegin::Lead), self.begin_now(request));
+        assert_eq!(data, self.record(request, 0, data).expect("the response fits").data());
     }
 
     #[track_caller]
     fn replay(&mut self, request: &SessionRequest<'_>) -> Response {
-        match self.ask(request) {
+        match self.begin_now(request) {
             Ok(SessionBegin::Replayed(response)) => response,
-            other => panic!("a replay was due: {other:?}"),
+            other => panic!("expected a replay, got {other:?}"),
         }
     }
 
     #[track_caller]
-    fn refusal(&mut self, request: &SessionRequest<'_>) -> ErrorKind {
-        self.ask(request).expect_err("a refusal").kind()
+    fn rejection(&mut self, request: &SessionRequest<'_>) -> ErrorKind {
+        self.begin_now(request).expect_err("an error").kind()
     }
 
     #[track_caller]
@@ -83,16 +84,16 @@ impl Calls for SessionTable {
         self.freeze().expect("no entry is open").to_bytes()
     }
 
-    /// Who has a session, from the longest unused on.
+    /// Returns the client names, least recently used first.
     fn names(&self) -> Vec<String> {
         self.sessions().map(|session| session.client.escape_ascii().to_string()).collect()
     }
 }
 
-/// What was refused, and why.
+/// Returns the kind of an expected error.
 #[track_caller]
 pub fn kind<T: std::fmt::Debug>(result: Result<T, Error>) -> ErrorKind {
-    result.expect_err("a refusal").kind()
+    result.expect_err("an error").kind()
 }
 
 /// Adds one to `sum` if the request is executed.
@@ -108,7 +109,7 @@ pub fn add(
     })
 }
 
-/// What random choices are drawn from: `ONCEFLIGHT_SEED`, or always the same.
+/// Returns the random seed: `ONCEFLIGHT_SEED`, or a fixed default.
 pub fn seed() -> u64 {
     let seed = std::env::var("ONCEFLIGHT_SEED").ok();
     let seed = seed.map_or(1, |seed| seed.parse().expect("a number"));

@@ -1,5 +1,5 @@
-//! Many clients, many callers a client, a log that doubles, drops and delays entries, and leaders that
-//! step down: each request is executed once, and whoever got a reply got the same.
+//! Stress test with concurrent callers, leaders that step down, and a log that duplicates, drops
+//! and delays entries. Each request must be executed once, and all its callers get the same reply.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -13,7 +13,7 @@ use onceflight::{Error, ErrorKind};
 use crate::support::{Random, seed, with};
 
 const CLIENTS: usize = 3;
-/// Callers a client: its own retries, side by side.
+/// Concurrent callers per client, which all send the same requests.
 const CALLERS: usize = 3;
 const REQUESTS: u64 = 150;
 
@@ -29,27 +29,27 @@ fn name(client: usize) -> [u8; 1] {
 }
 
 #[test]
-fn a_storm_executes_each_request_once() {
+fn each_request_executes_once_under_stress() {
     let seed = seed();
     let node = Node::new(with(|builder| builder.window(64)));
     let (log, entries) = mpsc::channel::<Entry>();
-    let lives: Vec<u64> = (0..CLIENTS)
+    let incarnations: Vec<u64> = (0..CLIENTS)
         .map(|client| node.apply_registration(&name(client), b"n", 0).unwrap())
         .collect();
-    let (leads, refused) = (AtomicBool::new(true), AtomicU64::new(0));
+    let (leads, rejected) = (AtomicBool::new(true), AtomicU64::new(0));
     let executed = thread::scope(|scope| {
-        let (node, leads, refused) = (&node, &leads, &refused);
+        let (node, leads, rejected) = (&node, &leads, &rejected);
         let applier = scope.spawn(move || apply_all(node, &entries, leads, Random(seed)));
         let callers: Vec<_> = (0..CLIENTS * CALLERS)
             .map(|number| {
                 let log = log.clone();
                 let (client, mut random) = (number % CLIENTS, Random(seed ^ number as u64));
-                let incarnation = lives[client];
+                let incarnation = incarnations[client];
                 scope.spawn(move || {
                     let mut replies = Vec::new();
                     for seq in 1..=REQUESTS {
                         let name = name(client);
-                        // Behind by what its fellows may still ask for.
+                        // The ack lags so that the client's other callers can still retry.
                         let request = SessionRequest::new(&name, incarnation, seq)
                             .ack(seq.saturating_sub(60).max(1));
                         let reply = loop {
@@ -63,12 +63,13 @@ fn a_storm_executes_each_request_once() {
                             });
                             match reply.map_err(|error| error.kind()) {
                                 Ok(response) => break Some(response.data().to_vec()),
-                                // The fellows are far ahead: it was acknowledged.
+                                // The other callers are far ahead and have acknowledged this
+                                // request.
                                 Err(ErrorKind::SeqStale) => break None,
                                 Err(
                                     ErrorKind::Timeout | ErrorKind::Unknown | ErrorKind::Closed,
                                 ) => {
-                                    refused.fetch_add(1, Relaxed);
+                                    rejected.fetch_add(1, Relaxed);
                                 }
                                 Err(ErrorKind::WindowFull) => thread::yield_now(),
                                 Err(other) => panic!("{other:?}"),
@@ -91,35 +92,35 @@ fn a_storm_executes_each_request_once() {
     let requests = (0..CLIENTS).flat_map(|client| (1..=REQUESTS).map(move |seq| (client, seq)));
     let once: BTreeMap<_, _> = requests.map(|request| (request, 1)).collect();
     assert_eq!(once, executed);
-    assert!(refused.into_inner() > 0, "nobody was ever told anything but a reply");
+    assert!(rejected.into_inner() > 0, "no call failed, so retries were not tested");
 }
 
-/// The thread that applies the log: how often each request was executed.
+/// Applies the log and returns the number of executions of each request.
 fn apply_all(
     node: &Node,
     entries: &Receiver<Entry>,
     leads: &AtomicBool,
     mut random: Random,
 ) -> BTreeMap<(usize, u64), u32> {
-    let (mut executed, mut held) = (BTreeMap::new(), Vec::new());
+    let (mut executed, mut pending) = (BTreeMap::new(), Vec::new());
     loop {
         match entries.recv_timeout(Duration::from_millis(1)) {
-            Ok(entry) => held.push(entry),
+            Ok(entry) => pending.push(entry),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return executed,
         }
         if random.one_in(50) {
             leads.store(false, Relaxed);
             node.step_down();
-            // What isn't committed by then goes, or doesn't.
-            held.retain(|_| random.one_in(2));
+            // Uncommitted entries may or may not survive the change of leader.
+            pending.retain(|_| random.one_in(2));
             leads.store(true, Relaxed);
         }
-        while !held.is_empty() && !random.one_in(3) {
-            let place = usize::try_from(random.within(0..held.len() as u64)).unwrap();
-            let entry = held[place];
+        while !pending.is_empty() && !random.one_in(3) {
+            let index = usize::try_from(random.within(0..pending.len() as u64)).unwrap();
+            let entry = pending[index];
             if !random.one_in(4) {
-                held.swap_remove(place);
+                pending.swap_remove(index);
             }
             let Entry { client, incarnation, seq } = entry;
             let name = name(client);

@@ -1,47 +1,48 @@
-//! The entry that leads: it stands between its begin and its record, and nothing else does.
+//! The request in progress between `begin` and `record`. A table has at most one.
 //!
-//! `apply` does both in one, and so needn't write it down.
+//! `apply` performs both steps in one call, so it stores an [`OpenRequest`] only if the execution
+//! panics.
 
 use super::builder::Limits;
 use super::client::Session;
+use super::lru::ClientSlot;
 use super::reply::{SessionReply, too_large};
 use super::request::SessionRequest;
-use super::roster::ClientSlot;
 use crate::error::Error;
 use crate::fingerprint::Fingerprint;
 use crate::response::Response;
 
-/// The entry that leads and isn't recorded yet.
+/// A request that has begun and whose response has not been recorded yet.
 pub(super) struct OpenRequest {
     pub slot: ClientSlot,
     pub incarnation: u64,
     pub seq: u64,
     pub digest: Option<Fingerprint>,
-    /// A reply that it acknowledges.
+    /// A reply acknowledged by this request, whose allocation can be reused.
     pub spare: Option<SessionReply>,
-    /// Its execution has ended with an error. See `SessionTable::fail`.
+    /// Whether the execution ended with an error. See `SessionTable::fail`.
     pub failed: bool,
 }
 
-/// What a begin found, and where.
-pub(super) enum Entered<'a> {
-    Lead(SessionPlace<'a>),
+/// The result of looking up a request in its session.
+pub(super) enum RequestLookup<'a> {
+    Lead(VacantReply<'a>),
     Replayed(Response),
 }
 
-/// Where an entry that leads belongs.
-pub(super) struct SessionPlace<'a> {
+/// The session and table state needed to record the response to a new request.
+pub(super) struct VacantReply<'a> {
     pub slot: ClientSlot,
     pub session: &'a mut Session,
     pub limits: &'a Limits,
-    /// The data of all the table's replies.
+    /// Total size of all cached responses in the table.
     pub bytes: u64,
     pub spare: Option<SessionReply>,
     pub open: &'a mut Option<OpenRequest>,
 }
 
-impl<'a> SessionPlace<'a> {
-    /// Opens the entry, until its record.
+impl<'a> VacantReply<'a> {
+    /// Marks the request as in progress until its response is recorded.
     #[inline(always)]
     pub fn open(&mut self, request: &SessionRequest<'_>) {
         let SessionRequest { incarnation, seq, digest, .. } = *request;
@@ -50,18 +51,19 @@ impl<'a> SessionPlace<'a> {
             Some(OpenRequest { slot: self.slot, incarnation, seq, digest, spare, failed: false });
     }
 
-    /// While it is executed: the entry is open only if that panics.
+    /// Returns a guard that marks the request as in progress if its execution panics. The caller
+    /// must `forget` the guard on success.
     #[inline(always)]
-    pub fn executing<'e, 'r>(
+    pub fn open_on_panic<'e, 'r>(
         &'e mut self,
         request: &'e SessionRequest<'r>,
-    ) -> Executing<'e, 'a, 'r> {
-        Executing(self, request)
+    ) -> OpenOnPanic<'e, 'a, 'r> {
+        OpenOnPanic(self, request)
     }
 
-    /// Keeps what it was executed with, or that it was.
+    /// Caches the response. If it exceeds a limit, stores a tombstone and returns `TooLarge`.
     #[inline(always)]
-    pub fn answer(
+    pub fn record(
         self,
         seq: u64,
         digest: Option<&Fingerprint>,
@@ -72,21 +74,21 @@ impl<'a> SessionPlace<'a> {
         let len = data.len() as u64;
         if len > limits.max_response_len
             || len > limits.max_session_bytes.saturating_sub(session.bytes())
-            || limits.refuse_when_full && len > limits.room(bytes)
+            || limits.refuse_when_full && len > limits.remaining_capacity(bytes)
         {
             session.put(seq, SessionReply::tombstone(status, digest));
             return Err(too_large());
         }
-        let (reply, response) = SessionReply::over(spare, status, data, digest);
+        let (reply, response) = SessionReply::reusing(spare, status, data, digest);
         session.put(seq, reply);
         Ok(response)
     }
 }
 
-/// See [`SessionPlace::executing`].
-pub(super) struct Executing<'e, 'a, 'r>(&'e mut SessionPlace<'a>, &'e SessionRequest<'r>);
+/// See [`VacantReply::open_on_panic`].
+pub(super) struct OpenOnPanic<'e, 'a, 'r>(&'e mut VacantReply<'a>, &'e SessionRequest<'r>);
 
-impl Drop for Executing<'_, '_, '_> {
+impl Drop for OpenOnPanic<'_, '_, '_> {
     #[cold]
     fn drop(&mut self) {
         self.0.open(self.1);

@@ -1,32 +1,31 @@
-//! Who has a session: found by name, kept in the order of last use.
+//! The set of sessions, indexed by client name and ordered by last use.
 //!
-//! Sessions stand in chunks that a snapshot shares: [`Roster::share`] copies a pointer for each, and
-//! a chunk is copied only if it changes while a snapshot still has it. The order of use is a list
-//! through the slots, and the names are an index of slots; neither is part of a snapshot, which has
-//! the [`stamp`](Session::stamp) of each session's last use instead.
-//! Within the chunks, the order would have each use change three of them.
+//! Sessions are stored in copy-on-write chunks. [`SessionLru::share`] copies one pointer per chunk,
+//! and a chunk is cloned only if it changes while a snapshot still refers to it. The LRU list and
+//! the name index refer to slots and are not part of a snapshot, which recovers the order from each
+//! session's [`stamp`](Session::stamp). Storing the list links in the chunks would make every use
+//! modify up to three chunks.
 //!
-//! Nothing here walks the index, so the hasher's secret never shows: the order of sessions is that of
-//! the calls alone.
+//! The name index is never iterated, so the random hash seed cannot affect the order of sessions.
 
 use std::hash::BuildHasher;
 
 use hashbrown::HashTable;
-// Not std's: whether a chunk is shared is asked at each change, which costs it a compare-and-swap for
-// the weak pointers that could be, and this one a load.
+// Every change checks whether its chunk is shared. That is a plain load with triomphe, whereas
+// std's `Arc` needs a compare-and-swap because it supports weak references.
 use triomphe::Arc;
 
 use super::client::Session;
 use crate::hash::RandomState;
 use crate::platform::sync::Order;
 
-/// Sessions a chunk: what is copied at once, and how many a snapshot takes by one pointer.
-const CHUNK: usize = 32;
+/// Sessions per chunk, which is the unit of sharing and copying.
+const CHUNK_LEN: usize = 32;
 
-pub(super) struct RosterChunk([Option<Session>; CHUNK], Order);
+pub(super) struct SessionChunk([Option<Session>; CHUNK_LEN], Order);
 
-impl Clone for RosterChunk {
-    /// Out of the way of those that change a chunk which no snapshot has.
+impl Clone for SessionChunk {
+    /// Marked cold so that the copy stays out of the common path, where the chunk is not shared.
     #[cold]
     #[inline(never)]
     fn clone(&self) -> Self {
@@ -34,15 +33,15 @@ impl Clone for RosterChunk {
     }
 }
 
-impl Drop for RosterChunk {
+impl Drop for SessionChunk {
     fn drop(&mut self) {
         self.1.see();
     }
 }
 
-impl RosterChunk {
-    /// Whoever shares it won't look at it any more.
-    pub fn let_go(&self) {
+impl SessionChunk {
+    /// Tells the thread sanitizer that a snapshot has finished reading this chunk.
+    pub fn release(&self) {
         self.1.tell();
     }
 
@@ -51,45 +50,47 @@ impl RosterChunk {
     }
 }
 
-/// Where a session stands.
+/// The index of a session's slot.
 pub(super) type ClientSlot = u32;
 
-/// No slot.
+/// The null link.
 const NONE: ClientSlot = ClientSlot::MAX;
 
 #[derive(Clone, Copy)]
 struct Link {
     older: ClientSlot,
     newer: ClientSlot,
-    /// When the session was used last; [`FREE`] if there is none. To count by time, a scan over the links touches far
-    /// less memory than one over the sessions. That of the newest is in [`Roster::now`].
+    /// Time of the session's last use, or [`FREE`] for a vacant slot. It is duplicated here because
+    /// scanning the links touches far less memory than scanning the sessions. For the newest
+    /// session, the current value is in [`SessionLru::now`] instead.
     used: u64,
 }
 
-/// Later than any use that is counted.
+/// The last-use time of a vacant slot. It is later than any cutoff, so vacant slots are never
+/// counted.
 const FREE: u64 = u64::MAX;
 
-pub(super) struct Roster {
-    chunks: Vec<Arc<RosterChunk>>,
-    /// By slot. Of the free ones, `newer` is the next that is free.
+pub(super) struct SessionLru {
+    chunks: Vec<Arc<SessionChunk>>,
+    /// LRU links, indexed by slot. Vacant slots form a free list through `newer`.
     links: Vec<Link>,
     free: ClientSlot,
     oldest: ClientSlot,
     newest: ClientSlot,
-    /// When the newest was used last.
+    /// Time of the newest session's last use.
     now: u64,
-    /// The stamps of this table are above it. It is drawn at random for each table, so that a row of an earlier table
-    /// in the same database is told by its stamp.
+    /// All stamps of this table are greater than this value. It is random, so that rows left in the
+    /// same database by an earlier table can be recognized by their stamps.
     pub since: u64,
-    /// The last stamp.
+    /// The most recently issued stamp.
     pub uses: u64,
     names: HashTable<ClientSlot>,
     hasher: RandomState,
 }
 
-impl Roster {
+impl SessionLru {
     pub fn new() -> Self {
-        // Stamps end at 2^63: there is room for 2^62 uses.
+        // Stamps must stay below 2^63, so starting below 2^62 leaves at least 2^62 uses.
         let since = std::hash::RandomState::new().hash_one(()) >> 2;
         Self {
             chunks: Vec::new(),
@@ -112,41 +113,41 @@ impl Roster {
     #[inline(always)]
     pub fn find(&self, client: &[u8]) -> Option<ClientSlot> {
         let hash = self.hasher.hash(client);
-        self.names.find(hash, |&slot| self.get(slot).is_of(client)).copied()
+        self.names.find(hash, |&slot| self.get(slot).belongs_to(client)).copied()
     }
 
     #[inline]
     pub fn get(&self, slot: ClientSlot) -> &Session {
-        self.at(slot).expect("a slot in use")
+        self.try_get(slot).expect("the slot is occupied")
     }
 
-    /// Of a slot that may be free.
+    /// Returns the session in `slot`, or `None` if the slot is vacant.
     #[inline]
-    pub fn at(&self, slot: ClientSlot) -> Option<&Session> {
-        let (chunk, place) = spot(slot);
-        self.chunks[chunk].0[place].as_ref()
+    pub fn try_get(&self, slot: ClientSlot) -> Option<&Session> {
+        let (chunk, index) = locate(slot);
+        self.chunks[chunk].0[index].as_ref()
     }
 
     #[inline(always)]
     pub fn get_mut(&mut self, slot: ClientSlot) -> &mut Session {
-        self.place(slot).as_mut().expect("a slot in use")
+        self.slot_mut(slot).as_mut().expect("the slot is occupied")
     }
 
     #[inline(always)]
-    fn place(&mut self, slot: ClientSlot) -> &mut Option<Session> {
-        let (chunk, place) = spot(slot);
-        &mut Arc::make_mut(&mut self.chunks[chunk]).0[place]
+    fn slot_mut(&mut self, slot: ClientSlot) -> &mut Option<Session> {
+        let (chunk, index) = locate(slot);
+        &mut Arc::make_mut(&mut self.chunks[chunk]).0[index]
     }
 
-    /// As the one used last. Nobody of that name has a session.
+    /// Inserts a session as the most recently used. Its client must not have a session yet.
     pub fn insert(&mut self, session: Session) -> ClientSlot {
-        let slot = self.vacant();
+        let slot = self.allocate_slot();
         let (hash, used) = (self.hasher.hash(session.client()), session.last_used);
-        *self.place(slot) = Some(session);
+        *self.slot_mut(slot) = Some(session);
         let Self { names, chunks, hasher, .. } = self;
         names.insert_unique(hash, slot, |&slot| {
-            let (chunk, place) = spot(slot);
-            let session = chunks[chunk].0[place].as_ref();
+            let (chunk, index) = locate(slot);
+            let session = chunks[chunk].0[index].as_ref();
             session.map_or(0, |session| hasher.hash(session.client()))
         });
         self.append(slot);
@@ -154,15 +155,15 @@ impl Roster {
         slot
     }
 
-    fn vacant(&mut self) -> ClientSlot {
+    fn allocate_slot(&mut self) -> ClientSlot {
         if self.free != NONE {
             let slot = self.free;
             self.free = self.links[slot as usize].newer;
             return slot;
         }
         let slot = self.links.len();
-        if slot.is_multiple_of(CHUNK) {
-            self.chunks.push(Arc::new(RosterChunk([const { None }; CHUNK], Order::default())));
+        if slot.is_multiple_of(CHUNK_LEN) {
+            self.chunks.push(Arc::new(SessionChunk([const { None }; CHUNK_LEN], Order::default())));
         }
         self.links.push(Link { older: NONE, newer: NONE, used: FREE });
         ClientSlot::try_from(slot).expect("max_sessions has 32 bits")
@@ -170,7 +171,7 @@ impl Roster {
 
     pub fn remove(&mut self, slot: ClientSlot) -> Session {
         self.unlink(slot);
-        let session = self.place(slot).take().expect("a slot in use");
+        let session = self.slot_mut(slot).take().expect("the slot is occupied");
         self.links[slot as usize] = Link { older: NONE, newer: self.free, used: FREE };
         self.free = slot;
         let hash = self.hasher.hash(session.client());
@@ -180,18 +181,18 @@ impl Roster {
         session
     }
 
-    /// Whose last use is the longest ago.
+    /// Returns the least recently used session.
     #[inline]
     pub fn oldest(&self) -> Option<ClientSlot> {
         (self.oldest != NONE).then_some(self.oldest)
     }
 
-    /// Whose is the shortest ago.
+    /// Returns the most recently used session.
     pub fn newest(&self) -> Option<ClientSlot> {
         (self.newest != NONE).then_some(self.newest)
     }
 
-    /// Makes it the one used last, at that time.
+    /// Records a use at time `now` and makes the session the most recently used.
     #[inline(always)]
     pub fn touch(&mut self, slot: ClientSlot, now: u64) -> &mut Session {
         if self.newest != slot {
@@ -206,7 +207,8 @@ impl Roster {
         session
     }
 
-    /// `unlink` and `append`, for one that isn't the newest: so there are a newer one and a newest.
+    /// Combines `unlink` and `append`. `slot` must not be the newest, which saves their checks for
+    /// null links.
     #[inline(always)]
     fn make_newest(&mut self, slot: ClientSlot) {
         let Link { older, newer, .. } = self.links[slot as usize];
@@ -253,14 +255,14 @@ impl Roster {
         self.newest = slot;
     }
 
-    /// How many weren't used after that time, which is below [`FREE`].
+    /// Counts the sessions last used at or before `time`, which must be less than [`FREE`].
     pub fn count_used_until(&self, time: u64) -> usize {
         let newest = self.links.get(self.newest as usize).is_some_and(|link| link.used <= time);
         let all = self.links.iter().filter(|link| link.used <= time).count();
         all - usize::from(newest) + usize::from(self.newest != NONE && self.now <= time)
     }
 
-    /// From the one whose last use is the longest ago.
+    /// Iterates over the occupied slots, least recently used first.
     pub fn slots(&self) -> impl Iterator<Item = ClientSlot> {
         let mut next = self.oldest;
         std::iter::from_fn(move || {
@@ -270,13 +272,13 @@ impl Roster {
         })
     }
 
-    /// All sessions as they are now, for as long as somebody wants to look at them.
-    pub fn share(&self) -> Vec<Arc<RosterChunk>> {
+    /// Returns a copy-on-write view of all sessions.
+    pub fn share(&self) -> Vec<Arc<SessionChunk>> {
         self.chunks.clone()
     }
 }
 
 #[inline]
-fn spot(slot: ClientSlot) -> (usize, usize) {
-    (slot as usize / CHUNK, slot as usize % CHUNK)
+fn locate(slot: ClientSlot) -> (usize, usize) {
+    (slot as usize / CHUNK_LEN, slot as usize % CHUNK_LEN)
 }

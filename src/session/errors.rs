@@ -1,33 +1,35 @@
-//! Why a table of sessions refuses a call.
+//! Errors for calls that a session table rejects.
 
 use super::MAX_NAME;
 use crate::error::{Error, ErrorKind};
 
-pub(super) fn check_name(name: &[u8], what: &str) -> Result<(), Error> {
+pub(super) fn check_name(name: &[u8], subject: &str) -> Result<(), Error> {
     if name.len() <= MAX_NAME {
         return Ok(());
     }
-    let detail =
-        format!("the {what} has {} bytes, and may have {MAX_NAME}; use a shorter one", name.len());
+    let detail = format!(
+        "the {subject} has {} bytes, but the maximum is {MAX_NAME}; use a shorter one",
+        name.len()
+    );
     Err(Error::new(ErrorKind::TooLarge, detail))
 }
 
 #[cold]
-pub(super) fn is_open() -> Error {
+pub(super) fn request_in_progress() -> Error {
     let detail = "a request has begun and has no response yet; call record or abandon first";
     Error::new(ErrorKind::Invalid, detail)
 }
 
 #[cold]
-pub(super) fn is_full(most: u32) -> Error {
+pub(super) fn table_full(max: u32) -> Error {
     let detail = format!(
-        "the table is full: max_sessions is {most}, and no session has expired; try again later, or raise it"
+        "the table is full: max_sessions is {max}, and no session has expired; try again later, or raise it"
     );
     Error::new(ErrorKind::Overloaded, detail)
 }
 
 #[cold]
-pub(super) fn not_open() -> Error {
+pub(super) fn request_not_begun() -> Error {
     let detail =
         "no request with this client, incarnation and sequence number has begun; call begin first";
     Error::new(ErrorKind::Invalid, detail)

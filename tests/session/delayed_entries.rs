@@ -1,4 +1,4 @@
-//! Entries that arrive late, and tables that forget no client which may still retry.
+//! Delayed log entries, `refuse_when_full` and changes to the limits.
 
 use onceflight::ErrorKind::{
     Conflict, Expired, Fenced, Invalid, Malformed, Overloaded, TooLarge, WindowFull,
@@ -10,7 +10,7 @@ use crate::rows::Rows;
 use crate::support::{A, B, Calls, add, kind, table, with};
 
 #[test]
-fn a_late_copy_of_the_end_leaves_the_next_incarnation_alone() {
+fn delayed_unregister_does_not_end_next_incarnation() {
     let (mut table, mut sum) = (table(), 0);
     let first = table.register(A, "1", 0).unwrap();
     table.unregister_incarnation(A, first).unwrap();
@@ -24,9 +24,9 @@ fn a_late_copy_of_the_end_leaves_the_next_incarnation_alone() {
     assert_eq!((1, 1), (sum, table.len()));
 }
 
-/// Its session ends by expiring, when no copy is on its way any more.
+/// An implicit session must be left to expire, so that delayed duplicates are still recognized.
 #[test]
-fn a_client_that_does_not_register_has_no_incarnation_to_end() {
+fn implicit_session_cannot_be_unregistered_by_incarnation() {
     let mut table = table();
     table.lead(&SessionRequest::implicit(A, 1), b"");
     for none in [0, SEQUENTIAL] {
@@ -36,41 +36,41 @@ fn a_client_that_does_not_register_has_no_incarnation_to_end() {
 }
 
 #[test]
-fn a_peek_with_the_request_compares_the_payload() {
+fn peek_request_compares_digest() {
     let mut table = table();
-    let life = table.life(A);
-    let request = SessionRequest::new(A, life, 1);
+    let incarnation = table.open_session(A);
+    let request = SessionRequest::new(A, incarnation, 1);
     assert_eq!(Ok(None), table.peek_request(&request));
     table.lead(&request.digest([1; 16]), b"one");
     let known = table.peek_request(&request.digest([1; 16])).unwrap();
     assert_eq!(b"one", known.unwrap().data());
     for other in [request, request.digest([2; 16])] {
         assert_eq!(Conflict, kind(table.peek_request(&other)));
-        assert_eq!(Conflict, table.refusal(&other));
+        assert_eq!(Conflict, table.rejection(&other));
     }
-    // A sequential request doesn't say what it has.
+    // A sequential request without a digest matches any payload.
     assert!(table.peek_request(&SessionRequest::sequential(A, 1)).unwrap().is_some());
 }
 
 #[test]
-fn a_full_table_refuses_new_clients_until_a_session_ends() {
+fn full_table_rejects_new_clients_until_session_ends() {
     let full = |table: &SessionTable| SessionTable::restore(&table.bytes()).unwrap();
     let mut table = with(|it| it.max_sessions(2).timeout_ms(100).refuse_when_full());
     table.lead(&SessionRequest::implicit(A, 1), b"one");
-    let life = table.register(B, "n", 50).unwrap();
-    // A snapshot, and rows, carry the rule.
+    let incarnation = table.register(B, "n", 50).unwrap();
+    // Both snapshots and rows preserve the option.
     let mut rows = Rows::default();
     table.save(&mut rows).unwrap();
     for mut table in [full(&table), rows.load().unwrap()] {
-        let refused = table.register("c", "n", 99).unwrap_err();
-        assert_eq!(Overloaded, refused.kind());
-        assert!(refused.to_string().contains("max_sessions is 2"), "{refused}");
+        let rejected = table.register("c", "n", 99).unwrap_err();
+        assert_eq!(Overloaded, rejected.kind());
+        assert!(rejected.to_string().contains("max_sessions is 2"), "{rejected}");
         assert_eq!(Overloaded, kind(table.begin(&SessionRequest::implicit(b"c", 1), 99)));
         assert_eq!(Overloaded, kind(table.begin(&SessionRequest::sequential(b"c", 7), 99)));
         table.replay(&SessionRequest::implicit(A, 1));
-        // Another incarnation of a client that is there takes the place of the first.
+        // A new incarnation of an existing client reuses its capacity.
         let next = table.register(B, "m", 99).unwrap();
-        assert!(next > life);
+        assert!(next > incarnation);
         table.unregister_incarnation(B, next).unwrap();
         table.register("c", "n", 99).unwrap();
         assert_eq!(Overloaded, kind(table.register("d", "n", 198)));
@@ -79,43 +79,43 @@ fn a_full_table_refuses_new_clients_until_a_session_ends() {
     }
 }
 
-/// Dropping a session for its bytes would forget what was executed.
+/// Evicting a session to free bytes would lose the record of its executed requests.
 #[test]
-fn a_table_that_refuses_clients_keeps_no_response_past_its_bytes() {
+fn refuse_when_full_does_not_cache_beyond_max_bytes() {
     let mut table = with(|it| it.max_bytes(5).max_session_bytes(5).refuse_when_full());
     table.lead(&SessionRequest::implicit(A, 1), b"four");
     let theirs = SessionRequest::implicit(B, 1);
-    let _leads = table.ask(&theirs).unwrap();
+    let _leads = table.begin_now(&theirs).unwrap();
     assert_eq!(TooLarge, kind(table.record(&theirs, 0, b"2.")));
-    assert_eq!(TooLarge, table.refusal(&theirs));
+    assert_eq!(TooLarge, table.rejection(&theirs));
     assert_eq!((2, 4), (table.len(), table.response_bytes()));
     table.lead(&SessionRequest::implicit(B, 2), b"1");
 }
 
 #[test]
-fn limits_change_by_an_entry() {
+fn set_limits_retains_replies_and_evicts_sessions() {
     let mut table = with(|it| it.window(8).max_sessions(4).max_response_len(9));
-    let life = table.life(A);
-    let request = |seq| SessionRequest::new(A, life, seq);
+    let incarnation = table.open_session(A);
+    let request = |seq| SessionRequest::new(A, incarnation, seq);
     for seq in [1, 8] {
         table.lead(&request(seq), b"nine long");
     }
-    table.life(B);
+    table.open_session(B);
     assert_eq!(Invalid, kind(table.set_limits(table.limits().window(65))));
     table.set_limits(table.limits().window(2).max_response_len(1)).unwrap();
-    // What was executed is replayed, also of a table that was restored, and of one that was loaded.
+    // Replies cached under the old limits are still replayed after a restore or a load.
     let mut rows = Rows::default();
     table.save(&mut rows).unwrap();
     for mut table in [SessionTable::restore(&table.bytes()).unwrap(), rows.load().unwrap()] {
         assert_eq!(b"nine long", table.replay(&request(8)).data());
-        assert_eq!(WindowFull, table.refusal(&request(7)));
+        assert_eq!(WindowFull, table.rejection(&request(7)));
         table.lead(&request(2), b"2");
         table.set_limits(table.limits().window(8)).unwrap();
         table.lead(&request(7), b"7");
         assert_eq!(b"nine long", table.replay(&request(1)).data());
     }
-    // Sessions past the limits go, the longest unused first; a table that is to drop none says so.
-    table.life(b"c");
+    // Lower limits evict sessions in LRU order, or are rejected with `refuse_when_full`.
+    table.open_session(b"c");
     let one = table.limits().max_sessions(1);
     assert_eq!(Invalid, kind(table.set_limits(one.refuse_when_full())));
     assert_eq!(3, table.len());
