@@ -1,4 +1,4 @@
-//! A call leads, waits, or is sent alone.
+//! Runs a call as a leader, as a follower, or without coalescing.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,43 +10,49 @@ use super::call::Call;
 use super::event::EventKind;
 use super::exchange::Exchange;
 use super::live::LiveBodies;
-use super::outcome::{self, GivenOutcome, SentOutcome, TakenResponse};
+use super::outcome::{self, ReceivedResponse, SharedOutcome, TableEntry};
 use super::{options, policy};
 use crate::asynchronous::{OwnedBegin, OwnedLead};
 use crate::error::{Error, ErrorKind};
 use crate::table::{Begin, TryBegin};
 
-type Answer = Result<Response<Body>, ureq::Error>;
+type HttpResult = Result<Response<Body>, ureq::Error>;
 
 impl Call {
-    pub fn run(self, live: &LiveBodies, send: impl FnOnce() -> Answer) -> Answer {
-        // One that mustn't be sent waits on. The usual time is no limit that anybody has set.
-        let wait = Some(self.options.wait).filter(|wait| self.repeatable || *wait != options::WAIT);
-        let own = self.settings.patience().filter(|(time, _)| wait.is_none_or(|wait| *time < wait));
-        match self.begin(live, own.map(|(time, _)| time).or(wait)) {
+    pub fn run(self, live: &LiveBodies, send: impl FnOnce() -> HttpResult) -> HttpResult {
+        // A request that is not safe to repeat waits indefinitely unless the user has changed the
+        // default `wait`.
+        let wait = Some(self.options.wait)
+            .filter(|wait| self.repeatable || *wait != options::DEFAULT_WAIT);
+        let caller_timeout = self
+            .settings
+            .shortest_timeout()
+            .filter(|(time, _)| wait.is_none_or(|wait| *time < wait));
+        match self.begin(live, caller_timeout.map(|(time, _)| time).or(wait)) {
             Ok(OwnedBegin::Lead(lead)) => {
                 let (old, settings) =
-                    (lead.stale().filter(|old| old.turn >= self.turn), self.settings);
-                let answer = Exchange { lead, call: self }.land(live, send());
+                    (lead.stale().filter(|old| old.generation >= self.generation), self.settings);
+                let result = Exchange { lead, call: self }.settle(live, send());
                 match old {
-                    Some(old) if has_failed(&answer) => old.outcome.give(&settings),
-                    _ => answer,
+                    Some(old) if has_failed(&result) => old.outcome.to_response(&settings),
+                    _ => result,
                 }
             }
-            Ok(OwnedBegin::Shared(given)) => {
-                self.tell(EventKind::Shared, 0);
-                given.outcome.give(&self.settings)
+            Ok(OwnedBegin::Shared(entry)) => {
+                self.emit(EventKind::Shared, 0);
+                entry.outcome.to_response(&self.settings)
             }
-            Ok(OwnedBegin::Replayed(given)) => {
-                self.tell(EventKind::Replayed, 0);
-                given.outcome.give(&self.settings)
+            Ok(OwnedBegin::Replayed(entry)) => {
+                self.emit(EventKind::Replayed, 0);
+                entry.outcome.to_response(&self.settings)
             }
             Ok(OwnedBegin::Bypass) => self.settings.apply(send()?),
-            // Asked by a middleware further in, on behalf of the same request; or while the response to one like it is read.
+            // Waiting would deadlock: this thread is already leading an identical request, either
+            // in an outer middleware or while reading its response.
             Err(error) if error.kind() == ErrorKind::WouldDeadlock => self.settings.apply(send()?),
             Err(error) if error.kind() == ErrorKind::Timeout => {
-                self.tell(EventKind::TimedOut, 0);
-                match own {
+                self.emit(EventKind::TimedOut, 0);
+                match caller_timeout {
                     Some((_, which)) => Err(ureq::Error::Timeout(which)),
                     None if self.repeatable => self.settings.apply(send()?),
                     None => Err(ureq::Error::Other(error.into())),
@@ -60,29 +66,32 @@ impl Call {
         &self,
         live: &LiveBodies,
         limit: Option<Duration>,
-    ) -> Result<OwnedBegin<Vec<u8>, Arc<GivenOutcome>>, Error> {
-        let left = || limit.map_or(Duration::MAX, |it| it.saturating_sub(self.start.elapsed()));
+    ) -> Result<OwnedBegin<Vec<u8>, Arc<TableEntry>>, Error> {
+        let remaining =
+            || limit.map_or(Duration::MAX, |it| it.saturating_sub(self.start.elapsed()));
         loop {
             let mut request = self.client.table.request(&self.key).same_thread();
             if !(self.stale_for.is_zero() && self.renew_before.is_zero()) {
                 request = request.stale_for(self.stale_for).renew_before(self.renew_before);
             }
-            let beginning = self.client.beginning.read();
+            let begin_lock = self.client.begin_lock.read();
             let begun = request.try_begin();
-            drop(beginning);
+            drop(begin_lock);
             let begun = match begun? {
                 TryBegin::Lead(lead) => Begin::Lead(lead),
-                // Its request is still in progress.
-                TryBegin::Replayed(given) if matches!(given.outcome, SentOutcome::Stream(_)) => {
-                    Begin::Shared(given)
+                // A cached stream is still in progress, so report it as shared.
+                TryBegin::Replayed(entry) if matches!(entry.outcome, SharedOutcome::Stream(_)) => {
+                    Begin::Shared(entry)
                 }
-                TryBegin::Replayed(given) => Begin::Replayed(given),
+                TryBegin::Replayed(entry) => Begin::Replayed(entry),
                 TryBegin::Follower(mut follower) => {
-                    if live.read_on(self.hash()) {
-                        // This thread may have sent that request, too. To the table, a wait for it would be a deadlock.
-                        let _ = follower.receiver().recv_timeout(left());
+                    if live.read_ahead(self.hash()) {
+                        // A background thread is reading the response. Wait on the channel first,
+                        // because this thread may be the leader too, in which case the table would
+                        // report a deadlock.
+                        let _ = follower.receiver().recv_timeout(remaining());
                     }
-                    follower.wait_within(left())?
+                    follower.wait_within(remaining())?
                 }
             };
             match begun {
@@ -90,15 +99,15 @@ impl Call {
                     let lead = OwnedLead::new(Arc::clone(&self.client.table), lead.into_parts());
                     return Ok(OwnedBegin::Lead(lead));
                 }
-                Begin::Shared(given) if given.turn >= self.turn || !self.reads => {
-                    return Ok(OwnedBegin::Shared(given));
+                Begin::Shared(entry) if entry.generation >= self.generation || !self.reads => {
+                    return Ok(OwnedBegin::Shared(entry));
                 }
-                Begin::Replayed(given) if given.turn >= self.turn => {
-                    return Ok(OwnedBegin::Replayed(given));
+                Begin::Replayed(entry) if entry.generation >= self.generation => {
+                    return Ok(OwnedBegin::Replayed(entry));
                 }
-                // Something else was written since.
+                // A later write has invalidated this response.
                 Begin::Shared(old) | Begin::Replayed(old) => {
-                    self.client.drop_old(&self.key, &old)?;
+                    self.client.invalidate(&self.key, &old)?;
                 }
                 Begin::Bypass => return Ok(OwnedBegin::Bypass),
             }
@@ -107,44 +116,47 @@ impl Call {
 }
 
 impl Exchange {
-    /// Returns the leader's response, and sees to it that the others have theirs.
-    fn land(self, live: &LiveBodies, answer: Answer) -> Answer {
+    /// Settles the lead with the server's response, and returns that response to the leader.
+    fn settle(self, live: &LiveBodies, result: HttpResult) -> HttpResult {
         let settings = self.call.settings;
-        match outcome::take(answer, self.call.options.max_response, self.call.readers) {
-            TakenResponse::Whole(outcome) if outcome.is_timeout() && self.call.repeatable => {
+        match outcome::receive(result, self.call.options.max_response, self.call.consumer) {
+            ReceivedResponse::Buffered(outcome) if outcome.is_timeout() && self.call.repeatable => {
                 self.cancel();
-                outcome.give(&settings)
+                outcome.to_response(&settings)
             }
-            TakenResponse::Whole(outcome) => self.complete(outcome).outcome.give(&settings),
-            TakenResponse::Failed(outcome, error) => {
+            ReceivedResponse::Buffered(outcome) => {
+                self.complete(outcome).outcome.to_response(&settings)
+            }
+            ReceivedResponse::Failed(outcome, error) => {
                 match (outcome.is_timeout(), self.call.repeatable) {
                     (true, true) => self.cancel(),
-                    (true, false) => drop(self.complete(SentOutcome::lost())),
+                    (true, false) => drop(self.complete(SharedOutcome::unknown())),
                     (false, _) => drop(self.complete(outcome)),
                 }
                 Err(error)
             }
-            TakenResponse::TooLong(response) => {
+            ReceivedResponse::TooLong(response) => {
                 self.decline();
                 settings.apply(response)
             }
-            TakenResponse::Stream(head, source) => {
+            ReceivedResponse::Stream(head, source) => {
                 let stream = self.call.stream(head, source);
-                let response = stream.respond(); // first: the last reader that leaves closes the stream
-                self.complete(SentOutcome::Stream(stream));
+                // Add the leader's reader first, because a stream without readers closes.
+                let response = stream.respond();
+                self.complete(SharedOutcome::Stream(stream));
                 settings.apply(response)
             }
-            TakenResponse::Live(head, reader) => Ok(live.respond(self, head, reader)),
+            ReceivedResponse::Live(head, reader) => Ok(live.respond(self, head, reader)),
         }
     }
 }
 
-/// Whether the server gave no answer, or one that says to try again later.
-fn has_failed(answer: &Answer) -> bool {
-    let status = match answer {
+/// Returns `true` for a transport error, a 5xx or a retryable status.
+fn has_failed(result: &HttpResult) -> bool {
+    let status = match result {
         Ok(response) => response.status().as_u16(),
         Err(ureq::Error::StatusCode(status)) => *status,
         Err(_) => return true,
     };
-    status >= 500 || policy::is_passing(status)
+    status >= 500 || policy::is_retryable(status)
 }

@@ -1,77 +1,79 @@
-//! One request on its way, and what all requests of a middleware share.
+//! The state of one request, and the state shared by all requests of a middleware.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ureq::BodyReader;
 
-use super::changes::Changes;
 use super::event::{Event, EventKind};
+use super::generations::Generations;
 use super::options::{Builder, Options};
-use super::outcome::{For, GivenOutcome, SentOutcome};
+use super::outcome::{ResponseConsumer, SharedOutcome, TableEntry};
 use super::parts::ResponseHead;
 use super::settings::CallSettings;
-use super::stream::{SharedStream, StreamTerms};
+use super::stream::{SharedStream, StreamOptions};
 use crate::error::Error;
 use crate::fingerprint::Fingerprint;
 use crate::table::{Begin, DedupTable};
 
-/// What all clones of a middleware share.
+/// The state shared by all clones of a middleware.
 pub(super) struct Client {
-    pub chosen: Builder,
-    pub table: Arc<DedupTable<Vec<u8>, Arc<GivenOutcome>>>,
-    pub changes: Changes,
-    /// Keeps callers from beginning while a whole response takes the place of its stream.
-    pub beginning: parking_lot::RwLock<()>,
+    pub config: Builder,
+    pub table: Arc<DedupTable<Vec<u8>, Arc<TableEntry>>>,
+    pub generations: Generations,
+    /// Held for writing while a finished stream is replaced by its buffered response, so that no
+    /// caller finds the key missing in between. Callers hold it for reading while they begin.
+    pub begin_lock: parking_lot::RwLock<()>,
 }
 
 impl Client {
-    pub fn new(chosen: Builder) -> Self {
-        let weight = |key: &Vec<u8>, given: &Arc<GivenOutcome>| key.len() + given.outcome.len();
+    pub fn new(config: Builder) -> Self {
+        let weight = |key: &Vec<u8>, entry: &Arc<TableEntry>| key.len() + entry.outcome.len();
         let table = Arc::new(DedupTable::builder().weigher(weight).build());
-        let (changes, beginning) = Default::default();
-        Self { chosen, table, changes, beginning }
+        let (generations, begin_lock) = Default::default();
+        Self { config, table, generations, begin_lock }
     }
 
-    /// Another caller may have found it, too, and have begun anew by now: that stays.
-    pub fn drop_old(&self, key: &Vec<u8>, old: &Arc<GivenOutcome>) -> Result<(), Error> {
-        self.table.forget_if(key, |kept| Arc::ptr_eq(kept, old)).map(drop)
+    /// Removes `old` from the table. If another caller has already replaced it or started a new
+    /// request, that entry is left alone.
+    pub fn invalidate(&self, key: &Vec<u8>, old: &Arc<TableEntry>) -> Result<(), Error> {
+        self.table.forget_if(key, |cached| Arc::ptr_eq(cached, old)).map(drop)
     }
 }
 
-/// One request on its way.
+/// One request passing through the middleware.
 pub(super) struct Call {
     pub client: Arc<Client>,
     pub options: Options,
-    /// The caller's own.
+    /// The caller's own ureq settings.
     pub settings: CallSettings,
-    /// How long its response is kept although caches may not.
+    /// The double-click window, during which the response is cached even if it is `no-store`.
     pub window: Duration,
-    /// Both are zero for a write, which is never renewed.
+    /// This and `renew_before` are zero for writes, which are never renewed.
     pub stale_for: Duration,
     pub renew_before: Duration,
     pub key: Vec<u8>,
-    /// Which changes it comes after.
-    pub turn: u64,
-    pub readers: For,
-    /// Whether it may be sent again although it may have been executed.
+    /// The write generation that the request observed; see `generations.rs`.
+    pub generation: u64,
+    pub consumer: ResponseConsumer,
+    /// Whether the request is safe to send again even if it may have been executed.
     pub repeatable: bool,
     pub reads: bool,
-    /// Whether it has an `Idempotency-Key`.
+    /// Whether the request has an `Idempotency-Key`.
     pub has_key: bool,
     pub start: Instant,
 }
 
 impl Call {
     pub fn hash(&self) -> u64 {
-        self.client.changes.hash(&self.key)
+        self.client.generations.hash(&self.key)
     }
 
-    /// How long later requests get this outcome.
-    pub fn ttl_of(&self, outcome: &SentOutcome) -> Duration {
-        if matches!(outcome, SentOutcome::Stream(_)) {
-            Duration::MAX // it says itself when it is over
-        } else if outcome.is_passing() {
+    /// Returns how long `outcome` is cached for later requests.
+    pub fn ttl_of(&self, outcome: &SharedOutcome) -> Duration {
+        if matches!(outcome, SharedOutcome::Stream(_)) {
+            Duration::MAX // A stream removes itself from the table when it closes.
+        } else if outcome.is_transient() {
             Duration::ZERO
         } else if outcome.is_no_store() {
             self.window
@@ -80,46 +82,47 @@ impl Call {
         }
     }
 
-    pub fn tell(&self, kind: EventKind, waiters: usize) {
-        if let Some(on_event) = &self.client.chosen.on_event {
+    pub fn emit(&self, kind: EventKind, waiters: usize) {
+        if let Some(on_event) = &self.client.config.on_event {
             let key = Fingerprint::of([&self.key]);
             on_event(&Event { key, kind, took: self.start.elapsed(), waiters });
         }
     }
 
-    /// The response as a stream. When that closes, it leaves the table, and the whole response takes its place if it is kept.
+    /// Wraps the response in a shared stream. When the stream closes, it is removed from the table
+    /// and, if cacheable, replaced by the buffered response.
     pub fn stream(&self, head: ResponseHead, source: BodyReader<'static>) -> Arc<SharedStream> {
-        let Self { turn, stale_for, renew_before, .. } = *self;
+        let Self { generation, stale_for, renew_before, .. } = *self;
         let whole = {
             let head = head.clone();
-            move |body| SentOutcome::Response { head: head.clone(), body, broken: None }
+            move |body| SharedOutcome::Response { head: head.clone(), body, body_error: None }
         };
         let ttl = self.ttl_of(&whole(Vec::new()));
-        // Weak, since its table holds the stream.
+        // A strong reference would form a cycle, because the table holds the stream.
         let (client, key) = (Arc::downgrade(&self.client), self.key.clone());
         let close = move |stream: &SharedStream, body: Option<Vec<u8>>| {
             let Some(client) = client.upgrade() else { return };
-            let is_this = |kept: &Arc<GivenOutcome>| match &kept.outcome {
-                SentOutcome::Stream(it) => std::ptr::eq(&raw const **it, stream),
+            let is_this = |cached: &Arc<TableEntry>| match &cached.outcome {
+                SharedOutcome::Stream(it) => std::ptr::eq(&raw const **it, stream),
                 _ => false,
             };
-            let _alone = body.is_some().then(|| client.beginning.write());
-            let was_there = client.table.forget_if(&key, is_this) == Ok(true);
-            let Some(body) = body.filter(|_| was_there) else { return };
+            let _exclusive = body.is_some().then(|| client.begin_lock.write());
+            let removed = client.table.forget_if(&key, is_this) == Ok(true);
+            let Some(body) = body.filter(|_| removed) else { return };
             let request =
                 client.table.request(&key).stale_for(stale_for).renew_before(renew_before);
             if let Ok(Begin::Lead(lead)) = request.timeout(Duration::ZERO).begin() {
-                let given = GivenOutcome { turn, outcome: whole(body) };
-                let _ = lead.complete_for(Arc::new(given), ttl);
+                let entry = TableEntry { generation, outcome: whole(body) };
+                let _ = lead.complete_for(Arc::new(entry), ttl);
             }
         };
-        let terms = StreamTerms {
-            most: self.options.max_response,
-            is_kept: !ttl.is_zero(),
-            finishes: self.has_key,
+        let options = StreamOptions {
+            max: self.options.max_response,
+            is_cached: !ttl.is_zero(),
+            drains: self.has_key,
             close: Box::new(close),
         };
-        SharedStream::new(terms, head, source)
+        SharedStream::new(options, head, source)
     }
 }
 
@@ -127,21 +130,22 @@ impl Call {
 mod tests {
     use super::*;
 
-    /// Catches a second payment by a click that has found an old answer.
+    /// Two callers can find the same outdated response. If the second removed the first one's new
+    /// request, the payment would be sent twice.
     #[test]
-    fn what_another_click_has_begun_is_not_dropped_with_an_old_answer() {
+    fn invalidate_keeps_newer_request() {
         let client = Client::new(Builder::default());
         let key = b"pay".to_vec();
-        let old = Arc::new(GivenOutcome { turn: 1, outcome: SentOutcome::lost() });
+        let old = Arc::new(TableEntry { generation: 1, outcome: SharedOutcome::unknown() });
         let lead = || match client.table.request(&key).timeout(Duration::ZERO).begin() {
             Ok(Begin::Lead(lead)) => Some(lead),
             _ => None,
         };
         lead().unwrap().complete(old.clone()).unwrap();
-        client.drop_old(&key, &old).unwrap();
+        client.invalidate(&key, &old).unwrap();
         let paying = lead();
         assert!(paying.is_some());
-        client.drop_old(&key, &old).unwrap();
+        client.invalidate(&key, &old).unwrap();
         assert!(lead().is_none());
     }
 }

@@ -1,28 +1,29 @@
-//! What the middleware reports of each request.
+//! Events that the middleware reports for each request.
 
 use std::time::Duration;
 
 use crate::fingerprint::Fingerprint;
 
-/// What happened to a request: see the example of [`Event`].
+/// The way in which a request finished. See [`Event`] for an example.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum EventKind {
-    /// It was sent, and all requests that waited got its response.
+    /// The request was sent, and its response was shared with all waiting requests.
     Led,
-    /// It was sent and failed, and all requests that waited got its error.
+    /// The request was sent and failed, and its error was shared with all waiting requests.
     Failed,
-    /// It was sent, but the response was too long to share. The requests that waited are sent, too.
+    /// The request was sent, but its response was too large to share. Waiting requests are sent
+    /// separately if that is safe.
     Declined,
-    /// It waited, and got the response or error of another request.
+    /// The request waited and received the response or error of an identical request.
     Shared,
-    /// It got a response that was kept.
+    /// The request received a cached response.
     Replayed,
-    /// It waited for too long.
+    /// The request timed out while waiting for an identical request.
     TimedOut,
 }
 
-/// A request that is over, for [`Builder::on_event`](super::Builder::on_event).
+/// A finished request, as passed to [`Builder::on_event`](super::Builder::on_event).
 ///
 /// ```
 /// use onceflight::client::{Coalesce, EventKind};
@@ -37,12 +38,13 @@ pub enum EventKind {
 /// ```
 #[derive(Clone, Copy, Debug)]
 pub struct Event {
-    /// A hash that identical requests have in common. The request itself may be secret.
+    /// A hash shared by identical requests. The request itself is omitted because it may contain
+    /// secrets.
     pub key: Fingerprint,
-    /// What happened.
+    /// How the request finished.
     pub kind: EventKind,
     /// How long the request took.
     pub took: Duration,
-    /// If it was sent: how many requests waited for it at the end.
+    /// For a request that was sent, the number of requests waiting for it when it finished.
     pub waiters: usize,
 }

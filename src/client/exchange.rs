@@ -1,35 +1,36 @@
-//! A request that one caller sends for all who have the same one, and how its lead ends.
+//! A request that a leader sends on behalf of its followers, and the ways to settle its lead.
 //!
-//! Errors of the table are ignored here. A lead that can't be settled has no followers any more, and the response is this caller's.
+//! Errors from the table are ignored here. A lead that cannot be settled has no followers left, and
+//! the leader still gets its response.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::call::Call;
 use super::event::EventKind;
-use super::outcome::{GivenOutcome, SentOutcome};
+use super::outcome::{SharedOutcome, TableEntry};
 use super::parts::SharedFailure;
 use crate::asynchronous::OwnedLead;
 
 pub(super) struct Exchange {
     pub call: Call,
-    pub lead: OwnedLead<Vec<u8>, Arc<GivenOutcome>>,
+    pub lead: OwnedLead<Vec<u8>, Arc<TableEntry>>,
 }
 
 impl Exchange {
-    /// Everybody who waits has the outcome, and only what isn't a failure is kept.
-    pub fn complete(self, outcome: SentOutcome) -> Arc<GivenOutcome> {
+    /// Shares the outcome with all followers, and caches it if it is cacheable.
+    pub fn complete(self, outcome: SharedOutcome) -> Arc<TableEntry> {
         let Self { call, lead } = self;
         let ttl = call.ttl_of(&outcome);
         let kind = if outcome.is_failure() { EventKind::Failed } else { EventKind::Led };
-        let given = Arc::new(GivenOutcome { turn: call.turn, outcome });
+        let entry = Arc::new(TableEntry { generation: call.generation, outcome });
         let waiters = lead.followers();
-        let _ = lead.complete_for(given.clone(), ttl);
-        call.tell(kind, waiters);
-        given
+        let _ = lead.complete_for(entry.clone(), ttl);
+        call.emit(kind, waiters);
+        entry
     }
 
-    pub fn end(self, outcome: SentOutcome) {
+    pub fn end(self, outcome: SharedOutcome) {
         if outcome.is_timeout() && self.call.repeatable {
             self.cancel();
         } else {
@@ -37,25 +38,26 @@ impl Exchange {
         }
     }
 
-    /// Another caller may have more time.
+    /// Passes the lead to a follower, which may have a longer timeout.
     pub fn cancel(self) {
         let waiters = self.lead.followers();
         let _ = self.lead.cancel();
-        self.call.tell(EventKind::Failed, waiters);
+        self.call.emit(EventKind::Failed, waiters);
     }
 
-    /// The response isn't for others: they send their own request, unless it mustn't be executed twice.
+    /// Settles without sharing the response. Followers send their own requests, or get an error if
+    /// the request is not safe to repeat.
     pub fn decline(self) {
         let Self { call, lead } = self;
         let waiters = lead.followers();
         if call.repeatable {
             let _ = lead.decline();
         } else {
-            let why = "the response to an identical request is too long to share: look for the effect of that request";
-            let outcome = SentOutcome::Failure(SharedFailure::Other(why.into()));
-            let given = Arc::new(GivenOutcome { turn: call.turn, outcome });
-            let _ = lead.complete_for(given, Duration::ZERO);
+            let message = "the response to an identical request is too long to share; check whether that request took effect";
+            let outcome = SharedOutcome::Failure(SharedFailure::Other(message.into()));
+            let entry = Arc::new(TableEntry { generation: call.generation, outcome });
+            let _ = lead.complete_for(entry, Duration::ZERO);
         }
-        call.tell(EventKind::Declined, waiters);
+        call.emit(EventKind::Declined, waiters);
     }
 }

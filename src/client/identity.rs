@@ -1,30 +1,35 @@
-//! When two requests are the same: every field, with its length before it, compared as bytes.
+//! Request keys. A key is the concatenation of a request's length-prefixed fields and is compared
+//! byte for byte.
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
 
-use super::policy::{self, HEADER};
+use super::policy::{self, IDEMPOTENCY_KEY};
 use ureq::Agent;
 use ureq::http::header::CONTENT_TYPE;
 use ureq::http::request::Parts;
 use ureq::http::{HeaderName, Method};
 
-/// The key of a request: method, URL, headers, body, and what ureq adds to them (`own`). And the agent and how often its cookies
-/// have changed, if it may add any. Of an operation with a name, the `caller` doesn't count.
-pub(super) fn of(
+/// Builds a key from the method, URL, headers and body, and from `config_hash`, which covers the
+/// headers that ureq adds. If ureq stores cookies, `agent` (its ID and cookie generation) is
+/// included too. `caller` is ignored for requests with an `Idempotency-Key`.
+pub(super) fn request_key(
     parts: &Parts,
     body: &[u8],
-    own: u64,
+    config_hash: u64,
     agent: (u64, u64),
     caller: Option<&[u8]>,
     ignored: impl Fn(&HeaderName) -> bool,
 ) -> Vec<u8> {
-    let caller = caller.filter(|_| !parts.headers.contains_key(HEADER));
-    let counts = |name: &HeaderName| !ignored(name) && !policy::is_trace(name);
-    // Each form has one of its own, drawn at random.
-    let boundary = parts.headers.get(CONTENT_TYPE).and_then(|kind| boundary_of(kind.as_bytes()));
+    let caller = caller.filter(|_| !parts.headers.contains_key(IDEMPOTENCY_KEY));
+    let is_significant = |name: &HeaderName| !ignored(name) && !policy::is_trace(name);
+    // Multipart boundaries are random, so they are removed from the key.
+    let boundary = parts
+        .headers
+        .get(CONTENT_TYPE)
+        .and_then(|content_type| boundary_of(content_type.as_bytes()));
     let mut key = vec![b'r'];
-    field(&mut key, &own.to_le_bytes());
+    field(&mut key, &config_hash.to_le_bytes());
     field(&mut key, caller.unwrap_or_default());
     if agents_keep_cookies() {
         field(&mut key, &agent.0.to_le_bytes());
@@ -32,9 +37,10 @@ pub(super) fn of(
     }
     field(&mut key, parts.method.as_str().as_bytes());
     field(&mut key, parts.uri.to_string().as_bytes());
-    // By name, since a request is the same in whatever order it names its headers. The sort is stable:
-    // values of one name keep theirs.
-    let mut headers: Vec<_> = parts.headers.iter().filter(|(name, _)| counts(name)).collect();
+    // Header order is insignificant, except among values of the same name, which the stable sort
+    // preserves.
+    let mut headers: Vec<_> =
+        parts.headers.iter().filter(|(name, _)| is_significant(name)).collect();
     headers.sort_by_key(|(name, _)| name.as_str());
     for (name, value) in headers {
         field(&mut key, name.as_str().as_bytes());
@@ -44,26 +50,28 @@ pub(super) fn of(
     key
 }
 
-fn boundary_of(kind: &[u8]) -> Option<&[u8]> {
-    let kind = str::from_utf8(kind).ok().filter(|kind| kind.starts_with("multipart/"))?;
-    let (_, boundary) = kind.split_once("boundary=")?;
+fn boundary_of(content_type: &[u8]) -> Option<&[u8]> {
+    let content_type = str::from_utf8(content_type)
+        .ok()
+        .filter(|content_type| content_type.starts_with("multipart/"))?;
+    let (_, boundary) = content_type.split_once("boundary=")?;
     let boundary = boundary.split(';').next()?.trim().trim_matches('"').as_bytes();
     (!boundary.is_empty()).then_some(boundary)
 }
 
 fn without<'b>(bytes: &'b [u8], part: Option<&[u8]>) -> Cow<'b, [u8]> {
     let Some(part) = part else { return bytes.into() };
-    let (mut kept, mut left) = (Vec::new(), bytes);
-    while let Some(at) = left.windows(part.len()).position(|it| it == part) {
-        kept.extend_from_slice(&left[..at]);
-        left = &left[at + part.len()..];
+    let (mut result, mut rest) = (Vec::new(), bytes);
+    while let Some(at) = rest.windows(part.len()).position(|it| it == part) {
+        result.extend_from_slice(&rest[..at]);
+        rest = &rest[at + part.len()..];
     }
-    kept.extend_from_slice(left);
-    kept.into()
+    result.extend_from_slice(rest);
+    result.into()
 }
 
-/// Whether ureq was built with its feature `cookies`. Only then has an agent this method of its own, which comes before
-/// a trait's.
+/// Returns `true` if ureq was built with its `cookies` feature. Only then does `Agent` have an
+/// inherent `cookie_jar_lock`, which takes precedence over the fallback trait method below.
 pub(super) fn agents_keep_cookies() -> bool {
     static KEEP: LazyLock<bool> = LazyLock::new(|| {
         #[allow(unused_imports)]
@@ -80,12 +88,13 @@ trait WithoutCookies {
 
 impl WithoutCookies for Agent {}
 
-/// A key of the caller's own: never that of a request.
-pub(super) fn chosen(key: &[u8]) -> Vec<u8> {
+/// Builds the key for a user-supplied value. Its prefix keeps it distinct from request keys.
+pub(super) fn custom_key(key: &[u8]) -> Vec<u8> {
     [b"c", key].concat()
 }
 
-/// What is sent without a body, not with an empty one.
+/// Returns `true` if an empty request with this method is sent with no body rather than an empty
+/// one.
 pub(super) fn has_no_body(method: &Method) -> bool {
     !matches!(*method, Method::POST | Method::PUT | Method::PATCH)
 }

@@ -1,5 +1,7 @@
-//! A response that its caller reads as it comes. Once others wait for it, a thread reads on: that caller may keep the response unread,
-//! and may even wait for one of the others meanwhile.
+//! Responses that the leader reads incrementally while followers wait for the complete body.
+//!
+//! Once there are followers, a background thread reads ahead. Otherwise they could wait forever,
+//! because the leader may leave the response unread or even wait for one of them.
 
 use std::collections::HashMap;
 use std::io::{self, Read};
@@ -10,18 +12,18 @@ use ureq::http::Response;
 use ureq::{Body, BodyReader};
 
 use super::exchange::Exchange;
-use super::outcome::SentOutcome;
-use super::parts::{Broken, ResponseHead};
+use super::outcome::SharedOutcome;
+use super::parts::{BodyError, ResponseHead};
 use crate::platform::clock::NEVER;
 use crate::platform::signals::{spawn, survive};
 use crate::platform::sync::{Condvar, Mutex, MutexGuard};
 
-/// The responses that are read so, by the hash of the request's key.
+/// The responses being read incrementally, by the hash of the request key.
 #[derive(Default)]
 pub(super) struct LiveBodies(Mutex<HashMap<u64, Weak<LiveBody>>>);
 
 impl LiveBodies {
-    /// The response for the one who has sent the request.
+    /// Registers the response and returns it to the leader.
     pub fn respond(
         &self,
         exchange: Exchange,
@@ -33,49 +35,50 @@ impl LiveBodies {
             reader: Some(reader),
             exchange: Some((exchange, head.clone())),
             body: Vec::new(),
-            had: 0,
+            consumed: 0,
             end: None,
-            is_read_on: false,
+            is_reading_ahead: false,
         };
-        let body = Arc::new(LiveBody { state: Mutex::new(state), came: Condvar::default() });
+        let body = Arc::new(LiveBody { state: Mutex::new(state), progress: Condvar::default() });
         let mut bodies = self.0.lock();
         bodies.retain(|_, body| body.strong_count() > 0);
         bodies.insert(hash, Arc::downgrade(&body));
         drop(bodies);
-        body.read_on(); // A caller that joins from now on finds it, and calls this.
-        head.respond(Reading(body))
+        body.read_ahead(); // Followers that join later find the body and call this themselves.
+        head.respond(LeaderReader(body))
     }
 
-    /// For one who has just joined the exchange: returns whether a thread reads the response.
-    pub fn read_on(&self, hash: u64) -> bool {
+    /// Called by a follower that has just joined. Returns `true` if a background thread is reading
+    /// the response.
+    pub fn read_ahead(&self, hash: u64) -> bool {
         let body = self.0.lock().get(&hash).and_then(Weak::upgrade);
-        body.is_some_and(|body| body.read_on())
+        body.is_some_and(|body| body.read_ahead())
     }
 }
 
 struct LiveBody {
     state: Mutex<State>,
-    came: Condvar,
+    progress: Condvar,
 }
 
 struct State {
-    /// `None` while somebody reads.
+    /// `None` while a thread is reading from it.
     reader: Option<BodyReader<'static>>,
-    /// `None` once the others have what they wait for.
+    /// `None` once the lead has been settled.
     exchange: Option<(Exchange, ResponseHead)>,
-    /// What has come. Without an exchange: what of that is left for the caller.
+    /// The bytes received so far. Once the lead is settled, only those still needed by the leader.
     body: Vec<u8>,
-    /// How much of it the caller has had.
-    had: usize,
+    /// Number of bytes of `body` that the leader has consumed.
+    consumed: usize,
     end: Option<Result<(), ureq::Error>>,
-    is_read_on: bool,
+    is_reading_ahead: bool,
 }
 
 impl LiveBody {
-    fn read_on(self: &Arc<Self>) -> bool {
+    fn read_ahead(self: &Arc<Self>) -> bool {
         let mut state = self.state.lock();
         let Some((exchange, _)) = &state.exchange else { return false };
-        if !state.is_read_on && exchange.lead.followers() > 0 {
+        if !state.is_reading_ahead && exchange.lead.followers() > 0 {
             let body = Arc::clone(self);
             let read = move || {
                 let mut state = body.state.lock();
@@ -83,23 +86,23 @@ impl LiveBody {
                     state = body.advance(state);
                 }
             };
-            state.is_read_on = spawn("onceflight-body", read).is_ok();
+            state.is_reading_ahead = spawn("onceflight-body", read).is_ok();
         }
-        state.is_read_on
+        state.is_reading_ahead
     }
 
-    /// Reads a piece, or waits for the one who does.
+    /// Reads one chunk, or waits for the thread that is already reading.
     fn advance<'s>(&'s self, mut state: MutexGuard<'s, State>) -> MutexGuard<'s, State> {
-        let Some(mut reader) = state.reader.take() else { return self.came.wait(state, NEVER) };
+        let Some(mut reader) = state.reader.take() else { return self.progress.wait(state, NEVER) };
         drop(state);
-        let mut piece = [0; 1 << 13];
-        let read = survive(|| reader.read(&mut piece));
+        let mut chunk = [0; 1 << 13];
+        let read = survive(|| reader.read(&mut chunk));
         let mut state = self.state.lock();
         let end = match read.unwrap_or_else(|| Err(io::Error::other("the body's reader panicked")))
         {
             Ok(0) => Some(Ok(())),
             Ok(len) => {
-                state.body.extend_from_slice(&piece[..len]);
+                state.body.extend_from_slice(&chunk[..len]);
                 None
             }
             Err(error) => Some(Err(ureq::Error::from(error))),
@@ -110,9 +113,9 @@ impl LiveBody {
         if let Some((exchange, head)) = state.exchange.take_if(is_over) {
             let body = match &end {
                 None => Vec::new(),
-                Some(_) if state.had < len => state.body.clone(),
+                Some(_) if state.consumed < len => state.body.clone(),
                 Some(_) => {
-                    state.had = 0;
+                    state.consumed = 0;
                     mem::take(&mut state.body)
                 }
             };
@@ -120,54 +123,61 @@ impl LiveBody {
             survive(|| match &end {
                 None => exchange.decline(),
                 Some(end) => {
-                    let broken = end.as_ref().err().map(Broken::of);
-                    exchange.end(SentOutcome::Response { head, body, broken });
+                    let body_error = end.as_ref().err().map(BodyError::of);
+                    exchange.end(SharedOutcome::Response { head, body, body_error });
                 }
             });
             state = self.state.lock();
         }
         (state.reader, state.end) = (Some(reader), end);
-        self.came.notify_all();
+        self.progress.notify_all();
         state
     }
 }
 
-/// What the caller has of it.
-struct Reading(Arc<LiveBody>);
+/// The leader's body reader.
+struct LeaderReader(Arc<LiveBody>);
 
-impl Read for Reading {
+impl Read for LeaderReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut state = self.0.state.lock();
-        while state.had == state.body.len() && !buffer.is_empty() {
+        while state.consumed == state.body.len() && !buffer.is_empty() {
             if state.exchange.is_none() {
                 state.body.clear();
-                state.had = 0;
+                state.consumed = 0;
             }
             if let Some(end) = state.end.take() {
                 return end.map(|()| 0).map_err(ureq::Error::into_io);
             }
             state = self.0.advance(state);
         }
-        let len = (&state.body[state.had..]).read(buffer)?;
-        state.had += len;
+        let len = (&state.body[state.consumed..]).read(buffer)?;
+        state.consumed += len;
         Ok(len)
     }
 }
 
-impl Drop for Reading {
-    /// The caller has left. Who only reads can ask again. What was executed is over, and the others have what came of it.
+impl Drop for LeaderReader {
+    /// Handles a leader that stops reading early. A repeatable request is cancelled so that a
+    /// follower can send it again. Any other request has been executed, so followers get the rest
+    /// from the background thread or, if there is none, the truncated response.
     fn drop(&mut self) {
-        self.0.read_on(); // A follower may have joined, and not have called this yet.
+        self.0.read_ahead(); // A follower may have joined without calling this yet.
         let mut state = self.0.state.lock();
-        let is_read_on = state.is_read_on;
-        let left = state.exchange.take_if(|(exchange, _)| exchange.call.repeatable || !is_read_on);
-        let Some((exchange, head)) = left else { return };
+        let is_reading_ahead = state.is_reading_ahead;
+        let unsettled =
+            state.exchange.take_if(|(exchange, _)| exchange.call.repeatable || !is_reading_ahead);
+        let Some((exchange, head)) = unsettled else { return };
         let body = mem::take(&mut state.body);
         drop(state);
         if exchange.call.repeatable {
             exchange.cancel();
         } else {
-            exchange.complete(SentOutcome::Response { head, body, broken: Some(Broken::left()) });
+            exchange.complete(SharedOutcome::Response {
+                head,
+                body,
+                body_error: Some(BodyError::abandoned()),
+            });
         }
     }
 }

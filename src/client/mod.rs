@@ -1,47 +1,58 @@
-//! For [ureq](https://docs.rs/ureq): an [`Operation`] that a server executes once, however often it is sent, and the
-//! middleware [`Coalesce`], which sends identical requests at the same time once.
+//! Request deduplication for [ureq](https://docs.rs/ureq). An [`Operation`] is executed once by the
+//! server however often it is retried, and the [`Coalesce`] middleware merges identical concurrent
+//! requests into one.
 //!
-//! With the middleware, **two equal POSTs at the same moment are one operation**, like the two clicks of a double click. If
-//! you want two orders of the same thing, give each [`Operation`] its own name, or send each on its own with [`Wish::off`].
-//! **One after the other they are two**, unless they are for the same [caller](Wish::caller) and come within 500 ms.
+//! With the middleware, **two identical concurrent POSTs are one operation**, as in a double click.
+//! To place two identical orders, give each [`Operation`] its own name, or send each with
+//! [`Wish::off`]. **Consecutive POSTs are separate operations**, unless they have the same
+//! [caller](Wish::caller) and are at most 500 ms apart.
 //!
-//! | the request | is it sent? | its caller gets |
+//! # When a request is sent
+//!
+//! Below, a *non-idempotent* request is a POST or PATCH without an `Idempotency-Key`.
+//!
+//! The first of several identical requests is the leader. It is sent and gets the response or
+//! error. A later identical request is **not sent** in these cases:
+//!
+//! - The leader is still in flight. The request gets the same response once it is complete, or the
+//!   same error.
+//! - A response is cached. The default TTL is 500 ms for a POST, PUT, PATCH or DELETE with a
+//!   caller, and otherwise 0. Responses with status 5xx, 401, 403, 408, 409, 425 or 429 are never
+//!   cached.
+//! - The leader receives `text/event-stream` or NDJSON. The request reads the same stream from the
+//!   beginning. A GET shares a stream only if the response has `Cache-Control: public`. The stream
+//!   closes when its last reader is dropped, unless the request has an `Idempotency-Key`.
+//! - The request is a read and finds a [stale](Builder::stale_for) response that another request is
+//!   renewing. It gets the stale response immediately.
+//!
+//! A request **is sent** and gets its own response in these cases:
+//!
+//! - A different write has since been sent to the same host: by any caller if the request is a
+//!   read, or by the same [caller](Wish::caller) if it is a write. A POST or PATCH still joins an
+//!   identical request in flight.
+//! - Coalescing is off, the request body is too large, or an inner middleware sends it on behalf of
+//!   an identical request.
+//!
+//! If a waiting request cannot get the leader's response, the result depends on whether it is safe
+//! to repeat:
+//!
+//! | Cause | Idempotent request | Non-idempotent request |
 //! |-|-|-|
-//! | is the first one of its kind: it leads | yes | the response, or the error |
-//! | is identical to one in progress | no | the same response once that is whole, or the same error |
-//! | is identical to one that was answered within the ttl (500 ms for a caller's POST, PUT, PATCH and DELETE, 0 for others). A 5xx, and a refusal that may pass (401, 403, 408, 409, 425, 429), isn't kept | no | the same response |
-//! | comes after something else was written to its host; if it writes, too: by the same [caller](Wish::caller). Only a POST or PATCH that is in progress is joined | yes | its own response |
-//! | has waited for longer than `wait` | yes | its own response |
-//! | is a POST or PATCH without an `Idempotency-Key`, and has waited for longer than a `wait` that you have set | no | [`Timeout`](crate::ErrorKind::Timeout), as [`ureq::Error::Other`] |
-//! | has coalescing off, or a body that is too long, or is sent by another middleware for an identical request | yes | its own response |
-//! | is a POST or PATCH without an `Idempotency-Key`, and the request that it waits for runs into its own timeout | no: the server may have executed it | an error that says so |
-//! | waits for a response that is too long to share | yes, unless it is such a POST or PATCH | its own response |
-//! | is identical to one that is answered by `text/event-stream` or NDJSON | no | that stream, from its beginning. It ends with its last reader, unless the request has an `Idempotency-Key` |
-//! | reads, and finds a [stale](Builder::stale_for) response while another request renews it | no | the old response, at once |
-//! | is any other, and the request that it waits for runs into its own timeout | yes: the first one that waits leads | its own response, which the others share |
-//! | waits for one whose thread panics | yes: the first one that waits leads | its own response, which the others share |
+//! | `wait` elapses | is sent | keeps waiting, or fails if you have set `wait` |
+//! | the leader times out | one follower becomes the leader | fails: it may have been executed |
+//! | the response is too large to share | is sent | fails |
+//! | the leader panics | one follower becomes the leader | one follower becomes the leader |
+//!
+//! The error after `wait` is a [`Timeout`](crate::ErrorKind::Timeout) in [`ureq::Error::Other`].
 
-// Each file uses only those below it.
-//
-// | file | what it has |
-// |-|-|
-// | this one | the middleware, which makes a `Call` of each request |
-// | `begin.rs` | a call leads, waits, or is sent alone |
-// | `live.rs` | a response that its caller reads as it comes, while others wait for its end |
-// | `exchange.rs` | how the lead of a call ends |
-// | `call.rs` | a call, and what all calls of a middleware share |
-// | `operation.rs`, `retry.rs` | an operation with a name; keys for requests that are sent again |
-// | `outcome.rs` | what a leader passes on |
-// | `stream.rs` | a stream that several callers read from its beginning |
-// | `parts.rs` | the head of a response, and errors, in a form that several callers can get |
-// | `options.rs`, `event.rs`, `settings.rs` | the middleware's options; what it reports; what each caller has set for itself |
-// | `identity.rs`, `changes.rs`, `policy.rs` | which requests are identical, and until when; what may be sent again |
+// Modules depend only on those later in this order: `begin`, `live`, `exchange`, `call`,
+// `operation`, `retry`, `outcome`, `stream`, `parts`, then the remaining leaf modules.
 
 mod begin;
 mod call;
-mod changes;
 mod event;
 mod exchange;
+mod generations;
 mod identity;
 mod live;
 mod operation;
@@ -74,86 +85,92 @@ pub use retry::{IdempotencyKey, is_unsent};
 use crate::error::Error;
 use crate::table::Stats;
 use call::{Call, Client};
-use changes::RequestPlace;
+use generations::WriteScope;
 use live::LiveBodies;
 
-/// A middleware that sends identical requests at the same time once. Give a clone to each [`ureq::Agent`] that is to share.
+/// A middleware that merges identical concurrent requests into one. Give a clone to each
+/// [`ureq::Agent`] that should share responses.
 ///
-/// Two requests are identical if method, URL, body and headers are equal. Headers that only number or trace a request may differ,
-/// such as `X-Request-Id`, and so may [ignored](Builder::ignore_header) ones, but credentials never. The table compares whole
-/// requests, not hashes.
+/// Two requests are identical if their method, URL, body and headers are equal. Tracing headers
+/// such as `X-Request-Id` and [ignored](Builder::ignore_header) headers may differ, but credentials
+/// may not. Requests are compared in full, not by hash.
 ///
-/// A server that sends requests for many people [says for whom](Wish::caller). Otherwise two people who do the same at the same
-/// moment count as one.
+/// A server that sends requests on behalf of many users must [set the caller](Wish::caller).
+/// Otherwise identical concurrent requests from two users count as one.
 ///
-/// Each caller's own timeouts apply to it, and its own choice whether a status is an error. Redirects are followed as the agent
-/// of the request that was sent does. Give agents with client certificates a `Coalesce` each.
+/// Each caller keeps its own timeouts and its own `http_status_as_error` setting. Redirects follow
+/// the configuration of the leader's agent. Give each agent with a client certificate its own
+/// `Coalesce`.
 ///
-/// With ureq's feature `cookies`, each agent has its own cookies, so agents share nothing. **Make a `Config` for each agent**,
-/// with a clone of the `Coalesce`. ureq doesn't show a middleware whose request it is: agents that are made from one `Config`, or
-/// from clones of it, count as one, and one user would get another's page.
+/// With ureq's `cookies` feature, each agent has its own cookie jar, so agents share nothing.
+/// **Create a separate `Config` for each agent**, with a clone of the `Coalesce`. ureq does not
+/// tell a middleware which agent sent a request, so agents created from the same `Config` or its
+/// clones count as one, and one user could get another's page.
 ///
 /// ```no_run
 /// use onceflight::client::{Coalesce, Wish};
 /// use std::time::Duration;
 ///
 /// let coalesce = Coalesce::builder().mutation_ttl(Duration::from_millis(300)).build();
-/// let agent: ureq::Agent = ureq::Agent::config_builder().middleware(coalesce.clone()).build().into();
-/// // By request:
+/// let agent = ureq::Agent::config_builder().middleware(coalesce.clone()).build().new_agent();
+/// // Per-request options:
 /// let _ = agent.get("https://example.com/report").extension(Wish::new().key("report")).call();
 /// let _ = agent.post("https://example.com/orders").extension(Wish::off()).send("one more");
 /// ```
 pub struct Coalesce {
     client: Arc<Client>,
     live: Arc<LiveBodies>,
-    /// Which agent it is for: each clone has a number of its own.
+    /// Identifies the agent. Each clone gets a new ID.
     agent: u64,
-    /// How many responses have set cookies. After one of them, the agent may be signed in as somebody else.
+    /// Number of responses that have set cookies. After each, the agent may be signed in as a
+    /// different user.
     cookies: AtomicU64,
 }
 
 impl Coalesce {
-    /// Coalesces all requests, with the defaults of [`Options`] and [`Builder::mutation_ttl`].
+    /// Creates a middleware that coalesces all requests, with the defaults of [`Options`] and
+    /// [`Builder::mutation_ttl`].
     pub fn new() -> Self {
         Self::builder().build()
     }
 
-    /// Sets the options.
+    /// Returns a builder with the default options.
     pub fn builder() -> Builder {
         Builder::default()
     }
 
-    fn of(client: Arc<Client>, live: Arc<LiveBodies>) -> Self {
-        static AGENTS: AtomicU64 = AtomicU64::new(0);
-        let agent = AGENTS.fetch_add(1, Ordering::Relaxed);
+    fn with_new_agent_id(client: Arc<Client>, live: Arc<LiveBodies>) -> Self {
+        static NEXT_AGENT: AtomicU64 = AtomicU64::new(0);
+        let agent = NEXT_AGENT.fetch_add(1, Ordering::Relaxed);
         Self { client, live, agent, cookies: AtomicU64::new(0) }
     }
 
-    /// Counters of the requests that were sent, waited, or shared a response.
+    /// Returns counts of the requests that were sent, are waiting or shared a response.
     pub fn stats(&self) -> Stats {
         self.client.table.stats()
     }
 
-    /// Drops a response that is kept under a [key of your own](Wish::key). Returns whether there was one.
+    /// Removes the response cached under a [custom key](Wish::key). Returns `true` if there was
+    /// one.
     ///
     /// # Errors
     /// [`Forked`](crate::ErrorKind::Forked).
     pub fn forget(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
-        self.client.table.forget(&identity::chosen(key.as_ref())[..])
+        self.client.table.forget(&identity::custom_key(key.as_ref())[..])
     }
 }
 
 impl Builder {
-    /// The middleware.
+    /// Builds the middleware.
     pub fn build(self) -> Coalesce {
-        Coalesce::of(Arc::new(Client::new(self)), Arc::default())
+        Coalesce::with_new_agent_id(Arc::new(Client::new(self)), Arc::default())
     }
 }
 
 impl Clone for Coalesce {
-    /// For another agent.
+    /// Returns a handle for another agent.
     fn clone(&self) -> Self {
-        Self::of(Arc::clone(&self.client), Arc::clone(&self.live))
+        Self::with_new_agent_id(Arc::clone(&self.client), Arc::clone(&self.live))
     }
 }
 
@@ -169,14 +186,14 @@ impl Middleware for Coalesce {
         mut request: Request<SendBody>,
         next: MiddlewareNext,
     ) -> Result<Response<Body>, ureq::Error> {
-        retry::sign(&mut request);
-        let wish = request.extensions().get::<Wish>().cloned().unwrap_or_default();
-        let mut options = self.client.chosen.options(&wish)?;
+        retry::add_key_header(&mut request);
+        let overrides = request.extensions().get::<Wish>().cloned().unwrap_or_default();
+        let mut options = self.client.config.options(&overrides)?;
         let (mut parts, body) = request.into_parts();
         let agent = identity::agents_keep_cookies().then_some(self.agent);
-        let place = self.client.changes.place(&parts, wish.caller.as_deref(), agent);
+        let scope = self.client.generations.scope(&parts, overrides.caller.as_deref(), agent);
         if !options.enabled {
-            return self.send_alone(Request::from_parts(parts, body), next, place);
+            return self.send_uncoalesced(Request::from_parts(parts, body), next, scope);
         }
         let mut reader = body.into_reader();
         let mut sent = Vec::new();
@@ -187,42 +204,45 @@ impl Middleware for Coalesce {
         if sent.len() > options.max_request {
             let whole = &mut (&sent[..]).chain(reader);
             let whole = Request::from_parts(parts, SendBody::from_reader(whole));
-            return self.send_alone(whole, next, place);
+            return self.send_uncoalesced(whole, next, scope);
         }
         let settings = settings::of(&parts);
-        let reads = wish.reads || policy::reads(&parts, &sent);
-        let mut key = if let Some(key) = &wish.key {
-            identity::chosen(key)
+        let reads = overrides.reads || policy::reads(&parts, &sent);
+        let mut key = if let Some(key) = &overrides.key {
+            identity::custom_key(key)
         } else {
             let cookies = if reads { self.cookies.load(Ordering::Relaxed) } else { 0 };
             let agent = (self.agent, cookies);
-            let caller = wish.caller.as_deref().filter(|_| !reads);
-            identity::of(&parts, &sent, settings.own, agent, caller, |name| options.ignores(name))
+            let caller = overrides.caller.as_deref().filter(|_| !reads);
+            identity::request_key(&parts, &sent, settings.config_hash, agent, caller, |name| {
+                options.ignores(name)
+            })
         };
-        let has_key = parts.headers.contains_key(policy::HEADER);
-        let is_named = wish.key.is_some() || has_key;
-        let written = (!reads).then(|| self.client.changes.hash(&key));
-        // An operation with a name is the same, whatever was written since.
-        let turn = if is_named && !reads { 0 } else { self.client.changes.turn(place, written) };
-        let is_joined = is_named || matches!(parts.method, Method::POST | Method::PATCH);
-        if wish.key.is_none() && (reads || !is_joined) {
-            key.extend_from_slice(&turn.to_le_bytes());
+        let has_key = parts.headers.contains_key(policy::IDEMPOTENCY_KEY);
+        let is_named = overrides.key.is_some() || has_key;
+        let written = (!reads).then(|| self.client.generations.hash(&key));
+        // A named write keeps its identity regardless of later writes.
+        let generation =
+            if is_named && !reads { 0 } else { self.client.generations.generation(scope, written) };
+        let joins_in_flight = is_named || matches!(parts.method, Method::POST | Method::PATCH);
+        if overrides.key.is_none() && (reads || !joins_in_flight) {
+            key.extend_from_slice(&generation.to_le_bytes());
         }
-        let window = self.client.chosen.window(&wish, reads);
+        let window = self.client.config.window(&overrides, reads);
         options.ttl = options.ttl.max(window);
-        let of_read = |own: Option<Duration>, usual| {
-            if reads { own.unwrap_or(usual) } else { Duration::ZERO }
+        let for_reads = |value: Option<Duration>, default| {
+            if reads { value.unwrap_or(default) } else { Duration::ZERO }
         };
         let call = Call {
             client: Arc::clone(&self.client),
             options,
             settings,
             window,
-            stale_for: of_read(wish.stale_for, self.client.chosen.stale_for),
-            renew_before: of_read(wish.renew_before, self.client.chosen.renew_before),
+            stale_for: for_reads(overrides.stale_for, self.client.config.stale_for),
+            renew_before: for_reads(overrides.renew_before, self.client.config.renew_before),
             key,
-            turn,
-            readers: outcome::For::Followers { is_get: parts.method == Method::GET },
+            generation,
+            consumer: outcome::ResponseConsumer::Followers { is_get: parts.method == Method::GET },
             repeatable: reads || policy::is_repeatable(&parts.method, &parts.headers),
             reads,
             has_key,
@@ -233,56 +253,61 @@ impl Middleware for Coalesce {
             settings.prepare(&mut parts, start.elapsed());
             if sent.is_empty() && identity::has_no_body(&parts.method) {
                 let request = Request::from_parts(parts, SendBody::none());
-                return self.send(request, next, place, written);
+                return self.send(request, next, scope, written);
             }
             let mut sent = &sent[..];
             let request = Request::from_parts(parts, ureq::AsSendBody::as_body(&mut sent));
-            self.send(request, next, place, written)
+            self.send(request, next, scope, written)
         })
     }
 }
 
 impl Coalesce {
-    /// Whatever is written alone is another change than the last one.
-    fn send_alone(
+    /// Sends a request without coalescing. A write sent this way always counts as distinct from the
+    /// previous one.
+    fn send_uncoalesced(
         &self,
         request: Request<SendBody>,
         next: MiddlewareNext,
-        place: RequestPlace,
+        scope: WriteScope,
     ) -> Result<Response<Body>, ureq::Error> {
-        static NUMBERS: AtomicU64 = AtomicU64::new(0);
-        let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
+        static NEXT_WRITE: AtomicU64 = AtomicU64::new(0);
+        let number = NEXT_WRITE.fetch_add(1, Ordering::Relaxed);
         let written = !policy::is_safe(request.method());
-        let written = written.then(|| self.client.changes.hash(&number.to_le_bytes()));
-        self.send(request, next, place, written)
+        let written = written.then(|| self.client.generations.hash(&number.to_le_bytes()));
+        self.send(request, next, scope, written)
     }
 
     fn send(
         &self,
         request: Request<SendBody>,
         next: MiddlewareNext,
-        place: RequestPlace,
+        scope: WriteScope,
         written: Option<u64>,
     ) -> Result<Response<Body>, ureq::Error> {
-        let _writing = self.client.changes.send(place, written);
+        let _guard = self.client.generations.start_write(scope, written);
         let uri = request.uri().clone();
-        let answer = next.handle(request);
-        // ureq keeps the cookies of redirects, too, and shows the last response alone.
+        let result = next.handle(request);
+        // ureq also stores cookies set by redirects but exposes only the final response, so assume
+        // that any redirect has set one.
+        // A response created by another middleware has no extensions, and so no URI.
         let may_set = |response: &Response<Body>| {
             response.headers().contains_key(SET_COOKIE)
                 || identity::agents_keep_cookies()
-                    && !response.extensions().is_empty() // else another middleware has made it, and it has no URI
+                    && !response.extensions().is_empty()
                     && *response.get_uri() != uri
         };
-        if answer.as_ref().is_ok_and(may_set) {
+        if result.as_ref().is_ok_and(may_set) {
             self.cookies.fetch_add(1, Ordering::Relaxed);
         }
-        answer
+        result
     }
 }
 
 impl fmt::Debug for Coalesce {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Coalesce").field("usual", &self.client.chosen.usual).finish_non_exhaustive()
+        f.debug_struct("Coalesce")
+            .field("defaults", &self.client.config.defaults)
+            .finish_non_exhaustive()
     }
 }

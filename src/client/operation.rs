@@ -1,4 +1,4 @@
-//! One operation on a server, sent until there is an answer.
+//! Named operations, which are retried with a stable `Idempotency-Key`.
 
 use std::fs::File;
 use std::io::Seek;
@@ -10,8 +10,8 @@ use ureq::http::request::Parts;
 use ureq::http::{Request, Response};
 use ureq::{Agent, AsSendBody, Body};
 
-use super::outcome::{self, For, TakenResponse};
-use super::policy::HEADER;
+use super::outcome::{self, ReceivedResponse, ResponseConsumer};
+use super::policy::IDEMPOTENCY_KEY;
 use super::retry::{self, IdempotencyKey};
 use super::settings;
 use super::{identity, policy};
@@ -19,22 +19,25 @@ use crate::error::{Error, ErrorKind};
 use crate::fingerprint::Fingerprint;
 use crate::platform::clock;
 
-/// The longest response, in bytes, that is read at once, so that the request can be sent again if it breaks off.
-const LONGEST: usize = 1 << 20;
+/// Responses up to this many bytes are buffered, so that the request can be retried if the body is
+/// truncated.
+const MAX_BUFFERED: usize = 1 << 20;
 
-/// One operation on a server, such as the payment of an order. A server that supports `Idempotency-Key` executes it once,
-/// however often it is sent: by a retry, by a second click, or after a restart of this program.
+/// One operation on a server, such as the payment of an order. A server that supports
+/// `Idempotency-Key` executes it once, even if it is sent again by a retry, by a second click or
+/// after this program restarts.
 ///
-/// The name identifies the operation, so write everything into it that makes a difference: `order-7/payment`, and not
-/// `payment`. A second payment needs another name.
+/// The name identifies the operation, so it must include everything that distinguishes it: use
+/// `order-7/payment`, not `payment`. A second payment needs a different name.
 ///
 /// ```no_run
 /// use onceflight::client::Operation;
 /// use std::time::Duration;
 /// use ureq::http::Request;
 ///
-/// // One attempt may take so long. Without that, one that hangs takes all of the time.
-/// let agent = ureq::Agent::config_builder().timeout_global(Some(Duration::from_secs(5))).build().new_agent();
+/// // Limit each attempt, so that one that hangs does not use up the whole time limit.
+/// let timeout = Some(Duration::from_secs(5));
+/// let agent = ureq::Agent::config_builder().timeout_global(timeout).build().new_agent();
 /// let payment = Request::post("https://example.com/payments").body("100 cents to Ada")?;
 /// let paid = Operation::named("order-7/payment").send(&agent, &payment)?;
 /// assert!(paid.status().is_success());
@@ -49,47 +52,54 @@ pub struct Operation {
 }
 
 impl Operation {
-    /// Names the operation. The name is sent as the `Idempotency-Key`. If it is longer than 255 bytes or isn't printable ASCII,
-    /// its hash is sent.
+    /// Creates an operation whose name is sent as the `Idempotency-Key`. If the name is longer than
+    /// 255 bytes or is not printable ASCII, its hash is sent instead.
     pub fn named(name: impl Into<String>) -> Self {
         Self { name: name.into(), within: Duration::from_secs(30), at_most_once: false }
     }
 
-    /// For a server that doesn't know the header `Idempotency-Key`: a request that may change something is sent a single time, and
-    /// again only if nothing was sent. If no answer comes, the error is [`Unknown`](ErrorKind::Unknown), as
-    /// [`ureq::Error::Other`].
+    /// Disables unsafe retries, for servers that do not support `Idempotency-Key`. A request that
+    /// may have side effects is retried only if it was certainly not sent. If no response arrives,
+    /// the error is [`Unknown`](ErrorKind::Unknown), wrapped in [`ureq::Error::Other`].
     pub fn at_most_once(self) -> Self {
         Self { at_most_once: true, ..self }
     }
 
-    /// How long to try, with all attempts and pauses. The default is 30 s.
+    /// Sets the total time limit for all attempts and the delays between them. Defaults to 30 s.
     pub fn within(self, time: Duration) -> Self {
         Self { within: time, ..self }
     }
 
-    /// Sends the request until there is an answer, or the time is up. It sends it again if a connection fails or breaks (in a
-    /// response of up to 1 MiB, too), after a timeout, after the statuses 408, 425, 429, 502, 503 and 504, and after a 409 that says that an earlier attempt is still
-    /// in progress. The pauses grow, are random, and last at least as long as the server's `Retry-After`. Any other status is an
-    /// answer.
+    /// Sends the request, retrying until there is a final response or the time limit is reached.
+    ///
+    /// It retries after a connection error (including a truncated response of up to 1 MiB), a
+    /// timeout, the statuses 408, 425, 429, 502, 503 and 504, and a 409 that reports an earlier
+    /// attempt still in progress. Any other status is final. Retries use exponential backoff with
+    /// jitter, and wait at least as long as the server's `Retry-After`.
     ///
     /// # Errors
-    /// The error of the last attempt. [`Invalid`](ErrorKind::Invalid), as [`ureq::Error::Other`]: the name is empty, and
-    /// nothing was sent.
+    /// The error of the last attempt. If the name is empty, nothing is sent and the error is
+    /// [`Invalid`](ErrorKind::Invalid), wrapped in [`ureq::Error::Other`].
     pub fn send<B: AsRef<[u8]>>(
         &self,
         agent: &Agent,
         request: &Request<B>,
     ) -> Result<Response<Body>, ureq::Error> {
         let body = request.body().as_ref();
-        self.repeat(agent, request, |parts, time| {
+        self.send_with_retries(agent, request, |parts, time| {
             if body.is_empty() && identity::has_no_body(&parts.method) {
                 return run(agent, Request::from_parts(parts, ()), time);
             }
-            run(agent, Request::from_parts(sized(parts, body.len() as u64), body), time)
+            run(
+                agent,
+                Request::from_parts(with_content_length(parts, body.len() as u64), body),
+                time,
+            )
         })
     }
 
-    /// Does what [`send`](Self::send) does with a file of any size. Each attempt reads it from its beginning.
+    /// Like [`send`](Self::send), with a file of any size as the body. Each attempt rewinds the
+    /// file.
     ///
     /// ```no_run
     /// use onceflight::client::Operation;
@@ -103,62 +113,69 @@ impl Operation {
     /// ```
     ///
     /// # Errors
-    /// Those of [`send`](Self::send), and those of the file.
+    /// Any error from [`send`](Self::send) or from reading the file.
     pub fn send_file(
         &self,
         agent: &Agent,
         request: &Request<File>,
     ) -> Result<Response<Body>, ureq::Error> {
         let mut file = request.body();
-        self.repeat(agent, request, |parts, time| {
+        self.send_with_retries(agent, request, |parts, time| {
             file.rewind()?;
-            run(agent, Request::from_parts(sized(parts, file.metadata()?.len()), file), time)
+            run(
+                agent,
+                Request::from_parts(with_content_length(parts, file.metadata()?.len()), file),
+                time,
+            )
         })
     }
 
-    /// `send` sends the request once, in that time, and returns any status as a response.
-    fn repeat<B>(
+    /// The retry loop. `send` makes one attempt with the given timeout and must return every status
+    /// as a response.
+    fn send_with_retries<B>(
         &self,
         agent: &Agent,
         request: &Request<B>,
         mut send: impl FnMut(Parts, Duration) -> Result<Response<Body>, ureq::Error>,
     ) -> Result<Response<Body>, ureq::Error> {
         let key = self.key().map_err(|error| ureq::Error::Other(error.into()))?;
-        let until = clock::instant_after(self.within);
+        let deadline = clock::instant_after(self.within);
         let parts = parts_of(request);
         let settings = settings::of_agent(agent, &parts);
         let is_single = self.at_most_once && !policy::is_safe(&parts.method);
         let mut attempt = 1;
         loop {
-            let left = until.saturating_duration_since(Instant::now());
-            let time = settings.global.map_or(left, |own| own.min(left));
-            let answer = send(signed(request, &key), time);
-            let answer = match outcome::take(answer, LONGEST, For::Operation) {
-                TakenResponse::Whole(outcome) if outcome.is_conflict() => {
-                    return outcome.give(&settings);
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            let time = settings.global.map_or(remaining, |timeout| timeout.min(remaining));
+            let result = send(parts_with_key(request, &key), time);
+            let result = match outcome::receive(result, MAX_BUFFERED, ResponseConsumer::Operation) {
+                ReceivedResponse::Buffered(outcome) if outcome.is_conflict() => {
+                    return outcome.to_response(&settings);
                 }
-                TakenResponse::Whole(outcome) => outcome.whole(&settings.with_any_status()),
-                TakenResponse::Failed(_, error) => Err(error),
-                TakenResponse::TooLong(response) => Ok(response),
-                TakenResponse::Live(head, reader) | TakenResponse::Stream(head, reader) => {
+                ReceivedResponse::Buffered(outcome) => {
+                    outcome.to_complete_response(&settings.with_any_status())
+                }
+                ReceivedResponse::Failed(_, error) => Err(error),
+                ReceivedResponse::TooLong(response) => Ok(response),
+                ReceivedResponse::Live(head, reader) | ReceivedResponse::Stream(head, reader) => {
                     Ok(head.respond(reader))
                 }
             };
-            let asked_for = match &answer {
+            let retry_after = match &result {
                 Err(error) if is_single && !retry::is_unsent(error) => {
                     return Err(self.unknown(error));
                 }
-                Ok(response) if !is_single && is_passing(response) => {
+                Ok(response) if !is_single && is_retryable(response) => {
                     retry::retry_after(response.headers()).unwrap_or_default()
                 }
-                Err(error) if retry::is_passing(error) => Duration::ZERO,
-                _ => return answer.and_then(|response| settings.apply(response)),
+                Err(error) if retry::is_retryable(error) => Duration::ZERO,
+                _ => return result.and_then(|response| settings.apply(response)),
             };
-            let pause = retry::pause(attempt)?.max(asked_for);
-            if pause >= until.saturating_duration_since(Instant::now()) {
-                return answer.and_then(|response| settings.apply(response));
+            let backoff = retry::backoff(attempt)?.max(retry_after);
+            if backoff >= deadline.saturating_duration_since(Instant::now()) {
+                return result.and_then(|response| settings.apply(response));
             }
-            thread::sleep(pause);
+            thread::sleep(backoff);
             attempt += 1;
         }
     }
@@ -166,7 +183,7 @@ impl Operation {
     fn unknown(&self, error: &ureq::Error) -> ureq::Error {
         let name = &self.name;
         let detail = format!(
-            "{name} was sent, and no answer came ({error}). It may have been executed: look for its effect before you send it again"
+            "{name} was sent, but no response arrived ({error}). It may have been executed; check whether it took effect before you send it again"
         );
         ureq::Error::Other(Error::new(ErrorKind::Unknown, detail).into())
     }
@@ -181,10 +198,10 @@ impl Operation {
     }
 }
 
-/// Whether another attempt may get a better answer. A 409 that is an answer has been returned before.
-fn is_passing(response: &Response<Body>) -> bool {
+/// Returns `true` if the status is retryable. The caller has already handled a final 409.
+fn is_retryable(response: &Response<Body>) -> bool {
     let status = response.status().as_u16();
-    status == 409 || policy::is_passing(status)
+    status == 409 || policy::is_retryable(status)
 }
 
 fn run<B: AsSendBody>(
@@ -196,26 +213,27 @@ fn run<B: AsSendBody>(
     agent.run(request.timeout_global(Some(time)).build())
 }
 
-/// A middleware can't see how long a body is, and then ureq sends it in chunks. Many servers of files refuse those.
-fn sized(mut parts: Parts, len: u64) -> Parts {
+/// Sets `Content-Length`. A middleware cannot see the length of a body, so ureq would otherwise use
+/// chunked encoding, which many file servers reject.
+fn with_content_length(mut parts: Parts, len: u64) -> Parts {
     if !parts.headers.contains_key(TRANSFER_ENCODING) {
         parts.headers.entry(CONTENT_LENGTH).or_insert_with(|| len.into());
     }
     parts
 }
 
-/// The request without its body, and with the key, if it changes something.
-fn signed<B>(request: &Request<B>, key: &IdempotencyKey) -> Parts {
+/// Copies the request's head, adding the key unless the method is safe.
+fn parts_with_key<B>(request: &Request<B>, key: &IdempotencyKey) -> Parts {
     let mut parts = parts_of(request);
     if !parts.method.is_safe()
         && let Some(key) = key.header()
     {
-        parts.headers.insert(HEADER, key);
+        parts.headers.insert(IDEMPOTENCY_KEY, key);
     }
     parts
 }
 
-/// The request without its body.
+/// Copies the request's head.
 fn parts_of<B>(request: &Request<B>) -> Parts {
     let mut copy = Request::new(());
     *copy.method_mut() = request.method().clone();

@@ -1,5 +1,5 @@
-//! What can be chosen: globally, by profile, by request. A request's wish counts first, then its profile,
-//! then what is usual.
+//! Options at three levels. Per-request options override the profile, which replaces the
+//! middleware's defaults.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -11,17 +11,17 @@ use ureq::http::header::{AUTHORIZATION, COOKIE, PROXY_AUTHORIZATION};
 use super::event::Event;
 use crate::error::{Error, ErrorKind};
 
-/// How long a request waits for another's response, unless somebody has set it.
-pub(super) const WAIT: Duration = Duration::from_secs(30);
+/// Default time that a request waits for the response to an identical request.
+pub(super) const DEFAULT_WAIT: Duration = Duration::from_secs(30);
 
 type OnEvent = Box<dyn Fn(&Event) + Send + Sync>;
 
-/// How requests are coalesced.
+/// Options that control how requests are coalesced.
 ///
-/// | option | default |
+/// | Option | Default |
 /// |-|-|
-/// | `enabled` | on |
-/// | `ttl` | 0: nothing is kept, except by [`mutation_ttl`](Builder::mutation_ttl) |
+/// | `enabled` | `true` |
+/// | `ttl` | 0: nothing is cached, except by [`mutation_ttl`](Builder::mutation_ttl) |
 /// | `wait` | 30 s |
 /// | `max_request`, `max_response` | 1 MiB, 16 MiB |
 /// | `ignored` | none |
@@ -37,17 +37,19 @@ type OnEvent = Box<dyn Fn(&Event) + Send + Sync>;
 pub struct Options {
     /// Whether requests are coalesced.
     pub enabled: bool,
-    /// How long a response is kept for later requests. Failures (also 5xx) never are.
+    /// How long a response is cached for later requests. Failures, including 5xx, are never cached.
     pub ttl: Duration,
-    /// How long a request waits for the response of another one, before it is sent, too. A POST or PATCH without an
-    /// `Idempotency-Key` isn't: it goes on waiting, unless you set another time than the 30 s. Then it gets a
-    /// [`Timeout`](crate::ErrorKind::Timeout).
+    /// How long a request waits for an identical one before it is sent itself. A POST or PATCH
+    /// without an `Idempotency-Key` is never sent in that case. It waits indefinitely with the
+    /// default of 30 s, and fails with [`Timeout`](crate::ErrorKind::Timeout) with any other value.
     pub wait: Duration,
-    /// A request with a longer body, in bytes, is sent on its own. If it has no `Content-Length`, it is sent in chunks.
+    /// Maximum size of a coalesced request body, in bytes. A larger request is sent separately,
+    /// with chunked encoding if it has no `Content-Length`.
     pub max_request: usize,
-    /// A response with a longer body, in bytes, isn't shared.
+    /// Maximum size of a shared response body, in bytes.
     pub max_response: usize,
-    /// Headers in which identical requests may differ. `Authorization`, `Cookie` and `Proxy-Authorization` always count.
+    /// Headers that are ignored when comparing requests. `Authorization`, `Cookie` and
+    /// `Proxy-Authorization` are always compared.
     pub ignored: Vec<HeaderName>,
 }
 
@@ -56,7 +58,7 @@ impl Default for Options {
         Self {
             enabled: true,
             ttl: Duration::ZERO,
-            wait: WAIT,
+            wait: DEFAULT_WAIT,
             max_request: 1 << 20,
             max_response: 16 << 20,
             ignored: Vec::new(),
@@ -71,12 +73,12 @@ impl Options {
     }
 }
 
-/// Options of one request. Put it into the request's extensions.
+/// Per-request options. Add them to the request's extensions.
 ///
 /// ```no_run
 /// use onceflight::client::{Coalesce, Wish};
 ///
-/// let agent: ureq::Agent = ureq::Agent::config_builder().middleware(Coalesce::new()).build().into();
+/// let agent = ureq::Agent::config_builder().middleware(Coalesce::new()).build().new_agent();
 /// let alone = agent.get("https://example.com/report").extension(Wish::off()).call()?;
 /// # Ok::<(), ureq::Error>(())
 /// ```
@@ -94,23 +96,23 @@ pub struct Wish {
 }
 
 impl Wish {
-    /// The request is coalesced, even if that is off by default.
+    /// Enables coalescing for the request, even if it is disabled by default.
     pub fn new() -> Self {
         Self { enabled: Some(true), ..Self::default() }
     }
 
-    /// The request is sent on its own.
+    /// Disables coalescing for the request.
     pub fn off() -> Self {
         Self { enabled: Some(false), ..Self::default() }
     }
 
-    /// Uses the options of this name.
+    /// Uses the options of the named [profile](Builder::profile).
     #[must_use]
     pub fn profile(self, name: impl Into<String>) -> Self {
         Self { profile: Some(name.into()), ..self }
     }
 
-    /// How long the response is kept for later requests.
+    /// Sets how long the response is cached for later requests.
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
         Self { ttl: Some(ttl), ..self }
@@ -128,33 +130,36 @@ impl Wish {
         Self { renew_before: Some(time), ..self }
     }
 
-    /// How long the request waits for the response of another one.
+    /// Sets how long the request waits for an identical one.
     #[must_use]
     pub fn wait(self, wait: Duration) -> Self {
         Self { wait: Some(wait), ..self }
     }
 
-    /// Makes the request identical to every other one with this key. Method, URL, credentials and body aren't compared.
+    /// Sets a custom key. Requests with the same key are identical; their methods, URLs,
+    /// credentials and bodies are not compared.
     #[must_use]
     pub fn key(self, key: impl AsRef<[u8]>) -> Self {
         Self { key: Some(key.as_ref().to_vec()), ..self }
     }
 
-    /// For whom a server sends the request, such as a user's number: equal POSTs for two people are two operations. A
-    /// second click of one person, within 500 ms, gets the first response.
+    /// Identifies the user on whose behalf the request is sent, so that identical POSTs for two
+    /// users are two operations. A second click by the same user within 500 ms gets the first
+    /// response.
     #[must_use]
     pub fn caller(self, caller: impl AsRef<[u8]>) -> Self {
         Self { caller: Some(caller.as_ref().to_vec()), ..self }
     }
 
-    /// The request changes nothing, though it is a POST, as a search is. GraphQL's queries always count so.
+    /// Marks a POST, such as a search, as having no side effects. GraphQL queries are detected
+    /// automatically.
     #[must_use]
     pub fn reads(self) -> Self {
         Self { reads: true, ..self }
     }
 }
 
-/// The options of a [`Coalesce`](super::Coalesce). The defaults are those of [`Options`].
+/// Configures a [`Coalesce`](super::Coalesce). See [`Options`] for the defaults.
 ///
 /// ```
 /// use onceflight::client::{Coalesce, EventKind};
@@ -173,7 +178,7 @@ impl Wish {
 #[derive(Default)]
 #[must_use = "a builder does nothing until it builds"]
 pub struct Builder {
-    pub(super) usual: Options,
+    pub(super) defaults: Options,
     has_ttl: bool,
     mutation_ttl: Option<Duration>,
     pub(super) stale_for: Duration,
@@ -183,75 +188,80 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// Whether requests without a [`Wish`] are coalesced.
+    /// Sets whether requests without a [`Wish`] are coalesced.
     pub fn enabled(mut self, enabled: bool) -> Self {
-        self.usual.enabled = enabled;
+        self.defaults.enabled = enabled;
         self
     }
 
-    /// How long a response is kept for later requests, for all methods.
+    /// Sets how long responses are cached, for all methods.
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        (self.usual.ttl, self.has_ttl) = (ttl, true);
+        (self.defaults.ttl, self.has_ttl) = (ttl, true);
         self
     }
 
-    /// How long the response to a POST, PUT, PATCH or DELETE is kept at least, so that the second click of a double click gets
-    /// it. It also applies to a response with `Cache-Control: no-store`, which is never kept for longer.
+    /// Sets the minimum time for which the response to a POST, PUT, PATCH or DELETE is cached, so
+    /// that the second click of a double click receives it. A response with
+    /// `Cache-Control: no-store` is cached for exactly this long.
     ///
-    /// The default is 500 ms for a request with a [caller](Wish::caller), or a shorter [`ttl`](Self::ttl). Without a caller it
-    /// is 0: equal writes may be for two people, or meant twice. [A request](Wish::ttl) can ask for less.
+    /// For a request with a [caller](Wish::caller), the default is 500 ms, or [`ttl`](Self::ttl) if
+    /// that is set and shorter. Without a caller it is 0, because identical writes may come from
+    /// two users or be intentional. [`Wish::ttl`] can lower it for one request.
     pub fn mutation_ttl(mut self, ttl: Duration) -> Self {
         self.mutation_ttl = Some(ttl);
         self
     }
 
-    /// How long after its ttl the response to a read is stale. The first request that finds it so is sent, and all others get the old
-    /// response at once. If that request fails, its caller gets the old response, too.
+    /// Sets how long the response to a read may be served stale after its TTL. The first request
+    /// that finds it stale is sent, while all others get the stale response immediately. If that
+    /// request fails, its caller gets the stale response too.
     pub fn stale_for(mut self, time: Duration) -> Self {
         self.stale_for = time;
         self
     }
 
-    /// How long before the end of its ttl the response to a read is [stale](Self::stale_for).
+    /// Sets how long before the end of its TTL the response to a read becomes
+    /// [stale](Self::stale_for).
     pub fn renew_before(mut self, time: Duration) -> Self {
         self.renew_before = time;
         self
     }
 
-    /// How long a request waits for the response of another one: see [`Options::wait`].
+    /// Sets how long a request waits for an identical one. See [`Options::wait`].
     pub fn wait(mut self, wait: Duration) -> Self {
-        self.usual.wait = wait;
+        self.defaults.wait = wait;
         self
     }
 
-    /// The longest body, in bytes, of a request that is coalesced, and of a response that is shared.
+    /// Sets the maximum body sizes, in bytes, of a coalesced request and of a shared response.
     pub fn max_body(mut self, request: usize, response: usize) -> Self {
-        (self.usual.max_request, self.usual.max_response) = (request, response);
+        (self.defaults.max_request, self.defaults.max_response) = (request, response);
         self
     }
 
-    /// Adds a header in which identical requests may differ, such as a trace id.
+    /// Ignores a header, such as a trace ID, when comparing requests.
     pub fn ignore_header(mut self, name: HeaderName) -> Self {
-        self.usual.ignored.push(name);
+        self.defaults.ignored.push(name);
         self
     }
 
-    /// Gives options a name, for requests that [use it](Wish::profile).
+    /// Defines a named set of options that requests can select with [`Wish::profile`].
     pub fn profile(mut self, name: impl Into<String>, options: Options) -> Self {
         self.profiles.insert(name.into(), options);
         self
     }
 
-    /// Calls this function once for each coalesced request when it is over, on the thread that has read its response.
+    /// Sets a callback that runs once for each coalesced request when it finishes, on the thread
+    /// that read its response.
     pub fn on_event(mut self, on_event: impl Fn(&Event) + Send + Sync + 'static) -> Self {
         self.on_event = Some(Box::new(on_event));
         self
     }
 
-    /// Those of a request.
-    pub(super) fn options(&self, wish: &Wish) -> Result<Options, ureq::Error> {
-        let base = match &wish.profile {
-            None => &self.usual,
+    /// Resolves the options for one request.
+    pub(super) fn options(&self, overrides: &Wish) -> Result<Options, ureq::Error> {
+        let base = match &overrides.profile {
+            None => &self.defaults,
             Some(name) => self.profiles.get(name).ok_or_else(|| {
                 let detail =
                     format!("there is no profile {name}; add it when you build the middleware");
@@ -259,26 +269,26 @@ impl Builder {
             })?,
         };
         Ok(Options {
-            enabled: wish.enabled.unwrap_or(base.enabled),
-            ttl: wish.ttl.unwrap_or(base.ttl),
-            wait: wish.wait.unwrap_or(base.wait),
+            enabled: overrides.enabled.unwrap_or(base.enabled),
+            ttl: overrides.ttl.unwrap_or(base.ttl),
+            wait: overrides.wait.unwrap_or(base.wait),
             ..base.clone()
         })
     }
 
-    /// How long the response to a request that changes something is kept at least.
-    pub(super) fn window(&self, wish: &Wish, reads: bool) -> Duration {
+    /// Returns the minimum TTL for the response to a write, or zero for a read.
+    pub(super) fn window(&self, overrides: &Wish, reads: bool) -> Duration {
         const DOUBLE_CLICK: Duration = Duration::from_millis(500);
-        let usual = if self.has_ttl { self.usual.ttl.min(DOUBLE_CLICK) } else { DOUBLE_CLICK };
-        let least = self.mutation_ttl.or(wish.caller.as_ref().map(|_| usual));
-        let least = least.filter(|_| !reads).unwrap_or_default();
-        wish.ttl.map_or(least, |ttl| ttl.min(least))
+        let default = if self.has_ttl { self.defaults.ttl.min(DOUBLE_CLICK) } else { DOUBLE_CLICK };
+        let min_ttl = self.mutation_ttl.or(overrides.caller.as_ref().map(|_| default));
+        let min_ttl = min_ttl.filter(|_| !reads).unwrap_or_default();
+        overrides.ttl.map_or(min_ttl, |ttl| ttl.min(min_ttl))
     }
 }
 
 impl fmt::Debug for Builder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Builder").field("usual", &self.usual).finish_non_exhaustive()
+        f.debug_struct("Builder").field("defaults", &self.defaults).finish_non_exhaustive()
     }
 }
 
@@ -287,7 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn responses_to_changes_are_kept_for_half_a_second_unless_ttl_is_shorter() {
+    fn mutation_ttl_defaults_to_500_ms_or_shorter_ttl() {
         let ms = Duration::from_millis;
         for (builder, ttl, mutation_ttl) in [
             (Builder::default(), ms(0), ms(500)),
@@ -296,7 +306,7 @@ mod tests {
             (Builder::default().mutation_ttl(ms(100)).ttl(ms(9000)), ms(9000), ms(100)),
             (Builder::default().ttl(ms(0)).mutation_ttl(ms(100)), ms(0), ms(100)),
         ] {
-            assert_eq!(builder.usual.ttl, ttl);
+            assert_eq!(builder.defaults.ttl, ttl);
             assert_eq!(builder.window(&Wish::new().caller("ada"), false), mutation_ttl);
         }
     }

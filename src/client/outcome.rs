@@ -1,4 +1,4 @@
-//! What a leader passes on: a response read to its end, or why there is none.
+//! The outcome that a leader shares with its followers: a response, a stream or an error.
 
 use std::io::{Cursor, Read};
 use std::sync::Arc;
@@ -8,114 +8,124 @@ use ureq::http::header::CONTENT_LENGTH;
 use ureq::http::response::Parts;
 use ureq::{Body, BodyReader};
 
-use super::parts::{Broken, ResponseHead, SharedFailure};
+use super::parts::{BodyError, ResponseHead, SharedFailure};
 use super::policy;
 use super::settings::CallSettings;
 use super::stream::SharedStream;
 
-/// What the table keeps.
-pub(super) struct GivenOutcome {
-    /// Which changes the request came after.
-    pub turn: u64,
-    pub outcome: SentOutcome,
+/// The value stored in the table.
+pub(super) struct TableEntry {
+    /// The write generation that the request observed.
+    pub generation: u64,
+    pub outcome: SharedOutcome,
 }
 
-/// What everybody has who waited.
-pub(super) enum SentOutcome {
+/// The result of a request, in a form that many callers can receive.
+pub(super) enum SharedOutcome {
     Response {
         head: ResponseHead,
         body: Vec<u8>,
-        /// Why the body ends there, if it isn't whole. Its reader finds out, as without a middleware.
-        broken: Option<Broken>,
+        /// The error that truncated the body, if any. Readers encounter it at the end of the body,
+        /// as they would without the middleware.
+        body_error: Option<BodyError>,
     },
     Stream(Arc<SharedStream>),
     Failure(SharedFailure),
 }
 
-/// What came back, as far as it can be passed on.
-pub(super) enum TakenResponse {
-    Whole(SentOutcome),
-    /// The leader has the error itself, the others what can be told of it.
-    Failed(SentOutcome, ureq::Error),
-    /// Only the leader has it, whole: what was read of it, and then the rest.
+/// A response classified by how it can be shared.
+pub(super) enum ReceivedResponse {
+    Buffered(SharedOutcome),
+    /// The leader gets the original error and followers get a copy.
+    Failed(SharedOutcome, ureq::Error),
+    /// Too large to share. The leader gets the bytes already read, followed by the rest.
     TooLong(Response<Body>),
-    /// It comes piece by piece, and the leader reads it so.
+    /// The leader reads the body incrementally, and followers wait for all of it.
     Live(ResponseHead, BodyReader<'static>),
-    /// The same, and all others read along.
+    /// The leader and its followers all read the body incrementally.
     Stream(ResponseHead, BodyReader<'static>),
 }
 
-/// Who a response is for.
+/// The consumer of a response.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum For {
-    /// One who may have to repeat the request.
+pub(super) enum ResponseConsumer {
+    /// An [`Operation`](super::Operation), which may have to retry the request.
     Operation,
-    /// All callers with the same request.
+    /// All callers with an identical request.
     Followers { is_get: bool },
 }
 
-/// Reads a response to its end, if it is short or a document. Of any other, the leader gets each piece as it comes.
-pub(super) fn take(
-    answer: Result<Response<Body>, ureq::Error>,
-    longest: usize,
-    purpose: For,
-) -> TakenResponse {
-    let response = match answer {
+/// Buffers a response if it is small or only useful as a whole. Otherwise the leader reads it
+/// incrementally.
+pub(super) fn receive(
+    result: Result<Response<Body>, ureq::Error>,
+    max_len: usize,
+    purpose: ResponseConsumer,
+) -> ReceivedResponse {
+    let response = match result {
         Ok(response) => response,
         Err(error) => {
-            return TakenResponse::Failed(SentOutcome::Failure(SharedFailure::of(&error)), error);
+            return ReceivedResponse::Failed(
+                SharedOutcome::Failure(SharedFailure::of(&error)),
+                error,
+            );
         }
     };
     let (parts, body) = response.into_parts();
     let is_events = body.mime_type() == Some("text/event-stream");
     let is_lines = matches!(body.mime_type(), Some("application/x-ndjson" | "application/jsonl"));
-    // The stream of a GET may be a session or a feed, of which each caller needs its own.
-    let is_public = says(&parts, "public");
-    let is_for_all = matches!(purpose, For::Followers { is_get } if !is_get || is_public);
-    let is_stream = (is_events || is_lines) && is_for_all && parts.status.is_success();
-    let is_long = body.content_length().is_some_and(|len| len > longest as u64);
+    // A streamed GET may be a session or a feed that each caller needs separately, so it is shared
+    // only if it is marked public.
+    let is_public = has_cache_directive(&parts, "public");
+    let is_shareable =
+        matches!(purpose, ResponseConsumer::Followers { is_get } if !is_get || is_public);
+    let is_stream = (is_events || is_lines) && is_shareable && parts.status.is_success();
+    let is_long = body.content_length().is_some_and(|len| len > max_len as u64);
     if !is_stream && (is_long || is_events) {
-        return TakenResponse::TooLong(Response::from_parts(parts, body));
+        return ReceivedResponse::TooLong(Response::from_parts(parts, body));
     }
-    let comes_whole = purpose == For::Operation || comes_whole(&parts, body.mime_type());
+    let should_buffer =
+        purpose == ResponseConsumer::Operation || should_buffer(&parts, body.mime_type());
     let head = ResponseHead::of(parts, &body);
     let mut reader = body.into_reader();
-    if is_stream || !comes_whole {
-        let taken = if is_stream { TakenResponse::Stream } else { TakenResponse::Live };
-        return taken(head, reader);
+    if is_stream || !should_buffer {
+        let variant = if is_stream { ReceivedResponse::Stream } else { ReceivedResponse::Live };
+        return variant(head, reader);
     }
     let mut body = Vec::new();
-    let read = reader.by_ref().take((longest as u64).saturating_add(1)).read_to_end(&mut body);
-    let broken = read.err().map(|error| Broken::by(error.into()));
-    if body.len() > longest {
-        return TakenResponse::TooLong(head.respond(Cursor::new(body).chain(reader)));
+    let read = reader.by_ref().take((max_len as u64).saturating_add(1)).read_to_end(&mut body);
+    let body_error = read.err().map(|error| BodyError::with_original(error.into()));
+    if body.len() > max_len {
+        return ReceivedResponse::TooLong(head.respond(Cursor::new(body).chain(reader)));
     }
-    TakenResponse::Whole(SentOutcome::Response { head, body, broken })
+    ReceivedResponse::Buffered(SharedOutcome::Response { head, body, body_error })
 }
 
-/// Whether a response's `Cache-Control` has this directive.
-fn says(response: &Parts, directive: &str) -> bool {
+/// Returns `true` if the response's `Cache-Control` contains `directive`.
+fn has_cache_directive(response: &Parts, directive: &str) -> bool {
     let lines = response.headers.get_all("cache-control").iter();
     let mut all = lines.flat_map(|line| line.as_bytes().split(|&byte| byte == b','));
     all.any(|it| it.trim_ascii().eq_ignore_ascii_case(directive.as_bytes()))
 }
 
-/// Whether nobody misses a stream: the response is short, has no body, is an error, or is of no use before its end.
-fn comes_whole(parts: &Parts, mime: Option<&str>) -> bool {
-    const SHORT: u64 = 1 << 20;
+/// Returns `true` if buffering costs the caller nothing: the response is small, empty, an error, or
+/// JSON, which is unusable until it is complete.
+fn should_buffer(parts: &Parts, mime: Option<&str>) -> bool {
+    const MAX_SMALL_BODY: u64 = 1 << 20;
     let length = parts.headers.get(CONTENT_LENGTH).and_then(|it| it.to_str().ok()?.parse().ok());
-    let has_none = matches!(parts.status.as_u16(), 204 | 304);
-    has_none
+    let has_no_body = matches!(parts.status.as_u16(), 204 | 304);
+    has_no_body
         || !parts.status.is_success()
-        || length.is_some_and(|length: u64| length <= SHORT)
+        || length.is_some_and(|length: u64| length <= MAX_SMALL_BODY)
         || mime.is_some_and(|mime| mime == "application/json" || mime.ends_with("+json"))
 }
 
-impl SentOutcome {
-    /// What followers get after a timeout of the leader, if the server may have executed the request.
-    pub fn lost() -> Self {
-        let why = "an identical request timed out, and may have been executed: look for its effect, or send an Idempotency-Key";
-        Self::Failure(SharedFailure::Other(why.into()))
+impl SharedOutcome {
+    /// The error for followers if the leader timed out and the server may have executed the
+    /// request.
+    pub fn unknown() -> Self {
+        let message = "an identical request timed out, and may have been executed; check whether it took effect, or send an Idempotency-Key";
+        Self::Failure(SharedFailure::Other(message.into()))
     }
 
     pub fn is_failure(&self) -> bool {
@@ -126,38 +136,38 @@ impl SentOutcome {
         }
     }
 
-    /// Whether the leader's own timeout ended it.
+    /// Returns `true` if the leader's own timeout ended the request.
     pub fn is_timeout(&self) -> bool {
-        let (Self::Response { broken: Some(Broken { failure, .. }), .. } | Self::Failure(failure)) =
-            self
+        let (Self::Response { body_error: Some(BodyError { failure, .. }), .. }
+        | Self::Failure(failure)) = self
         else {
             return false;
         };
         matches!(failure, SharedFailure::Timeout(_))
     }
 
-    /// Whether it fails or refuses in a way that may pass, so that a later request needs its own.
-    pub fn is_passing(&self) -> bool {
-        let Self::Response { head, broken, .. } = self else { return true };
+    /// Returns `true` for a failure or rejection that may be temporary and must not be cached.
+    pub fn is_transient(&self) -> bool {
+        let Self::Response { head, body_error, .. } = self else { return true };
         let status = head.parts.status.as_u16();
-        broken.as_ref().is_some_and(|it| !it.is_left)
+        body_error.as_ref().is_some_and(|it| !it.is_abandoned)
             || self.is_failure()
-            || policy::is_passing(status)
+            || policy::is_retryable(status)
             || matches!(status, 401 | 403 | 409)
     }
 
-    /// Whether it is a 409 that no other attempt can mend.
+    /// Returns `true` for a 409 that a retry cannot resolve.
     pub fn is_conflict(&self) -> bool {
         let Self::Response { head, body, .. } = self else { return false };
         head.parts.status == 409 && !policy::is_in_progress(&head.parts.headers, body)
     }
 
-    /// Whether the server forbids caches to store it.
+    /// Returns `true` if the response has `Cache-Control: no-store`.
     pub fn is_no_store(&self) -> bool {
-        matches!(self, Self::Response { head, .. } if says(&head.parts, "no-store"))
+        matches!(self, Self::Response { head, .. } if has_cache_directive(&head.parts, "no-store"))
     }
 
-    /// In bytes, roughly.
+    /// Returns the approximate size in bytes.
     pub fn len(&self) -> usize {
         match self {
             Self::Response { head, body, .. } => {
@@ -168,22 +178,25 @@ impl SentOutcome {
         }
     }
 
-    /// The response, unless it breaks off: then the error.
-    pub fn whole(&self, settings: &CallSettings) -> Result<Response<Body>, ureq::Error> {
+    /// Like `to_response`, but returns the error immediately if the body is truncated.
+    pub fn to_complete_response(
+        &self,
+        settings: &CallSettings,
+    ) -> Result<Response<Body>, ureq::Error> {
         match self {
-            Self::Response { broken: Some(broken), .. } => Err(broken.take()),
-            _ => self.give(settings),
+            Self::Response { body_error: Some(body_error), .. } => Err(body_error.take()),
+            _ => self.to_response(settings),
         }
     }
 
-    /// One more of the same, as this caller wants it.
-    pub fn give(&self, settings: &CallSettings) -> Result<Response<Body>, ureq::Error> {
+    /// Returns a copy of the outcome, converted according to the caller's settings.
+    pub fn to_response(&self, settings: &CallSettings) -> Result<Response<Body>, ureq::Error> {
         match self {
-            Self::Response { head, body, broken } => {
-                settings.apply(head.clone().respond_with(body.clone(), broken.as_ref()))
+            Self::Response { head, body, body_error } => {
+                settings.apply(head.clone().respond_with(body.clone(), body_error.as_ref()))
             }
             Self::Stream(stream) => settings.apply(stream.respond()),
-            Self::Failure(failure) => Err(failure.give()),
+            Self::Failure(failure) => Err(failure.to_error()),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The head of a response, and errors, in a form that several callers can get.
+//! Cloneable forms of a response head and of ureq's errors.
 
 use std::io::{self, Cursor, Read};
 
@@ -10,7 +10,7 @@ use ureq::{Body, BodyBuilder, Timeout};
 /// A response without its body.
 #[derive(Clone)]
 pub(super) struct ResponseHead {
-    /// Its extensions too: the URI that it came from is one.
+    /// Includes the extensions, where ureq stores the final URI.
     pub parts: Box<Parts>,
     mime: Option<String>,
     charset: Option<String>,
@@ -19,7 +19,8 @@ pub(super) struct ResponseHead {
 impl ResponseHead {
     pub fn of(parts: Parts, body: &Body) -> Self {
         let mime = body.mime_type().map(str::to_owned);
-        // Text has been decoded once it is read here, if it is at all: it mustn't be decoded again.
+        // ureq decodes text as the body is first read, so drop the charset to avoid decoding it
+        // twice.
         let is_text = mime.as_deref().is_some_and(|mime| mime.starts_with("text/"));
         let charset = body.charset().filter(|_| !is_text).map(str::to_owned);
         Self { parts: Box::new(parts), mime, charset }
@@ -29,15 +30,17 @@ impl ResponseHead {
         self.with(|body| body.reader(reader))
     }
 
-    /// With a body that was read to its end, or until it broke off.
-    pub fn respond_with(self, bytes: Vec<u8>, broken: Option<&Broken>) -> Response<Body> {
-        match broken {
+    /// Builds a response from a buffered body, which may be truncated.
+    pub fn respond_with(self, bytes: Vec<u8>, body_error: Option<&BodyError>) -> Response<Body> {
+        match body_error {
             None => self.with(|body| body.data(bytes)),
-            Some(broken) => self.respond(Cursor::new(bytes).chain(End(Some(broken.take())))),
+            Some(body_error) => {
+                self.respond(Cursor::new(bytes).chain(FailingReader(Some(body_error.take()))))
+            }
         }
     }
 
-    /// What ureq's reader has done to the bytes (decompression, decoding of text) isn't done again.
+    /// Builds a response whose body is not decompressed or decoded a second time.
     fn with(self, content: impl FnOnce(BodyBuilder) -> Body) -> Response<Body> {
         let body = self.mime.into_iter().fold(Body::builder(), BodyBuilder::mime_type);
         let body = self.charset.into_iter().fold(body, BodyBuilder::charset);
@@ -45,46 +48,55 @@ impl ResponseHead {
     }
 }
 
-/// Why a body breaks off.
-pub(super) struct Broken {
-    /// The error itself, for the first who reads the body. ureq has some that nobody else can make.
+/// The reason that a body is truncated.
+pub(super) struct BodyError {
+    /// The original error, which goes to the first reader. Some of ureq's errors cannot be
+    /// reconstructed.
     error: Mutex<Option<ureq::Error>>,
     pub failure: SharedFailure,
-    /// Whether nothing has failed, and only its reader has left.
-    pub is_left: bool,
+    /// Whether the leader merely stopped reading, as opposed to a failure.
+    pub is_abandoned: bool,
 }
 
-impl Broken {
+impl BodyError {
     pub fn of(error: &ureq::Error) -> Self {
-        Self { error: Mutex::new(None), failure: SharedFailure::of(error), is_left: false }
+        Self { error: Mutex::new(None), failure: SharedFailure::of(error), is_abandoned: false }
     }
 
-    /// With the error itself.
-    pub fn by(error: ureq::Error) -> Self {
-        Self { failure: SharedFailure::of(&error), error: Mutex::new(Some(error)), is_left: false }
+    /// Like `of`, but retains the original error.
+    pub fn with_original(error: ureq::Error) -> Self {
+        Self {
+            failure: SharedFailure::of(&error),
+            error: Mutex::new(Some(error)),
+            is_abandoned: false,
+        }
     }
 
-    pub fn left() -> Self {
-        let why = "who has sent the request didn't read the rest of its response";
-        Self { error: Mutex::new(None), failure: SharedFailure::Other(why.into()), is_left: true }
+    pub fn abandoned() -> Self {
+        let message = "the caller that sent the request didn't read the rest of its response";
+        Self {
+            error: Mutex::new(None),
+            failure: SharedFailure::Other(message.into()),
+            is_abandoned: true,
+        }
     }
 
     pub fn take(&self) -> ureq::Error {
         let error = self.error.lock().take();
-        error.unwrap_or_else(|| self.failure.give())
+        error.unwrap_or_else(|| self.failure.to_error())
     }
 }
 
-/// The end of such a body.
-struct End(Option<ureq::Error>);
+/// A reader that fails, appended to a truncated body.
+struct FailingReader(Option<ureq::Error>);
 
-impl Read for End {
+impl Read for FailingReader {
     fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
         Err(self.0.take().map_or_else(|| io::ErrorKind::UnexpectedEof.into(), io::Error::other))
     }
 }
 
-/// An error, as it can be given more than once.
+/// An error that can be returned to several callers.
 pub(super) enum SharedFailure {
     Status(u16),
     Timeout(Timeout),
@@ -101,7 +113,7 @@ impl SharedFailure {
             ureq::Error::StatusCode(status) => Self::Status(*status),
             ureq::Error::Timeout(which) => Self::Timeout(*which),
             ureq::Error::Io(error) => Self::Io(error.kind(), error.to_string()),
-            // It can't be made again; as this it is as passing as it was.
+            // A protocol error cannot be reconstructed. An I/O error is equally retryable.
             ureq::Error::Protocol(error) => Self::Io(io::ErrorKind::InvalidData, error.to_string()),
             ureq::Error::HostNotFound => Self::HostNotFound,
             ureq::Error::ConnectionFailed => Self::ConnectionFailed,
@@ -110,7 +122,7 @@ impl SharedFailure {
         }
     }
 
-    pub fn give(&self) -> ureq::Error {
+    pub fn to_error(&self) -> ureq::Error {
         match self {
             Self::Status(status) => ureq::Error::StatusCode(*status),
             Self::Timeout(which) => ureq::Error::Timeout(*which),

@@ -1,15 +1,16 @@
-//! What may be sent again, and which headers count.
+//! Rules for which requests may be retried and which headers identify a request.
 //!
-//! `python/onceflight/_client/policy.py` has the same rules for Python, and `tests/vectors/clients.txt` holds both to them.
+//! `python/onceflight/_client/policy.py` implements the same rules. Both are tested against
+//! `tests/vectors/clients.txt`.
 
 use ureq::http::header::RETRY_AFTER;
 use ureq::http::request::Parts;
 use ureq::http::{HeaderMap, HeaderName, Method};
 
-pub(super) const HEADER: HeaderName = HeaderName::from_static("idempotency-key");
+pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
-/// They number or trace a request, and say nothing of what it asks for.
-const TRACES: [&str; 16] = [
+/// Request-ID and tracing headers, which do not affect a request's meaning.
+const TRACE_HEADERS: [&str; 16] = [
     "b3",
     "baggage",
     "correlation-id",
@@ -27,14 +28,15 @@ const TRACES: [&str; 16] = [
     "x-request-id",
     "x-trace-id",
 ];
-const FAMILIES: [&str; 2] = ["x-b3-", "x-datadog-"];
+const TRACE_PREFIXES: [&str; 2] = ["x-b3-", "x-datadog-"];
 
 pub(super) fn is_trace(name: &HeaderName) -> bool {
     let name = name.as_str();
-    TRACES.contains(&name) || FAMILIES.iter().any(|family| name.starts_with(family))
+    TRACE_HEADERS.contains(&name) || TRACE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// Whether a request changes nothing. GraphQL sends its queries by POST, and says what is none.
+/// Returns `true` if the request has no side effects. GraphQL sends queries by POST, so its body is
+/// inspected.
 pub(super) fn reads(parts: &Parts, body: &[u8]) -> bool {
     let Parts { method, uri, .. } = parts;
     if method == Method::POST && uri.path().to_lowercase().contains("graphql") {
@@ -57,18 +59,19 @@ fn is_query(body: &str) -> Option<bool> {
     Some(reads && !body.contains("mutation"))
 }
 
-/// Whether a request may be sent again although it may have been executed.
+/// Returns `true` if the request is safe to send again even if it may have been executed.
 pub(super) fn is_repeatable(method: &Method, headers: &HeaderMap) -> bool {
-    !matches!(*method, Method::POST | Method::PATCH) || headers.contains_key(HEADER)
+    !matches!(*method, Method::POST | Method::PATCH) || headers.contains_key(IDEMPOTENCY_KEY)
 }
 
-/// Whether another attempt may get a better answer. A 500 is an answer: the server did something. So is a 409, unless it
-/// [says](is_in_progress) something else.
-pub(super) fn is_passing(status: u16) -> bool {
+/// Returns `true` if the status is retryable. 500 is final, because the server may have done part
+/// of the work. 409 is final unless [`is_in_progress`] holds.
+pub(super) fn is_retryable(status: u16) -> bool {
     matches!(status, 408 | 425 | 429 | 502 | 503 | 504)
 }
 
-/// Whether a 409 is about an earlier attempt that still runs, and not about the operation.
+/// Returns `true` if a 409 reports an earlier attempt that is still running, rather than a conflict
+/// with the operation itself.
 pub(super) fn is_in_progress(headers: &HeaderMap, body: &[u8]) -> bool {
     let body = String::from_utf8_lossy(body).to_lowercase();
     let has = |words: &[&str]| words.iter().any(|word| body.contains(word));

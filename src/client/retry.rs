@@ -1,4 +1,4 @@
-//! Keys for requests that are sent again, so that a server that knows them executes the work once; and when they are.
+//! Idempotency keys, backoff and the classification of retryable errors.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -11,14 +11,16 @@ use ureq::http::header::RETRY_AFTER;
 use ureq::http::{HeaderMap, HeaderValue, Request};
 use ureq::{SendBody, Timeout};
 
-use super::policy::{self, HEADER};
+use super::policy::{self, IDEMPOTENCY_KEY};
 use crate::error::{Error, ErrorKind};
 
-/// The key of one operation, for programs that send its attempts themselves. Send [`as_str`](Self::as_str) as the header
-/// `Idempotency-Key` of each attempt. [`Operation`](super::Operation) does that for you.
+/// The idempotency key of one operation, for programs with their own retry loop. Send
+/// [`as_str`](Self::as_str) as the `Idempotency-Key` header of each attempt, or use
+/// [`Operation`](super::Operation), which does this for you.
 ///
-/// You can also put the key into the extensions of each request, and the middleware [`Coalesce`](super::Coalesce) sends it as the
-/// header. **An agent without that middleware sends no key**, and the server may execute each attempt.
+/// Alternatively, add the key to each request's extensions, and the [`Coalesce`](super::Coalesce)
+/// middleware sends it as the header. **An agent without that middleware sends no key**, so the
+/// server may execute every attempt.
 ///
 /// ```
 /// use onceflight::client::IdempotencyKey;
@@ -30,23 +32,23 @@ use crate::error::{Error, ErrorKind};
 #[derive(Clone)]
 pub struct IdempotencyKey {
     key: String,
-    /// Whether a request got it.
+    /// Whether the key has been read, and so presumably sent with a request.
     used: Arc<AtomicBool>,
 }
 
 impl IdempotencyKey {
-    /// Makes a new random key: 32 hexadecimal digits.
+    /// Generates a random key of 32 hexadecimal digits.
     ///
     /// # Errors
-    /// The system gives no random numbers.
+    /// The operating system's random number generator failed.
     pub fn random() -> Result<Self, ureq::Error> {
         Ok(Self::of(format!("{:032x}", u128::from_be_bytes(random()?))))
     }
 
-    /// Uses a key of your own: 1 to 255 characters of printable ASCII.
+    /// Creates a key from 1 to 255 printable ASCII characters.
     ///
     /// # Errors
-    /// [`Invalid`](ErrorKind::Invalid): the key has others.
+    /// [`Invalid`](ErrorKind::Invalid): the key is empty, too long or not printable ASCII.
     pub fn new(key: impl Into<String>) -> Result<Self, Error> {
         let key = key.into();
         let printable = key.bytes().all(|byte| (b' '..=b'~').contains(&byte));
@@ -61,13 +63,13 @@ impl IdempotencyKey {
         Self { key, used: Arc::default() }
     }
 
-    /// The key, without quotes.
+    /// Returns the key without quotes.
     pub fn as_str(&self) -> &str {
         self.used.store(true, Ordering::Relaxed);
         &self.key
     }
 
-    /// As a String of RFC 8941.
+    /// Encodes the key as an RFC 8941 string.
     pub(super) fn header(&self) -> Option<HeaderValue> {
         let quoted = self.key.replace('\\', "\\\\").replace('"', "\\\"");
         self.used.store(true, Ordering::Relaxed);
@@ -95,32 +97,35 @@ impl fmt::Debug for IdempotencyKey {
     }
 }
 
-/// Puts the key of its operation on a request that changes something.
-pub(super) fn sign(request: &mut Request<SendBody>) {
+/// Adds the `Idempotency-Key` header from the request's extensions, unless the method is safe.
+pub(super) fn add_key_header(request: &mut Request<SendBody>) {
     let Some(key) = request.extensions().get::<IdempotencyKey>() else { return };
-    // A GET needs none, and may be sent again without.
+    // Safe methods need no key. `header` is called first so that the key counts as used and `retry`
+    // still repeats them.
     if let Some(key) = key.header()
         && !request.method().is_safe()
     {
-        request.headers_mut().entry(HEADER).or_insert(key);
+        request.headers_mut().entry(IDEMPOTENCY_KEY).or_insert(key);
     }
 }
 
-/// Sends one operation up to `attempts` times, with the same new key, until there is an answer. It tries again if a connection
-/// fails or breaks, after a timeout, and after the statuses 408, 409, 425, 429, 502, 503 and 504. These must arrive as
-/// [`ureq::Error::StatusCode`]: if your agent returns them as responses, have `send` turn them into errors.
+/// Sends one operation up to `attempts` times with the same random key. It retries after a
+/// connection error, a timeout, and the statuses 408, 409, 425, 429, 502, 503 and 504. Statuses
+/// must arrive as [`ureq::Error::StatusCode`]; if your agent returns them as responses, convert
+/// them in `send`. Retries use exponential backoff with jitter.
 ///
-/// `send` gets the number of the attempt, from 1, and the key. It puts the key into the request's extensions, and its agent has
-/// the middleware [`Coalesce`](super::Coalesce); or it sends [`IdempotencyKey::as_str`] as the header itself. **An agent without the
-/// middleware ignores the extension**, and ureq lets nobody find that out before it sends: such a request goes out once, without a
-/// key, and isn't sent again. The pauses between attempts grow, and are random.
+/// `send` receives the key and the attempt number, starting at 1. It must either add the key to the
+/// request's extensions and use an agent with the [`Coalesce`](super::Coalesce) middleware, or set
+/// the header from [`IdempotencyKey::as_str`]. **An agent without the middleware ignores the
+/// extension**, and this cannot be detected in advance. Such a request is sent once without a key
+/// and is not retried.
 ///
 /// Each call is a new operation.
 ///
 /// ```no_run
 /// # #![allow(deprecated)]
 /// # use onceflight::client::{Coalesce, retry};
-/// # let agent: ureq::Agent = ureq::Agent::config_builder().middleware(Coalesce::new()).build().into();
+/// # let agent = ureq::Agent::config_builder().middleware(Coalesce::new()).build().new_agent();
 /// let paid = retry(3, |key, _attempt| {
 ///     agent.post("https://example.com/payments").extension(key.clone()).send("100 cents to Ada")
 /// })?;
@@ -138,7 +143,7 @@ pub fn retry<T>(
     let mut attempt = 1;
     loop {
         match send(&key, attempt) {
-            Err(error) if attempt < attempts && is_passing(&error) => {
+            Err(error) if attempt < attempts && is_retryable(&error) => {
                 if !is_unsent(&error) && !key.used.load(Ordering::Relaxed) {
                     return Err(ureq::Error::Other(
                         format!(
@@ -148,22 +153,23 @@ pub fn retry<T>(
                         .into(),
                     ));
                 }
-                thread::sleep(pause(attempt)?);
+                thread::sleep(backoff(attempt)?);
                 attempt += 1;
             }
-            answer => return answer,
+            result => return result,
         }
     }
 }
 
-/// How long to wait after that attempt: between half and all of a time that doubles, from 50 ms to 10 s.
-pub(super) fn pause(attempt: u32) -> Result<Duration, ureq::Error> {
-    let most = 10_000.min(50 << attempt.saturating_sub(1).min(10));
-    let part = u64::from(u32::from_le_bytes(random()?));
-    Ok(Duration::from_millis(most / 2 + ((part * (most / 2)) >> 32)))
+/// Returns the delay after `attempt`: a random value between half and all of a limit that doubles
+/// from 50 ms up to 10 s.
+pub(super) fn backoff(attempt: u32) -> Result<Duration, ureq::Error> {
+    let max = 10_000.min(50 << attempt.saturating_sub(1).min(10));
+    let jitter = u64::from(u32::from_le_bytes(random()?));
+    Ok(Duration::from_millis(max / 2 + ((jitter * (max / 2)) >> 32)))
 }
 
-/// How long the server wants to be left alone: a number of seconds, or a date.
+/// Parses `Retry-After`, which is either a number of seconds or a date.
 pub(super) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let value = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
     if let Ok(seconds) = value.parse() {
@@ -176,21 +182,21 @@ pub(super) fn retry_after(headers: &HeaderMap) -> Option<Duration> {
 fn random<const N: usize>() -> Result<[u8; N], ureq::Error> {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes).map_err(|error| {
-        ureq::Error::Other(format!("the system gives no random numbers: {error}").into())
+        ureq::Error::Other(format!("the system's random number generator failed: {error}").into())
     })?;
     Ok(bytes)
 }
 
-pub(super) fn is_passing(error: &ureq::Error) -> bool {
+pub(super) fn is_retryable(error: &ureq::Error) -> bool {
     match error {
-        // What the 409 says is lost.
-        ureq::Error::StatusCode(status) => *status == 409 || policy::is_passing(*status),
+        // The body of the 409 is unavailable, so assume that an earlier attempt is in progress.
+        ureq::Error::StatusCode(status) => *status == 409 || policy::is_retryable(*status),
         ureq::Error::Io(_)
         | ureq::Error::Timeout(_)
         | ureq::Error::HostNotFound
         | ureq::Error::ConnectionFailed
         | ureq::Error::Protocol(_) => true,
-        // It waited for another, and nothing was sent.
+        // The request timed out waiting for an identical one, so it was never sent.
         ureq::Error::Other(error) => {
             error.downcast_ref::<Error>().is_some_and(|error| error.kind() == ErrorKind::Timeout)
         }
@@ -198,7 +204,8 @@ pub(super) fn is_passing(error: &ureq::Error) -> bool {
     }
 }
 
-/// Whether an error says that nothing was sent. Then any request may be sent again.
+/// Returns `true` if the error guarantees that the request was not sent, in which case any request
+/// is safe to retry.
 ///
 /// ```
 /// use onceflight::client::is_unsent;

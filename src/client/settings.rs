@@ -1,6 +1,7 @@
-//! What a caller has set for itself, on its agent or on its request.
+//! Reads the ureq settings that a caller has configured on its agent or request.
 //!
-//! ureq shows these settings to name resolvers only. So a request that goes nowhere brings them to a resolver of ours.
+//! ureq exposes these settings only to name resolvers. To read them, a dummy request is run on an
+//! agent whose resolver records the settings and fails before any I/O.
 
 use std::cell::Cell;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -17,14 +18,15 @@ use ureq::{Agent, Body, RequestExt, Timeout};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CallSettings {
-    /// Whether a response with a status from 400 on is an error.
+    /// Whether a 4xx or 5xx status is returned as an error.
     pub status_as_error: bool,
-    /// How long a request may take as a whole.
+    /// The timeout for the whole request.
     pub global: Option<Duration>,
     per_call: Option<Duration>,
     recv_response: Option<Duration>,
-    /// A hash of what ureq does by itself: headers that it adds, and redirects that it follows. The response depends on it.
-    pub own: u64,
+    /// A hash of the settings that affect the response: the headers that ureq adds and its redirect
+    /// policy.
+    pub config_hash: u64,
 }
 
 impl From<&Config> for CallSettings {
@@ -32,14 +34,15 @@ impl From<&Config> for CallSettings {
         let timeouts = config.timeouts();
         let headers = (config.accept(), config.accept_encoding(), config.user_agent());
         let redirects = (config.max_redirects(), config.max_redirects_will_error());
-        let mut own = DefaultHasher::new();
-        format!("{headers:?} {redirects:?} {:?}", config.redirect_auth_headers()).hash(&mut own);
+        let mut config_hash = DefaultHasher::new();
+        format!("{headers:?} {redirects:?} {:?}", config.redirect_auth_headers())
+            .hash(&mut config_hash);
         Self {
             status_as_error: config.http_status_as_error(),
             global: timeouts.global,
             per_call: timeouts.per_call,
             recv_response: timeouts.recv_response,
-            own: own.finish(),
+            config_hash: config_hash.finish(),
         }
     }
 }
@@ -49,9 +52,9 @@ thread_local! {
 }
 
 #[derive(Debug)]
-struct Reader;
+struct SettingsProbe;
 
-impl Resolver for Reader {
+impl Resolver for SettingsProbe {
     fn resolve(
         &self,
         _: &Uri,
@@ -63,32 +66,32 @@ impl Resolver for Reader {
     }
 }
 
-/// The settings of a request that a middleware has in hand.
+/// Returns the settings of a request inside a middleware.
 pub(super) fn of(parts: &Parts) -> CallSettings {
     read(with_extensions_of(parts).middleware_config())
 }
 
-/// The settings of a request that this agent is going to send.
+/// Returns the settings with which `agent` would send a request.
 pub(super) fn of_agent(agent: &Agent, parts: &Parts) -> CallSettings {
     read(Some(agent.configure_request(with_extensions_of(parts))))
 }
 
 fn read(request: Option<ConfigBuilder<HttpCrateScope<()>>>) -> CallSettings {
-    static READER: LazyLock<Agent> =
-        LazyLock::new(|| Agent::with_parts(Config::default(), (), Reader));
+    static PROBE: LazyLock<Agent> =
+        LazyLock::new(|| Agent::with_parts(Config::default(), (), SettingsProbe));
     SEEN.set(None);
     if let Some(request) = request {
-        let _ = READER.run(request.proxy(None).build());
+        let _ = PROBE.run(request.proxy(None).build());
     }
-    // A request whose time is up before it begins never gets to a resolver.
-    let late = CallSettings {
+    // A request with a zero timeout fails before it reaches the resolver.
+    let expired = CallSettings {
         status_as_error: true,
         global: Some(Duration::ZERO),
         per_call: None,
         recv_response: None,
-        own: 0,
+        config_hash: 0,
     };
-    SEEN.take().unwrap_or(late)
+    SEEN.take().unwrap_or(expired)
 }
 
 fn with_extensions_of(parts: &Parts) -> Request<()> {
@@ -99,13 +102,13 @@ fn with_extensions_of(parts: &Parts) -> Request<()> {
 }
 
 impl CallSettings {
-    /// The same for a caller that gets a response whatever its status is.
+    /// Returns a copy that treats every status as a response.
     pub fn with_any_status(self) -> Self {
         Self { status_as_error: false, ..self }
     }
 
-    /// How long the caller waits for a response, and which of its timeouts says so.
-    pub fn patience(&self) -> Option<(Duration, Timeout)> {
+    /// Returns the caller's shortest response timeout and which setting it comes from.
+    pub fn shortest_timeout(&self) -> Option<(Duration, Timeout)> {
         let timeouts = [
             (self.global, Timeout::Global),
             (self.per_call, Timeout::PerCall),
@@ -115,18 +118,21 @@ impl CallSettings {
         timeouts.min_by_key(|(time, _)| *time)
     }
 
-    /// For a request that this caller sends after it has waited for another's. ureq returns its response whatever the
-    /// status is: followers may want it, if this caller doesn't.
+    /// Configures a request for sending after the caller has `waited` for another. The time waited
+    /// is deducted from its timeouts. Error statuses are returned as responses, because followers
+    /// may need the response even if this caller does not.
     pub fn prepare(&self, parts: &mut Parts, waited: Duration) {
         if let Some(request) = with_extensions_of(parts).middleware_config() {
-            let left = |timeout: Option<Duration>| timeout.map(|time| time.saturating_sub(waited));
-            let request = request.http_status_as_error(false).timeout_global(left(self.global));
-            let request = request.timeout_per_call(left(self.per_call)).build();
+            let remaining =
+                |timeout: Option<Duration>| timeout.map(|time| time.saturating_sub(waited));
+            let request =
+                request.http_status_as_error(false).timeout_global(remaining(self.global));
+            let request = request.timeout_per_call(remaining(self.per_call)).build();
             parts.extensions = request.into_parts().0.extensions;
         }
     }
 
-    /// A response as this caller's agent returns it.
+    /// Applies the caller's `http_status_as_error` setting to a response.
     pub fn apply(&self, response: Response<Body>) -> Result<Response<Body>, ureq::Error> {
         let status = response.status();
         if self.status_as_error && (status.is_client_error() || status.is_server_error()) {
@@ -143,19 +149,18 @@ mod tests {
 
     use super::*;
 
-    /// Catches a caller that waits for another's response, sends the request itself, and has its whole timeout once
-    /// more.
+    /// A follower that becomes the leader must not get its full timeout a second time.
     #[test]
-    fn the_time_that_a_caller_has_waited_is_part_of_its_timeout() {
+    fn waiting_counts_against_timeout() {
         let second = Duration::from_secs(1);
         let seen = move |request: Request<SendBody>, _: MiddlewareNext<'_>| {
             let mut parts = request.into_parts().0;
             of(&parts).prepare(&mut parts, second);
-            let left = of(&parts);
-            assert_eq!((left.global, left.per_call), (Some(2 * second), Some(second)));
-            assert!(!left.status_as_error);
-            left.prepare(&mut parts, 5 * second);
-            assert_eq!(of(&parts).patience(), Some((Duration::ZERO, Timeout::Global)));
+            let remaining = of(&parts);
+            assert_eq!((remaining.global, remaining.per_call), (Some(2 * second), Some(second)));
+            assert!(!remaining.status_as_error);
+            remaining.prepare(&mut parts, 5 * second);
+            assert_eq!(of(&parts).shortest_timeout(), Some((Duration::ZERO, Timeout::Global)));
             Err(ureq::Error::HostNotFound)
         };
         let config = Config::builder().timeout_global(Some(3 * second)).middleware(seen);

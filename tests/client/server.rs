@@ -1,4 +1,5 @@
-//! A server that answers when it is told to, and remembers what it was asked.
+//! A scripted HTTP server that records requests and responds only when the test supplies a
+//! response.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -6,16 +7,16 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
 use std::time::Duration;
 
-/// Long enough for a busy machine, and an end to a test that hangs.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+/// Long enough for a busy machine, so that only a hang can reach it.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug)]
-pub struct Asked {
+pub struct RecordedRequest {
     pub head: String,
     pub body: Vec<u8>,
 }
 
-impl Asked {
+impl RecordedRequest {
     pub fn header(&self, name: &str) -> Option<&str> {
         let mut lines = self.head.lines().filter_map(|line| line.split_once(": "));
         lines.find(|(it, _)| it.eq_ignore_ascii_case(name)).map(|(_, value)| value)
@@ -24,9 +25,9 @@ impl Asked {
 
 #[derive(Default)]
 struct State {
-    asked: Vec<Asked>,
-    /// How many answers may go out; what they are.
-    answers: Vec<Vec<u8>>,
+    requests: Vec<RecordedRequest>,
+    /// Queued responses, the next one last.
+    responses: Vec<Vec<u8>>,
 }
 
 pub struct Server {
@@ -34,8 +35,8 @@ pub struct Server {
     shared: Arc<(Mutex<State>, Condvar)>,
 }
 
-/// A response with a body.
-pub fn answer(status: u16, headers: &str, body: &[u8]) -> Vec<u8> {
+/// Encodes a response with a body.
+pub fn http_response(status: u16, headers: &str, body: &[u8]) -> Vec<u8> {
     let head = format!("HTTP/1.1 {status} X\r\ncontent-length: {}\r\n{headers}\r\n", body.len());
     [head.as_bytes(), body].concat()
 }
@@ -45,11 +46,11 @@ impl Server {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let shared: Arc<(Mutex<State>, Condvar)> = Arc::default();
-        let its = shared.clone();
+        let state = shared.clone();
         thread::spawn(move || {
             for connection in listener.incoming() {
-                let its = its.clone();
-                thread::spawn(move || serve(&connection.unwrap(), &its));
+                let state = state.clone();
+                thread::spawn(move || serve(&connection.unwrap(), &state));
             }
         });
         Self { address, shared }
@@ -59,20 +60,20 @@ impl Server {
         format!("http://{}{path}", self.address)
     }
 
-    /// Lets one more request go, with this answer. An empty one closes the connection.
-    pub fn answer(&self, answer: Vec<u8>) {
-        self.shared.0.lock().unwrap().answers.insert(0, answer);
+    /// Queues the response to one request. An empty response closes the connection.
+    pub fn enqueue(&self, response: Vec<u8>) {
+        self.shared.0.lock().unwrap().responses.insert(0, response);
         self.shared.1.notify_all();
     }
 
-    /// Waits until so many have arrived; all of them.
-    pub fn asked(&self, count: usize) -> Vec<Asked> {
+    /// Waits until at least `count` requests have arrived and returns all of them.
+    pub fn requests(&self, count: usize) -> Vec<RecordedRequest> {
         let (state, changed) = &*self.shared;
         let state = state.lock().unwrap();
         let (state, waited) =
-            changed.wait_timeout_while(state, PATIENCE, |it| it.asked.len() < count).unwrap();
-        assert!(!waited.timed_out(), "{} of {count} requests arrived", state.asked.len());
-        state.asked.clone()
+            changed.wait_timeout_while(state, TIMEOUT, |it| it.requests.len() < count).unwrap();
+        assert!(!waited.timed_out(), "{} of {count} requests arrived", state.requests.len());
+        state.requests.clone()
     }
 }
 
@@ -85,20 +86,20 @@ fn serve(mut connection: &TcpStream, (state, changed): &(Mutex<State>, Condvar))
                 return;
             }
         }
-        let mut asked = Asked { head, body: Vec::new() };
-        let len = asked.header("content-length").map_or(0, |len| len.parse().unwrap());
-        asked.body.resize(len, 0);
-        if reader.read_exact(&mut asked.body).is_err() {
+        let mut request = RecordedRequest { head, body: Vec::new() };
+        let len = request.header("content-length").map_or(0, |len| len.parse().unwrap());
+        request.body.resize(len, 0);
+        if reader.read_exact(&mut request.body).is_err() {
             return;
         }
         let mut state = state.lock().unwrap();
-        state.asked.push(asked);
+        state.requests.push(request);
         changed.notify_all();
-        let mut state = changed.wait_while(state, |state| state.answers.is_empty()).unwrap();
-        let answer = state.answers.pop().unwrap();
+        let mut state = changed.wait_while(state, |state| state.responses.is_empty()).unwrap();
+        let response = state.responses.pop().unwrap();
         drop(state);
-        let closes = answer.windows(17).any(|it| it == b"connection: close");
-        if answer.is_empty() || connection.write_all(&answer).is_err() || closes {
+        let closes = response.windows(17).any(|it| it == b"connection: close");
+        if response.is_empty() || connection.write_all(&response).is_err() || closes {
             return;
         }
     }

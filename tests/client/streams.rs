@@ -1,4 +1,4 @@
-//! The caller that has sent a request reads the response as it comes.
+//! Streamed responses, which callers read incrementally.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -21,57 +21,57 @@ impl Stream {
         Self { listener, url, kind: "text/plain", is_public: true }
     }
 
-    /// Takes one request, and begins to answer it.
+    /// Accepts one request and sends the response head.
     fn accept(&self) -> TcpStream {
         let (mut connection, _) = self.listener.accept().unwrap();
         assert!(connection.read(&mut [0; 1000]).unwrap() > 0);
-        let said = if self.is_public { "cache-control: public\r\n" } else { "" };
-        write!(connection, "{HEAD}{said}content-type: {}\r\n\r\n", self.kind).unwrap();
+        let cache_control = if self.is_public { "cache-control: public\r\n" } else { "" };
+        write!(connection, "{HEAD}{cache_control}content-type: {}\r\n\r\n", self.kind).unwrap();
         connection
     }
 
-    /// What a request returns that reaches this server, and its connection.
-    fn opened_by<T>(&self, ask: &dyn Fn() -> T) -> (T, TcpStream) {
+    /// Runs `send`, which must reach this server, and returns its result and the connection.
+    fn opened_by<T>(&self, send: &dyn Fn() -> T) -> (T, TcpStream) {
         thread::scope(|scope| {
             let connection = scope.spawn(|| self.accept());
-            (ask(), connection.join().unwrap())
+            (send(), connection.join().unwrap())
         })
     }
 }
 
-fn say(mut connection: &TcpStream, word: &str) {
+fn write_chunk(mut connection: &TcpStream, word: &str) {
     write!(connection, "{:x}\r\n{word}\r\n", word.len()).unwrap();
 }
 
 #[test]
-fn the_first_words_come_before_the_last_and_another_click_gets_all() {
+fn leader_reads_incrementally_and_follower_gets_whole_body() {
     let server = Stream::new();
     let (agent, events, coalesce) = agent(|it| it);
-    let ask = || agent.post(&server.url).send("tea?").unwrap();
+    let send = || agent.post(&server.url).send("tea?").unwrap();
     thread::scope(|scope| {
         let connection = scope.spawn(|| server.accept());
-        let mut words = ask().into_body().into_reader();
+        let mut words = send().into_body().into_reader();
         let connection = connection.join().unwrap();
-        let second = scope.spawn(|| text(Ok(ask())).1);
+        let second = scope.spawn(|| text(Ok(send())).1);
         while coalesce.stats().waiting < 1 {
             thread::yield_now();
         }
         for word in ["Tea", " is", " ready"] {
-            say(&connection, word);
-            let mut had = vec![0; word.len()];
-            words.read_exact(&mut had).unwrap();
-            assert_eq!(had, word.as_bytes());
+            write_chunk(&connection, word);
+            let mut received = vec![0; word.len()];
+            words.read_exact(&mut received).unwrap();
+            assert_eq!(received, word.as_bytes());
         }
-        say(&connection, "");
+        write_chunk(&connection, "");
         assert_eq!(words.read(&mut [0; 10]).unwrap(), 0);
         assert_eq!(second.join().unwrap(), "Tea is ready");
     });
     assert_eq!(kinds(&events), [EventKind::Led, EventKind::Shared]);
 }
 
-/// Catches a second payment, because nobody has read the answer to the first.
+/// Dropping the first response unread must not allow a second payment.
 #[test]
-fn what_was_answered_was_executed_though_nobody_reads_it() {
+fn unread_response_still_deduplicates() {
     let server = Stream::new();
     let (agent, ..) = agent(|it| it.mutation_ttl(LONG));
     let pay = || agent.post(&server.url).send("100").unwrap();
@@ -86,60 +86,62 @@ fn what_was_answered_was_executed_though_nobody_reads_it() {
     });
 }
 
-/// Catches callers that wait for ever, and a wait of a thread for itself.
+/// An unread response must not block followers, even on the leader's own thread.
 #[test]
-fn who_keeps_a_response_unread_holds_up_nobody() {
+fn unread_response_does_not_block_followers() {
     let server = Server::start();
     let (agent, _, coalesce) = agent(|it| it.mutation_ttl(Duration::ZERO));
     let page = format!("{HEAD}content-type: text/html\r\n\r\n4\r\npaid\r\n0\r\n\r\n");
     let pay = || agent.post(server.url("/pay")).send("100").unwrap();
     let read = || agent.get(server.url("/paid")).call().unwrap();
-    for ask in [&pay as &(dyn Fn() -> _ + Sync), &read] {
-        let at_once = crowd(&server, &coalesce, 3, ask, page.clone().into_bytes());
-        server.answer(page.clone().into_bytes());
-        let on_one_thread = [ask(), ask()];
+    for send in [&pay as &(dyn Fn() -> _ + Sync), &read] {
+        let at_once = run_concurrently(&server, &coalesce, 3, send, page.clone().into_bytes());
+        server.enqueue(page.clone().into_bytes());
+        let on_one_thread = [send(), send()];
         for response in at_once.into_iter().chain(on_one_thread) {
             assert_eq!(text(Ok(response)).1, "paid");
         }
     }
-    assert_eq!(server.asked(4).len(), 4);
+    assert_eq!(server.requests(4).len(), 4);
 }
 
 #[test]
-fn what_is_too_long_for_others_is_whole_for_its_caller() {
+fn oversized_stream_is_complete_for_leader() {
     let server = Server::start();
     let (agent, _, coalesce) = agent(|it| it.max_body(1000, 10));
     let pay = || agent.post(server.url("/pay")).send("100");
     let page = format!("{HEAD}\r\n7\r\na story\r\n7\r\n, whole\r\n0\r\n\r\n");
-    let (whole, refused): (Vec<_>, Vec<_>) =
-        crowd(&server, &coalesce, 3, pay, page.into_bytes()).into_iter().partition(Result::is_ok);
+    let (whole, failed): (Vec<_>, Vec<_>) =
+        run_concurrently(&server, &coalesce, 3, pay, page.into_bytes())
+            .into_iter()
+            .partition(Result::is_ok);
     assert_eq!(whole.into_iter().map(|it| text(it).1).collect::<Vec<_>>(), ["a story, whole"]);
-    let why = refused.into_iter().map(|it| it.unwrap_err().to_string()).collect::<Vec<_>>();
-    assert!(why.len() == 2 && why.iter().all(|it| it.contains("too long")), "{why:?}");
+    let errors = failed.into_iter().map(|it| it.unwrap_err().to_string()).collect::<Vec<_>>();
+    assert!(errors.len() == 2 && errors.iter().all(|it| it.contains("too long")), "{errors:?}");
 }
 
 #[test]
-fn a_writer_that_leaves_halfway_leaves_the_rest_to_the_other() {
+fn follower_gets_rest_after_post_leader_leaves() {
     let server = Stream::new();
     let (agent, _, coalesce) = agent(|it| it);
-    let ask = || agent.post(&server.url).send("tea?").unwrap();
+    let send = || agent.post(&server.url).send("tea?").unwrap();
     thread::scope(|scope| {
         let connection = scope.spawn(|| server.accept());
-        let first = ask();
+        let first = send();
         let connection = connection.join().unwrap();
-        let second = scope.spawn(|| text(Ok(ask())).1);
+        let second = scope.spawn(|| text(Ok(send())).1);
         while coalesce.stats().waiting < 1 {
             thread::yield_now();
         }
         drop(first);
-        say(&connection, "green");
-        say(&connection, "");
+        write_chunk(&connection, "green");
+        write_chunk(&connection, "");
         assert_eq!(second.join().unwrap(), "green");
     });
 }
 
 #[test]
-fn a_reader_that_leaves_lets_another_ask() {
+fn follower_resends_after_get_leader_leaves() {
     let server = Stream::new();
     let (agent, _, coalesce) = agent(|it| it);
     let get = || agent.get(&server.url).call().unwrap();
@@ -152,36 +154,36 @@ fn a_reader_that_leaves_lets_another_ask() {
         }
         drop(log);
         let connection = server.accept();
-        say(&connection, "a line");
-        say(&connection, "");
+        write_chunk(&connection, "a line");
+        write_chunk(&connection, "");
         assert_eq!(second.join().unwrap(), "a line");
         drop(first.join());
     });
 }
 
-fn hear(reader: &mut impl Read, words: &str) {
-    let mut had = vec![0; words.len()];
-    reader.read_exact(&mut had).unwrap();
-    assert_eq!(had, words.as_bytes());
+fn expect_chunk(reader: &mut impl Read, words: &str) {
+    let mut received = vec![0; words.len()];
+    reader.read_exact(&mut received).unwrap();
+    assert_eq!(received, words.as_bytes());
 }
 
-/// Catches a second payment for an answer that comes as events.
+/// A streamed response must not cause a duplicate request to be sent.
 #[test]
-fn a_second_caller_gets_the_events_so_far_and_reads_along() {
+fn late_reader_gets_stream_from_start() {
     for kind in ["text/event-stream", "application/x-ndjson"] {
         let (server, (agent, ..)) = (Stream { kind, ..Stream::new() }, agent(|it| it));
         let post = || agent.post(&server.url).send("tea?").unwrap().into_body().into_reader();
         let get = || agent.get(&server.url).call().unwrap().into_body().into_reader();
-        for ask in [&post as &dyn Fn() -> _, &get] {
-            let (mut first, connection) = server.opened_by(ask);
-            say(&connection, "Tea");
-            hear(&mut first, "Tea");
-            let (mut second, mut slow) = (ask(), ask());
-            hear(&mut second, "Tea");
+        for send in [&post as &dyn Fn() -> _, &get] {
+            let (mut first, connection) = server.opened_by(send);
+            write_chunk(&connection, "Tea");
+            expect_chunk(&mut first, "Tea");
+            let (mut second, mut slow) = (send(), send());
+            expect_chunk(&mut second, "Tea");
             drop(first);
-            say(&connection, " is ready");
-            hear(&mut second, " is ready");
-            say(&connection, "");
+            write_chunk(&connection, " is ready");
+            expect_chunk(&mut second, " is ready");
+            write_chunk(&connection, "");
             assert_eq!(second.read(&mut [0]).unwrap(), 0);
             assert_eq!(std::io::read_to_string(&mut slow).unwrap(), "Tea is ready");
         }
@@ -189,20 +191,20 @@ fn a_second_caller_gets_the_events_so_far_and_reads_along() {
 }
 
 #[test]
-fn a_get_has_a_stream_of_its_own_unless_that_is_public() {
+fn get_stream_is_shared_only_if_public() {
     let server = Stream { kind: "text/event-stream", is_public: false, ..Stream::new() };
     let (agent, ..) = agent(|it| it);
     let get = || agent.get(&server.url).call().unwrap().into_body().into_reader();
     let _open = ["one", "two"].map(|session| {
         let (mut reader, connection) = server.opened_by(&get);
-        say(&connection, session);
-        hear(&mut reader, session);
+        write_chunk(&connection, session);
+        expect_chunk(&mut reader, session);
         (reader, connection)
     });
 }
 
 #[test]
-fn a_stream_ends_with_its_last_reader_unless_it_has_a_key() {
+fn stream_closes_with_last_reader_unless_keyed() {
     let server = Stream { kind: "text/event-stream", ..Stream::new() };
     let (agent, _, coalesce) = agent(|it| it.ttl(LONG));
     let (response, mut connection) =
@@ -211,40 +213,40 @@ fn a_stream_ends_with_its_last_reader_unless_it_has_a_key() {
     let _ = connection.read_to_end(&mut Vec::new()); // returns once the client has closed it
     assert_eq!(coalesce.stats().completed, 0);
 
-    let ask = || agent.post(&server.url).header("idempotency-key", "7").send("");
-    let (response, connection) = server.opened_by(&|| ask().unwrap());
+    let send = || agent.post(&server.url).header("idempotency-key", "7").send("");
+    let (response, connection) = server.opened_by(&|| send().unwrap());
     drop(response);
-    say(&connection, "Tea");
-    say(&connection, "");
+    write_chunk(&connection, "Tea");
+    write_chunk(&connection, "");
     for _ in 0..2 {
-        assert_eq!(text(ask()).1, "Tea");
+        assert_eq!(text(send()).1, "Tea");
     }
 }
 
 #[test]
-fn a_long_stream_takes_no_new_readers_and_drops_one_that_is_far_behind() {
+fn long_stream_rejects_new_and_lagging_readers() {
     let server = Stream { kind: "text/event-stream", ..Stream::new() };
     let (agent, ..) = agent(|it| it.max_body(1000, 4));
-    let ask = || agent.get(&server.url).call().unwrap().into_body().into_reader();
-    let (mut first, connection) = server.opened_by(&ask);
-    let mut slow = ask();
+    let send = || agent.get(&server.url).call().unwrap().into_body().into_reader();
+    let (mut first, connection) = server.opened_by(&send);
+    let mut slow = send();
     for word in ["Tea", " is", " ready"] {
-        say(&connection, word);
-        hear(&mut first, word);
+        write_chunk(&connection, word);
+        expect_chunk(&mut first, word);
     }
     assert!(slow.read(&mut [0]).unwrap_err().to_string().contains("behind"));
-    drop(server.opened_by(&ask));
+    drop(server.opened_by(&send));
 }
 
-/// Catches a second payment for a stream that is still open.
+/// A write in between must not cause a second payment while the first one's stream is open.
 #[test]
-fn a_post_joins_its_stream_whatever_was_written_since() {
+fn post_joins_open_stream_despite_later_writes() {
     let server = Stream { kind: "text/event-stream", ..Stream::new() };
     let (agent, ..) = agent(|it| it);
-    let ask = |question| agent.post(&server.url).send(question).unwrap().into_body().into_reader();
-    let (_first, connection) = server.opened_by(&|| ask("tea?"));
-    let _other = server.opened_by(&|| ask("coffee?"));
+    let send = |question| agent.post(&server.url).send(question).unwrap().into_body().into_reader();
+    let (_first, connection) = server.opened_by(&|| send("tea?"));
+    let _other = server.opened_by(&|| send("coffee?"));
     drop(server.listener); // another request would fail
-    say(&connection, "Tea");
-    hear(&mut ask("tea?"), "Tea");
+    write_chunk(&connection, "Tea");
+    expect_chunk(&mut send("tea?"), "Tea");
 }

@@ -1,4 +1,4 @@
-//! The vectors that Python's clients are held to, too.
+//! Test vectors shared with the Python clients.
 
 use onceflight::client::Operation;
 use ureq::http::Request;
@@ -13,29 +13,33 @@ fn vectors(kinds: &'static [&str]) -> impl Iterator<Item = (&'static str, &'stat
 }
 
 #[test]
-fn which_answers_are_repeated() {
+fn retryable_statuses_match_vectors() {
     let server = Server::start();
     let agent: Agent = Agent::config_builder().http_status_as_error(false).build().into();
-    let mut asked = 0;
-    for (kind, said) in vectors(&["again", "final"]) {
-        let mut said = said.splitn(3, ' ');
-        let (status, after) = (said.next().unwrap().parse().unwrap(), said.next().unwrap());
+    let mut sent = 0;
+    for (kind, fields) in vectors(&["again", "final"]) {
+        let mut fields = fields.splitn(3, ' ');
+        let (status, after) = (fields.next().unwrap().parse().unwrap(), fields.next().unwrap());
         let after = if after == "-" { String::new() } else { format!("retry-after: {after}\r\n") };
         let headers = format!("content-type: application/json\r\n{after}");
-        server.answer(answer(status, &headers, said.next().unwrap_or_default().as_bytes()));
+        server.enqueue(http_response(
+            status,
+            &headers,
+            fields.next().unwrap_or_default().as_bytes(),
+        ));
         if kind == "again" {
-            server.answer(answer(201, "", b""));
+            server.enqueue(http_response(201, "", b""));
         }
         let request = Request::post(server.url("/pay")).body("100").unwrap();
-        let paid = text(Operation::named(format!("order-{asked}")).send(&agent, &request));
-        asked += if kind == "again" { 2 } else { 1 };
+        let paid = text(Operation::named(format!("order-{sent}")).send(&agent, &request));
+        sent += if kind == "again" { 2 } else { 1 };
         assert_eq!(paid.0, if kind == "again" { 201 } else { status }, "{status} {after}");
-        assert_eq!(server.asked(asked).len(), asked, "{status} {after}");
+        assert_eq!(server.requests(sent).len(), sent, "{status} {after}");
     }
 }
 
 #[test]
-fn which_headers_count() {
+fn compared_headers_match_vectors() {
     let server = Server::start();
     let (agent, ..) = agent(|it| it.mutation_ttl(LONG));
     for (kind, name) in vectors(&["one", "two"]) {
@@ -49,10 +53,10 @@ fn which_headers_count() {
                 };
                 text(request.send("100")).1
             };
-            server.answer(answer(201, "", b"1"));
+            server.enqueue(http_response(201, "", b"1"));
             post("1");
             if kind == "two" {
-                server.answer(answer(201, "", b"2"));
+                server.enqueue(http_response(201, "", b"2"));
             }
             assert_eq!(post("2"), if kind == "two" { "2" } else { "1" }, "{name} {key:?}");
         }
@@ -60,28 +64,28 @@ fn which_headers_count() {
 }
 
 #[test]
-fn what_a_change_makes_old() {
+fn invalidation_matches_vectors() {
     let server = Server::start();
     for (_, sent) in vectors(&["requests"]) {
         let (agent, ..) = agent(|it| it.ttl(LONG).mutation_ttl(LONG));
-        let mut had = std::collections::HashMap::new();
+        let mut received = std::collections::HashMap::new();
         for (number, request) in sent.split(' ').enumerate() {
             let (is_old, request) =
                 request.strip_prefix('=').map_or((false, request), |request| (true, request));
             if !is_old {
-                server.answer(answer(200, "", number.to_string().as_bytes()));
-                had.insert(request, number);
+                server.enqueue(http_response(200, "", number.to_string().as_bytes()));
+                received.insert(request, number);
             }
             let mut parts = request.splitn(3, ':');
             let mut part = || parts.next().unwrap();
-            let asked = Request::builder().method(part()).uri(server.url(part()));
+            let builder = Request::builder().method(part()).uri(server.url(part()));
             let body = part();
             let response = if body.is_empty() {
-                agent.run(asked.body(()).unwrap())
+                agent.run(builder.body(()).unwrap())
             } else {
-                agent.run(asked.body(body).unwrap())
+                agent.run(builder.body(body).unwrap())
             };
-            assert_eq!(text(response).1, had[request].to_string(), "{sent}: {number}");
+            assert_eq!(text(response).1, received[request].to_string(), "{sent}: {number}");
         }
     }
 }

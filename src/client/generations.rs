@@ -1,0 +1,153 @@
+//! Write generations per host and caller, which prevent a request from receiving a response that
+//! predates a write.
+//!
+//! | Request | Stops matching earlier identical requests after |
+//! |-|-|
+//! | read | any caller writes to its host |
+//! | PUT, DELETE | its caller sends a different write to the host |
+//! | POST, PATCH | as for PUT, but only once it has completed |
+//!
+//! A POST or PATCH in flight is always joined, because a second click must not pay again.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+use std::mem;
+
+use ureq::http::header::{AUTHORIZATION, COOKIE, PROXY_AUTHORIZATION};
+use ureq::http::request::Parts;
+
+use crate::platform::sync::Mutex;
+
+/// Minimum number of recently used hosts and callers that are tracked. An untracked one gets a new
+/// generation, which only prevents sharing.
+const CAPACITY: usize = 10_000;
+
+#[derive(Default)]
+pub(super) struct Generations {
+    last: Mutex<LastWrites>,
+    hasher: RandomState,
+}
+
+/// The last write, keyed by the hash of a host or of a host and caller. When `new` is full, it
+/// replaces `old`, which approximates an LRU cache.
+#[derive(Default)]
+struct LastWrites {
+    new: HashMap<u64, LastWrite>,
+    old: HashMap<u64, LastWrite>,
+    counter: u64,
+}
+
+#[derive(Clone, Copy)]
+struct LastWrite {
+    /// The hash of the write's request key.
+    hash: u64,
+    /// Increases with each distinct write.
+    generation: u64,
+}
+
+/// The hashes of a request's host, and of its host and caller.
+#[derive(Clone, Copy)]
+pub(super) struct WriteScope {
+    host: u64,
+    caller: u64,
+}
+
+/// A guard for a write in progress, which records the write again when it is dropped.
+pub(super) struct WriteGuard<'c> {
+    generations: &'c Generations,
+    scope: WriteScope,
+    hash: u64,
+}
+
+impl Generations {
+    /// Computes a request's scope. A server may send requests on behalf of users who differ only in
+    /// their credentials or in the agent that holds their cookies, so both count as part of the
+    /// caller.
+    pub fn scope(&self, parts: &Parts, caller: Option<&[u8]>, agent: Option<u64>) -> WriteScope {
+        let name = parts.uri.host().map(str::to_ascii_lowercase);
+        let host = self.hasher.hash_one((name, parts.uri.port_u16()));
+        let headers = [AUTHORIZATION, COOKIE, PROXY_AUTHORIZATION];
+        let credentials = headers.map(|name| parts.headers.get(name));
+        WriteScope { host, caller: self.hasher.hash_one((host, caller, agent, credentials)) }
+    }
+
+    pub fn hash(&self, key: &[u8]) -> u64 {
+        self.hasher.hash_one(key)
+    }
+
+    /// Returns the current generation for a request. `written` is the hash of its key if it is a
+    /// write.
+    pub fn generation(&self, scope: WriteScope, written: Option<u64>) -> u64 {
+        let mut last = self.last.lock();
+        match written {
+            None => last.generation(scope.host, 0, false),
+            Some(hash) => last.generation(scope.caller, hash, false),
+        }
+    }
+
+    /// Records a write now, and again when the returned guard is dropped.
+    pub fn start_write(&self, scope: WriteScope, written: Option<u64>) -> Option<WriteGuard<'_>> {
+        let guard = written.map(|hash| WriteGuard { generations: self, scope, hash });
+        if let Some(guard) = &guard {
+            guard.record();
+        }
+        guard
+    }
+}
+
+impl LastWrites {
+    /// Returns the generation for `scope`, starting a new one if `force_new` is set or the last
+    /// write was different.
+    fn generation(&mut self, scope: u64, hash: u64, force_new: bool) -> u64 {
+        let last = self.new.get(&scope).or_else(|| self.old.get(&scope)).copied();
+        let last = last.filter(|last| last.hash == hash && !force_new).unwrap_or_else(|| {
+            self.counter += 1;
+            LastWrite { hash, generation: self.counter }
+        });
+        self.new.insert(scope, last);
+        if self.new.len() > CAPACITY {
+            self.old = mem::take(&mut self.new);
+        }
+        last.generation
+    }
+}
+
+impl WriteGuard<'_> {
+    fn record(&self) {
+        let mut last = self.generations.last.lock();
+        last.generation(self.scope.host, 0, true);
+        last.generation(self.scope.caller, self.hash, false);
+    }
+}
+
+impl Drop for WriteGuard<'_> {
+    fn drop(&mut self) {
+        self.record();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_to_other_hosts_keep_generation_until_eviction() {
+        let generations = Generations::default();
+        let current = |caller| {
+            let scope = WriteScope { host: 1, caller };
+            (generations.generation(scope, None), generations.generation(scope, Some(7)))
+        };
+        let write = |numbers: std::ops::Range<usize>| {
+            for number in numbers {
+                let scope = u64::try_from(number).unwrap() + 10;
+                generations.start_write(WriteScope { host: scope, caller: scope }, Some(7));
+            }
+        };
+        let before = current(2);
+        write(0..CAPACITY - 10);
+        assert_eq!(current(2), before);
+        write(0..2 * CAPACITY + 10);
+        let after = current(2);
+        assert!(after.0 != before.0 && after.1 != before.1, "{after:?}");
+    }
+}
