@@ -1,20 +1,22 @@
-//! The default hasher: SipHash-1-3 with secrets drawn at random, for keys that somebody may choose to collide.
+//! The default hasher: SipHash-1-3 with random keys, which resists hash flooding.
 //!
-//! It is the crate `siphasher`'s. The standard library's takes all that it hashes byte by byte, in twice the time.
+//! It uses the `siphasher` crate, because std's implementation hashes integers as byte slices and
+//! takes twice as long.
 
 use std::fmt;
 use std::hash::{BuildHasher, Hasher};
 
 use siphasher::sip::SipHasher13;
 
-/// The default hasher of a table. It is safe if somebody can choose the keys, because nobody can make them collide. For other
-/// keys, [`hasher`](crate::Builder::hasher) takes a faster one.
+/// A table's default hasher. It is randomly seeded, so an attacker who controls the keys cannot
+/// make them collide. For trusted keys, pass a faster hasher to [`hasher`](crate::Builder::hasher).
 ///
 /// ```
 /// use onceflight::{DedupTable, RandomState};
 ///
-/// // A table has this hasher by default. `hasher` takes another one.
-/// let table: DedupTable<String, u64, RandomState> = DedupTable::builder().hasher(RandomState::new()).build();
+/// // This is the default; `hasher` accepts any `BuildHasher`.
+/// let table: DedupTable<String, u64, RandomState> =
+///     DedupTable::builder().hasher(RandomState::new()).build();
 /// ```
 #[derive(Clone)]
 pub struct RandomState {
@@ -22,13 +24,13 @@ pub struct RandomState {
 }
 
 impl RandomState {
-    /// Makes one with a new random secret.
+    /// Creates a `RandomState` with new random keys.
     pub fn new() -> Self {
         let random = std::hash::RandomState::new();
         Self { secret: (random.hash_one(0), random.hash_one(1)) }
     }
 
-    /// Hashes a key that is bytes and nothing else, as C has them.
+    /// Hashes a plain byte string, such as a key from the C API, without a length prefix.
     #[inline]
     pub(crate) fn hash(&self, bytes: &[u8]) -> u64 {
         self.build_hasher().0.hash(bytes)
@@ -43,21 +45,22 @@ impl Default for RandomState {
 
 impl fmt::Debug for RandomState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("RandomState { .. }") // the secrets stay such
+        f.write_str("RandomState { .. }") // The keys must remain secret.
     }
 }
 
 impl BuildHasher for RandomState {
     type Hasher = KeyHasher;
 
-    /// Made anew each time: so the compiler knows that nothing was hashed yet, and leaves out what would ask for it.
+    /// Constructs the hasher instead of cloning one, so that the compiler knows its buffer is empty
+    /// and can remove the checks for buffered bytes.
     #[inline]
     fn build_hasher(&self) -> KeyHasher {
         KeyHasher(SipHasher13::new_with_keys(self.secret.0, self.secret.1))
     }
 }
 
-/// The hasher that [`RandomState`] makes. A table calls it by itself.
+/// The hasher created by [`RandomState`]. Tables use it internally.
 ///
 /// ```
 /// use onceflight::RandomState;
@@ -113,7 +116,7 @@ mod tests {
     use std::hash::BuildHasher;
 
     #[test]
-    fn each_has_secrets_of_its_own() {
+    fn instances_have_distinct_keys() {
         assert_ne!(RandomState::new().hash_one(1), RandomState::new().hash_one(1));
         assert_ne!(RandomState::new().hash(b"key"), RandomState::new().hash(b"key"));
     }

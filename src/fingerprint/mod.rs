@@ -1,9 +1,9 @@
-//! Fingerprints: 16 bytes that identify a payload.
+//! Fingerprints: 16-byte hashes that identify a payload.
 //!
-//! The fields are written into a frame, so that no two lists give the same bytes. SipHash-2-4-128 hashes the frame.
+//! The fields are encoded in an unambiguous frame, which is hashed with SipHash-2-4-128.
 //!
-//! Stores keep fingerprints, so the format never changes. docs/design/fingerprint.md defines it, and tests/vectors checks it. Another
-//! format would get another tag.
+//! Stores persist fingerprints, so the format must never change; a new format would need a new tag.
+//! `docs/design/fingerprint.md` defines the format, and `tests/vectors` checks it.
 
 mod request;
 
@@ -14,16 +14,18 @@ use std::hash::Hasher;
 
 use siphasher::sip128::{Hasher128, SipHasher24};
 
-/// Begins a frame, and names its format. All tags have the same length, so no frame belongs to two formats.
+/// The prefix that identifies a frame's format. All tags have the same length, so frames of
+/// different formats cannot collide.
 type Tag = [u8; 16];
 
 const FIELDS: &Tag = b"onceflight/fp/1\n";
 
-/// 16 bytes that identify a payload. Equal payloads have equal fingerprints. Two different payloads have the same one with a
-/// probability of 2⁻¹²⁸.
+/// A 16-byte hash that identifies a payload. Equal payloads have equal fingerprints, and two
+/// different payloads collide with a probability of 2⁻¹²⁸.
 ///
-/// A table or store takes a fingerprint beside the key, to distinguish a retry from a key that is used again for something
-/// else. A payload is a list of fields with any bytes. Fields are never joined, so you don't have to escape anything.
+/// Tables and stores record a fingerprint with each key to distinguish a retry from a different
+/// request that reuses the key. A payload is a list of fields containing arbitrary bytes. Field
+/// boundaries are part of the hash, so nothing needs to be escaped.
 ///
 /// ```
 /// use onceflight::Fingerprint;
@@ -39,22 +41,23 @@ const FIELDS: &Tag = b"onceflight/fp/1\n";
 ///
 /// # Stability
 ///
-/// The same fields and secret give the same bytes in every release, on every platform and in every language, so you may store
-/// fingerprints. `docs/design/fingerprint.md` defines the format, and has test vectors.
+/// The same fields and secret produce the same bytes in every release, on every platform and in
+/// every language, so fingerprints can be stored. `docs/design/fingerprint.md` defines the format
+/// and lists test vectors.
 ///
 /// # Limits
 ///
-/// [`of`](Self::of) uses a public secret. It protects against mistakes only: somebody who sees a fingerprint can test guesses
-/// of the payload, and can make two payloads with one fingerprint. If somebody could gain by that, use [`keyed`](Self::keyed)
-/// with a secret. A fingerprint is never a signature.
+/// [`of`](Self::of) uses a public key, so it protects only against mistakes. An attacker who sees a
+/// fingerprint can test guesses of the payload, and can construct two payloads that collide. If
+/// that matters, use [`keyed`](Self::keyed) with a secret. A fingerprint is not a signature.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Fingerprint([u8; 16]);
 
 impl Fingerprint {
-    /// The public secret that [`of`](Self::of) uses. It never changes.
+    /// The fixed, public hash key used by [`of`](Self::of).
     pub const PUBLIC_KEY: [u8; 16] = *b"onceflight fixed";
 
-    /// The fingerprint of `fields` under the [public key](Self::PUBLIC_KEY).
+    /// Returns the fingerprint of `fields` under the [public key](Self::PUBLIC_KEY).
     ///
     /// ```
     /// use onceflight::Fingerprint;
@@ -66,10 +69,10 @@ impl Fingerprint {
         Self::keyed(&Self::PUBLIC_KEY, fields)
     }
 
-    /// The fingerprint of `fields` with a secret of yours.
+    /// Returns the fingerprint of `fields` under a secret key.
     ///
-    /// Draw the secret at random, and keep it as long as the fingerprints. Fingerprints with different secrets never compare
-    /// equal.
+    /// Generate the secret randomly, and retain it for as long as the fingerprints. Fingerprints
+    /// made with different secrets do not match.
     ///
     /// ```
     /// use onceflight::Fingerprint;
@@ -86,7 +89,7 @@ impl Fingerprint {
         fingerprinter.finish()
     }
 
-    /// The 16 bytes, in the order that stores and C use.
+    /// Returns the 16 bytes in the order used by stores and the C API.
     ///
     /// ```
     /// use onceflight::Fingerprint;
@@ -99,7 +102,7 @@ impl Fingerprint {
     }
 
     fn from_hasher(hasher: &SipHasher24) -> Self {
-        // As in the reference implementation: the first word first, and both little-endian.
+        // The byte order matches the reference implementation: `h1` then `h2`, both little-endian.
         let hash = hasher.finish128();
         let mut bytes = [0; 16];
         bytes[..8].copy_from_slice(&hash.h1.to_le_bytes());
@@ -109,7 +112,7 @@ impl Fingerprint {
 }
 
 impl From<[u8; 16]> for Fingerprint {
-    /// Makes a fingerprint from the bytes that [`as_bytes`](Fingerprint::as_bytes) returned.
+    /// Reconstructs a fingerprint from the result of [`as_bytes`](Fingerprint::as_bytes).
     fn from(bytes: [u8; 16]) -> Self {
         Self(bytes)
     }
@@ -121,7 +124,7 @@ impl AsRef<[u8]> for Fingerprint {
     }
 }
 
-/// 32 lower-case hexadecimal digits.
+/// Formats the fingerprint as 32 lowercase hexadecimal digits.
 impl fmt::Display for Fingerprint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
@@ -134,7 +137,7 @@ impl fmt::Debug for Fingerprint {
     }
 }
 
-/// Makes a [`Fingerprint`] field by field, without keeping the fields in memory.
+/// Computes a [`Fingerprint`] incrementally, without buffering the fields.
 ///
 /// ```
 /// use onceflight::{Fingerprint, Fingerprinter};
@@ -153,12 +156,12 @@ impl fmt::Debug for Fingerprint {
 pub struct Fingerprinter(Frame<SipHasher24>);
 
 impl Fingerprinter {
-    /// Starts without fields, with the [public secret](Fingerprint::PUBLIC_KEY).
+    /// Creates a fingerprinter that uses the [public key](Fingerprint::PUBLIC_KEY).
     pub fn new() -> Self {
         Self::keyed(&Fingerprint::PUBLIC_KEY)
     }
 
-    /// Starts without fields, with a secret of yours.
+    /// Creates a fingerprinter that uses a secret key.
     pub fn keyed(secret: &[u8; 16]) -> Self {
         Self::tagged(FIELDS, secret)
     }
@@ -167,13 +170,13 @@ impl Fingerprinter {
         Self(Frame::open(tag, SipHasher24::new_with_key(secret)))
     }
 
-    /// Adds a field. An empty field counts, too.
+    /// Adds a field. Empty fields also change the fingerprint.
     pub fn field(&mut self, bytes: impl AsRef<[u8]>) -> &mut Self {
         self.0.field(bytes.as_ref());
         self
     }
 
-    /// The fingerprint of all fields so far. You may add more.
+    /// Returns the fingerprint of the fields added so far. More fields can be added afterwards.
     pub fn finish(&self) -> Fingerprint {
         Fingerprint::from_hasher(&self.0.clone().close())
     }
@@ -187,15 +190,15 @@ impl Default for Fingerprinter {
 
 impl fmt::Debug for Fingerprinter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The hasher contains the secret.
+        // The hasher is omitted because it contains the secret.
         f.debug_struct("Fingerprinter").field("fields", &self.0.count).finish_non_exhaustive()
     }
 }
 
 /// Writes a tag, then each field as its length and its bytes, then the number of fields.
 ///
-/// Two lists never give the same bytes, because the list can be read back: if exactly 8 bytes are left, they are the number of
-/// fields. If more are left, the next 8 are the length of a field.
+/// The encoding is injective because it can be decoded: if exactly 8 bytes remain, they are the
+/// field count, and otherwise the next 8 bytes are the length of a field.
 #[derive(Clone)]
 struct Frame<S> {
     sink: S,
@@ -209,7 +212,7 @@ impl<S: Sink> Frame<S> {
     }
 
     fn field(&mut self, bytes: &[u8]) {
-        // 64 bits on all platforms, since they may share a store.
+        // Lengths are always 64 bits, because different platforms may share a store.
         self.sink.put(&(bytes.len() as u64).to_le_bytes());
         self.sink.put(bytes);
         self.count += 1;
@@ -221,7 +224,7 @@ impl<S: Sink> Frame<S> {
     }
 }
 
-/// Receives the bytes of a frame: a hasher, or a buffer.
+/// The destination of a frame's bytes: a hasher or a buffer.
 trait Sink {
     fn put(&mut self, bytes: &[u8]);
 }

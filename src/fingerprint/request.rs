@@ -1,7 +1,8 @@
 //! Request keys: bytes that identify an HTTP request.
 //!
-//! Two requests that may differ in meaning never get the same frame. Only differences without a meaning in RFC 9110 are ignored:
-//! upper and lower case in names of headers, spaces around their values, and the order of headers with different names.
+//! Requests that may differ in meaning never produce the same frame. Only differences that RFC 9110
+//! declares insignificant are ignored: the case of header names, whitespace around header values,
+//! and the order of headers with different names.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -15,7 +16,7 @@ use super::{Fingerprint, Fingerprinter, Frame, Sink, Tag};
 
 const REQUEST: &Tag = b"onceflight/rq/1\n";
 
-/// Makes the key that identical HTTP requests have in common.
+/// Builds a key that is equal for identical HTTP requests.
 ///
 /// ```
 /// use onceflight::RequestKey;
@@ -31,31 +32,32 @@ const REQUEST: &Tag = b"onceflight/rq/1\n";
 /// assert_ne!(request.finish(), same.finish());
 /// ```
 ///
-/// | part | how it is compared |
+/// | Part | Comparison |
 /// |-|-|
 /// | method | byte for byte |
-/// | URL | byte for byte: nothing is decoded, sorted or removed, not even a fragment |
-/// | header name | in lower case |
-/// | header value | byte for byte, without spaces and tabs around it |
-/// | header order | counts only for headers with the same name |
-/// | body | byte for byte; no body equals an empty body |
+/// | URL | byte for byte; nothing is decoded, sorted or removed, not even a fragment |
+/// | header name | case-insensitive |
+/// | header value | byte for byte, ignoring surrounding spaces and tabs |
+/// | header order | significant only among headers with the same name |
+/// | body | byte for byte; a missing body equals an empty one |
 ///
-/// Only the headers that you add count. Add everything that the response depends on: the host, if the URL has none, and the
-/// caller's credentials (`Authorization`, `Cookie`). Otherwise one user gets another user's response.
+/// Only the headers that you add are compared. Add every header that the response depends on,
+/// including the host if the URL has none, and the caller's credentials (`Authorization`,
+/// `Cookie`). Otherwise one user can get another user's response.
 ///
-/// [`to_bytes`](Self::to_bytes) returns the whole request as bytes. [`finish`](Self::finish) and
-/// [`finish_with`](Self::finish_with) hash it to 16 bytes. The format never changes.
+/// [`to_bytes`](Self::to_bytes) returns the whole encoded request. [`finish`](Self::finish) and
+/// [`finish_with`](Self::finish_with) hash it to 16 bytes. The format is stable.
 #[derive(Clone)]
 pub struct RequestKey<'a> {
     method: &'a [u8],
     url: &'a [u8],
-    /// Lower-case name, trimmed value, in order of arrival.
+    /// Lowercase names and trimmed values, in insertion order.
     headers: Vec<(Cow<'a, [u8]>, &'a [u8])>,
     body: &'a [u8],
 }
 
 impl<'a> RequestKey<'a> {
-    /// A request without headers and body.
+    /// Creates a key for a request with no headers or body.
     pub fn new(
         method: &'a (impl AsRef<[u8]> + ?Sized),
         url: &'a (impl AsRef<[u8]> + ?Sized),
@@ -63,7 +65,7 @@ impl<'a> RequestKey<'a> {
         Self { method: method.as_ref(), url: url.as_ref(), headers: Vec::new(), body: &[] }
     }
 
-    /// Adds a header. It isn't checked.
+    /// Adds a header without validating it.
     pub fn header(
         &mut self,
         name: &(impl AsRef<[u8]> + ?Sized),
@@ -73,15 +75,15 @@ impl<'a> RequestKey<'a> {
         self
     }
 
-    /// The same for a name that is in lower case.
+    /// Like `header`, but avoids an allocation for a name that is already lowercase.
     pub(crate) fn lower_case_header(&mut self, name: &'a str, value: &'a [u8]) {
         self.headers.push((name.as_bytes().into(), trim(value)));
     }
 
-    /// Adds a header as one line, `Name: value`, without its line end.
+    /// Adds a header given as a `Name: value` line without the line terminator.
     ///
-    /// Returns `None` and adds nothing if the line isn't a header: it has no colon, its name is empty or has a character that
-    /// isn't allowed, or its value contains CR, LF or NUL.
+    /// Returns `None` and adds nothing if the line has no colon, the name is empty or contains an
+    /// invalid character, or the value contains CR, LF or NUL.
     ///
     /// ```
     /// use onceflight::RequestKey;
@@ -99,9 +101,9 @@ impl<'a> RequestKey<'a> {
         let line = line.as_ref();
         let colon = line.iter().position(|&byte| byte == b':')?;
         let (name, value) = (&line[..colon], &line[colon + 1..]);
-        let named = !name.is_empty() && name.iter().copied().all(is_token);
-        let whole = !value.iter().any(|byte| matches!(byte, b'\r' | b'\n' | 0));
-        (named && whole).then(|| self.header(name, value))
+        let valid_name = !name.is_empty() && name.iter().copied().all(is_token);
+        let valid_value = !value.iter().any(|byte| matches!(byte, b'\r' | b'\n' | 0));
+        (valid_name && valid_value).then(|| self.header(name, value))
     }
 
     /// Sets the body.
@@ -110,13 +112,15 @@ impl<'a> RequestKey<'a> {
         self
     }
 
-    /// The key with a secret that this process has drawn at random. Use it for keys in memory: another process makes other
-    /// keys, so nobody can predict them. A child that is forked after the first call has the same secret.
+    /// Hashes the request with a random per-process secret. The result is unpredictable and differs
+    /// between processes, so use it only for in-memory keys. A child forked after the first call
+    /// inherits the secret.
     pub fn finish(&self) -> Fingerprint {
         self.finish_with(process_secret())
     }
 
-    /// The key with a secret of yours. Use it for keys in a store, or if several processes compare them.
+    /// Hashes the request with the given secret. Use this for keys that are stored or compared
+    /// across processes.
     ///
     /// ```
     /// use onceflight::RequestKey;
@@ -131,9 +135,10 @@ impl<'a> RequestKey<'a> {
         hashed.finish()
     }
 
-    /// The whole request as bytes. Two requests are identical exactly if their bytes are equal.
+    /// Returns the whole encoded request. Two requests are identical if and only if their bytes are
+    /// equal.
     ///
-    /// The bytes contain headers and body as they are. Use them in memory, and not in a store.
+    /// The bytes contain the headers and body in the clear, so do not write them to a store.
     ///
     /// ```
     /// use onceflight::RequestKey;
@@ -147,11 +152,11 @@ impl<'a> RequestKey<'a> {
         framed.close()
     }
 
-    /// Writes the method, the URL, the name and the value of each header, and the body. An empty body is written, too, so the
-    /// position of a field says what it is.
+    /// Writes the method, the URL, each header's name and value, and the body. The body is written
+    /// even if it is empty, so that a field's position determines its meaning.
     fn write<S: Sink>(&self, frame: &mut Frame<S>) {
         let mut headers: Vec<_> = self.headers.iter().collect();
-        // The sort is stable, since the order of headers with the same name has a meaning.
+        // The sort must be stable, because the order of headers with the same name is significant.
         headers.sort_by_key(|(name, _)| name);
 
         frame.field(self.method);
@@ -166,7 +171,7 @@ impl<'a> RequestKey<'a> {
 
 impl fmt::Debug for RequestKey<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // URL, headers and body may contain credentials, which mustn't get into a log.
+        // The URL, headers and body are omitted because they may contain credentials.
         f.debug_struct("RequestKey")
             .field("method", &self.method.escape_ascii().to_string())
             .field("headers", &self.headers.len())
@@ -174,28 +179,28 @@ impl fmt::Debug for RequestKey<'_> {
     }
 }
 
-/// Removes the optional whitespace of RFC 9110 around a value: spaces and tabs.
+/// Strips the optional whitespace (spaces and tabs) that RFC 9110 allows around a value.
 fn trim(value: &[u8]) -> &[u8] {
-    let solid = |&byte: &u8| !matches!(byte, b' ' | b'\t');
-    match (value.iter().position(solid), value.iter().rposition(solid)) {
+    let is_content = |&byte: &u8| !matches!(byte, b' ' | b'\t');
+    match (value.iter().position(is_content), value.iter().rposition(is_content)) {
         (Some(first), Some(last)) => &value[first..=last],
         _ => &[],
     }
 }
 
-/// A character of an RFC 9110 token, such as a header's name.
+/// Returns `true` if `byte` is allowed in an RFC 9110 token, such as a header name.
 fn is_token(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
 }
 
 fn process_secret() -> &'static [u8; 16] {
-    // The kind that never waits: a child forked while another thread draws must not hang.
+    // `OnceBox` never blocks, so a child forked while another thread initializes it cannot hang.
     static SECRET: OnceBox<[u8; 16]> = OnceBox::new();
-    SECRET.get_or_init(|| Box::new(from_kernel().unwrap_or_else(from_hash_maps)))
+    SECRET.get_or_init(|| Box::new(from_kernel().unwrap_or_else(from_std_hasher)))
 }
 
 fn from_kernel() -> Option<[u8; 16]> {
-    // Elsewhere the path may be a file that anybody put there.
+    // On other platforms, this path could be an ordinary file that any user has created.
     if !cfg!(unix) {
         return None;
     }
@@ -204,8 +209,9 @@ fn from_kernel() -> Option<[u8; 16]> {
     Some(secret)
 }
 
-/// Where there is no `/dev`: the keys that std draws to protect its maps from chosen collisions.
-fn from_hash_maps() -> [u8; 16] {
+/// The fallback without `/dev/urandom`: derives the secret from the random keys of std's `HashMap`
+/// hasher.
+fn from_std_hasher() -> [u8; 16] {
     let keys = RandomState::new();
     let mut secret = [0; 16];
     secret[..8].copy_from_slice(&keys.hash_one(0).to_le_bytes());
@@ -218,14 +224,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_sources_fill_the_secret_anew_each_time() {
-        let draws_anew = |source: fn() -> [u8; 16]| {
+    fn both_sources_generate_fresh_secrets() {
+        let is_random = |source: fn() -> [u8; 16]| {
             let (one, two) = (source(), source());
             one[..8] != two[..8] && one[8..] != two[8..]
         };
-        assert!(draws_anew(from_hash_maps));
+        assert!(is_random(from_std_hasher));
         if cfg!(target_os = "linux") {
-            assert!(draws_anew(|| from_kernel().unwrap()));
+            assert!(is_random(|| from_kernel().unwrap()));
         }
     }
 }
