@@ -1,9 +1,10 @@
-// Callers with the same key get what one of them makes. Copy this file; Server.cs shows how to use it.
+// Runs work once per key and shares the result with all callers. Copy this file; Server.cs shows
+// how to use it.
 using System;
 using System.Runtime.InteropServices;
 using System.Text;
 
-/// <summary>The functions that this program calls.</summary>
+/// <summary>Bindings for the C functions used below.</summary>
 static class Native
 {
     const string Library = "libonceflight.so.0";
@@ -37,7 +38,7 @@ sealed class Once
         Native.onceflight_options_free(options);
     }
 
-    /// <summary>What the work makes, which one caller does for all.</summary>
+    /// <summary>Runs the work, or returns the result of another caller with the same key.</summary>
     public byte[] Run(string key, Func<byte[]> work)
     {
         var name = Encoding.UTF8.GetBytes(key);
@@ -55,12 +56,12 @@ sealed class Once
         {
             var made = work();
             if (Native.onceflight_complete(table, lead, 200, made, (UIntPtr)made.Length) == Native.TooLarge)
-                Native.onceflight_complete_unkept(table, lead, 200); // the others hear that it is done
+                Native.onceflight_complete_unkept(table, lead, 200); // Report completion without a result.
             return made;
         }
         finally
         {
-            // Does nothing after a completion. If the work threw an exception, the next caller in line does it.
+            // This is a no-op after completion. If the work threw, the next waiting caller runs it.
             Native.onceflight_abandon(table, lead);
         }
     }

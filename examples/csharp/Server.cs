@@ -1,4 +1,4 @@
-// GET /export?bytes=N returns N random bytes, which take a while. Requests for the same N get the same bytes:
+// GET /export?bytes=N slowly generates N random bytes. Requests for the same N share one result.
 // mcs Once.cs Server.cs -out:Server.exe && mono Server.exe 8080
 using System;
 using System.Net;
@@ -16,7 +16,7 @@ static class Server
         while (true)
         {
             var context = server.GetContext();
-            new Thread(() => Answer(context, exports)).Start(); // it holds its thread while it waits
+            new Thread(() => Answer(context, exports)).Start(); // A waiting request blocks its thread.
         }
     }
 

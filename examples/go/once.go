@@ -1,6 +1,7 @@
-// Callers with the same key get what one of them makes. Copy this file; server.go shows how to use it.
+// Runs work once per key and shares the result with all callers. Copy this file; server.go shows
+// how to use it.
 //
-// pkg-config has to find onceflight: see docs/other-languages.md.
+// pkg-config must be able to find onceflight; see docs/other-languages.md.
 package main
 
 // #cgo pkg-config: onceflight
@@ -14,14 +15,15 @@ import (
 	"unsafe"
 )
 
-// A Table is shared by all goroutines. Those that wait hold no thread: one goroutine hears of all outcomes.
+// A Table is safe for concurrent use. Waiting goroutines do not block OS threads, because a single
+// goroutine receives all outcomes from a queue.
 type Table struct {
 	handle *C.onceflight_table
 	queue  *C.onceflight_queue
-	turns  chan bool // so many goroutines begin at once, since each call of C may take a thread
+	turns  chan bool // limits concurrent begin calls, since each cgo call may occupy a thread
 }
 
-// An outcome has a lead to settle, or the data that another caller made.
+// An outcome holds either a lead to settle or the data produced by another caller.
 type outcome struct {
 	code C.int32_t
 	lead C.onceflight_lead
@@ -60,7 +62,7 @@ func received(code C.int32_t, lead C.onceflight_lead, response *C.onceflight_res
 	return outcome{code, lead, C.GoBytes(data, C.int(C.onceflight_response_len(response)))}
 }
 
-// Once returns what work makes, which one caller does for all.
+// Once runs work, or returns the result of another caller with the same key.
 func (table Table) Once(key string, work func() ([]byte, error)) ([]byte, error) {
 	arrival := make(chan outcome, 1)
 	tag := cgo.NewHandle(arrival)
@@ -71,7 +73,7 @@ func (table Table) Once(key string, work func() ([]byte, error)) ([]byte, error)
 	}
 	switch got.code {
 	case C.ONCEFLIGHT_LEAD:
-		// Does nothing after a completion. If the work fails or panics, the next caller in line does it.
+		// This is a no-op after completion. If work fails or panics, the next waiting caller runs it.
 		defer C.onceflight_abandon(table.handle, got.lead)
 		made, err := work()
 		if err != nil {
@@ -79,7 +81,7 @@ func (table Table) Once(key string, work func() ([]byte, error)) ([]byte, error)
 		}
 		data, length := bytes(made)
 		if C.onceflight_complete(table.handle, got.lead, 200, data, length) == C.ONCEFLIGHT_E_TOO_LARGE {
-			C.onceflight_complete_unkept(table.handle, got.lead, 200) // the others hear that it is done
+			C.onceflight_complete_unkept(table.handle, got.lead, 200) // Report completion without a result.
 		}
 		return made, nil
 	case C.ONCEFLIGHT_SHARED, C.ONCEFLIGHT_REPLAYED:

@@ -1,4 +1,4 @@
-// GET /export?bytes=N returns N random bytes, which take a while. Requests for the same N get the same bytes.
+// GET /export?bytes=N slowly generates N random bytes. Requests for the same N share one result.
 //
 //	go run once.go server.go 8080
 package main

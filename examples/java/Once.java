@@ -6,9 +6,12 @@ import com.sun.jna.ptr.PointerByReference;
 import java.nio.charset.StandardCharsets;
 import java.util.function.Supplier;
 
-/** Callers with the same key get what one of them makes. Copy this file; Server.java shows how to use it. */
+/**
+ * Runs work once per key and shares the result with all callers. Copy this file; Server.java shows
+ * how to use it.
+ */
 public final class Once {
-    /** The functions that this class calls. On a 64-bit system, size_t is a long. */
+    /** Bindings for the C functions used below. On a 64-bit system, size_t is a long. */
     interface Onceflight extends Library {
         Onceflight LIBRARY = Native.load("libonceflight.so.0", Onceflight.class);
         int LEAD = 1, SHARED = 2, REPLAYED = 3, TOO_LARGE = -10;
@@ -40,7 +43,7 @@ public final class Once {
         table = made.getValue();
     }
 
-    /** What the work makes, which one caller does for all. */
+    /** Runs the work, or returns the result of another caller with the same key. */
     public byte[] run(String key, Supplier<byte[]> work) {
         byte[] name = key.getBytes(StandardCharsets.UTF_8);
         LongByReference lead = new LongByReference();
@@ -60,11 +63,11 @@ public final class Once {
             byte[] made = work.get();
             int code = LIBRARY.onceflight_complete(table, lead.getValue(), 200, made, made.length);
             if (code == Onceflight.TOO_LARGE) {
-                LIBRARY.onceflight_complete_unkept(table, lead.getValue(), 200); // the others hear that it is done
+                LIBRARY.onceflight_complete_unkept(table, lead.getValue(), 200); // Report completion without a result.
             }
             return made;
         } finally {
-            // Does nothing after a completion. If the work threw an exception, the next caller in line does it.
+            // This is a no-op after completion. If the work threw, the next waiting caller runs it.
             LIBRARY.onceflight_abandon(table, lead.getValue());
         }
     }

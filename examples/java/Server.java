@@ -4,14 +4,14 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.ThreadLocalRandom;
 
 /**
- * GET /export?bytes=N returns N random bytes, which take a while. Requests for the same N get the same bytes:
+ * GET /export?bytes=N slowly generates N random bytes. Requests for the same N share one result.
  * javac -cp /usr/share/java/jna.jar *.java && java -cp /usr/share/java/jna.jar:. Server 8080
  */
 public final class Server {
     public static void main(String[] arguments) throws Exception {
         Once exports = new Once(60_000);
         HttpServer server = HttpServer.create(new InetSocketAddress("127.0.0.1", Integer.parseInt(arguments[0])), 0);
-        server.setExecutor(Executors.newFixedThreadPool(32)); // each request holds a thread while it waits
+        server.setExecutor(Executors.newFixedThreadPool(32)); // A waiting request blocks its thread.
         server.createContext("/export", exchange -> {
             String wanted = String.valueOf(exchange.getRequestURI().getQuery()).replace("bytes=", "");
             int status = 200;

@@ -1,5 +1,5 @@
-// Callers with the same key get what one of them makes, and no call blocks the event loop. Copy this file; server.js shows how
-// to use it.
+// Runs work once per key and shares the result with all callers, without blocking the event loop.
+// Copy this file; server.js shows how to use it.
 //
 //   npm install koffi
 "use strict";
@@ -31,7 +31,7 @@ const queueTake = library.func(
 const describe = library.func("const char *onceflight_strerror(int32_t code)");
 const [OK, LEAD, SHARED, REPLAYED, PENDING, TOO_LARGE] = [0, 1, 2, 3, 4, -10];
 
-/** Calls a function that fills a pointer in. */
+/** Calls a C constructor and returns the pointer from its out-parameter. */
 function made(make, ...before) {
   const out = [null];
   const code = make(...before, out);
@@ -40,11 +40,12 @@ function made(make, ...before) {
 }
 
 const options = optionsNew();
-optionsSet(options, "completed_ttl_ms", 60_000); // callers that come later get the result, too
+optionsSet(options, "completed_ttl_ms", 60_000); // Cache results for later callers.
 const table = made(tableNew, options);
 const queue = made(queueNew);
 
-// The outcomes of callers that wait arrive on the queue. Node reads its descriptor by one of its own, which it may close.
+// Outcomes for waiting callers arrive on the queue. Node gets its own descriptor for the queue,
+// because it closes the descriptors that it reads.
 const waits = new Map();
 let tags = 0;
 const bell = new net.Socket({ fd: fs.openSync(`/dev/fd/${queueFd(queue)}`, "r"), writable: false });
@@ -57,9 +58,12 @@ bell.on("data", () => {
   }
   if (waits.size === 0) bell.unref();
 });
-bell.unref(); // the program may end when nobody waits
+bell.unref(); // Let the process exit while no caller is waiting.
 
-/** What the work returns, made by one caller for all: text, a Buffer, or any value that v8.serialize can write. */
+/**
+ * Runs the work, or returns the result of another caller with the same key. The result can be a
+ * string, a Buffer or any other value that v8.serialize accepts.
+ */
 async function once(key, work) {
   const [lead, response] = [[0], [null]];
   const tag = ++tags;
@@ -78,11 +82,11 @@ async function once(key, work) {
     const value = await work();
     const data = v8.serialize(value);
     if (complete(table, lead[0], 200, data, data.length) === TOO_LARGE) {
-      completeUnkept(table, lead[0], 200); // the others hear that it is done
+      completeUnkept(table, lead[0], 200); // Report completion without a result.
     }
     return value;
   } finally {
-    abandon(table, lead[0]); // does nothing after a completion; if the work failed, the next caller in line does it
+    abandon(table, lead[0]); // A no-op after completion. After a failure, the next caller runs the work.
   }
 }
 

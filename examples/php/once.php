@@ -1,7 +1,8 @@
 <?php
-// Callers with the same key get what one of them makes. Copy this file; server.php shows how to use it.
+// Runs work once per key and shares the result with all callers. Copy this file; server.php shows
+// how to use it.
 //
-// PHP serves each request in a process of its own, so the table is over a store that they share.
+// PHP serves concurrent requests in separate processes, so the table must use a shared store.
 declare(strict_types=1);
 
 $header = __DIR__ . '/../../include/onceflight-ffi.h'; // or where it was installed
@@ -14,7 +15,7 @@ function check(FFI $once, int $code): void
     }
 }
 
-/** What the work makes, as text or bytes. One caller does it for all. */
+/** Runs the work, or returns the string produced by another caller with the same key. */
 function once(FFI $once, FFI\CData $table, string $key, callable $work): string
 {
     free_after_the_page($once, $table);
@@ -33,22 +34,25 @@ function once(FFI $once, FFI\CData $table, string $key, callable $work): string
         $text = (string) $work();
         $code = $once->onceflight_complete($table, $lead->cdata, 200, $text, strlen($text));
         if ($code === $once->ONCEFLIGHT_E_TOO_LARGE) {
-            $once->onceflight_complete_unkept($table, $lead->cdata, 200); // the others hear that it is done
+            $once->onceflight_complete_unkept($table, $lead->cdata, 200); // Report completion without a result.
         }
         return $text;
     } finally {
-        // Does nothing after a completion. If the work threw an exception, the next caller in line does it.
+        // This is a no-op after completion. If the work threw, the next waiting caller runs it.
         $once->onceflight_abandon($table, $lead->cdata);
     }
 }
 
-/** That ends the table's threads. If the work ended the page, by exit or an error, the next caller in line does it. */
+/**
+ * Frees the table at the end of the request, which stops its threads. If the work ended the request
+ * with exit or a fatal error, the next waiting caller then runs it.
+ */
 function free_after_the_page(FFI $once, FFI\CData $table): void
 {
     static $tables = [];
     if (!in_array($table, $tables, true)) {
         $tables[] = $table;
-        // Registered at the end, it comes after all others, which may use the table.
+        // Registering during shutdown runs this after all other handlers, which may use the table.
         register_shutdown_function('register_shutdown_function', fn () => $once->onceflight_table_free($table));
     }
 }

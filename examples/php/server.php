@@ -1,5 +1,5 @@
 <?php
-// GET /export?bytes=N returns N random bytes, which take a while. Requests for the same N get the same bytes:
+// GET /export?bytes=N slowly generates N random bytes. Requests for the same N share one result.
 // PHP_CLI_SERVER_WORKERS=8 php -d ffi.enable=1 -S 127.0.0.1:8080 server.php
 declare(strict_types=1);
 

@@ -1,10 +1,11 @@
 <?php
-// Your rows and your key commit together, on your own PDO connection. Copy this file and once.php.
+// Commits your rows and the idempotency key in one transaction on your own PDO connection. Copy
+// this file and once.php.
 declare(strict_types=1);
 
 require_once __DIR__ . '/once.php';
 
-/** What the work returns. It runs once for each key, in a transaction that keeps its result, too. */
+/** Runs the work once per key, in a transaction that also stores its result, and returns it. */
 function together(FFI $once, PDO $db, string $key, callable $work, ?string $payload = null): string
 {
     $db->beginTransaction();
@@ -18,11 +19,11 @@ function together(FFI $once, PDO $db, string $key, callable $work, ?string $payl
         $db->commit();
         return $claim['body'];
     } finally {
-        $db->inTransaction() && $db->rollBack(); // then nothing is left, and the next caller does the work
+        $db->inTransaction() && $db->rollBack(); // Also frees the key for the next caller.
     }
 }
 
-/** Runs the queries of a verb, and returns its results. A migration runs the verb 'tables'. */
+/** Runs the queries of one operation and returns its results. Run 'tables' in a migration. */
 function steps(FFI $once, PDO $db, string $verb, array $given = []): array
 {
     [$steps, $value, $count] = [$once->new('onceflight_steps *'), $once->new('onceflight_value'), 0];
@@ -51,7 +52,7 @@ function steps(FFI $once, PDO $db, string $verb, array $given = []): array
             $rows = $query->columnCount() ? $query->fetchAll(PDO::FETCH_NUM) : null;
             [$given, $count] = [array_merge(...$rows ?? []), isset($rows) ? count($rows) : $query->rowCount()];
         } catch (PDOException $failure) {
-            [$given, $count] = [[], -1]; // the steps release what they hold
+            [$given, $count] = [[], -1]; // Report the failure so that the steps can clean up.
         }
     }
 }

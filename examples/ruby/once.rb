@@ -1,7 +1,8 @@
-# Callers with the same key get what one of them makes. Copy this file; server.rb shows how to use it.
+# Runs work once per key and shares the result with all callers. Copy this file; server.rb shows how
+# to use it.
 require "fiddle/import"
 
-# All functions of the library, as its header declares them.
+# Bindings for every function declared in the library's header.
 module Native
   extend Fiddle::Importer
   dlload "libonceflight.so.0"
@@ -11,7 +12,7 @@ module Native
   LEAD, SHARED, REPLAYED, TOO_LARGE = 1, 2, 3, -10
 end
 
-# For each key, one caller does the work.
+# Deduplicates work by key.
 class Table
   def initialize(ttl_ms:)
     options = Native.onceflight_options_new
@@ -22,8 +23,9 @@ class Table
     @table = table.ptr
   end
 
-  # What the block returns, for all callers of the key: text in its encoding, or whatever Marshal can write. Other threads run
-  # while this one waits.
+  # Runs the block, or returns the result of another caller with the same key. The result can be any
+  # value that Marshal accepts, and strings keep their encoding. Other threads keep running while
+  # this one waits.
   def once(key)
     lead, response = new_pointer, new_pointer
     outcome = Native.onceflight_begin(@table, key, key.bytesize, 30_000, lead, response)
@@ -34,11 +36,11 @@ class Table
         made = yield
         data = Marshal.dump(made)
         if Native.onceflight_complete(@table, lead, 200, data, data.bytesize) == Native::TOO_LARGE
-          Native.onceflight_complete_unkept(@table, lead, 200) # the others hear that it is done
+          Native.onceflight_complete_unkept(@table, lead, 200) # Report completion without a result.
         end
         made
       ensure
-        # Does nothing after a completion. If the block raised an error, the next caller in line does the work.
+        # This is a no-op after completion. If the block raised, the next waiting caller runs it.
         Native.onceflight_abandon(@table, lead)
       end
     when Native::SHARED, Native::REPLAYED

@@ -1,4 +1,4 @@
-# GET /export?bytes=N returns N random bytes, which take a while. Requests for the same N get the same bytes:
+# GET /export?bytes=N slowly generates N random bytes. Requests for the same N share one result.
 # ruby server.rb 8080
 require "securerandom"
 require "socket"
