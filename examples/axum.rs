@@ -1,4 +1,5 @@
-//! A shop that takes each order once, whatever becomes of its clients, and of itself. `docs/axum.md` explains it.
+//! A shop that takes each order exactly once, despite client retries and server restarts.
+//! `docs/axum.md` explains it.
 //!
 //! ```sh
 //! export DATABASE_URL=postgres://localhost/postgres
@@ -22,7 +23,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_postgres::NoTls;
 use tower_http::cors::CorsLayer;
 
-/// Who has logged in. `log_in` writes it, and nobody else can.
+/// The header that identifies the authenticated customer. `log_in` overwrites any value sent by the
+/// client.
 const CUSTOMER: &str = "x-customer";
 
 const TABLES: &str = "
@@ -30,7 +32,7 @@ const TABLES: &str = "
     CREATE TABLE IF NOT EXISTS orders (id serial PRIMARY KEY, customer text NOT NULL, what text NOT NULL);
     INSERT INTO sessions VALUES ('5e55104', 'ada') ON CONFLICT DO NOTHING";
 
-/// The shop's database failed.
+/// Logs an internal error and converts it to a 500.
 fn failed(error: impl Error) -> StatusCode {
     eprintln!("{error}");
     StatusCode::INTERNAL_SERVER_ERROR
@@ -69,10 +71,10 @@ async fn order(
     Ok((StatusCode::CREATED, format!("order {number}: {what}\n")))
 }
 
-/// Returns when a signal asks the server to stop.
+/// Completes when the process receives SIGTERM or SIGINT.
 async fn stop() {
-    let mut terminate = signal(SignalKind::terminate()).expect("signals can be heard");
-    let mut interrupt = signal(SignalKind::interrupt()).expect("signals can be heard");
+    let mut terminate = signal(SignalKind::terminate()).expect("a signal handler");
+    let mut interrupt = signal(SignalKind::interrupt()).expect("a signal handler");
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
@@ -88,7 +90,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     db.get().await?.batch_execute(TABLES).await?;
 
     let keys = Idempotency::builder()
-        .at_most_once(true) // an order costs money
+        .at_most_once(true) // Never risk taking an order twice.
         .verified_principal(|headers| headers[CUSTOMER].as_bytes().to_vec())
         .over(IdempotencyTable::open(&url)?);
     let cors = CorsLayer::new()
@@ -103,13 +105,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .route("/orders", post(order))
         .layer(IdempotencyLayer::new(keys))
         .layer(from_fn_with_state(db.clone(), log_in))
-        .layer(cors) // the layer that is added last sees a request first
+        .layer(cors) // The layer added last sees a request first.
         .with_state(db);
 
     let address = env::var("ADDRESS").unwrap_or("127.0.0.1:3000".into());
     let listener = TcpListener::bind(address).await?;
     println!("listening on {}", listener.local_addr()?);
     axum::serve(listener, app).with_graceful_shutdown(stop()).await?;
-    onceflight::layers::finished().await; // a client may have left before its order was taken
+    onceflight::layers::finished().await; // Wait for orders whose clients have disconnected.
     Ok(())
 }

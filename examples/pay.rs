@@ -1,12 +1,12 @@
-//! A client that pays for an order once, whatever becomes of the server and of the connections to it.
+//! A client that pays for an order exactly once, despite server crashes and broken connections.
 //!
 //! ```text
 //! cargo run --example payments --features http,sqlite
 //! cargo run --example pay --features ureq -- http://127.0.0.1:8000/payments order-7 '{"from":"ada","to":"bob","cents":100}'
 //! ```
 //!
-//! Kill the server while it works, and start it again: the client goes on until it has an answer. Run the client again
-//! with the same order, and it gets the same payment.
+//! Kill the server during a payment and restart it: the client retries until it gets a response.
+//! Running the client again with the same order returns the same payment.
 
 use std::env;
 use std::process::ExitCode;
@@ -36,9 +36,9 @@ fn main() -> ExitCode {
     }
 }
 
-/// Whether it is paid, and the response's status and body.
+/// Returns whether the order is paid, and the response's status and body.
 fn pay(url: &str, order: &str, payment: &str) -> Result<(bool, String), ureq::Error> {
-    // An attempt that hangs is given up and repeated. A refusal is an answer, too.
+    // Time out and retry an attempt that hangs. Error statuses are returned as responses.
     let config = Agent::config_builder()
         .timeout_global(Some(Duration::from_secs(5)))
         .http_status_as_error(false);

@@ -1,5 +1,5 @@
-//! A renderer with rayon. It draws tiles in parallel, and makes each of their textures once, in parallel too:
-//! `cargo run --example renderer --features rayon`.
+//! A parallel renderer built on rayon. Tiles share textures, and each texture is generated once,
+//! also in parallel. Run it with `cargo run --example renderer --features rayon`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -14,7 +14,7 @@ const TEXTURES: u32 = 4;
 
 static MADE: AtomicU32 = AtomicU32::new(0);
 
-/// The brightness of each row.
+/// Generates a texture as the brightness of each row.
 fn make_texture(seed: u32) -> Arc<[u32]> {
     MADE.fetch_add(1, Relaxed);
     let row = |y: u32| (0..256).map(|x| (x ^ y ^ seed) & 0xff).sum();
@@ -27,7 +27,8 @@ fn main() -> Result<(), Error> {
     for frame in 0..FRAMES {
         let draw_tile = |tile: u32| {
             let seed = frame * TEXTURES + tile % TEXTURES;
-            // Without `isolate`, a thread that waits for a row could take a tile that needs this very texture.
+            // Without `isolate`, a thread waiting for a row could steal a tile that needs this same
+            // texture and deadlock.
             let texture = textures.run(&seed, || isolate(|| make_texture(seed)))?;
             Ok(texture.value[tile as usize])
         };

@@ -1,4 +1,5 @@
-//! A service on tokio. Eight clients ask for one price at once, and the database is asked once: `cargo run --example tokio_service`.
+//! A tokio service in which eight concurrent requests for a price cause one database query. Run it
+//! with `cargo run --example tokio_service`.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::{io, sync::Arc, time::Duration};
@@ -18,7 +19,8 @@ async fn ask_database(product: String) -> io::Result<u32> {
 }
 
 async fn price(State(prices): State<Prices>, Path(name): Path<String>) -> (StatusCode, String) {
-    // The query goes on as long as any client waits for it, and ends when the last one leaves.
+    // The query runs while any client is waiting for it, and is cancelled when the last one
+    // disconnects.
     match prices.try_run_async(&name, ask_database(name.clone())).await {
         Ok(cents) => (StatusCode::OK, format!("{} cents", cents.value)),
         Err(RunError::Work(error)) if error.kind() == io::ErrorKind::NotFound => {

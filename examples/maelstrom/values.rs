@@ -1,31 +1,31 @@
-//! The JSON values of an input, however they are broken into lines.
+//! Reads a stream of JSON values, regardless of how they are split into lines.
 //!
-//! White space and byte-order marks may stand between values. After a broken or overlong value, reading
-//! goes on with the next `{` that is the first of its line or follows a `}`. That may be inside the broken
-//! value, where a part without a `body` gets an error of its own.
+//! Whitespace and byte-order marks are allowed between values. After a malformed or oversized
+//! value, reading resumes at the next `{` that starts a line or follows a `}`. That may be inside
+//! the malformed value, in which case the fragment is reported separately for having no `body`.
 
 use std::io::{self, BufRead, Read};
 
 use serde_json::{Deserializer, Value};
 
-/// The longest value, in bytes.
+/// Maximum size of a value, in bytes.
 pub const MAX_LEN: usize = 1 << 20;
 
-/// How many characters of a broken line an error shows.
-const SHOWN: usize = 100;
+/// Maximum number of characters of a malformed line to quote in an error.
+const MAX_QUOTED: usize = 100;
 
-/// Reads one value after the other.
+/// A reader of consecutive JSON values.
 pub struct Values<R> {
     input: R,
-    /// What was read, from the start of a value on.
+    /// Buffered input, including at least the current value.
     bytes: Vec<u8>,
-    /// The next value's first byte in `bytes`.
+    /// Index in `bytes` of the current value's first byte.
     start: usize,
-    /// The first byte in `bytes` that the parser hasn't seen.
+    /// Index in `bytes` of the next byte for the parser.
     at: usize,
-    /// The input's line that has the value's first byte, from 1.
+    /// The line on which the current value starts, counted from 1.
     line: usize,
-    /// The value at `start` is broken.
+    /// Whether the value at `start` is malformed and must be skipped.
     broken: bool,
 }
 
@@ -34,8 +34,8 @@ impl<R: BufRead> Values<R> {
         Self { input, bytes: Vec::new(), start: 0, at: 0, line: 1, broken: false }
     }
 
-    /// The next value as soon as it is complete, or why it is broken, and in which line of the input.
-    /// `None`: the input has ended.
+    /// Returns the next value or parse error with its line number, as soon as the value is
+    /// complete. Returns `None` at the end of the input.
     pub fn next(&mut self) -> io::Result<Option<(usize, Result<Value, String>)>> {
         if self.broken {
             let mut begins = false;
@@ -63,13 +63,13 @@ impl<R: BufRead> Values<R> {
             Some(Err(error)) if error.is_io() => Err(error.into()),
             Some(Err(error)) => {
                 self.broken = true;
-                let (ahead, reason) = reason(&self.bytes[self.start..self.at], &error);
-                Ok(Some((line + ahead, Err(reason))))
+                let (offset, reason) = reason(&self.bytes[self.start..self.at], &error);
+                Ok(Some((line + offset, Err(reason))))
             }
         }
     }
 
-    /// Moves the start past the bytes that `skips` accepts.
+    /// Advances `start` past the bytes that `skips` accepts.
     fn skip(&mut self, mut skips: impl FnMut(u8) -> bool) -> io::Result<()> {
         self.at = self.start;
         while let Some(byte) = self.peek()?
@@ -99,7 +99,7 @@ fn lines(bytes: &[u8]) -> usize {
     bytes.split(|byte| *byte == b'\n').count() - 1
 }
 
-/// What is wrong with a value, and how many lines after its first.
+/// Returns the error's line offset within the value, and a description.
 fn reason(seen: &[u8], error: &serde_json::Error) -> (usize, String) {
     if seen.len() >= MAX_LEN {
         return (0, format!("a value of more than {MAX_LEN} bytes"));
@@ -107,21 +107,21 @@ fn reason(seen: &[u8], error: &serde_json::Error) -> (usize, String) {
     if seen.starts_with(b"\xff") || seen.starts_with(b"\xfe") {
         return (0, "the input isn't UTF-8; if it is UTF-16, save it as UTF-8".into());
     }
-    // Column 0 is the end of the line before.
-    let (ahead, end) = match (error.line(), error.column()) {
+    // Column 0 refers to the end of the previous line.
+    let (offset, end) = match (error.line(), error.column()) {
         (line, 0) => (line.saturating_sub(2), usize::MAX),
         (line, column) => (line - 1, column),
     };
-    let line = seen.split(|byte| *byte == b'\n').nth(ahead).unwrap_or_default();
+    let line = seen.split(|byte| *byte == b'\n').nth(offset).unwrap_or_default();
     let line = String::from_utf8_lossy(&line[..end.min(line.len())]);
-    let hidden = line.chars().count().saturating_sub(SHOWN);
+    let hidden = line.chars().count().saturating_sub(MAX_QUOTED);
     let shown: String = line.chars().skip(hidden).collect();
     let text = error.to_string();
-    let what = text.rsplit_once(" at line ").map_or(&*text, |(what, _)| what);
-    (ahead, format!("{what}: {}", shown.replace(char::is_control, " ")))
+    let message = text.rsplit_once(" at line ").map_or(&*text, |(message, _)| message);
+    (offset, format!("{message}: {}", shown.replace(char::is_control, " ")))
 }
 
-/// What the parser reads: the bytes of one value.
+/// Feeds the parser one byte at a time, up to `MAX_LEN` bytes per value.
 impl<R: BufRead> Read for Values<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         if self.at - self.start >= MAX_LEN {

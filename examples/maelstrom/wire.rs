@@ -1,12 +1,12 @@
-//! Maelstrom's messages: JSON objects, `{"src", "dest", "body"}`, each written on a line of its own, and
-//! read however they are broken into lines.
+//! The Maelstrom protocol. Messages are JSON objects with `src`, `dest` and `body`. They are
+//! written one per line, but can be read with any line breaks.
 //!
-//! | input | what becomes of it |
+//! | Input | Handling |
 //! |-|-|
-//! | a request | [`Node::request`], after `init`; an error is the reply |
-//! | `init` | answered here: it gives the node its name |
+//! | a request | [`Node::request`], once `init` has arrived; an error becomes the reply |
+//! | `init` | handled here; assigns the node's name |
 //! | a reply | [`Node::reply`] |
-//! | anything else | an error on stderr, with its line |
+//! | anything else | reported on stderr with its line number |
 
 #[path = "numbers.rs"]
 mod numbers;
@@ -23,77 +23,77 @@ use serde_json::{Map, Number, Value};
 pub use numbers::normal;
 use values::Values;
 
-/// A body's fields. `serde_json` keeps them sorted by name.
+/// The fields of a message body, which `serde_json` sorts by name.
 pub type Fields = Map<String, Value>;
 
-/// What a node does with what it is sent.
+/// A handler for incoming messages.
 pub trait Node {
-    /// Somebody wants a reply, now or later. An error is sent as one.
+    /// Handles a request, replying now or later. A returned error is sent as the reply.
     fn request(&mut self, call: &Call) -> Result<(), Failure>;
 
-    /// The reply to a request of ours: the `msg_id` that it had, and all of the reply's body.
+    /// Handles the reply to this node's request with the `msg_id` given in `to`.
     fn reply(&mut self, to: u64, _body: Fields) {
-        eprintln!("a reply to {to}, which was never asked");
+        eprintln!("unexpected reply to message {to}");
     }
 }
 
-/// The protocol's error codes that the nodes use.
+/// The Maelstrom error codes used by the examples.
 #[derive(Clone, Copy, Debug)]
 pub enum Code {
-    /// Nobody knows whether it happened.
+    /// The request timed out and may or may not have taken effect.
     Timeout = 0,
-    /// No such type of request here.
+    /// The request type is not supported.
     NotSupported = 10,
-    /// It didn't happen; try again.
+    /// The request had no effect and can be retried.
     TemporarilyUnavailable = 11,
-    /// A field is missing or of the wrong kind.
+    /// A field is missing or has the wrong type.
     MalformedRequest = 12,
-    /// Nobody knows whether it happened, nor ever will.
+    /// The request failed and may or may not have taken effect.
     Crash = 13,
-    /// It didn't happen, and won't.
+    /// The request had no effect and never will.
     Abort = 14,
-    /// There is nothing by that key.
+    /// The key does not exist.
     KeyDoesNotExist = 20,
-    /// The state doesn't allow it.
+    /// The current state does not allow the request.
     PreconditionFailed = 22,
 }
 
-/// Why a request has no result. Shared by all its callers, like a result.
+/// An error reply. Like a result, it is shared by all callers of a request.
 #[derive(Clone, Debug)]
 pub struct Failure {
-    /// One of the protocol's codes: a service's own is passed on as it is.
+    /// A Maelstrom error code. Codes from a service are forwarded unchanged.
     pub code: u64,
-    /// For people.
+    /// A human-readable description.
     pub text: String,
 }
 
 impl Failure {
-    /// One of this node's own.
+    /// Creates an error that originates in this node.
     pub fn new(code: Code, text: impl Into<String>) -> Self {
         Self { code: code as u64, text: text.into() }
     }
 }
 
-/// What could be read.
+/// A parsed message.
 enum Message {
     Request(Call),
     Reply { to: u64, body: Fields },
 }
 
-/// A request, and what its reply needs.
+/// A request, with the information needed to reply to it.
 #[derive(Clone)]
 pub struct Call {
-    /// This node's name, which the reply comes from.
+    /// This node's name, which is the reply's `src`.
     pub node: String,
-    /// Who asked.
+    /// The sender of the request.
     pub caller: String,
-    /// The request's number; the reply names it.
+    /// The request's ID, which is the reply's `in_reply_to`.
     pub msg_id: Number,
-    /// Everything else in its body.
+    /// The remaining fields of the body.
     pub body: Fields,
 }
 
-/// Hands each message to the node, in order, until the input ends.
+/// Passes each message to `node` in order, until the input ends.
 pub fn serve(input: impl BufRead, output: &Output, node: &mut impl Node) -> io::Result<()> {
     let mut name = None;
     let mut values = Values::new(input);
@@ -132,8 +132,8 @@ fn init(call: &Call, name: &mut Option<String>, output: &Output) -> Result<(), F
 }
 
 impl Message {
-    /// An error is the reason why a value can't even be answered. Before it has been given a name
-    /// the node goes by the one that it is addressed with.
+    /// Returns an error if the value is too malformed to reply to. Before `init`, the node takes
+    /// its name from the message's `dest`.
     fn parse(value: Value, node: Option<&str>) -> Result<Self, String> {
         let Value::Object(mut message) = value else {
             return Err("a message is a JSON object".into());
@@ -157,34 +157,34 @@ impl Message {
 }
 
 impl Call {
-    /// The type of the request.
+    /// Returns the request type.
     pub fn kind(&self) -> Result<&str, Failure> {
         self.text("type")
     }
 
-    /// A field that has to be a string.
+    /// Returns a required string field.
     pub fn text(&self, field: &str) -> Result<&str, Failure> {
         let value = self.field(field)?;
         value.as_str().ok_or_else(|| malformed(format!("{field} is not a string")))
     }
 
-    /// A field that has to be a whole number, not below 0.
+    /// Returns a required non-negative integer field.
     pub fn number(&self, field: &str) -> Result<u64, Failure> {
         let value = normal(self.field(field)?);
         value.as_u64().ok_or_else(|| malformed(format!("{field} is not a whole number")))
     }
 
-    /// A field of any kind, as text that is the same for the same value.
+    /// Returns a required field of any type as canonical JSON text.
     pub fn name(&self, field: &str) -> Result<String, Failure> {
         self.field(field).map(|value| normal(value).to_string())
     }
 
-    /// A field that has to be there.
+    /// Returns a required field.
     pub fn field(&self, field: &str) -> Result<&Value, Failure> {
         self.body.get(field).ok_or_else(|| malformed(format!("no {field}")))
     }
 
-    /// What makes two requests the same: all of the body but its number, however it was spelled.
+    /// Returns the deduplication key: the canonical form of the body without `msg_id`.
     pub fn identity(&self) -> Vec<u8> {
         normal(&Value::Object(self.body.clone())).to_string().into_bytes()
     }
@@ -220,19 +220,19 @@ struct ErrorReply<'a> {
 }
 
 #[derive(Serialize)]
-struct Ask<'a> {
+struct ReadRequest<'a> {
     r#type: &'a str,
     msg_id: u64,
     #[serde(flatten)]
     fields: &'a Fields,
 }
 
-/// Stdout: whole lines, each flushed, numbered in the order in which they leave.
+/// Writes messages to stdout as whole, flushed lines, with increasing message IDs.
 #[derive(Default)]
 pub struct Output(Mutex<u64>);
 
 impl Output {
-    /// Replies to one caller.
+    /// Sends the reply to a request.
     pub fn answer(&self, call: &Call, result: Result<&Fields, &Failure>) {
         let (src, dest, in_reply_to) = (&*call.node, &*call.caller, &call.msg_id);
         match result {
@@ -244,7 +244,7 @@ impl Output {
         }
     }
 
-    /// Replies with the result of a request of this type.
+    /// Sends a successful reply for a request of type `kind`.
     pub fn answer_as(&self, kind: &str, call: &Call, fields: &Fields) {
         let (src, dest, in_reply_to) = (&*call.node, &*call.caller, &call.msg_id);
         let r#type = &format!("{kind}_ok");
@@ -254,11 +254,12 @@ impl Output {
         });
     }
 
-    /// Asks another node; `listen` gets the number that its reply will name, before it can come.
+    /// Sends a `read` request to another node. `listen` receives its message ID before it is sent,
+    /// so that the reply cannot be missed.
     pub fn ask(&self, src: &str, dest: &str, fields: &Fields, listen: impl FnOnce(u64)) {
         self.send(|msg_id| {
             listen(msg_id);
-            Envelope { src, dest, body: Ask { r#type: "read", msg_id, fields } }
+            Envelope { src, dest, body: ReadRequest { r#type: "read", msg_id, fields } }
         });
     }
 
@@ -272,7 +273,7 @@ impl Output {
                 out.flush()
             });
         if let Err(error) = written {
-            // Nobody can be told anything any more.
+            // Without stdout, the node cannot reply to anything.
             eprintln!("stdout: {error}");
             process::exit(1);
         }

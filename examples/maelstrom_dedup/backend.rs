@@ -1,4 +1,4 @@
-//! What a request asks for, and the slow thing that knows.
+//! The slow backend that executes requests.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 
 use crate::wire::{Call, Code, Failure, Fields, Output};
 
-/// A service that has said nothing by then may still say it, to nobody.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// How long to wait for the service. A later reply is logged and dropped.
+const SERVICE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Simulated, or another node.
+/// Executes requests by simulating work or by querying another node.
 pub struct Backend<'o> {
     delay: Duration,
     executions: AtomicU64,
@@ -24,11 +24,11 @@ pub struct Backend<'o> {
 struct Service<'o> {
     name: String,
     output: &'o Output,
-    /// Who waits for the reply to which request. None: no reply comes any more.
+    /// The senders for outstanding requests, by message ID. `None` once no more replies can arrive.
     pending: Mutex<Option<HashMap<u64, Sender<Fields>>>>,
 }
 
-/// Can this request be executed? Asked before it is begun: a refusal takes no time.
+/// Validates a request before it is begun, so that invalid ones are rejected immediately.
 pub fn check(call: &Call) -> Result<(), Failure> {
     let needed = match call.kind()? {
         "echo" => "echo",
@@ -42,14 +42,14 @@ pub fn check(call: &Call) -> Result<(), Failure> {
 }
 
 impl<'o> Backend<'o> {
-    /// With a service, it is asked for the values of keys.
+    /// Creates a backend. If `service` is given, values are read from that node.
     pub fn new(delay: Duration, service: Option<String>, output: &'o Output) -> Self {
         let pending = || Mutex::new(Some(HashMap::new()));
         let service = service.map(|name| Service { name, output, pending: pending() });
         Self { delay, executions: AtomicU64::new(0), service }
     }
 
-    /// Does the work; the fields are those of the reply.
+    /// Executes a request and returns the fields of the reply.
     pub fn execute(&self, call: &Call) -> Result<Fields, Failure> {
         if call.kind()? == "echo" {
             let echo = call.field("echo")?.clone();
@@ -59,22 +59,22 @@ impl<'o> Backend<'o> {
         let key = call.field("key")?;
         let value = match &self.service {
             Some(service) => service.read(&call.node, key)?,
-            // Each execution has another number: a reply shows which one it comes from.
+            // Numbering the executions shows which one a reply came from.
             None => json!({ "key": key, "execution": self.work() }),
         };
         Ok([("value".into(), value)].into_iter().collect())
     }
 
-    /// A reply from the service.
+    /// Delivers a reply from the service.
     pub fn replied(&self, to: u64, body: Fields) {
         let waiting = self.service.as_ref().and_then(|it| it.pending.lock().as_mut()?.remove(&to));
         match waiting {
             Some(waiting) => drop(waiting.send(body)),
-            None => eprintln!("nobody waits for a reply to {to}"),
+            None => eprintln!("unexpected or late reply to message {to}"),
         }
     }
 
-    /// Whoever still waits for a reply waits for nothing.
+    /// Fails all outstanding and future requests to the service.
     pub fn close(&self) {
         if let Some(service) = &self.service {
             *service.pending.lock() = None;
@@ -91,20 +91,20 @@ impl Service<'_> {
     fn read(&self, node: &str, key: &Value) -> Result<Value, Failure> {
         let (sender, reply) = bounded(1);
         let fields = [("key".into(), key.clone())].into_iter().collect();
-        let mut asked = 0;
+        let mut msg_id = 0;
         self.output.ask(node, &self.name, &fields, |number| {
-            asked = number;
-            // Closed: the sender is dropped, and the wait below ends at once.
+            msg_id = number;
+            // If the backend is closed, dropping the sender ends the wait below immediately.
             if let Some(pending) = self.pending.lock().as_mut() {
                 pending.insert(number, sender);
             }
         });
-        let reply = reply.recv_timeout(PATIENCE);
+        let reply = reply.recv_timeout(SERVICE_TIMEOUT);
         if let Some(pending) = self.pending.lock().as_mut() {
-            pending.remove(&asked);
+            pending.remove(&msg_id);
         }
         let mut body = reply.map_err(|error| match error {
-            RecvTimeoutError::Timeout => Failure::new(Code::Timeout, "the service is silent"),
+            RecvTimeoutError::Timeout => Failure::new(Code::Timeout, "the service timed out"),
             RecvTimeoutError::Disconnected => {
                 Failure::new(Code::TemporarilyUnavailable, "this node is stopping")
             }

@@ -1,17 +1,18 @@
-//! A Maelstrom node that does identical requests once: <https://github.com/jepsen-io/maelstrom>.
+//! A [Maelstrom](https://github.com/jepsen-io/maelstrom) node that executes identical concurrent
+//! requests once.
 //!
-//! It reads JSON messages from stdin and writes one a line to stdout. While a request is
-//! being worked on, every other with the same body (`msg_id` apart) joins it; each gets a reply of
-//! its own. `echo {echo}`, `read {key}` and `fetch {key}` are understood; the work is a slow backend
-//! that is only simulated, or, by `--service lin-kv`, Maelstrom's own key-value service:
+//! It reads JSON messages from stdin and writes one per line to stdout. While a request is in
+//! flight, every request with the same body (ignoring `msg_id`) joins it and gets its own reply.
+//! The node supports `echo {echo}`, `read {key}` and `fetch {key}`. The backend is simulated or,
+//! with `--service lin-kv`, Maelstrom's key-value service:
 //!
 //! ```text
 //! maelstrom test -w echo --bin target/release/examples/maelstrom_dedup --node-count 1 --time-limit 10
 //! ```
 //!
-//! Three kinds of thread share the table. This one reads: it begins each request in the order of its
-//! arrival and never blocks on one. Workers do the work of those that lead. One thread waits for all
-//! followers at once, by selecting on their receivers.
+//! Three kinds of thread share the table. The main thread reads requests and begins them in arrival
+//! order without blocking. Workers execute the requests that lead. One more thread waits for all
+//! followers by selecting on their receivers.
 
 mod backend;
 #[path = "../maelstrom/wire.rs"]
@@ -31,7 +32,7 @@ use onceflight::{Begin, DedupTable, ErrorKind, TryBegin};
 use backend::Backend;
 use wire::{Call, Code, Failure, Fields, Output};
 
-/// Executions at once; more wait for a worker.
+/// Maximum number of concurrent executions.
 const WORKERS: usize = 16;
 
 const HELP: &str = "\
@@ -40,7 +41,7 @@ usage: maelstrom_dedup [--delay-ms N] [--service NAME]
   --delay-ms N     how slow the simulated backend is (100)
   --service NAME   ask this node for the value of a key (lin-kv, seq-kv) instead of simulating it";
 
-/// What a flight ends with: the fields of the reply, or the error that every caller gets.
+/// The outcome of a flight: the reply's fields or the error that all callers get.
 type Outcome = Arc<Result<Fields, Failure>>;
 type Table = DedupTable<Vec<u8>, Outcome>;
 type Lead<'t> = onceflight::Lead<'t, Vec<u8>, Outcome>;
@@ -60,34 +61,33 @@ fn main() -> ExitCode {
     };
     let output = Output::default();
     let backend = Backend::new(delay, service, &output);
-    // A hot endpoint has any number of callers at once, and each is to get its reply.
+    // A hot key can have any number of concurrent callers, and each must get a reply.
     let table = Table::builder().max_waiters(usize::MAX).build();
     serve(&table, &backend, &output);
     ExitCode::SUCCESS
 }
 
-/// Until stdin ends, and what is in flight by then.
+/// Serves until stdin ends and all requests in flight have finished.
 fn serve(table: &Table, backend: &Backend<'_>, output: &Output) {
     thread::scope(|scope| {
         let (work, jobs) = unbounded();
-        let (joined, line) = unbounded();
+        let (joined, followers) = unbounded();
         for _ in 0..WORKERS {
             let jobs = jobs.clone();
             scope.spawn(move || lead_each(&jobs, backend, output));
         }
         let mut node = Node { table, output, backend, work: work.clone(), joined };
-        scope.spawn(move || follow_all(&line, &work, output));
+        scope.spawn(move || follow_all(&followers, &work, output));
         if let Err(error) = wire::serve(io::stdin().lock(), output, &mut node) {
             eprintln!("stdin: {error}");
         }
-        // No reply of the service comes any more.
+        // Replies from the service arrive on stdin, so no more can come.
         backend.close();
-        // With the node its ends of both channels go, so that the others stop when they have nothing
-        // left to do.
+        // Dropping `node` drops its senders, so the other threads exit once they are idle.
     });
 }
 
-/// The reading side.
+/// The main thread's state.
 struct Node<'t> {
     table: &'t Table,
     output: &'t Output,
@@ -100,7 +100,8 @@ impl wire::Node for Node<'_> {
     fn request(&mut self, call: &Call) -> Result<(), Failure> {
         backend::check(call)?;
         match self.table.try_begin(call.identity().as_slice()) {
-            // The others run as long as this side has its ends of the channels: a send can't fail.
+            // These sends cannot fail, because the receiving threads run until the senders are
+            // dropped.
             Ok(TryBegin::Lead(lead)) => drop(self.work.send((lead, call.clone()))),
             Ok(TryBegin::Follower(follower)) => drop(self.joined.send((follower, call.clone()))),
             Ok(TryBegin::Replayed(outcome)) => self.output.answer(call, outcome.as_ref().as_ref()),
@@ -114,18 +115,18 @@ impl wire::Node for Node<'_> {
     }
 }
 
-/// A worker: does the work of one lead after another.
+/// The worker loop, which executes one lead at a time.
 fn lead_each(jobs: &Receiver<(Lead<'_>, Call)>, backend: &Backend<'_>, output: &Output) {
     for (lead, call) in jobs {
-        // Should this panic, the lead is dropped, and the first in line leads instead.
+        // If this panics, dropping the lead promotes the first follower.
         let outcome = Arc::new(backend.execute(&call));
-        // Without a lease nobody overtakes a lead, so this can't fail.
+        // Without a lease, the lead cannot be superseded, so this cannot fail.
         let _ = lead.complete(Arc::clone(&outcome));
         output.answer(&call, outcome.as_ref().as_ref());
     }
 }
 
-/// Waits for all followers with one thread.
+/// Waits for all followers on a single thread.
 fn follow_all<'t>(
     joined: &Receiver<(Follower<'t>, Call)>,
     work: &Sender<(Lead<'t>, Call)>,
@@ -149,27 +150,28 @@ fn follow_all<'t>(
             }
             followers.extend(joined.try_iter());
         } else {
-            // All followers of a flight are ready at once, so one pass over thousands is enough.
-            followers.retain_mut(|(follower, call)| !is_answered(follower, call, work, output));
+            // All followers of a flight become ready together, so one pass serves them all.
+            followers.retain_mut(|(follower, call)| !poll_follower(follower, call, work, output));
         }
     }
 }
 
-/// Answers a follower if its flight is over.
-fn is_answered<'t>(
+/// Replies to a follower, or queues its new lead. Returns `false` if it must keep waiting.
+fn poll_follower<'t>(
     follower: &mut Follower<'t>,
     call: &Call,
     work: &Sender<(Lead<'t>, Call)>,
     output: &Output,
 ) -> bool {
     match follower.wait_timeout(Duration::ZERO) {
-        // Or a lead that was offered to it has passed to the next in line; it will ring again.
+        // This also happens if an offered lead has passed to the next follower. The receiver
+        // becomes ready again later.
         Err(error) if error.kind() == ErrorKind::Timeout => return false,
         Ok(Begin::Shared(outcome) | Begin::Replayed(outcome)) => {
             output.answer(call, outcome.as_ref().as_ref());
         }
         Ok(Begin::Lead(lead)) => drop(work.send((lead, call.clone()))),
-        // No lead here declines; were one to, nothing would have been done for this caller.
+        // No lead declines here. If one did, nothing would have been executed for this caller.
         Ok(Begin::Bypass) => output.answer(call, Err(&unavailable("not shared"))),
         Err(error) => output.answer(call, Err(&unavailable(error.to_string()))),
     }
@@ -180,7 +182,7 @@ fn unavailable(reason: impl Into<String>) -> Failure {
     Failure::new(Code::TemporarilyUnavailable, reason)
 }
 
-/// None: only help was asked for.
+/// Parses the command line. Returns `None` for `--help`.
 fn options() -> Result<Option<(Duration, Option<String>)>, lexopt::Error> {
     let (mut delay, mut service) = (Duration::from_millis(100), None);
     let mut arguments = lexopt::Parser::from_env();

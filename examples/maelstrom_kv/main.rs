@@ -1,31 +1,31 @@
-//! A Maelstrom key-value node on which a retry is executed once: <https://github.com/jepsen-io/maelstrom>.
+//! A [Maelstrom](https://github.com/jepsen-io/maelstrom) key-value node that deduplicates retries.
 //!
-//! It reads JSON messages from stdin and writes one a line to stdout: `read {key}`,
-//! `write {key, value}` and `cas {key, from, to}`, as the workload lin-kv sends them.
+//! It reads JSON messages from stdin and writes one per line to stdout. It supports `read {key}`,
+//! `write {key, value}` and `cas {key, from, to}` from the lin-kv workload.
 //!
-//! | request with | is executed |
+//! | Fields of the request | Executed |
 //! |-|-|
-//! | neither `client_id` nor `seq` | each time |
-//! | `client_id`, `seq` | if `seq` is above the client's highest so far |
-//! | `client_id`, `seq`, `incarnation` | once in that session; it gets an error if that can't be told any more |
+//! | neither `client_id` nor `seq` | every time |
+//! | `client_id`, `seq` | if `seq` is higher than the client's previous ones |
+//! | `client_id`, `seq`, `incarnation` | once per session; an error if that cannot be determined |
 //!
-//! A request that isn't executed gets the response of the first execution, be it an error. In the second
-//! form it gets the client's latest response if that of its own number is gone.
+//! A duplicate gets the response of the first execution, even if that was an error. In the second
+//! form, it gets the client's latest response if its own is no longer cached.
 //!
-//! `register {client_id}` begins a new session, in which the client may number from 1 again, and returns its
-//! `incarnation`. Without it, a client's first request begins the session. The strict third form tells a
-//! client about its mistakes: another payload under a used number, a session that has expired, a
-//! second process under the same name.
+//! `register {client_id}` starts a new session, in which the client may count from 1 again, and
+//! returns its `incarnation`. Otherwise a client's first request starts the session. The third form
+//! is strict and reports a sequence number reused with a different payload, an expired session, and
+//! a second process with the same name.
 //!
 //! ```text
 //! maelstrom test -w lin-kv --bin target/release/examples/maelstrom_kv --node-count 1 --time-limit 10
 //! ```
 //!
-//! A client's session ends when it has sent nothing for `--session-timeout`. Until then a late copy of its
-//! request isn't executed again, however many other clients there are: at `--max-clients` the node refuses new
-//! ones (error 11) instead of forgetting one.
+//! A session expires after `--session-timeout` without requests. Until then, a delayed duplicate is
+//! never executed again, regardless of the number of other clients: at `--max-clients`, the node
+//! rejects new clients (error 11) instead of evicting one.
 //!
-//! The node is alone, so the order in which it reads is the log, and its own clock the log's time.
+//! There is only one node, so the input order is the log and the local clock is the log time.
 
 mod store;
 #[path = "../maelstrom/wire.rs"]
@@ -47,11 +47,11 @@ use wire::{Call, Code, Failure, Fields, Output};
 const HELP: &str = "\
 usage: maelstrom_kv [--session-timeout SECONDS] [--max-clients N] [--window N]
 
-  --session-timeout SECONDS   how long a client that sends nothing is remembered (300)
-  --max-clients N             how many clients are remembered; more are refused (65536)
-  --window N                  how many of a client's latest responses are kept, 1 to 64 (64)";
+  --session-timeout SECONDS   idle time after which a client's session expires (300)
+  --max-clients N             maximum number of sessions; further clients are rejected (65536)
+  --window N                  number of responses cached per client, 1 to 64 (64)";
 
-/// The status of a result; a failure's is its code, and no code of an operation's is 0.
+/// The status of a successful operation. A failure's status is its error code, which is never 0.
 const OK: i32 = 0;
 
 fn main() -> ExitCode {
@@ -99,7 +99,7 @@ impl wire::Node for Node<'_> {
             self.output.answer(call, Ok(&incarnation));
             return Ok(());
         }
-        // What can't be understood isn't executed, and takes no number.
+        // A malformed request is rejected here, so it does not use up its sequence number.
         let operation = Operation::parse(call)?;
         if ["client_id", "seq", "incarnation"].iter().any(|it| call.body.contains_key(*it)) {
             let (kind, fields) = self.once(call, operation)?;
@@ -116,11 +116,11 @@ impl Node<'_> {
     fn register(&mut self, call: &Call) -> Result<Fields, Failure> {
         let (client, now) = (call.name("client_id")?, self.now());
         self.registrations += 1;
-        // Each registration is a new one: the input has no copies that arrive late.
+        // The input has no delayed duplicates, so every registration gets a new nonce.
         let nonce = self.registrations.to_le_bytes();
         let incarnation =
             self.sessions.register(&client, nonce, now).map_err(|error| match error.kind() {
-                ErrorKind::Overloaded => refused(&error),
+                ErrorKind::Overloaded => to_failure(&error),
                 _ => Failure::new(Code::MalformedRequest, error.to_string()),
             })?;
         Ok([("incarnation".into(), incarnation.into())].into_iter().collect())
@@ -130,18 +130,19 @@ impl Node<'_> {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Executes a request unless it is a retry. The type and the result of the request that was executed.
+    /// Executes a request unless it is a retry. Returns the type and result of the request that was
+    /// actually executed.
     fn once(&mut self, call: &Call, operation: Operation) -> Result<(String, Fields), Failure> {
         let client = call.name("client_id")?;
         let (kind, seq, now) = (call.kind()?, call.number("seq")?, self.now());
         let request = if call.body.contains_key("incarnation") {
-            // The client waits for each reply, and so has those of all numbers below the window.
+            // The client waits for each reply, so it has received all replies below the window.
             let ack = seq.saturating_add(1).saturating_sub(self.window);
             SessionRequest::new(client.as_bytes(), call.number("incarnation")?, seq)
                 .ack(ack)
                 .digest(Fingerprint::of([call.identity()]))
         } else {
-            // The table's numbers start at 1, a client's may start at 0.
+            // The table's sequence numbers start at 1, but a client's may start at 0.
             SessionRequest::sequential(client.as_bytes(), seq.saturating_add(1))
         };
         let applied = self
@@ -150,7 +151,7 @@ impl Node<'_> {
                 Ok(fields) => (OK, json!([kind, fields]).to_string()),
                 Err(failure) => (failure.code.try_into().unwrap_or(i32::MAX), failure.text),
             })
-            .map_err(|error| refused(&error))?;
+            .map_err(|error| to_failure(&error))?;
         let response = applied.response;
         match response.status() {
             OK => Ok(serde_json::from_slice(response.data()).expect("written above")),
@@ -162,20 +163,20 @@ impl Node<'_> {
     }
 }
 
-/// What the table says of a request that it neither executes nor replays.
-fn refused(error: &onceflight::Error) -> Failure {
+/// Converts a session error to a Maelstrom error.
+fn to_failure(error: &onceflight::Error) -> Failure {
     let code = match error.kind() {
         ErrorKind::WindowFull | ErrorKind::Overloaded => Code::TemporarilyUnavailable,
         ErrorKind::Malformed | ErrorKind::Conflict | ErrorKind::Invalid => Code::MalformedRequest,
         ErrorKind::SeqStale => Code::Abort,
-        // It may have been executed, in a session that nobody remembers or with a result too large
-        // to keep.
+        // The request may have been executed, in a session that has ended or with a response too
+        // large to cache.
         _ => Code::Crash,
     };
     Failure::new(code, error.to_string())
 }
 
-/// The sessions and their window. None: only help was asked for.
+/// Parses the command line into a table and its window size. Returns `None` for `--help`.
 fn options() -> Result<Option<(SessionTable, u64)>, lexopt::Error> {
     let (mut timeout, mut window, mut clients) = (Duration::from_secs(300), 64, 65_536);
     let mut arguments = lexopt::Parser::from_env();

@@ -1,4 +1,4 @@
-//! The store itself, which knows nothing of clients: keys and values of any JSON.
+//! The key-value store, which is unaware of sessions. Keys and values are arbitrary JSON.
 
 use std::collections::HashMap;
 
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::wire::{Call, Code, Failure, Fields, normal};
 
-/// What a request wants done.
+/// A parsed operation.
 pub enum Operation {
     Read { key: String },
     Write { key: String, value: Value },
@@ -16,7 +16,7 @@ pub enum Operation {
 impl Operation {
     pub fn parse(call: &Call) -> Result<Self, Failure> {
         let field = |name| call.field(name).cloned();
-        // As JSON text, so that 1 and "1" are two keys.
+        // Keys are JSON text, so 1 and "1" are different keys.
         let key = || call.name("key");
         match call.kind()? {
             "read" => Ok(Self::Read { key: key()? }),
@@ -40,7 +40,7 @@ impl Operation {
 pub struct Store(HashMap<String, Value>);
 
 impl Store {
-    /// The fields of the reply.
+    /// Executes an operation and returns the fields of the reply.
     pub fn execute(&mut self, operation: Operation) -> Result<Fields, Failure> {
         match operation {
             Operation::Read { key } => {

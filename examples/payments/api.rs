@@ -1,5 +1,5 @@
-//! What requests do. A payment's bookings and the response that its key is answered with commit
-//! together, or not at all: there is no moment at which a crash leaves one without the other.
+//! The request handlers. A payment's ledger entries and the response stored for its idempotency key
+//! commit in one transaction, so a crash cannot leave one without the other.
 
 use std::thread;
 use std::time::Duration;
@@ -18,35 +18,38 @@ use crate::ledger::{Booked, Ledger, Order};
 pub struct Api {
     pub idempotency: Idempotency,
     pub ledger: Ledger,
-    /// Between a payment's bookings and their commit.
+    /// An artificial delay between booking a payment and committing it.
     pub pause: Duration,
 }
 
 impl Api {
     pub fn answer(&self, request: Request<Bytes>) -> Response<Vec<u8>> {
-        let what = format!("{} {}", request.method(), request.uri());
+        let request_line = format!("{} {}", request.method(), request.uri());
         let done = match (request.method(), request.uri().path()) {
             (&Method::POST, "/payments") => self.pay(request),
             (&Method::GET, "/payments") => self.ledger.payments().map(|all| ok(&all)),
             (&Method::GET, "/accounts") => self.ledger.accounts().map(|all| ok(&all)),
-            _ => Ok(say(
+            _ => Ok(json_response(
                 StatusCode::NOT_FOUND,
                 &json!({ "error": "POST or GET /payments, or GET /accounts" }),
             )),
         };
         let response = done.unwrap_or_else(|error| failed(&error));
         if let Some(error) = response.extensions().get::<Error>() {
-            eprintln!("{what}: {error}");
+            eprintln!("{request_line}: {error}");
         }
         response
     }
 
     fn pay(&self, request: Request<Bytes>) -> Result<Response<Vec<u8>>, Error> {
-        // Before the key is claimed: it isn't spent by what can't be an order.
+        // Parse before claiming the key, so that a malformed request does not use it up.
         let order = match serde_json::from_slice(request.body()) {
             Ok(order) => order,
             Err(error) => {
-                return Ok(say(StatusCode::BAD_REQUEST, &json!({ "error": error.to_string() })));
+                return Ok(json_response(
+                    StatusCode::BAD_REQUEST,
+                    &json!({ "error": error.to_string() }),
+                ));
             }
         };
         let mut connection = self.ledger.connect()?;
@@ -54,7 +57,7 @@ impl Api {
         Ok(self.idempotency.handle_in(request, tx, |request, tx| self.book(&request, tx, &order)))
     }
 
-    /// Whatever fails here, the transaction is rolled back, and the key is as free as before.
+    /// Books the order. On any failure, the transaction is rolled back and the key is released.
     fn book(
         &self,
         request: &Request<Bytes>,
@@ -68,39 +71,43 @@ impl Api {
         let execution = request.extensions().get::<Execution>().expect("a POST has a key");
         eprintln!("{}: booked, and not committed", execution.key);
         thread::sleep(self.pause);
-        tell(&booked)
+        booking_response(&booked)
     }
 }
 
-/// 503: nothing happened.
+/// Returns a 503, which means that the request had no effect.
 fn failed(error: &Error) -> Response<Vec<u8>> {
-    let mut response = say(StatusCode::SERVICE_UNAVAILABLE, &json!({ "error": "try again later" }));
+    let mut response =
+        json_response(StatusCode::SERVICE_UNAVAILABLE, &json!({ "error": "try again later" }));
     response.extensions_mut().insert(error.clone());
     response
 }
 
-/// A refusal leaves the key free: there may be more money later, or such an account.
-fn tell(booked: &Booked) -> Response<Vec<u8>> {
+/// Builds the response to a booking. A rejection releases the key, because the funds or the account
+/// may exist by the time of a retry.
+fn booking_response(booked: &Booked) -> Response<Vec<u8>> {
     match booked {
         Booked::Payment(payment) => {
-            let mut response = say(StatusCode::CREATED, payment);
+            let mut response = json_response(StatusCode::CREATED, payment);
             let location = HeaderValue::try_from(format!("/payments/{}", payment.id));
             response.headers_mut().insert(LOCATION, location.expect("digits"));
             response
         }
-        Booked::NoSuchAccount => say(StatusCode::NOT_FOUND, &json!({ "error": "no such account" })),
+        Booked::NoSuchAccount => {
+            json_response(StatusCode::NOT_FOUND, &json!({ "error": "no such account" }))
+        }
         Booked::TooLittle => {
-            say(StatusCode::PAYMENT_REQUIRED, &json!({ "error": "too little money" }))
+            json_response(StatusCode::PAYMENT_REQUIRED, &json!({ "error": "too little money" }))
         }
     }
 }
 
-fn ok(what: &impl Serialize) -> Response<Vec<u8>> {
-    say(StatusCode::OK, what)
+fn ok(value: &impl Serialize) -> Response<Vec<u8>> {
+    json_response(StatusCode::OK, value)
 }
 
-fn say(status: StatusCode, what: &impl Serialize) -> Response<Vec<u8>> {
-    let mut body = serde_json::to_vec(what).expect("JSON");
+fn json_response(status: StatusCode, value: &impl Serialize) -> Response<Vec<u8>> {
+    let mut body = serde_json::to_vec(value).expect("JSON");
     body.push(b'\n');
     let mut response = Response::new(body);
     *response.status_mut() = status;

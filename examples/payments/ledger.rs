@@ -1,4 +1,4 @@
-//! Accounts and payments, in the file that the keys' records are in too.
+//! Accounts and payments, stored in the same file as the idempotency records.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use onceflight::Error;
 use rusqlite::{Connection, Row, Transaction, params};
 use serde::{Deserialize, Serialize};
 
-/// Money is neither made nor lost here, and nobody has less than none.
+/// The constraints rule out negative balances and payments to unknown accounts.
 const SCHEMA: &str = "
     PRAGMA journal_mode = WAL;
     CREATE TABLE IF NOT EXISTS accounts (
@@ -26,7 +26,7 @@ pub struct Ledger {
     path: PathBuf,
 }
 
-/// What a client asks for.
+/// A payment request.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Order {
@@ -49,7 +49,7 @@ pub struct Account {
     cents: i64,
 }
 
-/// What became of an order.
+/// The result of booking an order.
 pub enum Booked {
     Payment(Payment),
     NoSuchAccount,
@@ -63,10 +63,10 @@ impl Ledger {
         Ok(ledger)
     }
 
-    /// One for each request: opening a file costs less than a commit to it.
+    /// Opens a connection for one request. This is cheap compared with a commit.
     pub fn connect(&self) -> Result<Connection, Error> {
         let connection = Connection::open(&self.path).map_err(failed)?;
-        // Of the payments in this file one commits after the other.
+        // SQLite serializes writers, so a payment may have to wait for others.
         connection.busy_timeout(Duration::from_secs(30)).map_err(failed)?;
         connection.pragma_update(None, "foreign_keys", true).map_err(failed)?;
         connection.pragma_update(None, "synchronous", "FULL").map_err(failed)?;
@@ -120,7 +120,7 @@ fn book(tx: &Transaction<'_>, order: &Order) -> rusqlite::Result<Booked> {
     Ok(Booked::Payment(Payment { id, from, to, cents }))
 }
 
-#[allow(clippy::needless_pass_by_value)] // as map_err gives it
+#[allow(clippy::needless_pass_by_value)] // `map_err` passes the error by value.
 fn failed(error: rusqlite::Error) -> Error {
     Error::store(format!("the ledger: {error}"))
 }

@@ -1,17 +1,14 @@
-//! A payments API: each payment happens once, whatever becomes of clients, connections and processes.
+//! A payments API that makes each payment exactly once, despite retries, broken connections and
+//! crashes.
 //!
 //! ```text
 //! cargo run --release --example payments --features http,sqlite
 //! ```
 //!
-//! It prints what to type to see that: a double click, a retry, a crash, a key that is used twice.
+//! At startup it prints commands that demonstrate a double click, a retry, a crash and a reused
+//! key.
 //!
-//! | file | its one idea |
-//! |-|-|
-//! | `main.rs` | what it is told to do, and what you can try |
-//! | `api.rs` | a payment and its key's record in one transaction: the use of the library |
-//! | `ledger.rs` | accounts and payments in SQLite |
-//! | `server.rs` | an HTTP server on blocking sockets (hyper) |
+//! `api.rs` shows how to use the library. The other files provide the ledger and the HTTP server.
 
 mod api;
 mod ledger;
@@ -68,7 +65,7 @@ fn main() -> ExitCode {
 
 fn run(options: &Options) -> Result<(), Box<dyn Error>> {
     let ledger = Ledger::open(&options.db)?;
-    // The same file: what is in one transaction has to be in one database.
+    // Use the ledger's file, because a transaction cannot span two databases.
     let table = IdempotencyTable::open(&format!("sqlite:{}", options.db.display()))?;
     let api = Api {
         idempotency: Idempotency::builder().at_most_once(true).over(table),
@@ -77,11 +74,11 @@ fn run(options: &Options) -> Result<(), Box<dyn Error>> {
     };
     let listener = TcpListener::bind(&options.listen)
         .map_err(|error| format!("{}: {error}", options.listen))?;
-    introduce(&listener.local_addr()?.to_string(), options)?;
+    print_tutorial(&listener.local_addr()?.to_string(), options)?;
     server::serve(&listener, move |request| api.answer(request))
 }
 
-fn introduce(address: &str, options: &Options) -> io::Result<()> {
+fn print_tutorial(address: &str, options: &Options) -> io::Result<()> {
     let mut out = io::stdout().lock();
     let seconds = options.pause.as_secs_f32();
     writeln!(

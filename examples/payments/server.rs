@@ -1,8 +1,8 @@
-//! An HTTP/1.1 server in a page: hyper over blocking sockets, a thread a connection.
+//! A minimal HTTP/1.1 server that runs hyper over blocking sockets, with one thread per connection.
 //!
-//! hyper asks for input through a trait whose methods may answer "not yet". [`Blocking`] never does, it
-//! blocks; so each connection runs from beginning to end on a thread of its own, and a handler may block
-//! as long as it likes. A handler that panics takes its connection with it and nothing else.
+//! hyper's I/O traits are poll-based. [`Blocking`] implements them by blocking instead of returning
+//! `Pending`, so each connection runs to completion on its own thread and a handler may block
+//! indefinitely. A panicking handler closes only its own connection.
 
 use std::convert::Infallible;
 use std::io::{self, Read, Write};
@@ -20,16 +20,16 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 
-/// The longest body that is read, in bytes.
+/// Maximum size of a request body, in bytes.
 const MAX_BODY: usize = 32 << 20;
 
-/// A client that sends nothing, or takes nothing, for this long is disconnected.
-const IDLE: Duration = Duration::from_secs(60);
+/// A connection that makes no progress for this long is closed.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long nothing is accepted when the system has nothing left for another connection.
-const BREATH: Duration = Duration::from_millis(50);
+/// Delay before accepting again after an error such as running out of file descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
-/// Serves until the process ends.
+/// Serves until the process exits.
 pub fn serve<H>(listener: &TcpListener, handler: H) -> !
 where
     H: Fn(Request<Bytes>) -> Response<Vec<u8>> + Send + Sync + 'static,
@@ -38,49 +38,54 @@ where
     loop {
         let stream = match listener.accept() {
             Ok((stream, _)) => stream,
-            // The client has left already.
+            // The client has already disconnected.
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => continue,
-            // It is likely out of file descriptors, or of memory. Clients that leave give some back.
+            // The process is probably out of file descriptors or memory. Closing connections will
+            // free some.
             Err(error) => {
                 eprintln!("no connection can be accepted: {error}");
-                thread::sleep(BREATH);
+                thread::sleep(ACCEPT_BACKOFF);
                 continue;
             }
         };
         let handler = Arc::clone(&handler);
-        // Without a thread for it, the client is disconnected, and tries again.
-        if let Err(error) = thread::Builder::new().spawn(move || converse(&stream, &*handler)) {
+        // If no thread can be spawned, the connection is dropped and the client retries.
+        if let Err(error) =
+            thread::Builder::new().spawn(move || handle_connection(&stream, &*handler))
+        {
             eprintln!("no thread can be started: {error}");
         }
     }
 }
 
-/// One connection, from its first request to its end. An error says nothing about the server: a client
-/// left, was silent for too long, or sent what isn't HTTP, which hyper has answered with 400.
-fn converse(stream: &TcpStream, handler: &impl Fn(Request<Bytes>) -> Response<Vec<u8>>) {
-    let set = [stream.set_read_timeout(Some(IDLE)), stream.set_write_timeout(Some(IDLE))];
+/// Serves one connection. Errors are ignored because they are the client's: it disconnected, timed
+/// out or sent invalid HTTP, to which hyper has responded with 400.
+fn handle_connection(stream: &TcpStream, handler: &impl Fn(Request<Bytes>) -> Response<Vec<u8>>) {
+    let set =
+        [stream.set_read_timeout(Some(IDLE_TIMEOUT)), stream.set_write_timeout(Some(IDLE_TIMEOUT))];
     if set.iter().any(Result::is_err) || stream.set_nodelay(true).is_err() {
         return;
     }
-    let service = service_fn(async |request| Ok::<_, Infallible>(answer(request, handler).await));
-    // Without half_close hyper would read on while a request is in flight, to notice that the client
-    // has left; here that would block the handler's own thread.
+    let service =
+        service_fn(async |request| Ok::<_, Infallible>(handle_request(request, handler).await));
+    // Without `half_close`, hyper keeps reading during a request to detect a disconnect, which
+    // would block the handler's thread.
     let connection =
         http1::Builder::new().half_close(true).serve_connection(Blocking(stream), service);
     let _ = pollster::block_on(connection);
     linger(stream);
 }
 
-/// Reads what a client still sends, within bounds. To close on unread input is to reset the connection,
-/// and a reset can overtake the response.
+/// Drains a bounded amount of remaining input. Closing a socket with unread input resets the
+/// connection, and the reset can overtake the response.
 fn linger(stream: &TcpStream) {
-    let said = stream.shutdown(Shutdown::Write);
-    if said.and(stream.set_read_timeout(Some(Duration::from_secs(1)))).is_ok() {
+    let closed = stream.shutdown(Shutdown::Write);
+    if closed.and(stream.set_read_timeout(Some(Duration::from_secs(1)))).is_ok() {
         let _ = io::copy(&mut stream.take(MAX_BODY as u64), &mut io::sink());
     }
 }
 
-async fn answer(
+async fn handle_request(
     request: Request<Incoming>,
     handler: &impl Fn(Request<Bytes>) -> Response<Vec<u8>>,
 ) -> Response<Full<Bytes>> {
@@ -96,7 +101,7 @@ async fn answer(
     response.map(|body| Full::new(body.into()))
 }
 
-/// A socket for hyper whose every call finishes.
+/// Adapts a blocking socket to hyper's I/O traits.
 struct Blocking<'s>(&'s TcpStream);
 
 impl hyper::rt::Read for Blocking<'_> {
@@ -106,8 +111,8 @@ impl hyper::rt::Read for Blocking<'_> {
         mut into: ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
         let mut buffer = [0; 16 * 1024];
-        let room = buffer.len().min(into.remaining());
-        let read = retried(|| self.0.read(&mut buffer[..room]))?;
+        let len = buffer.len().min(into.remaining());
+        let read = retry_on_interrupt(|| self.0.read(&mut buffer[..len]))?;
         into.put_slice(&buffer[..read]);
         Poll::Ready(Ok(()))
     }
@@ -119,7 +124,7 @@ impl hyper::rt::Write for Blocking<'_> {
         _: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Poll::Ready(retried(|| self.0.write(bytes)))
+        Poll::Ready(retry_on_interrupt(|| self.0.write(bytes)))
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -131,8 +136,8 @@ impl hyper::rt::Write for Blocking<'_> {
     }
 }
 
-/// A signal that interrupts a call isn't the end of it.
-fn retried(mut call: impl FnMut() -> io::Result<usize>) -> io::Result<usize> {
+/// Retries a call that is interrupted by a signal.
+fn retry_on_interrupt(mut call: impl FnMut() -> io::Result<usize>) -> io::Result<usize> {
     loop {
         match call() {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

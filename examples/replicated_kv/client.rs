@@ -1,4 +1,5 @@
-//! A client that asks until it knows: on the next node if one is silent, always under the same number.
+//! A client that retries each request with the same sequence number, trying the next node if one
+//! does not respond.
 
 use std::fmt;
 use std::io::{self, BufRead, BufReader, Write};
@@ -9,50 +10,51 @@ use std::time::{Duration, Instant};
 use super::op::Op;
 use super::protocol::{Answer, Ask, Refusal, parse};
 
-/// Between two questions when nobody leads, or nobody is there.
-const PAUSE: Duration = Duration::from_millis(20);
+/// Delay between attempts when there is no leader or a node is unreachable.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// How long a node may keep silent before another is asked.
-const SILENCE: Duration = Duration::from_secs(2);
+/// How long to wait for one node before trying the next.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why there is no answer.
+/// The reason that a request has no result.
 #[derive(Debug)]
 pub enum Lost {
-    /// Nobody knew it in time. It may have happened, and may yet: its number stays taken.
+    /// The request timed out. It may have been executed or still be, so its sequence number must
+    /// not be reused.
     Silence,
-    /// Nobody will ever know it. After `Expired` and `Fenced` a client needs a new session.
+    /// The request was rejected. After `Expired` or `Fenced`, the client must register again.
     Refused { kind: Refusal, why: String },
 }
 
 impl fmt::Display for Lost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Silence => f.write_str("nobody answers"),
+            Self::Silence => f.write_str("no node responded in time"),
             Self::Refused { why, .. } => f.write_str(why),
         }
     }
 }
 
-/// One client, one session, one request at a time.
+/// A client with one session, which sends one request at a time.
 pub struct Client {
     nodes: Nodes,
     name: String,
     incarnation: u64,
-    /// The last number that was given.
+    /// The last sequence number used.
     seq: u64,
-    /// Numbers without an answer. All below the lowest are acknowledged.
+    /// Sequence numbers without a response. All numbers below the lowest are acknowledged.
     open: Vec<u64>,
     patience: Duration,
 }
 
 impl Client {
-    /// Not registered yet. A request is given up after `patience`.
+    /// Creates an unregistered client whose requests time out after `patience`.
     pub fn new(nodes: Nodes, name: &str, patience: Duration) -> Self {
         Self { nodes, name: name.into(), incarnation: 0, seq: 0, open: Vec::new(), patience }
     }
 
-    /// Begins a session; what was asked in an earlier one is refused from now on. The nonce, another
-    /// for each session, makes one registration of however many questions this takes.
+    /// Starts a session, which fences the requests of earlier ones. `nonce` must be unique to the
+    /// session, and makes retries of the registration idempotent.
     pub fn register(&mut self, nonce: &str) -> Result<(), Lost> {
         let ask = Ask::Register { client: self.name.clone(), nonce: nonce.into() };
         let answer = self.nodes.ask(&ask, self.patience)?;
@@ -65,7 +67,7 @@ impl Client {
         Ok(())
     }
 
-    /// Executed exactly once if there is an answer, at most once if there is none.
+    /// Updates a key. The update is executed exactly once on success, and at most once on error.
     pub fn update(&mut self, key: &str, op: Op) -> Result<Answer, Lost> {
         let question = self.next_question(key, op);
         self.seq += 1;
@@ -75,7 +77,7 @@ impl Client {
         Ok(answer)
     }
 
-    /// What [`update`](Self::update) would ask.
+    /// Returns the request that [`update`](Self::update) would send next.
     pub fn next_question(&self, key: &str, op: Op) -> Ask {
         let seq = self.seq + 1;
         Ask::Update {
@@ -88,13 +90,13 @@ impl Client {
         }
     }
 
-    /// The value as of some instant while this runs.
+    /// Performs a linearizable read.
     pub fn read(&mut self, key: &str) -> Result<Answer, Lost> {
         self.nodes.ask(&Ask::Read { key: key.into() }, self.patience)
     }
 }
 
-/// The nodes that a client knows, by number, and a connection to the one that it asked last.
+/// The known nodes by ID, and a connection to the current one.
 pub struct Nodes {
     addresses: Vec<(u64, SocketAddr)>,
     current: usize,
@@ -106,25 +108,28 @@ impl Nodes {
         Self { addresses, current: 0, connection: None }
     }
 
-    /// Asks until somebody knows the answer.
+    /// Sends a request, following redirects and retrying until there is a final response.
     pub fn ask(&mut self, ask: &Ask, patience: Duration) -> Result<Answer, Lost> {
         let deadline = Instant::now() + patience;
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if remaining.is_zero() {
                 return Err(Lost::Silence);
             }
-            match self.ask_once(ask, left.min(SILENCE)) {
-                Ok(Answer::NotLeader { leader: Some(id) }) if self.turn_to(id) => continue,
-                Ok(Answer::NotLeader { .. } | Answer::Retry { .. }) | Err(_) => self.turn(),
+            match self.ask_once(ask, remaining.min(ATTEMPT_TIMEOUT)) {
+                Ok(Answer::NotLeader { leader: Some(id) }) if self.switch_to(id) => continue,
+                Ok(Answer::NotLeader { .. } | Answer::Retry { .. }) | Err(_) => {
+                    self.switch_to_next();
+                }
                 Ok(Answer::Refused { kind, why }) => return Err(Lost::Refused { kind, why }),
                 Ok(answer) => return Ok(answer),
             }
-            thread::sleep(PAUSE.min(left));
+            thread::sleep(RETRY_DELAY.min(remaining));
         }
     }
 
-    /// One question to one node. After an error it may have got through or not.
+    /// Makes one attempt at the current node. After an error, the request may or may not have
+    /// arrived.
     pub fn ask_once(&mut self, ask: &Ask, wait: Duration) -> io::Result<Answer> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
@@ -140,22 +145,23 @@ impl Nodes {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let answer = parse(&answer)?;
-        // Kept only now: an answer that comes too late must not be taken for the next one's.
+        // Reuse the connection only on success, so that a late response is not mistaken for the
+        // next one.
         self.connection = Some(connection);
         Ok(answer)
     }
 
-    /// Whether that is another node than the one just asked.
-    fn turn_to(&mut self, id: u64) -> bool {
+    /// Switches to node `id`. Returns `false` if it is unknown or already the current node.
+    fn switch_to(&mut self, id: u64) -> bool {
         let found = self.addresses.iter().position(|(node, _)| *node == id);
-        let other = found.filter(|place| *place != self.current);
-        if let Some(place) = other {
-            (self.current, self.connection) = (place, None);
+        let other = found.filter(|index| *index != self.current);
+        if let Some(index) = other {
+            (self.current, self.connection) = (index, None);
         }
         other.is_some()
     }
 
-    fn turn(&mut self) {
+    fn switch_to_next(&mut self) {
         self.current = (self.current + 1) % self.addresses.len();
         self.connection = None;
     }

@@ -1,36 +1,36 @@
-//! Where a log's bytes live: one file that grows, and now and then is replaced whole.
+//! Storage for the log: one append-only file that is occasionally replaced.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
-/// One file, as little of it as a log needs. Whatever a method wrote is durable when it returns.
+/// The file operations that the log needs. Every write is durable when it returns.
 ///
-/// An error is final: what of a write reached the medium isn't known any more, so the owner must
-/// stop, and begin again from what [`read`](Self::read) gives after a restart.
+/// Errors are fatal, because it is then unknown how much of the write reached the disk. The caller
+/// must stop, and recover from [`read`](Self::read) after a restart.
 pub trait Disk {
-    /// All that is there; nothing in a new place.
+    /// Returns the whole contents, which are empty for a new log.
     fn read(&mut self) -> io::Result<Vec<u8>>;
 
-    /// Adds at the end. A crash may leave any part of `bytes` there, or garble it.
+    /// Appends `bytes`. A crash may leave them partially written or garbled.
     fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
 
-    /// Puts `bytes` in the place of all that was there. After a crash either is there, whole.
+    /// Atomically replaces the whole contents.
     fn replace(&mut self, bytes: &[u8]) -> io::Result<()>;
 }
 
-/// The file `log` in a directory of its own.
+/// A file named `log` in a dedicated directory.
 pub struct FileDisk {
     directory: PathBuf,
     file: File,
 }
 
 impl FileDisk {
-    /// Opens the directory, and makes it if it isn't there.
+    /// Opens the log, creating the directory if necessary.
     pub fn open(directory: &Path) -> io::Result<Self> {
         fs::create_dir_all(directory)?;
         let file = open_to_append(&directory.join("log"))?;
-        // The file's name must last as long as what is in it.
+        // The directory entry must be as durable as the file's contents.
         sync_directory(directory)?;
         Ok(Self { directory: directory.to_owned(), file })
     }

@@ -1,12 +1,12 @@
-//! The thread that drives the replica: it has the clock, the timers and the links to the peers.
+//! The thread that drives the replica. It owns the clock, the timers and the links to the peers.
 //!
 //! ```text
 //!   connections → inputs → this thread → replica → links to the peers
-//!                                              ↘ whoever proposed
+//!                                              ↘ proposers
 //! ```
 //!
-//! All proposals that wait when it comes to them are one write to the disk. It waits for nobody: a
-//! peer that is slow or away loses what it is sent.
+//! Queued proposals are batched into one disk write. The thread never waits for a peer; messages to
+//! one that is slow or unavailable are dropped.
 
 use std::collections::HashMap;
 use std::collections::hash_map::RandomState;
@@ -27,28 +27,28 @@ use super::node::{Machine, Outcome, Output, Replica};
 use super::packet::{Body, Packet};
 use super::protocol::Status;
 
-/// Leaders look for sessions that have expired at least as often.
-const A_WHILE: Duration = Duration::from_secs(3600);
+/// Upper bound on the interval at which a leader expires sessions.
+const MAX_EXPIRE_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Inputs taken together, so that the timers keep their time.
+/// Maximum number of extra inputs handled in one batch, so that timers are not starved.
 const BATCH: usize = 256;
 
 pub enum Input {
-    /// From a peer.
+    /// A message from a peer.
     Packet(Packet<Command>),
-    /// For the log; its fate is told to whoever listens, as it unfolds.
+    /// A command for the log, and a channel that receives its progress.
     Propose(Command, Sender<Fate>),
     Status(Sender<Status>),
 }
 
-/// What becomes of a proposal.
+/// The progress of a proposal.
 pub enum Fate {
-    /// It is in this leader's log. More will be told.
+    /// The command is in this leader's log. Another message follows.
     Accepted,
-    /// It was never logged.
+    /// The command was not logged.
     NotLeader(Option<u64>),
     Applied(Result<Reply, Error>),
-    /// It was logged, and this node leads no more: it may be applied or not.
+    /// The command was logged, but this node lost leadership, so it may or may not be applied.
     Lost,
 }
 
@@ -57,12 +57,12 @@ pub struct Driver {
     sessions: Arc<Node>,
     links: HashMap<u64, Link>,
     inputs: Receiver<Input>,
-    /// Whom to tell, by ticket.
+    /// The proposers' channels, by ticket.
     waiting: HashMap<u64, Sender<Fate>>,
     tickets: u64,
     heartbeat: Duration,
     timer: Instant,
-    /// When a leader looks, though nobody calls, for sessions whose time is up; and how often.
+    /// When the leader next proposes `Expire`, so that sessions expire even without traffic.
     expire: Instant,
     expire_every: Duration,
     leader: Option<u64>,
@@ -88,24 +88,24 @@ impl Driver {
             heartbeat,
             timer: now,
             expire: now,
-            expire_every: (session_timeout / 4).min(A_WHILE),
+            expire_every: (session_timeout / 4).min(MAX_EXPIRE_INTERVAL),
             leader: None,
         }
     }
 
-    /// Returns when the disk fails: what of it is durable is known again only after a restart.
+    /// Runs until the disk fails. Only a restart can determine which writes were durable.
     pub fn run(mut self) -> io::Result<Infallible> {
-        self.carry_out();
+        self.process_outputs();
         loop {
             match self.inputs.recv_deadline(self.timer) {
-                Ok(first) => self.take(first)?,
+                Ok(first) => self.handle_batch(first)?,
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => unreachable!("the listener never ends"),
             }
             let now = Instant::now();
             if now >= self.timer {
                 self.replica.timeout()?;
-                self.carry_out();
+                self.process_outputs();
             }
             if now >= self.expire && self.replica.leads() {
                 self.expire = now + self.expire_every;
@@ -114,16 +114,18 @@ impl Driver {
         }
     }
 
-    fn take(&mut self, first: Input) -> io::Result<()> {
+    fn handle_batch(&mut self, first: Input) -> io::Result<()> {
         let more: Vec<_> = self.inputs.try_iter().take(BATCH).collect();
         let (mut proposed, mut commands) = (Vec::new(), Vec::new());
         for input in std::iter::once(first).chain(more) {
             match input {
                 Input::Packet(packet) if self.links.contains_key(&packet.from) => {
                     self.replica.receive(packet)?;
-                    self.carry_out();
+                    self.process_outputs();
                 }
-                Input::Packet(packet) => eprintln!("node {} is none of ours", packet.from),
+                Input::Packet(packet) => {
+                    eprintln!("node {} is not a member of this cluster", packet.from);
+                }
                 Input::Propose(command, listener) => {
                     proposed.push(listener);
                     commands.push(command);
@@ -137,7 +139,7 @@ impl Driver {
         let first = self.tickets;
         self.waiting.extend((first..).zip(proposed.iter().cloned()));
         self.propose(commands)?;
-        // Whoever wasn't told anything else by now has it in the log.
+        // Every proposal that is still waiting is now in the log.
         for (ticket, listener) in (first..).zip(proposed) {
             if self.waiting.contains_key(&ticket) {
                 let _ = listener.send(Fate::Accepted);
@@ -156,15 +158,16 @@ impl Driver {
             .collect();
         self.tickets += batch.len() as u64;
         self.replica.propose(batch)?;
-        self.carry_out();
+        self.process_outputs();
         Ok(())
     }
 
-    /// What the replica wants done.
-    fn carry_out(&mut self) {
+    /// Performs the replica's pending outputs.
+    fn process_outputs(&mut self) {
         for output in self.replica.outputs() {
             match output {
-                // Raft asks for it again at each heartbeat, and a large one is still on its way then.
+                // Raft requests a snapshot at every heartbeat, so skip it while the previous one is
+                // still being sent.
                 Output::Send { to, packet }
                     if matches!(packet.body, Body::Install(_)) && self.links[&to].is_busy() => {}
                 Output::Send { to, packet } => {
@@ -172,7 +175,7 @@ impl Driver {
                     self.links[&to].send(frame);
                 }
                 Output::Timer { leads } => {
-                    let beats = if leads { 1.0 } else { 5.0 + 5.0 * draw() };
+                    let beats = if leads { 1.0 } else { 5.0 + 5.0 * jitter() };
                     self.timer = Instant::now() + self.heartbeat.mul_f64(beats);
                 }
                 Output::Reply { ticket, outcome } => {
@@ -181,7 +184,7 @@ impl Driver {
                         Outcome::NotLeader(leader) => Fate::NotLeader(leader),
                         Outcome::Lost => Fate::Lost,
                     };
-                    // Expire has nobody who waits, and a caller may have left.
+                    // `Expire` has no proposer, and other proposers may have timed out.
                     if let Some(listener) = self.waiting.remove(&ticket) {
                         let _ = listener.send(fate);
                     }
@@ -194,7 +197,7 @@ impl Driver {
             self.leader = leader;
             match leader {
                 Some(leader) => eprintln!("node {leader} leads"),
-                None => eprintln!("nobody leads"),
+                None => eprintln!("no leader is known"),
             }
         }
     }
@@ -211,8 +214,8 @@ impl Driver {
     }
 }
 
-/// From 0 to 1: enough of a die to part two nodes that stand for election at once.
-fn draw() -> f64 {
+/// Returns a value in `[0, 1)` that is random enough to break ties between candidates.
+fn jitter() -> f64 {
     let [byte, ..] = RandomState::new().hash_one(()).to_ne_bytes();
     f64::from(byte) / 256.0
 }

@@ -1,8 +1,9 @@
-//! The state machine: strings by keys, and the client sessions beside them, in one snapshot.
+//! The state machine: a string map and the client sessions, which are saved in the same snapshot.
 //!
-//! Updates go through the [session table](onceflight::SessionTable) when they are *applied*. So a
-//! retry that was logged a second time, by this leader or the next, changes nothing and gets the
-//! first one's response; and every replica, whoever leads next, knows that response too.
+//! Updates go through the [session table](onceflight::SessionTable) when they are *applied*. A
+//! retry that is logged a second time, by this leader or the next, therefore changes nothing and
+//! gets the original response. Every replica has that response, so any of them can become the
+//! leader.
 
 use super::node::Machine;
 pub use super::op::{Op, status};
@@ -12,10 +13,10 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// What may be asked of the store.
+/// A command in the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// A client begins a session, by a nonce of its own: a retry finds the same one.
+    /// Starts a session. A retry with the same nonce finds the same session.
     Register {
         client: String,
         nonce: String,
@@ -27,29 +28,29 @@ pub enum Command {
     Unregister {
         client: String,
     },
-    /// The leader's clock goes on though nobody calls.
+    /// Advances the log time while there is no other traffic.
     Expire,
-    /// Reads the latest value. Harmless when it is repeated, so it needs no session.
+    /// Reads the latest value. Reads are idempotent, so they need no session.
     Read {
         key: String,
     },
-    /// Happens once, however often it is sent.
+    /// Updates a value once, however often it is sent.
     Update(Update),
 }
 
-/// A numbered request of a client.
+/// An update with its session fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Update {
     pub client: String,
     pub incarnation: u64,
     pub seq: u64,
-    /// The client's lowest request without a response.
+    /// The client's lowest sequence number without a response.
     pub ack: u64,
     pub key: String,
     pub op: Op,
 }
 
-/// What a command came to.
+/// The result of a command.
 #[derive(Clone, Debug)]
 pub enum Reply {
     /// The session's incarnation.
@@ -60,7 +61,7 @@ pub enum Reply {
 }
 
 impl Update {
-    /// The same request for the session table.
+    /// Returns the corresponding request for the session table.
     pub fn request(&self) -> SessionRequest<'_> {
         let op = postcard::to_allocvec(&self.op).expect("memory to write into");
         let digest = Fingerprint::of([self.key.as_bytes(), &op]);
@@ -70,7 +71,7 @@ impl Update {
     }
 }
 
-/// What the store asks of its sessions: a [`Node`]'s, or sessions done wrong in a test.
+/// The session operations that the store needs. Tests substitute faulty implementations.
 pub trait Sessions {
     fn register(&mut self, client: &str, nonce: &str, now_ms: u64) -> Result<u64, Error>;
 
@@ -90,7 +91,7 @@ pub trait Sessions {
     fn caught_up(&mut self) {}
 }
 
-/// The sessions of a node that also serves clients: those that its connections' threads wait at.
+/// The production implementation. Connection threads wait for their entries on the same `Node`.
 impl Sessions for Arc<Node> {
     fn register(&mut self, client: &str, nonce: &str, now_ms: u64) -> Result<u64, Error> {
         self.apply_registration(client.as_bytes(), nonce.as_bytes(), now_ms)
@@ -131,7 +132,7 @@ impl Sessions for Arc<Node> {
 
     fn load(&mut self, data: &[u8]) -> Result<(), Error> {
         let sessions = SessionTable::restore(data)?;
-        // Whoever still waits here proposed to a log that is overtaken by this snapshot.
+        // This snapshot supersedes the log to which any waiting callers proposed.
         self.step_down();
         self.install(sessions);
         Ok(())
@@ -145,7 +146,7 @@ pub struct Store<S> {
 }
 
 impl<S: Sessions> Store<S> {
-    /// Empty, over an empty session table.
+    /// Creates an empty store. `sessions` must be empty too.
     pub fn new(sessions: S) -> Self {
         Self { values: BTreeMap::new(), sessions }
     }
@@ -218,10 +219,10 @@ fn execute(values: &mut BTreeMap<String, String>, key: &str, op: &Op) -> (i32, V
         }
         Op::Append(more) => old.cloned().unwrap_or_default() + more,
     };
-    let answer = match op {
+    let response = match op {
         Op::Write(_) | Op::Cas { .. } => Vec::new(),
         Op::Add(_) | Op::Append(_) => new.clone().into_bytes(),
     };
     values.insert(key.to_owned(), new);
-    (status::OK, answer)
+    (status::OK, response)
 }

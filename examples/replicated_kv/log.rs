@@ -1,12 +1,13 @@
-//! What a replica must remember: its ballot, a snapshot, and the entries after it.
+//! A replica's persistent state: its ballot, a snapshot and the entries that follow it.
 //!
-//! The file is a sequence of records, each `length: u32 LE, checksum: 16 bytes, payload`. A
-//! snapshot's record begins the file anew; each later one is a [`Write`], as Raft asked for it.
+//! The file is a sequence of records, each `length: u32 LE, checksum: 16 bytes, payload`.
+//! Compaction replaces the file with one that starts with a snapshot record. Every other record is
+//! a [`Write`] requested by Raft.
 //!
-//! A record is durable before anything is said on its word, and before the next is written. So a
-//! crash can only have torn the last one, and nobody was told of that: it is cut off when the log
-//! is opened. Damage before a whole record is no crash's work, and refused: to cut there would
-//! lose what was promised.
+//! Each record is durable before any message that depends on it is sent, and before the next record
+//! is written. A crash can therefore tear only the last record, which was never acknowledged and is
+//! truncated when the log is opened. Damage that precedes an intact record cannot come from a
+//! crash. It is an error, because truncating there would lose acknowledged data.
 
 use super::disk::Disk;
 use noraft::{LogEntries, LogEntry, LogIndex, LogPosition, Term};
@@ -16,23 +17,23 @@ use serde::{Deserialize, Serialize};
 use std::marker::PhantomData;
 use std::{fmt, io};
 
-/// An entry's place: no two entries of a cluster have the same.
+/// The term and index that uniquely identify an entry within a cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
     pub term: u64,
     pub index: u64,
 }
 
-/// What stands in a log.
+/// A log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Entry<C> {
-    /// A leader begins its term.
+    /// The empty entry with which a leader starts its term.
     Term(u64),
-    /// A command, with the time by the clock of the leader that took it.
+    /// A command and the timestamp assigned by its leader.
     Command { now_ms: u64, command: C },
 }
 
-/// The state machine after all entries up to a position.
+/// The state machine after applying all entries up to `position`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
     pub position: Position,
@@ -40,7 +41,8 @@ pub struct Snapshot {
     pub data: Vec<u8>,
 }
 
-/// Bytes written and read at once. As a list of numbers they look the same, and take far longer.
+/// Serializes a `Vec<u8>` as one byte string. The encoding equals the default one, but is much
+/// faster than handling each byte separately.
 mod whole {
     use serde::de::{Deserializer, Error, Visitor};
     use serde::ser::Serializer;
@@ -69,45 +71,45 @@ mod whole {
     }
 }
 
-/// The current term, and whom this node voted for in it.
+/// The current term and this node's vote in it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ballot {
     pub term: u64,
     pub voted_for: Option<u64>,
 }
 
-/// Entries that take the place of all that stood after `prev`.
+/// Entries that replace everything after `prev`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Suffix<C> {
     pub prev: Position,
     pub entries: Vec<Entry<C>>,
 }
 
-/// One step of what Raft wants remembered.
+/// One update to Raft's persistent state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Write<C> {
     pub ballot: Ballot,
     pub suffix: Option<Suffix<C>>,
 }
 
-/// All that a log says.
+/// The state recovered from a log.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Recovered<C> {
     pub ballot: Ballot,
     pub snapshot: Snapshot,
-    /// Those after the snapshot.
+    /// The entries after the snapshot.
     pub entries: Vec<Entry<C>>,
-    /// How many bytes a crash had left of a record that was being written.
+    /// Number of bytes of a torn final record that were discarded.
     pub torn: usize,
 }
 
-/// The records of commands `C` on a disk.
+/// A write-ahead log of commands `C` on a disk `D`.
 pub struct Log<D, C> {
     disk: D,
     commands: PhantomData<C>,
 }
 
-/// Generic, so that it is written from references and read into values.
+/// Generic so that it can be serialized from references and deserialized into owned values.
 #[derive(Serialize, Deserialize)]
 enum Record<S, W> {
     Snapshot(S),
@@ -115,7 +117,7 @@ enum Record<S, W> {
 }
 
 impl<D: Disk, C: Clone + Serialize + DeserializeOwned> Log<D, C> {
-    /// Reads the log, and cuts off a record that a crash has torn.
+    /// Recovers the log, truncating a torn final record.
     pub fn open(mut disk: D) -> io::Result<(Self, Recovered<C>)> {
         let bytes = disk.read()?;
         let mut found = Recovered {
@@ -135,12 +137,12 @@ impl<D: Disk, C: Clone + Serialize + DeserializeOwned> Log<D, C> {
         Ok((Self { disk, commands: PhantomData }, found))
     }
 
-    /// Remembers one more step.
+    /// Durably appends a record.
     pub fn append(&mut self, write: &Write<C>) -> io::Result<()> {
         self.disk.append(&record(&Record::<&Snapshot, _>::Write(write)))
     }
 
-    /// Begins anew with a snapshot, and what stands after it.
+    /// Replaces the log with a snapshot and the state that follows it.
     pub fn compact(&mut self, snapshot: &Snapshot, write: &Write<C>) -> io::Result<()> {
         let mut bytes = record(&Record::<_, &Write<C>>::Snapshot(snapshot));
         bytes.extend(record(&Record::<&Snapshot, _>::Write(write)));
@@ -172,13 +174,14 @@ fn record(content: &impl Serialize) -> Vec<u8> {
     [&length.to_le_bytes(), checksum(&payload).as_bytes().as_slice(), &payload].concat()
 }
 
-/// Takes a record's payload off `rest`. None: there is no further one, and what is left is torn.
+/// Removes the next record from `rest` and returns its payload. Returns `None` if `rest` is empty
+/// or torn.
 fn next_record<'a>(rest: &mut &'a [u8]) -> io::Result<Option<&'a [u8]>> {
     if let Some((payload, tail)) = first_record(rest) {
         *rest = tail;
         return Ok(Some(payload));
     }
-    // Whatever stands before a whole record was durable once.
+    // Anything that precedes an intact record was once durable, so it must be corrupt.
     let whole = |at| first_record(&rest[at..]).is_some();
     if (1..rest.len()).any(whole) { Err(corrupt(&"a record's checksum")) } else { Ok(None) }
 }
@@ -198,7 +201,7 @@ fn corrupt(what: &dyn fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the log is corrupt: {what}"))
 }
 
-/// As Raft counts them, which knows nothing of what commands say.
+/// Converts entries to noraft's representation, which omits the commands.
 pub fn raft_entries<C>(prev: Position, entries: &[Entry<C>]) -> LogEntries {
     let kinds = entries.iter().map(|entry| match entry {
         Entry::Term(term) => LogEntry::Term(Term::new(*term)),

@@ -1,17 +1,8 @@
-//! A replicated key-value store whose clients' requests are executed once, whoever leads: on Raft
-//! (noraft), over sockets, with its log on disk. `README.md` shows it survive a `kill -9`.
+//! A replicated key-value store that executes each request once, even across leader changes. It
+//! uses Raft (noraft), TCP and an on-disk log. `README.md` shows how it survives a `kill -9`.
 //!
-//! | file | its one idea |
-//! |-|-|
-//! | `main.rs` | what it is told to do |
-//! | `server.rs` | the port: a thread a connection |
-//! | `driver.rs` | the thread that drives the replica: clock, timers, links |
-//! | `net.rs` | frames between nodes, which may get lost |
-//! | `protocol.rs`, `client.rs` | JSON lines; a client that asks until it knows |
-//! | `node.rs`, `packet.rs` | the replica: Raft and its log, without I/O, threads or clocks |
-//! | `log.rs`, `disk.rs` | what a replica remembers, checksummed; the file that it is in |
-//! | `kv.rs`, `op.rs` | the state machine: values, and the session table beside them |
-//! | `options.rs` | the command line |
+//! Requests arrive in `server`, pass through `driver` to the Raft replica in `node`, and are
+//! applied by the state machine in `kv`, which contains the session table.
 
 mod client;
 mod disk;
@@ -20,7 +11,7 @@ mod driver;
 mod kv;
 mod log;
 mod net;
-#[allow(dead_code, reason = "likewise")]
+#[allow(dead_code, reason = "the simulation in tests/examples/cluster reads more of it")]
 mod node;
 mod op;
 mod options;
@@ -52,13 +43,13 @@ use options::{ClientSettings, NodeSettings, Role};
 use protocol::Refusal::{Expired, Fenced, WindowFull};
 use server::Server;
 
-/// Inputs that wait for the driver; connections wait to hand over more.
-const INPUTS: usize = 1024;
+/// Capacity of the driver's input queue. Connections block while it is full.
+const INPUT_CAPACITY: usize = 1024;
 
 fn main() -> ExitCode {
     let done = match Role::from_arguments() {
-        Ok(Some(Role::Node(settings))) => run(settings),
-        Ok(Some(Role::Client(settings))) => ask(settings),
+        Ok(Some(Role::Node(settings))) => run_node(settings),
+        Ok(Some(Role::Client(settings))) => run_client(settings),
         Ok(None) => {
             println!("{}", options::HELP);
             return ExitCode::SUCCESS;
@@ -77,8 +68,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// A node, until it is killed or its disk fails.
-fn run(settings: NodeSettings) -> Result<(), Box<dyn Error>> {
+/// Runs a node until it is killed or its disk fails.
+fn run_node(settings: NodeSettings) -> Result<(), Box<dyn Error>> {
     let NodeSettings { id, listen, peers, data, session_timeout, .. } = settings;
     let table = SessionTable::builder()
         .timeout_ms(session_timeout.as_millis().try_into()?)
@@ -96,7 +87,7 @@ fn run(settings: NodeSettings) -> Result<(), Box<dyn Error>> {
     let listener = TcpListener::bind(&listen).map_err(|error| format!("{listen}: {error}"))?;
     writeln!(io::stdout(), "listening on {}", listener.local_addr()?)?;
 
-    let (sender, inputs) = bounded(INPUTS);
+    let (sender, inputs) = bounded(INPUT_CAPACITY);
     let server =
         Server { inputs: sender, sessions: Arc::clone(&sessions), patience: settings.patience };
     thread::spawn(move || server.serve(&listener));
@@ -106,10 +97,10 @@ fn run(settings: NodeSettings) -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// A client, until its input ends.
-fn ask(settings: ClientSettings) -> Result<(), Box<dyn Error>> {
+/// Runs a client until its input ends.
+fn run_client(settings: ClientSettings) -> Result<(), Box<dyn Error>> {
     let ClientSettings { nodes, name, patience } = settings;
-    // Another process of this name, too, is another life of this client.
+    // A fresh nonce gives each process with this name its own incarnation.
     let nonce = || format!("{:x}", RandomState::new().hash_one(process::id()));
     let mut client = Client::new(Nodes::new(nodes), &name, patience);
     client.register(&nonce()).map_err(|lost| lost.to_string())?;
@@ -134,12 +125,12 @@ fn ask(settings: ClientSettings) -> Result<(), Box<dyn Error>> {
                 continue;
             }
         };
-        let said = match &answer {
+        let text = match &answer {
             Ok(answer) => serde_json::to_string(answer)?,
             Err(lost) => format!("no answer: {lost}"),
         };
-        writeln!(io::stdout(), "{said}")?;
-        // WindowFull: an early request was given up, and so will never be acknowledged.
+        writeln!(io::stdout(), "{text}")?;
+        // `WindowFull` means that an early request timed out and will never be acknowledged.
         if let Err(Lost::Refused { kind: Expired | Fenced | WindowFull, .. }) = answer {
             client.register(&nonce()).map_err(|lost| lost.to_string())?;
         }

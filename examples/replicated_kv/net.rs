@@ -1,8 +1,8 @@
-//! The sockets between nodes: frames that may get lost, but never in part.
+//! Connections between nodes. A frame may be lost but is never delivered in part.
 //!
-//! Each node connects to each other one and only writes there; what it hears comes over the others'
-//! connections. A connection begins with [`HELLO`], which no JSON line does, so one port serves nodes
-//! and clients. A frame is its length in four bytes, little-endian, and as many bytes.
+//! Each node opens a write-only connection to every peer and receives on the connections that the
+//! peers open. A peer connection starts with [`HELLO`], which is not valid JSON, so one port serves
+//! both nodes and clients. A frame is a 4-byte little-endian length followed by that many bytes.
 
 use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -13,42 +13,45 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
-/// What a node's connection begins with.
+/// The preamble of a peer connection.
 pub const HELLO: [u8; 8] = *b"\0once/1\n";
 
-/// Frames that wait for a peer, and their bytes; more are dropped. Raft sends again what matters.
-const QUEUE: usize = 256;
-/// A longer frame, which is a snapshot, goes when nothing else waits: one copy of it is on its way at a time.
-const QUEUE_BYTES: usize = 64 << 20;
+/// Maximum number of frames queued for a peer. Further ones are dropped, and Raft resends them as
+/// needed.
+const MAX_QUEUED_FRAMES: usize = 256;
+/// Maximum size of the queued frames. A larger frame, which must be a snapshot, is accepted only if
+/// the queue is empty, so at most one copy is in flight.
+const MAX_QUEUED_BYTES: usize = 64 << 20;
 
-/// Between two attempts to connect, and the longest that a write may be stuck.
-const PAUSE: Duration = Duration::from_millis(50);
-const STUCK: Duration = Duration::from_secs(2);
+/// Delay between connection attempts.
+const RECONNECT_DELAY: Duration = Duration::from_millis(50);
+/// Timeout for connecting and for each write.
+const IO_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The way to one peer. Never blocks: what can't be sent is dropped.
+/// A non-blocking link to one peer, which drops the frames that it cannot send.
 pub struct Link {
     frames: Sender<Vec<u8>>,
-    /// The bytes of all frames that aren't written yet.
+    /// Total size of the frames not yet written.
     waiting: Arc<AtomicUsize>,
 }
 
 impl Link {
     pub fn new(address: String) -> Self {
-        let (sender, frames) = bounded(QUEUE);
+        let (sender, frames) = bounded(MAX_QUEUED_FRAMES);
         let waiting = Arc::new(AtomicUsize::new(0));
         let link = Self { frames: sender, waiting: Arc::clone(&waiting) };
         thread::spawn(move || write_all(&address, &frames, &waiting));
         link
     }
 
-    /// Whether frames wait for the peer.
+    /// Returns `true` if any frames have not been written yet.
     pub fn is_busy(&self) -> bool {
         self.waiting.load(Relaxed) > 0
     }
 
     pub fn send(&self, frame: Vec<u8>) {
         let (len, waiting) = (frame.len(), self.waiting.load(Relaxed));
-        if waiting > 0 && waiting + len > QUEUE_BYTES {
+        if waiting > 0 && waiting + len > MAX_QUEUED_BYTES {
             return;
         }
         self.waiting.fetch_add(len, Relaxed);
@@ -69,9 +72,9 @@ fn write_all(address: &str, frames: &Receiver<Vec<u8>>, waiting: &AtomicUsize) {
             stream.and_then(|mut stream| write_frame(&mut stream, &frame).map(|()| stream)).ok();
         waiting.fetch_sub(frame.len(), Relaxed);
         if connection.is_none() {
-            // What has been waiting is old by now, and the peer will ask for it anyway.
+            // Discard the backlog. It is outdated, and Raft resends whatever the peer needs.
             frames.try_iter().for_each(|frame| _ = waiting.fetch_sub(frame.len(), Relaxed));
-            thread::sleep(PAUSE);
+            thread::sleep(RECONNECT_DELAY);
         }
     }
 }
@@ -79,14 +82,14 @@ fn write_all(address: &str, frames: &Receiver<Vec<u8>>, waiting: &AtomicUsize) {
 fn connect(address: &str) -> io::Result<TcpStream> {
     let unknown = || io::Error::new(io::ErrorKind::NotFound, "no such address");
     let address = address.to_socket_addrs()?.next().ok_or_else(unknown)?;
-    let mut stream = TcpStream::connect_timeout(&address, STUCK)?;
+    let mut stream = TcpStream::connect_timeout(&address, IO_TIMEOUT)?;
     stream.set_nodelay(true)?;
-    stream.set_write_timeout(Some(STUCK))?;
+    stream.set_write_timeout(Some(IO_TIMEOUT))?;
     stream.write_all(&HELLO)?;
     Ok(stream)
 }
 
-/// One write, so that a frame is one packet as a rule.
+/// Writes a frame with a single call, so that it usually fits in one packet.
 pub fn write_frame(to: &mut impl Write, frame: &[u8]) -> io::Result<()> {
     let len = u32::try_from(frame.len()).map_err(io::Error::other)?;
     let mut bytes = Vec::with_capacity(4 + frame.len());
@@ -95,13 +98,13 @@ pub fn write_frame(to: &mut impl Write, frame: &[u8]) -> io::Result<()> {
     to.write_all(&bytes)
 }
 
-/// The next frame, once all of it is there. After an error the connection is of no more use.
+/// Reads the next complete frame. After an error, the connection is unusable.
 pub fn read_frame(from: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut len = [0; 4];
     from.read_exact(&mut len)?;
     let len = u32::from_le_bytes(len) as usize;
     let mut frame = Vec::new();
-    // Grows with what arrives: a length alone reserves nothing.
+    // Grow the buffer as data arrives, so that a bogus length cannot reserve memory.
     from.take(len as u64).read_to_end(&mut frame)?;
     if frame.len() < len {
         return Err(io::ErrorKind::UnexpectedEof.into());

@@ -1,16 +1,16 @@
-//! A replica: Raft, its log, and the state machine that the log drives. No I/O but the [`Disk`],
-//! no thread, no clock, no randomness.
+//! A replica: Raft, its log and the state machine. It uses no threads, clocks or randomness, and no
+//! I/O except through [`Disk`].
 //!
 //! ```text
-//!   packets, proposals, timeouts → Raft → remember (disk) → send → apply → reply, compact
+//!   packets, proposals, timeouts → Raft → persist → send → apply → reply, compact
 //! ```
 //!
-//! Each call goes that way once, from left to right, so whatever the [`Output`]s say is durable.
-//! One thread drives it: it calls [`receive`](Replica::receive), [`propose`](Replica::propose)
-//! and [`timeout`](Replica::timeout), and after each carries out the [`outputs`](Replica::outputs).
+//! Each call runs this pipeline once, so every [`Output`] is backed by durable state. A single
+//! thread calls [`receive`](Replica::receive), [`propose`](Replica::propose) and
+//! [`timeout`](Replica::timeout), and performs the [`outputs`](Replica::outputs) after each.
 //!
-//! A command carries the time that its leader gave it: all replicas apply it at that same time, and
-//! none ever asks its own clock. Members are fixed; a snapshot travels as one packet.
+//! Each command carries its leader's timestamp, so all replicas apply it at the same log time and
+//! none reads its own clock. Membership is fixed, and a snapshot is sent as one packet.
 
 use super::disk::Disk;
 use super::log::{Ballot, Entry, Log, Position, Recovered, Snapshot, Suffix, Write, raft_entries};
@@ -28,55 +28,56 @@ pub trait Machine {
     type Command: Clone + Serialize + DeserializeOwned;
     type Reply;
 
-    /// Applies the next command of the log, stamped with the time by the clock of its leader.
+    /// Applies the next command, with the timestamp assigned by its leader.
     fn apply(&mut self, now_ms: u64, command: &Self::Command) -> Self::Reply;
 
-    /// This node has just started, or has begun to lead: committed commands may still have to be applied.
+    /// Called at startup and on becoming the leader, when committed commands may be unapplied.
     fn catching_up(&mut self) {}
 
-    /// This node leads, and has applied all that was committed before.
+    /// Called when this leader has applied everything committed before its term.
     fn caught_up(&mut self) {}
 
-    /// All that later commands may depend on: equal on all replicas that applied as many.
+    /// Serializes the state. Replicas that have applied the same entries must return the same
+    /// bytes.
     fn save(&self) -> Vec<u8>;
 
-    /// Becomes what `data` says. It was [saved](Self::save) here or by another replica.
+    /// Replaces the state with one [saved](Self::save) by this or another replica.
     fn load(&mut self, data: &[u8]) -> Result<(), onceflight::Error>;
 }
 
-/// What its owner must do for a replica.
+/// An action that the replica's driver must perform.
 #[derive(Debug)]
 pub enum Output<C, R> {
-    /// Send this. It may get lost, or arrive twice or late.
+    /// Send a packet. It may be lost, duplicated or delayed.
     Send { to: u64, packet: Packet<C> },
-    /// Call [`Replica::timeout`] once, instead of what was asked before: after the interval of
-    /// heartbeats if this node leads, or else after a random time of several of them.
+    /// Reset the timer that calls [`Replica::timeout`]: to the heartbeat interval on the leader,
+    /// and otherwise to a random multiple of it.
     Timer { leads: bool },
-    /// What became of a proposal.
+    /// Report the outcome of a proposal.
     Reply { ticket: u64, outcome: Outcome<R> },
-    /// This node led, and leads no more. The replies that are lost by that were given before.
+    /// This node has lost leadership. Its pending proposals have already been reported as lost.
     SteppedDown,
 }
 
-/// What became of a proposal.
+/// The outcome of a proposal.
 #[derive(Clone, Debug)]
 pub enum Outcome<R> {
-    /// It was applied, and this is what the state machine said.
+    /// The command was applied with this result.
     Done(R),
-    /// This node doesn't lead; it may know who does. Nothing was logged.
+    /// This node is not the leader, so nothing was logged. Contains the leader's ID if known.
     NotLeader(Option<u64>),
-    /// It was logged, and leadership lost: it may or may not be applied one day.
+    /// The command was logged but leadership was lost, so it may or may not be applied.
     Lost,
 }
 
-/// What may differ between replicas.
+/// Options that may differ between replicas.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// After how many applied entries the log is replaced by a snapshot.
+    /// Number of applied entries after which the log is compacted into a snapshot.
     pub compact_after: u64,
 }
 
-/// A command and its leader's time.
+/// A command and its leader's timestamp.
 struct Stamped<C> {
     now_ms: u64,
     command: C,
@@ -86,29 +87,30 @@ struct Stamped<C> {
 pub struct Replica<M: Machine, D> {
     raft: noraft::Node,
     log: Log<D, M::Command>,
-    /// What the commands of Raft's log say, by index. May hold more: Raft forgets silently.
+    /// The commands in Raft's log, by index. It may hold obsolete ones, because Raft does not
+    /// report truncation.
     commands: BTreeMap<u64, Stamped<M::Command>>,
-    /// Where Raft's log begins.
+    /// The snapshot at which Raft's log starts.
     snapshot: Snapshot,
     machine: M,
-    /// The last entry that the machine has seen.
+    /// The index of the last applied entry.
     applied: u64,
-    /// Whom to tell when an entry of this tenure is applied: tickets by index.
+    /// The tickets of the proposals made in the current term, by log index.
     waiting: BTreeMap<u64, u64>,
-    /// The term in which this node leads.
+    /// The current term, if this node is the leader.
     tenure: Option<Term>,
     outputs: Vec<Output<M::Command, M::Reply>>,
     options: Options,
     installed: u64,
 }
 
-/// Entries past so many, or past so many bytes of commands, go with the next packet.
-const ENTRIES_A_PACKET: usize = 256;
-const BYTES_A_PACKET: usize = 1 << 20;
+/// Limits on the entries in one packet. The remainder is sent in the next packet.
+const MAX_PACKET_ENTRIES: usize = 256;
+const MAX_PACKET_BYTES: usize = 1 << 20;
 
 impl<M: Machine, D: Disk> Replica<M, D> {
-    /// A replica with what its disk remembers. `machine` is in the state before the first command,
-    /// and the `voters`, this node among them, are the same at each start of each node.
+    /// Recovers a replica from its disk. `machine` must be in its initial state. `voters` includes
+    /// this node and must be the same on every node and at every start.
     pub fn open(
         id: u64,
         voters: &[u64],
@@ -142,16 +144,16 @@ impl<M: Machine, D: Disk> Replica<M, D> {
             installed: 0,
         };
         replica.machine.catching_up();
-        replica.keep(replica.applied, entries);
-        replica.go_on()?;
+        replica.store_commands(replica.applied, entries);
+        replica.advance()?;
         Ok(replica)
     }
 
-    /// Another node said something.
+    /// Handles a packet from a peer.
     ///
     /// # Errors
     ///
-    /// Of the disk, or one that says that memories contradict each other: this replica is over.
+    /// A disk error, or a contradiction between the replicas' persistent states. Both are fatal.
     pub fn receive(&mut self, packet: Packet<M::Command>) -> io::Result<()> {
         self.raft.handle_message(&packet.message()).map_err(io::Error::other)?;
         match packet.body {
@@ -161,15 +163,15 @@ impl<M: Machine, D: Disk> Replica<M, D> {
             }
             _ => {}
         }
-        self.go_on()
+        self.advance()
     }
 
-    /// Commands for the log, each with a ticket for its reply and the time by this node's clock.
-    /// They become durable together.
+    /// Proposes a batch of `(ticket, timestamp, command)`, which is persisted in one write. The
+    /// ticket identifies the reply.
     ///
     /// # Errors
     ///
-    /// As [`receive`](Self::receive)'s.
+    /// See [`receive`](Self::receive).
     pub fn propose(
         &mut self,
         batch: impl IntoIterator<Item = (u64, u64, M::Command)>,
@@ -184,20 +186,20 @@ impl<M: Machine, D: Disk> Replica<M, D> {
                 self.waiting.insert(position.index.get(), ticket);
             }
         }
-        self.go_on()
+        self.advance()
     }
 
-    /// The time has passed that [`Output::Timer`] asked for.
+    /// Handles the expiry of the timer set by [`Output::Timer`].
     ///
     /// # Errors
     ///
-    /// As [`receive`](Self::receive)'s.
+    /// See [`receive`](Self::receive).
     pub fn timeout(&mut self) -> io::Result<()> {
         self.raft.handle_election_timeout();
-        self.go_on()
+        self.advance()
     }
 
-    /// What is to be done now, in this order.
+    /// Takes the pending outputs, which must be performed in order.
     pub fn outputs(&mut self) -> Vec<Output<M::Command, M::Reply>> {
         mem::take(&mut self.outputs)
     }
@@ -206,12 +208,12 @@ impl<M: Machine, D: Disk> Replica<M, D> {
         self.raft.current_term().get()
     }
 
-    /// The last entry of this node's log, committed or not.
+    /// Returns the index of the last entry in the log, whether or not it is committed.
     pub fn logged(&self) -> u64 {
         self.raft.log().last_position().index.get()
     }
 
-    /// How often a leader's snapshot was installed here.
+    /// Returns the number of snapshots installed from a leader.
     pub fn installed(&self) -> u64 {
         self.installed
     }
@@ -220,13 +222,13 @@ impl<M: Machine, D: Disk> Replica<M, D> {
         self.tenure.is_some()
     }
 
-    /// Who leads, as far as this node knows.
+    /// Returns the presumed leader.
     pub fn leader_hint(&self) -> Option<u64> {
         let voted_for = self.raft.voted_for().map(NodeId::get);
         voted_for.filter(|&id| self.leads() || id != self.raft.id().get())
     }
 
-    /// How many entries the machine has seen.
+    /// Returns the index of the last applied entry.
     pub fn applied(&self) -> u64 {
         self.applied
     }
@@ -235,10 +237,10 @@ impl<M: Machine, D: Disk> Replica<M, D> {
         &self.machine
     }
 
-    /// Lets what Raft decided take its course.
-    fn go_on(&mut self) -> io::Result<()> {
+    /// Runs the pipeline for Raft's pending actions.
+    fn advance(&mut self) -> io::Result<()> {
         self.note_tenure();
-        self.remember()?;
+        self.persist()?;
         self.send();
         self.apply();
         if self.applied - self.snapshot.position.index >= self.options.compact_after {
@@ -261,7 +263,7 @@ impl<M: Machine, D: Disk> Replica<M, D> {
         self.tenure = tenure;
     }
 
-    fn remember(&mut self) -> io::Result<()> {
+    fn persist(&mut self) -> io::Result<()> {
         let actions = self.raft.actions_mut();
         let voted =
             mem::take(&mut actions.save_current_term) | mem::take(&mut actions.save_voted_for);
@@ -295,7 +297,7 @@ impl<M: Machine, D: Disk> Replica<M, D> {
                     self.outputs.push(Output::Send { to: to.get(), packet });
                 }
                 Action::SaveCurrentTerm | Action::SaveVotedFor | Action::AppendLogEntries(_) => {
-                    unreachable!("remembered before anything is sent")
+                    unreachable!("persisted before anything is sent")
                 }
             }
         }
@@ -307,7 +309,7 @@ impl<M: Machine, D: Disk> Replica<M, D> {
             let entry = self.raft.log().entries().get_entry(LogIndex::new(self.applied));
             match entry {
                 Some(LogEntry::Command) => {}
-                // Each leader begins its term with such an entry.
+                // Each leader starts its term with this entry.
                 Some(LogEntry::Term(term)) if self.tenure == Some(term) => {
                     self.machine.caught_up();
                     continue;
@@ -322,7 +324,7 @@ impl<M: Machine, D: Disk> Replica<M, D> {
         }
     }
 
-    /// Puts a snapshot in the place of what is applied.
+    /// Replaces the applied entries with a snapshot.
     fn compact(&mut self) -> io::Result<()> {
         let applied = LogIndex::new(self.applied);
         let at = self.raft.log().get_position_and_config(applied);
@@ -333,7 +335,7 @@ impl<M: Machine, D: Disk> Replica<M, D> {
         self.begin_at(snapshot)
     }
 
-    /// Begins from a leader's snapshot, if it is ahead.
+    /// Installs a leader's snapshot if it is ahead of the applied state.
     fn install(&mut self, snapshot: Snapshot) -> io::Result<()> {
         let members = self.raft.config().clone();
         if snapshot.position.index <= self.applied
@@ -354,15 +356,15 @@ impl<M: Machine, D: Disk> Replica<M, D> {
         self.log.compact(&self.snapshot, &Write { ballot: self.ballot(), suffix })
     }
 
-    /// Keeps what the commands say that Raft has just taken from a packet into its log.
+    /// Stores the commands of the entries that Raft has just accepted from a packet.
     fn adopt(&mut self, prev: Position, mut entries: Vec<Entry<M::Command>>) {
         let Some(taken) = &self.raft.actions().append_log_entries else { return };
         let first = taken.prev_position().index.get();
         let known = usize::try_from(first - prev.index).expect("the packet's length");
-        self.keep(first, entries.drain(known..));
+        self.store_commands(first, entries.drain(known..));
     }
 
-    fn keep(&mut self, prev: u64, entries: impl IntoIterator<Item = Entry<M::Command>>) {
+    fn store_commands(&mut self, prev: u64, entries: impl IntoIterator<Item = Entry<M::Command>>) {
         for (index, entry) in (prev + 1..).zip(entries) {
             if let Entry::Command { now_ms, command } = entry {
                 self.commands.insert(index, Stamped { now_ms, command });
@@ -387,16 +389,16 @@ impl<M: Machine, D: Disk> Replica<M, D> {
         Suffix { prev: entries.prev_position().into(), entries: whole.collect() }
     }
 
-    /// How many of them a packet takes: at least one.
+    /// Returns the number of entries that fit in one packet, which is at least one.
     fn fitting(&self, entries: &LogEntries) -> usize {
         let mut bytes = 0;
         let mut fits = |position: LogPosition| {
             let command = self.commands.get(&position.index.get()).map(|it| &it.command);
             bytes += postcard::to_allocvec(&command).map_or(0, |it| it.len());
-            bytes <= BYTES_A_PACKET
+            bytes <= MAX_PACKET_BYTES
         };
         let positions = entries.iter_with_positions().map(|(position, _)| position);
-        positions.take(ENTRIES_A_PACKET).take_while(|&it| fits(it)).count().max(1)
+        positions.take(MAX_PACKET_ENTRIES).take_while(|&it| fits(it)).count().max(1)
     }
 
     fn packet(&self, message: Message) -> Packet<M::Command> {

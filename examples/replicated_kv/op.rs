@@ -1,4 +1,4 @@
-//! What can be done to a key's value.
+//! The operations that update a key's value.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,16 +11,16 @@ pub enum Op {
         from: String,
         to: String,
     },
-    /// Adds to a number, an absent key being 0, and answers the sum.
+    /// Adds to an integer and returns the sum. A missing key counts as 0.
     Add(i64),
-    /// Appends to a string, an absent key being empty, and answers the whole.
+    /// Appends to a string and returns the result. A missing key counts as empty.
     Append(String),
 }
 
-/// A response's status: 0, or Maelstrom's code for what is wrong.
+/// Response statuses: 0 for success, or a Maelstrom error code.
 pub mod status {
     pub const OK: i32 = 0;
     pub const NO_SUCH_KEY: i32 = 20;
-    /// The value isn't what the operation needs.
+    /// The current value does not allow the operation.
     pub const PRECONDITION_FAILED: i32 = 22;
 }

@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line parsing.
 
 use std::env;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -13,27 +13,27 @@ usage: replicated_kv --id N --listen ADDR --peer N=ADDR ... --data DIR [flags]
        replicated_kv client --node N=ADDR ... [--name NAME] [--patience SECONDS]
 
 A node of the cluster:
-  --id N                      its number
-  --listen ADDR               for the other nodes and for clients
+  --id N                      this node's ID
+  --listen ADDR               address for peers and clients
   --peer N=ADDR               another node (repeatable; the same cluster for all nodes)
-  --data DIR                  where its log is; made if it isn't there
-  --heartbeat-ms N            between two heartbeats of a leader; a node that hears none for 5 to 10
-                              of these stands for election (50)
-  --patience SECONDS          until a client is told to ask again (5)
-  --snapshot-after N          entries until the log is replaced by a snapshot (10000)
-The same for all nodes of a cluster, from its first start on:
-  --session-timeout SECONDS   how long a client that says nothing is remembered (3600)
-  --window N                  requests that a client may have under way, 1 to 64 (16)
+  --data DIR                  directory of the log, created if missing
+  --heartbeat-ms N            heartbeat interval; a node that gets no heartbeat for 5 to 10
+                              intervals starts an election (50)
+  --patience SECONDS          request timeout, after which a client is told to retry (5)
+  --snapshot-after N          entries after which the log is compacted (10000)
+These must be equal on all nodes and must not change after the first start:
+  --session-timeout SECONDS   idle time after which a client's session expires (3600)
+  --window N                  unacknowledged requests per client, 1 to 64 (16)
 
-It prints `listening on ADDR` on stdout, and says on stderr who leads. There is no way to stop it but
-to kill it: whatever it answered is on the disks of most nodes.
+It prints `listening on ADDR` on stdout, and leader changes on stderr. Stop it by killing it: every
+acknowledged request is already on the disks of a majority.
 
 A client, which reads lines from stdin and prints a line for each:
   read KEY | write KEY VALUE | cas KEY FROM TO | add KEY NUMBER | append KEY TEXT
-  --name NAME                 who it is (the process's number)
-  --patience SECONDS          how long it asks, node after node, until it gives a request up (60)";
+  --name NAME                 the client's name (the process ID)
+  --patience SECONDS          total time to retry a request across nodes (60)";
 
-/// What this process is.
+/// The mode in which this process runs.
 pub enum Role {
     Node(NodeSettings),
     Client(ClientSettings),
@@ -58,7 +58,7 @@ pub struct ClientSettings {
 }
 
 impl Role {
-    /// None: only help was asked for.
+    /// Parses the command line. Returns `None` for `--help`.
     pub fn from_arguments() -> Result<Option<Self>, lexopt::Error> {
         let mut arguments = env::args_os().skip(1).peekable();
         if arguments.next_if(|first| first == "client").is_some() {
@@ -98,7 +98,7 @@ impl NodeSettings {
         }
         let id = id.ok_or("--id is missing")?;
         if peers.iter().any(|(peer, _)| *peer == id) {
-            return Err("--id is a --peer's too".into());
+            return Err("--id must differ from the ID of every --peer".into());
         }
         Ok(Some(Self {
             id,
@@ -139,7 +139,7 @@ impl ClientSettings {
     }
 }
 
-/// `N=ADDR`.
+/// Parses `N=ADDR`.
 fn numbered(text: &str) -> Result<(u64, String), &'static str> {
     let (number, at) = text.split_once('=').ok_or("not N=ADDR")?;
     Ok((number.parse().map_err(|_| "not N=ADDR")?, at.into()))

@@ -1,10 +1,10 @@
-//! What nodes say to each other: Raft's messages with their commands in them, and snapshots.
+//! Messages between nodes: Raft's messages with their commands attached, and snapshots.
 
 use super::log::{Entry, Position, Snapshot, raft_entries};
 use noraft::{LogIndex, Message, NodeId, Term};
 use serde::{Deserialize, Serialize};
 
-/// A message between nodes. It may get lost, or arrive twice, late, and after later ones.
+/// A message between nodes. It may be lost, duplicated, delayed or reordered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Packet<C> {
     pub from: u64,
@@ -14,29 +14,29 @@ pub struct Packet<C> {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Body<C> {
-    /// Vote for me: my log ends there.
+    /// Requests a vote for a candidate whose log ends at `last`.
     Vote {
         last: Position,
     },
     Voted {
         granted: bool,
     },
-    /// Append these after `prev`. Without entries: a heartbeat.
+    /// Appends entries after `prev`. Without entries, this is a heartbeat.
     Append {
         commit: u64,
         prev: Position,
         entries: Vec<Entry<C>>,
     },
-    /// My log ends there now.
+    /// Reports the end of the follower's log.
     Appended {
         last: Position,
     },
-    /// What you lack is no longer in my log: begin from this.
+    /// Sends a snapshot to a follower that needs entries which have been compacted.
     Install(Snapshot),
 }
 
 impl<C> Packet<C> {
-    /// What Raft is told of it. A snapshot is announced as a heartbeat from its position.
+    /// Converts the packet to a noraft message. A snapshot becomes a heartbeat at its position.
     pub fn message(&self) -> Message {
         let (from, term) = (NodeId::new(self.from), Term::new(self.term));
         let append = |commit, prev, entries: &[Entry<C>]| Message::AppendEntriesCall {

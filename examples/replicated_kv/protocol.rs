@@ -1,4 +1,4 @@
-//! What clients and nodes say to each other: one JSON object a line, each answered by one, in order.
+//! The client protocol: one JSON object per line. Each request gets one response, in order.
 //!
 //! ```text
 //! {"ask":"register","client":"ann","nonce":"7c1"}           {"answer":"registered","incarnation":3}
@@ -12,92 +12,95 @@ use serde::{Deserialize, Serialize};
 
 use super::op::Op;
 
-/// Reads a line. (By way of a value: with numbers of any length, `serde_json` finds none in a tagged enum otherwise.)
+/// Parses a line. It goes through `Value` because, with arbitrary-precision numbers enabled,
+/// `serde_json` cannot read numbers directly into a tagged enum.
 pub fn parse<T: DeserializeOwned>(line: &str) -> serde_json::Result<T> {
     serde_json::from_str(line).and_then(serde_json::from_value)
 }
 
-/// A request. A line is one of these, or it is refused as malformed.
+/// A request. Any other line is rejected as malformed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "snake_case")]
 pub enum Ask {
-    /// A session for this client. Asked again with the same nonce, it is the same session.
+    /// Starts a session. A retry with the same nonce returns the same session.
     Register { client: String, nonce: String },
-    /// The client lives, though it has nothing to ask.
+    /// Keeps an idle session alive.
     KeepAlive { client: String, incarnation: u64 },
-    /// The client is done.
+    /// Ends the client's session.
     Unregister { client: String },
-    /// The value, as of some instant between this question and its answer.
+    /// A linearizable read.
     Read { key: String },
-    /// `"write":"v"`, `"cas":{"from":"v","to":"w"}`, `"add":1` or `"append":"v"`, once a number.
+    /// `"write":"v"`, `"cas":{"from":"v","to":"w"}`, `"add":1` or `"append":"v"`, executed once per
+    /// sequence number.
     Update {
         key: String,
         #[serde(flatten)]
         op: Op,
         client: String,
-        /// What `register` answered. Without it, number 1 registers the client.
+        /// The value returned by `register`. If omitted, request 1 creates an implicit session.
         #[serde(default)]
         incarnation: u64,
         seq: u64,
-        /// The lowest number that the client has no answer to.
+        /// The client's lowest sequence number without a response.
         #[serde(default)]
         ack: u64,
     },
-    /// How far this node, of all, is. Takes it as long as a snapshot.
+    /// Reports this node's progress. This is as expensive as taking a snapshot.
     Status,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "answer", rename_all = "snake_case")]
 pub enum Answer {
-    /// The session is this client's.
+    /// The session has started.
     Registered { incarnation: u64 },
-    /// Executed once, now or when it was first asked.
+    /// The request was executed once, now or at an earlier attempt.
     Done { value: Option<String> },
-    /// Executed once, and this is what came of it: 20, there is no such key; 22, it has another value,
-    /// or none that can be added to.
+    /// The request was executed once and failed. The code is 20 if the key does not exist, and 22
+    /// if its value does not match or cannot be added to.
     Failed { code: i32 },
-    /// Nothing happened. Ask that node, if one is named.
+    /// The request had no effect. Retry at `leader`, if it is known.
     NotLeader { leader: Option<u64> },
-    /// It may have happened, or may yet. Ask again under the same number, here or elsewhere.
+    /// The outcome is unknown. Retry with the same sequence number at any node.
     Retry { why: String },
-    /// This question does nothing, however often it is asked. An earlier one under its number may have
-    /// done something: after `expired` and `fenced` nobody can tell any more.
+    /// This request was rejected, and retrying it has no effect. An earlier attempt may have been
+    /// executed, which can no longer be determined after `expired` or `fenced`.
     Refused { kind: Refusal, why: String },
-    /// How far this node is.
+    /// The node's progress.
     Status(Status),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Refusal {
-    /// The session has expired, or never was.
+    /// The session has expired or never existed.
     Expired,
-    /// The client has registered anew since.
+    /// The client has since registered a new session.
     Fenced,
-    /// The client has acknowledged this number's answer.
+    /// The client has already acknowledged this sequence number.
     SeqStale,
-    /// Too far above the lowest number that isn't acknowledged: the one refusal that ends by itself.
+    /// The sequence number is beyond the window. This is the only temporary rejection.
     WindowFull,
-    /// Another request had this number.
+    /// The sequence number was used for a different request.
     Conflict,
-    /// It was executed, with an answer too large to keep. Of a registration: a name or nonce is too long.
+    /// The request was executed but its response was too large to cache, or a registration's name
+    /// or nonce is too long.
     TooLarge,
-    /// The line can't be read, or says what can't be.
+    /// The line cannot be parsed or contains invalid values.
     Malformed,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// The last election that this node knows of, and who leads since.
+    /// The latest term known to this node. `leader` is the leader of that term.
     pub term: u64,
     pub leader: Option<u64>,
-    /// The last entry of its log, which may still be lost.
+    /// The index of the last entry in the log, which may be uncommitted.
     pub logged: u64,
-    /// The last entry that was applied.
+    /// The index of the last applied entry.
     pub applied: u64,
-    /// A hash of values and sessions: equal on all nodes that applied as many.
+    /// A hash of the values and sessions, which is equal on all nodes at the same `applied`.
     pub state: String,
-    /// Snapshots that came from a leader, since this process began.
+    /// Number of snapshots installed from a leader since this process started.
     pub installed: u64,
 }

@@ -1,8 +1,7 @@
-//! The port: peers' frames go to the driver, clients' lines are answered.
+//! The listener, which forwards frames from peers to the driver and serves client requests.
 //!
-//! Each connection has a thread of its own, which blocks. Updates enter through
-//! [`onceflight::session::Node`]: one that is a duplicate is answered, or joins the other, without
-//! going through the log.
+//! Each connection has its own blocking thread. Updates go through [`onceflight::session::Node`],
+//! so a duplicate is replayed or joins the original without being logged.
 
 use std::error::Error;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -20,20 +19,20 @@ use super::kv::{Command, Reply, Update, status};
 use super::net::{HELLO, read_frame};
 use super::protocol::{Answer, Ask, Refusal, parse};
 
-/// A longer line ends its connection.
+/// Maximum length of a request line. A longer one closes the connection.
 const MAX_LINE: u64 = 1 << 20;
 
-/// What the connections share.
+/// The state shared by all connections.
 #[derive(Clone)]
 pub struct Server {
     pub inputs: Sender<Input>,
     pub sessions: Arc<Node>,
-    /// How long an answer may take. Then the client is told to ask again, and finds what became of it.
+    /// The request timeout, after which the client is told to retry to learn the outcome.
     pub patience: Duration,
 }
 
 impl Server {
-    /// For ever.
+    /// Accepts connections until the process exits.
     pub fn serve(&self, listener: &TcpListener) {
         loop {
             match listener.accept() {
@@ -41,7 +40,7 @@ impl Server {
                     let server = self.clone();
                     thread::spawn(move || server.connection(stream));
                 }
-                // Out of file descriptors, say: let some end.
+                // Probably out of file descriptors, so wait for some connections to close.
                 Err(error) => {
                     eprintln!("accept: {error}");
                     thread::sleep(Duration::from_millis(100));
@@ -60,7 +59,7 @@ impl Server {
             }
         });
         match done {
-            // That one breaks off is no news; that somebody talks nonsense is.
+            // Disconnects are routine, so log only protocol violations.
             Err(error) if error.kind() == io::ErrorKind::InvalidData => eprintln!("{error}"),
             _ => {}
         }
@@ -70,10 +69,10 @@ impl Server {
         let mut hello = HELLO;
         input.read_exact(&mut hello)?;
         if hello != HELLO {
-            return Err(nonsense("neither a node nor a client"));
+            return Err(invalid_data("neither a node nor a client"));
         }
         loop {
-            let packet = postcard::from_bytes(&read_frame(&mut input)?).map_err(nonsense)?;
+            let packet = postcard::from_bytes(&read_frame(&mut input)?).map_err(invalid_data)?;
             let _ = self.inputs.send(Input::Packet(packet));
         }
     }
@@ -86,7 +85,7 @@ impl Server {
                 return Ok(());
             }
             if line.len() as u64 == MAX_LINE && !line.ends_with('\n') {
-                return Err(nonsense("too long a line"));
+                return Err(invalid_data("the request line is too long"));
             }
             let answer = match parse(&line) {
                 Ok(ask) => self.answer(ask),
@@ -122,18 +121,18 @@ impl Server {
                 Ok(Fate::Applied(Ok(Reply::Value(value)))) => return Answer::Done { value },
                 Ok(Fate::Applied(Ok(_))) => return Answer::Done { value: None },
                 Ok(Fate::Applied(Err(error))) => return error.into(),
-                Ok(Fate::Lost) => return Answer::Retry { why: "this node leads no more".into() },
-                Err(_) => return Answer::Retry { why: "it takes long".into() },
+                Ok(Fate::Lost) => return Answer::Retry { why: "this node lost leadership".into() },
+                Err(_) => return Answer::Retry { why: "the request timed out".into() },
             }
         }
     }
 
-    /// The one way in for an update: executed before, in flight, or neither.
+    /// Replays an update, joins it if it is in flight, or proposes it.
     fn update(&self, update: &Update) -> Answer {
         let propose = || self.accepted(Command::Update(update.clone()));
         self.sessions
             .submit(&update.request(), self.patience, propose)
-            .map_or_else(|it| it, |it| told(&it))
+            .map_or_else(|it| it, |it| to_answer(&it))
     }
 
     fn register(&self, client: &str, nonce: &str) -> Answer {
@@ -144,7 +143,8 @@ impl Server {
             .map_or_else(|it| it, |incarnation| Answer::Registered { incarnation })
     }
 
-    /// Whether it is in the log, or may be: then the thread that applies the log tells the rest.
+    /// Proposes a command. Returns `Ok` if it may be in the log, in which case the thread that
+    /// applies the log delivers the result.
     fn accepted(&self, command: Command) -> Result<(), Answer> {
         match self.propose(command).recv() {
             Ok(Fate::NotLeader(leader)) => Err(Answer::NotLeader { leader }),
@@ -159,7 +159,7 @@ impl Server {
     }
 }
 
-fn told(response: &Response) -> Answer {
+fn to_answer(response: &Response) -> Answer {
     match response.status() {
         status::OK => {
             let value = String::from_utf8_lossy(response.data()).into_owned();
@@ -186,6 +186,6 @@ impl From<onceflight::Error> for Answer {
     }
 }
 
-fn nonsense(error: impl Into<Box<dyn Error + Send + Sync>>) -> io::Error {
+fn invalid_data(error: impl Into<Box<dyn Error + Send + Sync>>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }

@@ -1,11 +1,7 @@
-//! The Rust examples that no other tests use.
+//! Tests of the Rust examples that other test suites do not cover.
 //!
-//! | part | what it runs |
-//! |-|-|
-//! | `cluster/` | the replicas of `replicated_kv`, in a simulation |
-//! | `nodes/` | the same as processes on sockets |
-//! | `maelstrom/` | the Maelstrom nodes |
-//! | this file | the examples that check their own results |
+//! `cluster` simulates the replicas of `replicated_kv`, and `nodes` runs them as processes. This
+//! file runs the examples that check their own results.
 
 mod cluster;
 #[path = "../support/example.rs"]
@@ -18,7 +14,7 @@ mod random;
 
 use std::process::Command;
 
-/// Runs an example to its end, and returns what it has printed.
+/// Runs an example to completion and returns its stdout.
 fn output_of(name: &str) -> String {
     let output = Command::new(example::build(name)).output().expect("the example runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -26,12 +22,12 @@ fn output_of(name: &str) -> String {
 }
 
 #[test]
-fn the_service_asks_its_database_once() {
+fn tokio_service_queries_database_once() {
     assert_eq!(output_of("tokio_service"), "8 clients, 1 query\n");
 }
 
 #[cfg(feature = "rayon")]
 #[test]
-fn the_renderer_makes_each_texture_once() {
+fn renderer_generates_each_texture_once() {
     assert!(output_of("renderer").ends_with(" textures\n"));
 }

@@ -1,80 +1,80 @@
-//! Sessions done wrong, each in one of the ways in which they are done wrong. The simulation must
-//! notice, or it would not notice in the real table either.
+//! Deliberately faulty session tables, each with a common mistake. The simulation must detect all
+//! of them, or it could not detect such bugs in the real table.
 
 use super::kv::Sessions;
 use super::plan::Plan;
-use super::watch::{Clock, Table, sessions};
+use super::replica_checker::{Clock, Table, sessions};
 use super::world::{Violation, run};
 use onceflight::session::{Applied, Node, SessionRequest};
 use onceflight::{Error, ErrorKind, Response};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Seeds within which a control must be caught.
+/// Number of seeds within which each fault must be detected.
 const SEEDS: u64 = 20;
 
-/// The first violation that the seeds bring.
-fn caught(way: Way) -> Violation {
-    let sessions = move |plan: &Plan, clock: &Clock| Broken::new(way, plan, clock);
+/// Returns the first violation that any seed produces.
+fn first_violation(fault: Fault) -> Violation {
+    let sessions = move |plan: &Plan, clock: &Clock| FaultyTable::new(fault, plan, clock);
     let mut runs = (1..=SEEDS).map(|seed| run(seed, sessions).1);
     runs.find_map(Result::err).expect("a violation")
 }
 
 #[test]
-fn without_a_table_what_is_retried_happens_twice() {
-    let caught = caught(Way::NoTable);
-    assert!(matches!(caught, Violation::NotLinearizable(_)), "{caught:?}");
+fn missing_table_is_detected() {
+    let violation = first_violation(Fault::NoTable);
+    assert!(matches!(violation, Violation::NotLinearizable(_)), "{violation:?}");
 }
 
 #[test]
-fn a_table_outside_the_snapshot_makes_replicas_diverge() {
-    let caught = caught(Way::NotInSnapshot);
-    assert!(matches!(caught, Violation::Diverged(_)), "{caught:?}");
+fn table_outside_snapshot_is_detected() {
+    let violation = first_violation(Fault::NotInSnapshot);
+    assert!(matches!(violation, Violation::Diverged(_)), "{violation:?}");
 }
 
 #[test]
-fn each_nodes_own_clock_makes_replicas_diverge() {
-    let caught = caught(Way::OwnClock);
-    assert!(matches!(caught, Violation::Diverged(_)), "{caught:?}");
+fn local_clock_is_detected() {
+    let violation = first_violation(Fault::OwnClock);
+    assert!(matches!(violation, Violation::Diverged(_)), "{violation:?}");
 }
 
 #[test]
-fn an_older_request_is_not_answered_with_the_latest_reply() {
-    let caught = caught(Way::LatestReply);
-    assert!(matches!(caught, Violation::NotLinearizable(_)), "{caught:?}");
+fn replaying_latest_reply_is_detected() {
+    let violation = first_violation(Fault::LatestReply);
+    assert!(matches!(violation, Violation::NotLinearizable(_)), "{violation:?}");
 }
 
 #[derive(Clone, Copy)]
-enum Way {
-    /// Everything that is logged is executed.
+enum Fault {
+    /// Every logged request is executed.
     NoTable,
-    /// A snapshot holds the values alone.
+    /// Snapshots omit the sessions.
     NotInSnapshot,
-    /// Sessions expire by the clock of the node that applies.
+    /// Sessions expire by each node's local clock.
     OwnClock,
-    /// Only the last reply is kept, and any request that isn't newer gets it.
+    /// Only the latest reply is cached, and every older request gets it.
     LatestReply,
 }
 
-struct Broken {
-    way: Way,
+struct FaultyTable {
+    fault: Fault,
     table: Arc<Node>,
-    /// What the table was before the first command.
+    /// The snapshot of the empty table.
     fresh: Vec<u8>,
-    /// By client: incarnation, sequence number, status and data.
+    /// The latest incarnation, sequence number, status and data of each client.
     latest: BTreeMap<Vec<u8>, (u64, u64, i32, Vec<u8>)>,
     clock: Clock,
 }
 
-impl Broken {
-    fn new(way: Way, plan: &Plan, clock: &Clock) -> Self {
+impl FaultyTable {
+    fn new(fault: Fault, plan: &Plan, clock: &Clock) -> Self {
         let table = sessions(plan);
         let fresh = table.save();
-        Self { way, table, fresh, latest: BTreeMap::new(), clock: Clock::clone(clock) }
+        Self { fault, table, fresh, latest: BTreeMap::new(), clock: Clock::clone(clock) }
     }
 
     fn time(&self, now_ms: u64) -> u64 {
-        if matches!(self.way, Way::OwnClock) { self.clock.get() } else { now_ms }
+        if matches!(self.fault, Fault::OwnClock) { self.clock.get() } else { now_ms }
     }
 
     fn latest_or(
@@ -94,21 +94,21 @@ impl Broken {
     }
 }
 
-impl Sessions for Broken {
+impl Sessions for FaultyTable {
     fn apply(
         &mut self,
         request: &SessionRequest<'_>,
         now_ms: u64,
         execute: impl FnOnce() -> (i32, Vec<u8>),
     ) -> Result<Applied, Error> {
-        match self.way {
-            Way::NoTable => {
+        match self.fault {
+            Fault::NoTable => {
                 let (status, data) = execute();
                 Ok(Applied { response: Response::new(status, &data), replayed: false })
             }
-            Way::LatestReply => Ok(self.latest_or(request, execute)),
-            Way::NotInSnapshot => Sessions::apply(&mut self.table, request, now_ms, execute),
-            Way::OwnClock => {
+            Fault::LatestReply => Ok(self.latest_or(request, execute)),
+            Fault::NotInSnapshot => Sessions::apply(&mut self.table, request, now_ms, execute),
+            Fault::OwnClock => {
                 let now_ms = self.time(now_ms);
                 Sessions::apply(&mut self.table, request, now_ms, execute)
             }
@@ -135,8 +135,8 @@ impl Sessions for Broken {
     }
 
     fn save(&self) -> Vec<u8> {
-        let table = match self.way {
-            Way::NotInSnapshot => self.fresh.clone(),
+        let table = match self.fault {
+            Fault::NotInSnapshot => self.fresh.clone(),
             _ => self.table.save(),
         };
         postcard::to_allocvec(&(table, &self.latest)).expect("memory to write into")
@@ -150,5 +150,5 @@ impl Sessions for Broken {
     }
 }
 
-/// They know nothing without the log.
-impl Table for Broken {}
+/// Faulty tables never respond without the log.
+impl Table for FaultyTable {}

@@ -1,71 +1,71 @@
-//! What clients asked and heard, and whether a store that never fails could have said it.
+//! The history of client calls, and its linearizability check against a key-value model.
 
 use super::kv::{Op, status};
-use super::linear::{Call, Model, linearizable};
+use super::linearizability::{Call, Model, linearizable};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A call on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Asked {
+pub enum Operation {
     Read,
     Update(Op),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum Observed {
     Value(Option<String>),
-    /// Status and data.
+    /// The status and data of the response.
     Updated(i32, String),
 }
 
-/// What each item of a list ends with.
+/// The terminator of each list item.
 pub const LIST_END: char = ';';
 
-/// Calls in the order in which they began, each with its key. A call's number is its place.
+/// The calls in the order in which they began, with their keys. A call's ID is its index.
 #[derive(Default)]
 pub struct History {
-    calls: Vec<(String, Call<Asked, Heard>)>,
+    calls: Vec<(String, Call<Operation, Observed>)>,
     now: u64,
 }
 
 impl History {
-    pub fn begin(&mut self, key: &str, op: Asked) -> usize {
+    pub fn begin(&mut self, key: &str, op: Operation) -> usize {
         let begun = self.tick();
         self.calls.push((key.to_owned(), Call { op, begun, answered: None }));
         self.calls.len() - 1
     }
 
-    pub fn answer(&mut self, call: usize, heard: Heard) {
+    pub fn answer(&mut self, call: usize, observed: Observed) {
         let now = self.tick();
-        self.calls[call].1.answered = Some((now, heard));
+        self.calls[call].1.answered = Some((now, observed));
     }
 
     pub fn len(&self) -> usize {
         self.calls.len()
     }
 
-    /// How many calls nobody has answered.
-    pub fn silent(&self) -> u64 {
+    /// Returns the number of calls without a response.
+    pub fn pending(&self) -> u64 {
         self.calls.iter().filter(|(_, call)| call.answered.is_none()).count() as u64
     }
 
-    /// How many calls there are on a key.
+    /// Returns the number of calls on `key`.
     pub fn calls_on(&self, key: &str) -> usize {
         self.calls.iter().filter(|(name, _)| name == key).count()
     }
 
-    /// The keys are independent of each other, so each is looked at alone.
+    /// Checks linearizability. Keys are independent, so each is checked separately.
     ///
     /// # Errors
     ///
-    /// The calls on a key that no order explains.
+    /// The calls on a key that has no valid linearization.
     pub fn check(&self) -> Result<(), String> {
         let mut keys = BTreeMap::<&str, Vec<_>>::new();
         for (key, call) in &self.calls {
             keys.entry(key).or_default().push(call.clone());
         }
         for (key, mut calls) in keys {
-            make_alike(&mut calls);
+            merge_unobserved_values(&mut calls);
             if !linearizable::<Key>(&calls) {
                 let calls: Vec<_> = calls.iter().map(|call| format!("  {call:?}")).collect();
                 return Err(format!("{key}:\n{}", calls.join("\n")));
@@ -74,26 +74,27 @@ impl History {
         Ok(())
     }
 
-    /// No two events at the same time.
+    /// Returns a unique, increasing timestamp.
     fn tick(&mut self) -> u64 {
         self.now += 1;
         self.now
     }
 }
 
-/// A value that nobody saw might as well have been any other: then such writes are like each other.
-fn make_alike(calls: &mut [Call<Asked, Heard>]) {
+/// Replaces every value that no call observed with one placeholder. Such writes become
+/// interchangeable, which shrinks the search.
+fn merge_unobserved_values(calls: &mut [Call<Operation, Observed>]) {
     let mut seen = BTreeSet::new();
     for call in &*calls {
-        if let Asked::Update(Op::Cas { from, .. }) = &call.op {
+        if let Operation::Update(Op::Cas { from, .. }) = &call.op {
             seen.insert(from.clone());
         }
-        if let Some((_, Heard::Value(Some(value)))) = &call.answered {
+        if let Some((_, Observed::Value(Some(value)))) = &call.answered {
             seen.insert(value.clone());
         }
     }
     for call in calls {
-        if let Asked::Update(Op::Write(to) | Op::Cas { to, .. }) = &mut call.op
+        if let Operation::Update(Op::Write(to) | Op::Cas { to, .. }) = &mut call.op
             && !seen.contains(to)
         {
             "unseen".clone_into(to);
@@ -101,49 +102,49 @@ fn make_alike(calls: &mut [Call<Asked, Heard>]) {
     }
 }
 
-/// One key of a store, written down independently of the store under test.
+/// A model of one key, written independently of the store under test.
 struct Key;
 
 impl Model for Key {
     type State = Option<String>;
-    type Op = Asked;
-    type Answer = Heard;
+    type Op = Operation;
+    type Answer = Observed;
 
     fn step(
         state: &Option<String>,
-        asked: &Asked,
-        heard: Option<&Heard>,
+        operation: &Operation,
+        observed: Option<&Observed>,
     ) -> Option<Option<String>> {
-        let done = |data: String| Heard::Updated(status::OK, data);
-        let refused = |code| (state.clone(), Heard::Updated(code, String::new()));
-        let (after, answer) = match (asked, state) {
-            (Asked::Read, value) => (value.clone(), Heard::Value(value.clone())),
-            (Asked::Update(Op::Write(value)), _) => (Some(value.clone()), done(String::new())),
-            (Asked::Update(Op::Cas { .. }), None) => refused(status::NO_SUCH_KEY),
-            (Asked::Update(Op::Cas { from, to }), Some(old)) if from == old => {
+        let done = |data: String| Observed::Updated(status::OK, data);
+        let failed = |code| (state.clone(), Observed::Updated(code, String::new()));
+        let (after, answer) = match (operation, state) {
+            (Operation::Read, value) => (value.clone(), Observed::Value(value.clone())),
+            (Operation::Update(Op::Write(value)), _) => (Some(value.clone()), done(String::new())),
+            (Operation::Update(Op::Cas { .. }), None) => failed(status::NO_SUCH_KEY),
+            (Operation::Update(Op::Cas { from, to }), Some(old)) if from == old => {
                 (Some(to.clone()), done(String::new()))
             }
-            (Asked::Update(Op::Cas { .. }), _) => refused(status::PRECONDITION_FAILED),
-            (Asked::Update(Op::Add(by)), old) => {
+            (Operation::Update(Op::Cas { .. }), _) => failed(status::PRECONDITION_FAILED),
+            (Operation::Update(Op::Add(by)), old) => {
                 let old = old.as_deref().unwrap_or("0").parse::<i64>().expect("a counter's key");
                 let sum = (old + by).to_string();
                 (Some(sum.clone()), done(sum))
             }
-            (Asked::Update(Op::Append(more)), old) => {
+            (Operation::Update(Op::Append(more)), old) => {
                 let whole = old.clone().unwrap_or_default() + more;
                 (Some(whole.clone()), done(whole))
             }
         };
-        heard.is_none_or(|heard| *heard == answer).then_some(after)
+        observed.is_none_or(|observed| *observed == answer).then_some(after)
     }
 
-    /// Clients give each item of a list another text, and add another power of two each time to a
-    /// sum. So both only ever gain. Values of other keys look like neither.
-    fn leads_to(state: &Option<String>, heard: &Heard) -> bool {
-        let later = match heard {
-            Heard::Value(value) => value.as_deref(),
-            Heard::Updated(_, data) if data.is_empty() => return true,
-            Heard::Updated(_, data) => Some(data.as_str()),
+    /// Clients append a unique item to a list and add a unique power of two to a sum, so both only
+    /// grow. Other keys have values that look like neither.
+    fn leads_to(state: &Option<String>, observed: &Observed) -> bool {
+        let later = match observed {
+            Observed::Value(value) => value.as_deref(),
+            Observed::Updated(_, data) if data.is_empty() => return true,
+            Observed::Updated(_, data) => Some(data.as_str()),
         };
         let Some(now) = state.as_deref() else { return true };
         let Some(later) = later else { return false };

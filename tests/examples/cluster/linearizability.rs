@@ -1,46 +1,49 @@
-//! Is a history linearizable: could each call have happened at one instant between its begin and
-//! its answer?
+//! A linearizability checker: it tests whether each call could have taken effect at one instant
+//! between its invocation and its response.
 //!
-//! The search of Wing and Gong with Lowe's memory: whatever is called before the first answer that
-//! is still owed may come next; a set of calls that left the same state is not tried again. A call
-//! that nobody heard of again may have happened at any time after its begin, or never.
+//! This is the Wing and Gong search with Lowe's memoization. Any call invoked before the earliest
+//! outstanding response may come next, and a set of calls that produced the same state is not
+//! explored twice. A pending call, which never got a response, may have taken effect at any time
+//! after its invocation, or never.
 //!
-//! Each such call doubles what is to be tried. So it isn't tried where it changes nothing, nor before
-//! its like that began earlier. And a model may rule out states that no longer fit what is heard
-//! later: in a list that only grows, all that is there now must be seen by all later calls.
+//! Each pending call doubles the search space, so it is skipped if it would not change the state or
+//! if an identical earlier one has not been used. A model can also prune states that contradict
+//! later responses: for example, all later calls must see the current contents of an append-only
+//! list.
 
 use std::collections::HashSet;
 use std::hash::Hash;
 
-/// What a single copy without failures would do.
+/// A sequential specification.
 pub trait Model {
     type State: Clone + Default + Eq + Hash;
     type Op: PartialEq;
     type Answer;
 
-    /// The state after `op`, if it could have said `answer`. None as an answer: any.
+    /// Returns the state after `op`, or `None` if `op` could not have produced `answer`. An
+    /// `answer` of `None` matches any response.
     fn step(
         state: &Self::State,
         op: &Self::Op,
         answer: Option<&Self::Answer>,
     ) -> Option<Self::State>;
 
-    /// False: no call may say `answer` any more, whatever comes between.
+    /// Returns `false` if no sequence of calls can lead from the state to this response.
     fn leads_to(_state: &Self::State, _answer: &Self::Answer) -> bool {
         true
     }
 }
 
-/// One call. Times are of one clock, on which no two events have the same.
+/// One call. All timestamps come from one clock and are unique.
 #[derive(Clone, Debug)]
 pub struct Call<O, A> {
     pub op: O,
     pub begun: u64,
-    /// When, and what. None: not until the history's end.
+    /// The time and value of the response, or `None` if the call is still pending.
     pub answered: Option<(u64, A)>,
 }
 
-/// Whether one order of the calls explains all answers.
+/// Returns `true` if some order of the calls explains all responses.
 pub fn linearizable<M: Model>(calls: &[Call<M::Op, M::Answer>]) -> bool {
     let mut calls: Vec<_> = calls.iter().collect();
     calls.sort_unstable_by_key(|call| call.begun);
@@ -50,29 +53,29 @@ pub fn linearizable<M: Model>(calls: &[Call<M::Op, M::Answer>]) -> bool {
     let mut tried = HashSet::from([start.clone()]);
     let mut open = vec![start];
     while let Some((happened, state)) = open.pop() {
-        let ahead = || (0..calls.len()).filter(|&at| !happened.contains(at));
-        let deadline = ahead().map(|at| end(calls[at])).min().unwrap_or(u64::MAX);
+        let remaining = || (0..calls.len()).filter(|&at| !happened.contains(at));
+        let deadline = remaining().map(|at| end(calls[at])).min().unwrap_or(u64::MAX);
         if deadline == u64::MAX {
             return true;
         }
-        // Last in, first out: those whose answers are known are tried first, as they decide most.
-        let next = || ahead().take_while(|&at| calls[at].begun < deadline);
-        let is_silent = |at: &usize| calls[*at].answered.is_none();
-        let like_an_earlier = |at: usize| {
-            ahead()
+        // The stack is LIFO, so completed calls, which constrain the search most, are tried first.
+        let next = || remaining().take_while(|&at| calls[at].begun < deadline);
+        let is_pending = |at: &usize| calls[*at].answered.is_none();
+        let duplicates_earlier = |at: usize| {
+            remaining()
                 .take_while(|&it| it < at)
-                .any(|it| is_silent(&it) && calls[it].op == calls[at].op)
+                .any(|it| is_pending(&it) && calls[it].op == calls[at].op)
         };
-        let silent = next().filter(|&at| is_silent(&at) && !like_an_earlier(at));
-        let heard = next().filter(|at| !is_silent(at));
-        for at in silent.chain(heard) {
+        let pending = next().filter(|&at| is_pending(&at) && !duplicates_earlier(at));
+        let completed = next().filter(|at| !is_pending(at));
+        for at in pending.chain(completed) {
             let answer = calls[at].answered.as_ref().map(|(_, answer)| answer);
             let before = &state;
             let Some(state) = M::step(before, &calls[at].op, answer) else { continue };
-            if is_silent(&at) && state == *before {
+            if is_pending(&at) && state == *before {
                 continue;
             }
-            let mut later = ahead().filter(|&later| later != at);
+            let mut later = remaining().filter(|&later| later != at);
             let fits = |at: usize| {
                 calls[at].answered.as_ref().is_none_or(|(_, answer)| M::leads_to(&state, answer))
             };
@@ -87,7 +90,7 @@ pub fn linearizable<M: Model>(calls: &[Call<M::Op, M::Answer>]) -> bool {
     false
 }
 
-/// Which calls have happened.
+/// A bit set of the calls that have taken effect.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Set(Box<[u64]>);
 
@@ -110,7 +113,7 @@ impl Set {
 mod tests {
     use super::{Call, Model, linearizable};
 
-    /// Adds, and answers the sum.
+    /// A counter whose operation adds a number and returns the sum.
     struct Counter;
 
     impl Model for Counter {
@@ -129,30 +132,30 @@ mod tests {
     }
 
     #[test]
-    fn calls_that_overlap_may_come_in_any_order() {
+    fn overlapping_calls_can_be_reordered() {
         assert!(linearizable::<Counter>(&[add(1, 0, (10, 3)), add(2, 1, (9, 2))]));
     }
 
     #[test]
-    fn an_answered_call_comes_before_a_later_one() {
+    fn completed_call_precedes_later_call() {
         assert!(!linearizable::<Counter>(&[add(1, 0, (5, 3)), add(2, 6, (9, 2))]));
     }
 
     #[test]
-    fn an_effect_that_happened_twice_is_found() {
+    fn duplicate_effect_is_detected() {
         assert!(!linearizable::<Counter>(&[add(1, 0, (5, 1)), add(1, 6, (9, 3))]));
     }
 
     #[test]
-    fn a_silent_call_may_have_happened_late_or_never() {
-        let (silent, before) = (add(5, 0, None), add(1, 1, (2, 1)));
-        assert!(linearizable::<Counter>(&[silent.clone(), before.clone()]));
-        assert!(linearizable::<Counter>(&[silent.clone(), before.clone(), add(1, 3, (4, 7))]));
-        assert!(!linearizable::<Counter>(&[silent, before, add(1, 3, (4, 12))]));
+    fn pending_call_may_take_effect_late_or_never() {
+        let (pending, before) = (add(5, 0, None), add(1, 1, (2, 1)));
+        assert!(linearizable::<Counter>(&[pending.clone(), before.clone()]));
+        assert!(linearizable::<Counter>(&[pending.clone(), before.clone(), add(1, 3, (4, 7))]));
+        assert!(!linearizable::<Counter>(&[pending, before, add(1, 3, (4, 12))]));
     }
 
     #[test]
-    fn a_silent_call_happens_not_before_it_begins() {
+    fn pending_call_cannot_take_effect_before_invocation() {
         assert!(!linearizable::<Counter>(&[add(1, 0, (1, 6)), add(5, 2, None)]));
     }
 }

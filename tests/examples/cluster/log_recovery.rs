@@ -1,10 +1,10 @@
-//! What a log recovers after a crash, and what it refuses.
+//! Crash recovery and corruption detection in the Raft log.
 
 use super::disk::{Disk, FileDisk};
 use super::log::{Ballot, Entry, Log, Position, Recovered, Snapshot, Suffix, Write};
 use std::{env, fs, io, process};
 
-/// A file in memory: what a crash left is put there by hand.
+/// An in-memory file, which tests modify directly to simulate a crash.
 #[derive(Default)]
 struct Bytes(Vec<u8>);
 
@@ -28,7 +28,7 @@ fn open<D: Disk>(disk: D) -> io::Result<(Log<D, String>, Recovered<String>)> {
     Log::open(disk)
 }
 
-/// Entries after `prev`, written in a term.
+/// Returns a write of `commands` after `prev` in `term`.
 fn write(term: u64, prev: (u64, u64), commands: &[&str]) -> Write<String> {
     let command = |&command: &&str| Entry::Command { now_ms: 1, command: command.to_owned() };
     let prev = Position { term: prev.0, index: prev.1 };
@@ -47,7 +47,7 @@ fn commands(found: &Recovered<String>) -> Vec<&str> {
 }
 
 #[test]
-fn what_was_written_is_there() {
+fn written_entries_are_recovered() {
     let mut bytes = Bytes::default();
     let (mut log, found) = open(&mut bytes).unwrap();
     assert_eq!((found.ballot, found.entries), (Ballot::default(), Vec::new()));
@@ -61,7 +61,7 @@ fn what_was_written_is_there() {
 }
 
 #[test]
-fn a_snapshot_begins_the_log_anew() {
+fn compaction_restarts_log_at_snapshot() {
     let mut bytes = Bytes::default();
     let (mut log, _) = open(&mut bytes).unwrap();
     log.append(&write(1, (0, 0), &["a", "b", "c"])).unwrap();
@@ -74,7 +74,7 @@ fn a_snapshot_begins_the_log_anew() {
 }
 
 #[test]
-fn a_torn_tail_is_cut_off_wherever_it_tore() {
+fn torn_tail_is_truncated_at_any_offset() {
     let mut bytes = Bytes::default();
     let (mut log, _) = open(&mut bytes).unwrap();
     log.append(&write(1, (0, 0), &["kept"])).unwrap();
@@ -92,7 +92,7 @@ fn a_torn_tail_is_cut_off_wherever_it_tore() {
             let torn = bytes.0.len() - kept;
             let (mut log, found) = open(&mut bytes).unwrap();
             assert_eq!((commands(&found), found.torn), (vec!["kept"], torn), "at {left}");
-            // And what comes next is not lost behind it.
+            // Records appended after the truncation must be recovered too.
             log.append(&write(1, (1, 1), &["next"])).unwrap();
             assert_eq!(commands(&open(&mut bytes).unwrap().1), ["kept", "next"]);
         }
@@ -100,7 +100,7 @@ fn a_torn_tail_is_cut_off_wherever_it_tore() {
 }
 
 #[test]
-fn damage_before_a_whole_record_is_refused() {
+fn corruption_before_intact_record_is_rejected() {
     let mut bytes = Bytes::default();
     let (mut log, _) = open(&mut bytes).unwrap();
     log.append(&write(1, (0, 0), &["a"])).unwrap();
@@ -117,7 +117,7 @@ fn damage_before_a_whole_record_is_refused() {
 }
 
 #[test]
-fn a_gap_is_refused() {
+fn gap_is_rejected() {
     let mut bytes = Bytes::default();
     let (mut log, _) = open(&mut bytes).unwrap();
     log.append(&write(1, (1, 3), &["d"])).unwrap();
@@ -126,7 +126,7 @@ fn a_gap_is_refused() {
 }
 
 #[test]
-fn a_file_keeps_what_was_added_and_replaced() {
+fn file_disk_persists_appends_and_replacements() {
     let directory = env::temp_dir().join(format!("onceflight-log-{}", process::id()));
     let mut disk = FileDisk::open(&directory).unwrap();
     assert_eq!(disk.read().unwrap(), b"");

@@ -1,35 +1,25 @@
-//! A Raft cluster that carries the session table in its replicated state, simulated: the nodes of
-//! `examples/replicated_kv` in virtual time, without sockets, threads and files.
+//! A deterministic simulation of the Raft cluster in `examples/replicated_kv`, in virtual time and
+//! without sockets, threads or files. `world` runs the event loop.
 //!
-//! | file | its one idea |
-//! |-|-|
-//! | `world` | nodes, network, clients, and what goes wrong with them, in one queue of events |
-//! | `plan` | what a seed decides beforehand: how many, how large, how bad the weather |
-//! | `client` | a client that keeps the rules, retries anywhere, and dies and comes back |
-//! | `platter` | a disk that outlives its node, and tears what was being written |
-//! | `watch` | all replicas say the same, and are the same, byte by byte |
-//! | `history`, `linear` | one order of all calls explains all answers |
-//! | `controls` | tables done wrong, which must be caught |
-//! | `logs` | what the log recovers, and what it refuses |
+//! It checks that all replicas have identical states and results, and that the clients' history is
+//! linearizable.
 //!
-//! | variable | says | |
-//! |-|-|-|
-//! | `ONCEFLIGHT_SEEDS` | how many runs | 50 |
-//! | `ONCEFLIGHT_SEED` | the first one's seed; each next one's is 1 more | 1 |
+//! `ONCEFLIGHT_SEEDS` sets the number of runs (50), and `ONCEFLIGHT_SEED` the first of their
+//! consecutive seeds (1).
 //!
-//! A failure says how to run its seed again.
+//! A failure prints the command to reproduce it.
 
 mod client;
-mod controls;
 #[path = "../../../examples/replicated_kv/disk.rs"]
 mod disk;
+mod faulty_tables;
 pub mod history;
 #[path = "../../../examples/replicated_kv/kv.rs"]
 mod kv;
-mod linear;
+mod linearizability;
 #[path = "../../../examples/replicated_kv/log.rs"]
 mod log;
-mod logs;
+mod log_recovery;
 #[path = "../../../examples/replicated_kv/node.rs"]
 #[allow(dead_code, reason = "shared with the processes")]
 mod node;
@@ -38,18 +28,18 @@ pub mod op;
 #[path = "../../../examples/replicated_kv/packet.rs"]
 mod packet;
 mod plan;
-mod platter;
-mod watch;
+mod replica_checker;
+mod sim_disk;
 mod world;
 
 use world::Counts;
 
-/// What must have happened in as many runs, or they prove little.
+/// With at least this many runs, every event in `EVENTS` must occur, or the test proves little.
 const ENOUGH_SEEDS: u64 = 50;
 const EVENTS: [&str; 20] = [
-    "answered alike again",
+    "identical replays",
     "answered without the log",
-    "clients reborn",
+    "clients restarted",
     "clocks set",
     "crashes",
     "deafened",
@@ -59,7 +49,7 @@ const EVENTS: [&str; 20] = [
     "leaders deposed",
     "messages doubled",
     "messages lost",
-    "parted",
+    "partitioned",
     "registrations logged again",
     "requests logged again",
     "snapshots installed",
@@ -74,12 +64,12 @@ fn histories_are_linearizable_and_replicas_equal() {
     let (first, runs) = (number("ONCEFLIGHT_SEED", 1), number("ONCEFLIGHT_SEEDS", ENOUGH_SEEDS));
     let mut all = Counts::default();
     for seed in first..first + runs {
-        let told = Told(seed);
+        let reporter = SeedReporter(seed);
         let (counts, end) = run(seed);
         if let Err(violation) = end {
             panic!("{violation}\n{counts:?}");
         }
-        drop(told);
+        drop(reporter);
         all.add(&counts);
     }
     println!("{all:#?}");
@@ -90,18 +80,18 @@ fn histories_are_linearizable_and_replicas_equal() {
 }
 
 #[test]
-fn a_seed_gives_the_same_run_again() {
+fn same_seed_gives_same_run() {
     assert_eq!(run(7), run(7));
 }
 
 fn run(seed: u64) -> (Counts, Result<(), world::Violation>) {
-    world::run(seed, |plan, _| watch::sessions(plan))
+    world::run(seed, |plan, _| replica_checker::sessions(plan))
 }
 
-/// Says which seed it was, however its run ends.
-struct Told(u64);
+/// Prints the seed if its run panics.
+struct SeedReporter(u64);
 
-impl Drop for Told {
+impl Drop for SeedReporter {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("again: ONCEFLIGHT_SEED={} ONCEFLIGHT_SEEDS=1", self.0);

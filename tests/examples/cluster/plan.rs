@@ -1,23 +1,23 @@
-//! What a seed decides before anything happens.
+//! The parameters of a run, derived from its seed.
 
 use crate::random::Random;
 
-/// One run's cluster, clients and weather.
+/// The cluster size, workload and network faults of one run.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub nodes: u64,
     pub clients: usize,
-    /// Calls a client.
+    /// Number of calls per client.
     pub calls: u32,
     pub window: u32,
     pub max_sessions: u32,
     pub session_timeout_ms: u64,
-    /// Entries between two snapshots.
+    /// Number of entries between snapshots.
     pub compact_after: u64,
-    /// Of a hundred messages.
+    /// Percentage of messages that are lost. `doubled` and `late` are percentages too.
     pub lost: u64,
     pub doubled: u64,
-    /// Late by so much that others overtake them.
+    /// Messages delayed long enough to be reordered.
     pub late: u64,
 }
 
@@ -29,7 +29,7 @@ impl Plan {
             clients: usize::try_from(clients).expect("a few"),
             calls: 30,
             window: [1, 2, 4, 8][random.index(4)],
-            // One too few now and then, so that sessions are pushed out.
+            // Occasionally allow one session too few, to force evictions.
             max_sessions: u32::try_from(clients).expect("a few") - u32::from(random.one_in(8)),
             session_timeout_ms: [1_500, 4_000, 20_000][random.index(3)],
             compact_after: [5, 20, 60][random.index(3)],

@@ -1,5 +1,5 @@
-//! A state machine under watch: all replicas must say the same to the same command, and be the same
-//! after as many of them.
+//! A wrapper around the state machine that checks that all replicas return the same result for each
+//! command and have the same state after it.
 
 use super::kv::{Command, Reply, Sessions, Store, Update};
 use super::node::Machine;
@@ -12,24 +12,24 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A node's own clock, in milliseconds.
+/// A node's local clock, in milliseconds.
 pub type Clock = Rc<Cell<u64>>;
 
-/// The sessions under test: the real ones, or a control.
+/// The sessions under test: the real table or a faulty one.
 pub trait Table: Sessions {
-    /// What this node knows for certain about a request without asking the log.
+    /// Returns the request's result if this node can determine it without the log.
     fn peek(&self, _update: &Update) -> Option<Result<Response, Error>> {
         None
     }
 }
 
-/// As all replicas of a run must have them.
+/// Creates a session table with the limits that all replicas of the run share.
 pub fn sessions(plan: &Plan) -> Arc<Node> {
     let table = SessionTable::builder()
         .window(plan.window)
         .max_sessions(plan.max_sessions)
         .timeout_ms(plan.session_timeout_ms);
-    Arc::new(Node::new(table.build().expect("limits that can be")))
+    Arc::new(Node::new(table.build().expect("valid limits")))
 }
 
 impl Table for Arc<Node> {
@@ -37,12 +37,12 @@ impl Table for Arc<Node> {
         let not_proposed = || Err(None);
         match self.submit(&update.request(), Duration::ZERO, not_proposed) {
             Ok(known) => Some(Ok(known)),
-            Err(refused) => refused.map(Err),
+            Err(error) => error.map(Err),
         }
     }
 }
 
-/// What all replicas have said and been so far, by the number of commands applied.
+/// The results and states seen so far on any replica, by number of applied commands.
 #[derive(Default)]
 pub struct Ledger {
     replies: Vec<String>,
@@ -50,11 +50,11 @@ pub struct Ledger {
     /// The first difference between two replicas.
     pub difference: Option<String>,
     pub executed: u64,
-    /// Requests that were in the log once more, and answered from the table.
+    /// Number of duplicate requests in the log that were replayed.
     pub logged_again: u64,
-    /// Clients by name: the last one's nonce and incarnation.
+    /// The latest nonce and incarnation of each client.
     registered: BTreeMap<String, (String, u64)>,
-    /// Registrations that were in the log once more, and found their session.
+    /// Number of duplicate registrations in the log that found their session.
     pub registered_again: u64,
     pub expired: u64,
     pub fenced: u64,
@@ -62,21 +62,21 @@ pub struct Ledger {
     pub window_full: u64,
 }
 
-/// States are compared after each as many commands, and at the end.
-const EVERY: u64 = 16;
+/// States are compared at this interval of commands, and at the end.
+const COMPARE_INTERVAL: u64 = 16;
 
 impl Ledger {
-    fn said(&mut self, count: u64, command: &Command, reply: &Result<Reply, Error>) {
-        let said = format!("{command:?} → {reply:?}");
+    fn check_reply(&mut self, count: u64, command: &Command, reply: &Result<Reply, Error>) {
+        let entry = format!("{command:?} → {reply:?}");
         let at = usize::try_from(count - 1).expect("few commands");
         if let Some(before) = self.replies.get(at) {
-            if *before != said {
-                self.differs(format!("command {count}:\n  {before}\n  {said}"));
+            if *before != entry {
+                self.differs(format!("command {count}:\n  {before}\n  {entry}"));
             }
             return;
         }
         assert_eq!(self.replies.len(), at, "no replica skips a command that none has applied");
-        self.replies.push(said);
+        self.replies.push(entry);
         match reply {
             Ok(Reply::Updated(applied)) if applied.replayed => self.logged_again += 1,
             Ok(Reply::Updated(_)) => self.executed += 1,
@@ -87,7 +87,9 @@ impl Ledger {
                 ErrorKind::Fenced => self.fenced += 1,
                 ErrorKind::SeqStale => self.stale += 1,
                 ErrorKind::WindowFull => self.window_full += 1,
-                kind => self.differs(format!("no honest client is told {kind:?}: {command:?}")),
+                kind => {
+                    self.differs(format!("a correct client must not get {kind:?}: {command:?}"));
+                }
             },
         }
     }
@@ -101,22 +103,22 @@ impl Ledger {
         self.registered_again += u64::from(before == Some(now));
     }
 
-    fn is(&mut self, count: u64, state: &[u8]) {
+    fn check_state(&mut self, count: u64, state: &[u8]) {
         let before = self.states.entry(count).or_insert_with(|| state.to_vec());
         if *before != state {
             self.differs(format!("states after {count} commands"));
         }
     }
 
-    fn differs(&mut self, what: String) {
-        self.difference.get_or_insert(what);
+    fn differs(&mut self, description: String) {
+        self.difference.get_or_insert(description);
     }
 }
 
-/// A store whose deeds go into the ledger.
+/// A store that records its results and states in the ledger.
 pub struct Watched<T> {
     store: Store<T>,
-    /// How many commands it has applied, those in the snapshot it began from included.
+    /// Number of applied commands, including those in the snapshot that it started from.
     count: u64,
     ledger: Rc<RefCell<Ledger>>,
 }
@@ -130,10 +132,10 @@ impl<T: Table> Watched<T> {
         self.store.sessions().peek(update)
     }
 
-    /// Compares the state with that of others after as many commands.
+    /// Compares the state with that of other replicas after the same number of commands.
     pub fn compare(&self) {
         let state = self.store.save();
-        self.ledger.borrow_mut().is(self.count, &state);
+        self.ledger.borrow_mut().check_state(self.count, &state);
     }
 }
 
@@ -144,8 +146,8 @@ impl<T: Table> Machine for Watched<T> {
     fn apply(&mut self, now_ms: u64, command: &Command) -> Self::Reply {
         let reply = self.store.apply(now_ms, command);
         self.count += 1;
-        self.ledger.borrow_mut().said(self.count, command, &reply);
-        if self.count.is_multiple_of(EVERY) {
+        self.ledger.borrow_mut().check_reply(self.count, command, &reply);
+        if self.count.is_multiple_of(COMPARE_INTERVAL) {
             self.compare();
         }
         reply

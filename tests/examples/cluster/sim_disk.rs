@@ -1,4 +1,4 @@
-//! A disk in memory that outlives its node, and can tear what is being written as the node dies.
+//! An in-memory disk that survives a node's crash and can tear the write in progress.
 
 use super::disk::Disk;
 use crate::random::Random;
@@ -6,49 +6,49 @@ use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
 
-/// Clones are the same disk.
+/// Clones share the same contents.
 #[derive(Clone, Default)]
-pub struct Platter(Rc<RefCell<Surface>>);
+pub struct SimDisk(Rc<RefCell<DiskState>>);
 
 #[derive(Default)]
-struct Surface {
+struct DiskState {
     bytes: Vec<u8>,
-    /// The node dies in its next write, and these decide how.
-    dying: Option<Random>,
+    /// If set, the next write crashes the node, and this generator decides how it is torn.
+    pending_crash: Option<Random>,
     torn: u64,
 }
 
-impl Platter {
-    /// The node is to die in its next write.
-    pub fn die(&self, random: Random) {
-        self.0.borrow_mut().dying = Some(random);
+impl SimDisk {
+    /// Makes the next write crash the node.
+    pub fn crash_on_next_write(&self, random: Random) {
+        self.0.borrow_mut().pending_crash = Some(random);
     }
 
-    /// The node is gone, if not by a write then otherwise.
-    pub fn rest(&self) {
-        self.0.borrow_mut().dying = None;
+    /// Cancels a pending crash.
+    pub fn cancel_crash(&self) {
+        self.0.borrow_mut().pending_crash = None;
     }
 
-    /// How many writes were torn.
+    /// Returns the number of torn writes.
     pub fn torn(&self) -> u64 {
         self.0.borrow().torn
     }
 }
 
-impl Disk for Platter {
+impl Disk for SimDisk {
     fn read(&mut self) -> io::Result<Vec<u8>> {
         Ok(self.0.borrow().bytes.clone())
     }
 
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let mut surface = self.0.borrow_mut();
-        let Some(mut random) = surface.dying.take() else {
-            surface.bytes.extend(bytes);
+        let mut state = self.0.borrow_mut();
+        let Some(mut random) = state.pending_crash.take() else {
+            state.bytes.extend(bytes);
             return Ok(());
         };
         let mut left = bytes[..random.index(bytes.len() + 1)].to_vec();
         match random.within(0..3) {
-            // The file had grown already, and its last blocks weren't written.
+            // The file was extended, but its last blocks were not written.
             0 => left.resize(bytes.len(), 0),
             1 if !left.is_empty() => {
                 let at = random.index(left.len());
@@ -56,17 +56,17 @@ impl Disk for Platter {
             }
             _ => {}
         }
-        surface.torn += u64::from(!left.is_empty() && left != bytes);
-        surface.bytes.extend(left);
+        state.torn += u64::from(!left.is_empty() && left != bytes);
+        state.bytes.extend(left);
         Err(io::ErrorKind::Interrupted.into())
     }
 
     fn replace(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let mut surface = self.0.borrow_mut();
-        let dying = surface.dying.take();
-        let died = dying.map(|mut random| random.one_in(2));
+        let mut state = self.0.borrow_mut();
+        let pending_crash = state.pending_crash.take();
+        let died = pending_crash.map(|mut random| random.one_in(2));
         if died != Some(true) {
-            surface.bytes = bytes.to_vec();
+            state.bytes = bytes.to_vec();
         }
         died.map_or(Ok(()), |_| Err(io::ErrorKind::Interrupted.into()))
     }

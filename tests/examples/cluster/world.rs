@@ -1,5 +1,5 @@
-//! A cluster, its network and its clients in virtual time. One thread, one queue of events, and one
-//! source of random numbers: a seed gives the same run again, to the last byte.
+//! A cluster with its network and clients in virtual time. It uses one thread, one event queue and
+//! one random number generator, so a seed reproduces a run exactly.
 
 use super::client::{Answer, Client, Request, Tag};
 use super::history::History;
@@ -7,8 +7,8 @@ use super::kv::{Command, Reply};
 use super::node::{Options, Outcome, Output, Replica};
 use super::packet::{Body, Packet};
 use super::plan::Plan;
-use super::platter::Platter;
-use super::watch::{Clock, Ledger, Table, Watched};
+use super::replica_checker::{Clock, Ledger, Table, Watched};
+use super::sim_disk::SimDisk;
 use crate::random::Random;
 use onceflight::session::Applied;
 use std::cell::RefCell;
@@ -17,9 +17,9 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::rc::Rc;
 use std::{fmt, io};
 
-type Node<T> = Replica<Watched<T>, Platter>;
+type Node<T> = Replica<Watched<T>, SimDisk>;
 
-/// What had happened in a run, and how often.
+/// Counts of the events in a run.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Counts(pub BTreeMap<&'static str, u64>);
 
@@ -35,16 +35,16 @@ impl Counts {
     }
 }
 
-/// What must never be.
+/// A violated correctness property.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Violation {
     /// Two replicas differ.
     Diverged(String),
-    /// No single store could have said this.
+    /// The history is not linearizable.
     NotLinearizable(String),
-    /// A client was told what no client that keeps the rules may be told.
+    /// A client got a response that the protocol does not allow.
     Misled(String),
-    /// All faults were over, and yet the cluster didn't come to rest.
+    /// The cluster did not converge after the faults ended.
     Stuck,
 }
 
@@ -54,15 +54,15 @@ impl fmt::Display for Violation {
             Self::Diverged(what) => write!(f, "two replicas differ: {what}"),
             Self::NotLinearizable(what) => write!(f, "not linearizable: {what}"),
             Self::Misled(what) => write!(f, "a client was misled: {what}"),
-            Self::Stuck => f.write_str("no rest though all faults are over"),
+            Self::Stuck => f.write_str("no convergence after the faults ended"),
         }
     }
 }
 
-/// What the sessions of a node are that has none yet.
-type New<T> = dyn Fn(&Plan, &Clock) -> T;
+/// Creates the sessions of a starting node.
+type SessionsFactory<T> = dyn Fn(&Plan, &Clock) -> T;
 
-/// Runs a seed's cluster to its end.
+/// Runs the simulation for one seed.
 pub fn run<T: Table>(
     seed: u64,
     sessions: impl Fn(&Plan, &Clock) -> T + 'static,
@@ -75,42 +75,42 @@ pub fn run<T: Table>(
 }
 
 struct World<T: Table> {
-    sessions: Box<New<T>>,
+    sessions: Box<SessionsFactory<T>>,
     plan: Plan,
     random: Random,
     now: u64,
-    queue: BinaryHeap<Reverse<Due>>,
+    queue: BinaryHeap<Reverse<ScheduledEvent>>,
     scheduled: u64,
     hosts: BTreeMap<u64, Host<T>>,
     clients: Vec<Client>,
-    /// Who waits for which proposal. Tickets of nodes that died stay here: nobody will answer.
+    /// The call behind each proposal. Tickets of crashed nodes remain and never get a response.
     tickets: BTreeMap<u64, Tag>,
     next_ticket: u64,
     ledger: Rc<RefCell<Ledger>>,
     history: History,
     misled: Option<String>,
-    /// Nodes hear each other within one group.
+    /// The network partition: nodes communicate only within their group.
     groups: BTreeMap<u64, u8>,
-    /// A node that is heard and hears nothing.
+    /// A node that can send but not receive.
     deaf: Option<u64>,
-    calm: bool,
+    faults_ended: bool,
     counts: Counts,
 }
 
-/// A node's machine.
+/// The machine that a node runs on, which survives its crashes.
 struct Host<T: Table> {
     node: Option<Node<T>>,
-    disk: Platter,
+    disk: SimDisk,
     clock: Clock,
-    /// How far its clock is ahead of virtual time.
-    ahead: u64,
-    /// Timers that were set before this one are void.
+    /// The offset of the local clock from virtual time.
+    clock_offset: u64,
+    /// The ID of the current timer. Older timers are ignored.
     timer: u64,
 }
 
-struct Due {
+struct ScheduledEvent {
     at: u64,
-    /// Of those at one time, the first that was scheduled.
+    /// Breaks ties between simultaneous events in scheduling order.
     order: u64,
     event: Event,
 }
@@ -135,27 +135,27 @@ enum Event {
     Act {
         client: usize,
     },
-    /// Every leader has idle sessions expire.
+    /// Makes every leader propose `Expire`.
     Expire,
-    Trouble,
+    InjectFault,
     Restart {
         node: u64,
     },
 }
 
-/// Troubles end then.
-const CALM_AT_MS: u64 = 12_000;
-/// And some time later, at the latest, all must be well.
+/// No faults are injected after this time.
+const FAULTS_END_MS: u64 = 12_000;
+/// The cluster must have converged by this time.
 const STUCK_AT_MS: u64 = 60_000;
 const HEARTBEAT_MS: u64 = 60;
 
 impl<T: Table> World<T> {
-    fn new(plan: Plan, mut random: Random, sessions: Box<New<T>>) -> Self {
-        let host = |ahead| Host {
+    fn new(plan: Plan, mut random: Random, sessions: Box<SessionsFactory<T>>) -> Self {
+        let host = |clock_offset| Host {
             node: None,
-            disk: Platter::default(),
+            disk: SimDisk::default(),
             clock: Clock::default(),
-            ahead,
+            clock_offset,
             timer: 0,
         };
         let hosts = (1..=plan.nodes).map(|id| (id, host(random.within(0..2_000)))).collect();
@@ -176,7 +176,7 @@ impl<T: Table> World<T> {
             history: History::default(),
             misled: None,
             deaf: None,
-            calm: false,
+            faults_ended: false,
             counts: Counts::default(),
         };
         for node in 1..=world.plan.nodes {
@@ -185,7 +185,7 @@ impl<T: Table> World<T> {
         for client in 0..world.plan.clients {
             world.schedule(client as u64, Event::Act { client });
         }
-        world.schedule(1_000, Event::Trouble);
+        world.schedule(1_000, Event::InjectFault);
         world.schedule(500, Event::Expire);
         world
     }
@@ -193,11 +193,11 @@ impl<T: Table> World<T> {
     fn run(&mut self) -> Result<(), Violation> {
         while let Some(Reverse(due)) = self.queue.pop() {
             self.now = due.at;
-            self.happen(due.event);
+            self.handle(due.event);
             if let Some(difference) = self.ledger.borrow_mut().difference.take() {
                 return Err(Violation::Diverged(difference));
             }
-            if self.calm && self.is_at_rest() {
+            if self.faults_ended && self.has_converged() {
                 break;
             }
             if self.now > STUCK_AT_MS {
@@ -208,7 +208,7 @@ impl<T: Table> World<T> {
         self.misled.take().map_or(Ok(()), |what| Err(Violation::Misled(what)))
     }
 
-    fn happen(&mut self, event: Event) {
+    fn handle(&mut self, event: Event) {
         match event {
             Event::Packet { to, packet } => self.receive(to, packet),
             Event::Timer { node, timer } => {
@@ -216,18 +216,19 @@ impl<T: Table> World<T> {
                     self.drive(node, Node::timeout);
                 }
             }
-            Event::Request { to, request } => self.ask(to, request),
+            Event::Request { to, request } => self.deliver_request(to, request),
             Event::Answer { to, answer } => {
                 let Self { clients, now, plan, random, history, .. } = self;
-                let heard = clients[to.client].hear(*now, to, answer, random, plan, history);
-                if let Err(what) = heard {
+                let result =
+                    clients[to.client].on_response(*now, to, answer, random, plan, history);
+                if let Err(what) = result {
                     self.misled.get_or_insert(what);
                 }
             }
             Event::Act { client } => {
                 let Self { clients, now, plan, random, history, .. } = self;
                 for (to, request) in clients[client].act(*now, plan, random, history) {
-                    self.carry(|| Event::Request { to, request: request.clone() });
+                    self.transmit(|| Event::Request { to, request: request.clone() });
                 }
                 let pause = self.random.within(5..60);
                 self.schedule(pause, Event::Act { client });
@@ -238,8 +239,8 @@ impl<T: Table> World<T> {
                 }
                 self.schedule(500, Event::Expire);
             }
-            Event::Trouble if self.now < CALM_AT_MS => self.trouble(),
-            Event::Trouble => self.calm_down(),
+            Event::InjectFault if self.now < FAULTS_END_MS => self.inject_fault(),
+            Event::InjectFault => self.end_faults(),
             Event::Restart { node } => {
                 if self.hosts[&node].node.is_none() {
                     self.start(node);
@@ -261,8 +262,8 @@ impl<T: Table> World<T> {
         }
     }
 
-    /// A client's request arrives. Half of the time, the node looks into its own table first.
-    fn ask(&mut self, to: u64, request: Request) {
+    /// Delivers a client's request. Half of the time, the node checks its own table first.
+    fn deliver_request(&mut self, to: u64, request: Request) {
         let Some(node) = &self.hosts[&to].node else { return };
         if let Command::Update(update) = &request.command
             && self.random.one_in(2)
@@ -282,18 +283,18 @@ impl<T: Table> World<T> {
         if let Some(tag) = tag {
             self.tickets.insert(ticket, tag);
         }
-        let now = self.now + self.hosts[&node].ahead;
+        let now = self.now + self.hosts[&node].clock_offset;
         self.drive(node, |node| node.propose([(ticket, now, command)]));
     }
 
     fn answer(&mut self, to: Tag, answer: &Answer) {
-        self.carry(|| Event::Answer { to, answer: answer.clone() });
+        self.transmit(|| Event::Answer { to, answer: answer.clone() });
     }
 
-    /// Has a node do something, and does what it says. If its disk fails it, it is dead.
+    /// Runs `act` on a node and performs its outputs. A disk error crashes the node.
     fn drive(&mut self, id: u64, act: impl FnOnce(&mut Node<T>) -> io::Result<()>) {
         let host = self.hosts.get_mut(&id).expect("a node of the cluster");
-        host.clock.set(self.now + host.ahead);
+        host.clock.set(self.now + host.clock_offset);
         let Some(node) = &mut host.node else { return };
         if act(node).is_err() {
             return self.stop(id);
@@ -301,7 +302,7 @@ impl<T: Table> World<T> {
         for output in node.outputs() {
             match output {
                 Output::Send { to, packet } => {
-                    self.carry(|| Event::Packet { to, packet: packet.clone() });
+                    self.transmit(|| Event::Packet { to, packet: packet.clone() });
                 }
                 Output::Timer { leads } => self.set_timer(id, leads),
                 Output::Reply { ticket, outcome } => {
@@ -326,7 +327,7 @@ impl<T: Table> World<T> {
         self.schedule(after, Event::Timer { node: id, timer });
     }
 
-    /// Starts a node with what its disk remembers.
+    /// Starts a node from the contents of its disk.
     fn start(&mut self, id: u64) {
         let voters: Vec<_> = self.hosts.keys().copied().collect();
         let host = self.hosts.get_mut(&id).expect("a node of the cluster");
@@ -334,9 +335,9 @@ impl<T: Table> World<T> {
         let options = Options { compact_after: self.plan.compact_after };
         match Node::open(id, &voters, machine, host.disk.clone(), options) {
             Ok(node) => host.node = Some(node),
-            // It died again, as it cut off what was torn.
+            // The node crashed again while truncating a torn record.
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return self.stop(id),
-            Err(error) => panic!("what a crash leaves can be read: {error}"),
+            Err(error) => panic!("the log must be recoverable after a crash: {error}"),
         }
         self.drive(id, |_| Ok(()));
     }
@@ -345,49 +346,51 @@ impl<T: Table> World<T> {
         let host = self.hosts.get_mut(&id).expect("a node of the cluster");
         host.node = None;
         host.timer += 1;
-        host.disk.rest();
+        host.disk.cancel_crash();
         self.counts.note("crashes");
-        // Back before anybody has noticed, or not.
-        let most = if self.random.one_in(2) { 30 } else { 2_000 };
-        let after = self.random.within(1..most);
+        // Restart either before or after the other nodes notice.
+        let max = if self.random.one_in(2) { 30 } else { 2_000 };
+        let after = self.random.within(1..max);
         self.schedule(after, Event::Restart { node: id });
     }
 
-    fn trouble(&mut self) {
-        let anyone = 1 + self.random.within(0..self.plan.nodes);
+    fn inject_fault(&mut self) {
+        let random_node = 1 + self.random.within(0..self.plan.nodes);
         let leader =
             self.hosts.iter().find(|(_, host)| host.node.as_ref().is_some_and(Node::leads));
-        // Leaders are worth twice the trouble.
-        let whom = leader.map(|(&id, _)| id).filter(|_| self.random.one_in(2)).unwrap_or(anyone);
+        // Target the leader half of the time.
+        let target =
+            leader.map(|(&id, _)| id).filter(|_| self.random.one_in(2)).unwrap_or(random_node);
         match self.random.within(0..7) {
-            0 => self.stop(whom),
+            0 => self.stop(target),
             1 => {
                 let how = Random(self.random.next());
-                self.hosts[&whom].disk.die(how);
+                self.hosts[&target].disk.crash_on_next_write(how);
             }
             2 => {
-                self.groups.insert(whom, 1);
+                self.groups.insert(target, 1);
                 self.counts.note("isolated");
             }
             3 => {
                 for group in self.groups.values_mut() {
                     *group = u8::from(self.random.one_in(2));
                 }
-                self.counts.note("parted");
+                self.counts.note("partitioned");
             }
             4 => {
-                self.deaf = Some(whom);
+                self.deaf = Some(target);
                 self.counts.note("deafened");
             }
             5 => {
-                let ahead = self.random.within(0..3_000);
-                self.hosts.get_mut(&whom).expect("a node of the cluster").ahead = ahead;
+                let clock_offset = self.random.within(0..3_000);
+                self.hosts.get_mut(&target).expect("a node of the cluster").clock_offset =
+                    clock_offset;
                 self.counts.note("clocks set");
             }
             _ => self.heal(),
         }
         let pause = self.random.within(100..1_200);
-        self.schedule(pause, Event::Trouble);
+        self.schedule(pause, Event::InjectFault);
     }
 
     fn heal(&mut self) {
@@ -395,18 +398,18 @@ impl<T: Table> World<T> {
         self.deaf = None;
     }
 
-    fn calm_down(&mut self) {
-        self.calm = true;
+    fn end_faults(&mut self) {
+        self.faults_ended = true;
         self.heal();
-        self.hosts.values().for_each(|host| host.disk.rest());
+        self.hosts.values().for_each(|host| host.disk.cancel_crash());
         for node in 1..=self.plan.nodes {
             self.schedule(0, Event::Restart { node });
         }
     }
 
-    /// Whether all clients have what they wanted, and all nodes have applied as much. Then all
-    /// states are compared.
-    fn is_at_rest(&mut self) -> bool {
+    /// Returns `true` if all clients are done and all nodes have applied the same entries. In that
+    /// case it also compares their states.
+    fn has_converged(&mut self) -> bool {
         let mut applied = self.hosts.values().map(|host| host.node.as_ref().map(Node::applied));
         let first = applied.next().flatten();
         let equal = first.is_some() && applied.all(|applied| applied == first);
@@ -419,25 +422,29 @@ impl<T: Table> World<T> {
         true
     }
 
-    /// Delivers copies of a message after some time: mostly one, soon.
-    fn carry(&mut self, event: impl Fn() -> Event) {
+    /// Sends a message, which may be lost, duplicated or delayed.
+    fn transmit(&mut self, event: impl Fn() -> Event) {
         let Plan { lost, doubled, late, .. } = self.plan;
-        if !self.calm && self.random.percent(lost) {
+        if !self.faults_ended && self.random.percent(lost) {
             return self.counts.note("messages lost");
         }
-        if !self.calm && self.random.percent(doubled) {
+        if !self.faults_ended && self.random.percent(doubled) {
             self.counts.note("messages doubled");
             let after = self.random.within(1..2_000);
             self.schedule(after, event());
         }
-        let late = !self.calm && self.random.percent(late);
+        let late = !self.faults_ended && self.random.percent(late);
         let after = if late { self.random.within(20..1_000) } else { self.random.within(1..10) };
         self.schedule(after, event());
     }
 
     fn schedule(&mut self, after: u64, event: Event) {
         self.scheduled += 1;
-        self.queue.push(Reverse(Due { at: self.now + after, order: self.scheduled, event }));
+        self.queue.push(Reverse(ScheduledEvent {
+            at: self.now + after,
+            order: self.scheduled,
+            event,
+        }));
     }
 
     fn counts(&mut self) -> Counts {
@@ -448,7 +455,7 @@ impl<T: Table> World<T> {
         counts.0.extend([
             ("events", self.scheduled),
             ("calls", self.history.len() as u64),
-            ("calls without an answer", self.history.silent()),
+            ("calls without an answer", self.history.pending()),
             ("updates executed", ledger.executed),
             ("requests logged again", ledger.logged_again),
             ("registrations logged again", ledger.registered_again),
@@ -457,28 +464,28 @@ impl<T: Table> World<T> {
             ("stale", ledger.stale),
             ("window full", ledger.window_full),
             ("writes torn", torn),
-            ("clients reborn", of(|client| client.new_lives)),
-            ("answered alike again", of(|client| client.replayed_alike)),
+            ("clients restarted", of(|client| client.restarts)),
+            ("identical replays", of(|client| client.identical_replays)),
         ]);
         counts
     }
 }
 
-impl PartialEq for Due {
+impl PartialEq for ScheduledEvent {
     fn eq(&self, other: &Self) -> bool {
         self.order == other.order
     }
 }
 
-impl Eq for Due {}
+impl Eq for ScheduledEvent {}
 
-impl PartialOrd for Due {
+impl PartialOrd for ScheduledEvent {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Due {
+impl Ord for ScheduledEvent {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         (self.at, self.order).cmp(&(other.at, other.order))
     }

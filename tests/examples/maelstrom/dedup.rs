@@ -1,8 +1,8 @@
-//! `maelstrom_dedup`: identical requests in flight are done once.
+//! `maelstrom_dedup` executes identical concurrent requests once.
 //!
-//! Most tests play the service that it asks (`--service lin-kv`). The node reads its input in
-//! order, so a reply from the service that is written after some requests finds them all begun: who
-//! joined whom never depends on time.
+//! Most tests play the role of the service (`--service lin-kv`). The node reads its input in order,
+//! so all requests written before the service's reply have begun by then, and the tests do not
+//! depend on timing.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use super::process::{INIT, LIMIT, Node};
 use crate::example;
 
 #[test]
-fn init_is_answered_to_the_letter() {
+fn init_reply_is_exact() {
     let mut node = start(&[]);
     node.write(INIT);
     assert_eq!(
@@ -31,11 +31,11 @@ fn thousands_of_identical_requests_are_executed_once() {
     for client in 0..CLIENTS {
         node.request(&format!("c{client}"), 100 + client, json!({"type": "read", "key": "x"}));
     }
-    let asked = node.message();
-    assert_eq!(asked["dest"], "lin-kv");
-    assert_eq!(asked["body"]["type"], "read");
-    assert_eq!(asked["body"]["key"], "x");
-    serve(&mut node, &asked, json!({"type": "read_ok", "value": 7}));
+    let service_request = node.message();
+    assert_eq!(service_request["dest"], "lin-kv");
+    assert_eq!(service_request["body"]["type"], "read");
+    assert_eq!(service_request["body"]["key"], "x");
+    serve(&mut node, &service_request, json!({"type": "read_ok", "value": 7}));
 
     let mut callers = BTreeSet::new();
     let mut numbers = BTreeSet::new();
@@ -50,16 +50,16 @@ fn thousands_of_identical_requests_are_executed_once() {
         assert!(numbers.insert(reply["body"]["msg_id"].as_u64().unwrap()), "a msg_id twice");
     }
 
-    // The flight is over and nothing is kept: the next one asks again.
+    // Nothing is cached after the flight, so the next request queries the service again.
     node.request("c0", 500, json!({"type": "read", "key": "x"}));
-    let asked = node.message();
-    serve(&mut node, &asked, json!({"type": "read_ok", "value": 8}));
+    let service_request = node.message();
+    serve(&mut node, &service_request, json!({"type": "read_ok", "value": 8}));
     assert_eq!(node.message()["body"]["value"], 8);
     node.end();
 }
 
 #[test]
-fn other_bodies_are_other_requests_and_spelling_does_not_matter() {
+fn requests_are_compared_by_canonical_body() {
     let mut node = with_service();
     node.request("c1", 1, json!({"type": "read", "key": "x"}));
     node.request("c1", 2, json!({"type": "read", "key": "y"}));
@@ -68,9 +68,9 @@ fn other_bodies_are_other_requests_and_spelling_does_not_matter() {
     node.request("c1", 5, json!({"type": "fetch", "key": "x"}));
     node.request("c1", 6, json!({"type": "read", "key": "x", "fresh": true}));
     node.write(r#"{"dest":"n1","body":{ "key":"x","msg_id":7, "type" : "read"},"src":"c2"}"#);
-    let asked: Vec<_> = (0..6).map(|_| node.message()).collect();
-    for question in &asked {
-        serve(&mut node, question, json!({"type": "read_ok", "value": question["body"]["msg_id"]}));
+    let service_request: Vec<_> = (0..6).map(|_| node.message()).collect();
+    for query in &service_request {
+        serve(&mut node, query, json!({"type": "read_ok", "value": query["body"]["msg_id"]}));
     }
     let mut values = BTreeSet::new();
     let mut of_first = Vec::new();
@@ -88,13 +88,13 @@ fn other_bodies_are_other_requests_and_spelling_does_not_matter() {
 }
 
 #[test]
-fn an_error_goes_to_everybody_who_waits() {
+fn error_is_shared_with_all_callers() {
     let mut node = with_service();
     for client in ["c1", "c2", "c3"] {
         node.request(client, 1, json!({"type": "read", "key": "x"}));
     }
-    let asked = node.message();
-    serve(&mut node, &asked, json!({"type": "error", "code": 20, "text": "no such key"}));
+    let service_request = node.message();
+    serve(&mut node, &service_request, json!({"type": "error", "code": 20, "text": "no such key"}));
     for _ in 0..3 {
         let body = node.message()["body"].clone();
         assert_eq!((&body["type"], &body["code"]), (&json!("error"), &json!(20)));
@@ -104,7 +104,7 @@ fn an_error_goes_to_everybody_who_waits() {
 }
 
 #[test]
-fn what_can_be_answered_is_answered_with_the_right_code() {
+fn invalid_requests_get_error_codes() {
     let mut node = start(&[]);
     node.request("c1", 1, json!({"type": "echo", "echo": "too early"}));
     assert_eq!(node.message()["body"]["code"], 11);
@@ -130,7 +130,7 @@ fn what_can_be_answered_is_answered_with_the_right_code() {
 }
 
 #[test]
-fn what_cannot_be_answered_is_told_on_stderr_and_the_node_lives_on() {
+fn unanswerable_messages_are_logged_and_skipped() {
     let mut node = start(&["--delay-ms", "0"]);
     node.write(INIT);
     node.line();
@@ -154,7 +154,7 @@ fn what_cannot_be_answered_is_told_on_stderr_and_the_node_lives_on() {
 }
 
 #[test]
-fn at_the_end_of_its_input_it_finishes_what_is_in_flight() {
+fn requests_in_flight_finish_after_eof() {
     let mut node = start(&["--delay-ms", "200"]);
     node.write(INIT);
     node.line();
@@ -175,7 +175,7 @@ fn at_the_end_of_its_input_it_finishes_what_is_in_flight() {
 }
 
 #[test]
-fn at_the_end_of_its_input_a_question_to_the_service_is_given_up() {
+fn service_requests_fail_after_eof() {
     let mut node = with_service();
     node.request("c1", 1, json!({"type": "read", "key": "x"}));
     node.request("c2", 1, json!({"type": "read", "key": "x"}));
@@ -192,7 +192,7 @@ fn start(arguments: &[&str]) -> Node {
     Node::start(&NODE, arguments)
 }
 
-/// It asks lin-kv, which is the test.
+/// Starts a node that queries lin-kv, which the test impersonates.
 fn with_service() -> Node {
     let mut node = start(&["--service", "lin-kv"]);
     node.write(INIT);
@@ -200,8 +200,8 @@ fn with_service() -> Node {
     node
 }
 
-/// The service's reply to a question of the node's.
-fn serve(node: &mut Node, question: &Value, mut body: Value) {
-    body["in_reply_to"] = question["body"]["msg_id"].clone();
+/// Sends the service's reply to one of the node's requests.
+fn serve(node: &mut Node, query: &Value, mut body: Value) {
+    body["in_reply_to"] = query["body"]["msg_id"].clone();
     node.write(&json!({"src": "lin-kv", "dest": "n1", "body": body}).to_string());
 }

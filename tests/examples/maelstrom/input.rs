@@ -1,4 +1,5 @@
-//! What both nodes read: JSON values, however they are broken into lines, and what is wrong with others.
+//! Input parsing in both nodes: JSON values with arbitrary line breaks, and errors for malformed
+//! ones.
 
 use std::io::Write;
 
@@ -7,8 +8,9 @@ use crate::example;
 
 const INIT: &str = r#"{"src":"c0","dest":"n1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1"]}}"#;
 
-/// Each node, with its name. Every request that follows can only fail, with its number in the reply.
-fn each(test: impl Fn(Node)) {
+/// Runs `test` against each initialized node. Its requests have an unknown type, so each gets an
+/// error reply with its message ID.
+fn for_each_node(test: impl Fn(Node)) {
     for name in ["maelstrom_dedup", "maelstrom_kv"] {
         let mut node = Node::start(&example::build(name), &[]);
         node.write(INIT);
@@ -22,29 +24,29 @@ fn request(number: u64) -> String {
 }
 
 #[track_caller]
-fn is_answered(node: &Node, number: u64) {
+fn expect_reply(node: &Node, number: u64) {
     assert_eq!(node.message()["body"]["in_reply_to"], number);
 }
 
 #[test]
-fn values_may_be_broken_into_lines_anyhow() {
-    each(|mut node| {
+fn values_can_span_lines() {
+    for_each_node(|mut node| {
         let lines: String = request(1)
             .chars()
             .map(|it| if "{},:".contains(it) { format!("\r\n{it}\n\t") } else { it.into() })
             .collect();
         node.stdin().write_all(lines.as_bytes()).unwrap();
-        // Without another byte after it.
-        is_answered(&node, 1);
+        // The node must reply without waiting for more input.
+        expect_reply(&node, 1);
         let row = request(2) + &request(3) + " \u{feff}" + &request(4);
         node.stdin().write_all(row.as_bytes()).unwrap();
-        (2..=4).for_each(|number| is_answered(&node, number));
+        (2..=4).for_each(|number| expect_reply(&node, number));
         node.end();
     });
 }
 
 #[test]
-fn after_what_is_broken_it_goes_on_and_names_what_was_wrong() {
+fn malformed_input_is_reported_and_skipped() {
     let broken: [(&[u8], &str); 11] = [
         (b"not JSON", "line 2: expected ident"),
         (b"42", "line 2: a message is a JSON object"),
@@ -58,19 +60,19 @@ fn after_what_is_broken_it_goes_on_and_names_what_was_wrong() {
         (b"\xff\xfe{\0}\0", "line 2: the input isn't UTF-8"),
         (b"{\"a\":}{\"b\":1}", "line 2: expected value"),
     ];
-    each(|mut node| {
+    for_each_node(|mut node| {
         let mut line = 2;
         for (number, (bytes, error)) in (1..).zip(broken) {
             node.stdin().write_all(bytes).unwrap();
             node.write(&format!("\n{}", request(number)));
-            let said = node.stderr.recv_timeout(LIMIT).unwrap();
+            let message = node.stderr.recv_timeout(LIMIT).unwrap();
             let lines = bytes.split(|byte| *byte == b'\n').count() - 1;
-            // Its lines count from the beginning of the input.
-            let due = (2..=4).rev().fold(error.to_owned(), |error, of| {
+            // Line numbers count from the start of the input.
+            let expected = (2..=4).rev().fold(error.to_owned(), |error, of| {
                 error.replace(&format!("line {of}:"), &format!("line {}:", line + of - 2))
             });
-            assert!(said.contains(&due), "{said} isn't {due}");
-            is_answered(&node, number);
+            assert!(message.contains(&expected), "{message} isn't {expected}");
+            expect_reply(&node, number);
             line += lines + 2;
         }
         assert!(node.stderr.recv_timeout(LIMIT).unwrap().contains("no body"), "of the part");
@@ -79,14 +81,14 @@ fn after_what_is_broken_it_goes_on_and_names_what_was_wrong() {
 }
 
 #[test]
-fn an_overlong_value_is_refused() {
-    each(|mut node| {
+fn oversized_value_is_rejected() {
+    for_each_node(|mut node| {
         let long = "x".repeat((1 << 20) + (1 << 16));
         node.write(&format!(r#"{{"src":"{long}"}}"#));
-        let said = node.stderr.recv_timeout(LIMIT).unwrap();
-        assert!(said.ends_with("a value of more than 1048576 bytes"), "{said}");
+        let message = node.stderr.recv_timeout(LIMIT).unwrap();
+        assert!(message.ends_with("a value of more than 1048576 bytes"), "{message}");
         node.write(&request(1));
-        is_answered(&node, 1);
+        expect_reply(&node, 1);
         node.end();
     });
 }

@@ -1,4 +1,4 @@
-//! The examples that are Maelstrom nodes, to the letter of the protocol.
+//! Protocol tests of the Maelstrom examples.
 
 mod dedup;
 mod input;

@@ -1,4 +1,4 @@
-//! A node as Maelstrom runs it: a process, fed through pipes.
+//! Runs a node as Maelstrom does: as a process connected by pipes.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-/// Far more than anything here takes.
+/// Long enough that only a hang can reach it.
 pub const LIMIT: Duration = Duration::from_secs(60);
 
 pub const INIT: &str = r#"{"src":"c0","dest":"n1","body":{"type":"init","msg_id":1,"node_id":"n1","node_ids":["n1"]}}"#;
@@ -63,7 +63,7 @@ impl Node {
         self.stdin = None;
     }
 
-    /// Its input ends; it has nothing more to say, and is content.
+    /// Closes stdin and asserts that the node exits successfully without further output.
     pub fn end(mut self) {
         self.close();
         assert_eq!(self.stdout.recv_timeout(LIMIT), Err(RecvTimeoutError::Disconnected));

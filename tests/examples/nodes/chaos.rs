@@ -1,4 +1,4 @@
-//! Faults of all kinds, one after the other and over each other, while clients work and retry.
+//! Injects consecutive and overlapping faults of every kind while clients send and retry requests.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -8,33 +8,33 @@ use std::{env, thread};
 use parking_lot::Mutex;
 
 use super::client::{Client, Lost, Nodes};
+use super::client_proxy::ClientFaults;
 use super::cluster::{Cluster, NODES};
-use super::front::Manners;
-use super::history::{Asked, Heard, History, LIST_END};
+use super::history::{History, LIST_END, Observed, Operation};
 use super::op::{Op, status};
 use super::protocol::{Answer, Refusal};
-use super::router::Weather;
+use super::router::NetworkFaults;
 use crate::random::Random;
 
 const CLIENTS: u64 = 5;
 
-/// How long a client asks before it goes on to its next request, which doesn't wait for this one.
-const PATIENCE: Duration = Duration::from_millis(600);
+/// How long a client retries a request before it gives up and sends the next one.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(600);
 
-const SESSION: Duration = Duration::from_secs(2);
+const SESSION_TIMEOUT: Duration = Duration::from_secs(2);
 
 const KINDS: [&str; 3] = ["sum", "list", "switch"];
 
-/// Then other keys are used, so that each history is short; a sum has no more bits to tell effects by.
-const CALLS_A_KEY: u64 = 60;
+/// Switching keys after this many calls keeps each history short, and a sum within 64 bits.
+const CALLS_PER_KEY: u64 = 60;
 
 #[test]
-fn whatever_befalls_the_nodes_each_request_has_one_effect() {
+fn requests_take_effect_once_under_faults() {
     let seed = setting("ONCEFLIGHT_SEED", 1);
     let rounds = setting("ONCEFLIGHT_CHAOS", 1);
     println!("ONCEFLIGHT_SEED={seed} ONCEFLIGHT_CHAOS={rounds}");
 
-    let session = SESSION.as_secs().to_string();
+    let session = SESSION_TIMEOUT.as_secs().to_string();
     let flags = ["--snapshot-after", "50", "--session-timeout", &session, "--window", "4"];
     let mut cluster = Cluster::start(seed, &flags);
     let run = Arc::new(Run::default());
@@ -48,7 +48,7 @@ fn whatever_befalls_the_nodes_each_request_has_one_effect() {
     let mut faults = Faults::new(seed);
     for round in 1.. {
         faults.round(&mut cluster);
-        let missing = never(&cluster, &run);
+        let missing = missing_event(&cluster, &run);
         assert!(round < rounds + 50, "{missing:?} never happened");
         if round >= rounds && missing.is_none() {
             break;
@@ -59,44 +59,45 @@ fn whatever_befalls_the_nodes_each_request_has_one_effect() {
         client.join().unwrap();
     }
     let nodes = cluster.settled();
-    faults.tally.installed += nodes.iter().map(|it| it.installed).sum::<u64>();
+    faults.counters.installed += nodes.iter().map(|it| it.installed).sum::<u64>();
 
     let history = &run.plan.lock().history;
-    println!("{} calls; {:?}; {:?}", history.len(), run.tally, faults.tally);
-    println!("{:?}; {:?}", cluster.router.tally(), cluster.front.tally());
+    println!("{} calls; {:?}; {:?}", history.len(), run.counters, faults.counters);
+    println!("{:?}; {:?}", cluster.router.counters(), cluster.client_proxy.counters());
     history
         .check()
         .unwrap_or_else(|calls| panic!("ONCEFLIGHT_SEED={seed}: no order explains {calls}"));
 }
 
-/// What hasn't happened yet, of what no round is sure to bring.
-fn never(cluster: &Cluster, run: &Run) -> Option<&'static str> {
-    let (frames, lines, run) = (cluster.router.tally(), cluster.front.tally(), &run.tally);
+/// Returns a random event that must be covered but has not occurred yet.
+fn missing_event(cluster: &Cluster, run: &Run) -> Option<&'static str> {
+    let (frames, lines, run) =
+        (cluster.router.counters(), cluster.client_proxy.counters(), &run.counters);
     let all = [
         ("a frame lost", &frames.lost),
         ("a frame doubled", &frames.doubled),
         ("a frame delayed", &frames.delayed),
         ("a frame overtaken", &frames.overtaken),
         ("a frame cut off", &frames.cut),
-        ("a question lost", &lines.deaf),
-        ("an answer lost", &lines.mute),
-        ("a question doubled", &lines.echo),
-        ("an answer", &run.answered),
-        ("a request given up", &run.silent),
+        ("a request lost", &lines.drop_request),
+        ("a response lost", &lines.drop_response),
+        ("a request doubled", &lines.duplicate),
+        ("a response", &run.answered),
+        ("a request given up", &run.timed_out),
         ("a session expired", &run.expired),
     ];
     all.into_iter().find(|(_, count)| count.load(Ordering::Relaxed) == 0).map(|(what, _)| what)
 }
 
-/// What the clients have in common.
+/// The state shared by all clients.
 #[derive(Default)]
 struct Run {
     plan: Mutex<Plan>,
     over: AtomicBool,
-    tally: Tally,
+    counters: Counters,
 }
 
-/// What was asked and heard, and how many calls of each kind there were.
+/// The history, and the number of calls of each kind.
 #[derive(Default)]
 struct Plan {
     history: History,
@@ -104,72 +105,72 @@ struct Plan {
 }
 
 #[derive(Debug, Default)]
-struct Tally {
+struct Counters {
     answered: AtomicU64,
-    /// Given up, to be asked about no more.
-    silent: AtomicU64,
+    /// Requests that timed out and are not retried.
+    timed_out: AtomicU64,
     expired: AtomicU64,
     fenced: AtomicU64,
     window_full: AtomicU64,
-    /// Sessions.
-    lives: AtomicU64,
+    /// Number of registrations.
+    registrations: AtomicU64,
 }
 
 impl Run {
-    /// One client, until it is over.
+    /// Runs one client until the test ends.
     fn work(&self, name: &str, nodes: Nodes, mut random: Random) {
-        let mut client = Client::new(nodes, name, PATIENCE);
-        self.live(&mut client, &mut random);
+        let mut client = Client::new(nodes, name, REQUEST_TIMEOUT);
+        self.register(&mut client, &mut random);
         while !self.over.load(Ordering::Relaxed) {
-            let (call, key, asked) = self.begin(&mut random);
-            let answer = match asked.clone() {
-                Asked::Read => client.read(&key),
-                Asked::Update(op) => client.update(&key, op),
+            let (call, key, operation) = self.begin(&mut random);
+            let answer = match operation.clone() {
+                Operation::Read => client.read(&key),
+                Operation::Update(op) => client.update(&key, op),
             };
             match answer {
                 Ok(answer) => {
-                    self.plan.lock().history.answer(call, heard(&asked, answer));
-                    count(&self.tally.answered);
+                    self.plan.lock().history.answer(call, to_output(&operation, answer));
+                    count(&self.counters.answered);
                 }
-                Err(Lost::Silence) => count(&self.tally.silent),
+                Err(Lost::Silence) => count(&self.counters.timed_out),
                 Err(Lost::Refused { kind, why }) => {
                     count(match kind {
-                        Refusal::Expired => &self.tally.expired,
-                        Refusal::Fenced => &self.tally.fenced,
-                        Refusal::WindowFull => &self.tally.window_full,
+                        Refusal::Expired => &self.counters.expired,
+                        Refusal::Fenced => &self.counters.fenced,
+                        Refusal::WindowFull => &self.counters.window_full,
                         _ => panic!("{name} keeps to the rules: {kind:?}, {why}"),
                     });
-                    self.live(&mut client, &mut random);
+                    self.register(&mut client, &mut random);
                 }
             }
             if random.percent(2) {
-                // What it asked before may still be under way: it must have no effect from now on.
-                self.live(&mut client, &mut random);
+                // Registering again must fence earlier requests that are still in flight.
+                self.register(&mut client, &mut random);
             } else if random.one_in(200) {
-                // Longer than its session lasts, if nothing else keeps that.
-                thread::sleep(SESSION + PATIENCE);
+                // Stay idle for longer than the session timeout.
+                thread::sleep(SESSION_TIMEOUT + REQUEST_TIMEOUT);
             }
         }
     }
 
-    /// Another session, however long it takes.
-    fn live(&self, client: &mut Client, random: &mut Random) {
-        count(&self.tally.lives);
+    /// Registers a new session, retrying indefinitely.
+    fn register(&self, client: &mut Client, random: &mut Random) {
+        count(&self.counters.registrations);
         let nonce = random.next().to_string();
         while let Err(lost) = client.register(&nonce) {
             assert!(matches!(lost, Lost::Silence), "{lost}");
         }
     }
 
-    /// What to ask next, and of which key; its call has begun.
-    fn begin(&self, random: &mut Random) -> (usize, String, Asked) {
+    /// Chooses the next operation and key, and records the call in the history.
+    fn begin(&self, random: &mut Random) -> (usize, String, Operation) {
         let mut plan = self.plan.lock();
         let kind = random.index(KINDS.len());
         let number = plan.calls[kind];
         plan.calls[kind] += 1;
-        let (generation, number) = (number / CALLS_A_KEY, number % CALLS_A_KEY);
+        let (generation, number) = (number / CALLS_PER_KEY, number % CALLS_PER_KEY);
         let op = match KINDS[kind] {
-            // Each effect shows in all later answers, and twice the same would too.
+            // Each effect, and any duplicate of it, is visible in all later responses.
             "sum" => Op::Add(1 << number),
             "list" => Op::Append(format!("{number}{LIST_END}")),
             _ => {
@@ -177,65 +178,65 @@ impl Run {
                 if random.one_in(4) { Op::Write(to) } else { Op::Cas { from, to } }
             }
         };
-        let asked = if random.percent(15) { Asked::Read } else { Asked::Update(op) };
+        let operation = if random.percent(15) { Operation::Read } else { Operation::Update(op) };
         let key = format!("{} {generation}", KINDS[kind]);
-        (plan.history.begin(&key, asked.clone()), key, asked)
+        (plan.history.begin(&key, operation.clone()), key, operation)
     }
 }
 
-fn heard(asked: &Asked, answer: Answer) -> Heard {
-    match (asked, answer) {
-        (Asked::Read, Answer::Done { value }) => Heard::Value(value),
-        (Asked::Update(_), Answer::Done { value }) => {
-            Heard::Updated(status::OK, value.unwrap_or_default())
+fn to_output(operation: &Operation, answer: Answer) -> Observed {
+    match (operation, answer) {
+        (Operation::Read, Answer::Done { value }) => Observed::Value(value),
+        (Operation::Update(_), Answer::Done { value }) => {
+            Observed::Updated(status::OK, value.unwrap_or_default())
         }
-        (Asked::Update(_), Answer::Failed { code }) => Heard::Updated(code, String::new()),
-        (asked, answer) => panic!("{answer:?} to {asked:?}"),
+        (Operation::Update(_), Answer::Failed { code }) => Observed::Updated(code, String::new()),
+        (operation, answer) => panic!("{answer:?} to {operation:?}"),
     }
 }
 
-/// One fault after the other, in weather of any kind.
+/// Injects one node fault at a time, under varying network conditions.
 struct Faults {
     random: Random,
-    tally: Happened,
+    counters: FaultCounts,
 }
 
 #[derive(Clone, Copy)]
 enum Fault {
     Nothing,
-    /// A node hears and is heard by nobody.
+    /// The node can neither send nor receive.
     Isolate,
-    /// A node is heard and doesn't hear.
+    /// The node can send but not receive.
     Deafen,
     Kill,
     KillLeader,
     KillAll,
-    /// The leader stands still, and doesn't know that it did.
+    /// The leader is suspended without noticing.
     StopLeader,
 }
 
 #[derive(Debug, Default)]
-struct Happened {
+struct FaultCounts {
     kills: u32,
     stops: u32,
-    /// Snapshots that came from a leader.
+    /// Number of snapshots installed from a leader.
     installed: u64,
 }
 
 impl Faults {
     fn new(seed: u64) -> Self {
-        Self { random: Random(seed), tally: Happened::default() }
+        Self { random: Random(seed), counters: FaultCounts::default() }
     }
 
-    /// All of them, in any order; and then it is calm.
+    /// Injects every fault in random order, then restores the network.
     fn round(&mut self, cluster: &mut Cluster) {
         use Fault::{Deafen, Isolate, Kill, KillAll, KillLeader, Nothing, StopLeader};
         let mut faults = vec![Nothing, Isolate, Deafen, Kill, KillLeader, KillAll, StopLeader];
         while !faults.is_empty() {
             let fault = faults.swap_remove(self.random.index(faults.len()));
-            self.set_weather(cluster);
-            self.one(fault, cluster);
-            // The next fault may come before this one is overcome.
+            self.set_network_faults(cluster);
+            self.inject(fault, cluster);
+            // The next fault may start before the cluster has recovered from this one.
             cluster.router.cut([]);
             for node in NODES {
                 if !cluster.runs(node) {
@@ -244,11 +245,11 @@ impl Faults {
             }
             self.pause();
         }
-        cluster.router.set(Weather::default());
-        cluster.front.set(Manners::default());
+        cluster.router.set(NetworkFaults::default());
+        cluster.client_proxy.set(ClientFaults::default());
     }
 
-    fn one(&mut self, fault: Fault, cluster: &mut Cluster) {
+    fn inject(&mut self, fault: Fault, cluster: &mut Cluster) {
         let node = NODES[self.random.index(NODES.len())];
         match fault {
             Fault::Nothing => {}
@@ -272,39 +273,39 @@ impl Faults {
                 cluster.signal(leader, "STOP");
                 self.pause();
                 cluster.signal(leader, "CONT");
-                self.tally.stops += 1;
+                self.counters.stops += 1;
             }
         }
         self.pause();
     }
 
     fn kill(&mut self, cluster: &mut Cluster, node: u64) {
-        self.tally.installed += cluster.status(node).map_or(0, |it| it.installed);
-        self.tally.kills += 1;
+        self.counters.installed += cluster.status(node).map_or(0, |it| it.installed);
+        self.counters.kills += 1;
         cluster.kill(node);
     }
 
-    fn set_weather(&mut self, cluster: &Cluster) {
+    fn set_network_faults(&mut self, cluster: &Cluster) {
         let random = &mut self.random;
         cluster.router.set(match random.index(3) {
-            0 => Weather::default(),
-            1 => Weather { lost: 2, doubled: 5, delayed: 30, delay_ms: 20 },
-            _ => Weather { lost: 15, doubled: 15, delayed: 50, delay_ms: 80 },
+            0 => NetworkFaults::default(),
+            1 => NetworkFaults { lost: 2, doubled: 5, delayed: 30, delay_ms: 20 },
+            _ => NetworkFaults { lost: 15, doubled: 15, delayed: 50, delay_ms: 80 },
         });
-        cluster.front.set(match random.index(2) {
-            0 => Manners { deaf: 2, mute: 2, echo: 5 },
-            _ => Manners { deaf: 5, mute: 15, echo: 20 },
+        cluster.client_proxy.set(match random.index(2) {
+            0 => ClientFaults { drop_request: 2, drop_response: 2, duplicate: 5 },
+            _ => ClientFaults { drop_request: 5, drop_response: 15, duplicate: 20 },
         });
     }
 
-    /// How long a fault lasts, and how long there is none.
+    /// Sleeps for the random duration of a fault, or of the gap between two.
     fn pause(&mut self) {
         thread::sleep(Duration::from_millis(self.random.within(50..800)));
     }
 }
 
-fn setting(name: &str, usual: u64) -> u64 {
-    env::var(name).map_or(usual, |text| text.parse().unwrap_or_else(|_| panic!("{name}={text}")))
+fn setting(name: &str, default: u64) -> u64 {
+    env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name}={text}")))
 }
 
 fn count(counter: &AtomicU64) {

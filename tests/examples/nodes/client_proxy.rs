@@ -1,5 +1,5 @@
-//! The network between clients and nodes: a door for each node, at an address that outlives its
-//! processes. Questions and answers get lost, each with its connection, and questions come twice.
+//! A faulty proxy between clients and nodes, with an address per node that survives restarts. It
+//! duplicates requests, and drops requests and responses by closing their connection.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -12,61 +12,61 @@ use parking_lot::Mutex;
 use super::router::Addresses;
 use crate::random::Random;
 
-/// What happens to questions and answers, in percent.
+/// The probability of each fault, in percent.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Manners {
-    /// The question never arrives.
-    pub deaf: u64,
-    /// It arrives, and its answer doesn't.
-    pub mute: u64,
-    /// It is asked of any node at the same time.
-    pub echo: u64,
+pub struct ClientFaults {
+    /// The request is not delivered.
+    pub drop_request: u64,
+    /// The request is delivered but its response is not.
+    pub drop_response: u64,
+    /// A copy of the request is also sent to a random node.
+    pub duplicate: u64,
 }
 
-/// How often it happened.
+/// The number of times that each event occurred.
 #[derive(Debug, Default)]
-pub struct Tally {
-    pub asked: AtomicU64,
-    pub deaf: AtomicU64,
-    pub mute: AtomicU64,
-    pub echo: AtomicU64,
+pub struct Counters {
+    pub requests: AtomicU64,
+    pub drop_request: AtomicU64,
+    pub drop_response: AtomicU64,
+    pub duplicate: AtomicU64,
 }
 
-pub struct Front {
-    doors: Vec<(u64, SocketAddr)>,
+pub struct ClientProxy {
+    endpoints: Vec<(u64, SocketAddr)>,
     state: Arc<State>,
 }
 
 struct State {
     addresses: Addresses,
-    manners: Mutex<Manners>,
+    faults: Mutex<ClientFaults>,
     random: Mutex<Random>,
-    tally: Tally,
+    counters: Counters,
 }
 
-impl Front {
+impl ClientProxy {
     pub fn new(nodes: &[u64], addresses: &Addresses, seed: u64) -> Self {
         let state = Arc::new(State {
             addresses: Arc::clone(addresses),
-            manners: Mutex::default(),
+            faults: Mutex::default(),
             random: Mutex::new(Random(seed)),
-            tally: Tally::default(),
+            counters: Counters::default(),
         });
-        let doors = nodes.iter().map(|&node| (node, open(node, &state))).collect();
-        Self { doors, state }
+        let endpoints = nodes.iter().map(|&node| (node, open(node, &state))).collect();
+        Self { endpoints, state }
     }
 
-    /// Where clients find each node.
-    pub fn doors(&self) -> Vec<(u64, SocketAddr)> {
-        self.doors.clone()
+    /// Returns the address at which clients reach each node.
+    pub fn endpoints(&self) -> Vec<(u64, SocketAddr)> {
+        self.endpoints.clone()
     }
 
-    pub fn set(&self, manners: Manners) {
-        *self.state.manners.lock() = manners;
+    pub fn set(&self, faults: ClientFaults) {
+        *self.state.faults.lock() = faults;
     }
 
-    pub fn tally(&self) -> &Tally {
-        &self.state.tally
+    pub fn counters(&self) -> &Counters {
+        &self.state.counters
     }
 }
 
@@ -77,7 +77,7 @@ fn open(node: u64, state: &Arc<State>) -> SocketAddr {
     thread::spawn(move || {
         for client in listener.incoming().map_while(Result::ok) {
             let state = Arc::clone(&state);
-            // Whatever goes wrong ends the client's connection, and that tells it enough.
+            // Any error closes the client's connection, which the client handles by retrying.
             thread::spawn(move || state.serve(node, client));
         }
     });
@@ -86,45 +86,49 @@ fn open(node: u64, state: &Arc<State>) -> SocketAddr {
 
 impl State {
     fn serve(&self, node: u64, mut client: TcpStream) -> io::Result<()> {
-        let mut questions = BufReader::new(client.try_clone()?);
-        let mut through = None;
+        let mut requests_in = BufReader::new(client.try_clone()?);
+        let mut upstream = None;
         loop {
-            let mut question = String::new();
-            if questions.read_line(&mut question)? == 0 {
+            let mut request = String::new();
+            if requests_in.read_line(&mut request)? == 0 {
                 return Ok(());
             }
-            count(&self.tally.asked);
-            let (deaf, mute, echo) = self.fate();
-            if deaf {
-                count(&self.tally.deaf);
+            count(&self.counters.requests);
+            let (drop_request, drop_response, duplicate) = self.choose_faults();
+            if drop_request {
+                count(&self.counters.drop_request);
                 return Ok(());
             }
-            if let Some(other) = echo {
-                count(&self.tally.echo);
-                let question = question.clone();
-                thread::spawn(move || ask(&mut connect(other)?, &question));
+            if let Some(other) = duplicate {
+                count(&self.counters.duplicate);
+                let request = request.clone();
+                thread::spawn(move || round_trip(&mut connect(other)?, &request));
             }
-            if through.is_none() {
-                through = Some(connect(self.address(node)?)?);
+            if upstream.is_none() {
+                upstream = Some(connect(self.address(node)?)?);
             }
-            let Some(connection) = &mut through else { continue };
-            let answer = ask(connection, &question)?;
-            if mute {
-                count(&self.tally.mute);
+            let Some(connection) = &mut upstream else { continue };
+            let response = round_trip(connection, &request)?;
+            if drop_response {
+                count(&self.counters.drop_response);
                 return Ok(());
             }
-            client.write_all(answer.as_bytes())?;
+            client.write_all(response.as_bytes())?;
         }
     }
 
-    /// Whether the question gets lost, whether the answer does, and who else is asked.
-    fn fate(&self) -> (bool, bool, Option<SocketAddr>) {
-        let manners = *self.manners.lock();
+    /// Decides whether to drop the request, whether to drop the response, and where to send a copy.
+    fn choose_faults(&self) -> (bool, bool, Option<SocketAddr>) {
+        let faults = *self.faults.lock();
         let mut random = self.random.lock();
         let addresses = self.addresses.lock();
         let other = addresses.values().nth(random.index(addresses.len().max(1))).copied();
-        let echo = random.percent(manners.echo);
-        (random.percent(manners.deaf), random.percent(manners.mute), other.filter(|_| echo))
+        let duplicate = random.percent(faults.duplicate);
+        (
+            random.percent(faults.drop_request),
+            random.percent(faults.drop_response),
+            other.filter(|_| duplicate),
+        )
     }
 
     fn address(&self, node: u64) -> io::Result<SocketAddr> {
@@ -138,13 +142,13 @@ fn connect(address: SocketAddr) -> io::Result<BufReader<TcpStream>> {
     Ok(BufReader::new(stream))
 }
 
-fn ask(connection: &mut BufReader<TcpStream>, question: &str) -> io::Result<String> {
-    connection.get_mut().write_all(question.as_bytes())?;
-    let mut answer = String::new();
-    if connection.read_line(&mut answer)? == 0 {
+fn round_trip(connection: &mut BufReader<TcpStream>, request: &str) -> io::Result<String> {
+    connection.get_mut().write_all(request.as_bytes())?;
+    let mut response = String::new();
+    if connection.read_line(&mut response)? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    Ok(answer)
+    Ok(response)
 }
 
 fn count(counter: &AtomicU64) {

@@ -1,4 +1,4 @@
-//! Three nodes, each a process with a directory of its own.
+//! A cluster of three processes, each with its own data directory.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -12,19 +12,19 @@ use std::time::{Duration, Instant};
 use std::{env, thread};
 
 use super::client::{Client, Nodes};
-use super::front::Front;
+use super::client_proxy::ClientProxy;
 use super::protocol::{Answer, Ask, Status};
 use super::router::{Addresses, Router};
 use crate::example;
 
 pub const NODES: [u64; 3] = [1, 2, 3];
 
-/// Far more than anything here takes.
+/// Long enough that only a hang can reach it.
 pub const LIMIT: Duration = Duration::from_secs(60);
 
 pub struct Cluster {
     pub router: Router,
-    pub front: Front,
+    pub client_proxy: ClientProxy,
     addresses: Addresses,
     processes: BTreeMap<u64, Child>,
     directory: PathBuf,
@@ -32,12 +32,12 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// All three run, in calm weather. Nobody stands for election because the machine is busy.
-    pub fn calm(flags: &[&str]) -> Self {
+    /// Starts all nodes with a slow heartbeat, so that a busy machine does not cause elections.
+    pub fn stable(flags: &[&str]) -> Self {
         Self::start(1, &[&["--heartbeat-ms", "200"], flags].concat())
     }
 
-    /// All three run, as patient as usual.
+    /// Starts all nodes with the default heartbeat.
     pub fn start(seed: u64, flags: &[&str]) -> Self {
         static RUNS: AtomicU64 = AtomicU64::new(0);
         let run = RUNS.fetch_add(1, Ordering::Relaxed);
@@ -46,7 +46,7 @@ impl Cluster {
         let addresses = Addresses::default();
         let mut cluster = Self {
             router: Router::new(&NODES, &addresses, seed),
-            front: Front::new(&NODES, &addresses, seed),
+            client_proxy: ClientProxy::new(&NODES, &addresses, seed),
             addresses,
             processes: BTreeMap::new(),
             directory,
@@ -58,7 +58,7 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a node that isn't running, with what its directory has.
+    /// Starts a stopped node from its data directory.
     pub fn run(&mut self, node: u64) {
         let log = File::options().create(true).append(true).open(self.log(node));
         let mut command = Self::program();
@@ -83,7 +83,7 @@ impl Cluster {
         Command::new(&*PROGRAM)
     }
 
-    /// `kill -9`.
+    /// Kills a node with SIGKILL.
     pub fn kill(&mut self, node: u64) {
         self.addresses.lock().remove(&node);
         let mut process = self.processes.remove(&node).expect("it runs");
@@ -91,7 +91,7 @@ impl Cluster {
         process.wait().expect("a child of ours");
     }
 
-    /// Stops a node, or lets it go on, without its noticing.
+    /// Sends a signal such as STOP or CONT to a node.
     pub fn signal(&self, node: u64, signal: &str) {
         let id = self.processes[&node].id();
         let done = Command::new("sh").args(["-c", &format!("kill -{signal} {id}")]).status();
@@ -102,12 +102,12 @@ impl Cluster {
         self.processes.contains_key(&node)
     }
 
-    /// Where it listens, past the front.
+    /// Returns the node's own address, which bypasses the client proxy.
     pub fn address(&self, node: u64) -> Option<SocketAddr> {
         self.addresses.lock().get(&node).copied()
     }
 
-    /// What a node says of itself, without the front's manners. None: it doesn't run, or hangs.
+    /// Queries a node's status directly. Returns `None` if it is stopped or does not respond.
     pub fn status(&self, node: u64) -> Option<Status> {
         let address = self.address(node)?;
         match Nodes::new(vec![(node, address)]).ask_once(&Ask::Status, Duration::from_secs(1)) {
@@ -116,13 +116,13 @@ impl Cluster {
         }
     }
 
-    /// One of these that leads, once it does.
+    /// Waits until one of `nodes` is the leader, and returns it.
     pub fn leader_of(&self, nodes: &[u64]) -> u64 {
         let leads = |node: u64| self.status(node).is_some_and(|it| it.leader == Some(node));
-        eventually("somebody leads", || nodes.iter().copied().find(|&node| leads(node)))
+        eventually("a leader is elected", || nodes.iter().copied().find(|&node| leads(node)))
     }
 
-    /// All three have applied the same, and have the same state, which is returned.
+    /// Waits until all nodes have applied the same entries and have the same state.
     pub fn settled(&self) -> Vec<Status> {
         eventually("all nodes are equal", || {
             let all: Option<Vec<_>> = NODES.iter().map(|&node| self.status(node)).collect();
@@ -141,9 +141,9 @@ impl Cluster {
         client
     }
 
-    /// A way to all nodes, through the front.
+    /// Returns connections to all nodes through the client proxy.
     pub fn nodes(&self) -> Nodes {
-        Nodes::new(self.front.doors())
+        Nodes::new(self.client_proxy.endpoints())
     }
 
     fn log(&self, node: u64) -> PathBuf {
@@ -159,19 +159,19 @@ impl Drop for Cluster {
         }
         if thread::panicking() {
             for node in NODES {
-                let said = fs::read_to_string(self.log(node)).unwrap_or_default();
-                eprintln!("node {node} said:\n{said}");
+                let log = fs::read_to_string(self.log(node)).unwrap_or_default();
+                eprintln!("node {node} said:\n{log}");
             }
         }
         let _ = fs::remove_dir_all(&self.directory);
     }
 }
 
-/// Looks again until it is so.
-pub fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+/// Polls `check` until it returns a value.
+pub fn eventually<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
     let end = Instant::now() + LIMIT;
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = check() {
             return found;
         }
         assert!(Instant::now() < end, "not in {LIMIT:?}: {what}");

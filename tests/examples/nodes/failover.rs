@@ -1,5 +1,5 @@
-//! A leader that is lost in the middle of a request: the effect is there once, and every retry gets
-//! the same answer.
+//! Losing the leader in the middle of a request: the request takes effect once, and every retry
+//! gets the same response.
 
 use std::thread::{self, JoinHandle};
 
@@ -9,43 +9,43 @@ use super::op::Op;
 use super::protocol::{Answer, Ask, Refusal};
 
 #[test]
-fn a_leader_dies_after_its_request_was_replicated() {
-    let mut cluster = Cluster::calm(&[]);
-    let (mut client, leader, others) = one_added(&cluster);
-    // It speaks and doesn't hear, so it never learns that the entry is on all nodes.
+fn leader_dies_after_replicating_request() {
+    let mut cluster = Cluster::stable(&[]);
+    let (mut client, leader, others) = set_up(&cluster);
+    // The leader can send but not receive, so it never learns that the entry is replicated.
     cluster.router.cut(others.map(|other| (other, leader)));
-    let question = client.next_question("x", Op::Add(1));
-    let asked = thread::spawn(move || (client.update("x", Op::Add(1)), client));
-    // If somebody else was elected just now, the client asks there, and that is as well.
+    let request = client.next_question("x", Op::Add(1));
+    let pending = thread::spawn(move || (client.update("x", Op::Add(1)), client));
+    // If another node has just been elected, the client finishes there, which is also valid.
     eventually("all nodes have logged it", || {
         let [one, ..] = NODES.map(|node| cluster.status(node).map(|it| it.logged));
         let same = NODES.iter().all(|&node| cluster.status(node).map(|it| it.logged) == one);
-        let held = cluster.status(leader).is_some_and(|it| it.applied < it.logged);
-        (same && held || asked.is_finished()).then_some(())
+        let uncommitted = cluster.status(leader).is_some_and(|it| it.applied < it.logged);
+        (same && uncommitted || pending.is_finished()).then_some(())
     });
     cluster.kill(leader);
     cluster.router.cut([]);
-    let (answer, mut client) = asked.join().unwrap();
+    let (answer, mut client) = pending.join().unwrap();
     assert_eq!(answer.unwrap(), done("2"), "the client asked the next leader");
-    told_again(&cluster, &question);
+    assert_replayed(&cluster, &request);
     cluster.run(leader);
     assert_eq!(client.read("x").unwrap(), done("2"));
     cluster.settled();
 }
 
 #[test]
-fn a_leader_dies_with_a_request_that_nobody_else_has() {
-    let mut cluster = Cluster::calm(&[]);
-    let (mut client, leader, others) = one_added(&cluster);
-    let question = client.next_question("x", Op::Add(1));
+fn leader_dies_before_replicating_request() {
+    let mut cluster = Cluster::stable(&[]);
+    let (mut client, leader, others) = set_up(&cluster);
+    let request = client.next_question("x", Op::Add(1));
     cut_off(&cluster, leader, others);
-    let asked = thread::spawn(move || (client.update("x", Op::Add(1)), client));
-    logged_in_vain(&cluster, leader, &asked);
+    let pending = thread::spawn(move || (client.update("x", Op::Add(1)), client));
+    wait_until_logged(&cluster, leader, &pending);
     cluster.kill(leader);
-    let (answer, mut client) = asked.join().unwrap();
+    let (answer, mut client) = pending.join().unwrap();
     assert_eq!(answer.unwrap(), done("2"), "the next leader executed it");
-    told_again(&cluster, &question);
-    // The old leader comes back with its own copy, which is dropped.
+    assert_replayed(&cluster, &request);
+    // The old leader returns with its own copy of the entry, which is discarded.
     cluster.router.cut([]);
     cluster.run(leader);
     cluster.settled();
@@ -53,75 +53,75 @@ fn a_leader_dies_with_a_request_that_nobody_else_has() {
 }
 
 #[test]
-fn a_deposed_leader_tells_who_waits_that_it_does_not_know() {
-    let cluster = Cluster::calm(&[]);
-    let (mut client, leader, others) = one_added(&cluster);
-    let question = client.next_question("x", Op::Add(1));
+fn deposed_leader_reports_unknown_outcome() {
+    let cluster = Cluster::stable(&[]);
+    let (mut client, leader, others) = set_up(&cluster);
+    let request = client.next_question("x", Op::Add(1));
     cut_off(&cluster, leader, others);
     let waiting = {
         let mut nodes = only(&cluster, leader);
-        let question = question.clone();
-        thread::spawn(move || nodes.ask_once(&question, LIMIT))
+        let request = request.clone();
+        thread::spawn(move || nodes.ask_once(&request, LIMIT))
     };
-    logged_in_vain(&cluster, leader, &waiting);
+    wait_until_logged(&cluster, leader, &waiting);
     let next = cluster.leader_of(&others);
-    assert_eq!(only(&cluster, next).ask_once(&question, LIMIT).unwrap(), done("2"));
+    assert_eq!(only(&cluster, next).ask_once(&request, LIMIT).unwrap(), done("2"));
     cluster.router.cut([]);
-    let told = waiting.join().unwrap().unwrap();
-    assert!(matches!(told, Answer::Retry { .. } | Answer::NotLeader { .. }), "{told:?}");
-    // Its table has caught up: now it knows, though it doesn't lead.
+    let response = waiting.join().unwrap().unwrap();
+    assert!(matches!(response, Answer::Retry { .. } | Answer::NotLeader { .. }), "{response:?}");
+    // Once it has caught up, the old leader can replay the response as a follower.
     cluster.settled();
-    assert_eq!(only(&cluster, leader).ask_once(&question, LIMIT).unwrap(), done("2"));
+    assert_eq!(only(&cluster, leader).ask_once(&request, LIMIT).unwrap(), done("2"));
     assert_eq!(client.read("x").unwrap(), done("2"));
 }
 
 #[test]
-fn duplicates_in_flight_on_the_leader_join_and_are_logged_once() {
-    let cluster = Cluster::calm(&[]);
+fn concurrent_duplicates_are_logged_once() {
+    let cluster = Cluster::stable(&[]);
     let mut client = cluster.client("ann");
     for sum in 1.. {
         let leader = cluster.leader_of(&NODES);
         let before = cluster.settled();
-        let question = client.next_question("x", Op::Add(1));
-        let asked = ask_sixteen_times(&cluster, leader, before[0].logged, &question);
+        let request = client.next_question("x", Op::Add(1));
+        let pending = send_duplicates(&cluster, leader, before[0].logged, &request);
         assert_eq!(client.update("x", Op::Add(1)).unwrap(), done(&sum.to_string()));
         let after = cluster.settled();
-        // An election in between is logged too, and ends what waits.
+        // An election adds a log entry and fails the waiting callers, so retry if one happened.
         if before[0].term == after[0].term {
-            assert_eq!(asked, vec![done(&sum.to_string()); 16]);
+            assert_eq!(pending, vec![done(&sum.to_string()); 16]);
             assert_eq!(after[0].logged, before[0].logged + 1, "one entry for all of them");
             return;
         }
     }
 }
 
-/// At once, of a leader that can't finish the first before it has the others, as a rule.
-fn ask_sixteen_times(cluster: &Cluster, leader: u64, logged: u64, question: &Ask) -> Vec<Answer> {
+/// Sends concurrent duplicates while the leader cannot commit, so that they usually overlap.
+fn send_duplicates(cluster: &Cluster, leader: u64, logged: u64, request: &Ask) -> Vec<Answer> {
     cluster.router.cut(NODES.map(|other| (other, leader)));
-    let asked: Vec<_> = (0..16)
+    let pending: Vec<_> = (0..16)
         .map(|_| {
-            let (mut nodes, question) = (only(cluster, leader), question.clone());
-            thread::spawn(move || nodes.ask_once(&question, LIMIT).unwrap())
+            let (mut nodes, request) = (only(cluster, leader), request.clone());
+            thread::spawn(move || nodes.ask_once(&request, LIMIT).unwrap())
         })
         .collect();
     eventually("it is logged", || {
         let more = cluster.status(leader).is_some_and(|it| it.logged > logged);
-        (more || asked.iter().all(JoinHandle::is_finished)).then_some(())
+        (more || pending.iter().all(JoinHandle::is_finished)).then_some(())
     });
     cluster.router.cut([]);
-    asked.into_iter().map(|answer| answer.join().unwrap()).collect()
+    pending.into_iter().map(|answer| answer.join().unwrap()).collect()
 }
 
 #[test]
-fn a_request_that_is_logged_twice_is_executed_once() {
-    let cluster = Cluster::calm(&["--patience", "0.1"]);
-    let (mut client, leader, others) = one_added(&cluster);
+fn request_logged_twice_is_executed_once() {
+    let cluster = Cluster::stable(&["--patience", "0.1"]);
+    let (mut client, leader, others) = set_up(&cluster);
     let before = cluster.settled()[0].logged;
-    let question = client.next_question("x", Op::Add(1));
+    let request = client.next_question("x", Op::Add(1));
     cluster.router.cut(others.map(|other| (other, leader)));
-    // Each question waits for as long as the node has patience, and the next one is another proposal.
+    // Each attempt times out on the node, so the next one causes another proposal.
     eventually("it is logged twice", || {
-        let _ = only(&cluster, leader).ask_once(&question, LIMIT);
+        let _ = only(&cluster, leader).ask_once(&request, LIMIT);
         NODES
             .iter()
             .any(|&node| cluster.status(node).is_some_and(|it| it.logged > before + 1))
@@ -134,34 +134,34 @@ fn a_request_that_is_logged_twice_is_executed_once() {
 }
 
 #[test]
-fn a_node_that_was_away_gets_the_sessions_with_the_snapshot() {
-    let mut cluster = Cluster::calm(&["--snapshot-after", "20"]);
-    let (mut client, leader, [away, other]) = one_added(&cluster);
-    cluster.kill(away);
+fn lagging_node_gets_sessions_from_snapshot() {
+    let mut cluster = Cluster::stable(&["--snapshot-after", "20"]);
+    let (mut client, leader, [lagging, other]) = set_up(&cluster);
+    cluster.kill(lagging);
     for sum in 2..=99 {
         assert_eq!(client.update("x", Op::Add(1)).unwrap(), done(&sum.to_string()));
     }
-    let question = client.next_question("x", Op::Add(1));
+    let request = client.next_question("x", Op::Add(1));
     assert_eq!(client.update("x", Op::Add(1)).unwrap(), done("100"));
-    cluster.run(away);
+    cluster.run(lagging);
     cluster.settled();
-    assert!(cluster.status(away).unwrap().installed > 0);
-    assert_eq!(only(&cluster, away).ask_once(&question, LIMIT).unwrap(), done("100"));
-    // It and the other one go on without the leader, whichever of the two leads.
+    assert!(cluster.status(lagging).unwrap().installed > 0);
+    assert_eq!(only(&cluster, lagging).ask_once(&request, LIMIT).unwrap(), done("100"));
+    // The two remaining nodes continue without the leader, whichever of them is elected.
     cluster.kill(leader);
-    cluster.leader_of(&[away, other]);
-    told_again(&cluster, &question);
+    cluster.leader_of(&[lagging, other]);
+    assert_replayed(&cluster, &request);
     assert_eq!(client.update("x", Op::Add(1)).unwrap(), done("101"));
 }
 
 #[test]
-fn all_nodes_are_killed_and_remember() {
-    let mut cluster = Cluster::calm(&["--snapshot-after", "10"]);
-    let (mut client, ..) = one_added(&cluster);
+fn sessions_survive_killing_all_nodes() {
+    let mut cluster = Cluster::stable(&["--snapshot-after", "10"]);
+    let (mut client, ..) = set_up(&cluster);
     for sum in 2..=25 {
         assert_eq!(client.update("x", Op::Add(1)).unwrap(), done(&sum.to_string()));
     }
-    let question = client.next_question("x", Op::Add(1));
+    let request = client.next_question("x", Op::Add(1));
     assert_eq!(client.update("x", Op::Add(1)).unwrap(), done("26"));
     for node in NODES {
         cluster.kill(node);
@@ -169,23 +169,23 @@ fn all_nodes_are_killed_and_remember() {
     for node in NODES {
         cluster.run(node);
     }
-    told_again(&cluster, &question);
+    assert_replayed(&cluster, &request);
     assert_eq!(client.read("x").unwrap(), done("26"));
     assert_eq!(client.update("x", Op::Add(1)).unwrap(), done("27"));
 }
 
 #[test]
-fn refusals_are_told_apart() {
-    let cluster = Cluster::calm(&["--window", "2"]);
+fn rejections_have_distinct_kinds() {
+    let cluster = Cluster::stable(&["--window", "2"]);
     let mut client = cluster.client("ann");
     let first = client.next_question("x", Op::Add(1));
     for sum in 1..=3 {
         assert_eq!(client.update("x", Op::Add(1)).unwrap(), done(&sum.to_string()));
     }
-    let ask = |question: &Ask| {
-        // A node that has applied less still replays what another refuses.
+    let ask = |request: &Ask| {
+        // A lagging node would still replay a request that the others reject.
         cluster.settled();
-        match cluster.nodes().ask(question, LIMIT) {
+        match cluster.nodes().ask(request, LIMIT) {
             Err(Lost::Refused { kind, .. }) => kind,
             other => panic!("{other:?}"),
         }
@@ -204,8 +204,8 @@ fn refusals_are_told_apart() {
     assert_eq!(client.read("x").unwrap(), done("4"));
 }
 
-/// A client that has added one, at the leader that it found; and the two that don't lead.
-fn one_added(cluster: &Cluster) -> (Client, u64, [u64; 2]) {
+/// Adds one to `x`, and returns the client, the leader and the two followers.
+fn set_up(cluster: &Cluster) -> (Client, u64, [u64; 2]) {
     let mut client = cluster.client("ann");
     assert_eq!(client.update("x", Op::Add(1)).unwrap(), done("1"));
     let leader = cluster.leader_of(&NODES);
@@ -217,33 +217,34 @@ fn cut_off(cluster: &Cluster, node: u64, others: [u64; 2]) {
     cluster.router.cut(others.into_iter().flat_map(|other| [(node, other), (other, node)]));
 }
 
-/// The leader has logged what was asked, and can't commit it; unless it was another's already.
-fn logged_in_vain<T>(cluster: &Cluster, leader: u64, asked: &JoinHandle<T>) {
+/// Waits until the leader has logged a request that it cannot commit, or the request has finished
+/// elsewhere.
+fn wait_until_logged<T>(cluster: &Cluster, leader: u64, pending: &JoinHandle<T>) {
     eventually("the leader has logged it", || {
-        let held = cluster.status(leader).is_some_and(|it| it.applied < it.logged);
-        (held || asked.is_finished()).then_some(())
+        let uncommitted = cluster.status(leader).is_some_and(|it| it.applied < it.logged);
+        (uncommitted || pending.is_finished()).then_some(())
     });
 }
 
-/// Every node that runs, asked alone, gives that answer or the leader's name.
-fn told_again(cluster: &Cluster, question: &Ask) {
-    let first = cluster.nodes().ask(question, LIMIT).unwrap();
+/// Asserts that each running node replays the same response or redirects to the leader.
+fn assert_replayed(cluster: &Cluster, request: &Ask) {
+    let first = cluster.nodes().ask(request, LIMIT).unwrap();
     for node in NODES.into_iter().filter(|node| cluster.runs(*node)) {
-        let answer = only(cluster, node).ask_once(question, LIMIT).unwrap();
+        let answer = only(cluster, node).ask_once(request, LIMIT).unwrap();
         assert!(answer == first || matches!(answer, Answer::NotLeader { .. }), "{answer:?}");
     }
 }
 
 fn only(cluster: &Cluster, node: u64) -> Nodes {
-    Nodes::new(cluster.front.doors().into_iter().filter(|(it, _)| *it == node).collect())
+    Nodes::new(cluster.client_proxy.endpoints().into_iter().filter(|(it, _)| *it == node).collect())
 }
 
-fn with(question: &Ask, change: impl FnOnce(&mut Op, &mut u64)) -> Ask {
-    let mut question = question.clone();
-    if let Ask::Update { op, seq, .. } = &mut question {
+fn with(request: &Ask, change: impl FnOnce(&mut Op, &mut u64)) -> Ask {
+    let mut request = request.clone();
+    if let Ask::Update { op, seq, .. } = &mut request {
         change(op, seq);
     }
-    question
+    request
 }
 
 fn done(value: &str) -> Answer {

@@ -1,4 +1,4 @@
-//! A node's port, and the client of the command line, as a person meets them.
+//! A node's JSON protocol and the command-line client, as a user would use them.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -8,13 +8,13 @@ use super::cluster::{Cluster, NODES};
 use super::net::{HELLO, write_frame};
 
 #[test]
-fn a_person_can_type() {
-    let cluster = Cluster::calm(&[]);
+fn json_protocol_works_by_hand() {
+    let cluster = Cluster::stable(&[]);
     let leader = cluster.leader_of(&NODES);
-    let said =
-        type_in(&cluster, leader, b"{\"ask\":\"register\",\"client\":\"ann\",\"nonce\":\"73\"}\n");
-    let registered = said.trim().strip_prefix(r#"{"answer":"registered","incarnation":"#);
-    let incarnation = registered.and_then(|rest| rest.strip_suffix('}')).expect(&said);
+    let output_text =
+        send_raw(&cluster, leader, b"{\"ask\":\"register\",\"client\":\"ann\",\"nonce\":\"73\"}\n");
+    let registered = output_text.trim().strip_prefix(r#"{"answer":"registered","incarnation":"#);
+    let incarnation = registered.and_then(|rest| rest.strip_suffix('}')).expect(&output_text);
     let typed = r#"{"ask":"update","key":"x","add":5,"client":"ann","incarnation":N,"seq":1,"ack":1}
 {"ask":"update","key":"x","add":5,"client":"ann","incarnation":N,"seq":1,"ack":1}
 {"ask":"update","key":"y","write":"a","client":"ben","seq":1}
@@ -26,7 +26,7 @@ fn a_person_can_type() {
 {"ask":"read","key":"y"}
 {"ask":"read","key":"z"}
 "#;
-    let said = type_in(&cluster, leader, typed.replace('N', incarnation).as_bytes());
+    let output_text = send_raw(&cluster, leader, typed.replace('N', incarnation).as_bytes());
     let expected = [
         r#"{"answer":"done","value":"5"}"#,
         r#"{"answer":"done","value":"5"}"#,
@@ -39,49 +39,52 @@ fn a_person_can_type() {
         r#"{"answer":"done","value":"bc"}"#,
         r#"{"answer":"done","value":null}"#,
     ];
-    assert_eq!(said.lines().collect::<Vec<_>>(), expected);
+    assert_eq!(output_text.lines().collect::<Vec<_>>(), expected);
     let follower = NODES.into_iter().find(|node| *node != leader).unwrap();
-    let said = type_in(&cluster, follower, b"{\"ask\":\"read\",\"key\":\"y\"}\n");
-    assert_eq!(said.trim(), format!(r#"{{"answer":"not_leader","leader":{leader}}}"#));
+    let output_text = send_raw(&cluster, follower, b"{\"ask\":\"read\",\"key\":\"y\"}\n");
+    assert_eq!(output_text.trim(), format!(r#"{{"answer":"not_leader","leader":{leader}}}"#));
 }
 
 #[test]
-fn nonsense_ends_its_own_connection_at_most() {
-    let cluster = Cluster::calm(&[]);
+fn garbage_closes_only_its_connection() {
+    let cluster = Cluster::stable(&[]);
     let leader = cluster.leader_of(&NODES);
     let frame = |frame: &[u8]| {
         let mut bytes = HELLO.to_vec();
         write_frame(&mut bytes, frame).unwrap();
         bytes
     };
-    for nonsense in [
+    for garbage in [
         b"\0who is there?".to_vec(),
         HELLO.to_vec(),
         HELLO[..3].to_vec(),
         [&HELLO[..], &[0xff; 4]].concat(),
         frame(b""),
         frame(&[0xff; 100]),
-        // From a node that there isn't.
+        // A packet from an unknown node.
         frame(&[9, 1, 1, 1]),
         b"\xff\xfe\n".to_vec(),
         vec![b'x'; 2 << 20],
         Vec::new(),
     ] {
-        assert_eq!(type_in(&cluster, leader, &nonsense), "");
+        assert_eq!(send_raw(&cluster, leader, &garbage), "");
     }
-    let said = type_in(&cluster, leader, b"hello\n[]\n\n{\"ask\":\"dance\"}\n");
-    assert_eq!(said.lines().filter(|line| line.contains(r#""kind":"malformed""#)).count(), 4);
-    let said = type_in(&cluster, leader, b"{\"ask\":\"read\",\"key\":\"x\"}\n");
-    assert_eq!(said.trim(), r#"{"answer":"done","value":null}"#);
+    let output_text = send_raw(&cluster, leader, b"hello\n[]\n\n{\"ask\":\"dance\"}\n");
+    assert_eq!(
+        output_text.lines().filter(|line| line.contains(r#""kind":"malformed""#)).count(),
+        4
+    );
+    let output_text = send_raw(&cluster, leader, b"{\"ask\":\"read\",\"key\":\"x\"}\n");
+    assert_eq!(output_text.trim(), r#"{"answer":"done","value":null}"#);
 }
 
 #[test]
-fn the_command_lines_client_finds_the_leader() {
-    let cluster = Cluster::calm(&[]);
+fn command_line_client_finds_leader() {
+    let cluster = Cluster::stable(&[]);
     let mut client = Cluster::program();
     client.arg("client").stdin(Stdio::piped()).stdout(Stdio::piped());
-    for (node, door) in cluster.front.doors() {
-        client.arg("--node").arg(format!("{node}={door}"));
+    for (node, address) in cluster.client_proxy.endpoints() {
+        client.arg("--node").arg(format!("{node}={address}"));
     }
     let mut client = client.spawn().unwrap();
     let mut input = client.stdin.take().unwrap();
@@ -102,12 +105,12 @@ fn the_command_lines_client_finds_the_leader() {
     assert_eq!(String::from_utf8(output.stdout).unwrap(), expected);
 }
 
-/// What a node says to these bytes, until it has no more to say.
-fn type_in(cluster: &Cluster, node: u64, bytes: &[u8]) -> String {
+/// Sends raw bytes to a node and returns everything that it responds with.
+fn send_raw(cluster: &Cluster, node: u64, bytes: &[u8]) -> String {
     let mut stream = TcpStream::connect(cluster.address(node).unwrap()).unwrap();
-    // A connection that was ended is an answer too.
+    // The node may close the connection early.
     let _ = stream.write_all(bytes).and_then(|()| stream.shutdown(Shutdown::Write));
-    let mut said = Vec::new();
-    let _ = stream.read_to_end(&mut said);
-    String::from_utf8(said).unwrap()
+    let mut output_text = Vec::new();
+    let _ = stream.read_to_end(&mut output_text);
+    String::from_utf8(output_text).unwrap()
 }

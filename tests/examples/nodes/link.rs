@@ -1,4 +1,4 @@
-//! The way from one node to another, alone.
+//! Unit tests of the link between two nodes.
 
 use std::io::Read;
 use std::net::TcpListener;
@@ -6,9 +6,9 @@ use std::net::TcpListener;
 use super::cluster::eventually;
 use super::net::{HELLO, Link, read_frame};
 
-/// Catches a node that never gets a snapshot, because it is longer than all that may wait for the node at once.
+/// A snapshot larger than the queue's byte limit must still be sent.
 #[test]
-fn a_snapshot_of_any_length_arrives() {
+fn snapshot_larger_than_queue_is_delivered() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let link = Link::new(listener.local_addr().unwrap().to_string());
     let snapshot = vec![7; 65 << 20];

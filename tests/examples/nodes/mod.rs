@@ -1,23 +1,23 @@
-//! The example `replicated_kv` as what it is: processes on sockets, which are killed and cut off.
+//! Runs `replicated_kv` as real processes, which are killed and partitioned.
 //!
-//! The nodes reach each other through a [router](router) of ours, and clients reach the nodes through a
-//! [front](front): both lose, double and delay what they carry. What clients heard is then
-//! [checked](history) by the same rules as the simulated cluster's.
+//! Nodes reach each other through a [`router`], and clients reach them through a [`client_proxy`].
+//! Both inject network faults. The clients' [`history`] is checked by the same rules as in the
+//! simulation.
 //!
-//! `ONCEFLIGHT_SEED` picks the faults, and `ONCEFLIGHT_CHAOS` how many rounds of all of them there are.
+//! `ONCEFLIGHT_SEED` selects the faults, and `ONCEFLIGHT_CHAOS` sets the number of rounds.
 
 mod chaos;
 #[path = "../../../examples/replicated_kv/client.rs"]
 #[allow(dead_code, reason = "the example's own")]
 mod client;
+mod client_proxy;
 mod cluster;
 mod failover;
-mod front;
+mod interface;
 mod link;
 #[path = "../../../examples/replicated_kv/net.rs"]
 #[allow(dead_code, reason = "the example's own")]
 mod net;
-mod port;
 #[path = "../../../examples/replicated_kv/protocol.rs"]
 mod protocol;
 mod router;

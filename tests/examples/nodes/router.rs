@@ -1,8 +1,8 @@
-//! The network between the nodes: each connection of one to another comes through here, and what it
-//! carries is lost, delayed, doubled, put out of order or cut off, frame by frame.
+//! A faulty network between the nodes, which drops, delays, duplicates and reorders frames and can
+//! cut links.
 //!
-//! What befalls a frame is drawn from the seed, the link and the frame's number on it; when frames
-//! come is the processes' doing.
+//! A frame's faults are determined by the seed, the link and the frame's position on it. The timing
+//! of frames depends on the processes.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -19,47 +19,47 @@ use parking_lot::Mutex;
 use super::net::{HELLO, read_frame, write_frame};
 use crate::random::Random;
 
-/// What happens to frames, in percent. Delays are drawn up to `delay_ms`.
+/// The probability of each fault in percent, and the maximum delay.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Weather {
+pub struct NetworkFaults {
     pub lost: u64,
     pub doubled: u64,
     pub delayed: u64,
     pub delay_ms: u64,
 }
 
-/// How often it happened.
+/// The number of times that each event occurred.
 #[derive(Debug, Default)]
-pub struct Tally {
+pub struct Counters {
     pub carried: AtomicU64,
     pub lost: AtomicU64,
     pub doubled: AtomicU64,
     pub delayed: AtomicU64,
-    /// Delivered after one that was sent later.
+    /// Frames delivered after one that was sent later.
     pub overtaken: AtomicU64,
-    /// Stopped by a cut.
+    /// Frames dropped because their link was cut.
     pub cut: AtomicU64,
 }
 
 #[derive(Default)]
 struct State {
-    weather: Mutex<Weather>,
-    /// Links that carry nothing.
+    faults: Mutex<NetworkFaults>,
+    /// The links that are cut, as `(from, to)`.
     cuts: Mutex<Vec<(u64, u64)>>,
-    tally: Tally,
+    counters: Counters,
 }
 
-/// Where each node listens; those that don't are missing.
+/// The address of each running node.
 pub type Addresses = Arc<Mutex<BTreeMap<u64, SocketAddr>>>;
 
 pub struct Router {
     state: Arc<State>,
-    /// Where `from` finds `to`.
+    /// The address at which `from` reaches `to`.
     links: BTreeMap<(u64, u64), SocketAddr>,
 }
 
 impl Router {
-    /// Between all of these.
+    /// Creates links between all pairs of `nodes`.
     pub fn new(nodes: &[u64], addresses: &Addresses, seed: u64) -> Self {
         let state = Arc::new(State::default());
         let mut links = BTreeMap::new();
@@ -79,22 +79,22 @@ impl Router {
         Self { state, links }
     }
 
-    /// Where `from` finds `to`, for as long as the router lives.
+    /// Returns the address at which `from` reaches `to`, which is stable across restarts.
     pub fn address(&self, from: u64, to: u64) -> SocketAddr {
         self.links[&(from, to)]
     }
 
-    pub fn set(&self, weather: Weather) {
-        *self.state.weather.lock() = weather;
+    pub fn set(&self, faults: NetworkFaults) {
+        *self.state.faults.lock() = faults;
     }
 
-    /// These carry nothing any more, instead of those cut before.
+    /// Cuts these links and restores all others.
     pub fn cut(&self, links: impl IntoIterator<Item = (u64, u64)>) {
         *self.state.cuts.lock() = links.into_iter().collect();
     }
 
-    pub fn tally(&self) -> &Tally {
-        &self.state.tally
+    pub fn counters(&self) -> &Counters {
+        &self.state.counters
     }
 }
 
@@ -104,26 +104,27 @@ struct Link {
     addresses: Addresses,
 }
 
-const A_DAY: Duration = Duration::from_secs(86_400);
+const IDLE_WAIT: Duration = Duration::from_secs(86_400);
 
-/// When it is due, its number on the link, and what it says.
-type Parcel = Reverse<(Instant, u64, Vec<u8>)>;
+/// A frame with its delivery time and its position on the link.
+type Delivery = Reverse<(Instant, u64, Vec<u8>)>;
 
 impl Link {
     fn serve(self, listener: &TcpListener, random: Random) {
-        let (sender, parcels) = mpsc::channel();
-        let fates = Arc::new(Mutex::new((random, 0)));
+        let (sender, deliveries) = mpsc::channel();
+        let generator = Arc::new(Mutex::new((random, 0)));
         let link = Arc::new(self);
         let deliverer = Arc::clone(&link);
-        thread::spawn(move || deliverer.deliver(&parcels));
+        thread::spawn(move || deliverer.deliver(&deliveries));
         for stream in listener.incoming().map_while(Result::ok) {
-            let (link, sender, fates) = (Arc::clone(&link), sender.clone(), Arc::clone(&fates));
-            thread::spawn(move || link.read(stream, &sender, &fates));
+            let (link, sender, generator) =
+                (Arc::clone(&link), sender.clone(), Arc::clone(&generator));
+            thread::spawn(move || link.read(stream, &sender, &generator));
         }
     }
 
-    /// One connection, until it ends.
-    fn read(&self, stream: TcpStream, sender: &Sender<Parcel>, fates: &Mutex<(Random, u64)>) {
+    /// Reads frames from one connection until it closes.
+    fn read(&self, stream: TcpStream, sender: &Sender<Delivery>, generator: &Mutex<(Random, u64)>) {
         let mut stream = BufReader::new(stream);
         let mut hello = [0; HELLO.len()];
         if stream.read_exact(&mut hello).is_err() {
@@ -131,74 +132,76 @@ impl Link {
         }
         assert_eq!(hello, HELLO, "only nodes connect here");
         while let Ok(frame) = read_frame(&mut stream) {
-            let mut fates = fates.lock();
-            for parcel in self.fate(frame, &mut fates) {
-                let _ = sender.send(parcel);
+            let mut generator = generator.lock();
+            for delivery in self.schedule(frame, &mut generator) {
+                let _ = sender.send(delivery);
             }
         }
     }
 
-    /// Not at all, once or twice; at once or late.
-    fn fate(&self, frame: Vec<u8>, (random, number): &mut (Random, u64)) -> Vec<Parcel> {
-        let weather = *self.state.weather.lock();
-        let tally = &self.state.tally;
+    /// Returns the deliveries of a frame: none, one or two, each possibly delayed.
+    fn schedule(&self, frame: Vec<u8>, (random, number): &mut (Random, u64)) -> Vec<Delivery> {
+        let faults = *self.state.faults.lock();
+        let counters = &self.state.counters;
         *number += 1;
-        // As many draws for each frame, so that the weather changes nobody else's.
+        // Always consume the same number of random values, so that the fault settings do not affect
+        // later frames.
         let [lost, doubled, delayed] =
-            [weather.lost, weather.doubled, weather.delayed].map(|part| random.percent(part));
-        let delays =
-            [(); 2].map(|()| Duration::from_millis(random.within(0..weather.delay_ms + 1)));
-        count(&tally.carried);
+            [faults.lost, faults.doubled, faults.delayed].map(|part| random.percent(part));
+        let delays = [(); 2].map(|()| Duration::from_millis(random.within(0..faults.delay_ms + 1)));
+        count(&counters.carried);
         if lost {
-            count(&tally.lost);
+            count(&counters.lost);
             return Vec::new();
         }
         let mut due = Instant::now();
         if delayed {
-            count(&tally.delayed);
+            count(&counters.delayed);
             due += delays[0];
         }
-        let mut parcels = Vec::new();
+        let mut deliveries = Vec::new();
         if doubled {
-            count(&tally.doubled);
-            parcels.push(Reverse((due + delays[1], *number, frame.clone())));
+            count(&counters.doubled);
+            deliveries.push(Reverse((due + delays[1], *number, frame.clone())));
         }
-        parcels.push(Reverse((due, *number, frame)));
-        parcels
+        deliveries.push(Reverse((due, *number, frame)));
+        deliveries
     }
 
-    /// Hands over what is due, by a connection of its own.
-    fn deliver(&self, parcels: &Receiver<Parcel>) {
+    /// Delivers frames as they become due, on a separate connection.
+    fn deliver(&self, deliveries: &Receiver<Delivery>) {
         let (from, to) = self.ends;
-        let mut waiting: BinaryHeap<Parcel> = BinaryHeap::new();
+        let mut waiting: BinaryHeap<Delivery> = BinaryHeap::new();
         let mut connection = None;
         let mut latest = 0;
         loop {
             let due = waiting.peek().map(|Reverse((due, ..))| *due);
-            match parcels.recv_timeout(due.map_or(A_DAY, |due| due - Instant::now().min(due))) {
-                Ok(parcel) => waiting.push(parcel),
+            match deliveries
+                .recv_timeout(due.map_or(IDLE_WAIT, |due| due - Instant::now().min(due)))
+            {
+                Ok(delivery) => waiting.push(delivery),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
             while waiting.peek().is_some_and(|Reverse((due, ..))| *due <= Instant::now()) {
                 let Some(Reverse((_, number, frame))) = waiting.pop() else { break };
                 if self.state.cuts.lock().contains(&(from, to)) {
-                    count(&self.state.tally.cut);
+                    count(&self.state.counters.cut);
                     continue;
                 }
                 if number < latest {
-                    count(&self.state.tally.overtaken);
+                    count(&self.state.counters.overtaken);
                 }
                 latest = latest.max(number);
                 let at = self.addresses.lock().get(&to).copied();
-                connection = pass_on(connection, at, &frame);
+                connection = forward(connection, at, &frame);
             }
         }
     }
 }
 
-/// A node that isn't there loses what is sent to it.
-fn pass_on(
+/// Forwards a frame, or drops it if the node is not running.
+fn forward(
     connection: Option<(SocketAddr, TcpStream)>,
     to: Option<SocketAddr>,
     frame: &[u8],
@@ -209,7 +212,7 @@ fn pass_on(
         _ => {
             let mut stream = TcpStream::connect(to).ok()?;
             stream.set_nodelay(true).ok()?;
-            // A node that is stopped, not killed, must not stop the network for ever.
+            // A suspended node must not block the network indefinitely.
             stream.set_write_timeout(Some(Duration::from_secs(1))).ok()?;
             stream.write_all(&HELLO).ok()?;
             stream
