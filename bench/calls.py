@@ -1,4 +1,4 @@
-"""The tables of docs/benchmarks.md: what a call costs, beside what people would use instead."""
+"""Builds the tables of docs/benchmarks.md, which compare the cost of a call with the alternatives."""
 
 from __future__ import annotations
 
@@ -6,19 +6,19 @@ from typing import Any, NamedTuple, Optional
 
 
 class Cell(NamedTuple):
-    """A figure of ours, and those that stand beside it."""
+    """Selects one onceflight measurement and the peers to compare it with."""
 
     work: str
     ours: str = "onceflight"
-    others: dict[str, str] = {}  # what they are called in the figures, and on the page
+    others: dict[str, str] = {}  # maps contestant names to their labels on the page
     threads: int = 1
-    n: Optional[int] = None  # of keys; the last that was measured
+    n: Optional[int] = None  # the number of keys; None selects the latest measurement
 
 
 PACKAGES = {name: name for name in ("cachetools", "coalescer", "oneflight", "singleflight")}
 STORES = {"sqlite": "SQLite", "postgres": "Postgres", "mysql": "MySQL", "redis": "Redis", "memcached": "Memcached"}
 
-# The caller; the first request with a key; a request that gets a kept result.
+# Each row has a label, the cell for a new key and the cell for a cached result.
 CALLS: list[tuple[str, list[Optional[Cell]]]] = [
     (
         "Rust",
@@ -52,7 +52,7 @@ COUNTED = {"allocations", "bytes", "instructions", "trips"}
 
 
 def digits(value: float, unit: str = "") -> str:
-    """Two significant digits, since more would be noise; all digits of what is counted."""
+    """Formats a time with two significant digits, since more would be noise, and a count exactly."""
     if unit in COUNTED:
         return f"{value:,.0f}"
     rounded = float(f"{value:.1e}")
@@ -60,15 +60,15 @@ def digits(value: float, unit: str = "") -> str:
 
 
 def amount(line: Any) -> str:
-    """In the unit that reads best."""
+    """Formats a measurement in its most readable unit."""
     value, unit = line["value"], line["unit"].replace("us", "µs")
     if unit == "ns" and value >= 1000:
         value, unit = value / 1000, "µs"
     return f"{digits(value, unit)} {unit}"
 
 
-def told(figures: Any, cell: Optional[Cell]) -> list[str]:
-    """Ours, and the best of the others."""
+def format_cell(figures: Any, cell: Optional[Cell]) -> list[str]:
+    """Formats onceflight's measurement and that of the best peer."""
     if cell is None:
         return ["", ""]
     of_keys = {} if cell.n is None else {"n": cell.n}
@@ -78,7 +78,8 @@ def told(figures: Any, cell: Optional[Cell]) -> list[str]:
     measured = []
     for name, title in cell.others.items():
         if line := figures.one(cell.work, name, threads=cell.threads, n=ours["n"]):
-            # The ratio inside the rounds says more than two medians, each of which may be of a slower hour.
+            # The per-round ratio is more reliable than two medians, which may come from periods
+            # with different load.
             ratio = ours.get("ratios", {}).get(name)
             measured.append((title, {**line, "value": ours["value"] / ratio if ratio else line["value"]}))
     best = min(measured, key=lambda pair: float(pair[1]["value"]), default=None)
@@ -86,14 +87,15 @@ def told(figures: Any, cell: Optional[Cell]) -> list[str]:
 
 
 def rows(head: str, cells: list[list[str]]) -> str:
-    """A table. Rows without a figure are left out."""
+    """Formats a Markdown table, omitting rows without a measurement."""
     measured = ["| " + " | ".join(row) + " |" for row in cells if row[1]]
     return "\n".join([head, "|-" * (head.count("|") - 1) + "|", *measured])
 
 
 def calls(figures: Any) -> str:
     head = "| in memory | new key | beside it | kept result | beside it |"
-    return rows(head, [[title, *(text for cell in cells for text in told(figures, cell))] for title, cells in CALLS])
+    table = [[title, *(text for cell in cells for text in format_cell(figures, cell))] for title, cells in CALLS]
+    return rows(head, table)
 
 
 def stores(figures: Any) -> str:
@@ -102,11 +104,11 @@ def stores(figures: Any) -> str:
     for store, title in STORES.items():
         cells = [title]
         for work in ("flight", "replay"):
-            cells += told(figures, Cell(f"{store}-{work}-p50", others={"floor": ""}))
-        cells.append(told(figures, Cell(f"{store}-wake-p50"))[0])
+            cells += format_cell(figures, Cell(f"{store}-{work}-p50", others={"floor": ""}))
+        cells.append(format_cell(figures, Cell(f"{store}-wake-p50"))[0])
         table.append([cell.removeprefix(": ") for cell in cells])
     return rows(head, table)
 
 
 def more(figures: Any) -> str:
-    return rows("| | onceflight | beside it |", [[title, *told(figures, cell)] for title, cell in MORE])
+    return rows("| | onceflight | beside it |", [[title, *format_cell(figures, cell)] for title, cell in MORE])

@@ -1,6 +1,8 @@
-//! Measures many keys in each store that the arguments name. It compares 1,000 new events by `run_many` with one by `run`, and in
-//! Postgres with the bare statements. Then it lists and drops a tenant's keys, before and after it adds many of another
-//! tenant. The stores keep these keys for an hour.
+//! Benchmarks bulk operations on each store given as an argument.
+//!
+//! It compares 1,000 new events through `run_many` with one through `run` and, on Postgres, with
+//! the bare statements. It also lists and evicts one tenant's keys, before and after adding many
+//! keys of another tenant. The keys remain in the stores for an hour.
 
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
@@ -10,8 +12,8 @@ use onceflight::{ErrorKind, IdempotencyTable, Response, Role};
 
 const EVENTS: usize = 1000;
 const ROUNDS: usize = 15;
-/// The keys of the tenant.
-const OWN: usize = 100;
+/// Number of keys of the measured tenant.
+const TENANT_KEYS: usize = 100;
 
 fn main() {
     let mut arguments = std::env::args().skip(1);
@@ -44,7 +46,7 @@ impl Bench {
         self.next.to_string()
     }
 
-    /// Returns how long the call takes, in milliseconds.
+    /// Runs `count` new keys in one call and returns the time in milliseconds.
     fn fill(&mut self, scope: &str, count: usize) -> f64 {
         let keys: Vec<_> = (0..count).map(|_| self.key()).collect();
         let requests = keys.iter().map(|key| self.table.request(key).scope(scope));
@@ -54,7 +56,7 @@ impl Bench {
         took
     }
 
-    /// In rounds, so that both see the same machine.
+    /// Interleaves single and bulk calls, so that both see the same machine load.
     fn events(&mut self, url: &str) {
         let (mut ones, mut batches, mut floors) = (Vec::new(), Vec::new(), Vec::new());
         let mut floor = url.starts_with("postgres").then(|| Floor::new(url));
@@ -82,27 +84,27 @@ impl Bench {
         let (mut lists, mut drops) = (Vec::new(), Vec::new());
         for _ in 0..3 {
             let scope = self.key();
-            self.fill(&scope, OWN);
+            self.fill(&scope, TENANT_KEYS);
             let (listed, took) = timed(|| self.table.list_scope(&scope, usize::MAX));
             if listed.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unsupported) {
                 return;
             }
-            assert_eq!(listed.expect("a list").len(), OWN);
+            assert_eq!(listed.expect("a list").len(), TENANT_KEYS);
             lists.push(took);
             let (dropped, took) = timed(|| self.table.evict_scope(&scope));
-            assert_eq!(dropped, Ok(OWN));
+            assert_eq!(dropped, Ok(TENANT_KEYS));
             drops.push(took);
         }
         println!(
-            "  {OWN} keys: listed in {:.1} ms, dropped in {:.1} ms",
+            "  {TENANT_KEYS} keys: listed in {:.1} ms, dropped in {:.1} ms",
             median(lists),
             median(drops)
         );
     }
 }
 
-/// The least that Postgres must do for the events: it inserts and updates their rows, in a table with the store's columns and indexes.
-/// Half of them go over each of two connections, as in the store.
+/// The lower bound for Postgres: inserting and updating the rows in a table with the store's
+/// columns and indexes. As in the store, the rows are split across two connections.
 struct Floor([postgres::Client; 2]);
 
 impl Floor {
@@ -124,7 +126,7 @@ impl Floor {
         Self(clients)
     }
 
-    /// Returns how long that takes, in milliseconds.
+    /// Writes one batch and returns the time in milliseconds.
     fn fill(&mut self) -> f64 {
         let mut ids: Vec<_> =
             (0..EVENTS).map(|_| Token::draw().expect("an id").0.to_vec()).collect();

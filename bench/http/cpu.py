@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""The CPU time that a request costs the proxy's own process: onceflight beside nginx, before the same backend.
+"""Measures the proxy's CPU time per request, for onceflight and nginx in front of the same backend.
 
     python3 bench/http/cpu.py target/release/onceflight [--seconds N] [--rounds N]
 
-wrk has 64 connections. Each GET has a new URL, and each POST a new UUID as its key, which onceflight keeps in memory.
-The time is `utime` and `stime` of /proc/PID/stat, so clients and backend don't count, though they share the cores.
+wrk uses 64 connections. Each GET has a new URL, and each POST a new UUID as its key, which onceflight stores in memory.
+The time is `utime` and `stime` of /proc/PID/stat, which excludes the clients and the backend on the same cores.
 Needs Linux, nginx and wrk (Debian: nginx-light, wrk).
 """
 
@@ -41,7 +41,7 @@ PROXY = """
     }}
 """
 
-# Scripts for wrk. Its argument is the round, so that no key comes twice.
+# Lua scripts for wrk. The argument is the round number, which keeps keys unique across rounds.
 REQUESTS = {
     "GET": """
         local count = 0
@@ -62,7 +62,7 @@ REQUESTS = {
 def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n\n")[0])
     parser.add_argument("onceflight", type=Path, help="the program, built with optimization")
-    parser.add_argument("--seconds", type=int, default=5, help="of each proxy in each round")
+    parser.add_argument("--seconds", type=int, default=5, help="duration per proxy and round")
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as name, ExitStack() as servers:
@@ -74,29 +74,29 @@ def main() -> None:
         for method, text in REQUESTS.items():
             script = directory / "wrk.lua"
             script.write_text(text, encoding="utf-8")
-            ratios = [compare(proxies, method, script, turn, options.seconds) for turn in range(1, options.rounds + 1)]
+            ratios = [compare(proxies, method, script, run, options.seconds) for run in range(1, options.rounds + 1)]
             medians[method] = statistics.median(ratios)
     print()
     for method, median in medians.items():
         print(f"A {method} takes {median:.2f} times nginx's CPU time (the median).")
 
 
-def compare(proxies: dict[str, tuple[int, int]], method: str, script: Path, turn: int, seconds: int) -> float:
+def compare(proxies: dict[str, tuple[int, int]], method: str, script: Path, run: int, seconds: int) -> float:
     """Prints one round. Returns our time as a multiple of nginx's."""
-    times = {name: measure(pid, port, script, turn, seconds) for name, (pid, port) in proxies.items()}
+    times = {name: measure(pid, port, script, run, seconds) for name, (pid, port) in proxies.items()}
     for name, (user, system) in times.items():
         ratio = (user + system) / sum(times["nginx"])
-        print(f"| {method} | {turn} | {name} | {user:.1f} | {system:.1f} | {user + system:.1f} | {ratio:.2f} |")
+        print(f"| {method} | {run} | {name} | {user:.1f} | {system:.1f} | {user + system:.1f} | {ratio:.2f} |")
     return sum(times["onceflight"]) / sum(times["nginx"])
 
 
 def start(servers: ExitStack, onceflight: Path, directory: Path) -> dict[str, tuple[int, int]]:
-    """The process and the port of each proxy."""
+    """Starts the backend and both proxies. Returns the PID and port of each proxy."""
 
     def serve(server: subprocess.Popen[bytes], port: int) -> tuple[int, int]:
         servers.enter_context(server)
         servers.callback(server.terminate)
-        while not answers(port):
+        while not is_listening(port):
             if server.poll() is not None:
                 sys.exit(f"cpu: {server.args!r} doesn't start")
             time.sleep(0.01)
@@ -117,27 +117,27 @@ def start(servers: ExitStack, onceflight: Path, directory: Path) -> dict[str, tu
     return {"nginx": plain, "onceflight": serve(ours, port)}
 
 
-def measure(pid: int, port: int, script: Path, turn: int, seconds: int) -> tuple[float, float]:
-    """The microseconds that a request takes in the program, and in the kernel."""
+def measure(pid: int, port: int, script: Path, run: int, seconds: int) -> tuple[float, float]:
+    """Returns the user and system CPU time per request, in microseconds."""
     before = cpu_seconds(pid)
     load = ["-t1", f"-c{CONNECTIONS}", f"-d{seconds}s", "-s", str(script)]
-    command = ["wrk", *load, f"http://127.0.0.1:{port}", "--", str(turn)]
-    said = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    command = ["wrk", *load, f"http://127.0.0.1:{port}", "--", str(run)]
+    output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     after = cpu_seconds(pid)
-    requests = re.search(r"(\d+) requests in", said)
-    if not requests or "Non-2xx" in said:
-        sys.exit(f"cpu: {said}")
+    requests = re.search(r"(\d+) requests in", output)
+    if not requests or "Non-2xx" in output:
+        sys.exit(f"cpu: {output}")
     user, system = ((end - begin) * 1e6 / int(requests[1]) for begin, end in zip(before, after))
     return user, system
 
 
 def cpu_seconds(pid: int) -> tuple[float, float]:
-    """Of a process and its children, which are nginx's workers."""
+    """Returns the user and system CPU time of a process and its children, such as nginx's workers."""
     user = system = 0
     for stat in Path("/proc").glob("[0-9]*/stat"):
         try:
             fields = stat.read_bytes().rpartition(b")")[2].split()
-        except OSError:  # it has ended meanwhile
+        except OSError:  # the process has exited
             continue
         if pid in (int(stat.parent.name), int(fields[1])):
             user, system = user + int(fields[11]), system + int(fields[12])
@@ -150,7 +150,7 @@ def free_port() -> int:
         return int(listener.getsockname()[1])
 
 
-def answers(port: int) -> bool:
+def is_listening(port: int) -> bool:
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 

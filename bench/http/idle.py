@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""What idle clients cost the proxy, and how soon each has an answer: if they ask one after the other, and 64 at once.
+"""Measures the cost of idle clients to the proxy, and the time to serve them one at a time and 64 at a time.
 
-What the client and the backend take of that time shows without the proxy.
+A run without the proxy shows how much of that time the client and the backend take.
 
     python3 bench/http/idle.py target/release/onceflight [--clients N]
 
@@ -28,8 +28,8 @@ def main() -> None:
     parser.add_argument("onceflight", type=Path, help="the program, built with optimization")
     parser.add_argument("--clients", type=int, default=8000)
     options = parser.parse_args()
-    most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     with tempfile.TemporaryDirectory() as directory:
@@ -42,8 +42,8 @@ def main() -> None:
             measure(address, proxy.pid, options.clients)
             print("without the proxy:")
             direct = connect(f"127.0.0.1:{port}", options.clients)
-            ask(direct, 1)
-            ask(direct, 64)
+            send_requests(direct, 1)
+            send_requests(direct, 64)
         finally:
             for server in (proxy, backend):
                 server.terminate()
@@ -52,10 +52,10 @@ def main() -> None:
 
 def measure(address: str, pid: int, count: int) -> None:
     clients = connect(address, count)
-    tell(pid)
-    ask(clients, 1)
-    tell(pid)
-    ask(clients, 64)
+    print_usage(pid)
+    send_requests(clients, 1)
+    print_usage(pid)
+    send_requests(clients, 64)
 
 
 def connect(address: str, count: int) -> list[socket.socket]:
@@ -66,20 +66,20 @@ def connect(address: str, count: int) -> list[socket.socket]:
     return clients
 
 
-def ask(clients: list[socket.socket], at_once: int) -> None:
-    """Each client asks once; so many of them ask before the first one reads its answer."""
+def send_requests(clients: list[socket.socket], concurrency: int) -> None:
+    """Sends one request from each client, with `concurrency` requests outstanding at a time."""
     began = time.monotonic()
     answered = 0
-    for first in range(0, len(clients), at_once):
-        group = clients[first : first + at_once]
+    for first in range(0, len(clients), concurrency):
+        group = clients[first : first + concurrency]
         for number, client in enumerate(group, first):
             client.sendall(b"GET /%d HTTP/1.1\r\nhost: x\r\n\r\n" % number)
         answered += sum(client.recv(4096).startswith(b"HTTP/1.1 200") for client in group)
-    print(f"{answered} answered within {time.monotonic() - began:.2f} s, {at_once} at once")
+    print(f"{answered} answered within {time.monotonic() - began:.2f} s, {concurrency} at once")
 
 
-def tell(pid: int) -> None:
-    """Memory and threads of a process."""
+def print_usage(pid: int) -> None:
+    """Prints the resident memory and thread count of a process."""
     status = Path(f"/proc/{pid}/status").read_text(encoding="utf-8")
     lines = (" ".join(line.split()) for line in status.splitlines() if line.startswith(("VmRSS", "Threads")))
     print(", ".join(lines))

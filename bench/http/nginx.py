@@ -1,4 +1,4 @@
-"""The nginx of these measurements: it keeps everything below one directory, and logs nothing."""
+"""Runs nginx for the benchmarks, with all its files in one directory and logging disabled."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ http {{
 
 
 def start(directory: Path, servers: str) -> subprocess.Popen[bytes]:
-    """Starts nginx with what stands in its block `http`."""
-    directory.chmod(0o777)  # its workers may be somebody else
+    """Starts nginx with `servers` inserted into its `http` block."""
+    directory.chmod(0o777)  # the workers may run as another user
     config = directory / "nginx.conf"
     config.write_text(CONFIG.format(directory=directory, servers=servers), encoding="utf-8")
     return subprocess.Popen(["nginx", "-p", str(directory), "-c", str(config)])

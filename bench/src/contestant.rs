@@ -1,4 +1,4 @@
-//! What every contestant does, and the loops over it that are timed.
+//! The interface that every contestant implements, and the timed loops over it.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::keys::Key;
 
-/// The response of every contestant but the C ABI, which copies its bytes.
+/// The response type of every contestant except the C ABI, which copies the bytes.
 pub type Value = Arc<[u8]>;
 
 pub const RESPONSE: usize = 64;
@@ -15,11 +15,11 @@ pub fn response() -> Value {
     Arc::from([7u8; RESPONSE])
 }
 
-/// What a contestant does with a response once its flight is over.
+/// How long a contestant caches a response after its flight.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Keep {
+pub enum Retention {
     Nothing,
-    /// Until this has passed, and the contestant looks whether it has.
+    /// For a TTL that the contestant checks on each lookup.
     For(Duration),
     Always,
 }
@@ -27,35 +27,36 @@ pub enum Keep {
 pub trait Contestant<K>: Sync {
     type Got: AsRef<[u8]>;
 
-    /// Leads, with `work`, or has what another's work gave. `None`: it led.
+    /// Returns another caller's result, or runs `work` as the leader and returns `None`.
     fn run<'w>(&self, key: &K, work: impl FnOnce() -> &'w Value) -> Option<Self::Got>;
 
-    /// `run` that keeps nothing, in a contestant that else does.
+    /// Like `run`, but never caches the result.
     fn pass<'w>(&self, key: &K, work: impl FnOnce() -> &'w Value) -> Option<Self::Got> {
         self.run(key, work)
     }
 
-    /// Leads on all `keys` at once, calls `look`, and settles. False: it can't.
+    /// Leads all `keys` at once, calls `inspect`, then settles them. Returns `false` if the
+    /// contestant does not support this.
     fn hold(&self, _keys: &[K], _look: &mut dyn FnMut()) -> bool {
         false
     }
 
-    /// How many responses are held, where the contestant can tell.
+    /// Returns the number of cached responses, if the contestant can report it.
     fn held(&self) -> Option<usize> {
         None
     }
 }
 
-/// A contestant behind a pointer: a call goes through it once a loop, not once a request.
+/// An object-safe contestant. Dynamic dispatch happens once per loop rather than per request.
 pub trait Bench<K>: Sync {
     fn cycles(&self, first: u64, count: u64, value: &Value);
     fn passes(&self, first: u64, count: u64, value: &Value);
     fn replays(&self, keys: &[K]);
-    /// Completes the keys `first..first + count`, each with bytes of its own.
+    /// Completes the keys `first..first + count`, each with its own copy of `bytes`.
     fn fill(&self, first: u64, count: u64, bytes: &[u8]);
-    /// One request; whether it led.
+    /// Makes one request and returns whether it led.
     fn request(&self, key: &K, work: &mut dyn FnMut(), value: &Value) -> bool;
-    fn hold(&self, keys: &[K], look: &mut dyn FnMut()) -> bool;
+    fn hold(&self, keys: &[K], inspect: &mut dyn FnMut()) -> bool;
     fn held(&self) -> Option<usize>;
 }
 
@@ -94,8 +95,8 @@ impl<K: Key, C: Contestant<K>> Bench<K> for C {
         got.map(|got| assert_eq!(got.as_ref()[0], value[0])).is_none()
     }
 
-    fn hold(&self, keys: &[K], look: &mut dyn FnMut()) -> bool {
-        Contestant::hold(self, keys, look)
+    fn hold(&self, keys: &[K], inspect: &mut dyn FnMut()) -> bool {
+        Contestant::hold(self, keys, inspect)
     }
 
     fn held(&self) -> Option<usize> {
@@ -103,7 +104,7 @@ impl<K: Key, C: Contestant<K>> Bench<K> for C {
     }
 }
 
-/// A contestant that can be made anew.
+/// A named factory for a contestant.
 pub struct Entry<K> {
     pub name: &'static str,
     pub make: Box<dyn Fn() -> Box<dyn Bench<K>>>,

@@ -1,7 +1,7 @@
-//! Allocations and instructions a cycle: they repeat exactly, where times don't.
+//! Allocations and instructions per cycle, which, unlike times, are exactly reproducible.
 //!
-//! Instructions are callgrind's: this program runs itself under it twice, with more cycles the
-//! second time, and the difference is what the cycles took.
+//! To count instructions, the program runs itself under callgrind with two different numbers of
+//! cycles and takes the difference.
 
 use std::process::Command;
 
@@ -11,7 +11,7 @@ use crate::keys::{Key, Long, Short};
 use crate::peers::SingleFlight;
 use crate::plan::Plan;
 use crate::report::{Report, Table};
-use crate::rounds::{self, Taken};
+use crate::rounds::{self, Sample};
 
 pub fn run(_: &Plan, report: &mut Report) {
     one_size::<Short>(report, "16", short());
@@ -35,7 +35,7 @@ fn one_size<K: Key>(report: &mut Report, size: &str, entries: Vec<Entry<K>>) {
     let rounds = rounds::take(1, 1, names, |contestant| {
         let entry = &entries[contestant];
         let figures = vec![allocations(entry), instructions(entry.name, size)];
-        Taken { figures, foreign: 0.0 }
+        Sample { figures, noise: 0.0 }
     });
     let table = Table {
         work: &format!("count-allocations{size}"),
@@ -64,7 +64,7 @@ fn allocations<K: Key>(entry: &Entry<K>) -> f64 {
     calls as f64 / CYCLES as f64
 }
 
-/// NaN where there is no valgrind.
+/// Returns NaN if valgrind is not installed.
 fn instructions(name: &str, size: &str) -> f64 {
     const FEW: u64 = 5_000;
     const MANY: u64 = 25_000;
@@ -79,12 +79,12 @@ fn total(name: &str, size: &str, cycles: u64) -> Option<f64> {
         .args(["spin", name, size, &cycles.to_string()])
         .output()
         .ok()?;
-    let told = String::from_utf8_lossy(&output.stderr);
-    let line = told.lines().find_map(|line| line.split_once("Collected :"))?;
+    let stderr_text = String::from_utf8_lossy(&output.stderr);
+    let line = stderr_text.lines().find_map(|line| line.split_once("Collected :"))?;
     line.1.trim().parse().ok()
 }
 
-/// What runs under callgrind: a number of cycles and nothing else.
+/// The entry point under callgrind, which runs only the given number of cycles.
 pub fn spin(name: &str, size: &str, cycles: u64) -> Result<(), String> {
     fn go<K: Key>(entries: Vec<Entry<K>>, name: &str, cycles: u64) -> Result<(), String> {
         let entry = entries.into_iter().find(|entry| entry.name == name);

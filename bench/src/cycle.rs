@@ -1,35 +1,40 @@
-//! Uncontended cycles on unique keys, nothing kept: begin, complete, gone.
+//! Uncontended cycles of begin and complete, on unique keys and without caching.
 
 use std::time::Duration;
 
-use crate::called::Called;
-use crate::contestant::{Bench, Entry, Keep, response};
-use crate::crowd;
+use crate::contestant::{Bench, Entry, Retention, response};
+use crate::indirect::Called;
 use crate::keys::{Key, Long, Short};
 use crate::ours::OfBytes;
 use crate::peers::{DashCell, Moka, QuickCache, SingleFlight};
 use crate::plan::Plan;
 use crate::report::{Report, Table};
 use crate::rounds;
+use crate::workers;
 
-/// Cycles between two looks at the clock.
+/// Number of cycles between clock reads.
 const BATCH: u64 = 256;
 
-/// Every contestant that can forget. What a cache may hold makes no difference to an empty one.
+/// Returns the contestants that can remove an entry. The capacity is irrelevant, because the caches
+/// stay empty.
 pub fn entries<K: Key>() -> Vec<Entry<K>> {
-    const ROOM: usize = 100_000;
+    const CAPACITY: usize = 100_000;
     let mut entries = vec![
-        Entry::new("qc", || QuickCache::new(Keep::Nothing, ROOM)),
-        Entry::new("moka", || Moka::new(Keep::Nothing, ROOM)),
-        Entry::new("dashmap", || DashCell::new(Keep::Nothing)),
+        Entry::new("qc", || QuickCache::new(Retention::Nothing, CAPACITY)),
+        Entry::new("moka", || Moka::new(Retention::Nothing, CAPACITY)),
+        Entry::new("dashmap", || DashCell::new(Retention::Nothing)),
     ];
-    entries.extend(crate::ours::entries(Keep::Nothing));
+    entries.extend(crate::ours::entries(Retention::Nothing));
     entries
 }
 
-/// ns a cycle as each of `threads` threads sees it.
-pub fn measure<K: Key>(contestant: &dyn Bench<K>, threads: usize, time: Duration) -> rounds::Taken {
-    crowd::measure(threads, time, |thread, batch| {
+/// Measures nanoseconds per cycle on each of `threads` threads.
+pub fn measure<K: Key>(
+    contestant: &dyn Bench<K>,
+    threads: usize,
+    time: Duration,
+) -> rounds::Sample {
+    workers::measure(threads, time, |thread, batch| {
         thread_local!(static VALUE: crate::contestant::Value = response());
         let first = ((thread as u64) << 48) + batch * BATCH;
         VALUE.with(|value| contestant.cycles(first, BATCH, value));

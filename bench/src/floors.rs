@@ -1,4 +1,4 @@
-//! The floors: what is left of the work if only what nobody can do without is done.
+//! Baselines that do only the unavoidable part of the work, which gives lower bounds.
 
 use std::hint::black_box;
 use std::iter;
@@ -10,15 +10,15 @@ use std::thread;
 use crate::contestant::{Contestant, Value, response};
 use crate::keys::{Key, Short, number};
 
-/// One word that all wait on and one wake of all: what the kernel asks for it. One flight only.
+/// A single futex that wakes all waiters, which measures the kernel's cost. It supports one flight.
 pub struct Futex {
     word: AtomicU32,
     value: OnceLock<Value>,
 }
 
 const VACANT: u32 = 0;
-const FLYING: u32 = 1;
-const LANDED: u32 = 2;
+const IN_FLIGHT: u32 = 1;
+const COMPLETED: u32 = 2;
 
 impl Futex {
     pub fn new() -> Self {
@@ -31,33 +31,33 @@ impl<K: Key> Contestant<K> for Futex {
 
     fn run<'w>(&self, _: &K, work: impl FnOnce() -> &'w Value) -> Option<Value> {
         use Ordering::{Acquire, Relaxed, Release};
-        if self.word.compare_exchange(VACANT, FLYING, Acquire, Relaxed).is_ok() {
+        if self.word.compare_exchange(VACANT, IN_FLIGHT, Acquire, Relaxed).is_ok() {
             let _ = self.value.set(Value::clone(work()));
-            self.word.store(LANDED, Release);
+            self.word.store(COMPLETED, Release);
             wake(&self.word);
             return None;
         }
-        while self.word.load(Acquire) == FLYING {
-            wait(&self.word, FLYING);
+        while self.word.load(Acquire) == IN_FLIGHT {
+            wait(&self.word, IN_FLIGHT);
         }
         self.value.get().cloned()
     }
 }
 
-/// A futex word for each key, in an array that only a benchmark can have: it knows its keys. Of a flight
-/// nothing is kept and nothing handed over, for all responses are alike.
+/// One futex per key in a fixed array, which is possible only because the benchmark knows its keys.
+/// It stores and passes no results, since all responses are equal.
 ///
-/// | the low bits | the key is |
+/// | Low bits | State of the key |
 /// |-|-|
-/// | `VACANT` | nobody's |
-/// | `FLYING` | in flight |
-/// | `AWAITED` | in flight, and somebody sleeps |
+/// | `VACANT` | not in flight |
+/// | `IN_FLIGHT` | in flight |
+/// | `AWAITED` | in flight, with a sleeping follower |
 ///
-/// The others count its flights.
+/// The remaining bits count the key's flights.
 pub struct Words {
     words: Vec<AtomicU32>,
-    /// How often a follower lets others go first before it sleeps.
-    turns: usize,
+    /// Number of times that a follower yields before it sleeps.
+    yields: usize,
     value: Value,
 }
 
@@ -65,24 +65,24 @@ const AWAITED: u32 = 2;
 const NEXT: u32 = 4;
 
 impl Words {
-    pub fn new(keys: usize, turns: usize) -> Self {
+    pub fn new(keys: usize, yields: usize) -> Self {
         let words = iter::repeat_with(|| AtomicU32::new(VACANT)).take(keys).collect();
-        Self { words, turns, value: response() }
+        Self { words, yields, value: response() }
     }
 
-    /// Returns once the flight that was `seen` is over.
+    /// Blocks until the flight identified by `seen` has ended.
     fn follow(&self, word: &AtomicU32, seen: u32) {
         let flight = seen / NEXT;
         let over = || word.load(Ordering::Acquire) / NEXT != flight;
-        for _ in 0..self.turns {
+        for _ in 0..self.yields {
             thread::yield_now();
             if over() {
                 return;
             }
         }
         let awaited = flight * NEXT + AWAITED;
-        let flying = flight * NEXT + FLYING;
-        let _ = word.compare_exchange(flying, awaited, Ordering::Relaxed, Ordering::Relaxed);
+        let in_flight = flight * NEXT + IN_FLIGHT;
+        let _ = word.compare_exchange(in_flight, awaited, Ordering::Relaxed, Ordering::Relaxed);
         while !over() {
             wait(word, awaited);
         }
@@ -96,7 +96,12 @@ impl Contestant<Short> for Words {
         let word = &self.words[number(key) as usize];
         let mut seen = word.load(Ordering::Acquire);
         while seen % NEXT == VACANT {
-            match word.compare_exchange(seen, seen + FLYING, Ordering::Acquire, Ordering::Acquire) {
+            match word.compare_exchange(
+                seen,
+                seen + IN_FLIGHT,
+                Ordering::Acquire,
+                Ordering::Acquire,
+            ) {
                 Ok(_) => {
                     black_box(work());
                     if word.swap(seen + NEXT, Ordering::Release) % NEXT == AWAITED {
@@ -112,7 +117,7 @@ impl Contestant<Short> for Words {
     }
 }
 
-/// Everybody does their own work.
+/// Every caller does its own work.
 pub struct NoDedup;
 
 impl<K: Key> Contestant<K> for NoDedup {
@@ -124,8 +129,8 @@ impl<K: Key> Contestant<K> for NoDedup {
     }
 }
 
-fn wait(word: &AtomicU32, while_it_is: u32) {
-    futex(word, libc::FUTEX_WAIT, while_it_is);
+fn wait(word: &AtomicU32, expected: u32) {
+    futex(word, libc::FUTEX_WAIT, expected);
 }
 
 fn wake(word: &AtomicU32) {
@@ -135,6 +140,7 @@ fn wake(word: &AtomicU32) {
 fn futex(word: &AtomicU32, operation: i32, argument: u32) {
     let operation = operation | libc::FUTEX_PRIVATE_FLAG;
     let no_deadline = ptr::null::<libc::timespec>();
-    // SAFETY: the word is borrowed for as long as the call takes; the kernel checks the rest.
+    // SAFETY: `word` is borrowed for the duration of the call, and the kernel validates the other
+    // arguments.
     unsafe { libc::syscall(libc::SYS_futex, word.as_ptr(), operation, argument, no_deadline) };
 }

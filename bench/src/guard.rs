@@ -1,25 +1,26 @@
-//! The ratios that no change may spoil: what a call of ours takes, divided by what it takes of a peer in the same round.
+//! A regression check on the cost of a onceflight call relative to a peer in the same round.
 //!
-//! `ratios.txt` has them as they were last recorded. Times differ from machine to machine and from hour to hour, such ratios by a
-//! few per cent.
+//! `ratios.txt` holds the recorded ratios. Absolute times vary between machines and over time, but
+//! these ratios vary by only a few percent.
 
 use std::fs;
 
 use crate::contestant::{Bench, Entry};
 use crate::keys::{Key, Long, Short, uniform};
 use crate::plan::Plan;
-use crate::rounds::{self, Taken};
+use crate::rounds::{self, Sample};
 use crate::{cycle, growth, load, memory, replay};
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/ratios.txt");
 
-/// How much worse a ratio may be than the recorded one.
-const SLACK: f64 = 1.15;
+/// The factor by which a ratio may exceed the recorded one.
+const TOLERANCE: f64 = 1.15;
 
-/// How often it is measured before it counts as worse. A busy machine spoils a ratio now and then, a slower library every time.
+/// Number of attempts before a ratio counts as a regression. Machine noise spoils some attempts,
+/// whereas a slower library fails all of them.
 const TRIES: usize = 3;
 
-/// Times, and for the last one bytes: the less, the better.
+/// Ratios of time or, for the memory rows, of bytes. Lower is better.
 const RATIOS: &[(&str, fn(&Plan, [&str; 2]) -> f64, [&str; 2])] = &[
     ("cycle, 16-byte keys", cycle::<Short, 1>, ["onceflight", "qc"]),
     ("cycle, 16-byte keys", cycle::<Short, 1>, ["onceflight fold", "qc"]),
@@ -42,11 +43,11 @@ const RATIOS: &[(&str, fn(&Plan, [&str; 2]) -> f64, [&str; 2])] = &[
     ("a kept response", memory, ["onceflight C", "qc byte keys"]),
 ];
 
-/// Compares each ratio with the recorded one, or records it. `Err`: some are worse.
+/// Compares each ratio with the recorded one, or records it. Returns `Err` on a regression.
 pub fn run(plan: &Plan, record: bool) -> Result<(), String> {
     let recorded = fs::read_to_string(FILE).unwrap_or_default();
     let mut file = String::from(
-        "# What a call of ours takes, divided by what it takes of a peer. Written by `bench guard --record`.\n",
+        "# The cost of a onceflight call divided by that of a peer. Written by `bench guard --record`.\n",
     );
     let mut worse = 0;
     for (work, measure, pair) in RATIOS {
@@ -59,12 +60,12 @@ pub fn run(plan: &Plan, record: bool) -> Result<(), String> {
         }
         let line = recorded.lines().find_map(|line| line.strip_suffix(&name));
         let bound = line.and_then(|line| line.trim().parse::<f64>().ok());
-        let bound = SLACK * bound.ok_or_else(|| format!("{FILE} lacks {name}; record it"))?;
+        let bound = TOLERANCE * bound.ok_or_else(|| format!("{FILE} lacks {name}; record it"))?;
         let again = (1..TRIES).map(|_| measure(plan, *pair));
         let best = [ratio].into_iter().chain(again).find(|ratio| *ratio <= bound);
         worse += usize::from(best.is_none());
-        let verdict = if best.is_some() { "" } else { "  WORSE" };
-        println!("{:.3}  of {bound:.3}  {name}{verdict}", best.unwrap_or(ratio));
+        let marker = if best.is_some() { "" } else { "  WORSE" };
+        println!("{:.3}  of {bound:.3}  {name}{marker}", best.unwrap_or(ratio));
     }
     if record {
         fs::write(FILE, file).map_err(|error| format!("{FILE}: {error}"))?;
@@ -72,7 +73,7 @@ pub fn run(plan: &Plan, record: bool) -> Result<(), String> {
     if worse == 0 { Ok(()) } else { Err(format!("{worse} ratios are worse than recorded")) }
 }
 
-/// Makes the two contestants with these names.
+/// Creates the two contestants with these names.
 fn pick<K>(entries: Vec<Entry<K>>, names: [&str; 2]) -> [Box<dyn Bench<K>>; 2] {
     names.map(|name| {
         let entry = entries.iter().find(|entry| entry.name == name);
@@ -80,7 +81,7 @@ fn pick<K>(entries: Vec<Entry<K>>, names: [&str; 2]) -> [Box<dyn Bench<K>>; 2] {
     })
 }
 
-fn ratio(plan: &Plan, threads: usize, measure: impl FnMut(usize) -> Taken) -> f64 {
+fn ratio(plan: &Plan, threads: usize, measure: impl FnMut(usize) -> Sample) -> f64 {
     rounds::take(plan.rounds, threads, vec!["ours", "theirs"], measure).ratio(0, 1, 0)
 }
 
@@ -119,7 +120,7 @@ fn any_key(plan: &Plan, names: [&str; 2]) -> f64 {
     ratio(plan, 1, |one| replay::replays(&*pair[one], &[&any], plan.time(30)))
 }
 
-/// Of throughputs, theirs divided by ours.
+/// Returns the peer's throughput divided by onceflight's, so that lower is better.
 fn load(plan: &Plan, [ours, theirs]: [&str; 2]) -> f64 {
     let pair = pick(load::entries(), [theirs, ours]);
     let sequences = load::sequences();
@@ -128,7 +129,7 @@ fn load(plan: &Plan, [ours, theirs]: [&str; 2]) -> f64 {
 
 fn memory(_: &Plan, names: [&str; 2]) -> f64 {
     const COUNT: u64 = 1_000_000;
-    let entries = memory::keepers(COUNT);
+    let entries = memory::caching_entries(COUNT);
     let [ours, theirs] = names.map(|name| {
         let entry = entries.iter().find(|entry| entry.name == name).expect("a contestant");
         memory::completed(entry, COUNT).figures[0]

@@ -1,10 +1,10 @@
-//! Keys: unique ones by number, and sequences drawn before anything is timed.
+//! Benchmark keys, and key sequences that are generated before timing starts.
 
 use std::hash::Hash;
 
-/// A binary key, as a hash or an identifier would be.
+/// A binary key, such as a hash or an identifier.
 pub trait Key: Copy + Eq + Hash + Send + Sync + 'static {
-    /// The key with this number. Cheap enough to stay inside a timed loop.
+    /// Returns the `n`th key. This is cheap enough to call in a timed loop.
     fn nth(n: u64) -> Self;
     fn bytes(&self) -> &[u8];
 }
@@ -12,12 +12,12 @@ pub trait Key: Copy + Eq + Hash + Send + Sync + 'static {
 pub type Short = [u8; 16];
 pub type Long = [u8; 64];
 
-/// The number of a short key.
+/// The inverse of `Short::nth`.
 pub fn number(key: &Short) -> u64 {
     u64::from_le_bytes(*key.last_chunk().expect("sixteen bytes"))
 }
 
-/// Spreads neighbouring numbers over all bits; an odd factor loses none.
+/// Spreads consecutive numbers over all bits. The factor is odd, so the mapping is a bijection.
 const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 
 impl Key for Short {
@@ -51,39 +51,40 @@ impl Key for Long {
     }
 }
 
-/// Numbers that look drawn, the same ones in every run (splitmix64).
-pub struct Draw(u64);
+/// A deterministic pseudorandom generator (splitmix64).
+pub struct SplitMix(u64);
 
-impl Draw {
-    /// A seed's numbers are scattered, else the next seed's would be the same ones, a step on.
+impl SplitMix {
+    /// The seed is mixed first, so that related seeds do not produce shifted copies of one
+    /// sequence.
     pub fn new(seed: u64) -> Self {
-        Self(scatter(!seed))
+        Self(mix(!seed))
     }
 
     pub fn word(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(SPREAD);
-        scatter(self.0)
+        mix(self.0)
     }
 
-    /// In 0..1.
+    /// Returns a number in `[0, 1)`.
     pub fn unit(&mut self) -> f64 {
         (self.word() >> 11) as f64 / (1u64 << 53) as f64
     }
 }
 
-fn scatter(mut word: u64) -> u64 {
+fn mix(mut word: u64) -> u64 {
     word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     word ^ (word >> 31)
 }
 
-/// `count` of the keys 0..`of`, each as likely as the other.
+/// Returns `count` keys chosen uniformly from `0..of`.
 pub fn uniform<K: Key>(of: u64, count: usize, seed: u64) -> Vec<K> {
-    let mut draw = Draw::new(seed);
-    (0..count).map(|_| K::nth(draw.word() % of)).collect()
+    let mut rng = SplitMix::new(seed);
+    (0..count).map(|_| K::nth(rng.word() % of)).collect()
 }
 
-/// Zipf's law over 0..n: rank r is drawn as often as 1 / (r + 1)^s.
+/// A Zipf distribution over `0..n`: the probability of rank r is proportional to 1 / (r + 1)^s.
 pub struct Zipf {
     cumulative: Vec<f64>,
 }
@@ -103,13 +104,13 @@ impl Zipf {
         Self { cumulative }
     }
 
-    pub fn rank(&self, draw: &mut Draw) -> u64 {
-        let unit = draw.unit();
+    pub fn rank(&self, rng: &mut SplitMix) -> u64 {
+        let unit = rng.unit();
         self.cumulative.partition_point(|share| *share <= unit) as u64
     }
 
     pub fn keys<K: Key>(&self, count: usize, seed: u64) -> Vec<K> {
-        let mut draw = Draw::new(seed);
-        (0..count).map(|_| K::nth(self.rank(&mut draw))).collect()
+        let mut rng = SplitMix::new(seed);
+        (0..count).map(|_| K::nth(self.rank(&mut rng))).collect()
     }
 }

@@ -1,18 +1,18 @@
-//! 64 threads that ask for keys by Zipf's law, each with 50 µs of work behind it.
+//! 64 threads that request Zipf-distributed keys, each of which takes 50 µs of work.
 
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::contestant::{Bench, Entry, Keep, response};
+use crate::contestant::{Bench, Entry, Retention, response};
 use crate::floors::{NoDedup, Words};
 use crate::keys::{Short, Zipf};
-use crate::machine::{self, Watch};
+use crate::machine::{self, NoiseMonitor};
 use crate::peers::{DashCell, Moka, QuickCache};
 use crate::plan::Plan;
 use crate::report::{Report, Table};
-use crate::rounds::{self, Taken};
+use crate::rounds::{self, Sample};
 
 const THREADS: usize = 64;
 const KEYS: usize = 10_000;
@@ -42,31 +42,31 @@ pub fn run(plan: &Plan, report: &mut Report) {
     report.table(&rounds, &Table { work: "load-led", title, unit: "share", figure: 2, ..table });
 }
 
-/// What each thread requests.
+/// Returns the key sequence of each thread.
 pub fn sequences() -> Vec<Vec<Short>> {
-    let law = Zipf::new(KEYS, 0.99);
-    (0..THREADS).map(|thread| law.keys(1 << 14, thread as u64)).collect()
+    let distribution = Zipf::new(KEYS, 0.99);
+    (0..THREADS).map(|thread| distribution.keys(1 << 14, thread as u64)).collect()
 }
 
 pub fn entries() -> Vec<Entry<Short>> {
     let mut entries = vec![
         Entry::new("no dedup", || NoDedup),
         Entry::new("a word a key", || Words::new(KEYS, 8)),
-        Entry::new("qc", || QuickCache::new(Keep::Nothing, 2 * KEYS)),
-        Entry::new("moka", || Moka::new(Keep::Nothing, 2 * KEYS)),
-        Entry::new("dashmap", || DashCell::new(Keep::Nothing)),
+        Entry::new("qc", || QuickCache::new(Retention::Nothing, 2 * KEYS)),
+        Entry::new("moka", || Moka::new(Retention::Nothing, 2 * KEYS)),
+        Entry::new("dashmap", || DashCell::new(Retention::Nothing)),
     ];
-    entries.extend(crate::ours::entries(Keep::Nothing));
+    entries.extend(crate::ours::entries(Retention::Nothing));
     entries
 }
 
-/// Thousands of requests a second, the 99th percentile in µs, and the share that led.
-pub fn load(contestant: &dyn Bench<Short>, sequences: &[Vec<Short>], time: Duration) -> Taken {
+/// Measures thousands of requests per second, the p99 latency in µs and the fraction that led.
+pub fn load(contestant: &dyn Bench<Short>, sequences: &[Vec<Short>], time: Duration) -> Sample {
     let cores = machine::cores();
     let gate = Barrier::new(sequences.len());
     let stop = AtomicBool::new(false);
-    let watch = Watch::start();
-    let ask = |thread: usize| {
+    let monitor = NoiseMonitor::start();
+    let run_thread = |thread: usize| {
         machine::pin(cores[thread % cores.len()]);
         machine::exact_sleeps();
         let value = response();
@@ -87,19 +87,19 @@ pub fn load(contestant: &dyn Bench<Short>, sequences: &[Vec<Short>], time: Durat
         stop.store(true, Ordering::Relaxed);
         (start, before, led, took)
     };
-    let stints: Vec<_> = thread::scope(|scope| {
-        let ask = &ask;
+    let runs: Vec<_> = thread::scope(|scope| {
+        let run_thread = &run_thread;
         let threads: Vec<_> =
-            (0..sequences.len()).map(|thread| scope.spawn(move || ask(thread))).collect();
+            (0..sequences.len()).map(|thread| scope.spawn(move || run_thread(thread))).collect();
         threads.into_iter().map(|thread| thread.join().expect("a thread panicked")).collect()
     });
-    let start = stints.iter().map(|stint| stint.0).min().expect("a thread");
-    let end = stints.iter().map(|stint| stint.1).max().expect("a thread");
-    let led: u64 = stints.iter().map(|stint| stint.2).sum();
-    let mut took: Vec<u32> = stints.into_iter().flat_map(|stint| stint.3).collect();
+    let start = runs.iter().map(|run| run.0).min().expect("a thread");
+    let end = runs.iter().map(|run| run.1).max().expect("a thread");
+    let led: u64 = runs.iter().map(|run| run.2).sum();
+    let mut took: Vec<u32> = runs.into_iter().flat_map(|run| run.3).collect();
     let place = took.len() * 99 / 100;
     let (_, p99, _) = took.select_nth_unstable(place);
     let p99 = f64::from(*p99) / 1e3;
     let rate = took.len() as f64 / (end - start).as_secs_f64() / 1e3;
-    Taken { figures: vec![rate, p99, led as f64 / took.len() as f64], foreign: watch.foreign() }
+    Sample { figures: vec![rate, p99, led as f64 / took.len() as f64], noise: monitor.noise() }
 }

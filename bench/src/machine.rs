@@ -1,4 +1,4 @@
-//! The machine: cores, clocks, the distance between two cores, and who else is at work.
+//! Machine introspection: cores, clocks, core-to-core latency and load from other processes.
 
 use std::fs;
 use std::sync::OnceLock;
@@ -8,52 +8,52 @@ use std::time::{Duration, Instant};
 
 use crate::rounds;
 
-/// The cores that this process could use when it was first asked.
+/// Returns the cores available to the process at the first call.
 pub fn cores() -> &'static [usize] {
     static CORES: OnceLock<Vec<usize>> = OnceLock::new();
     CORES.get_or_init(allowed)
 }
 
 fn allowed() -> Vec<usize> {
-    // SAFETY: all zeros is an empty set, and the call fills it.
+    // SAFETY: a zeroed `cpu_set_t` is a valid empty set, and its size is passed with it.
     let set = unsafe {
         let mut set: libc::cpu_set_t = std::mem::zeroed();
         assert_eq!(libc::sched_getaffinity(0, size_of_val(&set), &raw mut set), 0);
         set
     };
-    // SAFETY: the numbers are within the set.
+    // SAFETY: every index is below `CPU_SETSIZE`.
     (0..libc::CPU_SETSIZE as usize).filter(|core| unsafe { libc::CPU_ISSET(*core, &set) }).collect()
 }
 
-/// The processor, how many cores of it, and the kernel's version.
+/// Describes the processor, the number of cores and the kernel version.
 pub fn name() -> String {
-    let told = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let model = told.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
+    let text = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let model = text.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
     let model = model.map_or("an unknown processor", |(_, model)| model);
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let version: Vec<&str> = release.trim().split('.').take(2).collect();
     format!("{model}, {} cores, Linux {}", cores().len(), version.join("."))
 }
 
-/// Bytes of memory that this process has.
+/// Returns the resident memory of this process, in bytes.
 pub fn resident() -> u64 {
-    let told = fs::read_to_string("/proc/self/statm").expect("/proc/self/statm");
-    let pages: u64 = told.split(' ').nth(1).and_then(|pages| pages.parse().ok()).expect("pages");
-    // SAFETY: it only asks.
+    let text = fs::read_to_string("/proc/self/statm").expect("/proc/self/statm");
+    let pages: u64 = text.split(' ').nth(1).and_then(|pages| pages.parse().ok()).expect("pages");
+    // SAFETY: `sysconf` has no preconditions.
     pages * unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as u64
 }
 
-/// Bytes of memory that the machine could still give.
+/// Returns the machine's available memory, in bytes.
 pub fn available() -> u64 {
-    let told = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let line = told.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
+    let text = fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
     let kib = line.and_then(|line| line.trim().trim_end_matches(" kB").parse::<u64>().ok());
     kib.map_or(u64::MAX, |kib| kib << 10)
 }
 
-/// Ties this thread to one core.
+/// Pins this thread to one core.
 pub fn pin(core: usize) {
-    // SAFETY: all zeros is an empty set, and the core is one of `cores`.
+    // SAFETY: a zeroed `cpu_set_t` is a valid empty set, and `core` comes from `cores`.
     unsafe {
         let mut set: libc::cpu_set_t = std::mem::zeroed();
         libc::CPU_SET(core, &mut set);
@@ -61,22 +61,22 @@ pub fn pin(core: usize) {
     }
 }
 
-/// Lets short sleeps of this thread be short: the kernel else rounds them up by 50 µs.
+/// Minimizes this thread's timer slack, which otherwise extends each sleep by up to 50 µs.
 pub fn exact_sleeps() {
-    // SAFETY: it changes nothing but this thread's slack.
+    // SAFETY: this only changes the calling thread's timer slack.
     unsafe { libc::prctl(libc::PR_SET_TIMERSLACK, 1, 0, 0, 0) };
 }
 
 pub fn time(clock: libc::clockid_t) -> Duration {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: the call fills it.
+    // SAFETY: `time` is valid for writes.
     assert_eq!(unsafe { libc::clock_gettime(clock, &raw mut time) }, 0);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-/// What the kernel counts of this thread's switches: voluntary, involuntary.
+/// Returns this thread's numbers of voluntary and involuntary context switches.
 pub fn switches() -> (u64, u64) {
-    // SAFETY: all zeros is a valid value, and the call fills it.
+    // SAFETY: a zeroed `rusage` is valid, and the pointer is valid for writes.
     let usage = unsafe {
         let mut usage: libc::rusage = std::mem::zeroed();
         assert_eq!(libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage), 0);
@@ -86,40 +86,40 @@ pub fn switches() -> (u64, u64) {
 }
 
 pub fn thread_id() -> i32 {
-    // SAFETY: no arguments.
+    // SAFETY: `gettid` has no preconditions.
     unsafe { libc::gettid() }
 }
 
-/// Whether a thread of this process is blocked.
+/// Returns `true` if a thread of this process is blocked.
 pub fn sleeps(thread: i32) -> bool {
     let stat = fs::read_to_string(format!("/proc/self/task/{thread}/stat")).unwrap_or_default();
     stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('S'))
 }
 
-/// Threads that run or could, on the whole machine, this one included.
+/// Returns the number of runnable threads on the machine, including this one.
 pub fn runnable() -> u64 {
     let stat = fs::read_to_string("/proc/stat").expect("/proc/stat");
     let running = stat.lines().find_map(|line| line.strip_prefix("procs_running "));
     running.and_then(|count| count.trim().parse().ok()).unwrap_or(1)
 }
 
-/// What it costs to pass a cache line from one core to the other, in ns. It can change within
-/// minutes where a host moves its guest's cores, so it is taken beside every round.
+/// Measures the time to move a cache line between two cores, in ns. A hypervisor can migrate
+/// virtual cores within minutes, so this is measured around every round.
 pub fn line_latency(a: usize, b: usize) -> f64 {
-    rounds::median((0..5).map(|_| passes(a, b)).collect())
+    rounds::median((0..5).map(|_| ping_pong(a, b)).collect())
 }
 
-fn passes(a: usize, b: usize) -> f64 {
+fn ping_pong(a: usize, b: usize) -> f64 {
     const PASSES: u64 = 4_000;
     let line = AtomicU64::new(0);
     let play = |core, parity| {
         pin(core);
         let start = Instant::now();
-        for turn in (0..PASSES).filter(|turn| turn % 2 == parity) {
-            while line.load(Ordering::Acquire) != turn {
+        for step in (0..PASSES).filter(|step| step % 2 == parity) {
+            while line.load(Ordering::Acquire) != step {
                 std::hint::spin_loop();
             }
-            line.store(turn + 1, Ordering::Release);
+            line.store(step + 1, Ordering::Release);
         }
         start.elapsed()
     };
@@ -131,23 +131,23 @@ fn passes(a: usize, b: usize) -> f64 {
     })
 }
 
-/// Watches what others do on the machine while something is measured.
-pub struct Watch {
+/// Measures the CPU time used by other processes during a measurement.
+pub struct NoiseMonitor {
     start: Instant,
     busy: f64,
     stolen: f64,
     own: Duration,
 }
 
-impl Watch {
+impl NoiseMonitor {
     pub fn start() -> Self {
         let (busy, stolen) = times();
         Self { start: Instant::now(), busy, stolen, own: time(libc::CLOCK_PROCESS_CPUTIME_ID) }
     }
 
-    /// The share of the machine that went to others since the start: other processes, or the host.
-    /// The kernel counts it in ticks, so two of them don't count.
-    pub fn foreign(&self) -> f64 {
+    /// Returns the fraction of the machine used by other processes or the hypervisor since the
+    /// start. The kernel counts in ticks, so two ticks are ignored as rounding error.
+    pub fn noise(&self) -> f64 {
         let (busy, stolen) = times();
         let own = (time(libc::CLOCK_PROCESS_CPUTIME_ID) - self.own).as_secs_f64();
         let others = (busy - self.busy - own).max(0.0) + (stolen - self.stolen).max(0.0);
@@ -157,11 +157,11 @@ impl Watch {
 }
 
 fn ticks() -> f64 {
-    // SAFETY: it only asks.
+    // SAFETY: `sysconf` has no preconditions.
     unsafe { libc::sysconf(libc::_SC_CLK_TCK) as f64 }
 }
 
-/// Seconds that all cores together were at work, and that the host took from them.
+/// Returns the total busy time and steal time of all cores, in seconds.
 fn times() -> (f64, f64) {
     let stat = fs::read_to_string("/proc/stat").expect("/proc/stat");
     let line = stat.lines().next().unwrap_or_default();

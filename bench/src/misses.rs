@@ -1,6 +1,8 @@
-//! Cache lines that a request finds cold, beside 100,000 keys. They are counted and not timed, so a busy machine can tell them.
+//! Cache misses per request with 100,000 cached keys. They are simulated rather than timed, so the
+//! results do not depend on machine load.
 //!
-//! Callgrind simulates a last cache of 256 KiB. That holds what every request touches, and next to nothing of the keys.
+//! Callgrind simulates a 256 KiB last-level cache, which holds the data that every request touches
+//! but almost none of the keys.
 
 use std::process::Command;
 
@@ -10,16 +12,16 @@ use crate::keys::{Short, uniform};
 use crate::plan::Plan;
 use crate::replay;
 use crate::report::{Report, Table};
-use crate::rounds::{self, Taken};
+use crate::rounds::{self, Sample};
 
 const HELD: u64 = 100_000;
 const REQUESTS: u64 = 1 << 14;
 
 pub fn run(_: &Plan, report: &mut Report) {
     let names: Vec<_> = growth::entries(HELD).iter().map(|entry| entry.name).collect();
-    let rounds = rounds::take(1, 1, names.clone(), |contestant| Taken {
+    let rounds = rounds::take(1, 1, names.clone(), |contestant| Sample {
         figures: simulate(names[contestant]).unwrap_or(vec![f64::NAN; 4]),
-        foreign: 0.0,
+        noise: 0.0,
     });
     let rows = [
         ("misses-cycle", "cycle of a new key", "cold lines"),
@@ -34,7 +36,8 @@ pub fn run(_: &Plan, report: &mut Report) {
     }
 }
 
-/// Misses and instructions of a new key, then of a replay. `None` where there is no valgrind.
+/// Returns the misses and instructions for a new key, then for a replay. Returns `None` if valgrind
+/// is not installed.
 fn simulate(name: &str) -> Option<Vec<f64>> {
     let file = std::env::temp_dir().join(format!("onceflight-misses-{}", std::process::id()));
     Command::new("valgrind")
@@ -62,20 +65,20 @@ fn simulate(name: &str) -> Option<Vec<f64>> {
     Some(figures)
 }
 
-/// What runs under callgrind.
+/// The entry point under callgrind.
 pub fn touch(name: &str) -> Result<(), String> {
     let mut entries = growth::entries(HELD);
     entries.retain(|entry| entry.name == name);
     let (_, contestant) = replay::filled(entries, HELD).pop().ok_or("no such contestant")?;
     let (value, any) = (response(), uniform::<Short>(HELD, REQUESTS as usize, 6));
-    // What a table has put off while it grew isn't a request's.
+    // Warm up, so that work the table deferred while growing is not counted.
     contestant.passes(NEW, HELD, &value);
     onceflight_counted(&|| contestant.passes(NEW + HELD, REQUESTS, &value));
     onceflight_counted(&|| contestant.replays(&any));
     Ok(())
 }
 
-#[unsafe(no_mangle)] // callgrind finds it by its name
+#[unsafe(no_mangle)] // Callgrind looks this function up by name.
 #[inline(never)]
 fn onceflight_counted(requests: &dyn Fn()) {
     std::hint::black_box(requests)();

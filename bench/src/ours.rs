@@ -1,4 +1,4 @@
-//! onceflight: the table as Rust programs have it, and through the C ABI as C programs do.
+//! The onceflight contestants: the Rust API and the C ABI.
 
 use std::hash::BuildHasher;
 use std::hint::black_box;
@@ -16,41 +16,41 @@ use onceflight::ffi::{
 };
 use onceflight::{Begin, Builder, DedupTable};
 
-use crate::contestant::{Contestant, Entry, Keep, Value};
+use crate::contestant::{Contestant, Entry, Retention, Value};
 use crate::keys::Key;
 
-/// Above what any workload holds, so that nothing is evicted or refused.
-const ROOM: usize = 1 << 24;
+/// Larger than any workload, so that nothing is evicted or rejected.
+const CAPACITY: usize = 1 << 24;
 
 pub struct Typed<K: Key, S> {
     table: DedupTable<K, Value, S>,
 }
 
 impl<K: Key> Typed<K, onceflight::RandomState> {
-    pub fn new(keep: Keep) -> Self {
+    pub fn new(keep: Retention) -> Self {
         Self { table: builder(keep).build() }
     }
 }
 
 impl<K: Key> Typed<K, foldhash::fast::RandomState> {
-    pub fn fold(keep: Keep) -> Self {
+    pub fn fold(keep: Retention) -> Self {
         Self { table: builder(keep).hasher(foldhash::fast::RandomState::default()).build() }
     }
 }
 
-fn builder<K: Key>(keep: Keep) -> Builder<K, Value> {
+fn builder<K: Key>(keep: Retention) -> Builder<K, Value> {
     DedupTable::builder()
         .completed_ttl(ttl(keep))
-        .max_in_flight(ROOM)
-        .max_completed(ROOM)
+        .max_in_flight(CAPACITY)
+        .max_completed(CAPACITY)
         .max_bytes(usize::MAX)
 }
 
-fn ttl(keep: Keep) -> Duration {
+fn ttl(keep: Retention) -> Duration {
     match keep {
-        Keep::Nothing => Duration::ZERO,
-        Keep::For(ttl) => ttl,
-        Keep::Always => panic!("every response of onceflight has a ttl"),
+        Retention::Nothing => Duration::ZERO,
+        Retention::For(ttl) => ttl,
+        Retention::Always => panic!("every response of onceflight has a ttl"),
     }
 }
 
@@ -60,7 +60,7 @@ impl<K: Key, S: BuildHasher + Sync> Typed<K, S> {
         self.table.begin(key).expect("begin")
     }
 
-    /// Keeps a response for a ttl of its own.
+    /// Caches a response with its own TTL.
     pub fn keep_for(&self, key: &K, value: Value, ttl: Duration) {
         match self.begin(key) {
             Begin::Lead(lead) => lead.complete_for(value, ttl).expect("complete_for"),
@@ -80,7 +80,7 @@ impl<K: Key, S: BuildHasher + Sync> Contestant<K> for Typed<K, S> {
                 None
             }
             Begin::Shared(value) | Begin::Replayed(value) => Some(value),
-            Begin::Bypass => unreachable!("nobody declines"),
+            Begin::Bypass => unreachable!("no leader declines"),
         }
     }
 
@@ -92,11 +92,11 @@ impl<K: Key, S: BuildHasher + Sync> Contestant<K> for Typed<K, S> {
                 None
             }
             Begin::Shared(value) | Begin::Replayed(value) => Some(value),
-            Begin::Bypass => unreachable!("nobody declines"),
+            Begin::Bypass => unreachable!("no leader declines"),
         }
     }
 
-    fn hold(&self, keys: &[K], look: &mut dyn FnMut()) -> bool {
+    fn hold(&self, keys: &[K], inspect: &mut dyn FnMut()) -> bool {
         let mut leads = Vec::with_capacity(keys.len());
         crate::heap::not_counted(leads.capacity() * size_of::<onceflight::Lead<'_, K, Value>>());
         for key in keys {
@@ -105,7 +105,7 @@ impl<K: Key, S: BuildHasher + Sync> Contestant<K> for Typed<K, S> {
                 _ => panic!("the key is in flight already"),
             }
         }
-        look();
+        inspect();
         for lead in leads {
             lead.cancel().expect("cancel");
         }
@@ -117,7 +117,7 @@ impl<K: Key, S: BuildHasher + Sync> Contestant<K> for Typed<K, S> {
     }
 }
 
-/// The table with keys of bytes of any length, as the C ABI's are.
+/// A table with variable-length byte keys, like those of the C ABI.
 pub struct OfBytes(DedupTable<Box<[u8]>, Value>);
 
 impl OfBytes {
@@ -137,12 +137,12 @@ impl<K: Key> Contestant<K> for OfBytes {
                 None
             }
             Begin::Shared(value) | Begin::Replayed(value) => Some(value),
-            Begin::Bypass => unreachable!("nobody declines"),
+            Begin::Bypass => unreachable!("no leader declines"),
         }
     }
 }
 
-/// The entries of the ABI, found once, so that no call is inlined: C goes through the linkage table.
+/// Opaque pointers to the ABI's functions. They prevent inlining, as the PLT does for a C program.
 struct Calls {
     begin: unsafe extern "C" fn(
         *const onceflight_table,
@@ -177,10 +177,10 @@ pub struct FromC {
     calls: Calls,
 }
 
-// SAFETY: the header says that a table may be used from any thread.
+// SAFETY: the C API allows a table to be used from any thread.
 unsafe impl Sync for FromC {}
 
-/// One hold on a response, freed as a C program would.
+/// An owned reference to a response, freed as a C program would free it.
 pub struct Handle {
     response: *mut onceflight_response,
     calls: *const Calls,
@@ -188,7 +188,8 @@ pub struct Handle {
 
 impl AsRef<[u8]> for Handle {
     fn as_ref(&self) -> &[u8] {
-        // SAFETY: the hold is this handle's, and the calls outlive it: no loop frees its contestant.
+        // SAFETY: the handle owns a reference to the response, and no benchmark drops a contestant,
+        // and thus `calls`, before its handles.
         unsafe {
             let calls = &*self.calls;
             std::slice::from_raw_parts((calls.data)(self.response), (calls.len)(self.response))
@@ -198,24 +199,25 @@ impl AsRef<[u8]> for Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        // SAFETY: as above, and it is freed once.
+        // SAFETY: the handle owns the reference and frees it once. `calls` outlives the handle.
         unsafe { ((*self.calls).free)(self.response) }
     }
 }
 
 impl FromC {
-    pub fn new(keep: Keep) -> Self {
+    pub fn new(keep: Retention) -> Self {
         let mut table = ptr::null_mut();
-        // SAFETY: the options are made, used and freed here, and the table is ours.
+        // SAFETY: the options are created, used and freed within this block, and `table` is valid
+        // for writes.
         unsafe {
             let options = onceflight_options_new();
             let ttl = u64::try_from(ttl(keep).as_millis()).expect("a ttl in ms");
-            let room = ROOM as u64;
+            let capacity = CAPACITY as u64;
             for code in [
                 onceflight_options_set_completed_ttl_ms(options, ttl),
-                onceflight_options_set_max_in_flight(options, room),
-                onceflight_options_set_max_completed(options, room),
-                onceflight_options_set_max_completed_bytes(options, room << 8),
+                onceflight_options_set_max_in_flight(options, capacity),
+                onceflight_options_set_max_completed(options, capacity),
+                onceflight_options_set_max_completed_bytes(options, capacity << 8),
                 onceflight_table_new(options, &raw mut table),
             ] {
                 assert_eq!(code, ONCEFLIGHT_OK);
@@ -238,7 +240,8 @@ impl FromC {
         let key = key.bytes();
         let mut lead = 0;
         let mut response = ptr::null_mut();
-        // SAFETY: the table lives as long as `self`; the rest are locals and the caller's key.
+        // SAFETY: the table lives as long as `self`, and the other pointers refer to locals and the
+        // borrowed key.
         let code = unsafe {
             (self.calls.begin)(
                 self.table,
@@ -256,11 +259,11 @@ impl FromC {
         Err(Handle { response, calls: &raw const self.calls })
     }
 
-    /// Keeps a response for a ttl of its own.
+    /// Caches a response with its own TTL.
     pub fn keep_for<K: Key>(&self, key: &K, value: &[u8], ttl: Duration) {
         let Ok(lead) = self.begin(key) else { panic!("the key is held already") };
         let ttl = ttl.as_millis() as u64;
-        // SAFETY: as in `begin`; the bytes are the caller's.
+        // SAFETY: the table lives as long as `self`, and `value` is borrowed for the call.
         let code = unsafe {
             (self.calls.complete_for)(self.table, lead, 200, value.as_ptr(), value.len(), ttl)
         };
@@ -270,7 +273,7 @@ impl FromC {
 
 impl Drop for FromC {
     fn drop(&mut self) {
-        // SAFETY: it was made in `new`, and nobody uses it any more.
+        // SAFETY: the table was created in `new` and is no longer in use.
         unsafe { onceflight_table_free(self.table) }
     }
 }
@@ -283,7 +286,7 @@ impl<K: Key> Contestant<K> for FromC {
         match self.begin(key) {
             Ok(lead) => {
                 let value = work();
-                // SAFETY: as in `begin`.
+                // SAFETY: the table lives as long as `self`, and `value` is borrowed for the call.
                 let code = unsafe {
                     (self.calls.complete)(self.table, lead, 200, value.as_ptr(), value.len())
                 };
@@ -299,7 +302,7 @@ impl<K: Key> Contestant<K> for FromC {
         match self.begin(key) {
             Ok(lead) => {
                 let value = work();
-                // SAFETY: as in `begin`.
+                // SAFETY: the table lives as long as `self`, and `value` is borrowed for the call.
                 let code = unsafe {
                     (self.calls.complete_for)(self.table, lead, 200, value.as_ptr(), value.len(), 0)
                 };
@@ -310,16 +313,16 @@ impl<K: Key> Contestant<K> for FromC {
         }
     }
 
-    fn hold(&self, keys: &[K], look: &mut dyn FnMut()) -> bool {
+    fn hold(&self, keys: &[K], inspect: &mut dyn FnMut()) -> bool {
         let mut leads = Vec::with_capacity(keys.len());
         crate::heap::not_counted(leads.capacity() * size_of::<onceflight_lead>());
         leads.extend(keys.iter().map(|key| match self.begin(key) {
             Ok(lead) => lead,
             Err(_) => panic!("the key is in flight already"),
         }));
-        look();
+        inspect();
         for lead in leads {
-            // SAFETY: as in `begin`.
+            // SAFETY: the table lives as long as `self`, and a null pointer is valid with length 0.
             let code = unsafe { (self.calls.complete)(self.table, lead, 200, ptr::null(), 0) };
             assert_eq!(code, ONCEFLIGHT_OK);
         }
@@ -327,7 +330,7 @@ impl<K: Key> Contestant<K> for FromC {
     }
 
     fn held(&self) -> Option<usize> {
-        // SAFETY: all zeros is a valid value; the size says what the call may fill.
+        // SAFETY: a zeroed struct is valid, and `struct_size` limits what the call writes.
         let stats = unsafe {
             let mut stats: onceflight_stats = std::mem::zeroed();
             stats.struct_size = size_of::<onceflight_stats>();
@@ -338,8 +341,8 @@ impl<K: Key> Contestant<K> for FromC {
     }
 }
 
-/// Ours, by the names they have in all tables.
-pub fn entries<K: Key>(keep: Keep) -> Vec<Entry<K>> {
+/// Returns the onceflight contestants under the names used in all reports.
+pub fn entries<K: Key>(keep: Retention) -> Vec<Entry<K>> {
     vec![
         Entry::new("onceflight", move || Typed::new(keep)),
         Entry::new("onceflight fold", move || Typed::fold(keep)),

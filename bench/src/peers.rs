@@ -1,4 +1,4 @@
-//! The peers, as their users take them.
+//! The peer libraries, used as their own users would use them.
 
 use std::cell::Cell;
 use std::sync::{Arc, OnceLock};
@@ -8,27 +8,27 @@ use dashmap::DashMap;
 use once_map::OnceMap;
 use quick_cache::sync::{Cache, GuardResult};
 
-use crate::contestant::{Contestant, Keep, Value};
+use crate::contestant::{Contestant, Retention, Value};
 use crate::keys::Key;
 
-/// quick_cache with its own hasher. `room` is how many it may hold.
+/// quick_cache with its default hasher.
 pub struct QuickCache<K> {
     cache: Cache<K, Value>,
-    keeps: bool,
+    caches: bool,
 }
 
 impl<K: Key> QuickCache<K> {
-    pub fn new(keep: Keep, room: usize) -> Self {
-        Self { cache: Cache::new(room), keeps: keep != Keep::Nothing }
+    pub fn new(keep: Retention, capacity: usize) -> Self {
+        Self { cache: Cache::new(capacity), caches: keep != Retention::Nothing }
     }
 
     #[inline(always)]
-    fn lead<'w>(&self, key: &K, keeps: bool, work: impl FnOnce() -> &'w Value) -> Option<Value> {
+    fn lead<'w>(&self, key: &K, caches: bool, work: impl FnOnce() -> &'w Value) -> Option<Value> {
         match self.cache.get_value_or_guard(key, None) {
             GuardResult::Value(value) => Some(value),
             GuardResult::Guard(guard) => {
                 let _ = guard.insert(Value::clone(work()));
-                if !keeps {
+                if !caches {
                     self.cache.remove(key);
                 }
                 None
@@ -43,7 +43,7 @@ impl<K: Key> Contestant<K> for QuickCache<K> {
 
     #[inline]
     fn run<'w>(&self, key: &K, work: impl FnOnce() -> &'w Value) -> Option<Value> {
-        self.lead(key, self.keeps, work)
+        self.lead(key, self.caches, work)
     }
 
     #[inline]
@@ -51,7 +51,7 @@ impl<K: Key> Contestant<K> for QuickCache<K> {
         self.lead(key, false, work)
     }
 
-    fn hold(&self, keys: &[K], look: &mut dyn FnMut()) -> bool {
+    fn hold(&self, keys: &[K], inspect: &mut dyn FnMut()) -> bool {
         let mut guards = Vec::with_capacity(keys.len());
         for key in keys {
             match self.cache.get_value_or_guard(key, None) {
@@ -64,7 +64,7 @@ impl<K: Key> Contestant<K> for QuickCache<K> {
                 _ => panic!("the key is in flight already"),
             }
         }
-        look();
+        inspect();
         true
     }
 
@@ -73,12 +73,12 @@ impl<K: Key> Contestant<K> for QuickCache<K> {
     }
 }
 
-/// quick_cache with keys that are bytes of any length, as the C ABI's are.
+/// quick_cache with variable-length byte keys, like those of the C ABI.
 pub struct QuickCacheBytes(Cache<Vec<u8>, Value>);
 
 impl QuickCacheBytes {
-    pub fn new(room: usize) -> Self {
-        Self(Cache::new(room))
+    pub fn new(capacity: usize) -> Self {
+        Self(Cache::new(capacity))
     }
 }
 
@@ -96,7 +96,7 @@ impl<K: Key + AsRef<[u8]>> Contestant<K> for QuickCacheBytes {
         }
     }
 
-    fn hold(&self, keys: &[K], look: &mut dyn FnMut()) -> bool {
+    fn hold(&self, keys: &[K], inspect: &mut dyn FnMut()) -> bool {
         let mut guards = Vec::with_capacity(keys.len());
         for key in keys {
             match self.0.get_value_or_guard(key.as_ref(), None) {
@@ -109,7 +109,7 @@ impl<K: Key + AsRef<[u8]>> Contestant<K> for QuickCacheBytes {
                 _ => panic!("the key is in flight already"),
             }
         }
-        look();
+        inspect();
         true
     }
 
@@ -118,16 +118,15 @@ impl<K: Key + AsRef<[u8]>> Contestant<K> for QuickCacheBytes {
     }
 }
 
-/// quick_cache with a ttl, which it doesn't have: the expiry stands in the value and is looked at
-/// by whoever finds it.
+/// quick_cache has no TTL, so this stores the expiry with the value and checks it on lookup.
 pub struct QuickCacheTtl<K> {
     cache: Cache<K, (Value, Instant)>,
     ttl: Duration,
 }
 
 impl<K: Key> QuickCacheTtl<K> {
-    pub fn new(ttl: Duration, room: usize) -> Self {
-        Self { cache: Cache::new(room), ttl }
+    pub fn new(ttl: Duration, capacity: usize) -> Self {
+        Self { cache: Cache::new(capacity), ttl }
     }
 }
 
@@ -161,17 +160,17 @@ impl<K: Key> Contestant<K> for QuickCacheTtl<K> {
 
 pub struct Moka<K> {
     cache: moka::sync::Cache<K, Value>,
-    keeps: bool,
+    caches: bool,
 }
 
 impl<K: Key> Moka<K> {
-    pub fn new(keep: Keep, room: usize) -> Self {
-        let builder = moka::sync::Cache::builder().max_capacity(room as u64);
+    pub fn new(keep: Retention, capacity: usize) -> Self {
+        let builder = moka::sync::Cache::builder().max_capacity(capacity as u64);
         let cache = match keep {
-            Keep::For(ttl) => builder.time_to_live(ttl).build(),
-            Keep::Nothing | Keep::Always => builder.build(),
+            Retention::For(ttl) => builder.time_to_live(ttl).build(),
+            Retention::Nothing | Retention::Always => builder.build(),
         };
-        Self { cache, keeps: keep != Keep::Nothing }
+        Self { cache, caches: keep != Retention::Nothing }
     }
 }
 
@@ -184,7 +183,7 @@ impl<K: Key> Contestant<K> for Moka<K> {
         if !entry.is_fresh() {
             return Some(entry.into_value());
         }
-        if !self.keeps {
+        if !self.caches {
             self.cache.invalidate(key);
         }
         None
@@ -196,20 +195,20 @@ impl<K: Key> Contestant<K> for Moka<K> {
     }
 }
 
-/// The recipe with a concurrent map of cells that are filled once.
+/// The common recipe of a concurrent map of `OnceLock` cells.
 pub struct DashCell<K: Key> {
     cells: DashMap<K, Arc<OnceLock<Value>>>,
-    keeps: bool,
+    caches: bool,
 }
 
 impl<K: Key> DashCell<K> {
-    pub fn new(keep: Keep) -> Self {
-        Self { cells: DashMap::new(), keeps: keep != Keep::Nothing }
+    pub fn new(keep: Retention) -> Self {
+        Self { cells: DashMap::new(), caches: keep != Retention::Nothing }
     }
 
     fn cell(&self, key: &K) -> Arc<OnceLock<Value>> {
-        // Where most are hits, a look under the read lock first.
-        if self.keeps
+        // When caching, most requests are hits, so try the read lock first.
+        if self.caches
             && let Some(cell) = self.cells.get(key)
         {
             return Arc::clone(&cell);
@@ -232,18 +231,18 @@ impl<K: Key> Contestant<K> for DashCell<K> {
         if !led {
             return Some(Value::clone(value));
         }
-        if !self.keeps {
+        if !self.caches {
             self.cells.remove_if(key, |_, held| Arc::ptr_eq(held, &cell));
         }
         None
     }
 
-    /// What the map holds of a key in flight is a cell that isn't filled.
-    fn hold(&self, keys: &[K], look: &mut dyn FnMut()) -> bool {
+    /// For a key in flight, the map holds an empty cell.
+    fn hold(&self, keys: &[K], inspect: &mut dyn FnMut()) -> bool {
         for key in keys {
             self.cell(key);
         }
-        look();
+        inspect();
         true
     }
 
@@ -252,7 +251,7 @@ impl<K: Key> Contestant<K> for DashCell<K> {
     }
 }
 
-/// once_map can't remove through a shared reference, so it only ever keeps.
+/// once_map cannot remove entries through a shared reference, so it always caches.
 pub struct Once<K> {
     map: OnceMap<K, Value>,
 }
@@ -277,8 +276,9 @@ impl<K: Key> Contestant<K> for Once<K> {
     }
 }
 
-/// The singleflight crate. It works under the lock of its whole map, so only an uncontended cycle
-/// compares. Its keys are text: here seven bits of each byte, which nobody else holds meanwhile.
+/// The singleflight crate. It runs the work under its map's lock, so only an uncontended cycle is
+/// comparable. Its keys are strings, so each byte is truncated to seven bits; collisions do not
+/// matter, because no other key is in flight.
 pub struct SingleFlight {
     group: singleflight::Group<Value>,
 }

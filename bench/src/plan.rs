@@ -1,17 +1,17 @@
-//! How much is measured.
+//! The size of a benchmark run.
 
 use std::time::Duration;
 
 pub struct Plan {
     pub rounds: usize,
-    /// Shorter measurements of fewer keys, to see that all of it works.
+    /// Shorter measurements with fewer keys, as a smoke test.
     pub quick: bool,
-    /// 10^7 keys too, which takes some 10 GB.
+    /// Also measure 10^7 keys, which takes about 10 GB.
     pub huge: bool,
 }
 
 impl Plan {
-    /// How long one contestant is measured in one round.
+    /// Returns the measuring time per contestant and round.
     pub fn time(&self, ms: u64) -> Duration {
         Duration::from_millis(if self.quick { ms.div_ceil(4) } else { ms })
     }

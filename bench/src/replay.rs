@@ -1,23 +1,23 @@
-//! Replays of what is held: a thousand hot keys, and Zipf's law over a million.
+//! Replays of cached results: 1,000 hot keys, and a Zipf distribution over a million.
 
 use std::time::Duration;
 
-use crate::contestant::{Bench, Entry, Keep, RESPONSE};
-use crate::crowd;
+use crate::contestant::{Bench, Entry, RESPONSE, Retention};
 use crate::keys::{Key, Short, Zipf, uniform};
 use crate::ours::FromC;
 use crate::peers::{DashCell, Moka, Once, QuickCache, QuickCacheTtl};
 use crate::plan::{self, Plan};
 use crate::report::{Report, Table};
-use crate::rounds::{self, Taken};
+use crate::rounds::{self, Sample};
+use crate::workers;
 
 /// Longer than any run.
 pub const TTL: Duration = Duration::from_secs(6 * 3600);
 
-/// How many keys are hot.
+/// Number of hot keys.
 pub const HOT: u64 = 1000;
 
-/// Look-ups between two looks at the clock.
+/// Number of lookups between clock reads.
 const BATCH: usize = 256;
 
 pub fn run(plan: &Plan, report: &mut Report) {
@@ -31,34 +31,46 @@ fn hot(plan: &Plan, report: &mut Report) {
     let made = filled(entries(HOT), HOT);
     for threads in [1, 2] {
         let title = format!("replay, 1,000 hot keys, {}", plan::threads(threads));
-        both(plan, report, &made, &sequences, ("replay-hot", &title, threads, HOT, 20));
+        measure_and_report(
+            plan,
+            report,
+            &made,
+            &sequences,
+            ("replay-hot", &title, threads, HOT, 20),
+        );
     }
 }
 
-/// What each of two threads requests.
+/// Returns the key sequences of two threads.
 pub fn hot_sequences() -> [Vec<Short>; 2] {
     [1, 2].map(|seed| uniform(HOT, 1 << 14, seed))
 }
 
 fn zipf(plan: &Plan, report: &mut Report) {
     let keys: u64 = if plan.quick { 100_000 } else { 1_000_000 };
-    let law = Zipf::new(keys as usize, 0.99);
-    let sequences = [law.keys::<Short>(1 << 21, 3), law.keys(1 << 21, 4)];
+    let distribution = Zipf::new(keys as usize, 0.99);
+    let sequences = [distribution.keys::<Short>(1 << 21, 3), distribution.keys(1 << 21, 4)];
     let made = filled(entries(keys), keys);
     for threads in [1, 2] {
         let title = format!("replay, zipf 0.99 over {keys} keys, {}", plan::threads(threads));
-        both(plan, report, &made, &sequences, ("replay-zipf", &title, threads, keys, 150));
+        measure_and_report(
+            plan,
+            report,
+            &made,
+            &sequences,
+            ("replay-zipf", &title, threads, keys, 150),
+        );
     }
 }
 
-/// Through the C ABI a replay hands out a hold, whatever its size.
+/// A replay through the C ABI returns a reference, so its cost should not depend on the size.
 fn size(plan: &Plan, report: &mut Report) {
     const KEYS: u64 = 16;
     let keys = uniform::<Short>(KEYS, 1 << 12, 5);
     let sizes = [("64 B", 64), ("4 KiB", 4 << 10), ("64 KiB", 64 << 10)];
     let made: Vec<(&str, Box<dyn Bench<Short>>)> = sizes
         .map(|(name, size)| {
-            let table: Box<dyn Bench<Short>> = Box::new(FromC::new(Keep::For(TTL)));
+            let table: Box<dyn Bench<Short>> = Box::new(FromC::new(Retention::For(TTL)));
             table.fill(0, KEYS, &vec![7; size]);
             (name, table)
         })
@@ -79,25 +91,25 @@ fn size(plan: &Plan, report: &mut Report) {
     report.table(&rounds, &table);
 }
 
-/// Who can keep, with and without a ttl where they can do both.
+/// Returns the contestants that can cache, both with and without a TTL where possible.
 pub fn entries(keys: u64) -> Vec<Entry<Short>> {
-    // The caches split their room over shards that don't fill evenly.
-    let room = keys as usize * 2 + 4096;
+    // The caches split their capacity across shards, which fill unevenly.
+    let capacity = keys as usize * 2 + 4096;
     let mut entries = vec![
-        Entry::new("qc", move || QuickCache::new(Keep::Always, room)),
-        Entry::new("qc ttl", move || QuickCacheTtl::new(TTL, room)),
-        Entry::new("moka", move || Moka::new(Keep::Always, room)),
-        Entry::new("moka ttl", move || Moka::new(Keep::For(TTL), room)),
-        Entry::new("dashmap", || DashCell::new(Keep::Always)),
+        Entry::new("qc", move || QuickCache::new(Retention::Always, capacity)),
+        Entry::new("qc ttl", move || QuickCacheTtl::new(TTL, capacity)),
+        Entry::new("moka", move || Moka::new(Retention::Always, capacity)),
+        Entry::new("moka ttl", move || Moka::new(Retention::For(TTL), capacity)),
+        Entry::new("dashmap", || DashCell::new(Retention::Always)),
         Entry::new("once_map", Once::new),
     ];
-    entries.extend(crate::ours::entries(Keep::For(TTL)));
+    entries.extend(crate::ours::entries(Retention::For(TTL)));
     entries
 }
 
 pub type Made = Vec<(&'static str, Box<dyn Bench<Short>>)>;
 
-/// Contestants that hold the keys `0..keys`, all of them.
+/// Creates the contestants and caches all of the keys `0..keys` in each.
 pub fn filled(entries: Vec<Entry<Short>>, keys: u64) -> Made {
     let made: Made = entries.into_iter().map(|entry| (entry.name, (entry.make)())).collect();
     for (name, contestant) in &made {
@@ -109,9 +121,9 @@ pub fn filled(entries: Vec<Entry<Short>>, keys: u64) -> Made {
     made
 }
 
-/// ns a replay as each thread sees it; a thread a sequence, which it goes through again and again.
-pub fn replays<K: Key>(contestant: &dyn Bench<K>, sequences: &[&Vec<K>], time: Duration) -> Taken {
-    crowd::measure(sequences.len(), time, |thread, batch| {
+/// Measures nanoseconds per replay per thread. Each thread cycles through one sequence.
+pub fn replays<K: Key>(contestant: &dyn Bench<K>, sequences: &[&Vec<K>], time: Duration) -> Sample {
+    workers::measure(sequences.len(), time, |thread, batch| {
         let keys = sequences[thread];
         let first = batch as usize * BATCH % keys.len();
         contestant.replays(&keys[first..first + BATCH]);
@@ -119,7 +131,7 @@ pub fn replays<K: Key>(contestant: &dyn Bench<K>, sequences: &[&Vec<K>], time: D
     })
 }
 
-fn both(
+fn measure_and_report(
     plan: &Plan,
     report: &mut Report,
     made: &Made,

@@ -1,4 +1,4 @@
-//! The figures: a table to read, and JSON lines to plot.
+//! Reports results as text tables and as JSON lines for plotting.
 
 use std::fmt::Write as _;
 use std::fs::File;
@@ -10,29 +10,29 @@ pub struct Report {
     json: Option<File>,
 }
 
-/// One table: which figure of the rounds, what it is called, and whom it is compared with.
+/// Describes one table of results.
 pub struct Table<'a> {
-    /// The name of the row in JSON.
+    /// The `work` field in the JSON output.
     pub work: &'a str,
     pub title: &'a str,
     pub unit: &'a str,
     pub threads: usize,
-    /// Followers, keys held, bytes: whatever the work varies.
+    /// The benchmark's parameter, such as the number of followers, keys or bytes.
     pub n: u64,
-    /// Which figure of each round.
+    /// The index of the figure to report from each round.
     pub figure: usize,
-    /// The first one is JSON's `ratio`.
+    /// The contestants to compare against. The first gives the `ratio` field in the JSON output.
     pub against: &'a [&'a str],
 }
 
 impl Report {
-    /// Lines are added to the file, so that several runs make one.
+    /// Opens the JSON file for appending, so that several runs can be combined.
     pub fn new(path: Option<&str>) -> std::io::Result<Self> {
         let open = |path| File::options().create(true).append(true).open(path);
         Ok(Self { json: path.map(open).transpose()? })
     }
 
-    /// What the page says of where it was measured.
+    /// Records a property of the machine.
     pub fn fact(&mut self, name: &str, value: &str) {
         if let Some(file) = &mut self.json {
             let value = value.replace(['"', '\\'], "");
@@ -44,7 +44,7 @@ impl Report {
         let against: Vec<(usize, &str)> = table
             .against
             .iter()
-            .filter_map(|name| rounds.place(name).map(|place| (place, *name)))
+            .filter_map(|name| rounds.index_of(name).map(|place| (place, *name)))
             .collect();
         let mut head = format!("\n{}, {}", table.title, table.unit);
         let count = rounds.kept.len();
@@ -52,10 +52,10 @@ impl Report {
         if rounds.taken > count {
             let _ = write!(head, ", the quietest of {}", rounds.taken);
         }
-        if rounds.loud > 0 {
-            let _ = write!(head, ", {} of them loud", rounds.loud);
+        if rounds.noisy > 0 {
+            let _ = write!(head, ", {} of them loud", rounds.noisy);
         }
-        if let Some((near, far)) = rounds.line() {
+        if let Some((near, far)) = rounds.core_latency() {
             let _ = write!(head, "; core to core {near:.0} to {far:.0} ns");
         }
         println!("{head})");
@@ -99,15 +99,15 @@ impl Report {
         let all: Vec<String> =
             ratios.iter().map(|(name, ratio)| format!(r#""{name}":{}"#, number(*ratio))).collect();
         let _ = write!(line, r#","ratios":{{{}}}"#, all.join(","));
-        if let Some((near, far)) = rounds.line() {
+        if let Some((near, far)) = rounds.core_latency() {
             let _ = write!(line, r#","line_ns":[{},{}]"#, number(near), number(far));
         }
-        let _ = write!(line, r#","rounds":{},"loud":{}}}"#, rounds.kept.len(), rounds.loud);
+        let _ = write!(line, r#","rounds":{},"loud":{}}}"#, rounds.kept.len(), rounds.noisy);
         writeln!(file, "{line}").expect("the JSON file can't be written");
     }
 }
 
-/// As many digits as tell something.
+/// Formats a value with a precision that suits its magnitude.
 fn digits(value: f64) -> String {
     match value.abs() {
         1000.0.. => format!("{value:.0}"),
@@ -116,7 +116,7 @@ fn digits(value: f64) -> String {
     }
 }
 
-/// JSON has no NaN.
+/// Formats a JSON number, or `null` if the value is not finite.
 fn number(value: f64) -> String {
     if value.is_finite() { format!("{value:.6}") } else { "null".to_owned() }
 }

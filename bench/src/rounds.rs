@@ -1,90 +1,93 @@
-//! Interleaved rounds: each runs every contestant once, in rotated order.
+//! Interleaved rounds, each of which runs every contestant once in rotated order.
 //!
-//! Figures are only ever compared inside a round, since the machine is another one minutes later.
-//! A round in which others had a share of the machine is taken again.
+//! Figures are only compared within a round, because the machine's speed drifts over minutes. A
+//! round that other processes disturbed is repeated.
 
 use crate::machine;
 
-/// Of the time of a measurement, what may go to others before its round counts as loud.
-const LOUD: f64 = 0.03;
+/// A round is noisy if more than this fraction of a measurement went to other processes.
+const NOISE_THRESHOLD: f64 = 0.03;
 
-/// A round in which the way between the cores became this many times longer or shorter is loud too:
-/// the host has moved them.
-const MOVED: f64 = 1.4;
+/// A round is also noisy if the core-to-core latency changed by this factor, which means that the
+/// hypervisor has migrated the cores.
+const LATENCY_CHANGE_THRESHOLD: f64 = 1.4;
 
-/// Loud rounds are taken again until there are this many times more than were asked for.
-const PATIENCE: usize = 3;
+/// Noisy rounds are repeated up to this multiple of the requested number of rounds.
+const MAX_ROUNDS_FACTOR: usize = 3;
 
-/// One contestant's figures of one round.
-pub struct Taken {
+/// One contestant's figures in one round.
+pub struct Sample {
     pub figures: Vec<f64>,
-    /// The share of its time that went to others.
-    pub foreign: f64,
+    /// The fraction of the time that went to other processes.
+    pub noise: f64,
 }
 
 pub struct Round {
-    /// By contestant, then by figure.
+    /// Indexed by contestant, then by figure.
     pub figures: Vec<Vec<f64>>,
-    pub foreign: f64,
-    /// ns from core to core before and after it, where more than one takes part.
-    pub line: Option<(f64, f64)>,
+    pub noise: f64,
+    /// The core-to-core latency in ns before and after a multithreaded round.
+    pub core_latency: Option<(f64, f64)>,
 }
 
 pub struct Rounds {
     pub names: Vec<&'static str>,
     pub kept: Vec<Round>,
-    /// Of the kept, how many were loud all the same.
-    pub loud: usize,
+    /// Number of retained rounds that were noisy.
+    pub noisy: usize,
     pub taken: usize,
 }
 
-/// Takes `count` quiet rounds, or after that many times `PATIENCE` the quietest there were.
+/// Runs rounds until `count` are quiet. After `count * MAX_ROUNDS_FACTOR` rounds, it returns the
+/// quietest ones instead.
 pub fn take(
     count: usize,
     threads: usize,
     names: Vec<&'static str>,
-    mut measure: impl FnMut(usize) -> Taken,
+    mut measure: impl FnMut(usize) -> Sample,
 ) -> Rounds {
     let cores = machine::cores();
     let mut rounds: Vec<Round> = Vec::new();
     let mut quiet = 0;
-    while quiet < count && rounds.len() < count * PATIENCE {
-        let line =
+    while quiet < count && rounds.len() < count * MAX_ROUNDS_FACTOR {
+        let core_latency =
             || (threads > 1 && cores.len() > 1).then(|| machine::line_latency(cores[0], cores[1]));
-        let before = line();
+        let before = core_latency();
         let mut figures = vec![Vec::new(); names.len()];
-        let mut foreign: f64 = 0.0;
-        for turn in 0..names.len() {
-            let contestant = (turn + rounds.len()) % names.len();
-            let taken = measure(contestant);
-            foreign = foreign.max(taken.foreign);
-            figures[contestant] = taken.figures;
+        let mut noise: f64 = 0.0;
+        for step in 0..names.len() {
+            let contestant = (step + rounds.len()) % names.len();
+            let sample = measure(contestant);
+            noise = noise.max(sample.noise);
+            figures[contestant] = sample.figures;
         }
-        let line = before.zip(line());
-        if line.is_some_and(|(before, after)| before.max(after) > MOVED * before.min(after)) {
-            foreign = 1.0;
+        let core_latency = before.zip(core_latency());
+        if core_latency.is_some_and(|(before, after)| {
+            before.max(after) > LATENCY_CHANGE_THRESHOLD * before.min(after)
+        }) {
+            noise = 1.0;
         }
-        quiet += usize::from(foreign <= LOUD);
-        rounds.push(Round { figures, foreign, line });
+        quiet += usize::from(noise <= NOISE_THRESHOLD);
+        rounds.push(Round { figures, noise, core_latency });
     }
     let taken = rounds.len();
-    rounds.sort_by(|a, b| a.foreign.total_cmp(&b.foreign));
+    rounds.sort_by(|a, b| a.noise.total_cmp(&b.noise));
     rounds.truncate(count);
-    let loud = rounds.iter().filter(|round| round.foreign > LOUD).count();
-    Rounds { names, kept: rounds, loud, taken }
+    let noisy = rounds.iter().filter(|round| round.noise > NOISE_THRESHOLD).count();
+    Rounds { names, kept: rounds, noisy, taken }
 }
 
 impl Rounds {
-    pub fn place(&self, name: &str) -> Option<usize> {
+    pub fn index_of(&self, name: &str) -> Option<usize> {
         self.names.iter().position(|other| *other == name)
     }
 
-    /// The median of a figure over the rounds.
+    /// Returns the median of a figure over the rounds.
     pub fn figure(&self, contestant: usize, figure: usize) -> f64 {
         median(self.kept.iter().map(|round| round.figures[contestant][figure]).collect())
     }
 
-    /// The median over the rounds of one contestant's figure divided by another's of the same round.
+    /// Returns the median of the per-round ratios between two contestants.
     pub fn ratio(&self, contestant: usize, to: usize, figure: usize) -> f64 {
         median(
             self.kept
@@ -94,13 +97,13 @@ impl Rounds {
         )
     }
 
-    /// The shortest and the longest way between the cores.
-    pub fn line(&self) -> Option<(f64, f64)> {
-        let lines = || {
-            let both = self.kept.iter().filter_map(|round| round.line);
+    /// Returns the minimum and maximum core-to-core latency.
+    pub fn core_latency(&self) -> Option<(f64, f64)> {
+        let latencies = || {
+            let both = self.kept.iter().filter_map(|round| round.core_latency);
             both.flat_map(|(before, after)| [before, after])
         };
-        Some((lines().min_by(f64::total_cmp)?, lines().max_by(f64::total_cmp)?))
+        Some((latencies().min_by(f64::total_cmp)?, latencies().max_by(f64::total_cmp)?))
     }
 }
 

@@ -1,20 +1,21 @@
-//! From complete to the last of n blocked followers: how long, and how many switches each takes.
+//! The time from `complete` until the last of n blocked followers wakes, and the context switches
+//! per follower.
 
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::contestant::{Entry, Keep, response};
+use crate::contestant::{Entry, Retention, response};
 use crate::floors::Futex;
 use crate::keys::{Key, Short};
-use crate::machine::{self, Watch};
+use crate::machine::{self, NoiseMonitor};
 use crate::peers::{DashCell, Moka, Once, QuickCache};
 use crate::plan::Plan;
 use crate::report::{Report, Table};
-use crate::rounds::{self, Taken};
+use crate::rounds::{self, Sample};
 
-/// A follower calls little; thousands of default stacks would be a measurement of their own.
+/// Followers need little stack, and thousands of default stacks would distort the measurement.
 const STACK: usize = 128 << 10;
 
 pub fn run(plan: &Plan, report: &mut Report) {
@@ -25,7 +26,7 @@ pub fn run(plan: &Plan, report: &mut Report) {
         }
         let names = entries.iter().map(|entry| entry.name).collect();
         let rounds = rounds::take(plan.rounds, 2, names, |contestant| {
-            // Of the small ones several a round, since each is over within a fraction of a ms.
+            // Small flights take well under a millisecond, so run several per round.
             let flights = (512 / followers).clamp(1, 5);
             wake(&entries[contestant], followers, flights)
         });
@@ -50,27 +51,27 @@ pub fn run(plan: &Plan, report: &mut Report) {
 fn entries() -> Vec<Entry<Short>> {
     let mut entries = vec![
         Entry::new("futex", Futex::new),
-        Entry::new("qc", || QuickCache::new(Keep::Nothing, 10_000)),
-        Entry::new("moka", || Moka::new(Keep::Nothing, 10_000)),
-        Entry::new("dashmap", || DashCell::new(Keep::Nothing)),
+        Entry::new("qc", || QuickCache::new(Retention::Nothing, 10_000)),
+        Entry::new("moka", || Moka::new(Retention::Nothing, 10_000)),
+        Entry::new("dashmap", || DashCell::new(Retention::Nothing)),
         Entry::new("once_map", Once::new),
     ];
-    entries.extend(crate::ours::entries(Keep::Nothing));
+    entries.extend(crate::ours::entries(Retention::Nothing));
     entries.retain(|entry| entry.name != "onceflight fold");
     entries
 }
 
-/// The medians of some flights: µs a follower, and its voluntary switches.
-fn wake(entry: &Entry<Short>, followers: usize, flights: usize) -> Taken {
-    let all: Vec<Taken> = (0..flights).map(|_| flight(entry, followers)).collect();
+/// Returns the median µs and voluntary context switches per follower over several flights.
+fn wake(entry: &Entry<Short>, followers: usize, flights: usize) -> Sample {
+    let all: Vec<Sample> = (0..flights).map(|_| flight(entry, followers)).collect();
     let figure = |at: usize| rounds::median(all.iter().map(|taken| taken.figures[at]).collect());
-    Taken {
+    Sample {
         figures: vec![figure(0), figure(1)],
-        foreign: all.iter().map(|taken| taken.foreign).fold(0.0, f64::max),
+        noise: all.iter().map(|taken| taken.noise).fold(0.0, f64::max),
     }
 }
 
-fn flight(entry: &Entry<Short>, followers: usize) -> Taken {
+fn flight(entry: &Entry<Short>, followers: usize) -> Sample {
     let contestant = (entry.make)();
     let contestant = &*contestant;
     let cores = machine::cores();
@@ -78,7 +79,7 @@ fn flight(entry: &Entry<Short>, followers: usize) -> Taken {
     let start = Instant::now();
     let since = || start.elapsed().as_nanos() as u64;
     let (last, switches) = (AtomicU64::new(0), AtomicU64::new(0));
-    let home = Barrier::new(followers + 1);
+    let all_awake = Barrier::new(followers + 1);
     let ids: Vec<AtomicUsize> = (0..followers).map(|_| AtomicUsize::new(0)).collect();
     let follow = |number: usize| {
         machine::pin(cores[number % cores.len()]);
@@ -89,40 +90,40 @@ fn flight(entry: &Entry<Short>, followers: usize) -> Taken {
         last.fetch_max(since(), Ordering::Relaxed);
         switches.fetch_add(machine::switches().0 - before, Ordering::Relaxed);
         assert!(!led, "a follower led");
-        // Ending a thread takes longer than waking one: nobody does before all are awake.
-        home.wait();
+        // Exiting a thread costs more than waking one, so wait until all followers are awake.
+        all_awake.wait();
     };
-    let watch = Watch::start();
-    let (completed, crowd) = thread::scope(|scope| {
-        let (follow, since, ids, home) = (&follow, &since, &ids, &home);
-        // On a thread of its own too: this one stays untied.
+    let monitor = NoiseMonitor::start();
+    let (completed, runnable) = thread::scope(|scope| {
+        let (follow, since, ids, all_awake) = (&follow, &since, &ids, &all_awake);
+        // The leader gets its own thread, so that the main thread stays unpinned.
         let leader = scope.spawn(move || {
             machine::pin(cores[0]);
             let value = response();
-            let (mut completed, mut crowd) = (0, 0);
+            let (mut completed, mut runnable) = (0, 0);
             let mut work = || {
                 for number in 0..followers {
                     let thread = thread::Builder::new().stack_size(STACK);
                     thread.spawn_scoped(scope, move || follow(number)).expect("a thread");
                 }
                 all_asleep(ids);
-                // Besides this thread nobody should be at work now.
-                crowd = machine::runnable().saturating_sub(1);
+                // Any other runnable thread at this point is noise.
+                runnable = machine::runnable().saturating_sub(1);
                 completed = since();
             };
             assert!(contestant.request(key, &mut work, &value), "the leader didn't lead");
-            home.wait();
-            (completed, crowd)
+            all_awake.wait();
+            (completed, runnable)
         });
         leader.join().expect("the leader panicked")
     });
     let us = (last.into_inner() - completed) as f64 / 1e3;
-    let foreign = watch.foreign().max(crowd as f64);
+    let noise = monitor.noise().max(runnable as f64);
     let each = |total: f64| total / followers as f64;
-    Taken { figures: vec![each(us), each(switches.into_inner() as f64)], foreign }
+    Sample { figures: vec![each(us), each(switches.into_inner() as f64)], noise }
 }
 
-/// Returns once all followers have begun and are blocked, twice in a row. No event tells that.
+/// Polls until all followers are seen blocked twice in a row, since no event signals this.
 fn all_asleep(ids: &[AtomicUsize]) {
     let mut seen = 0;
     while seen < 2 {

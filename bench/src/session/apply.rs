@@ -1,15 +1,15 @@
-//! A small write to a map, as a state machine applies it: without sessions, and within one.
+//! The cost of applying a small write to a map, with and without sessions.
 
 use std::collections::HashMap;
 use std::hint::black_box;
 use std::sync::Mutex;
 
 use super::clients::Clients;
-use crate::crowd;
 use crate::keys::{Short, uniform};
 use crate::plan::Plan;
 use crate::report::{Report, Table};
 use crate::rounds;
+use crate::workers;
 
 const BATCH: usize = 256;
 const PLAIN: &str = "no sessions";
@@ -31,7 +31,7 @@ pub fn run(plan: &Plan, report: &mut Report) {
             contestants.iter().map(|(_, how)| Mutex::new(Machine::new(keys, *how))).collect();
         let rounds = rounds::take(plan.rounds, 1, names, |contestant| {
             let machine = &made[contestant];
-            crowd::measure(1, plan.time(40), |_, _| machine.lock().expect("one thread").writes())
+            workers::measure(1, plan.time(40), |_, _| machine.lock().expect("one thread").writes())
         });
         let table = Table {
             work: "session-write",
@@ -46,7 +46,7 @@ pub fn run(plan: &Plan, report: &mut Report) {
     }
 }
 
-/// A state machine: a map of bytes by bytes, and its clients' sessions if it has some.
+/// A state machine with a byte map and, optionally, client sessions.
 struct Machine {
     map: HashMap<Vec<u8>, Vec<u8>>,
     order: Vec<Short>,
@@ -75,7 +75,8 @@ impl Machine {
             *next = (*next + 1) % order.len();
             let key = &order[*next];
             match clients {
-                // The reply's bytes are its own: it is on its way when the next entry is applied.
+                // The reply is copied, because it is still being sent when the next entry is
+                // applied.
                 None => drop(black_box((0, write(map, key).to_vec()))),
                 Some(clients) => drop(black_box(clients.apply(|| write(map, key)))),
             }
@@ -84,7 +85,7 @@ impl Machine {
     }
 }
 
-/// Executes a write: the entry's bytes become the map's. Says what the client is told.
+/// Copies a key and value into the map and returns the reply.
 #[inline]
 fn write(map: &mut HashMap<Vec<u8>, Vec<u8>>, key: &Short) -> &'static [u8] {
     map.insert(key.to_vec(), black_box(b"a value of twenty-four b").to_vec());

@@ -1,4 +1,4 @@
-//! Clients with sessions, each of which sends the next request when it is its turn.
+//! Registered clients that send requests in round-robin order.
 
 use onceflight::SessionTable;
 use onceflight::session::{Applied, SessionRequest};
@@ -8,14 +8,14 @@ use crate::keys::{Key, Short};
 pub struct Clients {
     pub table: SessionTable,
     window: u32,
-    /// Who, and which of its incarnations.
+    /// The name and incarnation of each client.
     clients: Vec<(Short, u64)>,
-    turn: usize,
+    next_client: usize,
     seq: u64,
 }
 
 impl Clients {
-    /// `count` of them, with 16-byte names and nonces; each may have `window` requests under way.
+    /// Registers `count` clients with 16-byte names and nonces.
     pub fn new(count: u64, window: u32) -> Self {
         let limit = u32::try_from(count).expect("32 bits");
         let builder = SessionTable::builder().max_sessions(limit).window(window);
@@ -25,18 +25,17 @@ impl Clients {
             (client, table.register(client, nonce, 0).expect("a session"))
         });
         let clients = clients.collect();
-        Self { table, window, clients, turn: 0, seq: 1 }
+        Self { table, window, clients, next_client: 0, seq: 1 }
     }
 
-    /// Applies the request of the client whose turn it is. As many replies as its window has room for
-    /// aren't acknowledged yet.
+    /// Applies the next client's request, leaving a full window of replies unacknowledged.
     #[inline]
     pub fn apply<D: AsRef<[u8]>>(&mut self, execute: impl FnOnce() -> D) -> Applied {
-        if self.turn == self.clients.len() {
-            (self.turn, self.seq) = (0, self.seq + 1);
+        if self.next_client == self.clients.len() {
+            (self.next_client, self.seq) = (0, self.seq + 1);
         }
-        let (client, incarnation) = &self.clients[self.turn];
-        self.turn += 1;
+        let (client, incarnation) = &self.clients[self.next_client];
+        self.next_client += 1;
         let ack = (self.seq + 1).saturating_sub(self.window.into());
         let request = SessionRequest::new(client, *incarnation, self.seq).ack(ack);
         let applied = self.table.apply(&request, self.seq, || (0, execute()));

@@ -1,10 +1,10 @@
-//! What a session takes of the heap, the table's own included.
+//! The heap usage per session, including the table's overhead.
 
 use super::clients::Clients;
 use crate::heap;
 use crate::plan::Plan;
 use crate::report::{Report, Table};
-use crate::rounds::{self, Taken};
+use crate::rounds::{self, Sample};
 
 pub fn run(plan: &Plan, report: &mut Report) {
     let count = if plan.quick { 1 << 14 } else { 1 << 17 };
@@ -18,7 +18,7 @@ pub fn run(plan: &Plan, report: &mut Report) {
     let rounds = rounds::take(1, 1, names, |contestant| {
         let (_, window, reply) = contestants[contestant];
         let (all, replies) = session(count, window, reply);
-        Taken { figures: vec![all, all - replies], foreign: 0.0 }
+        Sample { figures: vec![all, all - replies], noise: 0.0 }
     });
     let table = Table {
         work: "session-memory",
@@ -34,7 +34,7 @@ pub fn run(plan: &Plan, report: &mut Report) {
     report.table(&rounds, &Table { work, title, figure: 1, ..table });
 }
 
-/// Bytes a session, and those of its replies.
+/// Returns the total bytes per session and the bytes of its replies.
 fn session(count: u64, window: u32, reply: Option<&[u8]>) -> (f64, f64) {
     let block = reply.map_or(0, |reply| counted(|| onceflight::Response::new(0, reply)));
     let list = count * size_of::<([u8; 16], u64)>() as u64;

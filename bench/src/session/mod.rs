@@ -1,4 +1,4 @@
-//! What the sessions of a state machine cost it: time and memory, and the pause of a snapshot.
+//! The cost of sessions to a state machine: time, memory and snapshot pauses.
 
 mod apply;
 mod clients;

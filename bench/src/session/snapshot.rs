@@ -1,4 +1,4 @@
-//! Snapshots: how long applies stop for one, what they cost while it is alive, and the way back.
+//! Snapshots: the pause to take one, the overhead while it is alive, and the time to restore it.
 
 use std::hint::black_box;
 use std::time::Instant;
@@ -6,12 +6,12 @@ use std::time::Instant;
 use onceflight::SessionTable;
 
 use super::clients::Clients;
-use crate::machine::{self, Watch};
+use crate::machine::{self, NoiseMonitor};
 use crate::plan::Plan;
 use crate::report::{Report, Table};
-use crate::rounds::{self, Taken};
+use crate::rounds::{self, Sample};
 
-/// What one measurement of a table finds, in the order of the figures.
+/// The name, title and unit of each figure, in order.
 const WORKS: [(&str, &str, &str); 7] = [
     ("session-freeze", "freeze: what applies stop for", "us"),
     ("session-in-place", "the same snapshot written in place", "us"),
@@ -44,8 +44,8 @@ pub fn run(plan: &Plan, report: &mut Report) {
     }
 }
 
-fn one(clients: &mut Clients, count: u64) -> Taken {
-    let watch = Watch::start();
+fn one(clients: &mut Clients, count: u64) -> Sample {
+    let monitor = NoiseMonitor::start();
     let (before, worst) = (mean(clients, count), longest(clients, count));
     let start = Instant::now();
     let snapshot = clients.table.freeze().expect("no entry is open");
@@ -63,10 +63,10 @@ fn one(clients: &mut Clients, count: u64) -> Taken {
     let restore = micros(start) / 1e3;
     assert_eq!(restored.len() as u64, count);
     let figures = vec![freeze, in_place, before, during, worst, slowest, restore];
-    Taken { figures, foreign: watch.foreign() }
+    Sample { figures, noise: monitor.noise() }
 }
 
-/// An apply, in ns, over one request of each client.
+/// Returns the mean time per apply in ns, over one request from each client.
 fn mean(clients: &mut Clients, count: u64) -> f64 {
     let start = Instant::now();
     for _ in 0..count {
@@ -75,20 +75,20 @@ fn mean(clients: &mut Clients, count: u64) -> f64 {
     micros(start) * 1e3 / count as f64
 }
 
-/// The longest one, in us. One during which the scheduler took the thread off its core isn't counted.
+/// Returns the time of the slowest apply in µs, ignoring those that were preempted.
 fn longest(clients: &mut Clients, count: u64) -> f64 {
     const SUSPECT: f64 = 15.0;
-    let (_, mut put_off) = machine::switches();
+    let (_, mut preemptions) = machine::switches();
     let mut longest = 0.0;
     for _ in 0..count {
         let start = Instant::now();
         black_box(clients.apply(|| &[7; 32]));
         let took = micros(start);
-        let before = put_off;
+        let before = preemptions;
         if took > SUSPECT {
-            (_, put_off) = machine::switches();
+            (_, preemptions) = machine::switches();
         }
-        if put_off == before {
+        if preemptions == before {
             longest = f64::max(longest, took);
         }
     }

@@ -1,4 +1,4 @@
-//! A directory for files of ours on a disk, beside this program, and on what file system that is.
+//! A temporary directory next to the executable, which must be on a real disk.
 
 use std::fs;
 use std::path::PathBuf;
@@ -13,32 +13,35 @@ impl Disk {
         let directory = program.with_file_name(format!("stores-{}", std::process::id()));
         fs::create_dir_all(&directory).expect("a directory beside this program");
         let disk = Self { directory };
-        // Where a sync costs nothing, nothing that is measured here is true.
+        // On tmpfs, syncs are free and the results would be meaningless.
         assert_ne!(disk.file_system(), "tmpfs", "the target directory isn't on a disk");
         disk
     }
 
-    /// Of a SQLite file of that name.
+    /// Returns the URL of a SQLite file in the directory.
     pub fn url(&self, name: &str) -> String {
         format!("sqlite:{}", self.directory.join(name).display())
     }
 
-    /// Its type, as the kernel calls it.
+    /// Returns the type of the directory's file system.
     pub fn file_system(&self) -> String {
-        let told = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-        let mounts = told.lines().filter_map(|line| {
+        let text = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+        let mounts = text.lines().filter_map(|line| {
             let mut fields = line.split(' ').skip(1);
             Some((fields.next()?, fields.next()?))
         });
-        // Of those that it is under, the innermost; of those at the same place, the last one.
-        let under = mounts.filter(|(place, _)| self.directory.starts_with(place));
-        under.max_by_key(|(place, _)| place.len()).map_or("unknown", |(_, kind)| kind).to_owned()
+        // Choose the innermost mount, and the last one if several share a mount point.
+        let under = mounts.filter(|(mount_point, _)| self.directory.starts_with(mount_point));
+        under
+            .max_by_key(|(mount_point, _)| mount_point.len())
+            .map_or("unknown", |(_, kind)| kind)
+            .to_owned()
     }
 }
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // What is left is in the target directory, where `cargo clean` finds it.
+        // Any leftovers are in the target directory, where `cargo clean` removes them.
         let _ = fs::remove_dir_all(&self.directory);
     }
 }

@@ -1,9 +1,9 @@
-//! Keys that no store has seen, in this run or another.
+//! Generates keys that are unique across runs.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::keys::{Draw, Short};
+use crate::keys::{Short, SplitMix};
 
 pub struct Fresh {
     run: u64,
@@ -13,15 +13,15 @@ pub struct Fresh {
 impl Fresh {
     pub fn new() -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Self { run: Draw::new(now.as_nanos() as u64).word(), next: AtomicU64::new(0) }
+        Self { run: SplitMix::new(now.as_nanos() as u64).word(), next: AtomicU64::new(0) }
     }
 
-    /// Looks drawn, as identifiers of users are: an index finds no two of them side by side.
+    /// Keys are random, like real identifiers, so consecutive ones are not adjacent in an index.
     pub fn key(&self) -> Short {
-        let mut draw = self.draw();
+        let mut rng = self.rng();
         let mut key = [0; 16];
-        key[..8].copy_from_slice(&draw.word().to_le_bytes());
-        key[8..].copy_from_slice(&draw.word().to_le_bytes());
+        key[..8].copy_from_slice(&rng.word().to_le_bytes());
+        key[8..].copy_from_slice(&rng.word().to_le_bytes());
         key
     }
 
@@ -30,15 +30,15 @@ impl Fresh {
     }
 
     pub fn one_of<'a, T>(&self, all: &'a [T]) -> &'a T {
-        &all[self.draw().word() as usize % all.len()]
+        &all[self.rng().word() as usize % all.len()]
     }
 
-    /// In 0..1.
+    /// Returns a number in `[0, 1)`.
     pub fn unit(&self) -> f64 {
-        self.draw().unit()
+        self.rng().unit()
     }
 
-    fn draw(&self) -> Draw {
-        Draw::new(self.run ^ self.next.fetch_add(1, Ordering::Relaxed))
+    fn rng(&self) -> SplitMix {
+        SplitMix::new(self.run ^ self.next.fetch_add(1, Ordering::Relaxed))
     }
 }

@@ -1,6 +1,5 @@
-//! The floor of memcached: a value that is added, and replaced if it is still the one that was added. On a
-//! socket, by the meta commands: the client crate can't tell what number an added value has, and would
-//! have to ask.
+//! The lower bound for memcached: an add followed by a compare-and-swap. It sends meta commands
+//! over a plain socket, because the client crate needs an extra request to get the CAS value.
 
 use std::hint::black_box;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -25,7 +24,7 @@ pub fn floor(url: &str, clients: usize) -> Clients {
 
 impl Client for Floor {
     fn flight(&mut self, key: &Short) {
-        // Key, fingerprint and token; then the response in the token's place.
+        // Store the key, fingerprint and token, then replace the token with the response.
         let claimed = self.set(key, "ME c", &[&key[..], &FINGERPRINT, &[1; 16]].concat());
         let cas = claimed.strip_prefix("HD c").expect("a new key").to_owned();
         let completed =
@@ -34,7 +33,7 @@ impl Client for Floor {
     }
 
     fn replay(&mut self, key: &Short) {
-        self.say(format!("mg {} v\r\n", name(key)).as_bytes());
+        self.send(format!("mg {} v\r\n", name(key)).as_bytes());
         let head = self.line();
         let len: usize =
             head.strip_prefix("VA ").and_then(|len| len.parse().ok()).expect("a value");
@@ -47,11 +46,11 @@ impl Client for Floor {
 impl Floor {
     fn set(&mut self, key: &Short, flags: &str, value: &[u8]) -> String {
         let head = format!("ms {} {} T{TTL_SECONDS} {flags}\r\n", name(key), value.len());
-        self.say(&[head.as_bytes(), value, b"\r\n"].concat());
+        self.send(&[head.as_bytes(), value, b"\r\n"].concat());
         self.line()
     }
 
-    fn say(&mut self, command: &[u8]) {
+    fn send(&mut self, command: &[u8]) {
         self.stream.get_mut().write_all(command).expect("memcached");
     }
 

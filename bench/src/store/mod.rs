@@ -1,18 +1,20 @@
-//! Flights over stores, beside the least that the same store must do for one: its floor.
+//! Flights over each store, compared with the minimum work that the store must do (its floor).
 //!
-//! | contestant | a flight | a replay |
+//! | Contestant | Flight | Replay |
 //! |-|-|-|
-//! | `floor` | the two bare statements or scripts, on the same client and with the same durability | one read by the key |
-//! | `store` | claim and complete of the store alone, without a table | a claim |
-//! | `onceflight` | begin and complete of a table over the store | begin |
+//! | `floor` | two bare statements or scripts | one read by key |
+//! | `store` | `claim` and `complete` on the store, without a table | `claim` |
+//! | `onceflight` | `begin` and `complete` on a table over the store | `begin` |
 //!
-//! A store is measured if its feature is on and its server's URL stands in the environment, as
-//! `scripts/servers.sh` says it.
+//! The floor uses the same client library and durability as the store.
+//!
+//! A store is measured if its feature is enabled and its URL is in the environment, as set by
+//! `scripts/servers.sh`.
 
 #[cfg(feature = "sqlite")]
 mod disk;
 mod fresh;
-mod laps;
+mod latency;
 mod ours;
 mod trips;
 mod wake;
@@ -36,40 +38,40 @@ use crate::rounds;
 use fresh::Fresh;
 pub use wake::follow;
 
-/// The most threads, each with a client of its own.
+/// Maximum number of threads, each with its own client.
 const CLIENTS: usize = 8;
-/// What the floors write, and what ours are asked to.
+/// The response that every contestant writes.
 const STATUS: i32 = 200;
 const RESPONSE: [u8; crate::contestant::RESPONSE] = [7; crate::contestant::RESPONSE];
 const FINGERPRINT: [u8; 16] = [9; 16];
-/// Keys that are replayed: so many that two threads seldom ask for the same one at once, and follow.
+/// Number of replayed keys, which is enough that two threads rarely coalesce on one.
 const HELD: usize = 512;
 /// Longer than any run.
 const TTL_SECONDS: u64 = 3600;
 
-/// One thread's way to a store.
+/// One thread's connection to a store.
 trait Client: Send {
-    /// Claims a key that nobody has, and completes it.
+    /// Claims and completes a new key.
     fn flight(&mut self, key: &Short);
-    /// Reads the response of a key that this contestant has completed.
+    /// Reads the response for a key that this contestant has completed.
     fn replay(&mut self, key: &Short);
 }
 
 type Clients = Vec<Box<dyn Client>>;
 
-/// The floor of the store at a URL, so many clients of it.
+/// Creates the given number of floor clients for the store at a URL.
 type Floor = fn(&str, usize) -> Clients;
 
-/// By name.
+/// The name and clients of each contestant.
 type Contestants = Vec<(&'static str, Clients)>;
 
-/// A store that is there.
+/// An available store.
 struct Kind {
-    /// What its works' names begin with.
+    /// The prefix of its benchmark names.
     name: &'static str,
     url: String,
     floor: Floor,
-    /// Whether there are round trips to count.
+    /// Whether the store has a server, so that round trips can be counted.
     served: bool,
 }
 
@@ -81,7 +83,7 @@ impl Kind {
     }
 }
 
-/// Name, variable with the URL, floor.
+/// The name, URL variable and floor of each store with a server.
 const SERVERS: &[(&str, &str, Floor)] = &[
     #[cfg(feature = "postgres")]
     ("postgres", "ONCEFLIGHT_TEST_POSTGRES", postgres::floor),
@@ -97,8 +99,8 @@ pub fn run(plan: &Plan, report: &mut Report) {
     each_kind(report, |report, kind| measure(plan, report, kind));
 }
 
-/// One thread's flights alone, in seconds and not in minutes. The contestants take turns flight by flight, so a busy machine slows all
-/// of them alike, and no round is taken again.
+/// A quick, single-threaded comparison of flights. The contestants alternate after every flight, so
+/// machine load affects them equally and no round has to be repeated.
 pub fn leader(plan: &Plan, report: &mut Report) {
     each_kind(report, |report, kind| {
         let (fresh, mut contestants) = (Fresh::new(), kind.contestants(1));
@@ -106,11 +108,11 @@ pub fn leader(plan: &Plan, report: &mut Report) {
         let mut clients: Clients = contestants.iter_mut().flat_map(|(_, all)| all.pop()).collect();
         let round = |_| {
             let flight = |client: &mut dyn Client| client.flight(&fresh.key());
-            let figures = laps::in_turn(&mut clients, plan.time(800), flight);
-            rounds::Round { figures, foreign: 0.0, line: None }
+            let figures = latency::round_robin(&mut clients, plan.time(800), flight);
+            rounds::Round { figures, noise: 0.0, core_latency: None }
         };
         let kept = (0..plan.rounds).map(round).collect();
-        let rounds = rounds::Rounds { names, kept, loud: 0, taken: plan.rounds };
+        let rounds = rounds::Rounds { names, kept, noisy: 0, taken: plan.rounds };
         let (work, title) =
             (format!("{}-leader", kind.name), format!("{}: a leader, p50", kind.name));
         let (work, title, against) = (&*work, &*title, &["floor"][..]);
@@ -136,7 +138,7 @@ fn each_kind(report: &mut Report, mut measure: impl FnMut(&mut Report, &Kind)) {
             );
             continue;
         };
-        // One server: the floors don't spread keys.
+        // Use only the first server, because the floors do not shard keys.
         let url = urls.split(',').next().unwrap_or_default().to_owned();
         measure(report, &Kind { name, url, floor, served: true });
     }
@@ -165,9 +167,9 @@ fn flights(
         let names = contestants.iter().map(|(name, _)| *name).collect();
         let rounds = rounds::take(plan.rounds, 1, names, |contestant| {
             let clients = &mut contestants[contestant].1[..threads];
-            laps::measure(clients, plan.time(800), |client| client.flight(&fresh.key()))
+            latency::measure(clients, plan.time(800), |client| client.flight(&fresh.key()))
         });
-        told(report, &rounds, kind, "flight", threads);
+        report_latencies(report, &rounds, kind, "flight", threads);
     }
 }
 
@@ -186,18 +188,24 @@ fn replays(
         let names = contestants.iter().map(|(name, _)| *name).collect();
         let rounds = rounds::take(plan.rounds, 1, names, |contestant| {
             let (clients, held) = (&mut contestants[contestant].1[..threads], &held[contestant]);
-            laps::measure(clients, plan.time(200), |client| client.replay(fresh.one_of(held)))
+            latency::measure(clients, plan.time(200), |client| client.replay(fresh.one_of(held)))
         });
-        told(report, &rounds, kind, "replay", threads);
+        report_latencies(report, &rounds, kind, "replay", threads);
     }
 }
 
-/// The three figures of some laps.
-fn told(report: &mut Report, rounds: &rounds::Rounds, kind: &Kind, what: &str, threads: usize) {
+/// Reports the rate, p50 and p99 of an operation.
+fn report_latencies(
+    report: &mut Report,
+    rounds: &rounds::Rounds,
+    kind: &Kind,
+    operation: &str,
+    threads: usize,
+) {
     for (figure, (name, unit)) in [("rate", "1/s"), ("p50", "us"), ("p99", "us")].iter().enumerate()
     {
-        let work = format!("{}-{what}-{name}", kind.name);
-        let title = format!("{}: {what}s, {name}, {}", kind.name, plan::threads(threads));
+        let work = format!("{}-{operation}-{name}", kind.name);
+        let title = format!("{}: {operation}s, {name}, {}", kind.name, plan::threads(threads));
         let against = &["floor", "onceflight"];
         let table = Table { work: &work, title: &title, unit, threads, n: 0, figure, against };
         report.table(rounds, &table);

@@ -1,5 +1,5 @@
-//! The floor of MySQL: an INSERT and an UPDATE, prepared, each a transaction of its own, in a table with the columns and indexes of
-//! the store's.
+//! The lower bound for MySQL: a prepared INSERT and UPDATE, each in its own transaction, on a table
+//! with the store's columns and indexes.
 
 use std::hint::black_box;
 
@@ -13,7 +13,8 @@ const TABLE: &str = "CREATE TABLE IF NOT EXISTS onceflight_floor LIKE onceflight
 const CLAIM: &str = "INSERT INTO onceflight_floor
     (id, scope, `key`, fingerprint, state, token, attempt, taken_over, lease_until, expires_at, watched, created_at)
     VALUES (?, '', ?, ?, 1, ?, 1, false, 1, 9223372036854775807, false, utc_timestamp(6))";
-const COMPLETE: &str = "UPDATE onceflight_floor SET state = 2, status = ?, body = ?, expires_at = 9223372036854775806
+const COMPLETE: &str =
+    "UPDATE onceflight_floor SET state = 2, status = ?, body = ?, expires_at = 9223372036854775806
     WHERE id = ? AND token = ? AND epoch = ? AND state = 1";
 const READ: &str = "SELECT status, body FROM onceflight_floor
     WHERE id = ? AND `key` = ? AND fingerprint = ? AND state = 2 AND expires_at > 1";
@@ -27,13 +28,15 @@ struct Floor {
 
 pub fn floor(url: &str, clients: usize) -> Clients {
     drop(onceflight::store::open(url).expect("the store's tables"));
-    // Over the same kind of socket as the store.
+    // Use TCP, as the store does.
     let tcp = format!("{url}?prefer_socket=false");
     let connect = || Conn::new(Opts::from_url(&tcp).expect("a URL")).expect("MySQL");
     connect().query_drop(TABLE).expect("the floor's table");
     let prepared = |_| -> Box<dyn Client> {
         let mut client = connect();
-        client.query_drop("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED").expect("a level");
+        client
+            .query_drop("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
+            .expect("a level");
         let mut prepare = |text| client.prep(text).expect("a statement");
         let (claim, complete, read) = (prepare(CLAIM), prepare(COMPLETE), prepare(READ));
         Box::new(Floor { client, claim, complete, read })
@@ -54,7 +57,8 @@ impl Client for Floor {
 
     fn replay(&mut self, key: &Short) {
         let found = self.client.exec_first(&self.read, (&key[..], &key[..], &FINGERPRINT[..]));
-        let (_, body): (i32, Vec<u8>) = black_box(found).expect("an answer").expect("a completed key");
+        let (_, body): (i32, Vec<u8>) =
+            black_box(found).expect("an answer").expect("a completed key");
         assert_eq!(body[0], RESPONSE[0]);
     }
 }

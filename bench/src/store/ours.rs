@@ -1,4 +1,4 @@
-//! onceflight over a store: the store alone, and a table over it.
+//! The onceflight contestants: a store on its own, and a table over it.
 
 use std::hint::black_box;
 use std::sync::Arc;

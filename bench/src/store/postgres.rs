@@ -1,5 +1,5 @@
-//! The floor of Postgres: an INSERT and an UPDATE, prepared, each a transaction of its own, in a table with
-//! the columns and indexes of the store's.
+//! The lower bound for Postgres: a prepared INSERT and UPDATE, each in its own transaction, on a
+//! table with the store's columns and indexes.
 
 use std::hint::black_box;
 

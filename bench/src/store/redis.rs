@@ -1,4 +1,4 @@
-//! The floor of Redis: two scripts that do nothing but claim a hash and fill it.
+//! The lower bound for Redis: two minimal scripts that claim a hash and then fill it.
 
 use std::hint::black_box;
 

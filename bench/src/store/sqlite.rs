@@ -1,6 +1,6 @@
-//! The floor of SQLite: an INSERT and an UPDATE, each a transaction of its own that is synced, in a file
-//! with the store's own tables. One connection writes, since SQLite has one writer; every thread reads by
-//! its own.
+//! The lower bound for SQLite: an INSERT and an UPDATE, each in its own synced transaction, on the
+//! store's schema. SQLite has a single writer, so all threads share one write connection, and each
+//! has its own read connection.
 
 use std::hint::black_box;
 use std::sync::{Arc, Mutex};
@@ -35,7 +35,7 @@ pub fn floor(url: &str, clients: usize) -> Clients {
     (0..clients).map(client).collect()
 }
 
-/// The file is in WAL mode already.
+/// Opens the file, which is already in WAL mode.
 fn open(path: &str) -> Connection {
     let connection = Connection::open(path).expect("the floor's file");
     connection.pragma_update(None, "synchronous", "FULL").expect("synchronous");

@@ -1,5 +1,5 @@
-//! Round trips, counted between the client and the server: of a flight, of a replay, and of a follower
-//! in the leader's process.
+//! Counts the round trips to the server for a flight, a replay, and a follower in the leader's
+//! process.
 
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -15,9 +15,9 @@ use onceflight::store::Response;
 use super::fresh::Fresh;
 use super::{Kind, RESPONSE, STATUS, ours};
 use crate::report::{Report, Table};
-use crate::rounds::{self, Taken};
+use crate::rounds::{self, Sample};
 
-/// Flights, or replays, that are counted together.
+/// Number of flights or replays to average over.
 const COUNTED: usize = 100;
 const FOLLOWERS: u64 = 64;
 
@@ -28,20 +28,20 @@ pub fn run(report: &mut Report, kind: &Kind, fresh: &Fresh) {
     let names = contestants.iter().map(|(name, _)| *name).collect();
     let rounds = rounds::take(1, 1, names, |contestant| {
         let client = &mut contestants[contestant].1[0];
-        // Once unseen, while connections are opened and statements prepared.
+        // Warm up, so that connecting and preparing statements are not counted.
         let known = fresh.key();
         client.flight(&known);
         client.replay(&known);
         trips.store(0, Ordering::Relaxed);
-        let each = |lap: &mut dyn FnMut()| {
-            (0..COUNTED).for_each(|_| lap());
+        let each = |run_once: &mut dyn FnMut()| {
+            (0..COUNTED).for_each(|_| run_once());
             trips.swap(0, Ordering::Relaxed) as f64 / COUNTED as f64
         };
         let flight = each(&mut || client.flight(&fresh.key()));
-        Taken { figures: vec![flight, each(&mut || client.replay(&known))], foreign: 0.0 }
+        Sample { figures: vec![flight, each(&mut || client.replay(&known))], noise: 0.0 }
     });
-    for (figure, what) in ["flight", "replay"].into_iter().enumerate() {
-        told(report, &rounds, kind, what, figure);
+    for (figure, operation) in ["flight", "replay"].into_iter().enumerate() {
+        report_trips(report, &rounds, kind, operation, figure);
     }
     let table = ours::table(&tapped.url);
     let rounds = rounds::take(1, 1, vec!["onceflight"], |_| {
@@ -50,22 +50,28 @@ pub fn run(report: &mut Report, kind: &Kind, fresh: &Fresh) {
             followed(&table, followers, fresh);
             trips.load(Ordering::Relaxed) as f64
         };
-        // The first one prepares.
+        // The first flight is a warm-up.
         let [_, alone, followed] = [0, 0, FOLLOWERS].map(led);
-        Taken { figures: vec![(followed - alone) / FOLLOWERS as f64], foreign: 0.0 }
+        Sample { figures: vec![(followed - alone) / FOLLOWERS as f64], noise: 0.0 }
     });
-    told(report, &rounds, kind, "follower", 0);
+    report_trips(report, &rounds, kind, "follower", 0);
 }
 
-fn told(report: &mut Report, rounds: &rounds::Rounds, kind: &Kind, what: &str, figure: usize) {
-    let work = format!("{}-{what}-trips", kind.name);
-    let title = format!("{}: round trips of a {what}", kind.name);
+fn report_trips(
+    report: &mut Report,
+    rounds: &rounds::Rounds,
+    kind: &Kind,
+    operation: &str,
+    figure: usize,
+) {
+    let work = format!("{}-{operation}-trips", kind.name);
+    let title = format!("{}: round trips of a {operation}", kind.name);
     let (unit, against) = ("trips", &[][..]);
     let table = Table { work: &work, title: &title, unit, threads: 1, n: 0, figure, against };
     report.table(rounds, &table);
 }
 
-/// A flight that this process leads and that others of its threads follow, from begin to response.
+/// Runs one flight with the given number of followers in this process.
 fn followed(table: &IdempotencyTable, followers: u64, fresh: &Fresh) {
     let key = fresh.key();
     let Ok(Begin::Lead(lead)) = table.begin(key) else { panic!("a new key isn't led") };
@@ -74,14 +80,14 @@ fn followed(table: &IdempotencyTable, followers: u64, fresh: &Fresh) {
             scope.spawn(|| assert!(matches!(table.begin(key), Ok(Begin::Shared(_)))));
         }
         while table.stats().waiting < followers {
-            // No event tells that a follower waits.
+            // Poll, because no event signals that a follower is waiting.
             thread::sleep(Duration::from_millis(1));
         }
         lead.complete(Response::new(STATUS, &RESPONSE)).expect("complete");
     });
 }
 
-/// A URL that leads to the same server, and the count of round trips there.
+/// Starts a counting proxy for the server, and returns its URL and the round-trip counter.
 fn tap(url: &str) -> (String, Arc<AtomicU64>) {
     let authority = url.split('/').nth(2).expect("a URL with a server");
     let server = authority.rsplit('@').next().unwrap_or_default().to_owned();
@@ -90,27 +96,29 @@ fn tap(url: &str) -> (String, Arc<AtomicU64>) {
     let trips = Arc::new(AtomicU64::new(0));
     let tapped = url.replacen(&server, &format!("127.0.0.1:{port}"), 1);
     let counted = Arc::clone(&trips);
-    // For as long as this program runs.
+    // The proxy runs until the process exits.
     thread::spawn(move || {
         for client in listener.incoming() {
             let (client, server) = (client?, TcpStream::connect(&server)?);
-            pass_on(client, server, &counted)?;
+            forward(client, server, &counted)?;
         }
         io::Result::Ok(())
     });
     (tapped, trips)
 }
 
-/// A round trip is whatever a client says once the server has answered.
-fn pass_on(client: TcpStream, server: TcpStream, trips: &Arc<AtomicU64>) -> io::Result<()> {
+/// Forwards a connection. A round trip starts whenever the client sends after the server has
+/// responded.
+fn forward(client: TcpStream, server: TcpStream, trips: &Arc<AtomicU64>) -> io::Result<()> {
     let answered = Arc::new(AtomicBool::new(true));
     let (to_client, to_server) = (client.try_clone()?, server.try_clone()?);
     to_client.set_nodelay(true)?;
     to_server.set_nodelay(true)?;
-    let (asked, trips) = (Arc::clone(&answered), Arc::clone(trips));
+    let (was_answered, trips) = (Arc::clone(&answered), Arc::clone(trips));
     thread::spawn(move || {
         pump(client, to_server, || {
-            trips.fetch_add(u64::from(asked.swap(false, Ordering::SeqCst)), Ordering::SeqCst);
+            trips
+                .fetch_add(u64::from(was_answered.swap(false, Ordering::SeqCst)), Ordering::SeqCst);
         })
     });
     thread::spawn(move || pump(server, to_client, || answered.store(true, Ordering::SeqCst)));

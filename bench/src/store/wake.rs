@@ -1,7 +1,7 @@
-//! A follower in another process: from when complete returns here until begin returns there.
+//! The latency from `complete` returning in this process to `begin` returning in another.
 //!
-//! The other process is this program again. It is told a key a line, follows it on a thread of its own,
-//! and says when it had the response, by the clock that both share.
+//! The follower process is this same program. It reads one key per line, follows each on its own
+//! thread, and prints the time of the response on the shared monotonic clock.
 
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
@@ -13,17 +13,17 @@ use onceflight::idempotency::Begin;
 use onceflight::store::Response;
 
 use super::fresh::Fresh;
-use super::{Kind, RESPONSE, STATUS, laps, ours};
+use super::{Kind, RESPONSE, STATUS, latency, ours};
 use crate::keys::Short;
 use crate::machine;
 use crate::plan::Plan;
 use crate::report::{Report, Table};
-use crate::rounds::{self, Taken};
+use crate::rounds::{self, Sample};
 
-/// Followers that wait at once.
+/// Number of concurrent followers.
 const BATCH: usize = 20;
-/// How long each has waited at least: whoever looks by itself looks as seldom as it ever will.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// Minimum wait per follower, which lets a polling follower reach its longest interval.
+const MIN_WAIT: Duration = Duration::from_secs(1);
 
 pub fn run(plan: &Plan, report: &mut Report, kind: &Kind, fresh: &Fresh) {
     let program = std::env::current_exe().expect("the path of this program");
@@ -34,24 +34,22 @@ pub fn run(plan: &Plan, report: &mut Report, kind: &Kind, fresh: &Fresh) {
         .spawn()
         .expect("this program again");
     let mut pipes = Pipes {
-        ask: other.stdin.take().expect("a pipe"),
-        told: BufReader::new(other.stdout.take().expect("a pipe")).lines(),
+        requests: other.stdin.take().expect("a pipe"),
+        responses: BufReader::new(other.stdout.take().expect("a pipe")).lines(),
     };
     let table = ours::table(&kind.url);
     let mut took = Vec::new();
     for number in 0..=if plan.quick { 1 } else { 11 } {
         let batch = pipes.batch(&table, fresh);
-        // The first one opens connections, and starts to listen.
+        // Discard the first batch, which opens connections and subscribes to notifications.
         took.extend(batch.into_iter().filter(|_| number > 0));
     }
     drop(pipes);
     assert!(other.wait().expect("the other process").success());
     took.sort_by(f64::total_cmp);
-    let figures = vec![laps::percentile(&took, 0.5), laps::percentile(&took, 0.99)];
-    let rounds = rounds::take(1, 1, vec!["onceflight"], |_| Taken {
-        figures: figures.clone(),
-        foreign: 0.0,
-    });
+    let figures = vec![latency::percentile(&took, 0.5), latency::percentile(&took, 0.99)];
+    let rounds =
+        rounds::take(1, 1, vec!["onceflight"], |_| Sample { figures: figures.clone(), noise: 0.0 });
     for (figure, name) in ["p50", "p99"].into_iter().enumerate() {
         let work = format!("{}-wake-{name}", kind.name);
         let title = format!("{}: to a follower in another process, {name}", kind.name);
@@ -63,12 +61,12 @@ pub fn run(plan: &Plan, report: &mut Report, kind: &Kind, fresh: &Fresh) {
 }
 
 struct Pipes {
-    ask: ChildStdin,
-    told: Lines<BufReader<ChildStdout>>,
+    requests: ChildStdin,
+    responses: Lines<BufReader<ChildStdout>>,
 }
 
 impl Pipes {
-    /// How long each follower's response took, in ms.
+    /// Runs one batch and returns each follower's latency in ms.
     fn batch(&mut self, table: &IdempotencyTable, fresh: &Fresh) -> Vec<f64> {
         let keys = fresh.keys(BATCH);
         let leads: Vec<_> = keys
@@ -79,34 +77,36 @@ impl Pipes {
             })
             .collect();
         for (number, key) in keys.iter().enumerate() {
-            writeln!(self.ask, "{number} {}", u128::from_be_bytes(*key))
+            writeln!(self.requests, "{number} {}", u128::from_be_bytes(*key))
                 .expect("the other process");
         }
-        // No event tells that a follower of another process waits.
-        thread::sleep(PATIENCE);
+        // Sleep, because no event signals that a follower in another process is waiting.
+        thread::sleep(MIN_WAIT);
         let completed: Vec<Duration> = leads
             .into_iter()
             .map(|lead| {
-                // One at a time, and at no fixed phase of anybody's rhythm.
+                // Complete one at a time, with jitter to avoid synchronizing with a polling
+                // interval.
                 thread::sleep(Duration::from_millis(40).mul_f64(1.0 + fresh.unit()));
                 lead.complete(Response::new(STATUS, &RESPONSE)).expect("complete");
                 machine::time(libc::CLOCK_MONOTONIC)
             })
             .collect();
-        let told = self.told.by_ref().take(BATCH);
-        told.map(|line| {
-            let line = line.expect("the other process");
-            let (number, nanos) = line.split_once(' ').expect("two numbers");
-            let number: usize = number.parse().expect("a number");
-            // Before complete has returned, if it is fast.
-            let had = nanos.parse::<u64>().expect("a time") as f64;
-            (had - completed[number].as_nanos() as f64) / 1e6
-        })
-        .collect()
+        let responses = self.responses.by_ref().take(BATCH);
+        responses
+            .map(|line| {
+                let line = line.expect("the other process");
+                let (number, nanos) = line.split_once(' ').expect("two numbers");
+                let number: usize = number.parse().expect("a number");
+                // The result is negative if the follower woke before `complete` returned.
+                let received_at = nanos.parse::<u64>().expect("a time") as f64;
+                (received_at - completed[number].as_nanos() as f64) / 1e6
+            })
+            .collect()
     }
 }
 
-/// The other process.
+/// The entry point of the follower process.
 pub fn follow(url: &str) {
     let table = &ours::table(url);
     thread::scope(|scope| {

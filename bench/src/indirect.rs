@@ -1,5 +1,5 @@
-//! onceflight's Rust table behind two functions that no compiler sees into, as it is with C's: what two calls cost by
-//! themselves, and so the floor of the C ABI.
+//! The Rust table behind two function pointers that the compiler cannot inline. This isolates the
+//! cost of the calls themselves, which is a lower bound for the C ABI.
 
 use std::hint::black_box;
 use std::mem::MaybeUninit;
@@ -17,7 +17,7 @@ pub struct Called<K: Key> {
     complete: CompleteCall<K>,
 }
 
-/// With as many arguments as C's, and answers that go where those do.
+/// Mirrors the arguments and out-parameters of the C function.
 type BeginCall<K> = fn(
     &'static Table<K>,
     &K,
@@ -28,7 +28,7 @@ type BeginCall<K> = fn(
 type CompleteCall<K> = fn(&'static Table<K>, Lead<'static, K, Value>, i32, &Value) -> i32;
 
 impl<K: Key> Called<K> {
-    /// Its table lives as long as the program: leads that are handed about borrow it.
+    /// Leaks the table, so that leads can borrow it for `'static`.
     pub fn new() -> Self {
         Self {
             table: Box::leak(Box::new(Table::new())),
@@ -74,7 +74,7 @@ impl<K: Key> Contestant<K> for Called<K> {
     fn run<'w>(&self, key: &K, work: impl FnOnce() -> &'w Value) -> Option<Value> {
         let (mut lead, mut response) = (MaybeUninit::uninit(), None);
         if (self.begin)(self.table, key, u64::MAX, &mut lead, &mut response) == 1 {
-            // SAFETY: 1 says that it was written.
+            // SAFETY: `begin` returns 1 only after it has initialized `lead`.
             let lead = unsafe { lead.assume_init() };
             assert_eq!((self.complete)(self.table, lead, 200, work()), 0);
         }
