@@ -1,6 +1,6 @@
 //! Begin: a caller leads, gets a response that is kept, or follows; and what a follower does until it has its outcome.
 
-use std::mem::{forget, replace};
+use std::mem::{ManuallyDrop, forget, replace};
 use std::sync::Arc;
 
 use super::deadlock;
@@ -58,7 +58,7 @@ impl<K, R> Shard<K, R> {
 fn entry_of<K: StoredKey, R, Q: Query<K>>(
     mine: &ThreadPart<K, R>,
     query: Q,
-    key: Option<K>,
+    key: &mut Option<K>,
     thread: u32,
     (id, until): (LeadId, Moment),
     extras: Option<Box<Extras<K, R>>>,
@@ -66,7 +66,7 @@ fn entry_of<K: StoredKey, R, Q: Query<K>>(
     let mut entry = mine.take_spare().unwrap_or_else(Entry::new);
     (entry.hash, entry.thread) = (folded(query.hash()), mark(thread));
     // What was there owns nothing. Forgotten and not dropped, it costs nothing either.
-    match key {
+    match key.take() {
         Some(key) => forget(replace(&mut entry.key, key)),
         None => query.write_key(&mut entry.key),
     }
@@ -151,7 +151,8 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             return None;
         }
         let (hash, mine) = (folded(query.hash()), self.parts.mine_unlocked()?);
-        let key = query.is_cheap().then(|| query.to_key());
+        // A cheap key owns nothing. Without a destructor, the compiler can keep it in registers.
+        let mut key = ManuallyDrop::new(query.is_cheap().then(|| query.to_key()));
         let shard = self.shards.lock(hash);
         if let Some((_, kept)) = shard.kept_for(hash, query) {
             let response = kept.replay_plain()?.clone();
@@ -165,7 +166,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
             drop(shard);
             self.lead_with_new_key(mine, query, thread)
         } else {
-            self.lead_fast(mine, shard, query, key, thread)
+            self.lead_fast(mine, shard, query, &mut key, thread)
         };
         Some(Arrived::Lead(Granted { id: id?, attempt: 1 }))
     }
@@ -178,10 +179,10 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         query: Q,
         thread: u32,
     ) -> Option<LeadId> {
-        let (hash, key) = (folded(query.hash()), query.to_key());
+        let (hash, mut key) = (folded(query.hash()), Some(query.to_key()));
         let shard = self.shards.lock(hash);
         shard.kept_for(hash, query).is_none().then_some(())?;
-        self.lead_fast(mine, shard, query, Some(key), thread)
+        self.lead_fast(mine, shard, query, &mut key, thread)
     }
 
     /// The key has no response. The caller leads if it is vacant.
@@ -189,13 +190,12 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
     fn lead_fast<Q: Query<K>>(
         &self,
         mine: &ThreadPart<K, R>,
-        shard: Guard<'_, K, R>,
+        mut shard: Guard<'_, K, R>,
         query: Q,
-        key: Option<K>,
+        key: &mut Option<K>,
         thread: u32,
     ) -> Option<LeadId> {
-        // A local, so that it is unlocked before an unused key is dropped.
-        let (mut shard, hash) = (shard, folded(query.hash()));
+        let hash = folded(query.hash());
         let is_taken = shard.flight_for(hash, query).is_some();
         if is_taken || self.is_closed() || !self.parts.take_place(mine) {
             return None;
@@ -273,7 +273,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
                     extras.get_or_insert_with(|| Box::new(Extras::new(ask.terms))).replaces =
                         Some(lead);
                 }
-                shard.entries.insert(entry_of(&mine, query, key, thread, (id, until), extras));
+                shard.entries.insert(entry_of(&mine, query, &mut key, thread, (id, until), extras));
                 drop(shard);
                 self.count_lead(&mine, thread, until);
                 return Ok(MemoryBegun::Lead(Granted { id, attempt: 1 }));

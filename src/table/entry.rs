@@ -120,6 +120,9 @@ impl<K, R> Extras<K, R> {
 #[derive(Default)]
 pub(super) struct Followers(pub BTreeMap<LeadId, QueuedFollower>);
 
+/// The queue of a flight without extras. Even an empty map of its own would take time to drop.
+pub(super) static NO_FOLLOWERS: Followers = Followers(BTreeMap::new());
+
 pub(super) struct QueuedFollower {
     pub state: Arc<FollowerState>,
     pub terms: Terms,
@@ -174,7 +177,7 @@ impl FollowerQueue for Followers {
     }
 
     fn has_paused(&self) -> bool {
-        self.0.values().any(|follower| follower.is_paused)
+        !self.0.is_empty() && self.0.values().any(|follower| follower.is_paused)
     }
 
     fn blocks(&self, follower: LeadId) -> bool {
@@ -224,8 +227,8 @@ impl<K, R> Entry<K, R> {
     }
 
     pub fn is_abandoned(&self, now: Moment, policy: Policy) -> bool {
-        let nobody = Followers::default();
-        self.flight.is_abandoned(self.extras().map_or(&nobody, |it| &it.followers), now, policy)
+        let queue = self.extras().map_or(&NO_FOLLOWERS, |extras| &extras.followers);
+        self.flight.is_abandoned(queue, now, policy)
     }
 
     /// Whether somebody waits for the flight, or would have to begin for it to go on.

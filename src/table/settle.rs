@@ -274,7 +274,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         let mut after = After::default();
         let entry = shard.entries.at(slot);
         let (hash, thread) = (entry.hash, entry.thread);
-        if entry.extras.is_none() {
+        if entry.followers() == 0 {
             // Nobody follows, so the state machine has nothing to decide.
             after.removed = Some(shard.entries.remove(slot));
             self.parts.return_place(&mine);

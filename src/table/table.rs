@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 
 use super::config::TableConfig;
 use super::entries::{Entries, Slot};
-use super::entry::{Entry, Followers, Refresh, StoredKey, StoredResponse, Terms};
+use super::entry::{Entry, Followers, NO_FOLLOWERS, Refresh, StoredKey, StoredResponse, Terms};
 use super::flight::{Around, FlightEvent, FlightStage, FollowerQueue, ToCaller, ToFollowers};
 use super::long_waits::LongWaits;
 use super::lost::{DormantFlights, Ticket};
@@ -185,8 +185,7 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         self.dormant.wake(entry);
         let (hash, mut waiting) = (entry.hash, entry.waiting());
         let Entry { flight, extras, .. } = entry;
-        let nobody = Followers::default();
-        let queue = extras.as_ref().map_or(&nobody, |extras| &extras.followers);
+        let queue = extras.as_ref().map_or(&NO_FOLLOWERS, |extras| &extras.followers);
         // The time matters where a lease or an offer ends, or a follower's wait.
         let now = if flight.until() != NEVER || queue.len() > 0 { clock::now() } else { 0 };
         let around = Around { queue, now, policy: self.policy, closed: self.is_closed() };
@@ -279,8 +278,30 @@ impl<K: StoredKey, R: StoredResponse> MemoryTable<K, R> {
         Weak::clone(&self.weak_self) as Weak<dyn Alarmed>
     }
 
-    /// Nothing may be locked.
-    pub(super) fn finish(&self, after: After<K, R>) {
+    /// Does what an event has left to do. No lock may be held.
+    #[inline(always)]
+    pub(super) fn finish(&self, mut after: After<K, R>) {
+        let After {
+            dismissed: None,
+            called: None,
+            timed_out: None,
+            unheard: None,
+            dormant: None,
+            ..
+        } = after
+        else {
+            return self.finish_all(after);
+        };
+        // Most events concern no follower. Forgetting the empty fields saves checking them again.
+        let removed = after.removed.take();
+        std::mem::forget(after);
+        if let Some(entry) = removed {
+            recycle(self.parts.mine(), entry);
+        }
+    }
+
+    #[inline(never)]
+    fn finish_all(&self, after: After<K, R>) {
         let After { dismissed, called, timed_out, removed, unheard, dormant } = after;
         // Asked first: usually there is nobody, and even an empty loop costs instructions.
         if timed_out.is_some() || called.is_some() {
@@ -313,8 +334,10 @@ fn answer_followers<K: StoredKey, R>(
     let Entry { key, extras: Some(extras), .. } = entry else {
         return response;
     };
+    let Some(waiters) = extras.waiters.take_if(|_| extras.followers.len() > 0) else {
+        return response;
+    };
     let followers = take(&mut extras.followers);
-    let Some(waiters) = extras.waiters.take_if(|_| followers.len() > 0) else { return response };
     let (outcome, rest) = match answer {
         ToFollowers::Response => (response.expect("it comes with the event"), None),
         ToFollowers::Error => match response {
