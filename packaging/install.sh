@@ -53,6 +53,7 @@ fill() { # TEMPLATE FILE
 
 mkdir -p "$to/include" "$lib/pkgconfig" "$lib/cmake/onceflight"
 install -m 644 "$root"/include/onceflight* "$to/include"
+install -D -m 644 -t "$to/share/onceflight" "$root/include/tsan.supp"
 
 # The archive is merged into one object that exports only the C ABI, so that its copies of SQLite
 # and of Rust's standard library cannot conflict with the program's. Section groups are dissolved

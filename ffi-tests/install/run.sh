@@ -23,6 +23,7 @@ unset PKG_CONFIG_PATH LD_LIBRARY_PATH CMAKE_PREFIX_PATH CPATH LIBRARY_PATH
 
 in_place() {
     test -f "$moved/include/onceflight.h" && test -f "$moved/include/onceflight.hpp" &&
+        cmp "$root/include/tsan.supp" "$moved/share/onceflight/tsan.supp" &&
         test -f "$moved/lib/libonceflight.a" && test ! -L "$moved/lib/libonceflight.so.$version" &&
         test "$(readlink -f "$moved/lib/libonceflight.so")" = "$(readlink -f "$moved/lib/libonceflight.so.$version")" &&
         test "$(readlink "$moved/lib/$soname")" = "libonceflight.so.$version" &&
