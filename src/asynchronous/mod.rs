@@ -86,7 +86,7 @@ pub use store::{StoreBegin, StoreLead, StoreRefused};
 use std::task;
 
 #[cfg(feature = "tower")]
-pub(crate) use crate::idempotency::internal::Apart;
+pub(crate) use crate::idempotency::internal::BlockingTask;
 use crate::platform::signals::survive;
 use crate::table::internal::Waker;
 

@@ -93,12 +93,12 @@ impl Request<'_, '_> {
         W: Future<Output = Result<Response, E>> + Send + 'static,
         E: Display + Send + Sync + 'static,
     {
-        let (shared, asking) = (Arc::clone(self.shared()), self.asking());
+        let (shared, claim_request) = (Arc::clone(self.shared()), self.claim_request());
         let wait = self.begin_async();
         async move {
-            let asking = asking?;
-            let of_key = WorkOfKey::new(shared, &asking)?;
-            let share = Share::new(of_key.work(), asking.timeout)?;
+            let claim_request = claim_request?;
+            let of_key = WorkOfKey::new(shared, &claim_request)?;
+            let share = Share::new(of_key.work(), claim_request.timeout)?;
             let mut wait = pin!(wait);
             let begun = match poll_fn(|cx| share.follow(wait.as_mut(), cx)).await {
                 Ok(begun) => begun?,
@@ -116,7 +116,7 @@ impl Request<'_, '_> {
                     }
                     // No timeout limits a leader, so from now on this wait may be a part of a ring.
                     let as_leader;
-                    let share = if asking.timeout == FOREVER {
+                    let share = if claim_request.timeout == FOREVER {
                         &share
                     } else {
                         as_leader = Share::new(of_key.work(), FOREVER)?;

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use crate::error::{Error, ErrorKind};
 use crate::idempotency::internal::{
-    Apart, Asking, Begun, ClaimAttempt, Led, PendingBegin, StoreTable, apart, publish,
+    Begun, BlockingTask, ClaimAttempt, ClaimRequest, GrantedLead, PendingBegin, StoreTable,
+    publish, spawn_blocking,
 };
 use crate::idempotency::{Begin, Lead, Refused, Request};
 use crate::platform::signals;
@@ -25,18 +26,18 @@ struct Hold(Arc<StoreTable>);
 
 impl Hold {
     fn on(shared: &Arc<StoreTable>) -> Self {
-        shared.hold();
+        shared.acquire_handle();
         Self(Arc::clone(shared))
     }
 }
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        if self.0.let_go() {
+        if self.0.release_handle() {
             let shared = Arc::clone(&self.0);
             // It waits for the table's threads, and so isn't one of them.
-            if signals::spawn("onceflight-close", move || shared.abolish()).is_err() {
-                self.0.abolish();
+            if signals::spawn("onceflight-close", move || shared.shutdown()).is_err() {
+                self.0.shutdown();
             }
         }
     }
@@ -49,11 +50,11 @@ impl Request<'_, '_> {
         self,
         work: impl FnOnce() -> Response + Send + 'static,
     ) -> Result<Outcome<Response>, Error> {
-        let begun = self.begin_as(Asking { thread: 0, ..self.asking()? })?;
+        let begun = self.begin_as(ClaimRequest { thread: 0, ..self.claim_request()? })?;
         let old = if let Begin::Lead(lead) = &begun { lead.stale() } else { None };
         Ok(match (begun, old) {
             (Begin::Lead(lead), Some(value)) => {
-                let lead = StoreLead::new(self.shared(), lead.into_led());
+                let lead = StoreLead::new(self.shared(), lead.into_granted());
                 renew_on_thread(move || drop(lead.publish(work())));
                 Outcome { value, role: Role::Replayed }
             }
@@ -68,15 +69,15 @@ impl Request<'_, '_> {
     /// As [`begin`](Self::begin).
     pub fn begin_async(self) -> impl Future<Output = Result<StoreBegin, Error>> + Send + use<> {
         let hold = Hold::on(self.shared());
-        let asking = self.asking().map(|asking| Asking { thread: 0, ..asking });
+        let request = self.claim_request().map(|request| ClaimRequest { thread: 0, ..request });
         async move {
-            let asking = asking?;
-            let begun = match at_once(&hold.0, &asking) {
+            let request = request?;
+            let begun = match at_once(&hold.0, &request) {
                 Some(begun) => begun,
-                None => by_threads(&hold.0, asking)?.await,
+                None => by_threads(&hold.0, request)?.await,
             };
             Ok(match begun? {
-                Begun::Lead(led) => StoreBegin::Lead(StoreLead::new(&hold.0, led)),
+                Begun::Lead(granted) => StoreBegin::Lead(StoreLead::new(&hold.0, granted)),
                 Begun::Shared(response) => StoreBegin::Shared(response),
                 Begun::Replayed(response) => StoreBegin::Replayed(response),
                 Begun::Bypass => StoreBegin::Bypass,
@@ -86,27 +87,27 @@ impl Request<'_, '_> {
 }
 
 /// The outcome, if nobody has to be waited for, neither a store nor another caller.
-fn at_once(shared: &Arc<StoreTable>, asking: &Asking) -> Option<Result<Begun, Error>> {
+fn at_once(shared: &Arc<StoreTable>, request: &ClaimRequest) -> Option<Result<Begun, Error>> {
     if !shared.is_in_memory() {
         return None;
     }
-    let once = Asking { timeout: Duration::ZERO, ..asking.clone() };
+    let once = ClaimRequest { timeout: Duration::ZERO, ..request.clone() };
     let begun = ClaimAttempt::new(shared, once, None).step()?;
     let in_flight = matches!(&begun, Err(error) if error.kind() == ErrorKind::Timeout);
-    if in_flight && !asking.timeout.is_zero() {
+    if in_flight && !request.timeout.is_zero() {
         return None;
     }
-    shared.count(&begun);
+    shared.driver.count_outcome(&begun);
     Some(begun)
 }
 
 /// A begin that the threads of the table make.
 fn by_threads(
     shared: &Arc<StoreTable>,
-    asking: Asking,
+    request: ClaimRequest,
 ) -> Result<impl Future<Output = Result<Begun, Error>> + use<>, Error> {
     let task = Arc::new(WaitingTask::default());
-    let mut pending = PendingBegin::begin(shared, asking, Arc::clone(&task) as Arc<dyn Waker>)?;
+    let mut pending = PendingBegin::begin(shared, request, Arc::clone(&task) as Arc<dyn Waker>)?;
     Ok(poll_fn(move |cx| {
         let before = task.0.lock().replace(cx.waker().clone());
         drop(before); // a user's, and so with nothing locked
@@ -185,7 +186,7 @@ pub enum StoreBegin {
 pub struct StoreLead {
     hold: Hold,
     /// `None` once it is settled.
-    led: Option<Led>,
+    granted: Option<GrantedLead>,
 }
 
 /// A completion that failed. It gives back the response.
@@ -212,28 +213,28 @@ pub struct StoreRefused {
 
 #[allow(clippy::redundant_closure_for_method_calls)] // a method itself is one lifetime's
 impl StoreLead {
-    fn new(shared: &Arc<StoreTable>, led: Led) -> Self {
-        Self { hold: Hold::on(shared), led: Some(led) }
+    fn new(shared: &Arc<StoreTable>, granted: GrantedLead) -> Self {
+        Self { hold: Hold::on(shared), granted: Some(granted) }
     }
 
     /// See [`Lead::fence`].
     pub fn fence(&self) -> u64 {
-        self.led().fence
+        self.granted().fence
     }
 
     /// See [`Lead::attempt`].
     pub fn attempt(&self) -> u32 {
-        self.led().attempt
+        self.granted().attempt
     }
 
     /// See [`Lead::stale`].
     pub fn stale(&self) -> Option<Response> {
-        self.hold.0.stale_of(self.led().number)
+        self.hold.0.driver.outdated_response(self.granted().id)
     }
 
     /// See [`Lead::checkpoint`].
     pub fn checkpoint(&self) -> Option<&[u8]> {
-        self.led().checkpoint.as_deref()
+        self.granted().checkpoint.as_deref()
     }
 
     /// See [`Lead::complete`].
@@ -261,7 +262,7 @@ impl StoreLead {
 
     /// See [`Lead::renew`].
     pub fn renew(&self, lease: Duration) -> impl Future<Output = Result<(), Error>> + Send + use<> {
-        self.alter(move |shared, number| shared.renew(number, Some(lease)))
+        self.alter(move |shared, id| shared.driver.renew(id, Some(lease)))
     }
 
     /// See [`Lead::set_checkpoint`].
@@ -269,14 +270,14 @@ impl StoreLead {
         &self,
         data: Vec<u8>,
     ) -> impl Future<Output = Result<(), Error>> + Send + use<> {
-        self.alter(move |shared, number| shared.checkpoint(number, &data))
+        self.alter(move |shared, id| shared.driver.checkpoint(id, &data))
     }
 
     /// Shows the synchronous lead, of which nothing may block.
     pub(crate) fn show<T>(&self, look: impl FnOnce(&Lead<'_>) -> T) -> T {
-        let lead = Lead::new(&self.hold.0, self.led().clone());
+        let lead = Lead::new(&self.hold.0, self.granted().clone());
         let seen = look(&lead);
-        drop(lead.into_led());
+        drop(lead.into_granted());
         seen
     }
 
@@ -285,30 +286,30 @@ impl StoreLead {
         self.hold.0.config().max_response_len
     }
 
-    fn led(&self) -> &Led {
-        self.led.as_ref().expect("a lead that was settled is gone")
+    fn granted(&self) -> &GrantedLead {
+        self.granted.as_ref().expect("a lead that was settled is gone")
     }
 
     fn alter(
         &self,
         verb: impl FnOnce(&StoreTable, u64) -> Result<(), Error> + Send + 'static,
-    ) -> Apart<Result<(), Error>> {
-        let (shared, number) = (Arc::clone(&self.hold.0), self.led().number);
-        apart(&self.hold.0, number, move || verb(&shared, number))
+    ) -> BlockingTask<Result<(), Error>> {
+        let (shared, id) = (Arc::clone(&self.hold.0), self.granted().id);
+        spawn_blocking(&self.hold.0, id, move || verb(&shared, id))
     }
 
     /// Has the synchronous lead settled as `verb` does it, after what was called before. It goes on if the future is dropped.
     pub(crate) fn settle<T: Send + 'static>(
         mut self,
         verb: impl FnOnce(Lead<'_>) -> T + Send + 'static,
-    ) -> Apart<T> {
-        let led = self.led.take().expect("a lead is settled once");
+    ) -> BlockingTask<T> {
+        let granted = self.granted.take().expect("a lead is settled once");
         let shared = Arc::clone(&self.hold.0);
-        apart(&shared, led.number, move || verb(Lead::new(&self.hold.0, led)))
+        spawn_blocking(&shared, granted.id, move || verb(Lead::new(&self.hold.0, granted)))
     }
 
     /// Stores and shares what `run_async` has made.
-    pub(super) fn publish(self, response: Response) -> Apart<Role> {
+    pub(super) fn publish(self, response: Response) -> BlockingTask<Role> {
         self.note_result(&response, None);
         self.settle(move |lead| publish(lead, response))
     }
@@ -316,18 +317,22 @@ impl StoreLead {
     /// Passes the lead on, as if it had never been taken.
     pub(super) fn pass(self) {
         let shared = Arc::clone(&self.hold.0);
-        drop(self.settle(move |lead| shared.pass(lead.into_led().number)));
+        drop(self.settle(move |lead| shared.driver.release_unused(lead.into_granted().id)));
     }
 
     /// The work was executed, even if the table is gone before its thread completes. An error will come from there, too.
     fn note_result(&self, response: &Response, ttl: Option<Duration>) {
         let shared = &self.hold.0;
-        if !shared.is_in_memory() && shared.check_response_len(response).is_ok() {
-            shared.queue_result(self.led().number, response.clone(), ttl);
+        if !shared.is_in_memory() && shared.driver.check_response_len(response).is_ok() {
+            shared.driver.queue_response(self.granted().id, response.clone(), ttl);
         }
     }
 
-    fn finish(self, response: Response, ttl: Option<Duration>) -> Apart<Result<(), StoreRefused>> {
+    fn finish(
+        self,
+        response: Response,
+        ttl: Option<Duration>,
+    ) -> BlockingTask<Result<(), StoreRefused>> {
         let shared = Arc::clone(&self.hold.0);
         self.note_result(&response, ttl);
         self.settle(move |lead| {
@@ -336,7 +341,7 @@ impl StoreLead {
                 None => lead.complete(response),
             };
             completed.map_err(|Refused { error, response, lead }| {
-                let lead = lead.map(|lead| Self::new(&shared, lead.into_led()));
+                let lead = lead.map(|lead| Self::new(&shared, lead.into_granted()));
                 StoreRefused { error, response, lead }
             })
         })
@@ -345,10 +350,12 @@ impl StoreLead {
 
 impl Drop for StoreLead {
     fn drop(&mut self) {
-        if let Some(led) = self.led.take() {
+        if let Some(granted) = self.granted.take() {
             // It doesn't hold the table open. Whoever closes that meanwhile abandons the lead, and waits until it is done.
             let shared = Arc::clone(&self.hold.0);
-            drop(apart(&self.hold.0, led.number, move || drop(Lead::new(&shared, led))));
+            drop(spawn_blocking(&self.hold.0, granted.id, move || {
+                drop(Lead::new(&shared, granted));
+            }));
         }
     }
 }

@@ -64,12 +64,13 @@ pub unsafe extern "C" fn onceflight_inspect(
         list(table, records, |shared| {
             let scope = &shared.config().scope;
             if key.is_null() {
-                let found = shared.ask(|store, deadline| store.some(&[scope], max, deadline))?;
+                let found =
+                    shared.with_store(|store, deadline| store.some(&[scope], max, deadline))?;
                 return Ok(found.iter().map(|record| record_json(record, None)).collect());
             }
             let key = RecordKey::new(scope, bytes(key, key_len, "key")?)?;
-            let record = shared.ask(|store, deadline| store.read(&key, deadline))?;
-            let failure = shared.failure_of(&key)?;
+            let record = shared.with_store(|store, deadline| store.read(&key, deadline))?;
+            let failure = shared.driver.failure_of(&key)?;
             Ok(record.iter().map(|record| record_json(record, failure.as_deref())).collect())
         })
     }

@@ -24,7 +24,7 @@
 // |-|-|-|-|
 // | 1 | `request/` | What has the server received? | `ReceivedRequest`; a `RequestSummary` stays for steps 3 and 4 |
 // | 2 | `name/`, with `payload/` | What is the record called, and what identifies the payload? | `Names` |
-// | | | The table begins under that name. The request leads (step 4), or it doesn't (step 3). | |
+// | | | The table begins under that name, and calls `hook/`. The request leads (step 4), or it doesn't (step 3). | |
 // | 3 | `reply/` | What does the client get in place of an execution? | `Reply`: a replay or a refusal |
 // | 4 | `answer/` | What does the application's answer mean for the key? | `Verdict`, then `Settlement` |
 //
@@ -36,6 +36,8 @@
 // | `rules.rs`, `defaults.rs` | the options |
 // | `headers.rs` | our own headers, and how any header is read |
 // | `record.rs` | an answer as the bytes of a record |
+// | `reader.rs` | which caller may read the response to a unique key |
+// | `legacy/` | compatibility with the records of earlier releases |
 // | `problem.rs` | the reasons for a refusal |
 // | `call.rs` | GraphQL and JSON-RPC, which report failures with status 200 |
 //
@@ -45,7 +47,7 @@
 // | principal | The bytes that say who calls: by default `Authorization`. They are part of a record's name, unless the key is unique. |
 // | client | A browser, known by its cookies. Only the same client gets a `Set-Cookie` again, except with `old_names`. |
 // | unique key | A random key, such as a UUID. It names its operation without the principal. |
-// | former | A name or a fingerprint that a record may have from before: from an earlier release, or an earlier cookie. |
+// | fallback | A name or a fingerprint that a record may have from before: from an earlier release, or an earlier cookie. |
 // | doubt | The request may have been executed: `Keep::MayHaveHappened`. |
 // | proxy | `onceflight proxy`. In front of a server, it learns by `Onceflight-Keep` what became of the key. |
 //
@@ -59,9 +61,12 @@ pub(crate) mod answer;
 mod call;
 pub(crate) mod defaults;
 pub(crate) mod headers;
+pub(crate) mod hook;
+pub(crate) mod legacy;
 pub(crate) mod name;
 mod payload;
 mod problem;
+pub(crate) mod reader;
 pub(crate) mod record;
 pub(crate) mod reply;
 pub(crate) mod request;

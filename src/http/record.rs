@@ -12,9 +12,9 @@
 
 use http::StatusCode;
 
-use super::headers::{HeaderField, KEEP, REPLAYED, find, is_field, valid_status};
+use super::headers::{HeaderField, KEEP, find, is_field, valid_status};
 use super::problem::Problem;
-use crate::idempotency::internal::{ResponseFormat, SEALED};
+use super::reader::SEALED;
 use crate::response::Response;
 
 const FORMAT: u8 = 1;
@@ -28,9 +28,6 @@ pub(crate) const TRAILER: &str = "onceflight-trailer-";
 
 /// The field that names the client, if the answer sets cookies: see `request/cookies.rs`. The first release passes it on.
 pub(super) const CLIENT: &str = "onceflight-client";
-
-/// The first field of a copy. Earlier releases replace it when they replay.
-const COPY: HeaderField<'static> = (REPLAYED.as_bytes(), b"copy");
 
 /// The data of a record.
 pub(crate) fn write<'f>(fields: impl IntoIterator<Item = HeaderField<'f>>, body: &[u8]) -> Vec<u8> {
@@ -60,11 +57,6 @@ pub(crate) struct Stored<'a> {
 }
 
 impl Stored<'_> {
-    /// Whether it was stored only for earlier releases: see `idempotency/claim/copy.rs`.
-    pub fn is_copy(&self) -> bool {
-        self.fields.first() == Some(&COPY)
-    }
-
     /// Whether it stands for an unknown outcome. No other record has this header.
     pub fn is_undecided(&self) -> bool {
         find(&self.fields, KEEP).is_some()
@@ -94,28 +86,9 @@ fn parse(mut rest: &[u8]) -> Option<(Vec<HeaderField<'_>>, &[u8])> {
     fields.iter().copied().all(is_field).then_some((fields, rest))
 }
 
-/// Tells the table what it has to know of this format, for unique keys and for notes.
-pub(crate) struct HttpRecords;
-
-impl ResponseFormat for HttpRecords {
-    fn copy(&self, response: &Response) -> Response {
-        let Ok(stored) = read(response.status(), response.data()) else {
-            // Only a whole response has a place for the mark.
-            let kind = (&b"content-type"[..], &b"text/plain"[..]);
-            let text = Problem::RecordCorrupt.detail();
-            return Response::new(409, &write([COPY, kind], text.as_bytes()));
-        };
-        let fields = [COPY].into_iter().chain(stored.fields);
-        Response::new(response.status(), &write(fields, stored.body))
-    }
-
-    fn is_copy(&self, response: &Response) -> bool {
-        read(response.status(), response.data()).is_ok_and(|it| it.is_copy())
-    }
-
-    fn is_undecided(&self, response: &Response) -> bool {
-        read(response.status(), response.data()).is_ok_and(|it| it.is_undecided())
-    }
+/// Returns whether a stored response stands for an unknown outcome.
+pub(super) fn is_undecided(response: &Response) -> bool {
+    read(response.status(), response.data()).is_ok_and(|stored| stored.is_undecided())
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Sets up a table over a store: its options, and what each is for.
+//! The options of a store-backed table.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::table::{OnCancel, OnLeaseExpired};
 /// | option | default |
 /// |-|-|
 /// | [`scope`](Self::scope) | empty |
-/// | [`ttl`](Self::ttl) | 24 hours; with [`at_most_once`](Self::at_most_once) for good |
+/// | [`ttl`](Self::ttl) | 24 hours; with [`at_most_once`](Self::at_most_once), no expiry |
 /// | [`stale_for`](Self::stale_for), [`renew_before`](Self::renew_before) | 0 |
 /// | [`lease`](Self::lease) | 30 s |
 /// | [`heartbeat`](Self::heartbeat), [`max_lead`](Self::max_lead) | on, no limit |
@@ -28,7 +28,7 @@ use crate::table::{OnCancel, OnLeaseExpired};
 /// | [`on_cancel`](Self::on_cancel) | [`OnCancel::Promote`] |
 /// | [`on_lease_expired`](Self::on_lease_expired), [`at_most_once`](Self::at_most_once) | [`OnLeaseExpired::TakeOver`] |
 ///
-/// All processes over one store should have the same `on_lease_expired` and `lease`.
+/// All processes that share a store should use the same `on_lease_expired` and `lease`.
 ///
 /// ```
 /// use onceflight::store::MemoryStore;
@@ -55,96 +55,105 @@ impl Default for Builder {
 }
 
 impl Builder {
-    /// Keeps equal keys apart, such as `order 7` of two shops: in two scopes they are two keys. A request can have its own scope.
-    /// At most [`RecordKey::MAX_SCOPE`] bytes.
+    /// Sets the namespace of the keys, so that `order 7` of two shops are two keys. A request can
+    /// override it. The maximum length is [`RecordKey::MAX_SCOPE`] bytes.
     pub fn scope(mut self, scope: impl AsRef<[u8]>) -> Self {
         self.config.scope = scope.as_ref().into();
         self
     }
 
-    /// How long a response is kept.
+    /// Sets how long a response is stored.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         (self.config.ttl, self.config.is_ttl_set) = (ttl, true);
         self
     }
 
     config_options! {
-        /// How long a silent leader is safe from being replaced. With `Duration::MAX`, a crash leaves the key in progress until an
-        /// operator evicts it.
+        /// Sets how long a leader that doesn't renew its lease is safe from a takeover. With
+        /// `Duration::MAX`, a crash leaves the key in progress until an operator evicts it.
         lease(lease: Duration) = lease;
 
-        /// Whether leases are renewed by themselves while the process lives, after a quarter of the lease each time.
+        /// Sets whether leases are renewed automatically while the process lives, every quarter of
+        /// the lease.
         heartbeat(on: bool) = heartbeat;
 
-        /// How long a heartbeat renews a lease. Set it if your work may hang: after that time another caller leads, even if the
-        /// first one is still working.
+        /// Limits how long heartbeats renew a lease. Set it if your work may hang: another caller
+        /// then takes over, even if the first one is still working.
         max_lead(max: Duration) = max_lead;
 
-        /// How long the store may be silent, also while it is opened. A long transfer isn't silence. A settle is sent again for this time.
+        /// Sets how long the store may go without responding, also while it is opened. A long
+        /// transfer that makes progress doesn't time out. Settling is retried for this long.
         store_timeout(timeout: Duration) = store_timeout;
 
-        /// After how long a wait is logged, with its leader. With `Duration::MAX` none is.
+        /// Sets after how long a wait is logged, with its leader. `Duration::MAX` disables that.
         log_wait_after(time: Duration) = log_wait_after;
 
-        /// How many keys callers of this process can begin at the same time. More get [`Overloaded`](ErrorKind::Overloaded).
+        /// Limits the number of keys that this process leads concurrently. Further callers get
+        /// [`Overloaded`](ErrorKind::Overloaded).
         max_in_flight(max: usize) = max_in_flight;
 
-        /// How many callers of this process can wait for one key. More get [`Overloaded`](ErrorKind::Overloaded).
+        /// Limits the number of local callers that wait for one key. Further callers get
+        /// [`Overloaded`](ErrorKind::Overloaded).
         max_waiters(max: usize) = max_waiters;
 
-        /// Bytes of a key, or of a fingerprint; more are [`TooLarge`](ErrorKind::TooLarge).
+        /// Limits the bytes of a key or a fingerprint. Longer ones get
+        /// [`TooLarge`](ErrorKind::TooLarge).
         max_key_len(max: usize) = max_key_len;
 
-        /// Bytes of a response, or of a checkpoint; more are [`TooLarge`](ErrorKind::TooLarge), and the
-        /// lead stays live.
+        /// Limits the bytes of a response or a checkpoint. Longer ones get
+        /// [`TooLarge`](ErrorKind::TooLarge), and the lead stays live.
         max_response_len(max: usize) = max_response_len;
 
-        /// What becomes of the followers in this process when a leader cancels.
+        /// Sets what happens to local followers when their leader cancels.
         on_cancel(policy: OnCancel) = on_cancel;
 
-        /// What becomes of a key whose leader was lost.
+        /// Sets what happens to a key whose leader is lost.
         on_lease_expired(policy: OnLeaseExpired) = on_lease_expired;
     }
 
     stale_options!(self => self.config.staleness);
 
-    /// How long [`open`](Self::open) waits for a store that is still starting. Default: as long as [`store_timeout`](Self::store_timeout).
+    /// Sets how long [`open`](Self::open) waits for a store that is still starting. The default is
+    /// [`store_timeout`](Self::store_timeout).
     pub fn open_timeout(mut self, timeout: Duration) -> Self {
         self.config.open_timeout = Some(timeout);
         self
     }
 
-    /// How long a lead waits on an event queue to be read. At least a millisecond.
+    /// Sets how long a lead may stay unread on an event queue. The minimum is one millisecond.
     #[cfg_attr(not(feature = "capi"), doc(hidden))]
     pub fn offer(mut self, offer: Duration) -> Self {
         self.config.offer = offer.max(Duration::from_millis(1));
         self
     }
 
-    /// Never repeats work that may have happened: for payments, orders and whatever else costs money. After a leader was
-    /// lost, or has abandoned its key, callers get [`Unknown`](ErrorKind::Unknown) until somebody has decided: the old leader
-    /// completes after all, a request with [`recover`](super::Request::recover) does, or the key is evicted. Such a key
-    /// has no ttl, so the store keeps it until then. Responses are kept for good, unless you set a [`ttl`](Self::ttl). This is `on_lease_expired(OnLeaseExpired::Hold)`.
+    /// Never repeats work that may have happened, such as a payment. After a leader is lost or
+    /// abandons its key, callers get [`Unknown`](ErrorKind::Unknown) until the outcome is decided:
+    /// the old leader completes after all, a request with [`recover`](super::Request::recover)
+    /// does, or the key is evicted. The store keeps the key until then. Responses don't expire
+    /// unless you set a [`ttl`](Self::ttl). This is `on_lease_expired(OnLeaseExpired::Hold)`.
     pub fn at_most_once(self) -> Self {
         self.on_lease_expired(OnLeaseExpired::Hold)
     }
 
-    /// A table over the store with that URL; see [`store::open`](crate::store::open). Tables of one process with the same URL share their connections.
+    /// Opens a table over the store with this URL; see [`store::open`](crate::store::open). Tables
+    /// of one process with the same URL share their connections.
     pub fn open(self, url: &str) -> Result<IdempotencyTable, Error> {
         Ok(IdempotencyTable { shared: StoreTable::open(url, self.checked()?)? })
     }
 
-    /// The same for a server that has more to do than requests with keys: it doesn't wait for a store that is still starting. Until that
-    /// answers, calls return [`Store`](ErrorKind::Store) errors, and nothing is executed. For requests in [your own
-    /// transaction](super::Request::claim_in) use [`open`](Self::open).
+    /// Like [`open`](Self::open), but doesn't wait for a store that is still starting. Until the
+    /// store is available, calls return [`Store`](ErrorKind::Store) errors, and nothing is
+    /// executed. For requests in [your own transaction](super::Request::claim_in), use
+    /// [`open`](Self::open).
     pub fn open_late(self, url: &str) -> Result<IdempotencyTable, Error> {
         Ok(IdempotencyTable { shared: StoreTable::open_late(url, self.checked()?)? })
     }
 
-    /// A table over that store.
+    /// Creates a table over this store.
     ///
     /// # Errors
-    /// [`Invalid`](ErrorKind::Invalid): an option that can't be meant.
+    /// [`Invalid`](ErrorKind::Invalid) if an option is out of range.
     pub fn over(self, store: Arc<dyn Store>) -> Result<IdempotencyTable, Error> {
         Ok(IdempotencyTable { shared: StoreTable::new(store, self.checked()?) })
     }

@@ -1,11 +1,11 @@
-//! The right to settle a key.
+//! The leader's handle. Its methods forward to the driver in `leases/`.
 
 use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::apart::apart;
-use super::callers::Led;
+use super::blocking::spawn_blocking;
+use super::leases::GrantedLead;
 use super::table::StoreTable;
 use crate::error::{Error, ErrorKind};
 use crate::store::Response;
@@ -13,9 +13,11 @@ use crate::table::internal::Settle;
 
 /// A leader's right to settle its key: do the work, then call one of the settling methods.
 ///
-/// Dropping a lead, also by a panic, abandons the key: the work may have happened, and the next caller takes over. After that,
-/// every method of the old lead returns [`Stale`](crate::ErrorKind::Stale) and changes nothing. If the store can't be reached
-/// for the table's `store_timeout`, a method returns [`Store`](crate::ErrorKind::Store), and the lead can still be settled.
+/// Dropping a lead, also by a panic, abandons the key: the work may have happened, and the next
+/// caller takes over. After that, every method of the old lead returns
+/// [`Stale`](crate::ErrorKind::Stale) and changes nothing. If the store can't be reached for the
+/// table's `store_timeout`, a method returns [`Store`](crate::ErrorKind::Store), and the lead can
+/// still be settled.
 ///
 /// ```
 /// use onceflight::idempotency::Begin;
@@ -28,7 +30,7 @@ use crate::table::internal::Settle;
 /// lead.set_checkpoint(b"packed")?;
 /// drop(lead); // as after a panic
 ///
-/// let Begin::Lead(next) = table.begin("order 7")? else { panic!("nobody leads") };
+/// let Begin::Lead(next) = table.begin("order 7")? else { panic!("the key is free") };
 /// assert_eq!((next.attempt(), next.checkpoint()), (2, Some(&b"packed"[..])));
 /// next.complete(Response::new(201, b"sent"))?;
 /// # Ok::<(), onceflight::Error>(())
@@ -36,13 +38,13 @@ use crate::table::internal::Settle;
 #[must_use = "a dropped lead abandons its key"]
 pub struct Lead<'t> {
     shared: &'t Arc<StoreTable>,
-    led: Led,
+    granted: GrantedLead,
 }
 
-/// No lead has this number.
+/// The ID of a handle that has nothing left to settle. No lead has this ID.
 const SETTLED: u64 = 0;
 
-/// A completion that failed. It gives back the response.
+/// The error of a failed completion, which returns the response to the caller.
 ///
 /// ```
 /// use onceflight::idempotency::Begin;
@@ -59,7 +61,7 @@ const SETTLED: u64 = 0;
 /// ```
 #[derive(Debug)]
 pub struct Refused<'t> {
-    /// Why it failed.
+    /// The reason for the failure.
     pub error: Error,
     /// The response that wasn't stored.
     pub response: Response,
@@ -68,50 +70,52 @@ pub struct Refused<'t> {
 }
 
 impl<'t> Lead<'t> {
-    pub(crate) fn new(shared: &'t Arc<StoreTable>, led: Led) -> Self {
-        Self { shared, led }
+    pub(crate) fn new(shared: &'t Arc<StoreTable>, granted: GrantedLead) -> Self {
+        Self { shared, granted }
     }
 
-    /// Without its table, and with nothing to abandon.
-    pub(crate) fn into_led(mut self) -> Led {
-        let led = self.led.clone();
-        self.led.number = SETTLED;
-        led
+    /// Converts the handle without abandoning the lead.
+    pub(crate) fn into_granted(mut self) -> GrantedLead {
+        let granted = self.granted.clone();
+        self.granted.id = SETTLED;
+        granted
     }
 
-    /// A number that grows with every leader of the key, in all processes. Another system can refuse a number that is lower
-    /// than the highest it has seen.
+    /// Returns the fencing token, which increases with every leader of the key, in all processes.
+    /// Another system can reject a token that is lower than the highest it has seen.
     pub fn fence(&self) -> u64 {
-        self.led.fence
+        self.granted.fence
     }
 
-    /// 1 for the first leader, and one more for each that took over.
+    /// Returns 1 for the first leader, and one more for each successor.
     pub fn attempt(&self) -> u32 {
-        self.led.attempt
+        self.granted.attempt
     }
 
-    /// How many callers of this process wait for the response. 0 after another leader has taken over.
+    /// Returns the number of local callers that wait for the response, or 0 after a takeover.
     pub fn followers(&self) -> usize {
-        self.shared.followers(self.led.number)
+        self.shared.driver.followers(self.granted.id)
     }
 
-    /// The [stale](super::Builder::stale_for) response that this lead renews. With it the leader can answer at once, and work afterwards.
+    /// Returns the [outdated](super::Builder::stale_for) response that this lead refreshes. The
+    /// leader can respond with it immediately, and work afterwards.
     pub fn stale(&self) -> Option<Response> {
-        self.shared.stale_of(self.led.number)
+        self.shared.driver.outdated_response(self.granted.id)
     }
 
-    /// The bytes that an earlier leader left.
+    /// Returns the checkpoint of an earlier leader.
     pub fn checkpoint(&self) -> Option<&[u8]> {
-        self.led.checkpoint.as_deref()
+        self.granted.checkpoint.as_deref()
     }
 
-    /// Leaves bytes for the next leader, in place of earlier ones.
+    /// Stores a checkpoint for the next leader, replacing any earlier one.
     pub fn set_checkpoint(&self, data: &[u8]) -> Result<(), Error> {
-        self.shared.checkpoint(self.led.number, data)
+        self.shared.driver.checkpoint(self.granted.id, data)
     }
 
-    /// Describes what went wrong, for [`last_failure`](Self::last_failure) in the next attempt, and for operators. The text is
-    /// stored when the lead is settled, and kept as long as a response. It is cut off after 4,096 bytes.
+    /// Describes a failure, for [`last_failure`](Self::last_failure) in the next attempt, and for
+    /// operators. The message is stored when the lead is settled, and kept for as long as a
+    /// response. It is truncated to 4,096 bytes.
     ///
     /// ```
     /// use onceflight::idempotency::Begin;
@@ -127,63 +131,67 @@ impl<'t> Lead<'t> {
     /// # Ok::<(), onceflight::Error>(())
     /// ```
     pub fn set_failure(&self, text: &str) -> Result<(), Error> {
-        self.shared.set_failure(self.led.number, text)
+        self.shared.driver.set_failure(self.granted.id, text)
     }
 
-    /// The same in the leader's place, if it hasn't said why.
+    /// Sets the failure message unless the leader has set one.
     #[cfg_attr(not(feature = "http"), allow(dead_code))]
     pub(crate) fn explain_failure(&self, text: &str) -> Result<(), Error> {
-        self.shared.explain_failure(self.led.number, text)
+        self.shared.driver.explain_failure(self.granted.id, text)
     }
 
-    /// Why the last attempt failed, if its leader stored a text. This asks the store.
+    /// Reads the failure message of the last attempt from the store, if there is one.
     pub fn last_failure(&self) -> Result<Option<String>, Error> {
-        self.shared.last_failure(self.led.number)
+        self.shared.driver.last_failure(self.granted.id)
     }
 
-    /// [`set_checkpoint`](Self::set_checkpoint) for code that doesn't have the lead in hand.
+    /// Returns a handle for [`set_checkpoint`](Self::set_checkpoint) that doesn't borrow the lead.
     pub(crate) fn checkpoints(&self) -> Checkpoints {
-        Checkpoints { shared: Arc::downgrade(self.shared), lead: self.led.number }
+        Checkpoints { shared: Arc::downgrade(self.shared), lead: self.granted.id }
     }
 
     /// Makes the lease end `lease` from now. `Duration::MAX` never ends.
     pub fn renew(&self, lease: Duration) -> Result<(), Error> {
-        self.shared.renew(self.led.number, Some(lease))
+        self.shared.driver.renew(self.granted.id, Some(lease))
     }
 
     /// Stores the response, and shares it with all callers that wait.
     ///
     /// # Errors
-    /// [`Refused`] gives back the response. After [`TooLarge`](crate::ErrorKind::TooLarge) and
-    /// [`Store`](crate::ErrorKind::Store) it gives back the lead, too. After `TooLarge`, complete with a shorter response; if
-    /// you drop the lead, the store learns that the work was done, as by [`complete_unkept`](Self::complete_unkept). After
-    /// `Store`, complete again, or drop the lead: then this process goes on storing the response.
+    /// [`Refused`] returns the response. After [`TooLarge`](crate::ErrorKind::TooLarge) and
+    /// [`Store`](crate::ErrorKind::Store), it also returns the lead. After `TooLarge`, complete
+    /// with a shorter response; if you drop the lead, the store records that the work was done, as
+    /// with [`complete_unkept`](Self::complete_unkept). After `Store`, complete again, or drop the
+    /// lead, in which case this process keeps retrying the write.
     pub fn complete(self, response: Response) -> Result<(), Refused<'t>> {
         self.finish(response, None)
     }
 
-    /// Does what [`complete`](Self::complete) does, and keeps the response for `ttl`. Zero shares it without keeping it.
+    /// Like [`complete`](Self::complete), but stores the response for `ttl`. Zero only shares it
+    /// with the callers that wait.
     pub fn complete_for(self, response: Response, ttl: Duration) -> Result<(), Refused<'t>> {
         self.finish(response, Some(ttl))
     }
 
-    /// Completes without a response, because it is too large or can't be written as bytes. All other callers get
-    /// [`NotKept`](crate::ErrorKind::NotKept) with this status until the ttl has passed, and nobody does the work again.
+    /// Completes without a response, because it is too large or can't be serialized. All other
+    /// callers get [`NotKept`](crate::ErrorKind::NotKept) with this status until the TTL has
+    /// passed, and the work isn't repeated.
     pub fn complete_unkept(self, status: i32) -> Result<(), Error> {
         self.finish(Response::unkept(status), None).map_err(|refused| refused.error)
     }
 
     fn finish(self, response: Response, ttl: Option<Duration>) -> Result<(), Refused<'t>> {
-        match self.shared.complete(self.led.number, &response, ttl) {
+        match self.shared.driver.complete(self.granted.id, &response, ttl) {
             Ok(()) => {
                 self.disarm();
                 Ok(())
             }
             Err(error) => {
-                if self.shared.is_live(self.led.number) {
+                if self.shared.driver.is_live(self.granted.id) {
                     return Err(Refused { error, response, lead: Some(self) });
                 }
-                // It has nothing to abandon. If it was lost while the store failed, that is what counts.
+                // The lead is over. If it was lost while the write failed, `Stale` is the error
+                // that matters.
                 let lost = matches!(error.kind(), ErrorKind::Store | ErrorKind::TooLarge);
                 self.disarm();
                 let error = if lost { ErrorKind::Stale.into() } else { error };
@@ -192,47 +200,49 @@ impl<'t> Lead<'t> {
         }
     }
 
-    /// It has nothing to abandon any more.
+    /// Drops the handle without abandoning the lead.
     fn disarm(mut self) {
-        self.led.number = SETTLED;
+        self.granted.id = SETTLED;
     }
 
-    /// Settles: nothing happened in this attempt, and the next caller leads. If an earlier attempt was lost, the next leader
-    /// still learns that from its [`attempt`](Self::attempt).
+    /// Cancels: this attempt had no effect, and the next caller leads. If an earlier attempt was
+    /// lost, the next leader still learns that from its [`attempt`](Self::attempt).
     pub fn cancel(self) -> Result<(), Error> {
         self.settle(Settle::Cancel)
     }
 
-    /// Settles: nothing happened, and callers that wait in this process get this response instead of leading. It isn't kept.
-    /// Callers that wait in other processes lead.
+    /// Cancels, and gives this response to the callers that wait in this process instead of letting
+    /// them lead. It isn't stored. Callers that wait in other processes lead.
     pub fn cancel_with(self, response: Response) -> Result<(), Error> {
         self.settle(Settle::CancelWith(response))
     }
 
-    /// Settles: the server has refused the request, and callers that wait get this response, in other processes, too.
-    pub(crate) fn refuse_with(self, response: Response) -> Result<(), Error> {
+    /// Cancels, and gives this rejection to the callers that wait, including those in other
+    /// processes.
+    pub(crate) fn reject_with(self, response: Response) -> Result<(), Error> {
         self.settle(Settle::Refuse(response))
     }
 
-    /// Settles: the work may have happened. The next caller takes over, or the key is held, by the table's policy.
+    /// Abandons: the work may have happened. The next caller takes over, or the key is blocked,
+    /// depending on the table's policy.
     pub fn abandon(self) -> Result<(), Error> {
         self.settle(Settle::Abandon)
     }
 
-    /// Settles: the work may have happened, and callers that wait in this process get this response. It isn't kept. The next
-    /// caller takes over, or the key is held, by the table's policy.
+    /// Abandons, and gives this response to the callers that wait in this process. It isn't stored.
+    /// The next caller takes over, or the key is blocked, depending on the table's policy.
     pub fn abandon_with(self, response: Response) -> Result<(), Error> {
         self.settle(Settle::AbandonWith(response))
     }
 
-    /// Settles: the response isn't for others. Callers that wait in this process do their own work.
+    /// Declines to share the response. Callers that wait in this process do their own work.
     pub fn decline(self) -> Result<(), Error> {
         self.settle(Settle::Decline)
     }
 
-    /// What failed is dropped, and so given up: if the store couldn't be told now, it will be later.
+    /// After an error, dropping the handle makes the table retry the release.
     fn settle(self, how: Settle<Response>) -> Result<(), Error> {
-        let settled = self.shared.settle(self.led.number, how);
+        let settled = self.shared.driver.settle(self.granted.id, how);
         if settled.is_ok() {
             self.disarm();
         }
@@ -242,14 +252,14 @@ impl<'t> Lead<'t> {
 
 impl Drop for Lead<'_> {
     fn drop(&mut self) {
-        if self.led.number != SETTLED && !self.shared.forked() {
-            self.shared.give_up(self.led.number, self.shared.last_deadline());
+        if self.granted.id != SETTLED && !self.shared.driver.is_forked() {
+            self.shared.driver.drop_lead(self.granted.id, self.shared.driver.cleanup_deadline());
         }
     }
 }
 
-/// Where a lead's checkpoint can be left. It keeps neither the lead nor its table: past the settle, or
-/// without the table, the lead is stale.
+/// A weak handle for writing a lead's checkpoint. It returns `Stale` once the lead is settled or
+/// the table is gone.
 #[derive(Clone)]
 pub(crate) struct Checkpoints {
     shared: Weak<StoreTable>,
@@ -257,20 +267,22 @@ pub(crate) struct Checkpoints {
 }
 
 impl Checkpoints {
-    /// [`Lead::set_checkpoint`].
+    /// See [`Lead::set_checkpoint`].
     pub fn set(&self, data: &[u8]) -> Result<(), Error> {
         let shared = self.shared.upgrade().ok_or(ErrorKind::Stale)?;
-        shared.checkpoint(self.lead, data)
+        shared.driver.checkpoint(self.lead, data)
     }
 
-    /// The same without blocking the thread. It begins at once.
+    /// Like [`set`](Self::set), but doesn't block. The write starts immediately.
     pub fn set_async(
         &self,
         data: Vec<u8>,
     ) -> impl Future<Output = Result<(), Error>> + Send + use<> {
         let (shared, lead) = (self.shared.upgrade(), self.lead);
         let set = shared.map(|shared| {
-            apart(&Arc::clone(&shared), lead, move || shared.checkpoint(lead, &data))
+            spawn_blocking(&Arc::clone(&shared), lead, move || {
+                shared.driver.checkpoint(lead, &data)
+            })
         });
         async move {
             match set {
@@ -290,8 +302,8 @@ impl fmt::Debug for Checkpoints {
 impl fmt::Debug for Lead<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Lead")
-            .field("fence", &self.led.fence)
-            .field("attempt", &self.led.attempt)
+            .field("fence", &self.granted.fence)
+            .field("attempt", &self.granted.attempt)
             .finish_non_exhaustive()
     }
 }

@@ -1,53 +1,42 @@
-//! A table over a [`Store`]: identical requests run once in all processes that share the store. Start at
-//! [`IdempotencyTable`]. `docs/stores.md` is the guide, and the head of `claim/mod.rs` says how it works.
-//!
-//! | part | its one job | knows |
-//! |-|-|-|
-//! | `claim/` | one caller's way to its outcome | the table |
-//! | `locate.rs` | which record a request has now, for a refusal that names it | the table |
-//! | `former.rs` | records that earlier releases have named otherwise | the table |
-//! | `apart.rs` | calls that block, for a task that mustn't | the table |
-//! | `work.rs` | where callers of `run_async` find the work for their key | the table |
-//! | `table.rs` | puts together what follows | |
-//! | `held/` | the leads of this process. Here a lost lease is noticed | `callers`, by two calls: pass on, answer |
-//! | `watch.rs` | news of what other processes have settled | the store |
-//! | `callers.rs` | what a caller asks for and gets, and what the callers of this process share | the table in memory |
-//! | `stale.rs` | copies of results, which callers get while a result is renewed | the store |
-//! | `duties/` | what the lead of an HTTP request does beside settling its record | the store |
-//! | `side.rs` | the names of the records that stand beside a key's own | |
-//! | `pool.rs` | threads, and the schedule that says when | work and alarms, nothing of tables |
-//! | `bell.rs`, `checks.rs` | a wake-up that isn't lost; arguments that are refused | |
-//!
-//! The other files are the public interface: `request.rs`, `lead.rs`, `many.rs`, `tenants.rs`, `transaction.rs`, `builder.rs`, this file.
-//! No file knows one that stands above it here.
+//! A table over a [`Store`]: identical requests run once in all processes that share the store.
+//! Start at [`IdempotencyTable`]. `docs/stores.md` is the guide, and `docs/design/store-table.md`
+//! explains the design.
 
-mod apart;
-mod bell;
+// | part | responsibility |
+// |-|-|
+// | `request.rs`, `lead.rs`, `builder.rs`, `batch.rs`, `scopes.rs`, `transaction.rs`, `try_run.rs`, this file | the public API |
+// | `table.rs` | owns the parts below, and closes them in order |
+// | `claim/` | takes one caller from its request to its outcome |
+// | `group.rs` | coalesces the local callers of a key, so that only one of them queries the store |
+// | `leases/` | the leads of this process: state machine, registry, driver, heartbeat, housekeeper |
+// | `listener.rs` | notifications about records that other processes settle |
+// | `hook.rs` | the extension point for protocols that need more than one record per request |
+// | `stale.rs`, `aux_keys.rs` | copies of outdated responses, and the keys of auxiliary records |
+// | `pool.rs`, `notify.rs` | worker threads, timers and wake-ups |
+// | `blocking.rs`, `shared_work.rs` | support for asynchronous callers |
+
+mod aux_keys;
+mod batch;
+mod blocking;
 mod builder;
-mod callers;
-mod checks;
 mod claim;
-mod duties;
-mod former;
-mod held;
+mod group;
+mod hook;
 mod lead;
-#[cfg(feature = "tower")]
-mod locate;
-mod many;
+mod leases;
+mod listener;
+mod notify;
 mod pool;
 mod request;
-mod side;
+mod scopes;
+mod shared_work;
 mod stale;
 mod table;
-mod tenants;
 mod transaction;
 mod try_run;
-mod watch;
-mod work;
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 pub use builder::Builder;
 pub(crate) use lead::Checkpoints;
@@ -56,44 +45,48 @@ pub use request::{Begin, Request};
 pub use transaction::{BeginIn, LeadIn, RefusedIn, Uncommitted};
 
 use crate::error::Error;
-use crate::store::{Record, RecordId, RecordKey, Response, Store, Undecided};
-use crate::table::{Outcome, Stats};
+use crate::store::{Record, RecordId, RecordKey, Store, Undecided};
+use crate::table::Stats;
 use table::StoreTable;
 
 pub(crate) mod internal {
-    //! What the C ABI and asynchronous callers build on.
-    pub(crate) use super::apart::{Apart, apart};
-    pub(crate) use super::callers::{Asking, Begun, Former, Led};
+    //! The items that the C ABI, asynchronous callers and hooks build on.
+    pub(crate) use super::aux_keys::internal_claim;
+    pub(crate) use super::blocking::{BlockingTask, spawn_blocking};
     pub(crate) use super::claim::{ClaimAttempt, ClaimBatch, PendingBegin};
-    #[cfg(feature = "http")]
-    pub(crate) use super::duties::{UniqueKey, format::ResponseFormat, reader::*};
-    pub(crate) use super::request::publish;
-    pub(crate) use super::stale::Renewal;
+    pub(crate) use super::hook::{
+        Hook, HookFactory, LeadHook, RecordWriter, Review, SettledLead, Settlement, Target,
+    };
+    pub(crate) use super::leases::{GrantedLead, Notes, Timing};
+    pub(crate) use super::pool::{Lane, OnTimer, Timer};
+    pub(crate) use super::request::{Begun, ClaimRequest, publish, retention};
+    pub(crate) use super::shared_work::WorkOfKey;
     pub(crate) use super::table::StoreTable;
-    pub(crate) use super::work::WorkOfKey;
 }
 
-/// A [`DedupTable`](crate::DedupTable) for all processes that share a store. For each key one caller does the work. The others
-/// get its response: while they wait, after a crash, or on a retry a day later.
+/// A [`DedupTable`](crate::DedupTable) for all processes that share a store. For each key one
+/// caller does the work. The others get its response: while they wait, after a crash, or on a retry
+/// a day later.
 ///
 /// | state of a key | `begin` | `complete` | `cancel` | abandoned, or the lease has ended | `decline` |
 /// |-|-|-|-|-|-|
 /// | vacant | leads | | | | |
-/// | in progress | waits; `Shared` after the completion | all callers that wait get the response; it is kept for its ttl | the next caller leads | the next caller leads, with a higher fence and the checkpoint; or `Unknown`, by policy | callers in this process get `Bypass`; in other processes the next one leads |
-/// | completed | `Replayed`, until the ttl has passed | | | | |
+/// | in progress | waits; `Shared` after the completion | all callers that wait get the response; it is stored for its TTL | the next caller leads | the next caller leads, with a higher fence and the checkpoint; or `Unknown`, by policy | callers in this process get `Bypass`; in other processes the next one leads |
+/// | completed | `Replayed`, until the TTL has passed | | | | |
 /// | unknown | `Unknown`; leads with `recover` | by the old leader, until another one leads | | | |
 ///
-/// What a store adds to a table in memory:
+/// Compared with an in-memory table:
 /// - However many callers in a process wait for a key, the process makes one claim.
-/// - A lead has a lease. A heartbeat renews it while the process lives. If a process was paused and another one has taken over,
-///   its lead is [`Stale`](crate::ErrorKind::Stale).
-/// - Nobody gets a response before the store has it. Only the process that holds the response may return it earlier, while its
-///   lease lasts.
+/// - A lead has a lease. A heartbeat renews it while the process lives. If a process was paused and
+///   another one has taken over, its lead is [`Stale`](crate::ErrorKind::Stale).
+/// - No caller gets a response before the store has it. Only the process that holds the response
+///   may return it earlier, while its lease lasts.
 /// - If the store can't be reached, nothing is executed: [`Store`](crate::ErrorKind::Store).
-/// - Fences never decrease, so another system can refuse a leader that is late.
+/// - Fences never decrease, so another system can reject a superseded leader.
 ///
-/// Share the table by reference or in an `Arc`. All methods may be called from any thread, and may block for the store. In the
-/// child of a fork, an inherited table returns [`Forked`](crate::ErrorKind::Forked): open a new one there.
+/// Share the table by reference or in an `Arc`. All methods may be called from any thread, and may
+/// block for the store. In the child of a fork, an inherited table returns
+/// [`Forked`](crate::ErrorKind::Forked): open a new one there.
 ///
 /// ```
 /// use onceflight::IdempotencyTable;
@@ -120,55 +113,28 @@ impl IdempotencyTable {
         Self::builder().open(url)
     }
 
-    /// Makes a table over this store, with the defaults of [`Builder`].
+    /// Creates a table over this store, with the defaults of [`Builder`].
     pub fn over(store: Arc<dyn Store>) -> Result<Self, Error> {
         Self::builder().over(store)
     }
 
-    /// Sets the options of a table.
+    /// Returns a builder for a table with other options.
     pub fn builder() -> Builder {
         Builder::default()
     }
 
-    /// Leads, or waits for the leader as long as it takes.
-    pub fn begin(&self, key: impl AsRef<[u8]>) -> Result<Begin<'_>, Error> {
-        self.request(key.as_ref()).begin()
-    }
-
-    /// Leads, or waits for the leader for at most `timeout`. With zero it asks the store once, and doesn't wait.
-    pub fn begin_timeout(
-        &self,
-        key: impl AsRef<[u8]>,
-        timeout: Duration,
-    ) -> Result<Begin<'_>, Error> {
-        self.request(key.as_ref()).timeout(timeout).begin()
-    }
-
-    /// Calls `work`, or waits for the caller that is calling it. See [`Request::run`].
-    pub fn run(
-        &self,
-        key: impl AsRef<[u8]>,
-        work: impl FnOnce() -> Response,
-    ) -> Result<Outcome<Response>, Error> {
-        self.request(key.as_ref()).run(work)
-    }
-
-    /// A request with its own timeout, ttl, lease, fingerprint or scope.
-    pub fn request<'r, Q: AsRef<[u8]> + ?Sized>(&self, key: &'r Q) -> Request<'_, 'r> {
-        Request::new(&self.shared, key.as_ref())
-    }
-
-    /// Drops a response that is kept. Nobody who begins after this has returned gets it, in any process. Returns whether there was
-    /// anything to drop.
+    /// Invalidates a stored response. No caller that begins after this returns gets it, in any
+    /// process. Returns whether there was anything to invalidate.
     ///
-    /// If a leader is working, it goes on, and nobody else leads meanwhile. Its response goes to callers that wait already, and isn't
-    /// kept: whoever begins later waits, and then leads. (In another process than this one, callers that join a leader of their own
-    /// process, or others who wait there already, may still get its response.)
+    /// A leader that is working continues, and no other caller leads meanwhile. Its response goes
+    /// to the callers that already wait, and isn't stored. Later callers wait, and then lead. (In
+    /// another process, callers that join a local leader or local followers may still get its
+    /// response.)
     pub fn forget(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
         self.shared.forget(&self.record_key(key.as_ref())?)
     }
 
-    /// For operators: the record of a key in the table's scope, in any state.
+    /// For operators: returns the record of a key in the table's scope, in any state.
     ///
     /// ```
     /// use onceflight::store::{MemoryStore, RecordState};
@@ -184,22 +150,27 @@ impl IdempotencyTable {
     /// ```
     pub fn look_up(&self, key: impl AsRef<[u8]>) -> Result<Option<Record>, Error> {
         let key = self.record_key(key.as_ref())?;
-        self.ask(|store, deadline| store.read(&key, deadline))
+        self.shared.with_store(|store, deadline| store.read(&key, deadline))
     }
 
-    /// Why the last attempt at this key failed, if its leader stored a text ([`Lead::set_failure`]).
+    /// Returns the failure message of the last attempt at this key, if its leader stored one with
+    /// [`Lead::set_failure`].
     pub fn last_failure(&self, key: impl AsRef<[u8]>) -> Result<Option<String>, Error> {
         let key = self.record_key(key.as_ref())?;
-        self.shared.failure_of(&key)
+        self.shared.driver.failure_of(&key)
     }
 
-    /// For operators: at most `max` records of the table's scope, in the order of their ids, starting after `after`.
+    /// For operators: returns at most `max` records of the table's scope, ordered by ID, starting
+    /// after `after`.
     pub fn list(&self, after: Option<RecordId>, max: usize) -> Result<Vec<Record>, Error> {
-        self.ask(|store, deadline| store.list(&self.shared.config.scope, after, max, deadline))
+        self.shared.with_store(|store, deadline| {
+            store.list(&self.shared.config.scope, after, max, deadline)
+        })
     }
 
-    /// For operators: at most `max` keys, of all scopes, that wait for a decision. With `at_most_once`, their callers get
-    /// [`Unknown`](crate::ErrorKind::Unknown). If the work was done, leave the key. If it wasn't, [`evict`](Self::evict) it.
+    /// For operators: returns at most `max` keys, of all scopes, that wait for a decision. With
+    /// `at_most_once`, their callers get [`Unknown`](crate::ErrorKind::Unknown). If the work was
+    /// done, leave the key. If it wasn't, [`evict`](Self::evict) it.
     ///
     /// ```
     /// use onceflight::IdempotencyTable;
@@ -220,58 +191,52 @@ impl IdempotencyTable {
         self.shared.undecided(max)
     }
 
-    /// For operators: drops a record, even one in progress. Its leader gets `Stale` from then on. Returns whether there was a
-    /// record.
+    /// For operators: deletes a record, even one in progress. Its leader gets `Stale` from then on.
+    /// Returns whether there was a record.
     pub fn evict(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
         let key = self.record_key(key.as_ref())?;
         self.shared.evict(&key)
     }
 
-    /// For operators: drops at most `max` records of all scopes that expired some seconds ago, and returns how many. Tables do
-    /// this by themselves, in small steps, while they are used.
+    /// For operators: deletes at most `max` records of all scopes that expired some seconds ago,
+    /// and returns their number. Tables in use do this automatically, in small batches.
     pub fn purge(&self, max: usize) -> Result<usize, Error> {
-        self.ask(|store, deadline| store.purge(max, deadline))
+        self.shared.with_store(|store, deadline| store.purge(max, deadline))
     }
 
-    /// Refuses new callers, and ends all waits with [`Closed`](crate::ErrorKind::Closed). Leads can still be settled. Dropping a table
-    /// closes it, and abandons its leads. It waits for completions that nobody awaits, for a second at most. An SQLite file is closed when this returns, unless the table still leads or another
-    /// table uses the file.
+    /// Rejects new callers, and ends all waits with [`Closed`](crate::ErrorKind::Closed). Leads can
+    /// still be settled. Dropping a table closes it, abandons its leads, and waits up to a second
+    /// for completions in the background. An SQLite file is closed when this returns, unless the
+    /// table still has leads or another table uses the file.
     pub fn close(&self) {
         self.shared.close();
     }
 
-    /// Counters of this process. `in_flight` counts its leads, not the records in the store.
+    /// Returns the counters of this process. `in_flight` counts its leads, not the records in the
+    /// store.
     pub fn stats(&self) -> Stats {
         self.shared.stats()
     }
 
-    /// The store.
+    /// Returns the store.
     pub fn store(&self) -> &Arc<dyn Store> {
         &self.shared.store
     }
 
-    /// Whether a release before this one may have written to the store.
-    pub(crate) fn may_have_former(&self) -> bool {
-        self.shared.may_have_former()
+    pub(crate) fn shared(&self) -> &Arc<StoreTable> {
+        &self.shared
     }
 
     pub(crate) fn record_key(&self, key: &[u8]) -> Result<RecordKey, Error> {
         RecordKey::new(&self.shared.config.scope, key)
     }
-
-    pub(crate) fn ask<T>(
-        &self,
-        question: impl FnOnce(&dyn Store, Instant) -> Result<T, Error>,
-    ) -> Result<T, Error> {
-        self.shared.ask(question)
-    }
 }
 
 impl Drop for IdempotencyTable {
     fn drop(&mut self) {
-        self.shared.finish_work();
-        if self.shared.let_go() {
-            self.shared.abolish();
+        self.shared.drain();
+        if self.shared.release_handle() {
+            self.shared.shutdown();
         }
     }
 }

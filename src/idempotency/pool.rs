@@ -1,21 +1,22 @@
-//! The threads of a table, and the schedule that says when. It knows work and alarms, and nothing of tables.
+//! The worker threads and timers of a table.
 //!
-//! | lane | the work in it | places |
+//! | lane | jobs | maximum concurrency |
 //! |-|-|-|
-//! | `Renew` | heartbeats; a lane for each server of the store | 12 |
-//! | `Settle` | what callers have left to the table | 16 |
-//! | `Answer` | answers that are here, for callers that don't block | 16 |
-//! | `Ask` | questions to the store, for callers that don't block | 16 |
-//! | `Tidy` | purges, and leads that nobody holds any more | 1 |
+//! | `Renew` | heartbeats; one lane for each server of the store | 12 |
+//! | `Settle` | calls for a lead that its leader doesn't block on | 16 |
+//! | `Deliver` | outcomes that are ready for non-blocking callers | 16 |
+//! | `Claim` | store requests of non-blocking callers | 16 |
+//! | `Housekeeping` | purges and retried releases | 1 |
 //!
-//! Any work may hang in the store. Since each lane has places of its own, it never holds up another lane. A free thread takes the
-//! lanes in this order. A thread is started when there is work that no other is free for, and ends when it has been idle for a
-//! while; one stays.
+//! Any job may hang in the store. Each lane has its own limit, so it can't starve another one. An
+//! idle worker serves the lanes in this order. A worker is started when a job finds none idle, and
+//! exits after an idle timeout, except for the last one.
 //!
-//! Alarms ring on a thread that never calls the store. So a lease that ends, a caller's deadline and a table that closes are
-//! noticed in time, whatever the store does.
+//! Timers fire on a thread that never calls the store. Lease expiry, a caller's deadline and a
+//! closing table are therefore noticed in time, whatever the store does. That thread also detects
+//! that the process was suspended, by waking late.
 //!
-//! Lock order: this lock is a leaf. Work and alarms run without it.
+//! Lock order: the pool's lock is a leaf. Jobs and timer callbacks run without it.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io;
@@ -30,381 +31,417 @@ use crate::platform::thread::serial;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lane {
-    /// The number names the server.
+    /// Carries the server's number, from `Store::server_of`.
     Renew(u64),
     Settle,
-    Answer,
-    Ask,
-    Tidy,
+    Deliver,
+    Claim,
+    Housekeeping,
 }
 
 impl Lane {
-    const fn places(self) -> usize {
+    const fn max_concurrency(self) -> usize {
         match self {
             Self::Renew(_) => 12,
-            Self::Settle | Self::Answer | Self::Ask => 16,
-            Self::Tidy => 1,
+            Self::Settle | Self::Deliver | Self::Claim => 16,
+            Self::Housekeeping => 1,
         }
     }
 }
 
-/// What an alarm is for. It mustn't block.
-pub(crate) trait OnAlarm: Send + Sync {
-    fn ring(self: Arc<Self>);
+/// The callback of a timer. It must not block.
+pub(crate) trait OnTimer: Send + Sync {
+    fn fire(self: Arc<Self>);
 }
 
-/// An alarm that can be set. Dropping it takes it out of the schedule.
-pub(crate) struct PoolAlarm {
-    pub number: u64,
-    pool: WorkPool,
-    whom: Weak<dyn OnAlarm>,
+/// A resettable timer. Dropping it cancels it.
+pub(crate) struct Timer {
+    pub id: u64,
+    pool: WorkerPool,
+    callback: Weak<dyn OnTimer>,
 }
 
-impl PoolAlarm {
-    pub fn new(pool: &WorkPool, whom: Weak<dyn OnAlarm>) -> Self {
-        let mut page = pool.0.page.lock();
-        page.last_alarm += 1;
-        Self { number: page.last_alarm, pool: pool.clone(), whom }
+impl Timer {
+    pub fn new(pool: &WorkerPool, callback: Weak<dyn OnTimer>) -> Self {
+        let mut state = pool.0.state.lock();
+        state.last_timer_id += 1;
+        Self { id: state.last_timer_id, pool: pool.clone(), callback }
     }
 
-    /// Rings then, and not before. [`NEVER`]: not at all.
-    pub fn ring_at(&self, at: Moment) {
+    /// Sets the timer to exactly this time. [`NEVER`] cancels it.
+    pub fn fire_at(&self, at: Moment) {
         self.set(at, |_, _| true);
     }
 
-    /// Rings by then at the latest.
-    pub fn ring_by(&self, at: Moment) {
+    /// Sets the timer to this time, unless it already fires earlier.
+    pub fn fire_by(&self, at: Moment) {
         self.set(at, |before, now| now < before);
     }
 
-    fn set(&self, at: Moment, is_better: impl FnOnce(Moment, Moment) -> bool) {
-        let book = &self.pool.0;
-        let mut page = book.page.lock();
-        let before = page.times.get(&self.number).copied().unwrap_or(NEVER);
-        if !is_better(before, at) {
+    fn set(&self, at: Moment, should_replace: impl FnOnce(Moment, Moment) -> bool) {
+        let shared = &self.pool.0;
+        let mut state = shared.state.lock();
+        let before = state.deadlines.get(&self.id).copied().unwrap_or(NEVER);
+        if !should_replace(before, at) {
             return;
         }
-        let earlier = page.alarms.remove(&(before, self.number));
-        let first = page.alarms.first_key_value().map_or(NEVER, |(first, _)| first.0);
+        let earlier = state.timers.remove(&(before, self.id));
+        let first = state.timers.first_key_value().map_or(NEVER, |(first, _)| first.0);
         if at == NEVER {
-            page.times.remove(&self.number);
+            state.deadlines.remove(&self.id);
         } else {
-            page.times.insert(self.number, at);
-            page.alarms.insert((at, self.number), Weak::clone(&self.whom));
-            // Without one, the next alarm or begin tries again.
-            let _ = book.start_alarms(&mut page);
+            state.deadlines.insert(self.id, at);
+            state.timers.insert((at, self.id), Weak::clone(&self.callback));
+            // If the thread can't be started, the next timer or `begin` tries again.
+            let _ = shared.start_timer_thread(&mut state);
         }
-        let wakes = at < first || page.closed;
-        drop(page);
+        let wakes = at < first || state.closed;
+        drop(state);
         drop(earlier);
         if wakes {
-            book.alarms_changed.notify_one();
+            shared.timers_changed.notify_one();
         }
     }
 }
 
-impl Drop for PoolAlarm {
+impl Drop for Timer {
     fn drop(&mut self) {
-        self.ring_at(NEVER);
+        self.fire_at(NEVER);
     }
 }
 
 #[derive(Clone, Default)]
-pub(crate) struct WorkPool(Arc<PoolBook>);
+pub(crate) struct WorkerPool(Arc<Shared>);
 
 #[derive(Default)]
-struct PoolBook {
-    page: Mutex<PoolPage>,
-    /// For free threads: there is work, or they may go.
-    work: Condvar,
-    /// For the thread of the alarms.
-    alarms_changed: Condvar,
-    /// For those who wait until work is done, or threads have ended.
+struct Shared {
+    state: Mutex<State>,
+    /// Wakes idle workers for a job, or because the pool has closed.
+    jobs_ready: Condvar,
+    /// Wakes the timer thread.
+    timers_changed: Condvar,
+    /// Signals that a job has finished or a thread has exited.
     done: Condvar,
 }
 
 #[derive(Default)]
-struct PoolPage {
+struct State {
     lanes: BTreeMap<Lane, LaneQueue>,
-    /// For each lead that has work queued or under way: what is to be done for it after that.
-    lines: HashMap<u64, VecDeque<PoolAct>>,
-    alarms: BTreeMap<(Moment, u64), Weak<dyn OnAlarm>>,
-    /// When each rings, by its number.
-    times: HashMap<u64, Moment>,
-    last_alarm: u64,
-    /// How much work of `Settle` isn't done.
-    unsettled: usize,
-    /// The threads that do work, and how many of them are free.
+    /// For each lead with a queued or running job, the tasks that must run after it.
+    serial_queues: HashMap<u64, VecDeque<Task>>,
+    timers: BTreeMap<(Moment, u64), Weak<dyn OnTimer>>,
+    /// The deadline of each timer, by ID.
+    deadlines: HashMap<u64, Moment>,
+    last_timer_id: u64,
+    /// The number of unfinished jobs in the `Settle` lane.
+    pending_settles: usize,
+    /// The serial numbers of the worker threads.
     workers: Vec<u32>,
-    free: usize,
-    /// Started, and not yet in `workers`.
+    idle: usize,
+    /// The number of workers that are spawned but not yet in `workers`.
     starting: usize,
-    has_alarm_thread: bool,
-    /// When that thread means to look at the schedule next.
+    has_timer_thread: bool,
+    /// When the timer thread intends to wake up.
     wakes_at: Option<Moment>,
-    /// When the last standstill of this process ended, and how long it was at least.
-    stood_still: (Moment, Span),
-    /// All threads, from before their start until they hold nothing any more.
-    present: usize,
+    /// The end of the last suspension of this process, and its minimum length.
+    suspension: (Moment, Span),
+    /// The number of threads that are spawned and still hold references.
+    live_threads: usize,
     closed: bool,
 }
 
 #[derive(Default)]
 struct LaneQueue {
-    waiting: VecDeque<PoolWork>,
+    waiting: VecDeque<Job>,
     busy: usize,
 }
 
-type PoolAct = Box<dyn FnOnce() + Send>;
+type Task = Box<dyn FnOnce() + Send>;
 
-/// What is to be done, and the lead that it is done for, if others have to wait for it.
-struct PoolWork(Option<u64>, PoolAct);
+/// A task, and the lead whose later tasks must wait for it.
+struct Job(Option<u64>, Task);
 
-/// How long a thread stays that has nothing to do.
-const REST: Duration = Duration::from_secs(10);
+/// How long an idle worker waits before it exits.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The time of a wait stands still while the machine sleeps. So late at most after that does an alarm ring.
-const AFTER_SLEEP: Duration = Duration::from_secs(1);
+/// Timed waits don't advance while the machine sleeps. This bounds how late a timer fires
+/// afterwards.
+const MAX_TIMER_SLEEP: Duration = Duration::from_secs(1);
 
-/// An alarm thread that is later than this has stood still. For ten seconds, no shorter standstill takes the place of that one.
-const LATE: Span = 250_000_000;
-const LATELY: Span = 10_000_000_000;
+/// The timer thread counts as suspended if it wakes this much later than it intended.
+const MIN_SUSPENSION: Span = 250_000_000;
 
-impl WorkPool {
-    /// Has a thread do that, as soon as its lane has a place.
-    pub fn run(&self, lane: Lane, act: impl FnOnce() + Send + 'static) {
-        let mut page = self.0.page.lock();
-        page.push(lane, PoolWork(None, Box::new(act)));
-        // Without a new thread, those that there are do it later.
-        let _ = self.0.hire(&mut page);
-        drop(page);
-        self.0.work.notify_one();
+/// How long a suspension is remembered. A shorter one doesn't replace it during that time.
+const SUSPENSION_MEMORY: Span = 10_000_000_000;
+
+/// Upper bound on the grace period after a suspension. A leader's process needs up to
+/// [`MAX_TIMER_SLEEP`] to notice that the machine has slept.
+const MAX_GRACE: Duration = Duration::from_secs(3);
+
+impl WorkerPool {
+    /// Runs a task as soon as its lane has capacity.
+    pub fn run(&self, lane: Lane, task: impl FnOnce() + Send + 'static) {
+        let mut state = self.0.state.lock();
+        state.push(lane, Job(None, Box::new(task)));
+        // If no worker can be started, an existing one runs the job later.
+        let _ = self.0.ensure_worker(&mut state);
+        drop(state);
+        self.0.jobs_ready.notify_one();
     }
 
-    /// Has a thread do that in `Settle`, for a lead one thing after the other, in the order of the calls. The error: there is no
-    /// thread, and none can be started.
-    pub fn run_for(
+    /// Runs a task in the `Settle` lane. Tasks for the same lead run in order. Fails if there is no
+    /// worker and none can be started.
+    pub fn run_for_lead(
         &self,
         lead: Option<u64>,
-        act: impl FnOnce() + Send + 'static,
+        task: impl FnOnce() + Send + 'static,
     ) -> Result<(), Error> {
-        let mut page = self.0.page.lock();
-        if let Some(line) = lead.and_then(|lead| page.lines.get_mut(&lead)) {
-            line.push_back(Box::new(act));
-            page.unsettled += 1;
+        let mut state = self.0.state.lock();
+        if let Some(queue) = lead.and_then(|lead| state.serial_queues.get_mut(&lead)) {
+            queue.push_back(Box::new(task));
+            state.pending_settles += 1;
             return Ok(());
         }
-        page.push(Lane::Settle, PoolWork(lead, Box::new(act)));
-        if let Err(error) = self.0.hire(&mut page) {
-            page.unsettled -= 1;
-            let refused =
-                page.lanes.get_mut(&Lane::Settle).and_then(|lane| lane.waiting.pop_back());
-            drop(page);
-            drop(refused); // it may hold the caller's own values
+        state.push(Lane::Settle, Job(lead, Box::new(task)));
+        if let Err(error) = self.0.ensure_worker(&mut state) {
+            state.pending_settles -= 1;
+            let rejected =
+                state.lanes.get_mut(&Lane::Settle).and_then(|lane| lane.waiting.pop_back());
+            drop(state);
+            drop(rejected); // It may own the caller's values, so it is dropped unlocked.
             return Err(no_thread(&error));
         }
         if let Some(lead) = lead {
-            page.lines.insert(lead, VecDeque::new());
+            state.serial_queues.insert(lead, VecDeque::new());
         }
-        drop(page);
-        self.0.work.notify_one();
+        drop(state);
+        self.0.jobs_ready.notify_one();
         Ok(())
     }
 
-    /// Blocks until all work of `Settle` is done, or `until`: a completion that nobody awaits must reach the store before its program
-    /// ends. It doesn't block a thread that does such work.
-    pub fn finish(&self, until: Moment) {
-        let mut page = self.0.page.lock();
-        while page.unsettled > 0 && !page.workers.contains(&serial()) && !clock::passed(until) {
-            page = self.0.done.wait(page, until);
+    /// Blocks until the `Settle` lane is empty or `until` has passed, so that completions reach the
+    /// store before the program exits. Returns immediately on a worker, which would wait for
+    /// itself.
+    pub fn wait_for_settles(&self, until: Moment) {
+        let mut state = self.0.state.lock();
+        while state.pending_settles > 0
+            && !state.workers.contains(&serial())
+            && !clock::passed(until)
+        {
+            state = self.0.done.wait(state, until);
         }
     }
 
-    /// Has at least one thread ready for work, and one for alarms.
+    /// Starts the timer thread and one worker, unless they are running.
     pub fn start(&self) -> Result<(), Error> {
-        let mut page = self.0.page.lock();
-        self.0.start_alarms(&mut page).map_err(|error| no_thread(&error))?;
-        if page.workers.is_empty() && page.starting == 0 {
-            self.0.worker(&mut page).map_err(|error| no_thread(&error))?;
+        let mut state = self.0.state.lock();
+        self.0.start_timer_thread(&mut state).map_err(|error| no_thread(&error))?;
+        if state.workers.is_empty() && state.starting == 0 {
+            self.0.spawn_worker(&mut state).map_err(|error| no_thread(&error))?;
         }
         Ok(())
     }
 
-    /// Starts a thread for what never ends while the table is open.
-    pub fn spawn(&self, name: &str, act: impl FnOnce() + Send + 'static) -> io::Result<()> {
-        self.0.thread(&mut self.0.page.lock(), name, act)
+    /// Starts a dedicated thread for a task that runs until the table closes.
+    pub fn spawn(&self, name: &str, task: impl FnOnce() + Send + 'static) -> io::Result<()> {
+        self.0.thread(&mut self.0.state.lock(), name, task)
     }
 
-    /// When this process woke up, if it has lately stood still for so long: the machine slept, or the process was stopped.
-    pub fn stood_still_for(&self, time: Duration) -> Option<Moment> {
-        let mut page = self.0.page.lock();
-        if page.note_standstill() {
-            self.0.alarms_changed.notify_one();
+    /// Returns the end of the grace period, if this process has just resumed from a suspension that
+    /// matters for such a lease.
+    ///
+    /// Leases keep running while a machine sleeps or a container is paused. Their leaders may have
+    /// been suspended too, so they get half a lease to send a heartbeat.
+    pub fn grace_after_suspension(&self, lease: Option<Duration>) -> Option<Moment> {
+        let lease = lease?;
+        let resumed = self.resumed_after(lease / 4)?;
+        Some(resumed + clock::span(MAX_GRACE.min(lease / 2))).filter(|until| !clock::passed(*until))
+    }
+
+    /// Blocks until the longest possible grace period has ended, if this process has just resumed.
+    pub fn wait_out_grace(&self) {
+        if let Some(resumed) = self.resumed_after(MAX_GRACE) {
+            std::thread::sleep(
+                MAX_GRACE.saturating_sub(Duration::from_nanos(clock::now() - resumed)),
+            );
         }
-        let (woke, length) = page.stood_still;
-        (length > clock::span(time) && clock::before(woke + LATELY)).then_some(woke)
     }
 
-    /// Threads go once there is nothing left to do.
+    /// Returns when this process resumed, if it was recently suspended for longer than `time`.
+    fn resumed_after(&self, time: Duration) -> Option<Moment> {
+        let mut state = self.0.state.lock();
+        if state.detect_suspension() {
+            self.0.timers_changed.notify_one();
+        }
+        let (resumed, length) = state.suspension;
+        (length > clock::span(time) && clock::before(resumed + SUSPENSION_MEMORY))
+            .then_some(resumed)
+    }
+
+    /// Lets the threads exit once they have nothing left to do.
     pub fn close(&self) {
-        self.0.page.lock().closed = true;
-        self.0.work.notify_all();
-        self.0.alarms_changed.notify_one();
+        self.0.state.lock().closed = true;
+        self.0.jobs_ready.notify_all();
+        self.0.timers_changed.notify_one();
     }
 
     /// Blocks until all threads have ended, or `until`.
-    pub fn see_off(&self, until: Moment) {
-        let mut page = self.0.page.lock();
-        while page.present > 0 && !clock::passed(until) {
-            page = self.0.done.wait(page, until);
+    pub fn join(&self, until: Moment) {
+        let mut state = self.0.state.lock();
+        while state.live_threads > 0 && !clock::passed(until) {
+            state = self.0.done.wait(state, until);
         }
     }
 }
 
-impl PoolPage {
-    /// Whether the alarm thread is late. Any thread may be the first to run after a standstill.
-    fn note_standstill(&mut self) -> bool {
+impl State {
+    /// Records a suspension if the timer thread is late, and returns whether it is. Any thread may
+    /// be the first to run after a suspension.
+    fn detect_suspension(&mut self) -> bool {
         let now = clock::now();
-        let Some(due) = self.wakes_at.take_if(|due| now.saturating_sub(*due) > LATE) else {
+        let Some(due) = self.wakes_at.take_if(|due| now.saturating_sub(*due) > MIN_SUSPENSION)
+        else {
             return false;
         };
-        let (woke, length) = self.stood_still;
-        if now - due > length || now > woke + LATELY {
-            self.stood_still = (now, now - due);
+        let (resumed, length) = self.suspension;
+        if now - due > length || now > resumed + SUSPENSION_MEMORY {
+            self.suspension = (now, now - due);
         }
         true
     }
 
-    fn push(&mut self, lane: Lane, work: PoolWork) {
-        self.unsettled += usize::from(lane == Lane::Settle);
-        self.lanes.entry(lane).or_default().waiting.push_back(work);
+    fn push(&mut self, lane: Lane, job: Job) {
+        self.pending_settles += usize::from(lane == Lane::Settle);
+        self.lanes.entry(lane).or_default().waiting.push_back(job);
     }
 
-    /// Of the first lane that has both work and a place.
-    fn next(&mut self) -> Option<(Lane, PoolWork)> {
+    /// Takes a job from the first lane that has both a job and capacity.
+    fn next(&mut self) -> Option<(Lane, Job)> {
         self.lanes.iter_mut().find_map(|(lane, queue)| {
-            let work = (queue.busy < lane.places()).then(|| queue.waiting.pop_front()).flatten()?;
+            let job = (queue.busy < lane.max_concurrency())
+                .then(|| queue.waiting.pop_front())
+                .flatten()?;
             queue.busy += 1;
-            Some((*lane, work))
+            Some((*lane, job))
         })
     }
 
-    /// How much work could be begun now.
+    /// Returns the number of jobs that could start now.
     fn ready(&self) -> usize {
         let ready = |(lane, queue): (&Lane, &LaneQueue)| {
-            queue.waiting.len().min(lane.places() - queue.busy)
+            queue.waiting.len().min(lane.max_concurrency() - queue.busy)
         };
         self.lanes.iter().map(ready).sum()
     }
 
-    /// What was done is over, and the next in its line may be done, by whoever is free.
+    /// Marks a job as finished, and queues the next task of its lead.
     fn end(&mut self, lane: Lane, lead: Option<u64>) {
         if let Some(queue) = self.lanes.get_mut(&lane) {
             queue.busy -= 1;
         }
-        self.unsettled -= usize::from(lane == Lane::Settle);
+        self.pending_settles -= usize::from(lane == Lane::Settle);
         let Some(lead) = lead else { return };
-        match self.lines.get_mut(&lead).and_then(VecDeque::pop_front) {
+        match self.serial_queues.get_mut(&lead).and_then(VecDeque::pop_front) {
             Some(next) => {
-                self.unsettled -= 1; // it was counted in its line
-                self.push(lane, PoolWork(Some(lead), next));
+                self.pending_settles -= 1; // The task was counted when it was queued.
+                self.push(lane, Job(Some(lead), next));
             }
-            None => drop(self.lines.remove(&lead)),
+            None => drop(self.serial_queues.remove(&lead)),
         }
     }
 }
 
-impl PoolBook {
-    /// One more thread, if nobody is free for some work. The error: there is none at all.
-    fn hire(self: &Arc<Self>, page: &mut PoolPage) -> io::Result<()> {
-        if page.ready() <= page.free + page.starting {
+impl Shared {
+    /// Starts a worker if a job would otherwise wait. Fails only if there is no worker at all.
+    fn ensure_worker(self: &Arc<Self>, state: &mut State) -> io::Result<()> {
+        if state.ready() <= state.idle + state.starting {
             return Ok(());
         }
-        match self.worker(page) {
-            Err(error) if page.workers.is_empty() && page.starting == 0 => Err(error),
+        match self.spawn_worker(state) {
+            Err(error) if state.workers.is_empty() && state.starting == 0 => Err(error),
             _ => Ok(()),
         }
     }
 
-    fn worker(self: &Arc<Self>, page: &mut PoolPage) -> io::Result<()> {
-        let book = Arc::clone(self);
-        self.thread(page, "onceflight-store", move || book.work())?;
-        page.starting += 1;
+    fn spawn_worker(self: &Arc<Self>, state: &mut State) -> io::Result<()> {
+        let shared = Arc::clone(self);
+        self.thread(state, "onceflight-store", move || shared.run_worker())?;
+        state.starting += 1;
         Ok(())
     }
 
     fn thread(
         self: &Arc<Self>,
-        page: &mut PoolPage,
+        state: &mut State,
         name: &str,
-        act: impl FnOnce() + Send + 'static,
+        task: impl FnOnce() + Send + 'static,
     ) -> io::Result<()> {
-        let book = Arc::clone(self);
+        let shared = Arc::clone(self);
         let started = signals::spawn(name, move || {
-            let _ = survive(act);
-            book.page.lock().present -= 1;
-            book.done.notify_all();
+            let _ = survive(task);
+            shared.state.lock().live_threads -= 1;
+            shared.done.notify_all();
         });
-        page.present += usize::from(started.is_ok());
+        state.live_threads += usize::from(started.is_ok());
         started
     }
 
-    fn start_alarms(self: &Arc<Self>, page: &mut PoolPage) -> io::Result<()> {
-        if !page.has_alarm_thread {
-            let book = Arc::clone(self);
-            self.thread(page, "onceflight-times", move || book.ring_alarms())?;
-            (page.has_alarm_thread, page.wakes_at) = (true, Some(clock::now()));
+    fn start_timer_thread(self: &Arc<Self>, state: &mut State) -> io::Result<()> {
+        if !state.has_timer_thread {
+            let shared = Arc::clone(self);
+            self.thread(state, "onceflight-times", move || shared.run_timers())?;
+            (state.has_timer_thread, state.wakes_at) = (true, Some(clock::now()));
         }
         Ok(())
     }
 
-    fn work(self: &Arc<Self>) {
-        let mut page = self.page.lock();
-        page.starting -= 1;
-        page.workers.push(serial());
+    fn run_worker(self: &Arc<Self>) {
+        let mut state = self.state.lock();
+        state.starting -= 1;
+        state.workers.push(serial());
         loop {
-            if let Some((lane, PoolWork(lead, act))) = page.next() {
-                drop(page);
-                let _ = survive(act);
-                page = self.page.lock();
-                page.end(lane, lead);
+            if let Some((lane, Job(lead, task))) = state.next() {
+                drop(state);
+                let _ = survive(task);
+                state = self.state.lock();
+                state.end(lane, lead);
                 self.done.notify_all();
                 continue;
             }
-            page.free += 1;
-            let until = clock::from_now(REST);
-            if !page.closed {
-                page = self.work.wait(page, until);
+            state.idle += 1;
+            let until = clock::from_now(IDLE_TIMEOUT);
+            if !state.closed {
+                state = self.jobs_ready.wait(state, until);
             }
-            page.free -= 1;
-            let is_needed = page.ready() > 0 || !page.closed && page.free == 0;
-            if !is_needed && (page.closed || clock::passed(until)) {
-                page.workers.retain(|thread| *thread != serial());
+            state.idle -= 1;
+            let is_needed = state.ready() > 0 || !state.closed && state.idle == 0;
+            if !is_needed && (state.closed || clock::passed(until)) {
+                state.workers.retain(|thread| *thread != serial());
                 return;
             }
         }
     }
 
-    fn ring_alarms(&self) {
-        let mut page = self.page.lock();
+    fn run_timers(&self) {
+        let mut state = self.state.lock();
         loop {
-            page.note_standstill();
-            page.wakes_at = Some(clock::now());
-            let first = page.alarms.first_key_value().map(|(key, _)| *key);
+            state.detect_suspension();
+            state.wakes_at = Some(clock::now());
+            let first = state.timers.first_key_value().map(|(key, _)| *key);
             if let Some(key) = first.filter(|(at, _)| clock::passed(*at)) {
-                let whom = page.alarms.remove(&key).and_then(|whom| whom.upgrade());
-                page.times.remove(&key.1);
-                drop(page);
-                let _ = survive(|| whom.map(OnAlarm::ring));
-                page = self.page.lock();
-            } else if page.closed && first.is_none() {
-                (page.has_alarm_thread, page.wakes_at) = (false, None);
+                let callback = state.timers.remove(&key).and_then(|callback| callback.upgrade());
+                state.deadlines.remove(&key.1);
+                drop(state);
+                let _ = survive(|| callback.map(OnTimer::fire));
+                state = self.state.lock();
+            } else if state.closed && first.is_none() {
+                (state.has_timer_thread, state.wakes_at) = (false, None);
                 return;
             } else {
-                let slice = clock::from_now(AFTER_SLEEP);
+                let slice = clock::from_now(MAX_TIMER_SLEEP);
                 let until = first.map_or(slice, |(at, _)| at.min(slice));
-                page.wakes_at = Some(until);
-                page = self.alarms_changed.wait(page, until);
+                state.wakes_at = Some(until);
+                state = self.timers_changed.wait(state, until);
             }
         }
     }

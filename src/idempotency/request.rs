@@ -1,25 +1,57 @@
-//! One request with terms of its own.
+//! The entry points of a table: the public [`Request`] builder, and the validated [`ClaimRequest`]
+//! that it produces.
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use super::callers::{Asking, Begun, Former};
-use super::checks::{check_lease, check_len};
+use super::IdempotencyTable;
 use super::claim::ClaimAttempt;
-use super::duties::UniqueKey;
-use super::duties::format::ResponseFormat;
+use super::group::{ClaimPermit, GroupOutcome, Sequence};
+use super::hook::{Hook, HookFactory, LeadHook, RecordWriter, Review, Target};
 use super::lead::{Lead, Refused};
+use super::leases::{ActiveLead, Cleanup, GrantedLead, LeadState, check_lease, check_len};
 use super::stale::Renewal;
 use super::table::StoreTable;
 use crate::error::{Error, ErrorKind};
-use crate::platform::clock::{FOREVER, ending};
+use crate::platform::clock::{FOREVER, Moment, ending};
 use crate::platform::thread;
-use crate::store::{RecordKey, Response};
-use crate::table::internal::{Staleness, stale_options};
+use crate::store::{Claim, Claimed, Grant, Held, RecordKey, Response, Token};
+use crate::table::internal::{Arrived, Staleness, TableConfig, stale_options};
 use crate::table::{OnLeaseExpired, Outcome, Role};
 
-/// What [`begin`](Request::begin) returns.
+impl IdempotencyTable {
+    /// Leads, or waits for the leader without a timeout.
+    pub fn begin(&self, key: impl AsRef<[u8]>) -> Result<Begin<'_>, Error> {
+        self.request(key.as_ref()).begin()
+    }
+
+    /// Leads, or waits for the leader for at most `timeout`. With zero, it queries the store once
+    /// and doesn't wait.
+    pub fn begin_timeout(
+        &self,
+        key: impl AsRef<[u8]>,
+        timeout: Duration,
+    ) -> Result<Begin<'_>, Error> {
+        self.request(key.as_ref()).timeout(timeout).begin()
+    }
+
+    /// Calls `work`, or waits for the caller that is calling it. See [`Request::run`].
+    pub fn run(
+        &self,
+        key: impl AsRef<[u8]>,
+        work: impl FnOnce() -> Response,
+    ) -> Result<Outcome<Response>, Error> {
+        self.request(key.as_ref()).run(work)
+    }
+
+    /// Returns a request with its own timeout, TTL, lease, fingerprint or scope.
+    pub fn request<'r, Q: AsRef<[u8]> + ?Sized>(&self, key: &'r Q) -> Request<'_, 'r> {
+        Request::new(&self.shared, key.as_ref())
+    }
+}
+
+/// The outcome of [`begin`](Request::begin).
 ///
 /// ```
 /// use onceflight::idempotency::Begin;
@@ -47,14 +79,14 @@ pub enum Begin<'t> {
     Lead(Lead<'t>),
     /// The response of the leader that this caller waited for, in this process or in another one.
     Shared(Response),
-    /// A response that was kept.
+    /// A stored response.
     Replayed(Response),
     /// The leader declined to share its response. Do the work yourself; there is nothing to settle.
     Bypass,
 }
 
 impl Begin<'_> {
-    /// Calls `work` if that is this caller's part.
+    /// Calls `work` if this caller leads or bypasses.
     pub(crate) fn run(self, work: impl FnOnce() -> Response) -> Outcome<Response> {
         let (value, role) = match self {
             Self::Lead(lead) => {
@@ -69,7 +101,8 @@ impl Begin<'_> {
     }
 }
 
-/// A request with its own scope, timeout, lease, ttl, fingerprint and flags. What you don't set is as the table has it.
+/// A request with its own scope, timeout, lease, TTL, fingerprint and flags. Options that you don't
+/// set are the table's.
 ///
 /// ```
 /// use onceflight::store::MemoryStore;
@@ -94,14 +127,12 @@ pub struct Request<'t, 'r> {
     staleness: Staleness,
     recover: bool,
     at_most_once: bool,
-    former: Option<Arc<Former>>,
-    unique: Option<UniqueKey>,
-    note: Option<(&'r (dyn fmt::Display + Sync), &'static dyn ResponseFormat)>,
+    hook: Option<&'r dyn HookFactory>,
     same_thread: bool,
 }
 
 impl<'t, 'r> Request<'t, 'r> {
-    pub(super) fn new(shared: &'t Arc<StoreTable>, key: &'r [u8]) -> Self {
+    fn new(shared: &'t Arc<StoreTable>, key: &'r [u8]) -> Self {
         Self {
             shared,
             key,
@@ -113,40 +144,38 @@ impl<'t, 'r> Request<'t, 'r> {
             staleness: shared.config.staleness,
             recover: false,
             at_most_once: shared.config.on_lease_expired == OnLeaseExpired::Hold,
-            former: None,
-            unique: None,
-            note: None,
+            hook: None,
             same_thread: false,
         }
     }
 
-    /// Keeps equal keys apart, such as `order 7` of two shops: in two scopes they are two keys.
+    /// Sets the namespace of the key, so that `order 7` of two shops are two keys.
     pub fn scope(mut self, scope: &'r (impl AsRef<[u8]> + ?Sized)) -> Self {
         self.scope = Some(scope.as_ref());
         self
     }
 
-    /// Bytes that identify the payload. If the key is in use with other bytes, the request gets
-    /// [`Mismatch`](ErrorKind::Mismatch). No fingerprint equals only no fingerprint.
+    /// Sets bytes that identify the payload. If the key is in use with other bytes, the request
+    /// gets [`Mismatch`](ErrorKind::Mismatch). A missing fingerprint matches only a missing one.
     pub fn fingerprint(mut self, fingerprint: &'r (impl AsRef<[u8]> + ?Sized)) -> Self {
         self.fingerprint = Some(fingerprint.as_ref());
         self
     }
 
-    /// How long to wait for the leader. With zero the store is asked once. By default there is no limit. A store that is
-    /// slow to answer may take up to two seconds more.
+    /// Sets how long to wait for the leader. With zero, the store is queried once. By default there
+    /// is no limit. A slow store may add up to two seconds.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// The lease, if this request leads. `Duration::MAX` never ends.
+    /// Sets the lease, if this request leads. `Duration::MAX` never expires.
     pub fn lease(mut self, lease: Duration) -> Self {
         self.lease = Some(lease);
         self
     }
 
-    /// How long the response is kept, if this request leads.
+    /// Sets how long the response is stored, if this request leads.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
@@ -154,45 +183,29 @@ impl<'t, 'r> Request<'t, 'r> {
 
     stale_options!(self => self.staleness);
 
-    /// Allows this request to lead where an earlier attempt may have taken effect. Check its effect before.
+    /// Allows this request to lead although an earlier attempt may have taken effect. Check for
+    /// that effect before you repeat the work.
     pub fn recover(mut self) -> Self {
         self.recover = true;
         self
     }
 
     /// Never repeats work that may have happened: if the last leader was lost, this request gets
-    /// [`Unknown`](ErrorKind::Unknown), until somebody has decided. If this request leads and is lost, the key stays known
-    /// without end. See [`Builder::at_most_once`](super::Builder::at_most_once).
+    /// [`Unknown`](ErrorKind::Unknown) until the outcome is decided. If this request leads and is
+    /// lost, its record doesn't expire. See
+    /// [`Builder::at_most_once`](super::Builder::at_most_once).
     pub fn at_most_once(mut self) -> Self {
         self.at_most_once = true;
         self
     }
 
-    /// What earlier releases may have called its record.
-    pub(crate) fn former(mut self, former: Option<Arc<Former>>) -> Self {
-        self.former = former;
+    /// Attaches the hook that `factory` creates when the request begins.
+    pub(crate) fn hook(mut self, factory: &'r dyn HookFactory) -> Self {
+        self.hook = Some(factory);
         self
     }
 
-    /// Its key names an operation, and its fingerprint has its caller's mark.
-    #[cfg(feature = "http")]
-    pub(crate) fn unique(mut self, unique: UniqueKey) -> Self {
-        self.unique = Some(unique);
-        self
-    }
-
-    /// Which request it is, for operators. The text is made only if it may be stored.
-    #[cfg(feature = "http")]
-    pub(crate) fn note(
-        mut self,
-        text: &'r (dyn fmt::Display + Sync),
-        format: &'static dyn ResponseFormat,
-    ) -> Self {
-        self.note = Some((text, format));
-        self
-    }
-
-    /// Promises to settle the lead on this thread. Then a wait that would never end is found, and returns
+    /// Promises to settle the lead on this thread. A deadlock is then detected, and returns
     /// [`WouldDeadlock`](ErrorKind::WouldDeadlock).
     pub fn same_thread(mut self) -> Self {
         self.same_thread = true;
@@ -202,18 +215,20 @@ impl<'t, 'r> Request<'t, 'r> {
     /// Leads, or waits for the response.
     ///
     /// # Errors
-    /// [`Store`](ErrorKind::Store): the store can't be reached, and nothing was executed. [`NotKept`](ErrorKind::NotKept): the
-    /// work was done, but its response wasn't kept. [`Mismatch`](ErrorKind::Mismatch), [`Timeout`](ErrorKind::Timeout),
-    /// [`Unknown`](ErrorKind::Unknown), [`Cancelled`](ErrorKind::Cancelled), [`TooLarge`](ErrorKind::TooLarge),
-    /// [`Overloaded`](ErrorKind::Overloaded), [`WouldDeadlock`](ErrorKind::WouldDeadlock), [`Closed`](ErrorKind::Closed),
+    /// [`Store`](ErrorKind::Store): the store can't be reached, and nothing was executed.
+    /// [`NotKept`](ErrorKind::NotKept): the work was done, but its response wasn't kept.
+    /// [`Mismatch`](ErrorKind::Mismatch), [`Timeout`](ErrorKind::Timeout),
+    /// [`Unknown`](ErrorKind::Unknown), [`Cancelled`](ErrorKind::Cancelled),
+    /// [`TooLarge`](ErrorKind::TooLarge), [`Overloaded`](ErrorKind::Overloaded),
+    /// [`WouldDeadlock`](ErrorKind::WouldDeadlock), [`Closed`](ErrorKind::Closed),
     /// [`Forked`](ErrorKind::Forked).
     pub fn begin(self) -> Result<Begin<'t>, Error> {
-        self.begin_as(self.asking()?)
+        self.begin_as(self.claim_request()?)
     }
 
-    pub(crate) fn begin_as(&self, asking: Asking) -> Result<Begin<'t>, Error> {
-        Ok(match ClaimAttempt::new(self.shared, asking, None).run().map_err(Error::for_rust)? {
-            Begun::Lead(led) => Begin::Lead(Lead::new(self.shared, led)),
+    pub(crate) fn begin_as(&self, request: ClaimRequest) -> Result<Begin<'t>, Error> {
+        Ok(match ClaimAttempt::new(self.shared, request, None).run().map_err(Error::for_rust)? {
+            Begun::Lead(granted) => Begin::Lead(Lead::new(self.shared, granted)),
             Begun::Shared(response) => Begin::Shared(response),
             Begun::Replayed(response) => Begin::Replayed(response),
             Begun::Bypass => Begin::Bypass,
@@ -222,8 +237,9 @@ impl<'t, 'r> Request<'t, 'r> {
 
     /// Calls `work`, or waits for the caller that is calling it.
     ///
-    /// If `work` panics, the key is abandoned, and the panic continues. If the response can't be stored, this caller gets it
-    /// anyway: see [`Role::NotKept`], [`Role::Overtaken`] and [`Role::Unrecorded`].
+    /// If `work` panics, the key is abandoned, and the panic continues. If the response can't be
+    /// stored, this caller gets it anyway: see [`Role::NotKept`], [`Role::Overtaken`] and
+    /// [`Role::Unrecorded`].
     pub fn run(self, work: impl FnOnce() -> Response) -> Result<Outcome<Response>, Error> {
         Ok(self.same_thread().begin()?.run(work))
     }
@@ -232,32 +248,29 @@ impl<'t, 'r> Request<'t, 'r> {
         self.shared
     }
 
-    pub(crate) fn asking(&self) -> Result<Asking, Error> {
+    pub(crate) fn claim_request(&self) -> Result<ClaimRequest, Error> {
         let config = &self.shared.config;
-        let (limit, way_out) = (("max_key_len", config.max_key_len), "use a shorter one");
-        check_len("key", self.key.len(), limit, way_out)?;
-        check_len("fingerprint", self.fingerprint.unwrap_or_default().len(), limit, way_out)?;
+        let (limit, remedy) = (("max_key_len", config.max_key_len), "use a shorter one");
+        check_len("key", self.key.len(), limit, remedy)?;
+        check_len("fingerprint", self.fingerprint.unwrap_or_default().len(), limit, remedy)?;
         check_lease(self.lease)?;
-        Ok(Asking {
+        Ok(ClaimRequest {
             key: Arc::new(RecordKey::new(self.scope.unwrap_or(&config.scope), self.key)?),
             fingerprint: self.fingerprint.map(Into::into),
             timeout: self.timeout,
             lease: ending(self.lease.unwrap_or(config.lease)),
-            ttl: self.ttl.unwrap_or(self.shared.ttl(self.at_most_once)),
-            renewal: Renewal::of(self.staleness, self.at_most_once)?,
+            ttl: self.ttl.unwrap_or(ClaimRequest::default_ttl(config, self.at_most_once)),
+            renewal: ClaimRequest::renewal(self.staleness, self.at_most_once)?,
             recover: self.recover,
             at_most_once: self.at_most_once,
-            former: self.former.clone(),
-            is_found: self.unique.is_some(), // only its leader looks under other names
-            unique: self.unique.clone(),
-            note: self.note.and_then(|(text, it)| self.shared.note(self.at_most_once, text, it)),
+            hook: self.hook.and_then(|factory| factory.create(self.shared, self.at_most_once)),
             thread: if self.same_thread { thread::serial() } else { 0 },
         })
     }
 }
 
-/// Stores and shares what `run` has made. Of what is too large, the store is told that there was something, so that
-/// nobody executes the work again.
+/// Completes a lead with the result of `run`. For an oversized response, the store records only
+/// that the work was executed, so that it isn't repeated.
 pub(crate) fn publish(lead: Lead<'_>, response: Response) -> Role {
     match lead.complete(response) {
         Ok(()) => Role::Led,
@@ -278,5 +291,201 @@ pub(crate) fn publish(lead: Lead<'_>, response: Response) -> Role {
 impl fmt::Debug for Request<'_, '_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Request").field("timeout", &self.timeout).finish_non_exhaustive()
+    }
+}
+
+/// The outcome of a `begin`, before it is wrapped for Rust or C.
+pub(crate) type Begun = Arrived<Response, GrantedLead>;
+
+/// The default TTL with `at_most_once`. It is finite, so that the remaining TTL reveals a record's
+/// age, and it fits a [`Span`](crate::platform::clock::Span), which holds 584 years.
+pub(super) const PERMANENT_TTL: Duration = Duration::from_secs(500 * 365 * 24 * 3600);
+
+/// Returns how long the store remembers a lost or cancelled lead for its successor.
+pub(crate) fn retention(ttl: Duration) -> Duration {
+    match ttl {
+        PERMANENT_TTL => Duration::from_secs(24 * 3600),
+        // The fingerprint, attempt and checkpoint are needed even if responses aren't stored.
+        Duration::ZERO => Duration::from_secs(60),
+        ttl => ttl,
+    }
+}
+
+/// A validated request, with all defaults applied.
+#[derive(Clone)]
+pub(crate) struct ClaimRequest {
+    pub key: Arc<RecordKey>,
+    pub fingerprint: Option<Arc<[u8]>>,
+    /// How long to wait for another leader. Zero doesn't wait.
+    pub timeout: Duration,
+    /// `None` for a lease that never expires.
+    pub lease: Option<Duration>,
+    pub ttl: Duration,
+    /// Present if the caller accepts outdated responses.
+    pub renewal: Option<Arc<Renewal>>,
+    pub recover: bool,
+    pub at_most_once: bool,
+    pub hook: Option<Box<dyn Hook>>,
+    /// For deadlock detection: the thread that will settle the lead, the mark of the caller's
+    /// thread if a worker claims for it, or 0.
+    pub thread: u32,
+}
+
+impl ClaimRequest {
+    /// Returns the TTL of a request that sets none.
+    pub fn default_ttl(config: &TableConfig, at_most_once: bool) -> Duration {
+        if at_most_once && !config.is_ttl_set { PERMANENT_TTL } else { config.ttl }
+    }
+
+    /// Validates `staleness`, and returns the value of the field `renewal`.
+    pub fn renewal(
+        staleness: Staleness,
+        at_most_once: bool,
+    ) -> Result<Option<Arc<Renewal>>, Error> {
+        staleness.check(at_most_once)?;
+        Ok(staleness.is_set().then(|| Renewal::new(staleness)))
+    }
+
+    /// Returns whether this caller may lead after a lost leader.
+    pub(super) fn may_take_over(&self) -> bool {
+        self.recover || !self.at_most_once
+    }
+
+    /// Returns the key of the caller's local group: an unambiguous encoding of its scope, key and
+    /// fingerprint.
+    pub(super) fn group_key(&self) -> Box<[u8]> {
+        let (key, fingerprint) = (&self.key, self.fingerprint.as_deref());
+        let len = 17 + key.scope().len() + key.key().len() + fingerprint.map_or(0, <[u8]>::len);
+        let mut encoded = Vec::with_capacity(len);
+        for part in [key.scope(), key.key()] {
+            encoded.extend_from_slice(&(part.len() as u64).to_le_bytes());
+            encoded.extend_from_slice(part);
+        }
+        encoded.push(u8::from(fingerprint.is_some()));
+        encoded.extend_from_slice(fingerprint.unwrap_or_default());
+        encoded.into()
+    }
+
+    /// Returns the claim to send. `watch` requests a notification if the key is in progress.
+    pub(super) fn claim(&self, permit: &ClaimPermit, watch: bool) -> Claim<'_> {
+        Claim {
+            token: permit.token,
+            fingerprint: self.fingerprint.as_deref(),
+            lease: self.lease,
+            keep: (!self.at_most_once).then(|| retention(self.ttl)),
+            take_over: self.may_take_over(),
+            watch,
+            following: permit.awaited,
+        }
+    }
+
+    /// Returns the lead for a granted claim that was sent at `sent`.
+    pub(super) fn to_lead(
+        &self,
+        config: &TableConfig,
+        permit: &ClaimPermit,
+        grant: Grant,
+        sent: Moment,
+        hook: Option<Arc<dyn LeadHook>>,
+    ) -> ActiveLead {
+        ActiveLead {
+            id: permit.group,
+            key: Arc::clone(&self.key),
+            fingerprint: self.fingerprint.clone(),
+            held: Held { token: permit.token, epoch: grant.epoch },
+            attempt: grant.attempt,
+            ttl: self.ttl,
+            retention: retention(self.ttl),
+            // For a claim that was sent twice, a store may report a takeover that can't have
+            // happened.
+            taken_over: grant.taken_over && self.may_take_over(),
+            has_recovered: grant.taken_over && self.recover,
+            at_most_once: self.at_most_once,
+            renewal: self.renewal.clone(),
+            hook,
+            checkpoint: grant.checkpoint.map(Arc::from),
+            failure: None,
+            invalidated_at: None,
+            state: LeadState::granted(
+                self.lease,
+                sent,
+                config.heartbeat.then_some(config.max_lead),
+            ),
+        }
+    }
+
+    /// Returns how to release a claim that the store may have granted, but no caller has received.
+    pub(super) fn cleanup(&self, token: Token) -> Cleanup {
+        if self.may_take_over() {
+            Cleanup::Withdraw(token)
+        } else {
+            Cleanup::Cancel(token, retention(self.ttl))
+        }
+    }
+
+    /// Returns the outcome for this request if this process holds a response that the store still
+    /// doesn't accept.
+    pub(super) fn serve_unrecorded(
+        &self,
+        table: &StoreTable,
+        following: Option<u64>,
+        deadline: Instant,
+    ) -> Option<(Sequence, GroupOutcome)> {
+        let lead = table.driver.registry.unrecorded(&self.key)?;
+        table.driver.serve_unrecorded(&lead, self.fingerprint.as_deref(), following, deadline)
+    }
+
+    pub fn target(&self) -> Target {
+        Target { key: Arc::clone(&self.key), fingerprint: self.fingerprint.clone() }
+    }
+
+    pub(super) fn retarget(&mut self, target: Target) {
+        (self.key, self.fingerprint) = (target.key, target.fingerprint);
+    }
+
+    /// Calls [`Hook::before_claim`], and applies its result.
+    pub(super) fn before_claim(
+        &mut self,
+        table: &StoreTable,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        self.retarget_by(|hook, request| hook.before_claim(table, request, deadline)).map(drop)
+    }
+
+    /// Calls [`Hook::on_mismatch`], and applies its result. Returns whether to claim again.
+    pub(super) fn on_mismatch(
+        &mut self,
+        table: &StoreTable,
+        deadline: Instant,
+    ) -> Result<bool, Error> {
+        self.retarget_by(|hook, request| hook.on_mismatch(table, request, deadline))
+    }
+
+    /// Calls [`Hook::after_claim`] with the result of [`claim`](Self::claim). Without a hook, every
+    /// result is accepted.
+    pub(super) fn after_claim(
+        &mut self,
+        table: &StoreTable,
+        writer: &mut dyn RecordWriter,
+        permit: &ClaimPermit,
+        watch: bool,
+        claimed: Claimed,
+        deadline: Instant,
+    ) -> Result<Review, Error> {
+        let Some(mut hook) = self.hook.take() else { return Ok(Review::Accept(claimed, None)) };
+        let review =
+            hook.after_claim(table, writer, self, &self.claim(permit, watch), claimed, deadline);
+        self.hook = Some(hook);
+        review
+    }
+
+    fn retarget_by(
+        &mut self,
+        call: impl FnOnce(&mut dyn Hook, &Self) -> Result<Option<Target>, Error>,
+    ) -> Result<bool, Error> {
+        let Some(mut hook) = self.hook.take() else { return Ok(false) };
+        let target = call(&mut *hook, self);
+        self.hook = Some(hook);
+        Ok(target?.map(|target| self.retarget(target)).is_some())
     }
 }

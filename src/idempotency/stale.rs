@@ -1,46 +1,46 @@
-//! Results that outlast their ttl, over any store. `table/flight.rs` says when a result is stale, and who gets it.
+//! Serves outdated responses while they are refreshed, over any store. `table/flight.rs` defines
+//! when a response is outdated (*stale* in the public API), and which callers get it.
 //!
-//! A key's record is what it always is, and expires when its result turns stale. So a renewal is an ordinary lead, with its lease and its
-//! fence. The result has a *copy* in a side record (`side.rs`), which lasts longer. Only callers that find the key in progress read the copy.
+//! A key's record expires when its response becomes outdated, so a refresh is an ordinary lead with
+//! a lease and a fence. A *copy* of the response is kept for longer in an auxiliary record. Only
+//! callers that find the key in progress read the copy.
 //!
-//! A leader replaces the copy just before it completes. Callers that come in that moment find no copy, and wait for the completion.
+//! A leader replaces the copy just before it completes. Callers that arrive in between find no
+//! copy, and wait for the completion.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use super::side::{Side, own_claim};
+use super::aux_keys::{AuxRecord, internal_claim};
 use crate::error::Error;
 use crate::platform::clock::{self, ENDLESS, FOREVER};
 use crate::platform::sync::Mutex;
 use crate::store::{Claim, Claimed, Held, RecordKey, Response, Store, Token};
 use crate::table::internal::{Staleness, log_failed_renewal};
 
-/// The lease of the claims that are made here. Each is settled within a few calls.
-const BRIEF: Duration = Duration::from_secs(60);
+/// The lease of the claims in this file, each of which is settled within a few calls.
+const CLAIM_LEASE: Duration = Duration::from_secs(60);
 
-/// What a caller that takes stale results has, and then its lead.
+/// The state of a request that accepts outdated responses. Its lead takes it over.
 pub(crate) struct Renewal {
     staleness: Staleness,
-    /// The result that its lead renews.
-    pub(super) old: Mutex<Option<Response>>,
+    /// The response that the lead refreshes.
+    pub(super) outdated: Mutex<Option<Response>>,
     is_done: AtomicBool,
 }
 
 impl Renewal {
-    /// `None`: the caller takes no stale results.
-    pub fn of(staleness: Staleness, at_most_once: bool) -> Result<Option<Arc<Self>>, Error> {
-        staleness.check(at_most_once)?;
-        let new = || Self { staleness, old: Mutex::default(), is_done: AtomicBool::new(false) };
-        Ok(staleness.is_set().then(|| Arc::new(new())))
+    pub(super) fn new(staleness: Staleness) -> Arc<Self> {
+        Arc::new(Self { staleness, outdated: Mutex::default(), is_done: AtomicBool::new(false) })
     }
 
-    pub fn old(&self) -> Option<Response> {
-        self.old.lock().clone()
+    pub fn outdated(&self) -> Option<Response> {
+        self.outdated.lock().clone()
     }
 
-    /// Called before a lead completes. Replaces the copy, and returns the ttl of the key's own record.
-    pub(super) fn complete(
+    /// Replaces the copy, and returns the TTL for the key's own record.
+    pub(super) fn before_complete(
         &self,
         copy: &StaleCopy<'_>,
         held: Held,
@@ -48,12 +48,12 @@ impl Renewal {
         ttl: Duration,
     ) -> Duration {
         let duration = |span| if span == ENDLESS { FOREVER } else { Duration::from_nanos(span) };
-        let (fresh, lasts) = self.staleness.lifetime(clock::span(ttl));
-        if lasts == 0 || !response.is_kept() {
+        let (fresh, copy_ttl) = self.staleness.lifetime(clock::span(ttl));
+        if copy_ttl == 0 || !response.is_kept() {
             return ttl;
         }
         if !self.is_done.swap(true, Ordering::Relaxed)
-            && let Err(error) = copy.replace(held, response, duration(lasts))
+            && let Err(error) = copy.replace(held, response, duration(copy_ttl))
         {
             log::warn!(target: "onceflight", "the store hasn't taken the copy of a result, so callers will wait for its renewal: {error}");
         }
@@ -63,7 +63,7 @@ impl Renewal {
 
 impl Drop for Renewal {
     fn drop(&mut self) {
-        if !self.is_done.load(Ordering::Relaxed) && self.old().is_some() {
+        if !self.is_done.load(Ordering::Relaxed) && self.outdated().is_some() {
             log_failed_renewal();
         }
     }
@@ -71,7 +71,7 @@ impl Drop for Renewal {
 
 pub(super) struct StaleCopy<'a> {
     pub store: &'a dyn Store,
-    /// Of the record that it belongs to.
+    /// The key of the record that the copy belongs to.
     pub key: &'a RecordKey,
     pub fingerprint: Option<&'a [u8]>,
     pub deadline: Instant,
@@ -79,30 +79,32 @@ pub(super) struct StaleCopy<'a> {
 
 impl StaleCopy<'_> {
     pub fn read(&self) -> Result<Option<Response>, Error> {
-        let record = self.store.read(&Side::Stale.key_of(self.key), self.deadline)?;
+        let record = self.store.read(&AuxRecord::StaleCopy.key_of(self.key), self.deadline)?;
         let record = record.filter(|record| record.fingerprint.as_deref() == self.fingerprint);
         Ok(record.and_then(|record| record.response))
     }
 
-    /// `forget` marks the key's record first, and then evicts the copy. So a `forget` is either seen here, or it ends the claim of the copy.
-    fn replace(&self, lead: Held, response: &Response, lasts: Duration) -> Result<(), Error> {
+    /// Replaces the copy. `forget` marks the key's record before it evicts the copy, so a
+    /// concurrent `forget` is either detected here or ends the claim on the copy.
+    fn replace(&self, lead: Held, response: &Response, copy_ttl: Duration) -> Result<(), Error> {
         let Self { store, deadline, .. } = *self;
-        // A leader that was overtaken leaves its successor's copy alone.
+        // A superseded leader must not overwrite its successor's copy.
         if store.read(self.key, deadline)?.is_none_or(|record| record.epoch != lead.epoch) {
             return Ok(());
         }
-        let (key, claim) = (Side::Stale.key_of(self.key), self.claim()?);
+        let (key, claim) = (AuxRecord::StaleCopy.key_of(self.key), self.claim()?);
         store.evict(&key, deadline)?;
         let Claimed::Lead(grant) = store.claim(&key, &claim, deadline)? else { return Ok(()) };
-        if !self.is_wanted(lead)? {
+        if !self.is_current(lead)? {
             return store.withdraw(&key, claim.token, deadline);
         }
         let held = Held { token: claim.token, epoch: grant.epoch };
-        store.complete(&key, held, response, lasts, deadline).map(drop)
+        store.complete(&key, held, response, copy_ttl, deadline).map(drop)
     }
 
-    /// Whether the lead still has its key, and nobody has forgotten it. Only a claim shows that: it is told a later epoch then.
-    fn is_wanted(&self, lead: Held) -> Result<bool, Error> {
+    /// Returns whether the lead still holds its key, and the key wasn't forgotten. Only a claim
+    /// reveals a `forget`, by reporting a later epoch.
+    fn is_current(&self, lead: Held) -> Result<bool, Error> {
         let claim = self.claim()?;
         match self.store.claim(self.key, &claim, self.deadline)? {
             Claimed::InProgress { epoch, .. } => Ok(epoch == lead.epoch),
@@ -114,6 +116,6 @@ impl StaleCopy<'_> {
     }
 
     fn claim(&self) -> Result<Claim<'_>, Error> {
-        Ok(own_claim(Token::draw()?, self.fingerprint, Some(BRIEF)))
+        Ok(internal_claim(Token::draw()?, self.fingerprint, Some(CLAIM_LEASE)))
     }
 }

@@ -1,264 +1,295 @@
-//! What a table over a store consists of.
-//!
-//! | part | what it decides |
-//! |-|-|
-//! | `callers`, a table in memory | of the callers here, who speaks for a key and its fingerprint; the others follow it |
-//! | the store | of all processes, who leads |
-//! | `held` | what this process leads, and when that needs care |
-//! | `watch` | who is to look again because another process settled something |
+//! Owns the parts of a store-backed table, and closes them in order.
 
 mod sharing;
 
 use std::collections::HashMap;
-use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use super::held::HeldLeads;
-use super::pool::WorkPool;
-use super::watch::RecordWatch;
+use super::group::LocalGroups;
+use super::leases::{Heartbeat, Housekeeper, LeadDriver};
+use super::listener::Listener;
+use super::pool::WorkerPool;
 use crate::error::{Error, ErrorKind};
 use crate::hash::RandomState;
 use crate::platform::clock::from_now;
 use crate::platform::sync::Mutex;
+use crate::store::health::StoreHealth;
+use crate::store::legacy::ReusedKeyWarning;
 use crate::store::{self, RecordKey, Store, Undecided};
 use crate::table::Stats;
 use crate::table::internal::{SharedWork, TableConfig};
 
 pub(crate) struct StoreTable {
-    held: Arc<HeldLeads>,
+    pub store: Arc<dyn Store>,
+    pub(super) config: TableConfig,
+    /// Settles and renews the leads of this process.
+    pub driver: Arc<LeadDriver>,
+    pub pool: WorkerPool,
+    pub(super) groups: Arc<LocalGroups>,
+    pub(super) housekeeper: Arc<Housekeeper>,
+    pub(super) listener: Listener,
+    pub(super) health: Arc<StoreHealth>,
+    pub(super) reused_keys: ReusedKeyWarning,
+    /// Only the leads' timer refers to the heartbeat otherwise, and it does so weakly.
+    _heartbeat: Arc<Heartbeat>,
     pub(super) hasher: RandomState,
-    pub(super) watch: RecordWatch,
-    /// The callers that wait without blocking, by the numbers of their alarms. `None`: the table is closed.
+    /// The non-blocking callers, by the IDs of their timers. `None` once the table is closed.
     pub(super) pending: Mutex<Option<HashMap<u64, Weak<dyn PendingCaller>>>>,
-    /// Of the callers of `run_async`.
+    /// The shared work of the callers of `run_async`.
     pub(super) work: Mutex<WorkByKey>,
-    /// How many callers ask for keys that another connection's transaction holds.
-    pub(super) locked_looks: AtomicUsize,
-    /// Until when there may be records that earlier releases have named otherwise. 0: nobody has asked yet.
-    pub(super) looks_back: AtomicU64,
-    /// `None`: the store is a server, or the table was closed and led nothing then.
-    file: Mutex<Option<Box<dyn Send>>>,
-    /// The table's handle, and those leads and callers that own a share of the table.
-    holds: AtomicUsize,
+    /// The number of claims that wait for another connection's transaction.
+    pub(super) lock_waiters: AtomicUsize,
+    /// The guard from [`Store::attach_table`], until the table is closed and has no leads.
+    attachment: Mutex<Option<Box<dyn Send>>>,
+    /// The number of handles that keep the table open: its own, and those of asynchronous callers.
+    handles: AtomicUsize,
 }
 
-/// By the name of a group: its work, and how many callers it has. See `work.rs`.
+/// The shared work and the number of its callers, by group key. See `shared_work.rs`.
 type WorkByKey = HashMap<Box<[u8]>, (Arc<SharedWork>, usize)>;
 
 /// A caller that waits without blocking.
 pub(super) trait PendingCaller: Send + Sync {
-    /// The table is closed: it hears so, whatever the store does.
+    /// Fails the caller with `Closed`, even if a store call is in flight.
     fn close(self: Arc<Self>);
 }
 
-/// What a leader can do is there.
-impl Deref for StoreTable {
-    type Target = HeldLeads;
-
-    fn deref(&self) -> &HeldLeads {
-        &self.held
-    }
-}
-
-/// Between two tries to save what is left at the table's end.
-const PAUSE: Duration = Duration::from_millis(20);
-
 impl StoreTable {
     pub fn new(store: Arc<dyn Store>, config: TableConfig) -> Arc<Self> {
-        Self::at(None, store, config)
+        Self::build(None, store, config)
     }
 
-    /// Over a store that was opened by that URL, or over the one that other tables have for it.
-    fn at(url: Option<&str>, store: Arc<dyn Store>, config: TableConfig) -> Arc<Self> {
-        let file = store.attach_table();
-        let slice = Duration::from_millis(if file.is_some() { 20 } else { 250 });
-        let (timeout, pool) = (config.store_timeout, WorkPool::default());
-        let watch = match url.filter(|_| file.is_none() && !store.capabilities().in_memory) {
-            Some(url) => {
-                sharing::share(url, RecordWatch::new(store, timeout, slice, WorkPool::default()))
-            }
-            None => RecordWatch::new(store, timeout, slice, pool.clone()),
-        };
-        let held = HeldLeads::new(watch.store(), config, pool);
-        Arc::new(Self {
-            watch,
-            held,
-            hasher: RandomState::new(),
-            pending: Mutex::new(Some(HashMap::new())),
-            work: Mutex::default(),
-            locked_looks: AtomicUsize::new(0),
-            looks_back: AtomicU64::new(0),
-            file: Mutex::new(file),
-            holds: AtomicUsize::new(1),
-        })
-    }
-
-    /// A table over the store with that URL, which may still be starting.
+    /// Opens the store with this URL, and waits for it if it is still starting.
     pub fn open(url: &str, config: TableConfig) -> Result<Arc<Self>, Error> {
         let wait = config.open_timeout.unwrap_or(config.store_timeout);
         let store =
             store::open_within(url, Some(config.store_timeout), wait, || sharing::store(url))?;
-        Ok(Self::at(Some(url), store, config))
+        Ok(Self::build(Some(url), store, config))
     }
 
-    /// The same without a wait. If no server answers, the first call that reaches one opens the store.
+    /// Like [`open`](Self::open), but doesn't wait. An unavailable store is opened by the first
+    /// call that reaches it.
     pub fn open_late(url: &str, config: TableConfig) -> Result<Arc<Self>, Error> {
         match store::open_within(url, Some(config.store_timeout), Duration::ZERO, || {
             sharing::store(url)
         }) {
             Err(error) if error.is_away() => Ok(Self::new(store::open_late(url, &error), config)),
-            opened => Ok(Self::at(Some(url), opened?, config)),
+            opened => Ok(Self::build(Some(url), opened?, config)),
         }
+    }
+
+    /// Creates a table. If another table uses the server at `url`, its store replaces `store`.
+    fn build(url: Option<&str>, store: Arc<dyn Store>, config: TableConfig) -> Arc<Self> {
+        let attachment = store.attach_table();
+        // Closing waits for the listener before it drops an attachment, so that listener must
+        // notice quickly.
+        let slice = Duration::from_millis(if attachment.is_some() { 20 } else { 250 });
+        let (timeout, pool) = (config.store_timeout, WorkerPool::default());
+        let listener = match url.filter(|_| attachment.is_none() && !store.capabilities().in_memory)
+        {
+            Some(url) => {
+                sharing::share(url, Listener::new(store, timeout, slice, WorkerPool::default()))
+            }
+            None => Listener::new(store, timeout, slice, pool.clone()),
+        };
+        let (store, health) = (listener.store(), Arc::default());
+        let groups = Arc::new(LocalGroups::new(&config));
+        let housekeeper = Housekeeper::new(&pool, &store, timeout, &health);
+        let (heartbeat, driver) = Heartbeat::new(&store, &pool, |timer| {
+            LeadDriver::new(&store, &config, &pool, &health, &groups, &housekeeper, timer)
+        });
+        Arc::new(Self {
+            store,
+            config,
+            driver,
+            pool,
+            groups,
+            housekeeper,
+            listener,
+            health,
+            reused_keys: ReusedKeyWarning::default(),
+            _heartbeat: heartbeat,
+            hasher: RandomState::new(),
+            pending: Mutex::new(Some(HashMap::new())),
+            work: Mutex::default(),
+            lock_waiters: AtomicUsize::new(0),
+            attachment: Mutex::new(attachment),
+            handles: AtomicUsize::new(1),
+        })
     }
 
     pub fn config(&self) -> &TableConfig {
         &self.config
     }
 
-    /// One more holds the table open.
-    pub fn hold(&self) {
-        self.holds.fetch_add(1, Ordering::Relaxed);
+    pub fn is_forked(&self) -> bool {
+        self.driver.is_forked()
     }
 
-    /// One fewer does. True: it was the last, and has to [`abolish`](Self::abolish) the table.
-    pub fn let_go(&self) -> bool {
-        self.holds.fetch_sub(1, Ordering::AcqRel) == 1
+    pub fn check_fork(&self) -> Result<(), Error> {
+        self.driver.check_fork()
     }
 
-    /// Whether calls to the store take no longer than the memory they touch.
+    /// Returns whether store calls never block.
     pub fn is_in_memory(&self) -> bool {
         self.store.capabilities().in_memory
     }
 
-    /// Has a thread of the table do something for a lead that may block, after what was left to it for that lead before. The
-    /// error: there is no thread, and none can be started.
-    pub fn run_apart(&self, lead: u64, work: impl FnOnce() + Send + 'static) -> Result<(), Error> {
-        self.check_fork()?;
-        self.pool.run_for(Some(lead), work)
+    /// Returns whether operators could read a lead's note from this store after a crash.
+    pub fn supports_notes(&self) -> bool {
+        self.driver.notes.are_supported()
     }
 
-    /// Blocks until what callers have left to the table's threads is done, for a second at most.
-    pub fn finish_work(&self) {
-        if !self.forked() {
-            self.pool.finish(from_now(self.last_patience()));
+    /// Returns whether this process holds a response for the key that the store hasn't accepted.
+    pub fn has_unrecorded(&self, key: &RecordKey) -> bool {
+        self.driver.registry.unrecorded(key).is_some()
+    }
+
+    /// Increments the handle count.
+    pub fn acquire_handle(&self) {
+        self.handles.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Decrements the handle count. Returns `true` for the last handle; the caller must then call
+    /// [`shutdown`](Self::shutdown).
+    pub fn release_handle(&self) -> bool {
+        self.handles.fetch_sub(1, Ordering::AcqRel) == 1
+    }
+
+    /// Runs a blocking call on a worker thread. Calls for the same lead run in order. Fails if no
+    /// thread can be started.
+    pub fn run_on_worker(
+        &self,
+        lead: u64,
+        call: impl FnOnce() + Send + 'static,
+    ) -> Result<(), Error> {
+        self.check_fork()?;
+        self.pool.run_for_lead(Some(lead), call)
+    }
+
+    /// Waits up to a second for the calls that were passed to
+    /// [`run_on_worker`](Self::run_on_worker).
+    pub fn drain(&self) {
+        if !self.is_forked() {
+            self.pool.wait_for_settles(from_now(self.driver.cleanup_timeout()));
         }
     }
 
-    /// Whether the store knows a key of the table's scope, in whatever state.
+    /// Returns whether a key of the table's scope has a record, in any state.
     pub fn has_record(&self, key: &[u8]) -> Result<bool, Error> {
-        self.ask(|store, deadline| {
+        self.with_store(|store, deadline| {
             Ok(store.read(&RecordKey::new(&self.config.scope, key)?, deadline)?.is_some())
         })
     }
 
-    /// For questions that concern no lead.
-    pub fn ask<T>(
+    /// Makes a store call that doesn't concern a lead.
+    pub fn with_store<T>(
         &self,
-        question: impl FnOnce(&dyn Store, Instant) -> Result<T, Error>,
+        call: impl FnOnce(&dyn Store, Instant) -> Result<T, Error>,
     ) -> Result<T, Error> {
         self.check_fork()?;
-        question(&*self.store, self.deadline())
+        call(&*self.store, self.driver.deadline())
     }
 
-    /// The same for one that no index answers, however long it takes. After a `Timeout`, the store goes on where it stopped.
-    pub(super) fn search<T>(
+    /// Repeats a scan of the store until it finishes. After a `Timeout`, the store resumes where it
+    /// stopped.
+    pub(super) fn scan<T>(
         &self,
-        question: impl Fn(&dyn Store, Instant) -> Result<T, Error>,
+        call: impl Fn(&dyn Store, Instant) -> Result<T, Error>,
     ) -> Result<T, Error> {
         loop {
-            match self.ask(&question) {
+            match self.with_store(&call) {
                 Err(error) if error.kind() == ErrorKind::Timeout => {}
-                found => return found,
+                result => return result,
             }
         }
     }
 
-    /// What waits for a decision, with what it failed with.
+    /// Returns the records that wait for a decision, with their failure messages and notes.
     pub fn undecided(&self, max: usize) -> Result<Vec<Undecided>, Error> {
-        let mut all = self.search(|store, deadline| store.undecided(max, deadline))?;
-        for one in &mut all {
-            one.last_failure = self.failure_of(&one.key)?;
-            self.read_note(one)?;
+        let mut records = self.scan(|store, deadline| store.undecided(max, deadline))?;
+        for record in &mut records {
+            record.last_failure = self.driver.failure_of(&record.key)?;
+            self.driver.notes.read_into(record)?;
         }
-        Ok(all)
+        Ok(records)
     }
 
-    /// Whoever begins from here on, in any process, isn't given what was there before.
+    /// Invalidates a key's response for all callers that begin after this returns, in any process.
     pub fn forget(&self, key: &RecordKey) -> Result<bool, Error> {
-        let forgotten = self.held.forget(key)?;
-        self.watch.forget(key.id(), self.callers.stamp(key));
-        Ok(forgotten)
+        let existed = self.driver.forget(key)?;
+        self.listener.invalidate(key.id(), self.groups.next_sequence(key));
+        Ok(existed)
     }
 
-    /// Refuses new begins, and wakes all who wait. Leads still settle.
+    /// Deletes a record in any state.
+    pub fn evict(&self, key: &RecordKey) -> Result<bool, Error> {
+        self.driver.evict(key)
+    }
+
+    /// Rejects new callers, and wakes all waiting ones. Leads can still be settled.
     pub fn close(&self) {
-        if self.forked() {
+        if self.is_forked() {
             return;
         }
-        self.callers.groups.close();
-        self.watch.close();
+        self.groups.flights.close();
+        self.listener.close();
         let pending = self.pending.lock().take().into_iter().flatten();
         pending.filter_map(|(_, caller)| caller.upgrade()).for_each(PendingCaller::close);
-        self.book.close();
-        self.tidy.close();
+        self.driver.registry.close();
+        self.housekeeper.close();
         self.pool.close();
-        if self.book.count() == 0 {
-            self.close_file();
+        if self.driver.registry.count() == 0 {
+            self.detach();
         }
     }
 
-    /// Closes, and abandons what is still led.
-    pub fn abolish(self: &Arc<Self>) {
-        if self.forked() {
-            // The parent's locks, threads and connections: nothing may look at them again.
+    /// Closes the table, and settles its remaining leads. Those that can't be settled within a
+    /// second end with their leases.
+    pub fn shutdown(self: &Arc<Self>) {
+        if self.is_forked() {
+            // The locks, threads and connections belong to the parent, so their destructors must
+            // not run.
             std::mem::forget(Arc::clone(self));
             return;
         }
         self.close();
-        // All of them in the time that one has: what isn't told ends with its lease. A store that is back by then gets the
-        // responses that it hasn't taken.
-        let deadline = self.last_deadline();
-        loop {
-            self.book.numbers().into_iter().for_each(|number| self.clear_up(number, deadline));
-            if self.book.count() == 0 || Instant::now() + PAUSE > deadline {
-                break;
-            }
-            std::thread::sleep(PAUSE); // nothing tells when a server is back
-        }
-        self.book.lock().abolished = true;
-        self.book.numbers().into_iter().for_each(|number| self.clear_up(number, deadline));
-        self.callers.groups.abolish();
-        self.tidy.finish(deadline);
-        self.close_file();
+        let deadline = self.driver.cleanup_deadline();
+        self.driver.shutdown(deadline);
+        self.groups.flights.abolish();
+        self.housekeeper.drain(deadline);
+        self.detach();
     }
 
-    /// Before the call returns that ends the table's use of it: then a child may open it, and no log is left beside it.
-    fn close_file(&self) {
-        if self.file.lock().is_some() {
-            self.pool.see_off(from_now(self.last_patience()));
-            let _closed = self.file.lock().take(); // once the lock is let go
+    /// Lets the store close its file before this returns, so that a child process can open it and
+    /// no journal remains.
+    fn detach(&self) {
+        if self.attachment.lock().is_some() {
+            self.pool.join(from_now(self.driver.cleanup_timeout()));
+            // The binding delays the drop until the lock is released.
+            let _attachment = self.attachment.lock().take();
         }
     }
 
     pub fn stats(&self) -> Stats {
-        if self.forked() {
+        if self.is_forked() {
             return Stats::default();
         }
-        let local = self.callers.groups.stats();
+        let (local, counters) = (self.groups.flights.stats(), &self.driver.counters);
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Stats {
-            leads: read(&self.tally.leads),
-            shared: read(&self.tally.shared),
-            replayed: read(&self.tally.replayed),
-            bypassed: read(&self.tally.bypassed),
-            timeouts: read(&self.tally.timeouts),
-            cancels: read(&self.tally.cancels),
-            promotions: read(&self.tally.promotions),
-            takeovers: read(&self.tally.takeovers),
-            stale: read(&self.tally.stale),
-            in_flight: self.book.count() as u64,
+            leads: read(&counters.leads),
+            shared: read(&counters.shared),
+            replayed: read(&counters.replayed),
+            bypassed: read(&counters.bypassed),
+            timeouts: read(&counters.timeouts),
+            cancels: read(&counters.cancels),
+            promotions: read(&counters.promotions),
+            takeovers: read(&counters.takeovers),
+            stale: read(&counters.stale),
+            in_flight: self.driver.registry.count() as u64,
             waiting: local.waiting,
             ..Stats::default()
         }

@@ -2,28 +2,29 @@
 //!
 //! | step | in this process | in the database |
 //! |-|-|-|
-//! | `claim_in` | joins the group, or speaks for it | the claim, which nobody sees yet; others wait for its row |
-//! | `complete_in` | nothing | the response, which nobody sees yet |
-//! | `commit` | the followers have the response | all of it |
-//! | any of them dropped | the next follower has its turn | the caller's rollback |
+//! | `claim_in` | follows the group, or takes its permit | the uncommitted claim; other claims wait for its row |
+//! | `complete_in` | nothing | the uncommitted response |
+//! | `commit` | the followers get the response | everything becomes visible |
+//! | a handle is dropped | the next follower gets the permit | the caller's rollback |
 //!
-//! There is no lease and no heartbeat: a process that dies takes its transaction with it.
+//! There is no lease and no heartbeat, because the transaction ends with its process. These leads
+//! therefore bypass the registry and the state machine.
 
 use std::any::Any;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::callers::{Begun, GroupAnswer, NOT_FROM_STORE, kept, remembered};
-use super::claim::{ClaimAttempt, ClaimTurn, Turned};
-use super::duties::LeadDuties;
-use super::request::Request;
+use super::claim::{Acquired, ClaimAttempt, OUTSIDE_TIMEOUT, claim_in_transaction};
+use super::group::{ClaimPermit, GroupOutcome, Sequence, require_body};
+use super::hook::{LeadHook, RecordWriter, TransactionWriter};
+use super::request::{Begun, Request, retention};
 use super::table::StoreTable;
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock;
 use crate::store::{Claimed, Held, RecordKey, Release, Response, Settled, Transaction};
 
-/// What [`Request::claim_in`] returns.
+/// The outcome of [`Request::claim_in`].
 ///
 /// ```
 /// use onceflight::idempotency::BeginIn;
@@ -49,7 +50,7 @@ pub enum BeginIn<'t> {
     Lead(LeadIn<'t>),
     /// The response of the leader that this caller waited for.
     Shared(Response),
-    /// A response that was kept.
+    /// A stored response.
     Replayed(Response),
     /// The leader declined to share its response. Do the work yourself; there is nothing to settle.
     Bypass,
@@ -60,19 +61,20 @@ pub enum BeginIn<'t> {
 /// ```
 /// use onceflight::idempotency::LeadIn;
 ///
-/// /// What another system gets along with the request, to refuse a leader that is late.
+/// /// Lets another system reject a superseded leader.
 /// fn header(lead: &LeadIn<'_>) -> String {
 ///     format!("Fence: {}", lead.fence())
 /// }
 /// ```
 #[must_use = "a dropped lead passes to the next in line"]
 pub struct LeadIn<'t> {
-    claimed: Box<Inside<'t>>,
+    claimed: Box<TransactionLead<'t>>,
     attempt: u32,
     checkpoint: Option<Box<[u8]>>,
 }
 
-/// A response inside the caller's transaction. Only [`commit`](Self::commit) publishes it. To cancel, drop it and roll back.
+/// A response inside the caller's transaction. Only [`commit`](Self::commit) publishes it. To
+/// cancel, drop it and roll back.
 ///
 /// ```
 /// use onceflight::idempotency::LeadIn;
@@ -86,21 +88,21 @@ pub struct LeadIn<'t> {
 /// ```
 #[must_use = "only a commit publishes the response"]
 pub struct Uncommitted<'t> {
-    claimed: Box<Inside<'t>>,
+    claimed: Box<TransactionLead<'t>>,
     response: Response,
-    /// It was given back: the response is for those who wait, and no record has it.
-    is_free: bool,
+    /// Whether the key was released, so that the response is only for the waiting callers.
+    is_released: bool,
 }
 
-/// What a lead in a transaction holds: its turn here, and its name in the record.
-struct Inside<'t> {
+/// The state of a lead inside a transaction.
+struct TransactionLead<'t> {
     shared: &'t Arc<StoreTable>,
-    turn: ClaimTurn,
+    permit: ClaimPermit,
     key: Arc<RecordKey>,
     held: Held,
     ttl: Duration,
     taken_over: bool,
-    duties: LeadDuties,
+    hook: Option<Arc<dyn LeadHook>>,
 }
 
 impl BeginIn<'_> {
@@ -115,53 +117,59 @@ impl BeginIn<'_> {
 }
 
 impl<'t> Request<'t, '_> {
-    /// Leads inside the caller's transaction, or waits for the leader: first for callers of this process, and then for the
-    /// commit or rollback of the other transaction.
+    /// Leads inside the caller's transaction, or waits for the leader: first for callers of this
+    /// process, and then for the commit or rollback of the other transaction.
     ///
-    /// Claim the key before the transaction writes anything else, because its locks stay while it waits here. `docs/stores.md`
-    /// has an example.
+    /// Claim the key before the transaction writes anything else, because its locks stay while it
+    /// waits here. `docs/stores.md` has an example.
     ///
     /// # Errors
-    /// Those of [`begin`](Self::begin), and [`Invalid`](ErrorKind::Invalid): the transaction belongs to another kind of store.
-    /// [`Timeout`](ErrorKind::Timeout): the key is in progress outside of a transaction, or another transaction holds it for
-    /// longer than the database's lock timeout. Roll back, and begin again later.
+    /// Those of [`begin`](Self::begin), and [`Invalid`](ErrorKind::Invalid): the transaction
+    /// belongs to another kind of store. [`Timeout`](ErrorKind::Timeout): the key is in progress
+    /// outside of a transaction, or another transaction holds it for longer than the database's
+    /// lock timeout. Roll back, and begin again later.
     pub fn claim_in<T: Transaction>(self, tx: &mut T) -> Result<BeginIn<'t>, Error> {
-        let (shared, mut asking) = (self.shared(), self.asking()?);
-        let store = the_store::<T>(shared)?;
-        let long_from = clock::from_now(shared.config.log_wait_after);
-        let mut turn = match ClaimAttempt::new(shared, asking.clone(), None).until_turn()? {
-            Turned::Turn(turn) => turn,
-            Turned::Begun(begun) => return Ok(BeginIn::without_lead(begun)),
+        let (shared, mut request) = (self.shared(), self.claim_request()?);
+        let store = store_of::<T>(shared)?;
+        let log_wait_at = clock::from_now(shared.config.log_wait_after);
+        let mut permit = match ClaimAttempt::new(shared, request.clone(), None).acquire_permit()? {
+            Acquired::Permit(permit) => permit,
+            Acquired::Outcome(begun) => return Ok(BeginIn::without_lead(begun)),
         };
-        // Not for long: the caller's transaction may have locked what this writes.
-        let deadline = clock::instant_after(Duration::from_millis(250));
-        shared.find_former_name(&mut asking, deadline)?;
-        if let Some((stamp, answer)) = shared.unrecorded_answer(&asking, turn.awaited, deadline) {
-            let begun = answer.outcome();
-            // The store had less time than others give it: after an error the next follower asks.
-            if stamp != NOT_FROM_STORE {
-                turn.answer_all(shared, stamp, answer);
+        let deadline = clock::instant_after(OUTSIDE_TIMEOUT);
+        request.before_claim(shared, deadline)?;
+        if let Some((sequence, outcome)) =
+            request.serve_unrecorded(shared, permit.awaited, deadline)
+        {
+            let begun = outcome.to_begun();
+            // After an error the next follower tries again, because this attempt had a short
+            // timeout.
+            if sequence != Sequence::FOR_ALL {
+                permit.resolve(sequence, outcome);
             }
             return begun.map(BeginIn::without_lead);
         }
-        turn.waits_for_others(long_from); // for as long as another transaction holds the key
-        // No mark that somebody waits: it would be inside the transaction, where nobody sees it.
-        let (claimed, duties) = shared.claim_inside((tx, store), &mut asking, &turn)?;
+        // The claim blocks for as long as another transaction has locked the key.
+        permit.mark_waiting(log_wait_at);
+        let writer = &mut TransactionWriter { tx, store };
+        let (claimed, hook) = claim_in_transaction(shared, writer, &mut request, &permit)?;
         match claimed {
             Claimed::Lead(grant) => {
-                shared.count_lead(grant.attempt, grant.taken_over);
-                turn.leads_here();
-                let held = Held { token: turn.token, epoch: grant.epoch };
-                let (key, ttl) = (asking.key, asking.ttl);
+                shared.driver.counters.count_lead(grant.attempt, grant.taken_over);
+                permit.mark_leading();
+                let held = Held { token: permit.token, epoch: grant.epoch };
+                let (key, ttl) = (request.key, request.ttl);
                 let taken_over = grant.taken_over;
-                let claimed = Box::new(Inside { shared, turn, key, held, ttl, taken_over, duties });
+                let claimed =
+                    Box::new(TransactionLead { shared, permit, key, held, ttl, taken_over, hook });
                 let (attempt, checkpoint) = (grant.attempt, grant.checkpoint);
                 Ok(BeginIn::Lead(LeadIn { claimed, attempt, checkpoint }))
             }
-            // What a transaction sees may be older than those who follow it, or its own: they ask the store.
+            // The transaction's snapshot may be outdated or contain its own writes, so the
+            // followers query the store themselves.
             Claimed::Completed(response) => {
-                let response = kept(&response)?;
-                shared.count(&Ok(Begun::Replayed(response.clone())));
+                let response = require_body(&response)?;
+                shared.driver.count_outcome(&Ok(Begun::Replayed(response.clone())));
                 Ok(BeginIn::Replayed(response))
             }
             Claimed::InProgress { .. } => Err(Error::new(
@@ -175,31 +183,31 @@ impl<'t> Request<'t, '_> {
 }
 
 impl<'t> LeadIn<'t> {
-    /// Grows with every leader of the key: see [`Lead::fence`](super::Lead::fence).
+    /// Returns the fencing token: see [`Lead::fence`](super::Lead::fence).
     pub fn fence(&self) -> u64 {
         self.claimed.held.epoch
     }
 
-    /// 1 for the first leader, and one more for each that took over.
+    /// Returns 1 for the first leader, and one more for each successor.
     pub fn attempt(&self) -> u32 {
         self.attempt
     }
 
-    /// The bytes that an earlier leader left.
+    /// Returns the checkpoint of an earlier leader.
     pub fn checkpoint(&self) -> Option<&[u8]> {
         self.checkpoint.as_deref()
     }
 
-    /// How long its response is kept, in place of the ttl of the request or the table.
+    /// Overrides the TTL of the request or the table.
     pub(crate) fn keep_for(&mut self, ttl: Duration) {
         self.claimed.ttl = ttl;
     }
 
-    /// Writes the response inside the transaction. It is kept for the ttl of the request or the table.
+    /// Writes the response inside the transaction, with the TTL of the request or the table.
     ///
     /// # Errors
-    /// [`RefusedIn`] gives back the response, and also the lead unless the error is [`Stale`](ErrorKind::Stale). Write another
-    /// response, or roll back.
+    /// [`RefusedIn`] returns the response, and also the lead unless the error is
+    /// [`Stale`](ErrorKind::Stale). Write another response, or roll back.
     pub fn complete_in<T: Transaction>(
         self,
         tx: &mut T,
@@ -207,7 +215,7 @@ impl<'t> LeadIn<'t> {
     ) -> Result<Uncommitted<'t>, RefusedIn<'t>> {
         match self.write(tx, &response) {
             Ok(Settled::Done) => {
-                Ok(Uncommitted { claimed: self.claimed, response, is_free: false })
+                Ok(Uncommitted { claimed: self.claimed, response, is_released: false })
             }
             Ok(Settled::Stale) => {
                 Err(RefusedIn { error: ErrorKind::Stale.into(), response, lead: None })
@@ -216,35 +224,44 @@ impl<'t> LeadIn<'t> {
         }
     }
 
-    /// Gives the key back inside the transaction, whose other rows commit: it is as it was before. Callers that wait get
-    /// the response, which isn't kept.
+    /// Releases the key inside the transaction, whose other rows still commit. Callers that wait
+    /// get the response, which isn't stored.
     pub(crate) fn cancel_in<T: Transaction>(
         self,
         tx: &mut T,
         response: Response,
     ) -> Result<Uncommitted<'t>, RefusedIn<'t>> {
-        let Inside { shared, key, held, ttl, taken_over, duties, .. } = &*self.claimed;
+        let TransactionLead { shared, key, held, ttl, taken_over, hook, .. } = &*self.claimed;
         let release = if *taken_over {
             Release::Abandon
         } else {
-            Release::Cancel { successor: false, keep: remembered(*ttl) }
+            Release::Cancel { successor: false, keep: retention(*ttl) }
         };
-        let released = the_store::<T>(shared)
-            .and_then(|it| duties.release_in((tx, it), (key, *held), release));
+        let released = store_of::<T>(shared).and_then(|store| {
+            let writer = &mut TransactionWriter { tx, store };
+            match hook {
+                Some(hook) => hook.release(writer, key, *held, release),
+                None => writer.release(key, *held, release),
+            }
+        });
         match released {
-            Ok(_) => Ok(Uncommitted { claimed: self.claimed, response, is_free: true }),
+            Ok(_) => Ok(Uncommitted { claimed: self.claimed, response, is_released: true }),
             Err(error) => Err(RefusedIn { error, response, lead: Some(self) }),
         }
     }
 
     fn write<T: Transaction>(&self, tx: &mut T, response: &Response) -> Result<Settled, Error> {
-        let Inside { shared, key, held, ttl, duties, .. } = &*self.claimed;
-        shared.check_response_len(response)?;
-        duties.complete_in((tx, the_store::<T>(shared)?), (key, *held), response, *ttl)
+        let TransactionLead { shared, key, held, ttl, hook, .. } = &*self.claimed;
+        shared.driver.check_response_len(response)?;
+        let writer = &mut TransactionWriter { tx, store: store_of::<T>(shared)? };
+        match hook {
+            Some(hook) => hook.complete(writer, key, *held, response, *ttl),
+            None => writer.complete(key, *held, response, *ttl),
+        }
     }
 }
 
-/// A completion that wasn't written. It gives back the response.
+/// The error of a failed completion, which returns the response to the caller.
 ///
 /// ```
 /// use onceflight::idempotency::LeadIn;
@@ -261,7 +278,7 @@ impl<'t> LeadIn<'t> {
 /// ```
 #[derive(Debug)]
 pub struct RefusedIn<'t> {
-    /// Why it wasn't written.
+    /// The reason for the failure.
     pub error: Error,
     /// The response that wasn't written.
     pub response: Response,
@@ -274,37 +291,39 @@ crate::error::refusal!(RefusedIn<'_>);
 impl Uncommitted<'_> {
     /// Commits the caller's transaction, and shares the response with all callers that wait.
     ///
-    /// If the answer to the commit is lost, this asks the store whether the response is there. If it is, the caller's rows are
-    /// there, too.
+    /// If the commit's acknowledgement is lost, this checks whether the store has the response. If
+    /// it has, the caller's rows were committed too.
     ///
     /// # Errors
-    /// The transaction's error, if nothing is committed yet. A server that lost its connection may still commit later: the next
-    /// caller with the key finds out. [`Store`](ErrorKind::Store): the store can't be asked. Begin again with the same key.
+    /// The transaction's error, if nothing is committed yet. A server that lost its connection may
+    /// still commit later, which the next caller with the key finds out.
+    /// [`Store`](ErrorKind::Store) if the store is unavailable; begin again with the same key.
     pub fn commit<T: Transaction>(self, tx: T) -> Result<(), Error> {
-        let Self { claimed, response, is_free } = self;
-        let Inside { shared, mut turn, key, held, ttl, duties, .. } = *claimed;
-        turn.wait_for(held.epoch);
-        let stamp = shared.callers.stamp(&key);
+        let Self { claimed, response, is_released } = self;
+        let TransactionLead { shared, mut permit, key, held, ttl, hook, .. } = *claimed;
+        permit.follow(held.epoch);
+        let sequence = shared.groups.next_sequence(&key);
         if let Err(error) = tx.commit() {
-            if is_free {
-                return Err(error); // no record would tell
+            if is_released {
+                return Err(error); // There is no record that could reveal whether it committed.
             }
-            // Sent again outside the transaction, a completion that was committed is done, and one that
-            // wasn't has no record to complete.
-            let again = shared.persist(|store, deadline| {
-                store.complete(&key, held, &duties.sealed(&response), ttl, deadline)
+            // Repeated outside the transaction, the completion succeeds only if it was committed.
+            let encoded =
+                hook.map_or_else(|| response.clone(), |hook| hook.encode_response(&response));
+            let again = shared.driver.with_retries(|deadline| {
+                shared.store.complete(&key, held, &encoded, ttl, deadline)
             })?;
             if again == Settled::Stale {
                 return Err(error);
             }
         }
-        turn.answer_or_pass_on(shared, stamp, GroupAnswer::Shared(response));
+        permit.resolve_or_pass_on(sequence, GroupOutcome::Shared(response));
         Ok(())
     }
 }
 
-/// The table's store, as transactions of that kind need it.
-fn the_store<T: Transaction>(shared: &StoreTable) -> Result<&T::Store, Error> {
+/// Returns the table's store as the type that [`Transaction::Store`] requires.
+fn store_of<T: Transaction>(shared: &StoreTable) -> Result<&T::Store, Error> {
     let store: &dyn Any = &*shared.store;
     store.downcast_ref().ok_or_else(|| {
         Error::new(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::request::publish;
-use super::work::WorkOfKey;
+use super::shared_work::WorkOfKey;
 use super::{Begin, IdempotencyTable, Request};
 use crate::error::{Error, ErrorKind, RunError};
 use crate::store::Response;
@@ -82,15 +82,15 @@ impl Request<'_, '_> {
         work: impl FnOnce() -> Result<Response, E>,
     ) -> Result<Outcome<Response>, RunError<E>> {
         let request = self.same_thread();
-        let (shared, asking) = (request.shared(), request.asking()?);
+        let (shared, claim_request) = (request.shared(), request.claim_request()?);
         // The caller registers before it begins, so that it cannot miss an error. It never polls
         // asynchronous work, so with a zero timeout it is not part of a cycle of tasks.
-        let of_key = WorkOfKey::new(Arc::clone(shared), &asking)?;
+        let of_key = WorkOfKey::new(Arc::clone(shared), &claim_request)?;
         let share = Share::new(of_key.work(), Duration::ZERO)?;
-        let begun = request.begin_as(asking);
+        let begun = request.begin_as(claim_request);
         if let Some(error) = share.take_failure() {
             if let Ok(Begin::Lead(unused)) = begun {
-                shared.pass(unused.into_led().number);
+                shared.driver.release_unused(unused.into_granted().id);
             }
             return Err(RunError::Work(error));
         }

@@ -30,7 +30,7 @@ use super::memory::BodyRoom;
 use super::pipe::pipe;
 use super::settings::{Executed, LayerSettings};
 use super::{Body, HttpBody, Task, cors};
-use crate::asynchronous::{Apart, StoreLead};
+use crate::asynchronous::{BlockingTask, StoreLead};
 use crate::error::Error;
 use crate::http::answer::settlement::Settlement;
 use crate::http::answer::{AppAnswer, Content, OnDoubt, is_events};
@@ -203,13 +203,13 @@ impl Unsettled {
     }
 
     /// It begins at once, and goes on without its future.
-    fn carry_out(&mut self, settlement: Settlement) -> Apart<Result<(), Error>> {
+    fn carry_out(&mut self, settlement: Settlement) -> BlockingTask<Result<(), Error>> {
         let lead = self.lead.take().expect("it is settled once");
         lead.settle(move |lead| settlement.carry_out(&mut Some(lead)))
     }
 
     /// Ends the lead without a response: nobody executes the request again.
-    fn hold(&mut self) -> Apart<Result<(), Error>> {
+    fn hold(&mut self) -> BlockingTask<Result<(), Error>> {
         let (asked, status) = (Some(&self.keyed.request), StatusCode::INTERNAL_SERVER_ERROR);
         let answer = AppAnswer {
             known: Some(Keep::MayHaveHappened),

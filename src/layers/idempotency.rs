@@ -372,7 +372,7 @@ async fn name_unknown(
 ) -> Response<Vec<u8>> {
     if reply.extensions().get() == Some(&Problem::OutcomeUnknown) {
         // It may have an earlier name: an older release has stored it, or its customer had another cookie.
-        let found = server.request(keyed).record().await;
+        let found = server.locate(keyed).await;
         if let Some(record) = found.or_else(|| keyed.record().ok()) {
             reply.extensions_mut().insert(record);
         }

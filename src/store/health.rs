@@ -1,5 +1,5 @@
-//! Whether the store answers, as far as anybody here has asked it. The log is told when that changes: heartbeats, purges and withdrawn claims have no
-//! caller who could be.
+//! Tracks whether the store is available, and logs each change. Heartbeats, purges and withdrawn
+//! claims have no caller that could receive the error.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,25 +10,29 @@ use crate::platform::sync::AtomicU64;
 
 #[derive(Default)]
 pub(crate) struct StoreHealth {
-    /// Since when it hasn't answered; 0: it does.
-    away: AtomicU64,
+    /// When the current series of failures began, or 0 if the last call succeeded.
+    failing_since: AtomicU64,
 }
 
 impl StoreHealth {
-    /// Takes note of what the store said. Not to be called with a lock held: a logger is the program's own code.
-    pub fn note<T>(&self, answer: &Result<T, Error>) {
-        match answer {
+    /// Records the result of a store call. No lock may be held, because the logger is user code.
+    pub fn record<T>(&self, result: &Result<T, Error>) {
+        match result {
             Ok(_) => {
-                if self.away.load(Ordering::Relaxed) != 0
-                    && self.away.swap(0, Ordering::Relaxed) != 0
+                if self.failing_since.load(Ordering::Relaxed) != 0
+                    && self.failing_since.swap(0, Ordering::Relaxed) != 0
                 {
                     log::warn!(target: "onceflight", "the store answers again");
                 }
             }
             Err(error) if error.kind() == ErrorKind::Store => {
                 let since = clock::now();
-                let first =
-                    self.away.compare_exchange(0, since, Ordering::Relaxed, Ordering::Relaxed);
+                let first = self.failing_since.compare_exchange(
+                    0,
+                    since,
+                    Ordering::Relaxed,
+                    Ordering::Relaxed,
+                );
                 if first.is_ok() {
                     log::warn!(target: "onceflight", "the store failed or doesn't answer, so leases and responses may not be saved: {error}");
                 }
@@ -37,9 +41,9 @@ impl StoreHealth {
         }
     }
 
-    /// Whether it has failed for so long.
-    pub fn is_away_for(&self, time: Duration) -> bool {
-        let since = self.away.load(Ordering::Relaxed);
+    /// Returns whether all calls have failed for at least `time`.
+    pub fn is_unavailable_for(&self, time: Duration) -> bool {
+        let since = self.failing_since.load(Ordering::Relaxed);
         since != 0 && clock::passed(since.saturating_add(clock::span(time)))
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Every store calls them, except Redis: `redis/lua/claim.lua` decides on the server, in the order of [`judge_claim`].
 
-use super::{Claim, Held, RecordState, Settled, Token};
+use super::{Claim, Held, Record, RecordState, Settled, Token};
 
 /// A record, as far as a claim is judged by it.
 pub(super) struct Standing<'a> {
@@ -70,4 +70,12 @@ pub(super) fn judge_settle(
         Some((held, _)) => releases && held == Held { token: Token::NOBODY, ..lead },
     };
     Some(if is_done { Settled::Done } else { Settled::Stale })
+}
+
+impl Record {
+    /// Returns whether a claim with another fingerprint is a mismatch. The remains of a cancelled
+    /// attempt bind the key only if they have a checkpoint.
+    pub(crate) fn binds_key(&self) -> bool {
+        self.state != RecordState::Released || self.checkpoint.is_some()
+    }
 }

@@ -1,4 +1,4 @@
-//! For callers that may share a key although their fingerprints differ: see `idempotency/claim/unique.rs`.
+//! For callers that may share a key although their fingerprints differ: see `http/hook/unique.rs`.
 
 use super::begin::Query;
 use super::entry::{Entry, StoredKey, StoredResponse};

@@ -121,8 +121,8 @@ broken fence-without-the-clock-memcached store memcached_servers::a_restarted_se
     $memcached/claim.rs 's/\.max\(wall::now\(\)\)//'
 broken completed-is-led-again crash leaders::sqlite::killed_leaders_are_succeeded $sqlite/statements.rs \
     's/" AS is_expired/" OR state = 2 AND abs(random() % 4) = 0 AS is_expired/'
-broken attempt-forgotten crash attempts::sqlite::a_lost_attempt_stays_known src/idempotency/held/settle.rs \
-    's/if lead\.taken_over/if false/'
+broken attempt-forgotten crash attempts::sqlite::a_lost_attempt_stays_known src/idempotency/leases/state.rs \
+    's/if env\.taken_over/if false/'
 broken attempt-forgotten-after-a-lost-answer store idempotent::redis::a_takeover_sent_again_gets_its_lead \
     $redis/lua/claim.lua 's/attempt > 1 and 1 or 0/0/'
 broken checkpoint-forgotten store settles::sqlite::a_checkpoint_reaches_the_successor $sqlite/verbs.rs \
@@ -140,19 +140,19 @@ broken fail-closed-leads crash files::sqlite::another_process_has_the_write_lock
 broken fail-closed-leads-postgres crash outages::postgres::outages_are_survived src/idempotency/claim/attempt.rs "$leads"
 broken fail-closed-leads-redis crash outages::redis::outages_are_survived src/idempotency/claim/attempt.rs "$leads"
 
-is_done='s/(verb\(store, &lead, deadline\)\s+\}\));/$1.or(Ok::<_, Error>(Settled::Done));/'
-broken fail-closed-unacknowledged-is-done crash files::sqlite::the_file_is_moved_away_and_back src/idempotency/held/settle.rs "$is_done"
-broken fail-closed-unacknowledged-is-done-postgres crash outages::postgres::outages_are_survived src/idempotency/held/settle.rs "$is_done"
-broken stale-is-told-that-it-is-done crash stale::sqlite::two_stale_leaders_change_nothing src/idempotency/held/settle.rs \
-    's/Ok\(Settled::Done\) => \{/Ok(Settled::Done | Settled::Stale) => {/; s/            Ok\(Settled::Stale\) => Err\(self\.stale\(number\)\),\n//'
+is_done='s/(call\(deadline\)\s+\}\));/$1.or(Ok::<_, Error>(Settled::Done));/'
+broken fail-closed-unacknowledged-is-done crash files::sqlite::the_file_is_moved_away_and_back src/idempotency/leases/driver.rs "$is_done"
+broken fail-closed-unacknowledged-is-done-postgres crash outages::postgres::outages_are_survived src/idempotency/leases/driver.rs "$is_done"
+broken stale-is-told-that-it-is-done crash stale::sqlite::two_stale_leaders_change_nothing src/idempotency/leases/driver.rs \
+    's/Ok\(Settled::Done\) => \{/Ok(Settled::Done | Settled::Stale) => {/; s/ +Ok\(Settled::Stale\) => \{[^}]*\}\n//'
 broken stale-is-told-of-the-store idempotency causes::a_replaced_leader_hears_of_it_though_the_store_takes_nothing \
-    src/idempotency/held/settle.rs 's/if told\.is_err\(\)/if false/'
+    src/idempotency/leases/driver.rs 's/if result\.is_err\(\)/if false/'
 broken forgotten-here-told-elsewhere idempotency forget::a_replay_on_its_way_is_not_told_to_who_came_since \
-    src/idempotency/claim/attempt.rs 's/found\.stamp > self\.before/true/' src/idempotency/claim/turn.rs 's/if self\.is_first/if false/'
+    src/idempotency/claim/attempt.rs 's/found\.sequence > self\.began_after/true/' src/idempotency/group.rs 's/if self\.is_first/if false/'
 broken forgotten-while-completed idempotency forget::a_completion_on_its_way_is_not_told_to_who_came_since \
-    src/idempotency/claim/attempt.rs 's/found\.stamp > self\.before/true/'
+    src/idempotency/claim/attempt.rs 's/found\.sequence > self\.began_after/true/'
 broken forgotten-but-in-memory idempotency forget::a_response_that_a_leader_could_not_confirm_is_forgotten_too \
-    src/idempotency/held/forget.rs 's/if forgotten \{/if false {/'
+    src/idempotency/leases/driver/invalidate.rs 's/if was_stored \{/if false {/'
 broken corrupt-state-is-in-progress crash corrupt::sqlite::spoiled_records_are_noticed src/store/sql/rows.rs \
     's/_ => Err\(corrupt\(self\.id\)\)/_ => Ok(RecordState::InProgress)/'
 broken corrupt-key-unchecked crash corrupt::sqlite::spoiled_records_are_noticed src/store/sql/claim.rs \
@@ -160,7 +160,7 @@ broken corrupt-key-unchecked crash corrupt::sqlite::spoiled_records_are_noticed 
 broken file-replaced-unnoticed crash files::sqlite::the_file_is_replaced $sqlite/connection.rs \
     's/self\.place\.check\(\)\.map_err\(.*?\)\?;//; s/\bplace\.check\(\)\?;//'
 broken file-open-after-its-table store sqlite_processes::a_dropped_table_has_closed_its_file src/idempotency/pool.rs \
-    's/page\.present > 0/page.present > 99/' src/idempotency/table.rs 's/\{ 20 \} else/{ 2000 } else/'
+    's/state\.live_threads > 0/state.live_threads > 99/' src/idempotency/table.rs 's/\{ 20 \} else/{ 2000 } else/'
 broken purge-of-what-is-in-progress crash clocks::sqlite::no_lease_ends_by_the_wall_clock $sqlite/statements.rs \
     's/( <= :before) AND NOT ",\s*live!\(\),\s*"/$1 AND :now IS NOT NULL AND :wall IS NOT NULL/g' $sqlite/times.rs "$by_the_wall"
 broken transaction-in-two-parts crash transactions::sqlite::killed_anywhere $sqlite/mod.rs \
@@ -175,12 +175,12 @@ broken full-refuses-heartbeats-memcached store memcached_servers::a_full_server_
     's/only_lives, \.\.write/only_lives: false, ..write/'
 broken unheard-undoes-a-completion store redis_records::who_may_not_publish_completes_and_others_learn_of_it \
     $redis/lua/complete.lua 's/redis\.pcall/redis.call/'
-broken full-refuses-texts idempotency texts::a_store_without_room_for_a_text_takes_the_rest src/idempotency/held/settle.rs \
+broken full-refuses-texts idempotency texts::a_store_without_room_for_a_text_takes_the_rest src/idempotency/leases/driver.rs \
     's/&& error\.kind\(\) == ErrorKind::Store\n//'
 broken waits-in-line idempotency unrecorded::who_waits_for_a_store_that_hangs_waits_once src/idempotency/claim/attempt.rs \
-    's/turn\.answer_all/turn.answer_or_pass_on/'
+    's/permit\.resolve\(/permit.resolve_or_pass_on(/'
 broken waits-for-others-tasks layers asynchronous::a_completion_waits_for_no_callers_of_other_keys src/idempotency/pool.rs \
-    's/page\.push\(Lane::Settle, PoolWork\(lead/page.push(Lane::Ask, PoolWork(lead/'
+    's/state\.push\(Lane::Settle, Job\(lead/state.push(Lane::Claim, Job(lead/'
 broken settle-out-of-order layers asynchronous::what_is_called_for_a_lead_is_done_in_order src/idempotency/pool.rs \
     's/lead\.and_then/lead.filter(|_| false).and_then/'
 broken waits-with-the-connection store postgres_transaction::who_waits_for_a_transaction_leaves_the_connection_to_others \
@@ -191,35 +191,35 @@ broken silence-is-a-leader layers asynchronous::a_short_wait_for_others_leaves_t
     's/let error = if others_lead/let error = if true/'
 broken told-too-late layers asynchronous::a_response_that_came_in_time_is_replayed_however_busy_the_threads_are \
     src/idempotency/claim/attempt.rs 's/!waiter\.is_told\(\) \|\| waiter\.has_timed_out\(\)/true/' \
-    src/idempotency/claim/pending.rs 's/if attempt\.is_answered\(\)/if false/'
+    src/idempotency/claim/pending.rs 's/if attempt\.has_group_outcome\(\)/if false/'
 broken told-after-questions idempotency failures::who_does_not_block_has_its_response_though_other_questions_hang \
-    src/idempotency/claim/pending.rs 's/if attempt\.is_answered\(\)/if false/'
+    src/idempotency/claim/pending.rs 's/if attempt\.has_group_outcome\(\)/if false/'
 broken waits-in-groups layers asynchronous::all_hear_of_a_store_that_hangs_in_the_time_that_one_does src/idempotency/claim/pending.rs \
     's/if clock::passed\(late_from\)/if false/'
 
 # The first purge would wake the same thread.
 broken slept-heartbeat-late crash slept::sqlite::a_lead_is_renewed_soon src/idempotency/pool.rs 's/at\.min\(slice\)/at/' \
-    src/idempotency/held/tidy.rs 's/FIRST_PURGE: Duration = Duration::from_secs\(5\)/FIRST_PURGE: Duration = Duration::from_secs(5000)/'
+    src/idempotency/leases/housekeeper.rs 's/FIRST_PURGE_DELAY: Duration = Duration::from_secs\(5\)/FIRST_PURGE_DELAY: Duration = Duration::from_secs(5000)/'
 broken slept-response-replayed crash slept::sqlite::no_response_outlives_its_time src/platform/clock.rs 's/now\(\)\.saturating_sub\(awake\)/0/'
 
-broken slept-leader-replaced crash slept::sqlite::a_leader_that_has_slept_too_keeps_its_lead src/idempotency/held/standstill.rs \
+broken slept-leader-replaced crash slept::sqlite::a_leader_that_has_slept_too_keeps_its_lead src/idempotency/pool.rs \
     's/lease \/ 4/lease * 4/'
 broken transfer-is-silence store slow_lines::redis::a_transfer_may_take_longer_than_its_call_has src/store/stream/flow.rs \
     's/PIECE: usize = 4 << 10/PIECE: usize = 4 << 20/'
 broken released-before-the-replica store redis_replicas::a_key_is_given_back_only_once_the_replica_knows $redis/script.rs \
     's/release: vital\(record, /release: verb(/'
 broken given-back-behind-a-retry store redis_replicas::a_retry_that_hangs_keeps_no_other_claim_from_being_given_back_at_the_end \
-    src/idempotency/held/tidy.rs 's/if state\.telling == Some\(Try::Again\)/$& \&\& false/'
+    src/idempotency/leases/housekeeper.rs 's/if state\.in_flight == Some\(Attempt::Retry\)/$& \&\& false/'
 broken given-back-once-at-the-end idempotency close::a_claim_whose_first_try_fails_at_the_end_is_given_back_later \
-    src/idempotency/held/tidy.rs 's/if !matches!\(told, Some\(Ok\(\(\)\)\)\)/$& \&\& false/'
+    src/idempotency/leases/housekeeper.rs 's/if !matches!\(result, Some\(Ok\(\(\)\)\)\)/$& \&\& false/'
 broken heartbeat-waits-for-the-index store redis_topology::a_leader_does_not_wait_for_an_index_that_moves $redis/script.rs \
     's/Some\(Box::new\(unindexed\)\)/Some(Box::new(unindexed.indexed()))/'
-broken note-unwritten http killed::each_kind_of_server_on_sqlite src/idempotency/held/notes.rs \
-    's/at_most_once && self\.has_notes\(\)/$& \&\& false/'
-broken note-waited-for idempotency notes::a_lead_is_cared_for_while_its_note_is_written src/idempotency/held/notes.rs \
+broken note-unwritten http killed::each_kind_of_server_on_sqlite src/http/hook/mod.rs \
+    's/at_most_once && table\.supports_notes\(\)/$& \&\& false/'
+broken note-waited-for idempotency notes::a_lead_is_cared_for_while_its_note_is_written src/idempotency/leases/notes.rs \
     's/Duration::from_millis\(250\)/Duration::from_secs(250)/'
-broken note-stays idempotency notes::a_note_goes_although_a_call_has_failed src/idempotency/held/notes.rs \
-    's/drop_it\)\.is_none\(\)/$& \&\& false/'
+broken note-stays idempotency notes::a_note_goes_although_a_call_has_failed src/http/hook/note.rs \
+    's/delete\)\.is_none\(\)/$& \&\& false/'
 
 rule late-checkpoint late::%::a_late_checkpoint_replaces_no_later_one
 at redis lua/checkpoint.lua 's/if number < /if false and number < /'
@@ -240,17 +240,16 @@ at redis lua/complete.lua 's/if status < 0/if false/'
 at memcached mod.rs 's/let ttl = if item\.is_forgotten\(\)/let ttl = if false/'
 
 broken forgotten-here-while-loaded idempotency \
-    forget::a_response_that_is_forgotten_while_its_leader_works_is_for_who_came_before src/idempotency/held/settle.rs \
-    's/dated\.forgotten\(settled\.forgotten\)/dated/'
-broken forgets-anothers-lead idempotency forget::a_forget_leaves_another_process_its_lead src/idempotency/held/forget.rs \
+    forget::a_response_that_is_forgotten_while_its_leader_works_is_for_who_came_before src/idempotency/leases/driver.rs \
+    's/outcome\.invalidated_at\(lead\.invalidated_at\)/outcome/'
+broken forgets-anothers-lead idempotency forget::a_forget_leaves_another_process_its_lead src/idempotency/leases/driver/invalidate.rs \
     's/self\.store\.release\(key, lead\.held, release, self\.deadline\(\)\)\?/{ let _ = release; self.evict(key)?; Settled::Done }/'
 broken hung-server-takes-others-along idempotency leases::a_server_that_hangs_costs_those_on_others_no_lease \
-    src/idempotency/held/mod.rs 's/self\.store\.server_of\(&key\)/0/' \
-    src/idempotency/held/many.rs 's/Lane::Renew\(part\.server\)/Lane::Renew(0)/'
+    src/idempotency/leases/heartbeat.rs 's/self\.store\.server_of\(&key\)/{ let _ = key; 0 }/; s/Lane::Renew\(part\.server\)/Lane::Renew(0)/'
 broken all-wait-for-transactions store postgres_transaction::few_wait_for_transactions_at_once \
-    src/idempotency/claim/turn.rs 's/MOST: usize = 4/MOST: usize = 99/'
+    src/idempotency/claim/attempt.rs 's/MAX: usize = 4/MAX: usize = 99/'
 broken response-lost-at-the-end idempotency close::a_response_that_the_store_has_not_taken_is_sent_until_the_end \
-    src/idempotency/table.rs 's/if self\.book\.count\(\) == 0 \|\|/if true ||/'
+    src/idempotency/leases/driver/finalize.rs 's/if self\.registry\.count\(\) == 0 \|\|/if true ||/'
 
 # Stale results.
 broken stale-for-nobody table stale::one_caller_renews_and_the_others_get_the_old_value src/table/flight.rs \
@@ -260,6 +259,6 @@ broken stale-for-ever table stale::a_stale_value_ends_though_its_renewal_goes_on
 broken stale-for-another-payload store stale::sqlite::other_programs_and_other_payloads_never_get_a_stale_result src/idempotency/stale.rs \
     's/record\.fingerprint\.as_deref\(\) == self\.fingerprint/record.epoch > 0/'
 broken stale-after-forget store stale::sqlite::forget_drops_the_old_result_and_the_renewal src/idempotency/stale.rs \
-    's/if !self\.is_wanted\(lead\)\? \{/if !self.is_wanted(lead)? \&\& false {/'
-broken stale-outlasts-its-tenant store stale::sqlite::a_tenants_old_results_go_with_its_keys src/idempotency/tenants.rs \
+    's/if !self\.is_current\(lead\)\? \{/if !self.is_current(lead)? \&\& false {/'
+broken stale-outlasts-its-tenant store stale::sqlite::a_tenants_old_results_go_with_its_keys src/idempotency/scopes.rs \
     's/scope_of\(scope\)/scope_of(b"nobody")/'

@@ -10,12 +10,12 @@ use super::{Next, StoreBackend};
 use crate::error::{Error, ErrorKind};
 use crate::ffi::http_name::HttpName;
 use crate::ffi::request::Parsed;
-use crate::http::record::HttpRecords;
+use crate::http::hook::{HttpHook, UniqueKey};
+use crate::http::legacy::Fallbacks;
+use crate::http::reader::{ReaderMatch, carried_out, compare, is_verified};
 use crate::http::request::host::LONGEST_HOST;
 use crate::http::request::{LONGEST_NOTE, key};
-use crate::idempotency::internal::{
-    Asking, Former, Met, UniqueKey, carried_out, is_verified, meet,
-};
+use crate::idempotency::internal::ClaimRequest;
 use crate::store::RecordKey;
 use crate::table::internal::{Arrived, Granted, Settle, Waker};
 
@@ -27,22 +27,26 @@ impl StoreBackend {
     pub(super) fn with_http_rules(
         &self,
         name: HttpName<'_>,
-        request: Asking,
-    ) -> Result<Asking, Error> {
+        request: ClaimRequest,
+    ) -> Result<ClaimRequest, Error> {
         let scope = &self.table.config().scope;
         let mut names = Vec::new();
         for text in name.legacy_texts() {
             names.push(RecordKey::new(scope, text)?);
         }
         names.retain(|name| *name != *request.key);
-        let fingerprints = name.legacy_fingerprints().into_iter().map(Arc::from).collect();
-        let former = Some(Arc::new(Former { earlier: Vec::new(), names, fingerprints }));
+        let legacy_fingerprints = name.legacy_fingerprints().into_iter().map(Arc::from).collect();
+        let fallbacks =
+            Fallbacks { caller_names: Vec::new(), legacy_names: names, legacy_fingerprints };
         let (own_scope, own_key) = name.split(name.own_text(), scope);
         let own = name.is_unique().then(|| RecordKey::new(own_scope, own_key)).transpose()?;
-        let unique = own.map(|own| UniqueKey { own: Some(Arc::new(own)), format: &HttpRecords });
-        let note =
-            name.note().and_then(|text| self.table.note(request.at_most_once, &text, &HttpRecords));
-        Ok(Asking { former, is_found: unique.is_some(), unique, note, ..request })
+        let unique = own.map(|own| UniqueKey { own: Some(Arc::new(own)) });
+        let mut hook =
+            HttpHook::new(unique, Some(Arc::new(fallbacks)), self.lookback.is_active(&self.table));
+        if let Some(text) = name.note() {
+            hook = hook.with_note(&self.table, request.at_most_once, &text);
+        }
+        Ok(ClaimRequest { hook: hook.into_hook(), ..request })
     }
 }
 
@@ -111,12 +115,14 @@ impl MemoryBackend {
         let Some((stored, is_done)) = self.table.fingerprint_of(query) else {
             return self.begin_http(name, parsed, waker);
         };
-        let kind = match meet(mine, &stored) {
-            Met::Own if stored == mine => return self.begin_http(name, parsed, waker),
-            Met::Own => ErrorKind::Mismatch,
-            Met::AnotherUser => {
+        let kind = match compare(mine, &stored) {
+            ReaderMatch::Same if stored == mine => return self.begin_http(name, parsed, waker),
+            ReaderMatch::Same => ErrorKind::Mismatch,
+            ReaderMatch::AnotherUser => {
                 let is_mine = || {
-                    self.table.fingerprint_of(query).is_some_and(|it| meet(mine, &it.0) == Met::Own)
+                    self.table
+                        .fingerprint_of(query)
+                        .is_some_and(|it| compare(mine, &it.0) == ReaderMatch::Same)
                 };
                 return match self.begin_own(name, parsed, waker.clone())? {
                     // Meanwhile the other user has freed the key, and a retry of this request has got it.
@@ -126,10 +132,10 @@ impl MemoryBackend {
                     next => Ok(next),
                 };
             }
-            Met::Unsure { .. } if is_done => {
+            ReaderMatch::Unsure { .. } if is_done => {
                 return Ok(Next::Have(Arrived::Replayed(carried_out())));
             }
-            Met::Unsure { is_same_payload } => {
+            ReaderMatch::Unsure { is_same_payload } => {
                 let to = if is_same_payload { mine } else { &stored };
                 match self.table.hand_over(query, &stored, to) {
                     Ok(()) if is_same_payload => return self.begin_http(name, parsed, waker),

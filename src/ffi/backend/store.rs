@@ -9,8 +9,10 @@ use crate::Stats;
 use crate::error::Error;
 use crate::ffi::http_name::{DIGITS, digits};
 use crate::ffi::request::Parsed;
+#[cfg(feature = "capi")]
+use crate::http::legacy::Lookback;
 use crate::idempotency::internal::{
-    Asking, Begun, ClaimAttempt, ClaimBatch, Led, PendingBegin, Renewal, StoreTable,
+    Begun, ClaimAttempt, ClaimBatch, ClaimRequest, GrantedLead, PendingBegin, StoreTable,
 };
 use crate::platform::clock::{self, Moment, ending};
 use crate::platform::signals::survive;
@@ -24,6 +26,8 @@ use crate::table::internal::{Arrived, Granted, Settle, TableConfig, Waker, lead_
 #[derive(Clone)]
 pub struct StoreBackend {
     pub table: Arc<StoreTable>,
+    #[cfg(feature = "capi")]
+    pub lookback: Arc<Lookback>,
 }
 
 /// Opens the store at `url`. With `late`, this succeeds even if no server responds yet.
@@ -33,12 +37,16 @@ pub fn open(url: &str, config: TableConfig, late: bool) -> Result<Arc<dyn Backen
         crate::ffi::file_locks::install();
     }
     let open = if late { StoreTable::open_late } else { StoreTable::open };
-    Ok(Arc::new(StoreBackend { table: open(url, config)? }))
+    Ok(Arc::new(StoreBackend {
+        table: open(url, config)?,
+        #[cfg(feature = "capi")]
+        lookback: Arc::default(),
+    }))
 }
 
 impl StoreBackend {
     /// Converts a C request into the table's form.
-    fn request(&self, request: &Parsed<'_>) -> Result<Asking, Error> {
+    fn request(&self, request: &Parsed<'_>) -> Result<ClaimRequest, Error> {
         let config = self.table.config();
         let key = match request.http {
             Some(name) => {
@@ -49,19 +57,16 @@ impl StoreBackend {
         };
         let staleness = request.staleness(config).unwrap_or(config.staleness);
         let at_most_once = config.on_lease_expired == OnLeaseExpired::Hold;
-        let converted = Asking {
+        let converted = ClaimRequest {
             key: Arc::new(key),
             fingerprint: request.fingerprint.map(Into::into),
             timeout: request.timeout,
             lease: ending(request.lease.unwrap_or(config.lease)),
-            ttl: request.ttl.unwrap_or(self.table.ttl(at_most_once)),
-            renewal: Renewal::of(staleness, at_most_once)?,
+            ttl: request.ttl.unwrap_or(ClaimRequest::default_ttl(config, at_most_once)),
+            renewal: ClaimRequest::renewal(staleness, at_most_once)?,
             recover: request.recover,
             at_most_once,
-            former: None,
-            is_found: false,
-            unique: None,
-            note: None,
+            hook: None,
             thread: if request.same_thread { thread::serial() } else { 0 },
         };
         #[cfg(feature = "capi")]
@@ -81,7 +86,7 @@ impl StoreBackend {
     ) -> Result<EventFollower, Error> {
         let pending = PendingSettle(Arc::default());
         let (result, backend) = (Arc::clone(&pending.0), self.clone());
-        self.table.run_apart(lead, move || {
+        self.table.run_on_worker(lead, move || {
             let settled = survive(|| settle(&backend));
             let settled = settled.unwrap_or_else(|| Err(Error::store("the store panicked")));
             *result.lock() = Some(settled);
@@ -130,8 +135,8 @@ impl Backend for StoreBackend {
         ttl: Option<Duration>,
     ) -> Result<usize, Error> {
         // Followers that join during the store call are not counted.
-        let followers = self.table.followers(lead);
-        self.table.complete(lead, &response(status, data), ttl).map(|()| followers)
+        let followers = self.table.driver.followers(lead);
+        self.table.driver.complete(lead, &response(status, data), ttl).map(|()| followers)
     }
 
     fn complete_async(
@@ -146,18 +151,18 @@ impl Backend for StoreBackend {
         self.table.check_fork()?;
         // The response is queued first, so that it is stored even if the table is freed before the
         // thread runs.
-        self.table.queue_result(lead, response.clone(), ttl);
-        self.spawn_settle(lead, waker, move |it| it.table.complete(lead, &response, ttl))
-            .inspect_err(|_| self.table.unqueue_result(lead))
+        self.table.driver.queue_response(lead, response.clone(), ttl);
+        self.spawn_settle(lead, waker, move |it| it.table.driver.complete(lead, &response, ttl))
+            .inspect_err(|_| self.table.driver.unqueue_response(lead))
             .map(Some)
     }
 
     fn settle(&self, lead: u64, how: Settle<Response>) -> Result<(), Error> {
         let abandons = matches!(how, Settle::Abandon | Settle::AbandonWith(_));
-        self.table.settle(lead, how).inspect_err(|_| {
+        self.table.driver.settle(lead, how).inspect_err(|_| {
             if abandons {
                 // The store is unavailable, so the table retries in the background.
-                self.table.give_up(lead, clock::instant_after(Duration::ZERO));
+                self.table.driver.drop_lead(lead, clock::instant_after(Duration::ZERO));
             }
         })
     }
@@ -176,40 +181,40 @@ impl Backend for StoreBackend {
     }
 
     fn note_oversized(&self, lead: u64, status: i32, ttl: Option<Duration>) {
-        let _ = self.table.note_result(lead, Response::unkept(status), ttl);
+        let _ = self.table.driver.stage_response(lead, Response::unkept(status), ttl);
     }
 
     fn details(&self, lead: u64) -> Result<LeadDetails, Error> {
-        let Led { fence, attempt, checkpoint, .. } = self.table.details(lead)?;
+        let GrantedLead { fence, attempt, checkpoint, .. } = self.table.driver.details(lead)?;
         Ok(LeadDetails { fence, attempt, checkpoint })
     }
 
     fn followers(&self, lead: u64) -> usize {
-        self.table.followers(lead)
+        self.table.driver.followers(lead)
     }
 
     fn renew(&self, lead: u64, lease: Option<Duration>) -> Result<(), Error> {
-        self.table.renew(lead, lease)
+        self.table.driver.renew(lead, lease)
     }
 
     fn checkpoint(&self, lead: u64, data: &[u8]) -> Result<(), Error> {
-        self.table.checkpoint(lead, data)
+        self.table.driver.checkpoint(lead, data)
     }
 
     fn set_failure(&self, lead: u64, text: &str) -> Result<(), Error> {
-        self.table.set_failure(lead, text)
+        self.table.driver.set_failure(lead, text)
     }
 
     fn explain_failure(&self, lead: u64, text: &str) -> Result<(), Error> {
-        self.table.explain_failure(lead, text)
+        self.table.driver.explain_failure(lead, text)
     }
 
     fn last_failure(&self, lead: u64) -> Result<Option<Arc<str>>, Error> {
-        Ok(self.table.last_failure(lead)?.map(Arc::from))
+        Ok(self.table.driver.last_failure(lead)?.map(Arc::from))
     }
 
     fn stale(&self, lead: u64) -> Option<Response> {
-        self.table.stale_of(lead)
+        self.table.driver.outdated_response(lead)
     }
 
     fn has_record(&self, key: &[u8]) -> Result<bool, Error> {
@@ -237,8 +242,8 @@ impl Backend for StoreBackend {
     }
 
     fn shut_down(&self) {
-        self.table.finish_work();
-        self.table.abolish();
+        self.table.drain();
+        self.table.shutdown();
     }
 }
 
@@ -262,15 +267,15 @@ impl Batch for StoreBatch {
     }
 
     fn complete(&self, responses: &[(u64, &Response)]) -> Vec<Result<(), Error>> {
-        self.table.complete_many(responses)
+        self.table.driver.complete_many(responses)
     }
 
     fn complete_oversized(&self, lead: u64, unkept: &Response) -> Result<(), Error> {
-        self.table.note_result(lead, unkept.clone(), None)
+        self.table.driver.stage_response(lead, unkept.clone(), None)
     }
 
     fn abandon(&self, leads: Vec<u64>) {
-        self.table.give_up_many(leads);
+        self.table.driver.drop_leads(leads);
     }
 
     fn cancel(&self, leads: Vec<u64>) {
@@ -280,7 +285,7 @@ impl Batch for StoreBatch {
 
 impl StoreCall for PendingBegin {
     fn is_ready(&self) -> bool {
-        self.is_told()
+        PendingBegin::is_ready(self)
     }
 
     fn poll(&mut self) -> Option<EventResult> {
@@ -303,7 +308,7 @@ impl StoreCall for PendingSettle {
 
 /// Converts a store's outcome into the form that the in-memory table uses.
 fn arrived(begun: Begun) -> Arrived<Response> {
-    begun.map_lead(|led| Granted { id: lead_id(led.number), attempt: led.attempt })
+    begun.map_lead(|lead| Granted { id: lead_id(lead.id), attempt: lead.attempt })
 }
 
 fn response(status: i32, data: Option<&[u8]>) -> Response {

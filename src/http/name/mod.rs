@@ -7,7 +7,7 @@
 //! |-|-|-|-|-|
 //! | the caller's *own* | principal, method, path | the client's, `@`, the host; behind the proxy also `@` and a [`Caller`] | of query and body | this one |
 //! | the *operation's* | method, path, and the principal of a caller without credentials | the client's (a UUID in lower case), `@`, the host | the same, and a mark of who may read the answer | `unique.rs` |
-//! | *former* ones | | | | `former.rs` |
+//! | *legacy* ones | | | | `../legacy/names.rs` |
 //!
 //! The host is the service's name (`request/host.rs`), which is empty for an address and for `localhost`. The first row that applies:
 //!
@@ -15,21 +15,20 @@
 //! |-|-|
 //! | with `old_names`, or from a server that doesn't say the host | the first release's name, even with a UUID |
 //! | with a *unique* key: a UUID of version 4 or 7, or any key with `unique_keys` | the operation's name |
-//! | any other | its own name; or under a former one, if a record is there |
+//! | any other | its own name; or under a legacy one, if a record is there |
 //!
 //! A unique key has one record for all callers, since each mistake about the caller would execute it again. Its own name still has
 //! two uses:
 //!
-//! | when | the own name | see `idempotency/claim/` |
+//! | when | the own name | see |
 //! |-|-|-|
-//! | the table *looks back* (`former.rs`), or the caller is a verified user | is claimed by the leader too, if it is another name, and gets a copy of the record. If a record that is no copy is already there or under a former name, the request goes on with that one | `copy.rs` |
-//! | the caller is a verified user, and the operation's record is another verified user's | is where this request goes on | `unique.rs` |
+//! | the table *looks back* (`../legacy`), or the caller is a verified user | is claimed by the leader too, if it is another name, and gets a copy of the record. If a record that is no copy is already there or under a legacy name, the request goes on with that one | `../legacy/copy.rs` |
+//! | the caller is a verified user, and the operation's record is another verified user's | is where this request goes on | `../hook/unique.rs` |
 //!
 //! `two_credentials.rs` warns when a retry seems to come under another name.
 //!
 //! [`Caller`]: super::request::Caller
 
-mod former;
 mod two_credentials;
 pub(crate) mod unique;
 
@@ -58,7 +57,7 @@ pub(crate) struct OwnName {
     /// Of the payload.
     pub fingerprint: Fingerprint,
     /// Whether that leaves out fields which earlier releases counted.
-    leaves_out_more: bool,
+    pub(super) leaves_out_more: bool,
 }
 
 impl Rules {
@@ -84,7 +83,7 @@ impl Rules {
     }
 
     /// A key as its record has it. `caller`: empty, unless our proxy knows it by cookies.
-    fn key_at(&self, key: &str, host: &[u8], caller: &str) -> String {
+    pub(super) fn key_at(&self, key: &str, host: &[u8], caller: &str) -> String {
         let service = self.service_of(host);
         // Text of what isn't UTF-8 is longer.
         let mut service = String::from_utf8_lossy(&service).into_owned();
@@ -99,7 +98,11 @@ impl Rules {
     }
 
     /// Of the query, and of what the body means.
-    fn fingerprint(&self, received: &ReceivedRequest<'_>, left_out: &LeftOut<'_>) -> Fingerprint {
+    pub(super) fn fingerprint(
+        &self,
+        received: &ReceivedRequest<'_>,
+        left_out: &LeftOut<'_>,
+    ) -> Fingerprint {
         let mut to = Fingerprinter::keyed(&self.secret);
         to.field(b"same").field(question_mark(received)).field(received.query.unwrap_or_default());
         if let Some(kind) = received.content_type {
@@ -113,7 +116,7 @@ impl Rules {
 }
 
 /// `/a` and `/a?` aren't the same.
-fn question_mark(received: &ReceivedRequest<'_>) -> &'static [u8] {
+pub(super) fn question_mark(received: &ReceivedRequest<'_>) -> &'static [u8] {
     if received.query.is_some() { b"?" } else { b"" }
 }
 
@@ -153,8 +156,8 @@ mod tests {
         with(&rules, "/orders?a=1", |received, Names { own, .. }| {
             assert_eq!(own.scope.to_string(), "f4c062cebd957d46837a48c7aacdfbf1");
             assert_eq!(own.key, "7@shop.example");
-            let former = rules.former("7", &HeaderMap::new(), received, &own);
-            assert_eq!(former.names, [RecordKey::new(own.scope, "7").unwrap()]);
+            let fallbacks = rules.fallbacks("7", &HeaderMap::new(), received, &own);
+            assert_eq!(fallbacks.legacy_names, [RecordKey::new(own.scope, "7").unwrap()]);
             assert_eq!(
                 rules.fingerprints_of_first_release(received).map(|it| it.to_string()),
                 [FIRST; 2]
@@ -163,7 +166,7 @@ mod tests {
         let old = Rules { old_names: true, ..Rules::default() };
         with(&old, "/orders?a=1", |received, Names { own, .. }| {
             assert_eq!((&*own.key, &*own.fingerprint.to_string()), ("7", FIRST));
-            assert!(old.former("7", &HeaderMap::new(), received, &own).names.is_empty());
+            assert!(old.fallbacks("7", &HeaderMap::new(), received, &own).legacy_names.is_empty());
         });
     }
 

@@ -10,14 +10,14 @@
 //! | neither | every caller with neither |
 //!
 //! The mark of that reader is part of the fingerprint. Stores compare the fingerprint first, so no server can forget the check. Another
-//! verified user has a record of its own; any other caller gets 409 `carried-out` in place of the answer. `idempotency/claim/unique.rs`
+//! verified user has a record of its own; any other caller gets 409 `carried-out` in place of the answer. `../hook/unique.rs`
 //! says what they get before there is one.
 
 use super::OwnName;
 use crate::fingerprint::Fingerprint;
+use crate::http::reader::ReaderMark;
 use crate::http::request::{ReceivedRequest, cookies};
 use crate::http::rules::Rules;
-use crate::idempotency::internal::ReaderMark;
 
 /// What an operation's record is called.
 #[derive(Clone, Debug, PartialEq, Eq)]

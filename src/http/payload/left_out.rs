@@ -2,7 +2,7 @@
 //!
 //! Stored fingerprints depend on these lists. Only two of a form's meaning are tried: by today's lists, and by [`FIRST`] alone. So a
 //! new entry in [`WORDS`] or [`OTHERS`] turns a retry into a 422 across the upgrade, if its form has that field and another one
-//! that only today's lists leave out. To add one, have `name/former.rs` try the lists before it, too.
+//! that only today's lists leave out. To add one, have `legacy/names.rs` try the lists before it, too.
 
 use std::cell::Cell;
 

@@ -9,7 +9,7 @@
 //! | `fields.rs` | the order of their fields |
 //! | `left_out.rs` | fields and members that don't count |
 //!
-//! Stores keep what is written here, so a change has to keep a way to write what earlier releases wrote (`name/former.rs`).
+//! Stores keep what is written here, so a change has to keep a way to write what earlier releases wrote (`legacy/names.rs`).
 //! `docs/design/fingerprint.md` defines it.
 
 mod fields;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderName, Method, StatusCode, Uri};
 
 use super::Idempotency;
+use crate::http::legacy::Lookback;
 use crate::http::name::LatestCallers;
 use crate::http::rules::{Keep, Requirement, Rules, options};
 use crate::idempotency::IdempotencyTable;
@@ -250,7 +251,12 @@ impl Builder {
         if self.rules.disabled {
             warn();
         }
-        Idempotency { table, rules: self.rules, callers: LatestCallers::default() }
+        Idempotency {
+            table,
+            rules: self.rules,
+            callers: LatestCallers::default(),
+            lookback: Lookback::default(),
+        }
     }
 }
 

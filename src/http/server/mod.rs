@@ -6,11 +6,13 @@
 //! | `execution.rs` | what a handler finds in its request |
 //! | `settle.rs`, `replay.rs` | the last steps: settle the lead, and answer each client |
 //! | `transaction.rs` | `handle_in`: the same inside the handler's transaction |
-//! | `operate.rs` | how operators find a request's record |
+//! | `operate.rs`, `locate.rs` | how operators find a request's record |
 //! | `builder.rs` | the options |
 
 mod builder;
 mod execution;
+#[cfg(feature = "tower")]
+mod locate;
 mod operate;
 mod replay;
 mod settle;
@@ -24,15 +26,16 @@ use http::{Request, Response};
 pub use builder::Builder;
 pub use execution::Execution;
 
+use super::hook::{HttpHook, UniqueKey};
+use super::legacy::{Fallbacks, Lookback};
 use super::name::unique::OperationName;
 use super::name::{LatestCallers, Names};
 use super::problem::Problem;
-use super::record::HttpRecords;
 use super::request::{Recipient, RequestSummary, hide_keep, is_from_proxy, key};
 use super::rules::{Requirement, Rules};
 use crate::asynchronous::StoreBegin;
 use crate::error::{Error, ErrorKind};
-use crate::idempotency::internal::{Former, UniqueKey};
+use crate::idempotency::internal::{Hook, HookFactory, StoreTable};
 use crate::idempotency::{self, Begin, IdempotencyTable};
 use crate::store::RecordKey;
 
@@ -77,6 +80,7 @@ pub struct Idempotency {
     table: IdempotencyTable,
     pub(crate) rules: Rules,
     callers: LatestCallers,
+    lookback: Lookback,
 }
 
 /// The identity of a request with a key: see [`Idempotency::identify`].
@@ -101,8 +105,10 @@ pub struct Keyed {
     names: Names,
     /// Whether a unique key also uses the caller's own name: see `name/mod.rs`.
     uses_own_name: bool,
+    /// Whether the store may contain records of earlier releases.
+    looks_back: bool,
     /// Other names and fingerprints that its record may have.
-    former: Option<Arc<Former>>,
+    fallbacks: Option<Arc<Fallbacks>>,
     pub(crate) request: RequestSummary,
     /// It came under other credentials before.
     is_from_another: bool,
@@ -117,6 +123,16 @@ impl Keyed {
         self.is_from_another.then(|| Error::new(ErrorKind::Invalid, text))
     }
 
+    /// Returns the request's hook, without a note.
+    fn http_hook(&self) -> HttpHook {
+        let Names { own, operation } = &self.names;
+        let unique = operation.as_ref().map(|_| {
+            let own = self.uses_own_name.then(|| RecordKey::new(own.scope, &own.key));
+            UniqueKey { own: own.and_then(Result::ok).map(Arc::new) }
+        });
+        HttpHook::new(unique, self.fallbacks.clone(), self.looks_back)
+    }
+
     /// What its record is called.
     #[cfg(feature = "tower")]
     pub(crate) fn record(&self) -> Result<RecordKey, Error> {
@@ -124,6 +140,12 @@ impl Keyed {
             Some(operation) => RecordKey::new(operation.scope, &operation.key),
             None => RecordKey::new(self.names.own.scope, &self.names.own.key),
         }
+    }
+}
+
+impl HookFactory for Keyed {
+    fn create(&self, table: &StoreTable, at_most_once: bool) -> Option<Box<dyn Hook>> {
+        self.http_hook().with_note(table, at_most_once, &self.request).into_hook()
     }
 }
 
@@ -245,15 +267,15 @@ impl Idempotency {
         self.rules.receive(request, path, Some(request.body().as_ref()), |received| {
             let names = self.rules.names(&key, received);
             let is_from_another = self.callers.differ(&self.rules, &key, received, &names);
-            let looks_back = self.table.may_have_former();
+            let looks_back = self.lookback.is_active(self.table.shared());
             let uses_own_name = looks_back || received.is_verified;
-            let former = if looks_back {
-                Some(self.rules.former(&key, request.headers(), received, &names.own))
+            let fallbacks = if looks_back {
+                Some(self.rules.fallbacks(&key, request.headers(), received, &names.own))
             } else {
-                self.rules.former_callers(&key, received, &names)
+                self.rules.caller_fallbacks(&key, received, &names)
             };
-            let (former, request) = (former.map(Arc::new), self.rules.summarize(received));
-            Keyed { key, names, uses_own_name, former, request, is_from_another }
+            let (fallbacks, request) = (fallbacks.map(Arc::new), self.rules.summarize(received));
+            Keyed { key, names, uses_own_name, looks_back, fallbacks, request, is_from_another }
         })
     }
 
@@ -280,15 +302,11 @@ impl Idempotency {
         let ask = |scope: &'r [u8; 16], key: &'r String| self.table.request(key).scope(scope);
         let request = match operation {
             Some(OperationName { scope, key, fingerprint }) => {
-                let own = keyed.uses_own_name.then(|| RecordKey::new(own.scope, &own.key));
-                let own = own.and_then(Result::ok).map(Arc::new);
-                let unique = UniqueKey { own, format: &HttpRecords };
-                ask(scope.as_bytes(), key).fingerprint(fingerprint).unique(unique)
+                ask(scope.as_bytes(), key).fingerprint(fingerprint)
             }
             None => ask(own.scope.as_bytes(), &own.key).fingerprint(own.fingerprint.as_bytes()),
         };
-        let request = request.former(keyed.former.clone()).timeout(self.rules.wait);
-        let request = request.note(&keyed.request, &HttpRecords);
+        let request = request.hook(keyed).timeout(self.rules.wait);
         if self.rules.at_most_once { request.at_most_once() } else { request }
     }
 

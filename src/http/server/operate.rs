@@ -7,8 +7,8 @@ use http::Request;
 use super::Idempotency;
 use crate::error::{Error, ErrorKind};
 use crate::fingerprint::Fingerprint;
+use crate::http::reader::has_mark;
 use crate::idempotency::IdempotencyTable;
-use crate::idempotency::internal::has_mark;
 use crate::store::{RecordKey, Store};
 
 impl Idempotency {
@@ -34,11 +34,11 @@ impl Idempotency {
     pub fn records_of<B>(&self, key: &str, request: &Request<B>) -> Vec<RecordKey> {
         self.rules.receive(request, request.uri().path(), None, |received| {
             let names = self.rules.names(key, received);
-            let former = self.rules.former(key, request.headers(), received, &names.own);
+            let fallbacks = self.rules.fallbacks(key, request.headers(), received, &names.own);
             let operation = names.operation.map(|it| (it.scope, it.key));
             let today = operation.into_iter().chain([(names.own.scope, names.own.key)]);
             let today = today.filter_map(|(scope, key)| RecordKey::new(scope, key).ok());
-            let mut all: Vec<_> = today.chain(former.names).collect();
+            let mut all: Vec<_> = today.chain(fallbacks.legacy_names).collect();
             all.dedup();
             all
         })
@@ -54,7 +54,7 @@ impl IdempotencyTable {
         if !may_be_of_request || self.look_up(key)?.is_some() {
             return Ok(exact);
         }
-        match &self.ask(|store, deadline| with_host(store, &exact, deadline))?[..] {
+        match &self.shared().with_store(|store, deadline| with_host(store, &exact, deadline))?[..] {
             [] => Ok(exact),
             [record] => Ok(record.clone()),
             [one, other, ..] => {

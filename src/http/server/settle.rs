@@ -121,7 +121,7 @@ impl Settles for Option<Lead<'_>> {
     fn free(&mut self, status: i32, shared: Option<&[u8]>) -> Result<(), Error> {
         let lead = self.take().ok_or(ErrorKind::Stale)?;
         match shared {
-            Some(data) => lead.refuse_with(Kept::new(status, data)),
+            Some(data) => lead.reject_with(Kept::new(status, data)),
             None => lead.cancel(),
         }
     }

@@ -1,118 +1,131 @@
-//! One caller's begin, from its first look to its outcome.
+//! One caller's `begin`, from joining its group to its outcome.
 //!
-//! A *group* is the callers of this process that have the same key and fingerprint. One of them has the *turn*: it asks the store, and
-//! answers the others, who follow it.
-//!
-//! | state | what the caller does in it | what comes next |
+//! | state | the caller | next |
 //! |-|-|-|
-//! | joining | looks for a group of its key | following, if there is one; otherwise it begins one: claiming |
-//! | following | waits for the caller that has the turn | its answer is this caller's outcome; or the turn passes on to this one: claiming |
-//! | claiming | asks the store for the lead | it leads, or the store has the response: an outcome; another process leads: watching |
-//! | watching | waits until that process has settled, or its lease has ended; also while the store is away, until its timeout; or for a moment, if another connection's transaction holds the key | claiming |
-//! | over | nothing: it has its outcome | |
+//! | `Joining` | looks for the group of its key | `Following` if there is one; otherwise it gets the permit: `Claiming` |
+//! | `Following` | waits for the holder of the permit | the group's outcome; or it gets the permit: `Claiming` |
+//! | `Claiming` | claims the key in the store | an outcome, such as a lead or a response; `Watching` if another process leads |
+//! | `Watching` | waits for a notification, the end of the lease, an unavailable store, or a locked record | `Claiming` |
+//! | `Over` | has its outcome | |
 //!
-//! A caller that has the turn and can't go on, because its time is up or it panics, passes the turn on to the next follower.
+//! A holder that can't continue, because it times out or panics, passes the permit to the next
+//! follower.
 //!
-//! A caller that blocks waits in `following` and `watching`. For one that doesn't, threads of the table take the steps, and come back
-//! when a waker is called (`pending.rs`).
+//! A blocking caller waits in `Following` and `Watching`. For a non-blocking one, `pending.rs`
+//! advances the attempt on a worker thread whenever its waker is called.
 
-pub(super) mod many;
-mod review;
+pub(super) mod batch;
 #[cfg(test)]
 mod tests;
 
 use std::mem;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use super::turn::{ClaimTurn, LockedLook};
+use super::suspension::wait_for_heartbeat;
 use crate::error::{Error, ErrorKind};
-use crate::idempotency::callers::{
-    Asking, Begun, DatedAnswer, GroupAnswer, NOT_FROM_STORE, Stamp, kept,
+use crate::idempotency::group::{
+    ClaimPermit, GroupOutcome, Sequence, SequencedOutcome, require_body,
 };
-use crate::idempotency::duties::LeadDuties;
-use crate::idempotency::duties::reader::{Met, meet};
-use crate::idempotency::former::binds;
-use crate::idempotency::held::LeadPlace;
+use crate::idempotency::hook::{LeadHook, Review, StoreWriter};
+use crate::idempotency::leases::{Lease, Reservation};
+use crate::idempotency::request::{Begun, ClaimRequest, PERMANENT_TTL};
+use crate::idempotency::stale::StaleCopy;
 use crate::idempotency::table::StoreTable;
 use crate::platform::clock::{self, Moment, NEVER, from_now};
 use crate::platform::runtime;
-use crate::store::{Claimed, RecordKey, RecordState, Token};
+use crate::store::{Claimed, Grant, RecordKey, RecordState, Token};
 use crate::table::internal::{
-    Arrived, BytesKey, BytesQuery, Follow, Granted, MemoryAsk, MemoryBegun, SharedValue, Terms,
-    Waiter, Waker,
+    Age, Arrived, BytesKey, BytesQuery, Follow, Granted, MemoryAsk, MemoryBegun, SharedValue,
+    Terms, Waiter, Waker,
 };
+
+/// Minimum timeout for the first store request. The caller's deadline limits waiting for a leader,
+/// not connecting.
+pub(crate) const MIN_STORE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Minimum timeout for a store request once another leader is known.
+const MIN_POLL_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Interval between claims of a record that another connection's transaction has locked.
+const LOCKED_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A caller that has no outcome yet.
 pub(crate) struct ClaimAttempt {
     shared: Arc<StoreTable>,
-    asking: Asking,
-    /// What it has asked for before it went to the record of an earlier release.
-    left: Option<Box<Asking>>,
-    /// The key by which questions to the store are numbered. (`asking.key` may become an earlier name of the record.)
-    numbered_by: Arc<RecordKey>,
-    /// What its group is known by: scope, key and fingerprint in one string of bytes.
-    group: Box<[u8]>,
+    request: ClaimRequest,
+    /// The key whose counter numbers the store requests. A hook may change `request.key`.
+    sequence_key: Arc<RecordKey>,
+    group_key: Box<[u8]>,
     hash: u64,
     deadline: Moment,
-    /// The timeout and the deadline of a caller that takes stale results, while it asks without waiting.
-    patience: Option<(Duration, Moment)>,
-    /// From when on its wait is logged.
-    long_from: Moment,
-    /// The last question about its key that was sent before this caller came. Answers to that one and to earlier ones aren't for it: the
-    /// key may have been forgotten since.
-    before: Stamp,
-    /// The epoch of the lead whose outcome it has waited for.
+    /// The real timeout and deadline of a caller that accepts outdated responses. Its first pass
+    /// doesn't wait.
+    deferred_timeout: Option<(Duration, Moment)>,
+    /// When its wait is logged.
+    log_wait_at: Moment,
+    /// The last store request that was sent before this caller began. Only later results are valid
+    /// for it.
+    began_after: Sequence,
+    /// The epoch that it waited for in an earlier group.
     awaited: Option<u64>,
-    /// Whether it has followed another group before, whose answer was too old for it.
+    /// Whether it comes from an earlier group, whose outcome was too old for it.
     has_rejoined: bool,
-    /// Of a caller that doesn't block: called when the attempt can go on.
+    /// For a non-blocking caller, called when the attempt can advance.
     waker: Option<Arc<dyn Waker>>,
     state: ClaimState,
-    /// Whether a caller that doesn't block has nothing to do now.
+    /// Whether a non-blocking caller has to wait for its waker.
     is_idle: bool,
 }
 
-/// What [`ClaimAttempt::until_turn`] came to.
-pub(crate) enum Turned {
-    Turn(ClaimTurn),
-    Begun(Begun),
+/// The result of [`ClaimAttempt::acquire_permit`].
+pub(crate) enum Acquired {
+    Permit(ClaimPermit),
+    Outcome(Begun),
 }
 
-/// A caller that follows another one of this process.
-type GroupFollower = Waiter<BytesKey, SharedValue<DatedAnswer>>;
+type GroupFollower = Waiter<BytesKey, SharedValue<SequencedOutcome>>;
 
 enum ClaimState {
     Joining,
     Following(Box<GroupFollower>),
-    Claiming(ClaimTurn),
-    /// Until when, at the latest.
-    Watching(ClaimTurn, Moment),
+    Claiming(ClaimPermit),
+    /// Carries the time of the next claim, unless a notification arrives earlier.
+    Watching(ClaimPermit, Moment),
     Over,
 }
+
+enum ClaimStep {
+    Continue,
+    /// A non-blocking caller waits for its waker.
+    Wait,
+    Done(Result<Begun, Error>),
+}
+
+type Transition = (ClaimState, ClaimStep);
 
 impl ClaimAttempt {
     pub fn new(
         shared: &Arc<StoreTable>,
-        mut asking: Asking,
+        mut request: ClaimRequest,
         waker: Option<Arc<dyn Waker>>,
     ) -> Self {
-        let asks_first = asking.renewal.is_some() && !asking.timeout.is_zero();
-        let timeout = asks_first.then(|| mem::take(&mut asking.timeout));
-        let group = asking.group();
+        let defers_wait = request.renewal.is_some() && !request.timeout.is_zero();
+        let timeout = defers_wait.then(|| mem::take(&mut request.timeout));
+        let group_key = request.group_key();
         Self {
-            hash: shared.hasher.hash(&group),
-            deadline: from_now(asking.timeout),
-            patience: timeout.map(|timeout| (timeout, from_now(timeout))),
-            long_from: from_now(shared.config.log_wait_after),
-            before: shared.callers.last_stamp(&asking.key),
+            hash: shared.hasher.hash(&group_key),
+            deadline: from_now(request.timeout),
+            deferred_timeout: timeout.map(|timeout| (timeout, from_now(timeout))),
+            log_wait_at: from_now(shared.config.log_wait_after),
+            began_after: shared.groups.last_sequence(&request.key),
             awaited: None,
             has_rejoined: false,
             shared: Arc::clone(shared),
-            numbered_by: Arc::clone(&asking.key),
-            asking,
-            left: None,
-            group,
+            sequence_key: Arc::clone(&request.key),
+            request,
+            group_key,
             waker,
             state: ClaimState::Joining,
             is_idle: false,
@@ -123,36 +136,36 @@ impl ClaimAttempt {
     pub fn run(mut self) -> Result<Begun, Error> {
         loop {
             if let Some(outcome) = self.step() {
-                self.shared.count(&outcome);
+                self.shared.driver.count_outcome(&outcome);
                 return outcome;
             }
         }
     }
 
-    /// Blocks until it is this caller's turn to ask the store, or there is an outcome without.
-    pub(crate) fn until_turn(mut self) -> Result<Turned, Error> {
+    /// Blocks until this caller holds its group's permit, or has an outcome without it.
+    pub(crate) fn acquire_permit(mut self) -> Result<Acquired, Error> {
         loop {
-            if let Some(turn) = self.own_turn() {
-                return Ok(Turned::Turn(turn));
+            if let Some(permit) = self.take_permit() {
+                return Ok(Acquired::Permit(permit));
             }
             if let Some(outcome) = self.advance() {
-                self.shared.count(&outcome);
-                return outcome.map(Turned::Begun);
+                self.shared.driver.count_outcome(&outcome);
+                return outcome.map(Acquired::Outcome);
             }
         }
     }
 
-    /// Gives the turn away, if this caller is about to ask the store.
-    fn own_turn(&mut self) -> Option<ClaimTurn> {
+    /// Takes the permit out of an attempt that is about to claim.
+    fn take_permit(&mut self) -> Option<ClaimPermit> {
         match mem::replace(&mut self.state, ClaimState::Over) {
-            ClaimState::Claiming(turn) => return Some(turn),
+            ClaimState::Claiming(permit) => return Some(permit),
             state => self.state = state,
         }
         None
     }
 
-    /// Goes on as far as it can. `None`: nothing to do until its waker is called, or
-    /// [`next_look`](Self::next_look) has come. (A caller that blocks has waited, and calls again.)
+    /// Advances as far as possible. Returns `None` if the attempt must wait for its waker or for
+    /// [`next_poll`](Self::next_poll).
     pub fn step(&mut self) -> Option<Result<Begun, Error>> {
         loop {
             if let Some(outcome) = self.advance() {
@@ -164,60 +177,61 @@ impl ClaimAttempt {
         }
     }
 
-    /// Whether there is somebody to wait for, here or elsewhere, as far as is known without the store.
+    /// Returns whether another caller, in any process, is known to be busy with the key.
     pub fn waits_for_others(&self) -> bool {
         match &self.state {
             ClaimState::Joining => {
-                let query = BytesQuery { key: &self.group, hash: self.hash };
-                self.shared.callers.groups.is_in_flight(query)
+                let query = BytesQuery { key: &self.group_key, hash: self.hash };
+                self.shared.groups.flights.is_in_flight(query)
             }
-            // Not if its answer or its turn has come.
+            // The wait is over once the outcome or the permit has arrived.
             ClaimState::Following(waiter) => !waiter.is_told() || waiter.has_timed_out(),
             ClaimState::Watching(..) => true,
             ClaimState::Claiming(_) | ClaimState::Over => false,
         }
     }
 
-    /// Whether its outcome is here: the next steps don't ask the store.
-    pub fn is_answered(&self) -> bool {
+    /// Returns whether the group's outcome has arrived, so that the next step doesn't call the
+    /// store.
+    pub fn has_group_outcome(&self) -> bool {
         match &self.state {
-            ClaimState::Following(waiter) => waiter.shared().is_some_and(|it| self.may_have(it)),
+            ClaimState::Following(waiter) => waiter.shared().is_some_and(|it| self.accepts(it)),
             _ => false,
         }
     }
 
-    /// Whether the answer of its group is for this caller, too.
-    fn may_have(&self, found: &DatedAnswer) -> bool {
-        // Otherwise it may be what was forgotten before this caller came; or whoever asked mustn't recover, and this caller may.
-        found.stamp > self.before && !(self.asking.recover && found.answer.is_unknown())
-    }
-
-    /// Whether another process leads, as far as is known.
-    pub fn watches(&self) -> bool {
+    pub fn awaits_other_process(&self) -> bool {
         matches!(self.state, ClaimState::Watching(..))
     }
 
-    /// One transition. `None`: go on, unless it `is_idle`.
+    /// Returns when the attempt must advance even if its waker isn't called. Followers are woken at
+    /// their deadlines.
+    pub fn next_poll(&self) -> Moment {
+        if let ClaimState::Watching(_, until) = &self.state { *until } else { NEVER }
+    }
+
+    /// Makes one transition. Returns the outcome once there is one.
     fn advance(&mut self) -> Option<Result<Begun, Error>> {
-        let (state, next) = match mem::replace(&mut self.state, ClaimState::Over) {
+        let (state, step) = match mem::replace(&mut self.state, ClaimState::Over) {
             ClaimState::Joining => self.join(),
             ClaimState::Following(waiter) => self.follow(waiter),
-            ClaimState::Claiming(turn) => self.claim(turn),
-            ClaimState::Watching(turn, until) => self.watch(turn, until),
+            ClaimState::Claiming(permit) => self.claim(permit),
+            ClaimState::Watching(permit, until) => self.watch(permit, until),
             ClaimState::Over => done(Err(ErrorKind::Invalid.into())),
         };
         self.state = state;
-        match next {
-            ClaimStep::Go => None,
+        match step {
+            ClaimStep::Continue => None,
             ClaimStep::Wait => {
                 self.is_idle = true;
                 None
             }
             ClaimStep::Done(outcome) => {
-                match (self.or_stale(outcome), self.patience.take()) {
-                    // Others lead, and there is no stale result.
-                    (Err(error), Some(patience)) if error.kind() == ErrorKind::Timeout => {
-                        (self.asking.timeout, self.deadline) = patience;
+                match (self.or_outdated(outcome), self.deferred_timeout.take()) {
+                    // Another caller leads and there is no outdated response, so the real wait
+                    // begins.
+                    (Err(error), Some(timeout)) if error.kind() == ErrorKind::Timeout => {
+                        (self.request.timeout, self.deadline) = timeout;
                         self.state = ClaimState::Joining;
                         None
                     }
@@ -227,74 +241,36 @@ impl ClaimAttempt {
         }
     }
 
-    /// When it has something to do though its waker isn't called. (Followers are woken at their deadlines.)
-    pub fn next_look(&self) -> Moment {
-        if let ClaimState::Watching(_, until) = &self.state { *until } else { NEVER }
-    }
-
-    fn blocks(&self) -> bool {
-        self.waker.is_none()
-    }
-
-    /// It asks again in a moment, since another connection's transaction holds the key.
-    fn pause(&self, turn: ClaimTurn) -> (ClaimState, ClaimStep) {
-        let step = if self.blocks() { ClaimStep::Go } else { ClaimStep::Wait };
-        (ClaimState::Watching(turn, from_now(PAUSE)), step)
-    }
-
-    fn join(&mut self) -> (ClaimState, ClaimStep) {
-        if let Err(error) = self.shared.check_fork() {
+    fn join(&mut self) -> Transition {
+        if let Err(error) = self.shared.driver.check_fork() {
             return done(Err(error));
         }
-        let ask = self.ask();
-        let query = BytesQuery { key: &self.group, hash: self.hash };
-        match self.shared.callers.groups.begin(query, &ask, self.waker.as_ref()) {
-            Ok(MemoryBegun::Lead(granted)) => self.take_turn(granted),
+        let options = self.join_options();
+        let query = BytesQuery { key: &self.group_key, hash: self.hash };
+        match self.shared.groups.flights.begin(query, &options, self.waker.as_ref()) {
+            Ok(MemoryBegun::Lead(granted)) => self.on_permit(granted),
             Ok(MemoryBegun::Follow(joined)) => {
-                let waiter = Waiter::new(joined, self.hash, &ask, self.waker.clone());
-                (ClaimState::Following(Box::new(waiter)), ClaimStep::Go)
+                let waiter = Waiter::new(joined, self.hash, &options, self.waker.clone());
+                (ClaimState::Following(Box::new(waiter)), ClaimStep::Continue)
             }
-            Ok(MemoryBegun::Replayed(_)) => unreachable!("groups here are never kept"),
+            Ok(MemoryBegun::Replayed(_)) => unreachable!("a group's outcome is never cached"),
             Err(error) if error.kind() == ErrorKind::Timeout => done(self.peek()),
             Err(error) => done(Err(error)),
         }
     }
 
-    fn ask(&self) -> MemoryAsk<'static> {
-        let follow = match (self.asking.timeout.is_zero(), self.blocks()) {
-            (true, _) => Follow::No,
-            (false, true) => Follow::Blocking,
-            (false, false) => Follow::Later,
+    fn join_options(&self) -> MemoryAsk<'static> {
+        let follow = match (self.may_wait(), self.blocks()) {
+            (false, _) => Follow::No,
+            (true, true) => Follow::Blocking,
+            (true, false) => Follow::Later,
         };
-        let terms = Terms { thread: self.asking.thread, ..self.shared.callers.groups.defaults };
+        let terms = Terms { thread: self.request.thread, ..self.shared.groups.flights.defaults };
         let deadline = if follow == Follow::Later { self.deadline } else { NEVER };
         MemoryAsk { terms, fingerprint: None, follow, deadline }
     }
 
-    /// Reads the record without claiming the key: for a caller that doesn't wait while others are busy with the key, and for one that can't
-    /// lead since the process has too many leads. If a response is kept, it gets that.
-    fn peek(&self) -> Result<Begun, Error> {
-        let asking = &self.asking;
-        let Some(record) = self.shared.store.read(&asking.key, self.store_deadline(false))? else {
-            return Err(ErrorKind::Timeout.into());
-        };
-        if binds(&record) && record.fingerprint.as_deref() != asking.fingerprint.as_deref() {
-            // Only a claim finds out what a unique key's record means for another caller.
-            let [mine, stored] = [asking.fingerprint.as_deref(), record.fingerprint.as_deref()]
-                .map(Option::unwrap_or_default);
-            let is_own = asking.unique.is_none() || meet(mine, stored) == Met::Own;
-            return Err(if is_own { ErrorKind::Mismatch } else { ErrorKind::Timeout }.into());
-        }
-        let lost =
-            record.state == RecordState::InProgress && record.lease_left == Some(Duration::ZERO);
-        match record.response {
-            Some(response) => kept(&response).map(Begun::Replayed),
-            None if lost && !asking.takes_over() => Err(ErrorKind::Unknown.into()),
-            None => Err(ErrorKind::Timeout.into()),
-        }
-    }
-
-    fn follow(&mut self, mut waiter: Box<GroupFollower>) -> (ClaimState, ClaimStep) {
+    fn follow(&mut self, mut waiter: Box<GroupFollower>) -> Transition {
         let arrived = if self.blocks() {
             waiter.wait(self.deadline, true)
         } else {
@@ -304,282 +280,381 @@ impl ClaimAttempt {
             }
         };
         match arrived {
-            Ok(Arrived::Lead(granted)) => self.take_turn(granted),
+            Ok(Arrived::Lead(granted)) => self.on_permit(granted),
             Ok(Arrived::Bypass) => done(Ok(Begun::Bypass)),
             Ok(Arrived::Shared(found) | Arrived::Replayed(found)) => {
-                if self.may_have(&found) {
-                    return done(found.answer.outcome());
+                if self.accepts(&found) {
+                    return done(found.outcome.to_begun());
                 }
                 self.awaited = found.epoch;
                 self.has_rejoined = true;
-                (ClaimState::Joining, ClaimStep::Go)
+                (ClaimState::Joining, ClaimStep::Continue)
             }
             Err(error) => done(Err(error)),
         }
     }
 
-    fn take_turn(&self, granted: Granted) -> (ClaimState, ClaimStep) {
-        match ClaimTurn::new(&self.shared, granted, self.has_rejoined) {
-            Ok(mut turn) => {
+    /// Returns whether the group's outcome is valid for this caller. `Unknown` isn't, if this
+    /// caller may recover.
+    fn accepts(&self, found: &SequencedOutcome) -> bool {
+        found.sequence > self.began_after && !(self.request.recover && found.outcome.is_unknown())
+    }
+
+    fn on_permit(&self, granted: Granted) -> Transition {
+        let permit = ClaimPermit::new(&self.shared.groups, granted, self.has_rejoined);
+        match permit.and_then(|permit| self.shared.driver.ensure_started().map(|()| permit)) {
+            Ok(mut permit) => {
                 if let Some(epoch) = self.awaited {
-                    turn.wait_for(epoch);
+                    permit.follow(epoch);
                 }
-                (ClaimState::Claiming(turn), ClaimStep::Go)
+                (ClaimState::Claiming(permit), ClaimStep::Continue)
             }
             Err(error) => done(Err(error)),
         }
     }
 
-    fn claim(&mut self, mut turn: ClaimTurn) -> (ClaimState, ClaimStep) {
-        self.shared.give_leader_time(&self.asking, turn.awaited.is_some());
-        let first_limit = self.time_limit(&turn);
-        let first_sent = clock::now();
-        if let Err(error) = self.shared.find_former_name(&mut self.asking, first_limit) {
-            return self.wait_out(turn, first_sent, error);
+    fn claim(&mut self, mut permit: ClaimPermit) -> Transition {
+        let shared = &Arc::clone(&self.shared);
+        if let Some(until) = shared.pool.grace_after_suspension(self.request.lease) {
+            wait_for_heartbeat(&*shared.store, &self.request.key, permit.awaited.is_some(), until);
         }
-        let (shared, asking) = (&Arc::clone(&self.shared), &self.asking);
-        let may_wait = !asking.timeout.is_zero();
-        let look = turn.is_locked.then(|| LockedLook::begin(&shared.locked_looks));
-        if matches!(look, Some(None)) && may_wait && !clock::passed(self.deadline) {
-            return self.pause(turn);
+        let (started, deadline) = (clock::now(), self.deadline_for(&permit));
+        if let Err(error) = self.request.before_claim(shared, deadline) {
+            return self.on_store_error(permit, started, error);
         }
-        let stamp = shared.callers.stamp(&self.numbered_by);
-        let unrecorded = shared.unrecorded_answer(asking, turn.awaited, self.time_limit(&turn));
-        if let Some((stamp, answer)) = unrecorded {
-            let begun = answer.outcome();
-            // If only this caller's time was up, the store may still answer the next follower, who asks.
-            if stamp != NOT_FROM_STORE || !may_wait || !clock::passed(self.deadline) {
-                turn.answer_all(shared, stamp, answer);
+        let may_wait = self.may_wait();
+        let slot = permit.is_locked.then(|| LockWaitSlot::acquire(&shared.lock_waiters));
+        if matches!(slot, Some(None)) && may_wait && !clock::passed(self.deadline) {
+            return self.retry_locked(permit);
+        }
+        let sequence = shared.groups.next_sequence(&self.sequence_key);
+        let unrecorded =
+            self.request.serve_unrecorded(shared, permit.awaited, self.deadline_for(&permit));
+        if let Some((sequence, outcome)) = unrecorded {
+            let begun = outcome.to_begun();
+            // If only this caller's deadline caused the error, the next follower tries again.
+            if sequence != Sequence::FOR_ALL || !may_wait || !clock::passed(self.deadline) {
+                permit.resolve(sequence, outcome);
             }
             return done(begun);
         }
-        // Both questions end by then.
-        let limit = self.time_limit(&turn);
-        if turn.away_since.is_some() || shared.health.is_away_for(Duration::ZERO) {
-            // A claim would have to be given back each time, and only so many can wait for that.
+
+        // The probe, the claim and the hook's review share this deadline.
+        let deadline = self.deadline_for(&permit);
+        if permit.failing_since.is_some() || shared.health.is_unavailable_for(Duration::ZERO) {
+            // A read probes the store, because each failed claim would have to be queued for
+            // release.
             let sent = clock::now();
-            if let Err(error) = shared.store.read(&asking.key, limit) {
-                return self.wait_out(turn, sent, error);
+            if let Err(error) = shared.store.read(&self.request.key, deadline) {
+                return self.on_store_error(permit, sent, error);
             }
         }
-        let Some(place) = shared.book.reserve(shared.config.max_in_flight) else {
-            // No more leads: but it may have what is there.
+        let Some(reservation) = shared.driver.registry.reserve(shared.config.max_in_flight) else {
+            // A caller that can't lead can still get a stored response.
             return match self.peek() {
                 Err(error) if error.kind() == ErrorKind::Timeout => {
-                    done(Err(too_many(shared.config.max_in_flight)))
+                    done(Err(overloaded(shared.config.max_in_flight)))
                 }
                 outcome => done(outcome),
             };
         };
-        let sent = clock::now();
-        let claimed = shared.store.claim(&asking.key, &turn.claim(asking, may_wait), limit);
-        shared.health.note(&claimed);
-        shared.log_old_key(asking, &claimed);
-        let (claimed, duties) = match claimed.and_then(|it| self.review(&mut turn, it, limit)) {
-            Ok(Some((claimed, duties))) => (Ok(claimed), duties),
-            Ok(None) => return (ClaimState::Claiming(turn), ClaimStep::Go),
-            Err(error) => (Err(error), LeadDuties::default()),
+        let (sent, claim) = (clock::now(), self.request.claim(&permit, may_wait));
+        let claimed = shared.store.claim(&self.request.key, &claim, deadline);
+        shared.health.record(&claimed);
+        self.warn_of_reused_key(&claimed);
+
+        let writer = &mut StoreWriter { store: &*shared.store, deadline };
+        let review = claimed.and_then(|claimed| {
+            self.request.after_claim(shared, writer, &permit, may_wait, claimed, deadline)
+        });
+        let (claimed, hook) = match review {
+            Ok(Review::Accept(claimed, hook)) => (Ok(claimed), hook),
+            Ok(Review::Retry) => return (ClaimState::Claiming(permit), ClaimStep::Continue),
+            Ok(Review::Redirect(target)) => {
+                self.request.retarget(target);
+                (permit.awaited, permit.subscription) = (None, None);
+                return (ClaimState::Claiming(permit), ClaimStep::Continue);
+            }
+            Err(error) => (Err(error), None),
         };
-        self.take_answer(turn, place, (stamp, sent), claimed, duties)
+        self.on_claim_result(permit, reservation, (sequence, sent), claimed, hook)
     }
 
-    /// Goes on with the store's answer to a claim that has that number, and was sent then.
-    fn take_answer(
+    /// Handles the result of the claim that has the number `sequence` and was sent at `sent`.
+    fn on_claim_result(
         &mut self,
-        mut turn: ClaimTurn,
-        place: LeadPlace<'_>,
-        (stamp, sent): (Stamp, Moment),
+        mut permit: ClaimPermit,
+        reservation: Reservation<'_>,
+        (sequence, sent): (Sequence, Moment),
         claimed: Result<Claimed, Error>,
-        duties: LeadDuties,
-    ) -> (ClaimState, ClaimStep) {
-        let (shared, asking) = (&self.shared, &self.asking);
-        turn.is_locked = false;
+        hook: Option<Arc<dyn LeadHook>>,
+    ) -> Transition {
+        permit.is_locked = false;
         if claimed.is_ok() {
-            turn.away_since = None;
+            permit.failing_since = None;
         }
         match claimed {
-            Ok(Claimed::Lead(grant)) => {
-                let granted = (grant, duties);
-                let Some(led) = shared.lead(place, asking, (turn.token, turn.group), granted, sent)
-                else {
-                    shared.tidy.give_back_now(asking, turn.token, sent, self.time_limit(&turn));
-                    return done(Err(ErrorKind::Closed.into()));
-                };
-                turn.leads_here();
-                turn.use_up();
-                if asking.note.as_ref().is_some_and(|note| !shared.leave_note(led.number, note)) {
-                    // The table has closed, or the key was evicted. A new begin finds out which.
-                    return (ClaimState::Joining, ClaimStep::Go);
-                }
-                done(Ok(Begun::Lead(led)))
-            }
+            Ok(Claimed::Lead(grant)) => self.on_grant(permit, reservation, sent, grant, hook),
             Ok(Claimed::Completed(response)) => {
-                let answer = if turn.awaited.is_some() {
-                    GroupAnswer::Shared(response)
+                let outcome = if permit.awaited.is_some() {
+                    GroupOutcome::Shared(response)
                 } else {
-                    GroupAnswer::Replayed(response)
+                    GroupOutcome::Replayed(response)
                 };
-                let begun = answer.outcome();
-                turn.answer_or_pass_on(shared, stamp, answer);
+                let begun = outcome.to_begun();
+                permit.resolve_or_pass_on(sequence, outcome);
                 done(begun)
             }
             Ok(Claimed::InProgress { epoch, lease_left }) => {
                 if clock::passed(self.deadline) {
                     return done(Err(ErrorKind::Timeout.into()));
                 }
-                turn.note_leader(epoch, stamp, self.before);
-                self.listen(turn, lease_left)
+                permit.observe_leader(epoch, sequence, self.began_after);
+                self.subscribe(permit, lease_left)
             }
             Ok(Claimed::Mismatch) => {
-                let until = self.time_limit(&turn);
-                match self.shared.find_former_fingerprint(&mut self.asking, until) {
-                    Ok(true) => (ClaimState::Claiming(turn), ClaimStep::Go),
-                    Ok(false) => fail(&self.shared, turn, stamp, ErrorKind::Mismatch.into()),
-                    Err(error) => fail(&self.shared, turn, NOT_FROM_STORE, error),
+                let deadline = self.deadline_for(&permit);
+                match self.request.on_mismatch(&self.shared, deadline) {
+                    Ok(true) => (ClaimState::Claiming(permit), ClaimStep::Continue),
+                    Ok(false) => fail(permit, sequence, ErrorKind::Mismatch.into()),
+                    Err(error) => fail(permit, Sequence::FOR_ALL, error),
                 }
             }
-            Ok(Claimed::Unknown) => fail(shared, turn, stamp, ErrorKind::Unknown.into()),
-            Err(error) => self.not_claimed(turn, sent, error),
+            Ok(Claimed::Unknown) => fail(permit, sequence, ErrorKind::Unknown.into()),
+            Err(error) => self.on_claim_error(permit, sent, error),
         }
     }
 
-    /// A claim that was sent then has failed.
-    fn not_claimed(
+    /// Hands a granted lead, and with it the group, to the driver.
+    fn on_grant(
         &self,
-        mut turn: ClaimTurn,
+        permit: ClaimPermit,
+        reservation: Reservation<'_>,
         sent: Moment,
-        error: Error,
-    ) -> (ClaimState, ClaimStep) {
-        let (shared, asking) = (&self.shared, &self.asking);
-        let may_wait = !asking.timeout.is_zero();
-        // Another connection's open transaction holds the key, and the store has waited for it.
-        let is_locked = error.kind() == ErrorKind::Timeout;
-        let is_closed = shared.book.lock().closed;
-        let is_late = !may_wait || clock::passed(self.deadline);
-        if is_locked && !is_closed && !is_late {
-            // Others need the connection meanwhile, and the thread.
-            turn.is_locked = true;
-            return self.pause(turn);
+        grant: Grant,
+        hook: Option<Arc<dyn LeadHook>>,
+    ) -> Transition {
+        let Self { shared, request, .. } = self;
+        let has_hook = hook.is_some();
+        let lead = request.to_lead(&shared.config, &permit, grant, sent, hook);
+        let Some(granted) = shared.driver.register(reservation, lead) else {
+            // The table has closed, and the program may exit soon, so this thread tries the
+            // release.
+            let cleanup = request.cleanup(permit.token);
+            if cleanup.send(&*shared.store, &request.key, self.deadline_for(&permit)).is_err() {
+                self.release_claim_later(permit.token, sent);
+            }
+            return done(Err(ErrorKind::Closed.into()));
+        };
+        permit.mark_leading();
+        permit.disarm();
+        if has_hook && !shared.driver.prepare(granted.id) {
+            // The table has closed, or the key was evicted. Starting over finds out which.
+            return (ClaimState::Joining, ClaimStep::Continue);
         }
-        // It may have been granted all the same, to nobody.
-        shared.tidy.give_back_claim(asking, turn.token, sent);
+        done(Ok(Begun::Lead(granted)))
+    }
+
+    fn on_claim_error(&self, mut permit: ClaimPermit, sent: Moment, error: Error) -> Transition {
+        // `Timeout` means that the store has waited for another connection's transaction.
+        let is_locked = error.kind() == ErrorKind::Timeout;
+        let is_closed = self.shared.driver.registry.is_closed();
+        if is_locked && !is_closed && self.may_wait() && !clock::passed(self.deadline) {
+            permit.is_locked = true;
+            return self.retry_locked(permit);
+        }
+        self.release_claim_later(permit.token, sent);
         match is_locked {
             true if is_closed => done(Err(ErrorKind::Closed.into())),
             true => done(Err(ErrorKind::Timeout.into())),
-            false => self.wait_out(turn, sent, error),
+            false => self.on_store_error(permit, sent, error),
         }
     }
 
-    /// The store has failed to answer a question that was sent then. It may be restarting: who waits for another process goes on waiting until
-    /// the store has been away for its timeout.
-    fn wait_out(&self, mut turn: ClaimTurn, sent: Moment, error: Error) -> (ClaimState, ClaimStep) {
-        if !self.asking.timeout.is_zero() && clock::passed(self.deadline) {
-            // Only this caller's time was up. The store may still answer the next follower, who asks.
+    /// Queues the release of a claim that the store may have granted although no caller holds it.
+    fn release_claim_later(&self, token: Token, sent: Moment) {
+        let Self { shared, request, .. } = self;
+        let (cleanup, expiry) = (request.cleanup(token), Lease::expiry(sent, request.lease));
+        shared.housekeeper.release_claim(&request.key, cleanup, request.at_most_once, expiry);
+    }
+
+    /// Handles a failed store request. The store may be restarting, so a caller that follows
+    /// another process keeps waiting until the store has been unavailable for its timeout.
+    fn on_store_error(&self, mut permit: ClaimPermit, sent: Moment, error: Error) -> Transition {
+        if self.may_wait() && clock::passed(self.deadline) {
+            // This caller's deadline may have caused the error, so the next follower tries again.
             return done(Err(error));
         }
-        let away_since = *turn.away_since.get_or_insert(sent);
-        let until = away_since.saturating_add(clock::span(self.shared.config.store_timeout));
-        let may_pass = matches!(error.kind(), ErrorKind::Store | ErrorKind::Timeout);
-        if turn.awaited.is_none() || !may_pass || clock::passed(until) {
-            return fail(&self.shared, turn, NOT_FROM_STORE, error);
+        let failing_since = *permit.failing_since.get_or_insert(sent);
+        let give_up_at =
+            failing_since.saturating_add(clock::span(self.shared.config.store_timeout));
+        let is_transient = matches!(error.kind(), ErrorKind::Store | ErrorKind::Timeout);
+        if permit.awaited.is_none() || !is_transient || clock::passed(give_up_at) {
+            return fail(permit, Sequence::FOR_ALL, error);
         }
-        // The claim was given back, and its token with it.
+        // The old token is queued for release, so the next claim needs a new one.
         match Token::draw() {
-            Ok(token) => turn.token = token,
+            Ok(token) => permit.token = token,
             Err(error) => return done(Err(error)),
         }
-        self.listen(turn, None)
+        self.subscribe(permit, None)
     }
 
-    /// When the next question of this turn ends.
-    fn time_limit(&self, turn: &ClaimTurn) -> Instant {
-        self.store_deadline(turn.watcher.is_some())
+    /// Frees the connection and the thread for a while before claiming a locked record again.
+    fn retry_locked(&self, permit: ClaimPermit) -> Transition {
+        let step = if self.blocks() { ClaimStep::Continue } else { ClaimStep::Wait };
+        (ClaimState::Watching(permit, from_now(LOCKED_RETRY_INTERVAL)), step)
     }
 
-    /// No later than the store's timeout, nor (by much) than the caller's own deadline. A caller that doesn't wait still has
-    /// its one look.
-    fn store_deadline(&self, others_lead: bool) -> Instant {
-        let most = self.shared.config.store_timeout;
-        if self.asking.timeout.is_zero() || self.deadline == NEVER {
-            return clock::instant_after(most);
-        }
-        let least = if others_lead { A_LOOK } else { A_MOMENT };
-        clock::instant_after(most.min(clock::left_until(self.deadline).max(least)))
-    }
-
-    /// Another process leads. The caller subscribes to news of the record, and asks the store once more before it waits: the leader may have
-    /// settled before the subscription.
-    fn listen(&self, mut turn: ClaimTurn, lease_left: Option<Duration>) -> (ClaimState, ClaimStep) {
-        if turn.watcher.is_none() {
-            match self.shared.watch.watch(self.asking.key.id(), self.waker.clone()) {
-                Ok(watcher) => turn.watcher = Some(watcher),
+    /// Subscribes to the record. A new subscription is woken as soon as it is active, so the caller
+    /// claims again in case the leader has settled meanwhile.
+    fn subscribe(&self, mut permit: ClaimPermit, lease_left: Option<Duration>) -> Transition {
+        if permit.subscription.is_none() {
+            match self.shared.listener.subscribe(self.request.key.id(), self.waker.clone()) {
+                Ok(subscription) => permit.subscription = Some(subscription),
                 Err(error) => return done(Err(error)),
             }
         }
-        let until = turn.watcher.as_mut().map_or(NEVER, |watcher| watcher.look_at(lease_left));
-        (ClaimState::Watching(turn, until.min(self.deadline)), ClaimStep::Go)
+        let until = permit.subscription.as_mut().map_or(NEVER, |it| it.next_poll(lease_left));
+        (ClaimState::Watching(permit, until.min(self.deadline)), ClaimStep::Continue)
     }
 
-    fn watch(&mut self, mut turn: ClaimTurn, until: Moment) -> (ClaimState, ClaimStep) {
-        turn.waits_for_others(self.long_from);
-        let Some(watcher) = &turn.watcher else {
-            // For another connection's transaction.
+    fn watch(&mut self, mut permit: ClaimPermit, until: Moment) -> Transition {
+        permit.mark_waiting(self.log_wait_at);
+        let Some(subscription) = &permit.subscription else {
+            // The record is locked, and stores send no notification when a transaction ends.
             if self.blocks() {
-                runtime::block(NEVER, || None, |_| std::thread::sleep(PAUSE)); // nothing tells when it has ended
+                runtime::block(NEVER, || None, |_| std::thread::sleep(LOCKED_RETRY_INTERVAL));
             }
             if self.blocks() || clock::passed(until) {
-                return (ClaimState::Claiming(turn), ClaimStep::Go);
+                return (ClaimState::Claiming(permit), ClaimStep::Continue);
             }
-            return (ClaimState::Watching(turn, until), ClaimStep::Wait);
+            return (ClaimState::Watching(permit, until), ClaimStep::Wait);
         };
         if self.blocks() {
-            runtime::block(until, || None, |until| watcher.wait(until));
-        } else if !watcher.take_heard() && !clock::passed(until) {
-            return (ClaimState::Watching(turn, until), ClaimStep::Wait);
+            runtime::block(until, || None, |until| subscription.wait(until));
+        } else if !subscription.take_notification() && !clock::passed(until) {
+            return (ClaimState::Watching(permit, until), ClaimStep::Wait);
         }
-        if watcher.closed() {
+        if subscription.is_closed() {
             return done(Err(ErrorKind::Closed.into()));
         }
         if clock::passed(self.deadline) {
             return done(Err(ErrorKind::Timeout.into()));
         }
-        (ClaimState::Claiming(turn), ClaimStep::Go)
+        (ClaimState::Claiming(permit), ClaimStep::Continue)
+    }
+
+    /// Reads the record without claiming it, for a caller that can neither wait for its group nor
+    /// lead.
+    fn peek(&self) -> Result<Begun, Error> {
+        let request = &self.request;
+        let Some(record) = self.shared.store.read(&request.key, self.store_deadline(false))? else {
+            return Err(ErrorKind::Timeout.into());
+        };
+        let stored = record.fingerprint.as_deref();
+        if record.binds_key() && stored != request.fingerprint.as_deref() {
+            let is_certain =
+                request.hook.as_ref().is_none_or(|hook| hook.confirms_mismatch(request, stored));
+            return Err(if is_certain { ErrorKind::Mismatch } else { ErrorKind::Timeout }.into());
+        }
+        let is_lost =
+            record.state == RecordState::InProgress && record.lease_left == Some(Duration::ZERO);
+        match record.response {
+            Some(response) => require_body(&response).map(Begun::Replayed),
+            None if is_lost && !request.may_take_over() => Err(ErrorKind::Unknown.into()),
+            None => Err(ErrorKind::Timeout.into()),
+        }
+    }
+
+    /// Replaces `Timeout` with an outdated response, if the caller accepts one. Its first pass
+    /// doesn't wait, so `Timeout` means that another caller leads.
+    fn or_outdated(&self, outcome: Result<Begun, Error>) -> Result<Begun, Error> {
+        let Self { shared, request, .. } = self;
+        let Some(renewal) = &request.renewal else { return outcome };
+        let (key, fingerprint) = (&*request.key, request.fingerprint.as_deref());
+        let copy = StaleCopy {
+            store: &*shared.store,
+            key,
+            fingerprint,
+            deadline: shared.driver.deadline(),
+        };
+        let others_lead = matches!(&outcome, Err(error) if error.kind() == ErrorKind::Timeout);
+        if Age::Stale.answers(others_lead) {
+            return copy.read()?.map_or(outcome, |old| require_body(&old).map(Begun::Replayed));
+        }
+        if matches!(outcome, Ok(Begun::Lead(_))) {
+            // The caller leads even if the copy can't be read.
+            let outdated = copy.read().ok().flatten();
+            *renewal.outdated.lock() = outdated;
+        }
+        outcome
+    }
+
+    fn warn_of_reused_key(&self, claimed: &Result<Claimed, Error>) {
+        let Self { shared, request, .. } = self;
+        if let (Ok(claimed), PERMANENT_TTL) = (claimed, request.ttl) {
+            let deadline = shared.driver.cleanup_deadline();
+            shared.reused_keys.check(&*shared.store, &request.key, claimed, request.ttl, deadline);
+        }
+    }
+
+    fn blocks(&self) -> bool {
+        self.waker.is_none()
+    }
+
+    fn may_wait(&self) -> bool {
+        !self.request.timeout.is_zero()
+    }
+
+    fn deadline_for(&self, permit: &ClaimPermit) -> Instant {
+        self.store_deadline(permit.subscription.is_some())
+    }
+
+    /// Returns the deadline of the next store request: the store timeout, shortened to about the
+    /// caller's own deadline.
+    fn store_deadline(&self, others_lead: bool) -> Instant {
+        let max = self.shared.config.store_timeout;
+        if !self.may_wait() || self.deadline == NEVER {
+            return clock::instant_after(max);
+        }
+        let min = if others_lead { MIN_POLL_TIMEOUT } else { MIN_STORE_TIMEOUT };
+        clock::instant_after(max.min(clock::left_until(self.deadline).max(min)))
     }
 }
 
-/// What the store may take for a first answer though the caller's time is up: that is the time it waits for others. A store that
-/// is far away has to greet each new connection first.
-pub(crate) const A_MOMENT: Duration = Duration::from_secs(1);
+/// Allows one caller to claim a locked record. Each such claim occupies a connection while it
+/// waits, so their number is limited.
+struct LockWaitSlot<'a>(&'a AtomicUsize);
 
-/// The same for one more look, once others are known to lead.
-const A_LOOK: Duration = Duration::from_millis(250);
+impl<'a> LockWaitSlot<'a> {
+    const MAX: usize = 4;
 
-/// How long a caller waits before it asks again for a key that another connection's transaction holds.
-const PAUSE: Duration = Duration::from_millis(50);
-
-enum ClaimStep {
-    Go,
-    Wait,
-    Done(Result<Begun, Error>),
+    fn acquire(count: &'a AtomicUsize) -> Option<Self> {
+        let slot = Self(count);
+        (count.fetch_add(1, Ordering::Relaxed) < Self::MAX).then_some(slot)
+    }
 }
 
-fn done(outcome: Result<Begun, Error>) -> (ClaimState, ClaimStep) {
+impl Drop for LockWaitSlot<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+fn done(outcome: Result<Begun, Error>) -> Transition {
     (ClaimState::Over, ClaimStep::Done(outcome))
 }
 
-fn fail(
-    shared: &StoreTable,
-    turn: ClaimTurn,
-    stamp: Stamp,
-    error: Error,
-) -> (ClaimState, ClaimStep) {
-    turn.answer_or_pass_on(shared, stamp, GroupAnswer::Failed(error.clone()));
+/// Fails this caller and its group.
+fn fail(permit: ClaimPermit, sequence: Sequence, error: Error) -> Transition {
+    permit.resolve_or_pass_on(sequence, GroupOutcome::Failed(error.clone()));
     done(Err(error))
 }
 
-fn too_many(most: usize) -> Error {
+fn overloaded(max: usize) -> Error {
     let detail = format!(
-        "this process leads {most} keys, as many as max_in_flight allows; raise it, or try again later"
+        "this process leads {max} keys, as many as max_in_flight allows; raise it, or try again later"
     );
     Error::new(ErrorKind::Overloaded, detail)
 }

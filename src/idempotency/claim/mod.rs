@@ -1,47 +1,45 @@
-//! One caller's way to its outcome. The store keeps a *record* for each key. Each claim of a record has a number, its *epoch*, which is the
-//! fence.
+//! Takes one caller from its request to its outcome. The store keeps a *record* for each key. Each
+//! granted claim has an *epoch*, which is the fencing token.
 //!
-//! Process A works on `order 7`, and two callers in process B ask for it:
+//! Suppose that process A works on `order 7`, and two callers in process B request it:
 //!
-//! 1. B's callers form a *group*. Only the first one asks the store.
-//! 2. It claims the key. The store answers `InProgress`, with the epoch of A's lead.
+//! 1. B's callers form a group. Only the first one, which holds the permit, queries the store.
+//! 2. It claims the key. The store returns `InProgress`, with the epoch of A's lead.
 //! 3. The caller subscribes to the record, claims again in case A has just completed, and waits.
 //! 4. A completes. The store saves the response, and notifies B.
-//! 5. The caller claims once more, and names the epoch that it waited for. So it gets the response even with a TTL of zero, and passes it to
-//!    its group.
+//! 5. The caller claims once more, naming the epoch that it waited for. It therefore gets the
+//!    response even with a TTL of zero, and shares it with its group.
 //!
-//! If A is lost, B's caller claims again when the lease should have ended. A process that has itself been paused first gives the leader half
-//! a lease, at most 3 seconds.
+//! If A is lost, B's caller claims again when the lease expires.
 //!
-//! - **The store has a response before any caller gets it.** Only the process that made the response may return it earlier, while its lease
-//!   certainly lasts.
-//! - **A store's answer serves only callers that began before the claim was sent.** A later caller may have begun after a `forget`.
-//! - **A late message changes nothing newer.** Claims and renewals expire, checkpoints have numbers, and everything else names its lead.
-//! - **A settle is repeated, since the work is done.** A claim whose answer was lost is withdrawn instead.
+//! Invariants:
 //!
-//! Start at `attempt.rs`.
+//! - **The store has a response before any caller gets it.** Only the process that produced the
+//!   response may return it earlier, while its lease certainly lasts.
+//! - **A store's result is valid only for callers that began before the claim was sent.** A later
+//!   caller may have begun after a `forget`.
+//! - **A delayed message changes nothing newer.** Claims and renewals expire, checkpoints are
+//!   numbered, and all other writes name their lead.
+//! - **A settling write is retried, because the work is done.** A claim whose result was lost is
+//!   withdrawn instead.
 //!
-//! | file | its one job |
+//! | file | responsibility |
 //! |-|-|
-//! | `attempt.rs` | the way, as a table of states: join a group here, follow it, ask the store, watch another process's lead |
-//! | `attempt/many.rs`, `attempt/review.rs` | the same for a batch; what unique keys and stale results make of an answer |
-//! | `turn.rs` | the right to ask the store for a group, and to answer its followers |
-//! | `pending.rs` | the same for callers that don't block: the table's threads take the steps |
-//! | `inside.rs`, `place.rs` | the claim inside a caller's transaction, and what that has in common with the store |
-//! | `unique.rs`, `copy.rs` | a key that names its operation: who reads its response, and what earlier releases find of it |
+//! | `attempt.rs` | the state machine of one caller; start here |
+//! | `attempt/batch.rs` | sends the claims of many attempts together |
+//! | `pending.rs` | advances an attempt on worker threads, for non-blocking callers |
+//! | `transaction.rs` | the claim inside a caller's transaction |
+//! | `suspension.rs` | delays a takeover after this process was suspended |
 //!
-//! If the store lets a caller lead, its lead gets a place in the book of `held/`, and this folder has nothing more to do with it.
+//! A granted lead is registered in `leases/`, which is responsible for it from then on.
 
 mod attempt;
-mod copy;
-mod inside;
 mod pending;
-mod place;
-mod turn;
-mod unique;
+mod suspension;
+mod transaction;
 
+pub(super) use attempt::Acquired;
 pub(crate) use attempt::ClaimAttempt;
-pub(super) use attempt::Turned;
-pub(crate) use attempt::many::ClaimBatch;
+pub(crate) use attempt::batch::ClaimBatch;
 pub(crate) use pending::PendingBegin;
-pub(super) use turn::ClaimTurn;
+pub(super) use transaction::{OUTSIDE_TIMEOUT, claim_in_transaction};

@@ -1,42 +1,44 @@
-//! Callers that don't block. The threads of the table take the steps of their [`ClaimAttempt`]s for them.
+//! Non-blocking callers. The table's worker threads advance their [`ClaimAttempt`]s.
 //!
-//! | phase | what it means | what comes next |
+//! | phase | meaning | next |
 //! |-|-|-|
-//! | `Queued` | a thread will take the next steps | `Stepping` |
-//! | `Stepping` | a thread has the attempt, and takes steps | `Told`, if they lead to an outcome; otherwise `Waiting`, or `Queued` if it was woken meanwhile |
-//! | `Waiting` | there is nothing to do for now | `Queued`, when its waker is called or its time has come |
-//! | `Told` | the outcome is there, and the caller hasn't read it | `Over`. A lead that it doesn't read in time passes on: `Queued` |
+//! | `Queued` | a worker will advance the attempt | `Stepping` |
+//! | `Stepping` | a worker is advancing it | `Ready` with an outcome; otherwise `Waiting`, or `Queued` if it was woken meanwhile |
+//! | `Waiting` | there is nothing to do yet | `Queued`, when its waker is called or its timer fires |
+//! | `Ready` | the caller hasn't read the outcome yet | `Over`; or `Queued`, if it doesn't read a lead in time |
 //! | `Over` | the caller has read the outcome, or has gone | |
 //!
-//! A caller gets its error at its deadline, or when the table closes, even if the store hangs. What the store answers later is dropped, or
-//! passed on. If nobody is known to lead at the deadline, "in progress" would be untrue. Then the store has [a moment more](A_MOMENT), as
-//! in a call that blocks.
+//! A caller gets an error at its deadline, or when the table closes, even if the store hangs. A
+//! later result of the store is discarded, and a lead in it is released. If no other leader is
+//! known at the deadline, `Timeout` would be wrong, so the store gets [extra
+//! time](MIN_STORE_TIMEOUT), as in a blocking call.
 //!
-//! Lock order: a begin → the pool, a lock of the groups, or the list of those that wait. A waker is called with none of them held.
+//! Lock order: a begin's state, then the pool, a lock of the groups, or the table's list of pending
+//! callers. Wakers are called with none of them held.
 
 use std::mem;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::attempt::{A_MOMENT, ClaimAttempt};
+use super::attempt::{ClaimAttempt, MIN_STORE_TIMEOUT};
 use crate::error::{Error, ErrorKind};
-use crate::idempotency::callers::{Asking, Begun};
-use crate::idempotency::pool::{Lane, OnAlarm, PoolAlarm};
+use crate::idempotency::pool::{Lane, OnTimer, Timer};
+use crate::idempotency::request::{Begun, ClaimRequest};
 use crate::idempotency::table::{PendingCaller, StoreTable};
 use crate::platform::clock::{self, FOREVER, Moment, NEVER, from_now};
 use crate::platform::signals::survive;
 use crate::platform::sync::{Mutex, MutexGuard};
 use crate::table::internal::Waker;
 
-/// A begin whose outcome arrives on a queue. Dropping it leaves; a lead that wasn't read passes on.
+/// A `begin` whose outcome is polled. Dropping it cancels the wait, and releases an unread lead.
 pub(crate) struct PendingBegin(Arc<SharedBegin>);
 
 struct SharedBegin {
     shared: Arc<StoreTable>,
-    asking: Asking,
+    request: ClaimRequest,
     /// The caller's own deadline.
-    until: Moment,
-    alarm: PoolAlarm,
+    deadline: Moment,
+    timer: Timer,
     state: Mutex<BeginState>,
     /// Called once there is an outcome.
     queue_waker: Arc<dyn Waker>,
@@ -44,29 +46,30 @@ struct SharedBegin {
 
 struct BeginState {
     phase: BeginPhase,
-    /// When the alarm rings.
-    alarm_at: Moment,
-    /// Whether the caller's time is up, and the store has a moment more for its answer.
+    /// When the timer fires.
+    timer_at: Moment,
+    /// Whether the deadline has passed, and the store has been given extra time.
     has_extra_time: bool,
 }
 
 enum BeginPhase {
     Queued {
         attempt: ClaimAttempt,
-        /// If no thread has taken it by then, and the store fails, it needn't be asked once more.
+        /// If no worker has started by then and the store is failing, the caller fails without a
+        /// store call.
         late_from: Moment,
     },
     Stepping {
-        /// Whether another process was known to lead when the thread began.
-        watches: bool,
+        /// Whether another process was known to lead when the worker started.
+        awaits_other_process: bool,
         is_woken: bool,
     },
     Waiting(ClaimAttempt),
-    Told(Result<Begun, Error>),
+    Ready(Result<Begun, Error>),
     Over,
 }
 
-/// Called by what the attempt waits for.
+/// The waker that the attempt gives to its group and its subscription.
 struct WakeBegin(Weak<SharedBegin>);
 
 impl Waker for WakeBegin {
@@ -78,86 +81,86 @@ impl Waker for WakeBegin {
 }
 
 impl PendingBegin {
-    /// Begins, with no I/O on this thread.
+    /// Starts a `begin` without any I/O on this thread.
     pub fn begin(
         shared: &Arc<StoreTable>,
-        mut asking: Asking,
+        mut request: ClaimRequest,
         queue_waker: Arc<dyn Waker>,
     ) -> Result<Self, Error> {
         shared.check_fork()?;
-        if asking.thread == 0 {
-            asking.thread = crate::platform::thread::mark_for_others();
+        if request.thread == 0 {
+            request.thread = crate::platform::thread::mark_for_others();
         }
-        // A caller that doesn't wait isn't cut short: it has one look.
-        let until = if asking.timeout.is_zero() { NEVER } else { from_now(asking.timeout) };
+        // A caller with a zero timeout still gets its one store request.
+        let deadline = if request.timeout.is_zero() { NEVER } else { from_now(request.timeout) };
         let shared = Arc::clone(shared);
-        shared.start()?;
+        shared.driver.ensure_started()?;
         let begin = Arc::new_cyclic(|me: &Weak<SharedBegin>| {
-            let alarm = PoolAlarm::new(&shared.pool, Weak::clone(me) as Weak<dyn OnAlarm>);
+            let timer = Timer::new(&shared.pool, Weak::clone(me) as Weak<dyn OnTimer>);
             let phase = BeginPhase::Over;
-            let state = Mutex::new(BeginState { phase, alarm_at: NEVER, has_extra_time: false });
-            SharedBegin { shared, asking, until, alarm, state, queue_waker }
+            let state = Mutex::new(BeginState { phase, timer_at: NEVER, has_extra_time: false });
+            SharedBegin { shared, request, deadline, timer, state, queue_waker }
         });
-        // A table that closes meanwhile waits for this lock, and then tells this caller, too.
+        // A concurrent `close` waits for this lock, and then fails this caller too.
         let mut state = begin.state.lock();
-        begin.enter()?;
-        begin.start(&mut state, begin.asking.timeout);
+        begin.register()?;
+        begin.start(&mut state, begin.request.timeout);
         drop(state);
         Ok(Self(begin))
     }
 
-    /// Whether there is an outcome to read.
-    pub fn is_told(&self) -> bool {
-        matches!(self.0.state.lock().phase, BeginPhase::Told(_))
+    /// Returns whether there is an outcome to read.
+    pub fn is_ready(&self) -> bool {
+        matches!(self.0.state.lock().phase, BeginPhase::Ready(_))
     }
 
-    /// The outcome, once.
+    /// Takes the outcome, if there is one.
     pub fn poll(&mut self) -> Option<Result<Begun, Error>> {
         if let Err(error) = self.0.shared.check_fork() {
             return Some(Err(error));
         }
         let mut state = self.0.state.lock();
         let outcome = state.take_outcome()?;
-        if let Ok(Begun::Lead(led)) = &outcome
-            && !self.0.shared.is_live(led.number)
+        if let Ok(Begun::Lead(lead)) = &outcome
+            && !self.0.shared.driver.is_live(lead.id)
         {
-            // It was lost while it stood unread: overtaken, evicted. As if it had never been offered.
+            // The unread lead was superseded or evicted, so the caller starts over.
             self.0.start_again(&mut state);
             return None;
         }
         drop(state);
-        self.0.shared.count(&outcome);
+        self.0.shared.driver.count_outcome(&outcome);
         Some(outcome)
     }
 }
 
 impl Drop for PendingBegin {
     fn drop(&mut self) {
-        if self.0.shared.forked() {
+        if self.0.shared.is_forked() {
             mem::forget(Arc::clone(&self.0));
             return;
         }
         let mut state = self.0.state.lock();
-        let left = mem::replace(&mut state.phase, BeginPhase::Over);
-        self.0.ring_at(&mut state, NEVER);
+        let previous = mem::replace(&mut state.phase, BeginPhase::Over);
+        self.0.fire_at(&mut state, NEVER);
         drop(state);
-        self.0.discard(left);
+        self.0.discard(previous);
         if let Some(callers) = &mut *self.0.shared.pending.lock() {
-            callers.remove(&self.0.alarm.number);
+            callers.remove(&self.0.timer.id);
         }
     }
 }
 
 impl PendingCaller for SharedBegin {
     fn close(self: Arc<Self>) {
-        self.tell(self.state.lock(), ErrorKind::Closed.into());
+        self.fail(self.state.lock(), ErrorKind::Closed.into());
     }
 }
 
 impl BeginState {
     fn take_outcome(&mut self) -> Option<Result<Begun, Error>> {
         match mem::replace(&mut self.phase, BeginPhase::Over) {
-            BeginPhase::Told(outcome) => Some(outcome),
+            BeginPhase::Ready(outcome) => Some(outcome),
             phase => {
                 self.phase = phase;
                 None
@@ -167,76 +170,79 @@ impl BeginState {
 }
 
 impl SharedBegin {
-    /// One more, if there is room for it.
-    fn enter(self: &Arc<Self>) -> Result<(), Error> {
+    /// Adds this caller to the table's list, if there is capacity.
+    fn register(self: &Arc<Self>) -> Result<(), Error> {
         let config = &self.shared.config;
-        let most = config.max_in_flight.saturating_add(config.max_waiters);
+        let max = config.max_in_flight.saturating_add(config.max_waiters);
         let mut pending = self.shared.pending.lock();
         let Some(callers) = &mut *pending else { return Err(ErrorKind::Closed.into()) };
-        if callers.len() >= most {
-            let why = format!(
-                "{most} callers wait, as many as max_in_flight and max_waiters allow together; raise them, or try again later"
+        if callers.len() >= max {
+            let detail = format!(
+                "{max} callers wait, as many as max_in_flight and max_waiters allow together; raise them, or try again later"
             );
-            return Err(Error::new(ErrorKind::Overloaded, why));
+            return Err(Error::new(ErrorKind::Overloaded, detail));
         }
-        callers.insert(self.alarm.number, Arc::downgrade(self) as Weak<dyn PendingCaller>);
+        callers.insert(self.timer.id, Arc::downgrade(self) as Weak<dyn PendingCaller>);
         Ok(())
     }
 
     fn start(self: &Arc<Self>, state: &mut BeginState, timeout: Duration) {
-        let asking = Asking { timeout, ..self.asking.clone() };
+        let request = ClaimRequest { timeout, ..self.request.clone() };
         let waker = Arc::new(WakeBegin(Arc::downgrade(self)));
-        state.phase = BeginPhase::Waiting(ClaimAttempt::new(&self.shared, asking, Some(waker)));
+        state.phase = BeginPhase::Waiting(ClaimAttempt::new(&self.shared, request, Some(waker)));
         state.has_extra_time = false;
-        self.ring_at(state, self.until);
+        self.fire_at(state, self.deadline);
         self.queue(state);
     }
 
     fn start_again(self: &Arc<Self>, state: &mut BeginState) {
-        let left = clock::left_until(self.until);
-        self.start(state, if self.until == NEVER { self.asking.timeout } else { left });
+        let left = clock::left_until(self.deadline);
+        self.start(state, if self.deadline == NEVER { self.request.timeout } else { left });
     }
 
     fn queue(self: &Arc<Self>, state: &mut BeginState) {
         state.phase = match mem::replace(&mut state.phase, BeginPhase::Over) {
             BeginPhase::Waiting(attempt) => {
                 let late_from = from_now(self.shared.config.store_timeout);
-                let lane = if attempt.is_answered() { Lane::Answer } else { Lane::Ask };
+                let lane = if attempt.has_group_outcome() { Lane::Deliver } else { Lane::Claim };
                 let me = Arc::clone(self);
-                self.shared.pool.run(lane, move || me.take_steps());
+                self.shared.pool.run(lane, move || me.advance());
                 BeginPhase::Queued { attempt, late_from }
             }
-            BeginPhase::Stepping { watches, .. } => {
-                BeginPhase::Stepping { watches, is_woken: true }
+            BeginPhase::Stepping { awaits_other_process, .. } => {
+                BeginPhase::Stepping { awaits_other_process, is_woken: true }
             }
             phase => phase,
         };
     }
 
-    /// A thread of the table does this.
-    fn take_steps(self: &Arc<Self>) {
+    /// Advances the attempt on a worker thread.
+    fn advance(self: &Arc<Self>) {
         let mut state = self.state.lock();
         let (mut attempt, late_from) = match mem::replace(&mut state.phase, BeginPhase::Over) {
             BeginPhase::Queued { attempt, late_from } => (attempt, late_from),
             phase => return state.phase = phase,
         };
-        if clock::passed(late_from) && self.shared.health.is_away_for(Duration::ZERO) {
+        if clock::passed(late_from) && self.shared.health.is_unavailable_for(Duration::ZERO) {
             state.phase = BeginPhase::Waiting(attempt);
-            let why = "others have waited for the store until their deadlines; check the store, or try again later";
-            return self.tell(state, Error::store(why));
+            let detail = "others have waited for the store until their deadlines; check the store, or try again later";
+            return self.fail(state, Error::store(detail));
         }
-        state.phase = BeginPhase::Stepping { watches: attempt.watches(), is_woken: false };
+        state.phase = BeginPhase::Stepping {
+            awaits_other_process: attempt.awaits_other_process(),
+            is_woken: false,
+        };
         drop(state);
         let stepped = survive(|| attempt.step());
         let outcome = stepped.unwrap_or_else(|| Some(Err(Error::store("the store panicked"))));
         let mut state = self.state.lock();
         let BeginPhase::Stepping { is_woken, .. } = state.phase else {
-            // Its caller has gone, or was told something else.
+            // The caller has gone, or has already received an error.
             drop(state);
-            return self.discard(outcome.map_or(BeginPhase::Waiting(attempt), BeginPhase::Told));
+            return self.discard(outcome.map_or(BeginPhase::Waiting(attempt), BeginPhase::Ready));
         };
         let Some(outcome) = outcome else {
-            self.ring_at(&mut state, attempt.next_look().min(self.until));
+            self.fire_at(&mut state, attempt.next_poll().min(self.deadline));
             state.phase = BeginPhase::Waiting(attempt);
             if is_woken {
                 self.queue(&mut state);
@@ -245,93 +251,94 @@ impl SharedBegin {
         };
         let is_lead = matches!(outcome, Ok(Begun::Lead(_)));
         let offer = if is_lead { self.shared.config.offer } else { FOREVER };
-        self.ring_at(&mut state, from_now(offer));
-        state.phase = BeginPhase::Told(outcome);
+        self.fire_at(&mut state, from_now(offer));
+        state.phase = BeginPhase::Ready(outcome);
         drop(state);
         self.queue_waker.wake();
     }
 
-    /// Sets the alarm for that time, and for no other.
-    fn ring_at(&self, state: &mut BeginState, at: Moment) {
-        if mem::replace(&mut state.alarm_at, at) != at {
-            self.alarm.ring_at(at);
+    /// Resets the timer.
+    fn fire_at(&self, state: &mut BeginState, at: Moment) {
+        if mem::replace(&mut state.timer_at, at) != at {
+            self.timer.fire_at(at);
         }
     }
 
-    /// Drops what nobody will take. A thread passes a lead on, since that is a call to the store. That nothing has happened is noted at once: the
-    /// table may end before.
-    fn discard(&self, left: BeginPhase) {
-        if let BeginPhase::Told(Ok(Begun::Lead(led))) = left {
+    /// Discards an unread outcome. A worker releases a lead, because that calls the store. The lead
+    /// is marked as withheld first, in case the table shuts down before.
+    fn discard(&self, previous: BeginPhase) {
+        if let BeginPhase::Ready(Ok(Begun::Lead(lead))) = previous {
             let shared = Arc::clone(&self.shared);
-            shared.book.ends(led.number, true);
-            self.shared.pool.run(Lane::Settle, move || shared.pass(led.number));
+            shared.driver.withhold(lead.id);
+            self.shared.pool.run(Lane::Settle, move || shared.driver.release_unused(lead.id));
         }
     }
 
-    /// The caller's time is up.
-    fn end_wait(self: &Arc<Self>, mut state: MutexGuard<'_, BeginState>) {
-        let (others_lead, asks) = match &state.phase {
+    /// Ends the wait at the caller's deadline, or gives the store extra time once.
+    fn on_deadline(self: &Arc<Self>, mut state: MutexGuard<'_, BeginState>) {
+        let (others_lead, is_in_store_call) = match &state.phase {
             BeginPhase::Queued { attempt, .. } | BeginPhase::Waiting(attempt) => {
                 (attempt.waits_for_others(), false)
             }
-            BeginPhase::Stepping { watches, .. } => (*watches, true),
-            BeginPhase::Told(_) | BeginPhase::Over => return,
+            BeginPhase::Stepping { awaits_other_process, .. } => (*awaits_other_process, true),
+            BeginPhase::Ready(_) | BeginPhase::Over => return,
         };
         let error = if others_lead {
             ErrorKind::Timeout.into()
         } else if !mem::replace(&mut state.has_extra_time, true) {
-            return self.ring_at(&mut state, from_now(2 * A_MOMENT));
-        } else if asks {
+            return self.fire_at(&mut state, from_now(2 * MIN_STORE_TIMEOUT));
+        } else if is_in_store_call {
             Error::store("the store hasn't answered in time; check it, or try again later")
         } else {
-            let why = "all threads of the table wait for the store; try again later";
-            Error::new(ErrorKind::Overloaded, why)
+            let detail = "all threads of the table wait for the store; try again later";
+            Error::new(ErrorKind::Overloaded, detail)
         };
-        self.tell(state, error);
+        self.fail(state, error);
     }
 
-    /// An outcome that the store has no say in.
-    fn tell(&self, mut state: MutexGuard<'_, BeginState>, error: Error) {
-        if let BeginPhase::Told(
+    /// Ends the wait with an error, unless an outcome other than a lead is ready.
+    fn fail(&self, mut state: MutexGuard<'_, BeginState>, error: Error) {
+        if let BeginPhase::Ready(
             Ok(Begun::Shared(_) | Begun::Replayed(_) | Begun::Bypass) | Err(_),
         )
         | BeginPhase::Over = state.phase
         {
             return;
         }
-        let left = mem::replace(&mut state.phase, BeginPhase::Told(Err(error)));
+        let previous = mem::replace(&mut state.phase, BeginPhase::Ready(Err(error)));
         drop(state);
-        self.discard(left);
+        self.discard(previous);
         self.queue_waker.wake();
     }
 }
 
-impl OnAlarm for SharedBegin {
-    /// The time has come that was set: its deadline, a look at the store, or a lead that nobody reads.
-    fn ring(self: Arc<Self>) {
+impl OnTimer for SharedBegin {
+    /// Handles the caller's deadline, the next poll of the store, or a lead that wasn't read in
+    /// time.
+    fn fire(self: Arc<Self>) {
         let mut state = self.state.lock();
-        if !clock::passed(state.alarm_at) {
-            return; // Set anew meanwhile.
+        if !clock::passed(state.timer_at) {
+            return; // The timer was reset meanwhile.
         }
-        state.alarm_at = NEVER;
-        let is_late = clock::passed(self.until);
+        state.timer_at = NEVER;
+        let is_late = clock::passed(self.deadline);
         match &state.phase {
-            BeginPhase::Told(Ok(Begun::Lead(_))) if is_late || self.asking.timeout.is_zero() => {
-                let why =
+            BeginPhase::Ready(Ok(Begun::Lead(_))) if is_late || self.request.timeout.is_zero() => {
+                let detail =
                     "the lead was offered to this caller, who didn't take it in time; begin again";
-                self.tell(state, Error::new(ErrorKind::Timeout, why));
+                self.fail(state, Error::new(ErrorKind::Timeout, detail));
             }
-            // It goes to the back of the line: whoever waits, here or elsewhere, comes first.
-            BeginPhase::Told(Ok(Begun::Lead(_))) => {
-                let left = mem::replace(&mut state.phase, BeginPhase::Over);
-                self.discard(left);
+            // The caller goes to the back of the queue, behind waiting callers in any process.
+            BeginPhase::Ready(Ok(Begun::Lead(_))) => {
+                let previous = mem::replace(&mut state.phase, BeginPhase::Over);
+                self.discard(previous);
                 self.start_again(&mut state);
             }
-            BeginPhase::Told(_) | BeginPhase::Over => {}
-            _ if is_late => self.end_wait(state),
+            BeginPhase::Ready(_) | BeginPhase::Over => {}
+            _ if is_late => self.on_deadline(state),
             _ => {
-                // The deadline rings also if the thread hangs.
-                self.ring_at(&mut state, self.until);
+                // The deadline must fire even if the worker hangs.
+                self.fire_at(&mut state, self.deadline);
                 self.queue(&mut state);
             }
         }
@@ -342,19 +349,19 @@ impl OnAlarm for SharedBegin {
 mod tests {
     use super::*;
     use crate::idempotency::IdempotencyTable;
-    use crate::idempotency::bell::Bell;
+    use crate::idempotency::notify::Notify;
     use crate::store::MemoryStore;
 
     #[test]
-    fn who_is_one_too_many_learns_of_how_many() {
+    fn caller_beyond_capacity_gets_the_limit_in_its_error() {
         let table = IdempotencyTable::builder().max_in_flight(1).max_waiters(1);
         let table = table.over(Arc::new(MemoryStore::new())).unwrap();
         let begin = || {
-            let asking = table.request("k").asking().unwrap();
-            PendingBegin::begin(&table.shared, asking, Arc::new(Bell::default()))
+            let request = table.request("k").claim_request().unwrap();
+            PendingBegin::begin(&table.shared, request, Arc::new(Notify::default()))
         };
         let entered = [(); 3].map(|()| begin().map(drop).and(Ok(())));
-        assert_eq!(entered, [Ok(()), Ok(()), Ok(())], "who leaves makes room");
+        assert_eq!(entered, [Ok(()), Ok(()), Ok(())], "a dropped caller frees its slot");
         let _all = [begin().unwrap(), begin().unwrap()];
         let error = begin().map(drop).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Overloaded);

@@ -1,0 +1,100 @@
+//! Describes a lead's request for operators, who need it if the outcome stays unknown, also after a
+//! crash.
+//!
+//! The leader writes the note after its claim and before its work. It is an auxiliary record,
+//! because the lead's own record has no room for it: its fingerprint is compared, and its
+//! checkpoint goes to the next leader.
+//!
+//! | the lead | its note |
+//! |-|-|
+//! | is completed or cancelled | is deleted |
+//! | is completed with a response for an unknown outcome | expires with that response |
+//! | is abandoned or lost | stays until the record is evicted or recovered, for at most [`MAX_AGE`] |
+
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use crate::error::Error;
+use crate::http::record::is_undecided;
+use crate::idempotency::internal::{Notes, SettledLead, Settlement, Timing, internal_claim};
+use crate::store::{Claim, Claimed, Held, RecordKey, Release, Store, Token};
+
+/// The lease of a note, which bounds how long it survives if its record is deleted without it.
+const MAX_AGE: Duration = Duration::from_secs(366 * 24 * 3600);
+
+pub(super) struct RequestNote {
+    text: Arc<str>,
+    /// Set once the note has been sent. It holds the note's epoch, or `None` if the store didn't
+    /// confirm the write.
+    sent: OnceLock<Option<u64>>,
+}
+
+impl RequestNote {
+    pub fn new(text: Arc<str>) -> Self {
+        Self { text, sent: OnceLock::new() }
+    }
+
+    pub fn was_sent(&self) -> bool {
+        self.sent.get().is_some()
+    }
+
+    /// Stores the note with the lead's token, replacing that of an earlier leader.
+    pub fn write(&self, notes: &Notes, record: &RecordKey, token: Token, lease: Option<Duration>) {
+        let key = Notes::key_of(record);
+        if notes.is_backing_off(&key) {
+            return;
+        }
+        let write = |store: &dyn Store, deadline| self.claim(store, &key, token, deadline);
+        let _ = self.sent.set(notes.try_call(&key, lease, write).flatten());
+    }
+
+    /// Deletes or shortens a note that was sent, as the table above says.
+    pub fn finish(&self, notes: &Notes, lead: &SettledLead<'_>) {
+        let (key, token) = (Notes::key_of(lead.key), lead.held.token);
+        let held = self.sent.get().copied().flatten().map(|epoch| Held { token, epoch });
+        match lead.settlement {
+            Settlement::Abandoned => {}
+            Settlement::Completed(response, ttl) if is_undecided(response) => {
+                if let Some(held) = held {
+                    let lease = Some(ttl.min(MAX_AGE));
+                    let _ = notes.try_call(&key, None, |store, deadline| {
+                        store.renew(&key, held, lease, deadline)
+                    });
+                }
+            }
+            // If this leader's write failed, the stored note is still the lost leader's.
+            Settlement::Completed(..) if lead.has_recovered => notes.evict(lead.key, lead.timing),
+            Settlement::Completed(..) | Settlement::Cancelled => {
+                let delete = |store: &dyn Store, deadline| match held {
+                    Some(held) => {
+                        let cancel = Release::Cancel { successor: false, keep: Duration::ZERO };
+                        store.release(&key, held, cancel, deadline).map(drop)
+                    }
+                    None => store.withdraw(&key, token, deadline),
+                };
+                if lead.timing == Timing::Deferred || notes.try_call(&key, None, delete).is_none() {
+                    notes.withdraw_later(key, token);
+                }
+            }
+        }
+    }
+
+    /// Claims the note's record, and returns its epoch.
+    fn claim(
+        &self,
+        store: &dyn Store,
+        key: &RecordKey,
+        token: Token,
+        deadline: Instant,
+    ) -> Result<Option<u64>, Error> {
+        let bytes = Notes::encode(&self.text);
+        let claim = internal_claim(token, Some(&bytes), Some(MAX_AGE));
+        let claim = Claim { keep: Some(Duration::ZERO), take_over: true, ..claim };
+        let mut claimed = store.claim(key, &claim, deadline)?;
+        if !matches!(claimed, Claimed::Lead(_)) {
+            store.evict(key, deadline)?;
+            claimed = store.claim(key, &claim, deadline)?;
+        }
+        Ok(if let Claimed::Lead(grant) = claimed { Some(grant.epoch) } else { None })
+    }
+}

@@ -1,0 +1,228 @@
+//! The claim of a unique key: one record for all callers, whose response only one of them may read.
+//!
+//! The record's fingerprint is that of the payload, followed by its reader's mark (see
+//! `../reader.rs`). The store itself therefore withholds the response from other callers, and they
+//! never share a local group. They get `Mismatch`, which this file interprets:
+//!
+//! | the record | another caller |
+//! |-|-|
+//! | belongs to a verified user, and this is another verified user | continues under its own name |
+//! | has a response | learns that the request was carried out, whatever its payload is |
+//! | is in progress | waits |
+//! | may be repeated, and has a checkpoint | learns that the outcome is unknown, because a checkpoint is private to its caller |
+//! | may be repeated otherwise | leads with the record's fingerprint, and *seals* its response and checkpoint with its own mark |
+//!
+//! The leader also claims the name that earlier releases use: see `../legacy/copy.rs`.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::lead::HttpLead;
+use crate::error::{Error, ErrorKind};
+use crate::http::legacy::{CopyClaim, CopyOutcome, Fallbacks};
+use crate::http::reader::{ReaderMatch, carried_out, compare, open, split, unseal};
+use crate::http::record::is_undecided;
+use crate::idempotency::internal::{ClaimRequest, RecordWriter, retention};
+use crate::store::{
+    Claim, Claimed, Grant, Held, Record, RecordKey, RecordState, Release, Response, Store,
+};
+
+/// Marks a request whose key names an operation, independently of its caller.
+#[derive(Clone)]
+pub(crate) struct UniqueKey {
+    /// The name that includes the caller. It is `None` for an unverified caller after the lookback
+    /// period.
+    pub own: Option<Arc<RecordKey>>,
+}
+
+/// A claim of a unique key whose result has arrived.
+pub(super) struct UniqueClaim<'a> {
+    pub store: &'a dyn Store,
+    pub writer: &'a mut dyn RecordWriter,
+    pub request: &'a ClaimRequest,
+    pub claim: &'a Claim<'a>,
+    pub unique: &'a UniqueKey,
+    pub fallbacks: Option<&'a Fallbacks>,
+    pub looks_back: bool,
+    pub deadline: Instant,
+}
+
+pub(super) enum Decision {
+    /// Continue with this result, and settle a lead in this way.
+    Accept(Claimed, HttpLead),
+    /// The record has gone since the claim.
+    Retry,
+    /// The record belongs to another user, so this caller continues under its own name.
+    OwnRecord(Arc<RecordKey>),
+    /// An earlier release may have stored the request under this name.
+    LegacyRecord(Arc<RecordKey>),
+}
+
+impl<'a> UniqueClaim<'a> {
+    /// Returns what the store's result means for this caller.
+    pub fn decide(mut self, claimed: Claimed) -> Result<Decision, Error> {
+        let mine = self.fingerprint();
+        if !matches!(claimed, Claimed::Mismatch) {
+            return self.finish(claimed, None);
+        }
+        let Some(record) = self.store.read(&self.request.key, self.deadline)? else {
+            return Ok(Decision::Retry);
+        };
+        let reader = reader_of(&record);
+        let is_unmarked = record.response.is_some() && split(&reader).1.is_empty();
+        match (compare(mine, &reader), &self.unique.own) {
+            (ReaderMatch::AnotherUser, Some(own)) => Ok(Decision::OwnRecord(Arc::clone(own))),
+            (_, Some(own)) if is_unmarked && *own == self.request.key => {
+                Ok(Decision::LegacyRecord(Arc::clone(own)))
+            }
+            // A claim could take the record from a leader that is only slow, and would have to be
+            // undone.
+            (ReaderMatch::Unsure { .. }, _) if self.has_foreign_checkpoint(&record) => {
+                Ok(accept(Claimed::Unknown))
+            }
+            (reader_match, _) => {
+                let claimed = self.claim_as_other_reader(&record, reader_match)?;
+                self.finish(claimed, Some(&record))
+            }
+        }
+    }
+
+    /// Handles a lead or a response. `foreign` is the record if it has another fingerprint than the
+    /// request.
+    fn finish(self, claimed: Claimed, foreign: Option<&Record>) -> Result<Decision, Error> {
+        let mark = split(self.fingerprint()).1;
+        Ok(match claimed {
+            Claimed::Lead(grant) => return self.lead(grant, foreign),
+            Claimed::Completed(response) => accept(match unseal(&response) {
+                Some((sealed_for, response)) if sealed_for == mark => Claimed::Completed(response),
+                Some((_, response)) => withheld(&response),
+                None if foreign.is_some() => withheld(&response),
+                None => Claimed::Completed(response),
+            }),
+            claimed => accept(claimed),
+        })
+    }
+
+    /// Keeps a granted lead, unless it has another caller's checkpoint or the request has another
+    /// record.
+    fn lead(self, mut grant: Grant, foreign: Option<&Record>) -> Result<Decision, Error> {
+        let mine = self.fingerprint();
+        if let Some(checkpoint) = grant.checkpoint.take() {
+            let stored = foreign.and_then(|record| record.fingerprint.as_deref()).unwrap_or(mine);
+            let Some(own) = self.own_checkpoint(stored, &checkpoint) else {
+                undo_claim(self.writer, self.request, self.claim, &grant)?;
+                return Ok(accept(Claimed::Unknown));
+            };
+            grant.checkpoint = Some(own.into());
+        }
+        let Self { store, writer, request, claim, unique, fallbacks, looks_back, deadline } = self;
+        let outcome = match &unique.own {
+            Some(own) => CopyClaim { store, writer, request, fallbacks, looks_back, deadline }
+                .run(own, claim)?,
+            None => CopyOutcome::Skipped,
+        };
+        let (grant, copy) = match outcome {
+            CopyOutcome::Skipped => (grant, None),
+            CopyOutcome::Claimed(copy, of_copy) => (merge(grant, of_copy), Some(copy)),
+            CopyOutcome::Found(name) => {
+                undo_claim(writer, request, claim, &grant)?;
+                return Ok(Decision::LegacyRecord(name));
+            }
+        };
+        let seal = foreign.map(|_| split(mine).1.into());
+        Ok(Decision::Accept(Claimed::Lead(grant), HttpLead::new(seal, copy)))
+    }
+
+    /// Claims a record that has another fingerprint than the request.
+    fn claim_as_other_reader(
+        &mut self,
+        record: &Record,
+        reader_match: ReaderMatch,
+    ) -> Result<Claimed, Error> {
+        let (claim, stored) = (self.claim, record.fingerprint.as_deref());
+        if split(stored.unwrap_or_default()).0 == split(self.fingerprint()).0 {
+            // It follows no epoch, because a rejection that was only shared says nothing about this
+            // caller.
+            return self
+                .writer
+                .claim(&record.key, &Claim { fingerprint: stored, following: None, ..*claim });
+        }
+        let is_lost = record.lease_left == Some(Duration::ZERO);
+        Ok(match (&record.response, record.state) {
+            _ if reader_match == ReaderMatch::Same => Claimed::Mismatch,
+            (Some(response), _) => {
+                withheld(&unseal(response).map_or_else(|| response.clone(), |it| it.1))
+            }
+            (None, RecordState::InProgress) if is_lost && !claim.take_over => Claimed::Unknown,
+            // The store doesn't notify callers with another fingerprint, so `Timeout` makes this
+            // one poll.
+            (None, RecordState::InProgress) if !is_lost => return Err(ErrorKind::Timeout.into()),
+            (None, _) => Claimed::Mismatch,
+        })
+    }
+
+    /// Returns whether the record has no leader, and a checkpoint of another caller.
+    fn has_foreign_checkpoint(&self, record: &Record) -> bool {
+        let stored = record.fingerprint.as_deref().unwrap_or_default();
+        let is_free =
+            record.state == RecordState::Released || record.lease_left == Some(Duration::ZERO);
+        let checkpoint =
+            record.checkpoint.as_deref().filter(|_| is_free && record.response.is_none());
+        checkpoint.is_some_and(|it| self.own_checkpoint(stored, it).is_none())
+    }
+
+    /// Returns the data of a checkpoint in a record with the fingerprint `stored`, or `None` if it
+    /// belongs to another caller.
+    fn own_checkpoint<'c>(&self, stored: &[u8], checkpoint: &'c [u8]) -> Option<&'c [u8]> {
+        let mine = split(self.fingerprint()).1;
+        if let Some((mark, data)) = open(checkpoint) {
+            return (mark == mine).then_some(data);
+        }
+        // An earlier release may have stored it for this caller, without a mark.
+        let has_own_name = self.unique.own.as_ref() == Some(&self.request.key);
+        let mark = split(stored).1;
+        (mark == mine || mark.is_empty() && has_own_name).then_some(checkpoint)
+    }
+
+    fn fingerprint(&self) -> &'a [u8] {
+        self.claim.fingerprint.unwrap_or_default()
+    }
+}
+
+/// Leaves a record as it was before this claim was granted.
+pub(super) fn undo_claim(
+    writer: &mut dyn RecordWriter,
+    request: &ClaimRequest,
+    claim: &Claim<'_>,
+    grant: &Grant,
+) -> Result<(), Error> {
+    let cancel = Release::Cancel { successor: false, keep: retention(request.ttl) };
+    let release = if grant.taken_over { Release::Abandon } else { cancel };
+    writer.release(&request.key, Held { token: claim.token, epoch: grant.epoch }, release).map(drop)
+}
+
+fn accept(claimed: Claimed) -> Decision {
+    Decision::Accept(claimed, HttpLead::default())
+}
+
+/// Returns the record's fingerprint with the mark of the caller that may read its response.
+fn reader_of(record: &Record) -> Vec<u8> {
+    let (payload, mark) = split(record.fingerprint.as_deref().unwrap_or_default());
+    let sealed = record.response.as_ref().and_then(unseal);
+    [payload, sealed.map_or(mark, |(mark, _)| mark)].concat()
+}
+
+/// Returns the result for a caller that may not read this response.
+fn withheld(response: &Response) -> Claimed {
+    if is_undecided(response) { Claimed::Unknown } else { Claimed::Completed(carried_out()) }
+}
+
+/// Adds to a grant the attempts that an earlier release made under the caller's own name.
+fn merge(grant: Grant, of_copy: Grant) -> Grant {
+    Grant {
+        epoch: grant.epoch,
+        attempt: grant.attempt.max(of_copy.attempt),
+        checkpoint: grant.checkpoint.or(of_copy.checkpoint),
+        taken_over: grant.taken_over || of_copy.taken_over,
+    }
+}

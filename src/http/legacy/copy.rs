@@ -1,0 +1,182 @@
+//! The copy of a unique key's record, for processes of earlier releases, which know only the
+//! caller's own name.
+//!
+//! The record's leader also claims that name before its work starts, so whichever release comes
+//! first has it:
+//!
+//! | the caller's own name has | the leader |
+//! |-|-|
+//! | nothing, or a record that may be repeated | holds it while it works, and settles it like the record |
+//! | a record of an earlier release, or its per-user record | releases its lead, and continues with that record |
+//! | a copy | ignores it, so that operators free a key by evicting its record alone |
+//!
+//! A verified leader does this even after the lookback period. Its order is under its own name if
+//! another user held the record at the time, and that user may have freed the record since.
+//!
+//! A copy has no heartbeat. After a crash or an unknown outcome, it stays in progress for
+//! [`LEASE`], and earlier releases execute nothing. All leaders claim it with the same token, so it
+//! never blocks them.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::Fallbacks;
+use crate::error::Error;
+use crate::http::headers::{HeaderField, REPLAYED};
+use crate::http::problem::Problem;
+use crate::http::reader::{is_verified, split};
+use crate::http::record::{self, Stored};
+use crate::idempotency::internal::{ClaimRequest, RecordWriter, internal_claim, retention};
+use crate::store::{
+    Claim, Claimed, Grant, Held, Record, RecordKey, RecordState, Release, Response, Store, Token,
+};
+
+const LEASE: Duration = Duration::from_secs(28 * 24 * 3600);
+
+/// The first header of a copy. Earlier releases replace it when they replay.
+const MARKER: HeaderField<'static> = (REPLAYED.as_bytes(), b"copy");
+
+/// Claims the copy for a request that was just granted the lead of a unique key.
+pub(in crate::http) struct CopyClaim<'a> {
+    pub store: &'a dyn Store,
+    pub writer: &'a mut dyn RecordWriter,
+    pub request: &'a ClaimRequest,
+    pub fallbacks: Option<&'a Fallbacks>,
+    pub looks_back: bool,
+    pub deadline: Instant,
+}
+
+pub(in crate::http) enum CopyOutcome {
+    /// The lead needs no copy.
+    Skipped,
+    /// The lead holds the copy, by this grant.
+    Claimed(RecordCopy, Grant),
+    /// The request already has a record under this name.
+    Found(Arc<RecordKey>),
+}
+
+/// A copy that a lead holds.
+pub(in crate::http) struct RecordCopy {
+    key: Arc<RecordKey>,
+    held: Held,
+}
+
+impl CopyClaim<'_> {
+    /// Claims `own`, the caller's own name. `claim` is the granted claim of the record.
+    pub fn run(mut self, own: &Arc<RecordKey>, claim: &Claim<'_>) -> Result<CopyOutcome, Error> {
+        if !self.looks_back && !is_verified(claim.fingerprint.unwrap_or_default()) {
+            return Ok(CopyOutcome::Skipped);
+        }
+        let key = &self.request.key;
+        let fallbacks = self.fallbacks.filter(|_| self.looks_back).into_iter();
+        let names = fallbacks.flat_map(|it| it.caller_names.iter().chain(&it.legacy_names));
+        for name in names.filter(|&name| *name != **own && *name != **key) {
+            if self.has_original(name)? {
+                // The own name takes precedence, because another caller may have used a previous
+                // one.
+                let has_own = own != key && self.has_original(own)?;
+                let name = if has_own { Arc::clone(own) } else { Arc::new(name.clone()) };
+                return Ok(CopyOutcome::Found(name));
+            }
+        }
+        if own == key {
+            return Ok(CopyOutcome::Skipped);
+        }
+        let token = token_of(own);
+        let plain = internal_claim(token, claim.fingerprint.map(|it| split(it).0), Some(LEASE));
+        let keep = Some(retention(self.request.ttl));
+        let is_leftover =
+            match self.writer.claim(own, &Claim { keep, take_over: claim.take_over, ..plain })? {
+                Claimed::Lead(grant) => {
+                    let (key, held) = (Arc::clone(own), Held { token, epoch: grant.epoch });
+                    return Ok(CopyOutcome::Claimed(RecordCopy { key, held }, grant));
+                }
+                Claimed::Completed(response) => has_marker(&response),
+                Claimed::Mismatch => {
+                    let response = self.store.read(own, self.deadline)?.and_then(|it| it.response);
+                    response.as_ref().is_some_and(has_marker)
+                }
+                Claimed::InProgress { .. } | Claimed::Unknown => false,
+            };
+        Ok(if is_leftover { CopyOutcome::Skipped } else { CopyOutcome::Found(Arc::clone(own)) })
+    }
+
+    /// Returns whether a name has a record that isn't a copy.
+    fn has_original(&mut self, name: &RecordKey) -> Result<bool, Error> {
+        match self.store.read(name, self.deadline)? {
+            Some(record) if record.binds_key() => Ok(!self.is_copy(&record)?),
+            _ => Ok(false),
+        }
+    }
+
+    /// A copy in progress is recognised by its token. A record doesn't reveal its token, but a
+    /// claim with the same one is granted the existing lead.
+    fn is_copy(&mut self, record: &Record) -> Result<bool, Error> {
+        if record.state != RecordState::InProgress {
+            return Ok(record.response.as_ref().is_some_and(has_marker));
+        }
+        let token = token_of(&record.key);
+        let claim = internal_claim(token, record.fingerprint.as_deref(), Some(LEASE));
+        let Claimed::Lead(grant) = self.writer.claim(&record.key, &claim)? else {
+            return Ok(false);
+        };
+        let is_new = grant.epoch != record.epoch;
+        if is_new {
+            // The record was freed after it was read, so the probe became a real claim.
+            let cancel =
+                Release::Cancel { successor: false, keep: record.expires_in.unwrap_or(LEASE) };
+            let _ = self.writer.release(&record.key, Held { token, epoch: grant.epoch }, cancel)?;
+        }
+        Ok(!is_new)
+    }
+}
+
+impl RecordCopy {
+    /// Completes the copy after its record. For an unknown outcome it stays in progress, so that
+    /// operators have only one record to decide.
+    pub fn complete(
+        &self,
+        writer: &mut dyn RecordWriter,
+        response: &Response,
+        ttl: Duration,
+    ) -> Result<(), Error> {
+        if record::is_undecided(response) {
+            return Ok(());
+        }
+        writer.complete(&self.key, self.held, &with_marker(response), ttl).map(drop)
+    }
+
+    /// Releases the copy before its record, whose next leader needs it. It is never abandoned,
+    /// because it would lose the token that identifies it as a copy.
+    pub fn release(&self, writer: &mut dyn RecordWriter, release: Release) -> Result<(), Error> {
+        let Release::Cancel { keep, .. } = release else { return Ok(()) };
+        writer.release(&self.key, self.held, Release::Cancel { successor: false, keep }).map(drop)
+    }
+}
+
+impl Stored<'_> {
+    /// Returns whether this response was stored only for earlier releases.
+    pub fn is_copy(&self) -> bool {
+        self.fields.first() == Some(&MARKER)
+    }
+}
+
+/// Returns the token with which every leader claims the copy under this name.
+fn token_of(name: &RecordKey) -> Token {
+    Token(name.id().0)
+}
+
+fn has_marker(response: &Response) -> bool {
+    record::read(response.status(), response.data()).is_ok_and(|it| it.is_copy())
+}
+
+fn with_marker(response: &Response) -> Response {
+    let Ok(stored) = record::read(response.status(), response.data()) else {
+        // Only a complete response can carry the marker.
+        let content_type = (&b"content-type"[..], &b"text/plain"[..]);
+        let text = Problem::RecordCorrupt.detail();
+        return Response::new(409, &record::write([MARKER, content_type], text.as_bytes()));
+    };
+    let fields = [MARKER].into_iter().chain(stored.fields);
+    Response::new(response.status(), &record::write(fields, stored.body))
+}

@@ -1,0 +1,59 @@
+//! Finds a request's record under another name or fingerprint.
+//!
+//! Names are read before the first claim. Fingerprints cost nothing until the store reports a
+//! mismatch.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::error::Error;
+use crate::idempotency::internal::{StoreTable, Target};
+use crate::store::{RecordKey, Store};
+
+/// Other names and fingerprints that a request's record may have.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Fallbacks {
+    /// The names from before the proxy's name for the caller changed.
+    pub caller_names: Vec<RecordKey>,
+    pub legacy_names: Vec<RecordKey>,
+    pub legacy_fingerprints: Vec<Arc<[u8]>>,
+}
+
+impl Fallbacks {
+    /// Returns the first name that has a record. Legacy names count only if `looks_back` is true.
+    pub fn find_name(
+        &self,
+        table: &StoreTable,
+        key: &RecordKey,
+        looks_back: bool,
+        deadline: Instant,
+    ) -> Result<Option<Arc<RecordKey>>, Error> {
+        // This process can serve an unrecorded response even while the store is unavailable.
+        if table.has_unrecorded(key) {
+            return Ok(None);
+        }
+        let legacy_names = if looks_back { &self.legacy_names[..] } else { &[] };
+        // The current name goes first, because another caller may have used a previous one.
+        let current = (!self.caller_names.is_empty()).then_some(key);
+        for name in current.into_iter().chain(&self.caller_names).chain(legacy_names) {
+            if table.store.read(name, deadline)?.is_some_and(|record| record.binds_key()) {
+                return Ok(Some(Arc::new(name.clone())));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns how to claim again after a mismatch, if the record has a legacy fingerprint of the
+    /// same payload, or has expired meanwhile.
+    pub fn find_fingerprint(
+        &self,
+        store: &dyn Store,
+        target: Target,
+        deadline: Instant,
+    ) -> Result<Option<Target>, Error> {
+        let Some(record) = store.read(&target.key, deadline)? else { return Ok(Some(target)) };
+        let stored = record.fingerprint.as_deref();
+        let known = self.legacy_fingerprints.iter().find(|&known| Some(&**known) == stored);
+        Ok(known.map(|known| Target { fingerprint: Some(Arc::clone(known)), ..target }))
+    }
+}

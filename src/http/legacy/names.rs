@@ -1,0 +1,109 @@
+//! Computes the names and fingerprints that a request's record may have from an earlier release, or
+//! from an earlier cookie.
+//!
+//! | written by | scope | key | fingerprint |
+//! |-|-|-|-|
+//! | the first release, in Rust | as today, but of the undecoded path | the client's | of the body's bytes or parts |
+//! | the first release, through the C ABI | the table's | that scope in hexadecimal digits, and the client's | the same |
+//! | later releases | as today | as today | with fields that are ignored today |
+//! | the proxy, before the caller's cookies changed | as today | with a previous name of the caller | as today |
+//!
+//! The first three rows apply during the [lookback period](super::Lookback). The last row always
+//! applies to a key that isn't unique.
+
+use std::sync::Arc;
+
+use http::HeaderMap;
+
+use super::Fallbacks;
+use crate::fingerprint::Fingerprint;
+use crate::http::name::{Names, OwnName, question_mark};
+use crate::http::payload::{LeftOut, multipart};
+use crate::http::request::ReceivedRequest;
+use crate::http::rules::Rules;
+use crate::store::RecordKey;
+
+impl Rules {
+    /// Returns all fallbacks, for use during the lookback period.
+    pub fn fallbacks(
+        &self,
+        key: &str,
+        headers: &HeaderMap,
+        received: &ReceivedRequest<'_>,
+        own: &OwnName,
+    ) -> Fallbacks {
+        let principal = self.former_principal.as_ref().map(|of| of(headers));
+        let principal = principal.as_deref().unwrap_or(received.principal);
+        let scope = self.scope(principal, received.method, received.path);
+        let is_other = scope != own.scope || key != own.key;
+        let name = is_other.then(|| RecordKey::new(scope, key).expect("the scope is short"));
+        let later = self.fingerprint_of_later_releases(received, own);
+        let fingerprints = self.fingerprints_of_first_release(received).into_iter().chain(later);
+        Fallbacks {
+            caller_names: self.of_earlier_callers(key, received, own),
+            legacy_names: name.into_iter().collect(),
+            legacy_fingerprints: fingerprints.map(|it| Arc::from(&it.as_bytes()[..])).collect(),
+        }
+    }
+
+    /// Returns the fallbacks that apply after the lookback period, if there are any.
+    pub fn caller_fallbacks(
+        &self,
+        key: &str,
+        of: &ReceivedRequest<'_>,
+        names: &Names,
+    ) -> Option<Fallbacks> {
+        let caller_names =
+            names.operation.is_none().then(|| self.of_earlier_callers(key, of, &names.own))?;
+        (!caller_names.is_empty()).then(|| Fallbacks { caller_names, ..Fallbacks::default() })
+    }
+
+    /// Returns the name that the first release uses. With `old_names`, it is also the current one.
+    pub(in crate::http) fn name_of_first_release(
+        &self,
+        key: &str,
+        received: &ReceivedRequest<'_>,
+    ) -> OwnName {
+        let [fingerprint, _] = self.fingerprints_of_first_release(received);
+        let scope = self.scope(received.principal, received.method, received.path);
+        OwnName { scope, key: key.into(), fingerprint, leaves_out_more: false }
+    }
+
+    /// Returns the first release's fingerprints: by the parts of a multipart body, and by all bytes
+    /// as in its earliest builds. For any other body, both are equal.
+    pub fn fingerprints_of_first_release(
+        &self,
+        received: &ReceivedRequest<'_>,
+    ) -> [Fingerprint; 2] {
+        let of = |payload: &[&[u8]]| {
+            let fields = [b"payload", question_mark(received), received.query.unwrap_or_default()];
+            Fingerprint::keyed(&self.secret, fields.iter().chain(payload))
+        };
+        let bytes = of(&[received.payload]);
+        let parts = received.content_type.and_then(|kind| multipart::parts(kind, received.payload));
+        [parts.map_or(bytes, |parts| of(&parts)), bytes]
+    }
+
+    /// Returns the fingerprint of later releases, or `None` if it equals the current one.
+    pub fn fingerprint_of_later_releases(
+        &self,
+        received: &ReceivedRequest<'_>,
+        own: &OwnName,
+    ) -> Option<Fingerprint> {
+        own.leaves_out_more.then(|| self.fingerprint(received, &LeftOut::as_at_first()))
+    }
+
+    /// Returns the names that contain the proxy's previous names for this caller.
+    fn of_earlier_callers(
+        &self,
+        key: &str,
+        received: &ReceivedRequest<'_>,
+        own: &OwnName,
+    ) -> Vec<RecordKey> {
+        let host = received.host.filter(|_| !self.old_names);
+        let keys = host.zip(received.caller).into_iter().flat_map(|(host, caller)| {
+            caller.earlier.iter().map(move |earlier| self.key_at(key, host, earlier))
+        });
+        keys.filter_map(|key| RecordKey::new(own.scope, key).ok()).collect()
+    }
+}

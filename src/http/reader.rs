@@ -1,0 +1,76 @@
+//! Decides which caller may read the response to a unique key.
+//!
+//! The record's fingerprint is that of the payload, followed by a [`ReaderMark`]. A leader with
+//! another mark than its record *seals* its response and its checkpoint with its own.
+//! `hook/unique.rs` says what each caller gets.
+
+use crate::store::Response;
+
+/// The prefix of a sealed response or checkpoint, followed by the mark's length and the mark. No
+/// other HTTP record starts with it.
+pub(crate) const SEALED: &[u8] = b"\x02sealed";
+
+/// The length of the payload's part of a fingerprint.
+const PAYLOAD_LEN: usize = 16;
+
+/// Identifies a reader: one byte that says whether the server has verified the caller, and a hash
+/// of its credentials.
+pub(crate) type ReaderMark = [u8; 17];
+
+/// How a caller relates to the reader of a record with another fingerprint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReaderMatch {
+    /// The reader is this caller, so the payload differs.
+    Same,
+    /// Both are verified users, and they differ.
+    AnotherUser,
+    /// The credentials differ, but may belong to the same person.
+    Unsure { is_same_payload: bool },
+}
+
+/// Compares a caller's fingerprint with a record's.
+pub(crate) fn compare(mine: &[u8], stored: &[u8]) -> ReaderMatch {
+    let ((payload, mark), (stored_payload, stored_mark)) = (split(mine), split(stored));
+    match (mark, stored_mark) {
+        _ if mark == stored_mark => ReaderMatch::Same,
+        ([1, ..], [1, ..]) => ReaderMatch::AnotherUser,
+        _ => ReaderMatch::Unsure { is_same_payload: payload == stored_payload },
+    }
+}
+
+/// Returns whether the caller with this fingerprint is a verified user.
+pub(crate) fn is_verified(fingerprint: &[u8]) -> bool {
+    matches!(split(fingerprint).1, [1, ..])
+}
+
+/// Returns whether a fingerprint has a reader mark.
+pub(crate) fn has_mark(fingerprint: &[u8]) -> bool {
+    !split(fingerprint).1.is_empty()
+}
+
+/// Splits a fingerprint into the payload's part and the mark, which is empty for a caller without
+/// credentials.
+pub(super) fn split(fingerprint: &[u8]) -> (&[u8], &[u8]) {
+    fingerprint.split_at(PAYLOAD_LEN.min(fingerprint.len()))
+}
+
+/// Returns the substitute for a response that the caller may not read.
+pub(crate) fn carried_out() -> Response {
+    Response::new(409, &[SEALED, &[0]].concat())
+}
+
+/// Returns the mark and the original response, if it is sealed.
+pub(crate) fn unseal(sealed: &Response) -> Option<(&[u8], Response)> {
+    let (mark, data) = open(sealed.data())?;
+    (!data.is_empty()).then(|| (mark, Response::new(sealed.status(), data)))
+}
+
+pub(super) fn seal(mark: &[u8], data: &[u8]) -> Vec<u8> {
+    [SEALED, &[u8::try_from(mark.len()).expect("a mark is short")], mark, data].concat()
+}
+
+/// Returns the mark and the data, if they are sealed.
+pub(super) fn open(sealed: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (len, rest) = sealed.strip_prefix(SEALED)?.split_first()?;
+    rest.split_at_checked(usize::from(*len))
+}

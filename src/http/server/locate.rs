@@ -1,0 +1,57 @@
+//! Finds the current name of a request's record, so that a rejection can name it for an operator.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use super::{Idempotency, Keyed};
+use crate::idempotency::internal::{Lane, OnTimer, Timer};
+use crate::platform::sync::Mutex;
+use crate::platform::{clock, oneshot};
+use crate::store::RecordKey;
+
+/// The lookup's timeout. It is short, because the rejected client waits for it.
+const TIMEOUT: Duration = Duration::from_millis(250);
+
+/// The sender for the result. The timer drops it, which ends the wait.
+struct ResultSlot(Mutex<Option<oneshot::Sender<RecordKey>>>);
+
+impl OnTimer for ResultSlot {
+    fn fire(self: Arc<Self>) {
+        // The binding delays the drop, which wakes a task, until the lock is released.
+        let _sender = self.0.lock().take();
+    }
+}
+
+impl Idempotency {
+    /// Looks up the record on a worker thread. Returns `None` if the store or the workers are too
+    /// slow.
+    pub(crate) fn locate(
+        &self,
+        keyed: &Keyed,
+    ) -> impl Future<Output = Option<RecordKey>> + Send + use<> {
+        let (sender, receiver) = oneshot::channel();
+        let slot = Arc::new(ResultSlot(Mutex::new(Some(sender))));
+        let table = self.table.shared();
+        let timer = Timer::new(&table.pool, Arc::downgrade(&slot) as Weak<dyn OnTimer>);
+        let (hook, request) = (keyed.http_hook(), self.request(keyed).claim_request());
+        let (shared, deadline) = (Arc::clone(table), clock::instant_after(TIMEOUT));
+        let look_up = move || {
+            let found = request.and_then(|request| hook.locate(&shared, &request, deadline));
+            let sender = slot.0.lock().take();
+            if let (Ok(key), Some(sender)) = (found, sender) {
+                sender.send(RecordKey::clone(&key));
+            }
+        };
+        if table.is_in_memory() {
+            look_up();
+        } else {
+            timer.fire_at(clock::from_now(TIMEOUT));
+            table.pool.run(Lane::Claim, look_up);
+        }
+        async move {
+            let key = receiver.await;
+            drop(timer);
+            key
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! `run_many` for a store-backed table. `table/many.rs` has the algorithm.
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::mem;
+use std::sync::Arc;
+
+use super::claim::ClaimBatch;
+use super::leases::GrantedLead;
+use super::table::StoreTable;
+use super::{IdempotencyTable, Request};
+use crate::error::{Error, ErrorKind};
+use crate::platform::clock::NEVER;
+use crate::store::Response;
+use crate::table::internal::Arrived;
+use crate::table::many::{self, Batch, Round};
+use crate::table::{Outcome, Role};
+
+impl IdempotencyTable {
+    /// [`run`](Self::run) for many keys. It claims them together, calls `work` with those that it
+    /// leads, and stores their responses together. Then it waits for the keys that others lead. It
+    /// returns what `run` would for each key, in the order of `keys`.
+    ///
+    /// `work` returns one response for each key that it gets. Otherwise these keys are abandoned,
+    /// as after a panic, and get [`Invalid`](ErrorKind::Invalid). It gets no key twice. It is
+    /// called again with keys whose leaders have given up.
+    ///
+    /// ```
+    /// use onceflight::store::MemoryStore;
+    /// use onceflight::{IdempotencyTable, Response, Role};
+    /// use std::sync::Arc;
+    ///
+    /// let table = IdempotencyTable::over(Arc::new(MemoryStore::new()))?;
+    /// table.run("event 1", || Response::new(200, b"booked"))?;
+    /// let outcomes = table.run_many(["event 1", "event 2"], |missing| {
+    ///     assert_eq!(missing, ["event 2"]);
+    ///     vec![Response::new(200, b"booked")]
+    /// });
+    /// let outcomes = outcomes.into_iter().collect::<Result<Vec<_>, _>>()?;
+    /// assert_eq!([outcomes[0].role, outcomes[1].role], [Role::Replayed, Role::Led]);
+    /// # Ok::<(), onceflight::Error>(())
+    /// ```
+    pub fn run_many<'k, Q: AsRef<[u8]> + ?Sized + 'k>(
+        &self,
+        keys: impl IntoIterator<Item = &'k Q>,
+        mut work: impl FnMut(&[&'k Q]) -> Vec<Response>,
+    ) -> Vec<Result<Outcome<Response>, Error>> {
+        let keys: Vec<_> = keys.into_iter().collect();
+        let Ok(outcomes) =
+            self.try_run_many(keys.iter().map(|key| self.request(*key)), |indexes| {
+                Ok::<_, Infallible>(work(&indexes.iter().map(|at| keys[*at]).collect::<Vec<_>>()))
+            });
+        outcomes
+    }
+
+    /// [`run_many`](Self::run_many) for [requests](Self::request) with their own scopes,
+    /// fingerprints and options, and for work that may fail. `work` gets the indexes of the missing
+    /// requests, counted from 0.
+    ///
+    /// # Errors
+    /// Returns the error of `work`. Its keys are abandoned, and the call waits for no others.
+    pub fn try_run_many<'t, 'r, E>(
+        &'t self,
+        requests: impl IntoIterator<Item = Request<'t, 'r>>,
+        work: impl FnMut(&[usize]) -> Result<Vec<Response>, E>,
+    ) -> Result<Vec<Result<Outcome<Response>, Error>>, E> {
+        let shared = &self.shared;
+        let claim_request = |request: Request<'t, 'r>| {
+            if !Arc::ptr_eq(request.shared(), shared) {
+                return Err(many::of_another_table());
+            }
+            request.same_thread().claim_request()
+        };
+        let all: Vec<_> = requests.into_iter().map(claim_request).collect();
+        let groups = all.iter().enumerate().map(|(at, it)| {
+            it.as_ref().map(|it| (it.key.scope(), it.key.key(), &it.fingerprint)).map_err(|_| at)
+        });
+        let firsts = many::firsts(groups);
+        let (mut open, mut rejected) = (Vec::new(), Vec::new());
+        for (index, claim_request) in
+            all.into_iter().enumerate().filter(|(at, _)| firsts[*at] == *at)
+        {
+            match claim_request {
+                Ok(claim_request) => open.push((index, claim_request)),
+                Err(error) => rejected.push((index, Err(error))),
+            }
+        }
+        let (claims, leads) = (ClaimBatch::new(shared, open), HashMap::new());
+        many::run(StoreBatch { shared, claims, rejected, leads }, &firsts, work)
+    }
+}
+
+struct StoreBatch<'t> {
+    shared: &'t StoreTable,
+    claims: ClaimBatch,
+    rejected: Round<Arrived<Response, ()>>,
+    /// The IDs of the unsettled leads, by request index.
+    leads: HashMap<usize, u64>,
+}
+
+impl Batch for StoreBatch<'_> {
+    type Value = Response;
+
+    fn next(&mut self) -> Option<Round<Arrived<Response, ()>>> {
+        if !self.rejected.is_empty() {
+            return Some(mem::take(&mut self.rejected));
+        }
+        self.claims.awaited()?;
+        let round = self.claims.next(NEVER).into_iter().map(|(index, begun)| {
+            let keep = |lead: GrantedLead| _ = self.leads.insert(index, lead.id);
+            (index, begun.map(|it| it.map_lead(keep)))
+        });
+        Some(round.collect())
+    }
+
+    fn publish(&mut self, indexes: &[usize], values: &[Response]) -> Vec<Role> {
+        let mut roles = vec![Role::Bypassed; indexes.len()];
+        let led =
+            indexes.iter().enumerate().filter_map(|(at, it)| Some((at, *self.leads.get(it)?)));
+        let mut remaining: Vec<_> = led.map(|(at, id)| (at, id, values[at].clone())).collect();
+        // For an oversized response, a second round records only that the work was executed.
+        for role in [Role::Led, Role::NotKept] {
+            let all: Vec<_> = remaining.iter().map(|(_, id, value)| (*id, value)).collect();
+            let results = self.shared.driver.complete_many(&all);
+            for ((at, id, value), result) in mem::take(&mut remaining).into_iter().zip(results) {
+                roles[at] = match result {
+                    Ok(()) => role,
+                    Err(_) if !self.shared.driver.is_live(id) => Role::Overtaken,
+                    Err(error) => {
+                        if error.kind() == ErrorKind::TooLarge {
+                            remaining.push((at, id, Response::unkept(value.status())));
+                        }
+                        Role::Unrecorded
+                    }
+                };
+            }
+        }
+        self.abandon();
+        roles
+    }
+
+    /// Drops the remaining leads. The table keeps retrying the responses that are staged.
+    fn abandon(&mut self) {
+        self.shared.driver.drop_leads(self.leads.drain().map(|(_, id)| id));
+    }
+}
+
+impl Drop for StoreBatch<'_> {
+    fn drop(&mut self) {
+        self.abandon();
+    }
+}

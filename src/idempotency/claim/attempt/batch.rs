@@ -1,0 +1,380 @@
+//! The attempts of a batch (see `table/many.rs`), whose claims are sent to the store together.
+//!
+//! Each request is an ordinary attempt: it takes its group's permit, and handles the store's result
+//! like a single caller. A batch holds no permit while it works or waits for another key, because
+//! other callers would wait for it. It remembers the epoch that it follows instead.
+
+use std::collections::VecDeque;
+use std::mem;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::{ClaimAttempt, ClaimState, ClaimStep, done};
+use crate::error::{Error, ErrorKind};
+use crate::idempotency::group::{ClaimPermit, Sequence, require_body};
+use crate::idempotency::leases::Reservation;
+use crate::idempotency::notify::Notify;
+use crate::idempotency::request::{Begun, ClaimRequest};
+use crate::idempotency::table::StoreTable;
+use crate::platform::clock::{self, Moment, NEVER};
+use crate::platform::runtime;
+use crate::store::many::parts;
+use crate::store::{Claim, Claimed};
+use crate::table::many::Round;
+
+/// A response with a shorter TTL may have expired by the time the batch comes back for it.
+const SHORT_TTL: Duration = Duration::from_secs(3600);
+
+pub(crate) struct ClaimBatch {
+    shared: Arc<StoreTable>,
+    /// The requests without a delivered outcome, ordered by record ID.
+    open: Vec<Member>,
+    has_begun: bool,
+    /// Wakes a batch that waits with a deadline.
+    notify: Arc<Notify>,
+}
+
+/// A request whose outcome hasn't been delivered yet.
+struct Member {
+    index: usize,
+    attempt: ClaimAttempt,
+    /// The first epoch that the store reported. The request gets that lead's response, even with a
+    /// TTL of zero.
+    follows: Option<u64>,
+    outcome: Option<Result<Begun, Error>>,
+}
+
+/// A claim that has no result yet.
+struct OpenClaim<'a> {
+    /// The position of its member in `open`.
+    at: usize,
+    permit: ClaimPermit,
+    reservation: Reservation<'a>,
+    sequence: Sequence,
+    /// When the claim was first sent.
+    sent: Option<Moment>,
+}
+
+impl ClaimBatch {
+    pub fn new(shared: &Arc<StoreTable>, requests: Vec<(usize, ClaimRequest)>) -> Self {
+        let notify = Arc::new(Notify::default());
+        let member = |(index, request)| {
+            let attempt = ClaimAttempt::new(shared, request, Some(Arc::clone(&notify) as _));
+            Member { index, attempt, follows: None, outcome: None }
+        };
+        let mut open: Vec<_> = requests.into_iter().map(member).collect();
+        open.sort_by_cached_key(|it| it.attempt.request.key.id());
+        Self { shared: Arc::clone(shared), open, has_begun: false, notify }
+    }
+
+    /// Returns the index of the request that the next round waits for.
+    pub fn awaited(&self) -> Option<usize> {
+        self.open.first().map(|it| it.index)
+    }
+
+    /// Returns the next round of outcomes, which may be empty. The caller must settle its leads.
+    pub fn next(&mut self, until: Moment) -> Round<Begun> {
+        if let Err(error) = self.shared.check_fork() {
+            return self.open.drain(..).map(|it| (it.index, Err(error.clone()))).collect();
+        }
+        if mem::replace(&mut self.has_begun, true) && !self.wait(until) {
+            return Vec::new();
+        }
+        self.advance_all();
+        let mut round = Vec::new();
+        self.open.retain_mut(|member| {
+            let Some(outcome) = member.outcome.take() else { return true };
+            self.shared.driver.count_outcome(&outcome);
+            round.push((member.index, outcome));
+            false
+        });
+        round
+    }
+
+    /// Waits for the first request like a single caller. Returns whether it has an outcome.
+    fn wait(&mut self, until: Moment) -> bool {
+        let shared = Arc::clone(&self.shared);
+        let Some(member) = self.open.first_mut() else { return false };
+        // Only a blocking attempt detects deadlocks.
+        member.attempt.waker = (until != NEVER).then(|| Arc::clone(&self.notify) as _);
+        while member.outcome.is_none() {
+            match member.attempt.take_permit() {
+                Some(permit) if permit.awaited.is_none() && member.follows.is_some() => {
+                    match member.open_claim(&shared, 0, permit) {
+                        Ok(claim) => drop(member.send_single(&shared, claim, true)),
+                        Err(permit) => member.advance_normally(permit),
+                    }
+                }
+                Some(permit) => member.advance_normally(permit),
+                None => member.outcome = member.attempt.advance(),
+            }
+            if mem::take(&mut member.attempt.is_idle) {
+                if clock::passed(until) {
+                    return false;
+                }
+                let until = until.min(member.attempt.next_poll());
+                runtime::block(until, || None, |until| self.notify.wait(until));
+            }
+        }
+        true
+    }
+
+    /// Advances all requests as far as possible without waiting for another caller.
+    fn advance_all(&mut self) {
+        let shared = Arc::clone(&self.shared);
+        let keys = self.open.iter().map(|member| {
+            let ClaimRequest { key, fingerprint, .. } = &member.attempt.request;
+            let fingerprint_len = fingerprint.as_ref().map_or(0, |it| it.len());
+            (&**key, key.scope().len() + key.key().len() + fingerprint_len)
+        });
+        let (mut outage, mut last_server) = (None, None);
+        for part in parts(&*shared.store, keys) {
+            if last_server.replace(part.server) != Some(part.server) {
+                outage = None;
+            }
+            self.claim_on_server(&shared, &part.places, &mut outage);
+        }
+        // A follower is offered the permit when its holder leaves, and later followers would wait
+        // while the batch is busy. A request therefore stays queued only if it could otherwise miss
+        // the response.
+        let mut led_here = None;
+        for Member { attempt, .. } in &mut self.open {
+            if matches!(attempt.state, ClaimState::Following(_))
+                && attempt.request.ttl >= SHORT_TTL
+                && !led_here
+                    .get_or_insert_with(|| shared.driver.registry.records())
+                    .contains(&attempt.request.key.id())
+            {
+                attempt.state = ClaimState::Joining;
+            }
+        }
+    }
+
+    /// Claims keys on one server. After an `outage`, the remaining keys get its error, because each
+    /// call would wait for its own timeout.
+    fn claim_on_server(
+        &mut self,
+        shared: &StoreTable,
+        members: &[usize],
+        outage: &mut Option<Error>,
+    ) {
+        let (mut claims, mut unbatchable, mut last) = (VecDeque::new(), Vec::new(), None);
+        for &at in members {
+            let member = &mut self.open[at];
+            let Some(permit) = member.acquire_permit() else { continue };
+            // The same key with another fingerprint is claimed after the first one.
+            let id = Some(member.attempt.request.key.id());
+            let is_new = mem::replace(&mut last, id) != id;
+            match if is_new { member.open_claim(shared, at, permit) } else { Err(permit) } {
+                Ok(claim) => claims.push_back(claim),
+                Err(permit) => unbatchable.push((at, permit)),
+            }
+        }
+        if let Some(first) = claims.front()
+            && outage.is_none()
+            && shared.health.is_unavailable_for(Duration::ZERO)
+        {
+            // A read probes the store, because each failed claim would have to be queued for
+            // release.
+            let attempt = &self.open[first.at].attempt;
+            let deadline = attempt.store_deadline(false);
+            let read = shared.store.read(&attempt.request.key, deadline);
+            *outage = read.err().filter(|error| is_outage(error, deadline));
+        }
+        // The store skips keys that another batch is claiming. A single claim waits for that batch,
+        // so a second round finds them.
+        for round in 0.. {
+            if round < 2 && claims.len() > 1 && outage.is_none() {
+                *outage = self.send_batch(shared, &mut claims).err();
+            }
+            let Some(claim) = claims.pop_front() else { break };
+            let member = &mut self.open[claim.at];
+            match outage {
+                Some(error) => member.fail(claim, error.clone()),
+                None => *outage = member.send_single(shared, claim, false),
+            }
+            member.release_permit();
+        }
+        for (at, permit) in unbatchable {
+            let member = &mut self.open[at];
+            if let Some(error) = outage {
+                let next = member.attempt.on_store_error(permit, clock::now(), error.clone());
+                member.transition(next);
+            } else {
+                member.advance_normally(permit);
+            }
+            member.release_permit();
+        }
+    }
+
+    /// Sends the claims in one call, and removes those that get a result. Returns an error if the
+    /// store timed out.
+    fn send_batch(
+        &mut self,
+        shared: &StoreTable,
+        claims: &mut VecDeque<OpenClaim<'_>>,
+    ) -> Result<(), Error> {
+        let batch = claims.iter().map(|claim| {
+            let member = &self.open[claim.at];
+            (&*member.attempt.request.key, member.claim(&claim.permit, false))
+        });
+        let batch: Vec<_> = batch.collect();
+        let (sent, deadline) =
+            (clock::now(), self.open[claims[0].at].attempt.store_deadline(false));
+        let results = shared.store.claim_many(&batch, deadline);
+        if results.as_ref().is_ok_and(Vec::is_empty) {
+            return Ok(());
+        }
+        for claim in claims.iter_mut() {
+            claim.sent.get_or_insert(sent);
+        }
+        let is_late = Instant::now() >= deadline;
+        if is_late || results.is_ok() {
+            shared.health.record(&results);
+        }
+        let mut results = match results {
+            Err(error) if is_late && error.kind() == ErrorKind::Store => return Err(error),
+            // A single key may be the cause. Single claims with the same tokens find out which, and
+            // recover any granted leads.
+            results => results.unwrap_or_default().into_iter(),
+        };
+        for claim in mem::take(claims) {
+            let Some(result) = results.next().flatten() else {
+                claims.push_back(claim);
+                continue;
+            };
+            let member = &mut self.open[claim.at];
+            member.on_result(claim, Ok(result), false);
+            member.release_permit();
+        }
+        Ok(())
+    }
+}
+
+/// Releases the leads that weren't delivered because the store panicked.
+impl Drop for ClaimBatch {
+    fn drop(&mut self) {
+        for member in &self.open {
+            if let Some(Ok(Begun::Lead(lead))) = &member.outcome {
+                self.shared.driver.withhold(lead.id);
+                self.shared.driver.drop_lead(lead.id, Instant::now());
+            }
+        }
+    }
+}
+
+impl Member {
+    /// Returns the group's permit, unless the request follows another caller or has an outcome.
+    fn acquire_permit(&mut self) -> Option<ClaimPermit> {
+        while self.outcome.is_none() && !mem::take(&mut self.attempt.is_idle) {
+            if let Some(permit) = self.attempt.take_permit() {
+                return Some(permit);
+            }
+            self.outcome = self.attempt.advance();
+        }
+        None
+    }
+
+    fn release_permit(&mut self) {
+        if let ClaimState::Claiming(permit) | ClaimState::Watching(permit, _) = &self.attempt.state
+        {
+            self.follows = self.follows.or(permit.awaited);
+            (self.attempt.state, self.attempt.is_idle) = (ClaimState::Joining, false);
+        }
+    }
+
+    /// Prepares a batchable claim. Returns the permit as the error if the request needs more than
+    /// one store call, or the registry is full.
+    #[allow(clippy::result_large_err)] // The `Ok` variant is larger still.
+    fn open_claim<'a>(
+        &self,
+        shared: &'a StoreTable,
+        at: usize,
+        permit: ClaimPermit,
+    ) -> Result<OpenClaim<'a>, ClaimPermit> {
+        let request = &self.attempt.request;
+        let sequence = shared.groups.next_sequence(&self.attempt.sequence_key);
+        let is_batchable = request.hook.is_none()
+            && request.renewal.is_none()
+            && shared.pool.grace_after_suspension(request.lease).is_none();
+        if !is_batchable || shared.driver.registry.unrecorded(&request.key).is_some() {
+            return Err(permit);
+        }
+        match shared.driver.registry.reserve(shared.config.max_in_flight) {
+            Some(reservation) => Ok(OpenClaim { at, permit, reservation, sequence, sent: None }),
+            None => Err(permit),
+        }
+    }
+
+    fn claim(&self, permit: &ClaimPermit, waits: bool) -> Claim<'_> {
+        let following = self.follows.into_iter().chain(permit.awaited).min();
+        Claim { following, ..self.attempt.request.claim(permit, waits) }
+    }
+
+    fn advance_normally(&mut self, permit: ClaimPermit) {
+        self.attempt.state = ClaimState::Claiming(permit);
+        self.outcome = self.attempt.advance();
+    }
+
+    /// Sends one claim. Returns its error if that indicates an outage.
+    fn send_single(
+        &mut self,
+        shared: &StoreTable,
+        mut claim: OpenClaim<'_>,
+        waits: bool,
+    ) -> Option<Error> {
+        let deadline = self.attempt.store_deadline(false);
+        // A server that waits for its replicas times out shortly before the deadline.
+        let late = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
+        claim.sent.get_or_insert_with(clock::now);
+        let key = &self.attempt.request.key;
+        let claimed = shared.store.claim(key, &self.claim(&claim.permit, waits), deadline);
+        shared.health.record(&claimed);
+        let outage = claimed.as_ref().err().filter(|error| is_outage(error, late)).cloned();
+        self.on_result(claim, claimed, waits);
+        outage
+    }
+
+    fn fail(&mut self, claim: OpenClaim<'_>, error: Error) {
+        if claim.sent.is_some() {
+            return self.on_result(claim, Err(error), false);
+        }
+        let next = self.attempt.on_store_error(claim.permit, clock::now(), error);
+        self.transition(next);
+    }
+
+    fn on_result(&mut self, claim: OpenClaim<'_>, claimed: Result<Claimed, Error>, waits: bool) {
+        let OpenClaim { permit, reservation, sequence, sent, .. } = claim;
+        let next = match claimed {
+            // The permit is dropped without resolving the group, because other callers may have
+            // begun after a `forget` of that lead.
+            Ok(Claimed::Completed(response)) if self.follows.is_some() => {
+                done(require_body(&response).map(Begun::Shared))
+            }
+            Ok(Claimed::InProgress { epoch, .. })
+                if !waits && !clock::passed(self.attempt.deadline) =>
+            {
+                self.follows.get_or_insert(epoch);
+                (ClaimState::Joining, ClaimStep::Continue)
+            }
+            claimed => {
+                let sent = sent.unwrap_or_else(clock::now);
+                self.attempt.warn_of_reused_key(&claimed);
+                self.attempt.on_claim_result(permit, reservation, (sequence, sent), claimed, None)
+            }
+        };
+        self.transition(next);
+    }
+
+    fn transition(&mut self, (state, step): (ClaimState, ClaimStep)) {
+        self.attempt.state = state;
+        if let ClaimStep::Done(outcome) = step {
+            self.outcome = Some(outcome);
+        }
+    }
+}
+
+/// Returns whether the whole server has failed, rather than one record.
+fn is_outage(error: &Error, deadline: Instant) -> bool {
+    error.is_away() || error.kind() == ErrorKind::Store && Instant::now() >= deadline
+}

@@ -1,0 +1,36 @@
+//! Delays a takeover after this process was suspended, because the leader may have been suspended
+//! with it and be about to send a heartbeat.
+
+use std::thread;
+use std::time::Duration;
+
+use crate::platform::clock::{self, Moment};
+use crate::store::{RecordKey, RecordState, Store};
+
+/// Interval between reads of the record. Stores send no notification for a heartbeat.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Blocks until the key has no expired lease, or `grace_until` has passed. `has_seen_leader` says
+/// that the caller already follows a leader.
+pub(super) fn wait_for_heartbeat(
+    store: &dyn Store,
+    key: &RecordKey,
+    has_seen_leader: bool,
+    grace_until: Moment,
+) {
+    let deadline = clock::instant_after(clock::left_until(grace_until));
+    while !clock::passed(grace_until) {
+        match store.read(key, deadline) {
+            Ok(Some(record))
+                if record.state != RecordState::InProgress
+                    || record.lease_left != Some(Duration::ZERO) =>
+            {
+                return;
+            }
+            Ok(None) if !has_seen_leader => return,
+            // The network may still be coming up, and an expired lead with a short TTL reads as
+            // absent.
+            _ => thread::sleep(POLL_INTERVAL),
+        }
+    }
+}

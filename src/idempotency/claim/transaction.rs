@@ -1,0 +1,42 @@
+//! The claim inside a caller's transaction.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::error::Error;
+use crate::idempotency::group::ClaimPermit;
+use crate::idempotency::hook::{LeadHook, RecordWriter, Review};
+use crate::idempotency::request::ClaimRequest;
+use crate::idempotency::table::StoreTable;
+use crate::platform::clock;
+use crate::store::Claimed;
+
+/// Timeout of a store call outside the caller's transaction, which may have locked the record.
+pub(crate) const OUTSIDE_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Claims the request's record, following the redirections of its hook.
+pub(crate) fn claim_in_transaction(
+    table: &StoreTable,
+    writer: &mut dyn RecordWriter,
+    request: &mut ClaimRequest,
+    permit: &ClaimPermit,
+) -> Result<(Claimed, Option<Arc<dyn LeadHook>>), Error> {
+    loop {
+        // The claim doesn't request a notification, because no other connection would see that
+        // mark.
+        let claimed = writer.claim(&request.key, &request.claim(permit, false))?;
+        // The deadline starts now, because the claim may have waited for another transaction.
+        let is_reviewed = request.hook.as_ref().is_some_and(|hook| hook.reviews_claims());
+        let deadline = clock::instant_after(if is_reviewed {
+            table.config.store_timeout
+        } else {
+            OUTSIDE_TIMEOUT
+        });
+        match request.after_claim(table, writer, permit, false, claimed, deadline)? {
+            Review::Redirect(target) => request.retarget(target),
+            Review::Retry => {}
+            Review::Accept(Claimed::Mismatch, _) if request.on_mismatch(table, deadline)? => {}
+            Review::Accept(claimed, hook) => return Ok((claimed, hook)),
+        }
+    }
+}

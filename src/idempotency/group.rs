@@ -1,0 +1,286 @@
+//! Coalesces the callers of this process. A *group* is all local callers with the same key and
+//! fingerprint.
+//!
+//! One caller holds the group's [`ClaimPermit`] and queries the store. The others follow it, as in
+//! any in-memory table. The fingerprint is part of a group's key because only the store knows which
+//! of two fingerprints is the right one.
+//!
+//! Each store request gets a [`Sequence`] number. Its result is valid only for callers that began
+//! before it was sent, because a later caller may have begun after a `forget`, in any process. Such
+//! a caller queries the store again.
+
+use std::mem;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::leases::GrantedLead;
+use super::listener::Subscription;
+use crate::error::{Error, ErrorKind};
+use crate::platform::clock::Moment;
+use crate::store::{RecordKey, Response, Token};
+use crate::table::internal::{
+    Arrived, BytesKey, Completion, Granted, MemoryTable, Settle, SharedValue, TableConfig, lead_id,
+};
+
+pub(crate) struct LocalGroups {
+    /// One flight per group. A group's ID is the ID of that flight's current lead.
+    pub flights: Arc<MemoryTable<BytesKey, SharedValue<SequencedOutcome>>>,
+    /// The last sequence numbers, sharded by record ID.
+    sequences: [AtomicU64; 64],
+}
+
+/// The position of a store request among this table's requests for the same key.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Sequence(u64);
+
+impl Sequence {
+    /// Marks an outcome that doesn't come from a record, so that no `forget` can invalidate it.
+    pub const FOR_ALL: Self = Self(u64::MAX);
+}
+
+/// The outcome that a group's followers share.
+#[derive(Clone)]
+pub(crate) enum GroupOutcome {
+    /// The response of a leader that the group waited for, in any process.
+    Shared(Response),
+    /// A response that was already stored.
+    Replayed(Response),
+    Failed(Error),
+}
+
+/// An outcome for the callers that began before `sequence`.
+pub(crate) struct SequencedOutcome {
+    pub outcome: GroupOutcome,
+    pub sequence: Sequence,
+    /// The epoch that callers follow if they began too late for this outcome.
+    pub epoch: Option<u64>,
+}
+
+/// The right to query the store for a group. Dropping it passes it to the next follower.
+#[allow(clippy::struct_excessive_bools)] // They are independent observations, not a state.
+pub(crate) struct ClaimPermit {
+    groups: Arc<LocalGroups>,
+    /// The group's ID, or 0 once the permit is consumed.
+    pub group: u64,
+    pub token: Token,
+    /// The epoch of the lead whose outcome the group waits for.
+    pub awaited: Option<u64>,
+    /// The last request for which the store reported the awaited lead as in progress.
+    last_in_progress: Sequence,
+    /// Whether the store has reported a later lead since, after a takeover or a `forget`.
+    has_successor: bool,
+    /// Whether this is the group's first permit.
+    is_first: bool,
+    pub subscription: Option<Subscription>,
+    /// Whether another connection's transaction had locked the record at the last claim.
+    pub is_locked: bool,
+    /// When the current series of failed store requests began.
+    pub failing_since: Option<Moment>,
+    /// Whether the holder has waited for another process.
+    has_waited: bool,
+}
+
+impl LocalGroups {
+    pub fn new(config: &TableConfig) -> Self {
+        let config = TableConfig {
+            // The registry limits leads instead, so that replays need no capacity.
+            max_in_flight: usize::MAX,
+            max_waiters: config.max_waiters,
+            log_wait_after: config.log_wait_after,
+            ..TableConfig::default()
+        };
+        Self { flights: MemoryTable::new(config), sequences: [const { AtomicU64::new(0) }; 64] }
+    }
+
+    /// Returns the sequence number for a request that is about to be sent.
+    pub fn next_sequence(&self, key: &RecordKey) -> Sequence {
+        Sequence(self.counter(key).fetch_add(1, Ordering::SeqCst) + 1)
+    }
+
+    /// Returns the number of the last request that may already have been sent.
+    pub fn last_sequence(&self, key: &RecordKey) -> Sequence {
+        Sequence(self.counter(key).load(Ordering::SeqCst))
+    }
+
+    fn counter(&self, key: &RecordKey) -> &AtomicU64 {
+        &self.sequences[usize::from(key.id().0[0] % 64)]
+    }
+
+    /// Ends a group with an outcome for its followers.
+    pub fn resolve(&self, group: u64, outcome: SequencedOutcome) {
+        let response = Some(SharedValue::new(outcome));
+        let completion = Completion { response, weight: 0, keep: false, ttl: None };
+        // This fails only if the group was closed or passed on, and so has no followers under this
+        // ID.
+        let _ = self.flights.complete(lead_id(group), completion);
+    }
+
+    /// Gives the permit to the next follower, which queries the store for the outcome of `epoch` or
+    /// a later one.
+    pub fn pass_on(&self, group: u64, epoch: u64) {
+        let _ = self.flights.set_note(lead_id(group), [epoch, Sequence::FOR_ALL.0]);
+        let _ = self.flights.settle(lead_id(group), Settle::Cancel);
+    }
+
+    /// Ends a group, and lets each follower do its own work.
+    pub fn bypass(&self, group: u64) {
+        let _ = self.flights.settle(lead_id(group), Settle::Decline);
+    }
+
+    pub fn followers(&self, group: u64) -> usize {
+        self.flights.waiting(lead_id(group))
+    }
+}
+
+impl GroupOutcome {
+    pub fn is_unknown(&self) -> bool {
+        matches!(self, Self::Failed(error) if error.kind() == ErrorKind::Unknown)
+    }
+
+    /// Returns the result for one caller.
+    pub fn to_begun(&self) -> Result<Arrived<Response, GrantedLead>, Error> {
+        match self {
+            Self::Shared(response) => require_body(response).map(Arrived::Shared),
+            Self::Replayed(response) => require_body(response).map(Arrived::Replayed),
+            Self::Failed(error) => Err(error.clone()),
+        }
+    }
+}
+
+/// Returns the response, or `NotKept` if only its status was stored.
+pub(crate) fn require_body(response: &Response) -> Result<Response, Error> {
+    if response.is_kept() { Ok(response.clone()) } else { Err(Error::not_kept(response.status())) }
+}
+
+impl SequencedOutcome {
+    /// Returns an outcome that is valid for all followers.
+    pub fn for_all(outcome: GroupOutcome) -> Self {
+        Self { outcome, sequence: Sequence::FOR_ALL, epoch: None }
+    }
+
+    /// Restricts this outcome to callers that began before `forget` was called. Later callers wait
+    /// for the next leader.
+    pub fn invalidated_at(self, at: Option<Sequence>) -> Self {
+        match at {
+            Some(at) => {
+                let epoch = self.epoch.map(|epoch| epoch + 1);
+                Self { sequence: self.sequence.min(at), epoch, ..self }
+            }
+            None => self,
+        }
+    }
+}
+
+impl ClaimPermit {
+    /// Wraps the lead of a group's flight. `has_rejoined` says that the caller comes from an
+    /// earlier group, as its followers may.
+    pub fn new(
+        groups: &Arc<LocalGroups>,
+        granted: Granted,
+        has_rejoined: bool,
+    ) -> Result<Self, Error> {
+        // The permit exists before anything can fail, so that an error passes the group on.
+        let mut permit = Self {
+            groups: Arc::clone(groups),
+            group: granted.id.get(),
+            token: Token::NOBODY,
+            awaited: None,
+            last_in_progress: Sequence::FOR_ALL,
+            has_successor: false,
+            is_first: granted.attempt == 1 && !has_rejoined,
+            subscription: None,
+            is_locked: false,
+            failing_since: None,
+            has_waited: false,
+        };
+        if granted.attempt > 1
+            && let Ok(details) = groups.flights.details(granted.id)
+            && let Some([epoch, sequence]) = details.note
+        {
+            (permit.awaited, permit.last_in_progress) = (Some(epoch), Sequence(sequence));
+        }
+        permit.token = Token::draw()?;
+        Ok(permit)
+    }
+
+    /// Makes the group wait for the outcome of `epoch`, unless it already waits for one.
+    pub fn follow(&mut self, epoch: u64) {
+        if self.awaited.is_none() {
+            self.awaited = Some(epoch);
+            self.save_for_next_holder(epoch);
+        }
+    }
+
+    /// Records that the request `sequence` found `epoch` in progress. `began_after` is the last
+    /// request that was sent before the holder began.
+    pub fn observe_leader(&mut self, epoch: u64, sequence: Sequence, began_after: Sequence) {
+        if self.last_in_progress <= began_after {
+            // The awaited lead hasn't been seen since the holder began, which may have been after a
+            // `forget`.
+            self.awaited = self.awaited.filter(|awaited| *awaited >= epoch);
+        }
+        if *self.awaited.get_or_insert(epoch) == epoch {
+            self.last_in_progress = sequence;
+            self.save_for_next_holder(epoch);
+        } else {
+            self.has_successor = true;
+        }
+    }
+
+    /// Marks the group as waiting for another process, which is logged from `log_at` on.
+    pub fn mark_waiting(&mut self, log_at: Moment) {
+        if !mem::replace(&mut self.has_waited, true) {
+            self.groups.flights.set_elsewhere(lead_id(self.group), Some(log_at));
+        }
+    }
+
+    /// Clears the mark that this or an earlier holder set with
+    /// [`mark_waiting`](Self::mark_waiting).
+    pub fn mark_leading(&self) {
+        if self.has_waited || !self.is_first {
+            self.groups.flights.set_elsewhere(lead_id(self.group), None);
+        }
+    }
+
+    fn save_for_next_holder(&self, epoch: u64) {
+        let _ = self.groups.flights.set_note(lead_id(self.group), [epoch, self.last_in_progress.0]);
+    }
+
+    /// Resolves the group, unless all its followers began too late for this outcome.
+    pub fn resolve_or_pass_on(self, sequence: Sequence, outcome: GroupOutcome) {
+        if self.is_first
+            && self.awaited.is_none()
+            && sequence != Sequence::FOR_ALL
+            && self.groups.followers(self.group) > 0
+        {
+            // Dropping the permit wakes only one follower, which queries the store for the others.
+            return;
+        }
+        self.resolve(sequence, outcome);
+    }
+
+    /// Ends the group with an outcome for the followers that began before `sequence`.
+    pub fn resolve(mut self, sequence: Sequence, outcome: GroupOutcome) {
+        let locally = self.subscription.as_ref().and_then(Subscription::invalidated_at);
+        // Another process may have forgotten the key at any time since the awaited lead was last
+        // seen.
+        let remotely = self.has_successor.then_some(self.last_in_progress);
+        let invalidated_at = [locally, remotely].into_iter().flatten().min();
+        let outcome = SequencedOutcome { outcome, sequence, epoch: self.awaited };
+        self.subscription = None;
+        self.groups.resolve(mem::take(&mut self.group), outcome.invalidated_at(invalidated_at));
+    }
+
+    /// Consumes the permit without passing it on, because a registered lead now ends the group.
+    pub fn disarm(mut self) {
+        self.group = 0;
+    }
+}
+
+impl Drop for ClaimPermit {
+    fn drop(&mut self) {
+        if self.group != 0 {
+            let _ = self.groups.flights.settle(lead_id(self.group), Settle::Cancel);
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! The extension point for protocols whose requests involve more than one plain record.
+//!
+//! A request carries at most one [`Hook`]. The table calls it around each claim. If the request
+//! leads, the hook may supply a [`LeadHook`], which the table calls around the completion or
+//! release. Requests without a hook never enter this code.
+//!
+//! | when | call | the hook may |
+//! |-|-|-|
+//! | before each claim | [`Hook::before_claim`] | choose another record |
+//! | after each claim | [`Hook::after_claim`], [`Hook::on_mismatch`] | replace the result, or repeat the claim for another record |
+//! | before the leader gets its lead | [`LeadHook::before_work`] | write a note |
+//! | in place of the store's call | [`LeadHook::complete`], [`LeadHook::release`] | encode the response, and settle other records |
+//! | after the store has settled the lead | [`LeadHook::after_settle`] | delete its note |
+//!
+//! Hooks run without any lock, and may block on the store until the given deadline.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::leases::{Notes, Timing};
+use super::request::ClaimRequest;
+use super::table::StoreTable;
+use crate::error::Error;
+use crate::store::{
+    Claim, Claimed, Held, RecordKey, Release, Response, Settled, Store, Transaction,
+};
+
+/// Creates the hook of a [`Request`](super::Request) once all its options are known.
+pub(crate) trait HookFactory: Sync {
+    fn create(&self, table: &StoreTable, at_most_once: bool) -> Option<Box<dyn Hook>>;
+}
+
+/// Takes part in the claims of one request.
+pub(crate) trait Hook: Send + Sync {
+    /// Returns the record to claim, if that isn't the request's current one.
+    fn before_claim(
+        &mut self,
+        table: &StoreTable,
+        request: &ClaimRequest,
+        deadline: Instant,
+    ) -> Result<Option<Target>, Error>;
+
+    /// Reviews the store's result. Any further writes must go through `writer`, so that they share
+    /// the claim's transaction.
+    fn after_claim(
+        &mut self,
+        table: &StoreTable,
+        writer: &mut dyn RecordWriter,
+        request: &ClaimRequest,
+        claim: &Claim<'_>,
+        claimed: Claimed,
+        deadline: Instant,
+    ) -> Result<Review, Error>;
+
+    /// Returns whether [`after_claim`](Self::after_claim) may call the store.
+    fn reviews_claims(&self) -> bool;
+
+    /// Called for an accepted mismatch. Returns a record and fingerprint to claim instead.
+    fn on_mismatch(
+        &mut self,
+        table: &StoreTable,
+        request: &ClaimRequest,
+        deadline: Instant,
+    ) -> Result<Option<Target>, Error>;
+
+    /// Returns whether a record with the fingerprint `stored` is certainly a mismatch, for a caller
+    /// that can only read it.
+    fn confirms_mismatch(&self, request: &ClaimRequest, stored: Option<&[u8]>) -> bool;
+
+    fn clone_box(&self) -> Box<dyn Hook>;
+}
+
+/// Takes part in the settling of one lead.
+pub(crate) trait LeadHook: Send + Sync {
+    /// Called once before the leader gets a lead outside of a transaction. It can't fail the
+    /// request.
+    fn before_work(&self, notes: &Notes, key: &RecordKey, held: Held, lease: Option<Duration>);
+
+    /// Returns a checkpoint as the record stores it.
+    fn encode_checkpoint<'c>(&self, data: &'c [u8]) -> Cow<'c, [u8]>;
+
+    /// Returns a response as the record stores it.
+    fn encode_response(&self, response: &Response) -> Response;
+
+    /// Completes the record. It must be idempotent, because failed calls are repeated.
+    fn complete(
+        &self,
+        writer: &mut dyn RecordWriter,
+        key: &RecordKey,
+        held: Held,
+        response: &Response,
+        ttl: Duration,
+    ) -> Result<Settled, Error>;
+
+    /// Releases the record. It must be idempotent. A lead that is dropped without a response is
+    /// released without this call.
+    fn release(
+        &self,
+        writer: &mut dyn RecordWriter,
+        key: &RecordKey,
+        held: Held,
+        release: Release,
+    ) -> Result<Settled, Error>;
+
+    /// Called after a lead outside of a transaction has ended. A hook that has written no note must
+    /// call [`Notes::clear_if_recovered`].
+    fn after_settle(&self, notes: &Notes, lead: &SettledLead<'_>);
+}
+
+/// A record to claim, and the fingerprint to claim it with.
+#[derive(Clone)]
+pub(crate) struct Target {
+    pub key: Arc<RecordKey>,
+    pub fingerprint: Option<Arc<[u8]>>,
+}
+
+/// A hook's decision about the result of a claim.
+pub(crate) enum Review {
+    /// Continue with this result. The hook applies if the result is a lead.
+    Accept(Claimed, Option<Arc<dyn LeadHook>>),
+    /// Claim the same record again.
+    Retry,
+    /// Claim another record. The hook has released any lead that it was granted.
+    Redirect(Target),
+}
+
+pub(crate) struct SettledLead<'a> {
+    pub key: &'a RecordKey,
+    pub held: Held,
+    pub settlement: Settlement<'a>,
+    /// Whether the lead took over from a lost leader by `recover`.
+    pub has_recovered: bool,
+    pub timing: Timing,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Settlement<'a> {
+    /// The work produced this response, which has this much of its TTL left.
+    Completed(&'a Response, Duration),
+    /// Neither this attempt nor an earlier one had any effect.
+    Cancelled,
+    /// The outcome is unknown.
+    Abandoned,
+}
+
+/// Writes records, either directly or inside the caller's transaction.
+pub(crate) trait RecordWriter {
+    fn is_transaction(&self) -> bool;
+    fn claim(&mut self, key: &RecordKey, claim: &Claim<'_>) -> Result<Claimed, Error>;
+    fn complete(
+        &mut self,
+        key: &RecordKey,
+        held: Held,
+        response: &Response,
+        ttl: Duration,
+    ) -> Result<Settled, Error>;
+    fn release(&mut self, key: &RecordKey, held: Held, release: Release) -> Result<Settled, Error>;
+}
+
+pub(super) struct StoreWriter<'a> {
+    pub store: &'a dyn Store,
+    pub deadline: Instant,
+}
+
+pub(super) struct TransactionWriter<'a, T: Transaction> {
+    pub tx: &'a mut T,
+    pub store: &'a T::Store,
+}
+
+impl Clone for Box<dyn Hook> {
+    fn clone(&self) -> Self {
+        self.clone_box()
+    }
+}
+
+impl RecordWriter for StoreWriter<'_> {
+    fn is_transaction(&self) -> bool {
+        false
+    }
+
+    fn claim(&mut self, key: &RecordKey, claim: &Claim<'_>) -> Result<Claimed, Error> {
+        self.store.claim(key, claim, self.deadline)
+    }
+
+    fn complete(
+        &mut self,
+        key: &RecordKey,
+        held: Held,
+        response: &Response,
+        ttl: Duration,
+    ) -> Result<Settled, Error> {
+        self.store.complete(key, held, response, ttl, self.deadline)
+    }
+
+    fn release(&mut self, key: &RecordKey, held: Held, release: Release) -> Result<Settled, Error> {
+        self.store.release(key, held, release, self.deadline)
+    }
+}
+
+impl<T: Transaction> RecordWriter for TransactionWriter<'_, T> {
+    fn is_transaction(&self) -> bool {
+        true
+    }
+
+    fn claim(&mut self, key: &RecordKey, claim: &Claim<'_>) -> Result<Claimed, Error> {
+        self.tx.claim(self.store, key, claim)
+    }
+
+    fn complete(
+        &mut self,
+        key: &RecordKey,
+        held: Held,
+        response: &Response,
+        ttl: Duration,
+    ) -> Result<Settled, Error> {
+        self.tx.complete(self.store, key, held, response, ttl)
+    }
+
+    fn release(&mut self, key: &RecordKey, held: Held, release: Release) -> Result<Settled, Error> {
+        self.tx.release(self.store, key, held, release)
+    }
+}

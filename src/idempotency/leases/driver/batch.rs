@@ -1,0 +1,183 @@
+//! Completions and heartbeats of many leads in one store call. Leads that the store leaves out fall
+//! back to single calls.
+
+use std::mem;
+use std::time::Instant;
+
+use super::LeadDriver;
+use crate::error::{Error, ErrorKind};
+use crate::idempotency::group::Sequence;
+use crate::idempotency::leases::registry::ActiveLead;
+use crate::idempotency::leases::state::{Action, Event, MIN_HEARTBEAT_INTERVAL};
+use crate::platform::clock;
+use crate::store::many::parts;
+use crate::store::{Completion, Response};
+
+/// A lead whose write is in flight as part of a batch. Dropping it reports the write as skipped.
+struct BatchedWrite<'a> {
+    driver: &'a LeadDriver,
+    /// The lead's position in the caller's list.
+    index: usize,
+    lead: ActiveLead,
+    response: &'a Response,
+    sequence: Sequence,
+}
+
+impl Drop for BatchedWrite<'_> {
+    fn drop(&mut self) {
+        self.driver.apply(self.lead.id, Event::WriteSkipped);
+    }
+}
+
+impl BatchedWrite<'_> {
+    /// Returns whether completing the lead takes exactly one store call.
+    fn is_batchable(&self) -> bool {
+        let lead = &self.lead;
+        lead.renewal.is_none()
+            && lead.hook.is_none()
+            && !lead.state.write.is_in_doubt()
+            && !lead.has_recovered
+            && !LeadDriver::affects_failure_message(lead)
+    }
+
+    fn succeed(self) {
+        let transition = self.driver.registry.apply(self.lead.id, Event::Completed);
+        self.driver.after_complete(transition, self.response, self.lead.ttl, self.sequence);
+    }
+}
+
+impl LeadDriver {
+    /// Calls [`complete`](Self::complete) for each lead, with as few store calls as possible.
+    pub fn complete_many(&self, leads: &[(u64, &Response)]) -> Vec<Result<(), Error>> {
+        let mut results = vec![Ok(()); leads.len()];
+        // All responses are staged first, so that none is lost if the store fails.
+        let mut writes = Vec::new();
+        for (index, &(id, response)) in leads.iter().enumerate() {
+            match self.start_batched(index, id, response) {
+                Ok(write) => writes.push(Some(write)),
+                Err(error) => results[index] = Err(error),
+            }
+        }
+        let keys = writes.iter().flatten().map(|it| (&*it.lead.key, it.response.data().len()));
+        let (mut outage, mut last_server) = (None, None);
+        for part in parts(&*self.store, keys) {
+            if last_server.replace(part.server) != Some(part.server) {
+                outage = None;
+            }
+            let part = part.places.into_iter().filter_map(|at| writes[at].take());
+            let (mut batch, others): (Vec<_>, Vec<_>) = part.partition(BatchedWrite::is_batchable);
+            if outage.is_none() && batch.len() > 1 {
+                outage = self.send_completions(&mut batch).err();
+            }
+            for write in batch.into_iter().chain(others) {
+                let (index, id, response) = (write.index, write.lead.id, write.response);
+                if let Some(error) = &outage {
+                    // Each further call to this server would wait for its own timeout.
+                    self.apply(id, Event::WriteFailed { in_doubt: true });
+                    results[index] = Err(error.clone());
+                    continue;
+                }
+                drop(write);
+                results[index] = self.complete(id, response, None);
+                outage = results[index].clone().err().filter(|it| it.kind() == ErrorKind::Store);
+            }
+        }
+        results
+    }
+
+    fn start_batched<'a>(
+        &'a self,
+        index: usize,
+        id: u64,
+        response: &'a Response,
+    ) -> Result<BatchedWrite<'a>, Error> {
+        if let Err(error) = self.check_response_len(response) {
+            self.stage_response(id, Response::unkept(response.status()), None)?;
+            return Err(error);
+        }
+        let (lead, _) = self.apply_for_leader(id, Event::Complete(response.clone(), None))?;
+        let sequence = self.groups.next_sequence(&lead.key);
+        Ok(BatchedWrite { driver: self, index, lead, response, sequence })
+    }
+
+    /// Removes the writes that the store accepts from `batch`. Returns an error if the store timed
+    /// out.
+    fn send_completions(&self, batch: &mut Vec<BatchedWrite<'_>>) -> Result<(), Error> {
+        let completions = batch.iter().map(|BatchedWrite { lead, response, .. }| Completion {
+            key: &lead.key,
+            held: lead.held,
+            response,
+            ttl: lead.ttl,
+        });
+        let deadline = self.deadline();
+        let result = self.store.complete_many(&completions.collect::<Vec<_>>(), deadline);
+        let mut accepted = self.accepted(result, deadline)?.into_iter();
+        for write in mem::take(batch) {
+            if accepted.next() == Some(true) {
+                write.succeed();
+            } else {
+                batch.push(write);
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends one heartbeat for all leads with the same lease duration. Returns the leads that still
+    /// need [`on_timer`](Self::on_timer).
+    pub(in crate::idempotency::leases) fn heartbeat_many(&self, ids: &[u64]) -> Vec<u64> {
+        let leads: Vec<_> = ids.iter().filter_map(|id| self.registry.get(*id)).collect();
+        let now = clock::now();
+        let duration_of = |lead: &ActiveLead| {
+            lead.state.lease.duration.filter(|_| lead.state.needs_only_heartbeat(now))
+        };
+        let duration = leads.iter().find_map(duration_of);
+        let (batch, others): (Vec<_>, Vec<_>) =
+            leads.into_iter().partition(|lead| duration_of(lead) == duration);
+        if duration.is_none() || batch.len() < 2 {
+            return ids.to_vec();
+        }
+        let mut remaining: Vec<_> = others.into_iter().map(|lead| lead.id).collect();
+        let (sent, deadline) =
+            (clock::now(), clock::instant_after(self.heartbeat_timeout(duration)));
+        let held: Vec<_> = batch.iter().map(|lead| (&*lead.key, lead.held)).collect();
+        let result = self.accepted(self.store.renew_many(&held, duration, deadline), deadline);
+        // All leads get the same retry time, so that they stay in one batch.
+        let retry_at = clock::from_now(MIN_HEARTBEAT_INTERVAL);
+        for (at, lead) in batch.iter().enumerate() {
+            let event = match &result {
+                Ok(accepted) if accepted.get(at) == Some(&true) => {
+                    Event::HeartbeatAccepted { duration, sent }
+                }
+                Ok(_) => {
+                    remaining.push(lead.id);
+                    continue;
+                }
+                Err(_) => Event::HeartbeatFailed { retry_at, was_expired: false },
+            };
+            if self.apply(lead.id, event).is_some_and(|(_, it)| it.action == Action::Recheck) {
+                remaining.push(lead.id);
+            }
+        }
+        remaining
+    }
+
+    /// Returns which entries of a batch the store accepted.
+    ///
+    /// An error before the deadline counts as none accepted, because a single key may have caused
+    /// it. Single calls then find out which.
+    fn accepted(
+        &self,
+        result: Result<Vec<bool>, Error>,
+        deadline: Instant,
+    ) -> Result<Vec<bool>, Error> {
+        let is_conclusive = match &result {
+            Ok(accepted) => !accepted.is_empty(),
+            Err(error) => error.kind() == ErrorKind::Store && Instant::now() >= deadline,
+        };
+        if !is_conclusive {
+            return Ok(Vec::new());
+        }
+        self.health.record(&result);
+        result
+    }
+}

@@ -1,0 +1,177 @@
+//! Settles leads whose leaders have gone.
+//!
+//! The driver makes one attempt. If that fails, a release is left to the housekeeper, and a
+//! response stays in this process as an *unrecorded* lead. Its lease is still renewed, and the
+//! write is retried with backoff, and before any local caller claims the key.
+//!
+//! While that lease certainly lasts, no other process can lead, so local callers get the response
+//! from memory. After that they get the store's error until the store confirms the response.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::{LeadDriver, PROBE_TIMEOUT};
+use crate::error::{Error, ErrorKind};
+use crate::idempotency::group::{GroupOutcome, Sequence};
+use crate::idempotency::leases::failure;
+use crate::idempotency::leases::housekeeper::Cleanup;
+use crate::idempotency::leases::notes::Timing;
+use crate::idempotency::leases::registry::ActiveLead;
+use crate::idempotency::leases::state::{Action, Event, Phase};
+use crate::platform::clock;
+use crate::platform::signals::survive;
+use crate::table::internal::Settle;
+
+/// Interval between attempts to settle the remaining leads during shutdown.
+const SHUTDOWN_RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+impl LeadDriver {
+    /// Settles a lead whose handle was dropped, as its phase says.
+    pub fn drop_lead(&self, id: u64, deadline: Instant) {
+        if let Some((lead, _)) = self.try_apply(id, Event::Drop) {
+            // After a write in doubt, the leader may already have waited for the full store
+            // timeout.
+            let is_retry = lead.state.write.is_in_doubt();
+            let soon = clock::instant_after(PROBE_TIMEOUT);
+            self.finalize(&lead, if is_retry { deadline.min(soon) } else { deadline });
+        }
+    }
+
+    /// Drops many leads within one store timeout. The remaining ones are settled in the background.
+    pub fn drop_leads(&self, ids: impl IntoIterator<Item = u64>) {
+        if self.is_forked() {
+            return;
+        }
+        let deadline = self.deadline();
+        for id in ids {
+            self.drop_lead(id, deadline.min(self.cleanup_deadline()));
+        }
+    }
+
+    /// Records that a lead's caller will never receive it, so that a shutdown cancels it instead of
+    /// abandoning it. This doesn't call the store.
+    pub(in crate::idempotency) fn withhold(&self, id: u64) {
+        self.apply(id, Event::Withhold);
+    }
+
+    /// Releases a lead whose work never started, so that the next caller leads.
+    pub fn release_unused(&self, id: u64) {
+        let taken_over = self.registry.get(id).is_some_and(|lead| lead.taken_over);
+        // A withheld takeover is withdrawn, so that it doesn't count as an attempt.
+        if taken_over || self.settle(id, Settle::Cancel).is_err() {
+            self.reclaim(id, self.cleanup_deadline());
+        }
+    }
+
+    /// Settles all leads. Failed writes are retried until `deadline`, and then given up.
+    pub(in crate::idempotency) fn shutdown(&self, deadline: Instant) {
+        let reclaim_all = || {
+            self.registry.ids(|_| true).into_iter().for_each(|id| self.reclaim(id, deadline));
+        };
+        loop {
+            reclaim_all();
+            if self.registry.count() == 0 || Instant::now() + SHUTDOWN_RETRY_INTERVAL > deadline {
+                break;
+            }
+            thread::sleep(SHUTDOWN_RETRY_INTERVAL);
+        }
+        self.registry.shut_down();
+        reclaim_all();
+    }
+
+    /// Retries the write of an unrecorded lead before a caller claims its key.
+    ///
+    /// Returns `None` if the caller can go on to the store. Otherwise returns the outcome for a
+    /// caller with this fingerprint that follows the epoch `following`, and its sequence number.
+    pub(in crate::idempotency) fn serve_unrecorded(
+        &self,
+        lead: &ActiveLead,
+        fingerprint: Option<&[u8]>,
+        following: Option<u64>,
+        deadline: Instant,
+    ) -> Option<(Sequence, GroupOutcome)> {
+        let Err(error) = self.store_staged(lead, deadline) else {
+            self.apply(lead.id, Event::Remove);
+            self.after_settle(lead, Timing::Deferred);
+            return None;
+        };
+        // The lead is read again after the sequence number is taken. The outcome therefore reflects
+        // any `forget`, and is valid for all callers that arrived during the write.
+        let sequence = self.groups.next_sequence(&lead.key);
+        let lead = self.registry.get(lead.id)?;
+        let result = lead.state.phase.result()?.clone();
+        let follows = following.is_some_and(|epoch| lead.held.epoch >= epoch);
+        Some(if clock::passed(lead.state.lease.expires_at) {
+            (Sequence::FOR_ALL, GroupOutcome::Failed(error))
+        } else if lead.fingerprint.as_deref() != fingerprint {
+            (sequence, GroupOutcome::Failed(ErrorKind::Mismatch.into()))
+        } else if follows {
+            (sequence, GroupOutcome::Shared(result.response))
+        } else if !clock::passed(result.expires_at) && lead.invalidated_at.is_none() {
+            (sequence, GroupOutcome::Replayed(result.response))
+        } else {
+            (Sequence::FOR_ALL, GroupOutcome::Failed(error))
+        })
+    }
+
+    /// Carries out [`Action::Drop`].
+    pub(super) fn drop_and_report(&self, id: u64) -> Result<(), Error> {
+        self.drop_lead(id, self.cleanup_deadline());
+        let detail = "the store hasn't taken the response; this process goes on sending it";
+        if self.registry.get(id).is_some() { Err(Error::store(detail)) } else { Ok(()) }
+    }
+
+    /// Settles a lead in any phase, unless a write is already in flight.
+    pub(super) fn reclaim(&self, id: u64, deadline: Instant) {
+        if let Some((lead, _)) = self.try_apply(id, Event::Reclaim) {
+            self.finalize(&lead, deadline);
+        }
+    }
+
+    /// Carries out [`Action::Finalize`] for a timer.
+    ///
+    /// A tunnel or connection pooler may accept a large response immediately and forward it slowly.
+    /// Each retry therefore gets more time: two seconds per megabyte at first, and up to two
+    /// minutes.
+    pub(super) fn finalize_in_background(&self, lead: &ActiveLead) {
+        let extra_time = match &lead.state.phase {
+            Phase::Unrecorded { result, failures, .. } => {
+                Duration::from_micros((result.response.data().len() as u64) << (*failures).min(7))
+            }
+            _ => Duration::ZERO,
+        };
+        self.finalize(lead, self.cleanup_deadline() + extra_time);
+    }
+
+    /// Carries out [`Action::Finalize`].
+    fn finalize(&self, lead: &ActiveLead, deadline: Instant) {
+        let has_response = lead.state.phase.result().is_some();
+        let write = || {
+            if has_response {
+                return self.store_staged(lead, deadline).map(drop);
+            }
+            let cleanup = Cleanup::of(lead);
+            let is_abandoning = !matches!(cleanup, Cleanup::Cancel(..));
+            // The release matters more than the message, so an error is ignored.
+            let _ = failure::write(&*self.store, lead, is_abandoning, deadline);
+            cleanup.send(&*self.store, &lead.key, deadline)
+        };
+        // This may run during unwinding, where a second panic would abort the process.
+        if Instant::now() < deadline && matches!(survive(write), Some(Ok(()))) {
+            self.after_settle(lead, Timing::Deferred);
+            self.apply(lead.id, Event::Remove);
+            return;
+        }
+        let transition = self.apply(lead.id, Event::FinalizeFailed);
+        if transition.is_some_and(|(_, effects)| effects.action != Action::HandToHousekeeper) {
+            return;
+        }
+        if has_response {
+            log::warn!(target: "onceflight", "a table was closed before the store had taken the response of a leader; the work may run again");
+        }
+        self.housekeeper.release_lead(lead);
+        if !has_response {
+            self.after_settle(lead, Timing::Deferred);
+        }
+    }
+}

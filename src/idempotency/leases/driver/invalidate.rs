@@ -1,0 +1,57 @@
+//! Deletes a key's record, and the leads that this process holds for it.
+
+use std::time::Duration;
+
+use super::LeadDriver;
+use crate::error::Error;
+use crate::idempotency::aux_keys::AuxRecord;
+use crate::idempotency::leases::notes::Timing;
+use crate::idempotency::leases::state::Event;
+use crate::store::{RecordKey, Release, Settled};
+
+impl LeadDriver {
+    /// Invalidates a key's response for all callers that begin after this returns, in any process.
+    pub(in crate::idempotency) fn forget(&self, key: &RecordKey) -> Result<bool, Error> {
+        self.check_fork()?;
+        let was_unrecorded = match self.registry.unrecorded(key) {
+            // The store still has this completed lead in progress. It is released by its token,
+            // because another process may have taken over.
+            Some(lead) => {
+                let release = Release::Cancel { successor: false, keep: Duration::ZERO };
+                let released = self.store.release(key, lead.held, release, self.deadline())?;
+                self.apply(lead.id, Event::Remove);
+                self.after_settle(&lead, Timing::Deferred);
+                released == Settled::Done
+            }
+            None => false,
+        };
+        // If the store has applied a write in doubt, its response must be neither sent again nor
+        // served from memory.
+        let in_doubt =
+            self.registry.ids(|lead| lead.state.write.is_in_doubt() && *lead.key == *key);
+        let was_stored = self.store.forget(key, self.deadline())?;
+        if was_stored {
+            for id in in_doubt {
+                self.registry.get(id).inspect(|lead| self.after_settle(lead, Timing::Deferred));
+                self.apply(id, Event::Remove);
+            }
+        }
+        self.registry.invalidate(key, self.groups.next_sequence(key));
+        let had_copy = self.store.evict(&AuxRecord::StaleCopy.key_of(key), self.deadline())?;
+        Ok(was_stored || was_unrecorded || had_copy)
+    }
+
+    /// Deletes a record in any state, with its auxiliary records.
+    pub(in crate::idempotency) fn evict(&self, key: &RecordKey) -> Result<bool, Error> {
+        self.check_fork()?;
+        // The note goes first, because the next leader may write its own once the record is gone.
+        self.notes.evict(key, Timing::Now);
+        let existed = self.store.evict(key, self.deadline())?;
+        for id in self.registry.ids(|lead| *lead.key == *key) {
+            self.apply(id, Event::Remove);
+        }
+        self.store.evict(&AuxRecord::Failure.key_of(key), self.deadline())?;
+        self.store.evict(&AuxRecord::StaleCopy.key_of(key), self.deadline())?;
+        Ok(existed)
+    }
+}

@@ -1,0 +1,170 @@
+//! Operations that leave a lead live: its timer, heartbeats, renewals, checkpoints and failure
+//! messages.
+
+use std::time::Duration;
+
+use super::{LeadDriver, check_lease, check_len};
+use crate::error::Error;
+use crate::idempotency::leases::failure;
+use crate::idempotency::leases::registry::ActiveLead;
+use crate::idempotency::leases::state::{Action, Event, MIN_HEARTBEAT_INTERVAL};
+use crate::platform::clock::{self, ending, from_now};
+use crate::platform::signals::survive;
+use crate::store::{RecordKey, Settled};
+
+impl LeadDriver {
+    /// Handles a lead whose timer has fired. This may block on the store.
+    pub(in crate::idempotency::leases) fn on_timer(&self, id: u64) {
+        if survive(|| self.run_timer(id)).is_none()
+            && let Some(lead) = self.registry.get(id)
+        {
+            let retry_at = from_now(retry_interval(lead.state.lease.duration));
+            self.apply(id, Event::HeartbeatFailed { retry_at, was_expired: true });
+        }
+    }
+
+    /// Applies [`Event::Timer`], and carries out its action. Returns `None` if the lead is over.
+    fn run_timer(&self, id: u64) -> Option<()> {
+        loop {
+            let lease = self.registry.get(id)?.state.lease;
+            let was_suspended = self.pool.grace_after_suspension(lease.duration).is_some();
+            let (lead, effects) = self.apply(id, Event::Timer { was_suspended })?;
+            match effects.action {
+                Action::ReleaseFollowers => {
+                    self.release_followers(&lead);
+                    if clock::now() < lease.heartbeat_until {
+                        log::warn!(target: "onceflight", "a lease has ended, because no heartbeat reached the store; another process may do the same work");
+                    }
+                    continue;
+                }
+                Action::Heartbeat { is_expired } => {
+                    let (lead, effects) = self.apply(id, self.send_heartbeat(&lead, is_expired))?;
+                    match effects.action {
+                        Action::Recheck => continue,
+                        Action::ReleaseFollowers => self.release_followers(&lead),
+                        Action::Supersede => self.supersede(&lead),
+                        _ => {}
+                    }
+                }
+                Action::Finalize => self.finalize_in_background(&lead),
+                _ => {}
+            }
+            return Some(());
+        }
+    }
+
+    /// Carries out [`Action::Heartbeat`], and returns the event for its outcome.
+    fn send_heartbeat(&self, lead: &ActiveLead, was_expired: bool) -> Event {
+        let duration = lead.state.lease.duration;
+        let (sent, timeout) = (clock::now(), self.heartbeat_timeout(duration));
+        let result =
+            self.store.renew(&lead.key, lead.held, duration, clock::instant_after(timeout));
+        self.health.record(&result);
+        match result {
+            Ok(Settled::Done) => Event::HeartbeatAccepted { duration, sent },
+            Ok(Settled::Stale) => Event::HeartbeatRejected,
+            Err(_) => {
+                // A call that timed out has already served as the backoff.
+                let timed_out = clock::now() - sent >= clock::span(timeout);
+                let delay = if timed_out { Duration::ZERO } else { retry_interval(duration) };
+                Event::HeartbeatFailed { retry_at: from_now(delay), was_expired }
+            }
+        }
+    }
+
+    /// Returns a timeout that leaves time for more heartbeats if one hangs.
+    pub(super) fn heartbeat_timeout(&self, lease: Option<Duration>) -> Duration {
+        self.config.store_timeout.min(lease.map_or(Duration::MAX, |lease| lease / 4))
+    }
+
+    /// Carries out [`Action::ReleaseFollowers`].
+    fn release_followers(&self, lead: &ActiveLead) {
+        if lead.state.has_group {
+            self.groups.pass_on(lead.id, lead.held.epoch);
+            self.apply(lead.id, Event::FollowersReleased);
+        }
+    }
+
+    /// Carries out [`Action::Supersede`].
+    fn supersede(&self, lead: &ActiveLead) {
+        self.release_followers(lead);
+        self.apply(lead.id, Event::Remove);
+        log::warn!(target: "onceflight", "another process took over from a leader in this process, or its record was dropped");
+    }
+
+    /// Makes the lease end `lease` from now. `None` renews it with its current duration.
+    pub fn renew(&self, id: u64, lease: Option<Duration>) -> Result<(), Error> {
+        check_lease(lease)?;
+        let duration = lease.map_or(self.live_or_stale(id)?.state.lease.duration, ending);
+        let (lead, effects) = self.apply_for_leader(id, Event::SetLease(duration))?;
+        let Action::Renew { previous } = effects.action else { unreachable!("{effects:?}") };
+        let sent = clock::now();
+        match self
+            .send(&lead, |deadline| self.store.renew(&lead.key, lead.held, duration, deadline))
+        {
+            Ok(Settled::Done) => {
+                self.apply(id, Event::Renewed { duration, sent });
+                Ok(())
+            }
+            Ok(Settled::Stale) => Err(self.update_rejected(id)),
+            Err(error) => {
+                self.apply(id, Event::RenewFailed { previous, sent });
+                Err(error)
+            }
+        }
+    }
+
+    /// Stores a checkpoint for the next attempt.
+    pub fn checkpoint(&self, id: u64, data: &[u8]) -> Result<(), Error> {
+        let limit = ("max_response_len", self.config.max_response_len);
+        check_len("checkpoint", data.len(), limit, "leave a shorter one")?;
+        let lead = self.live_or_stale(id)?;
+        let encoded = lead.hook.as_ref().map_or(data.into(), |hook| hook.encode_checkpoint(data));
+        match self.send(&lead, |deadline| {
+            self.store.checkpoint(&lead.key, lead.held, &encoded, deadline)
+        })? {
+            Settled::Done => {
+                self.registry.set_checkpoint(id, data);
+                Ok(())
+            }
+            Settled::Stale => Err(self.update_rejected(id)),
+        }
+    }
+
+    fn update_rejected(&self, id: u64) -> Error {
+        self.apply(id, Event::UpdateRejected);
+        self.stale_error()
+    }
+
+    /// Sets the failure message, which is stored when the lead is settled.
+    pub fn set_failure(&self, id: u64, message: &str) -> Result<(), Error> {
+        self.live_or_stale(id)?;
+        self.registry.set_failure(id, failure::truncate(message), true);
+        Ok(())
+    }
+
+    /// Sets the failure message unless the leader has set one.
+    pub fn explain_failure(&self, id: u64, message: &str) -> Result<(), Error> {
+        self.live_or_stale(id)?;
+        self.registry.set_failure(id, failure::truncate(message), false);
+        Ok(())
+    }
+
+    /// Reads the failure message that an earlier attempt stored for the lead's key.
+    pub fn last_failure(&self, id: u64) -> Result<Option<String>, Error> {
+        self.failure_of(&self.live_or_stale(id)?.key)
+    }
+
+    /// Reads the failure message that is stored for a key.
+    pub fn failure_of(&self, key: &RecordKey) -> Result<Option<String>, Error> {
+        self.check_fork()?;
+        failure::read(&*self.store, key, self.deadline())
+    }
+}
+
+/// Returns the delay after a failed heartbeat. It is an eighth of the lease, so that the lease
+/// survives several failures.
+fn retry_interval(lease: Option<Duration>) -> Duration {
+    const WITHOUT_EXPIRY: Duration = Duration::from_secs(1);
+    lease.map_or(WITHOUT_EXPIRY, |lease| (lease / 8).max(MIN_HEARTBEAT_INTERVAL))
+}

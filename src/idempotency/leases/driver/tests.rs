@@ -1,0 +1,35 @@
+use super::*;
+use crate::idempotency::{Begin, IdempotencyTable};
+use crate::store::MemoryStore;
+
+fn lead(table: &IdempotencyTable) -> GrantedLead {
+    let Ok(Begin::Lead(lead)) = table.begin("k") else { panic!("the key is vacant") };
+    lead.into_granted()
+}
+
+/// Otherwise the followers would execute the work, although an outcome is on its way to them.
+#[test]
+fn late_checkpoint_leaves_the_followers_to_the_settling_write() {
+    let table = IdempotencyTable::over(Arc::new(MemoryStore::new())).unwrap();
+    let (driver, id) = (&table.shared.driver, lead(&table).id);
+    let (lead, _) = driver.apply(id, Event::Settle(Intent::AbandonWith)).unwrap();
+    let transition = driver.write(&lead, Event::Settled, true, |deadline| {
+        let released = driver.store_release(&lead, Release::Abandon, deadline);
+        assert_eq!(ErrorKind::Stale, driver.checkpoint(id, b"half").unwrap_err().kind());
+        released
+    });
+    assert_eq!(Followers::Share, transition.unwrap().unwrap().1.followers);
+}
+
+#[test]
+fn undelivered_takeover_does_not_count_as_an_attempt() {
+    let table = IdempotencyTable::over(Arc::new(MemoryStore::new())).unwrap();
+    drop(table.begin("k").unwrap());
+    for _ in 0..2 {
+        let undelivered = lead(&table);
+        assert_eq!(2, undelivered.attempt);
+        table.shared.driver.withhold(undelivered.id);
+        table.shared.driver.release_unused(undelivered.id);
+    }
+    assert_eq!(2, lead(&table).attempt);
+}

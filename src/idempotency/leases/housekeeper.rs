@@ -1,0 +1,502 @@
+//! Background work in the store: purges expired records, retries releases that have no owner any
+//! more, and calls [`Store::keep_up`].
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use super::registry::ActiveLead;
+use super::state::Phase;
+use crate::error::Error;
+use crate::idempotency::pool::{Lane, OnTimer, Timer, WorkerPool};
+use crate::platform::clock::{self, Moment, NEVER, from_now};
+use crate::platform::signals::survive;
+use crate::platform::sync::{Condvar, Mutex};
+use crate::store::health::StoreHealth;
+use crate::store::{Held, RecordKey, Release, Settled, Store, Token};
+
+/// Maximum number of records per purge.
+const PURGE_BATCH: usize = 4000;
+const MIN_PURGE_INTERVAL: Duration = Duration::from_millis(100);
+const FIRST_PURGE_DELAY: Duration = Duration::from_secs(5);
+pub(super) const MAX_PURGE_INTERVAL: Duration = Duration::from_secs(60);
+/// Number of short-lived records that justify an extra purge.
+const SHORT_LIVED_THRESHOLD: u64 = 1000;
+const PURGE_DELAY_AFTER_EXPIRY: Duration = Duration::from_secs(3);
+/// Delay before a server's queue is tried again after a failure.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Timeout of a release's first attempt while the store is failing.
+const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
+/// Maximum number of queued claims per server. Further ones are left to their leases or, with
+/// `at_most_once`, to an operator. Leads are always queued, because an unavailable server grants no
+/// new ones.
+const MAX_QUEUED: usize = 4096;
+
+/// A release that must reach the store although its caller has gone.
+struct PendingRelease {
+    key: Arc<RecordKey>,
+    cleanup: Cleanup,
+    /// When the release becomes unnecessary, because lease expiry has the same effect.
+    expires_at: Moment,
+    /// Untried releases go first. A primary whose replicas are down applies each immediately, but
+    /// confirms none.
+    was_tried: bool,
+    /// Notes go last, because only the other releases can unblock a key.
+    is_note: bool,
+}
+
+/// The releases for one server. An unavailable server doesn't delay the others.
+#[derive(Default)]
+struct ServerQueue {
+    queue: VecDeque<PendingRelease>,
+    /// When the first release is sent.
+    at: Moment,
+}
+
+impl ServerQueue {
+    /// Inserts a release behind all others of the same priority.
+    fn insert(&mut self, new: PendingRelease) {
+        let rank = |it: &PendingRelease| (it.is_note, it.was_tried);
+        let index = self.queue.partition_point(|it| rank(it) <= rank(&new));
+        self.queue.insert(index, new);
+    }
+}
+
+#[derive(PartialEq, Eq)]
+enum Attempt {
+    First,
+    Retry,
+}
+
+/// How a claim or lead without an owner is released.
+#[derive(Clone, Copy)]
+pub(crate) enum Cleanup {
+    /// Neither this attempt nor an earlier one had any effect. The remains of the record are kept
+    /// for this long.
+    Cancel(Token, Duration),
+    /// This attempt had no effect, but an earlier one may have.
+    Withdraw(Token),
+    /// This attempt may have taken effect.
+    Abandon(Held),
+    /// The record is deleted regardless of its token. This is only used for notes.
+    Evict,
+}
+
+impl Cleanup {
+    pub fn of(lead: &ActiveLead) -> Self {
+        match lead.state.phase {
+            Phase::Cancelled if lead.taken_over => Self::Withdraw(lead.held.token),
+            Phase::Cancelled => Self::Cancel(lead.held.token, lead.retention),
+            _ => Self::Abandon(lead.held),
+        }
+    }
+
+    pub fn send(self, store: &dyn Store, key: &RecordKey, deadline: Instant) -> Result<(), Error> {
+        let (token, keep) = match self {
+            Self::Cancel(token, keep) => (token, keep),
+            Self::Withdraw(token) => return store.withdraw(key, token, deadline),
+            Self::Evict => return store.evict(key, deadline).map(drop),
+            Self::Abandon(held) => {
+                return store.release(key, held, Release::Abandon, deadline).map(drop);
+            }
+        };
+        let cancel = || {
+            // If the claim's result was lost, only the record has the epoch.
+            let Some(record) = store.read(key, deadline)? else { return Ok(Settled::Stale) };
+            let held = Held { token, epoch: record.epoch };
+            store.release(key, held, Release::Cancel { successor: false, keep }, deadline)
+        };
+        if cancel()? == Settled::Stale {
+            // The claim may still be committing, and any withdrawal waits for that. A fresh token
+            // is used, because the claim's own would mark a later attempt as abandoned.
+            store.withdraw(key, Token::draw()?, deadline)?;
+            let _ = cancel()?;
+        }
+        Ok(())
+    }
+}
+
+pub(crate) struct Housekeeper {
+    state: Mutex<State>,
+    /// Signals that no release is due.
+    idle: Condvar,
+    timer: Timer,
+    pool: WorkerPool,
+    store: Arc<dyn Store>,
+    store_timeout: Duration,
+    health: Arc<StoreHealth>,
+    /// The number of completed records with a TTL below [`MAX_PURGE_INTERVAL`].
+    short_lived: AtomicU64,
+}
+
+struct State {
+    /// The queues, by server number.
+    queues: HashMap<u64, ServerQueue>,
+    /// The kind of release that is being sent.
+    in_flight: Option<Attempt>,
+    purge_at: Moment,
+    keep_up_at: Moment,
+    /// The time of the latest requested purge. An earlier purge doesn't replace it, because its
+    /// records haven't expired by then.
+    requested_purge_at: Moment,
+    /// The earliest time of the next purge, which limits the load on the store.
+    min_purge_at: Moment,
+    interval: Duration,
+    /// Whether the last purge failed.
+    purge_failed: bool,
+    closed: bool,
+}
+
+enum Step {
+    /// Send this release to this server.
+    Release(u64, PendingRelease),
+    Purge,
+    KeepUp,
+    Wait(Moment),
+}
+
+impl Housekeeper {
+    pub fn new(
+        pool: &WorkerPool,
+        store: &Arc<dyn Store>,
+        store_timeout: Duration,
+        health: &Arc<StoreHealth>,
+    ) -> Arc<Self> {
+        let state = State {
+            queues: HashMap::new(),
+            in_flight: None,
+            purge_at: NEVER,
+            keep_up_at: NEVER,
+            requested_purge_at: 0,
+            min_purge_at: 0,
+            interval: FIRST_PURGE_DELAY,
+            purge_failed: false,
+            closed: false,
+        };
+        Arc::new_cyclic(|me: &Weak<Self>| Self {
+            state: Mutex::new(state),
+            idle: Condvar::new(),
+            timer: Timer::new(pool, Weak::clone(me) as Weak<dyn OnTimer>),
+            pool: WorkerPool::clone(pool),
+            store: Arc::clone(store),
+            store_timeout,
+            health: Arc::clone(health),
+            short_lived: AtomicU64::new(0),
+        })
+    }
+
+    /// Schedules the first purge.
+    pub fn start(&self) {
+        // Jitter keeps processes that start together from purging together.
+        let jitter = u64::from(100 * (std::process::id() % 16));
+        let first = from_now(FIRST_PURGE_DELAY + Duration::from_millis(jitter));
+        self.state.lock().keep_up_at = first;
+        self.purge_by(first);
+    }
+
+    /// Releases a claim whose result was lost. The store may have granted it, with a lease until
+    /// `lease_until`.
+    pub fn release_claim(
+        self: &Arc<Self>,
+        key: &Arc<RecordKey>,
+        cleanup: Cleanup,
+        at_most_once: bool,
+        lease_until: Moment,
+    ) {
+        self.enqueue_release(key, cleanup, at_most_once, lease_until, MAX_QUEUED);
+    }
+
+    /// Releases a lead that was dropped while the store was unavailable.
+    pub fn release_lead(self: &Arc<Self>, lead: &ActiveLead) {
+        let (cleanup, expires_at) = (Cleanup::of(lead), lead.state.lease.expires_at);
+        self.enqueue_release(&lead.key, cleanup, lead.at_most_once, expires_at, usize::MAX);
+    }
+
+    /// Deletes a note. Notes may fill only a quarter of the queue.
+    pub(super) fn delete_note(self: &Arc<Self>, key: RecordKey, cleanup: Cleanup) {
+        let key = Arc::new(key);
+        self.enqueue(
+            PendingRelease { key, cleanup, expires_at: NEVER, was_tried: true, is_note: true },
+            MAX_QUEUED / 4,
+        );
+    }
+
+    fn enqueue_release(
+        self: &Arc<Self>,
+        key: &Arc<RecordKey>,
+        cleanup: Cleanup,
+        at_most_once: bool,
+        lease_until: Moment,
+        max_queued: usize,
+    ) {
+        // An expired lead counts as abandoned, which blocks an `at_most_once` key. Its release is
+        // therefore retried indefinitely.
+        let blocks_key = at_most_once && !matches!(cleanup, Cleanup::Abandon(_));
+        let expires_at = if blocks_key { NEVER } else { lease_until };
+        let key = Arc::clone(key);
+        self.enqueue(
+            PendingRelease { key, cleanup, expires_at, was_tried: false, is_note: false },
+            max_queued,
+        );
+    }
+
+    /// Queues a release, unless `max_queued` already wait for its server.
+    fn enqueue(self: &Arc<Self>, release: PendingRelease, max_queued: usize) {
+        let server = self.store.server_of(&release.key);
+        let mut state = self.state.lock();
+        let pending = state.queues.entry(server).or_default();
+        if pending.queue.is_empty() {
+            pending.at = clock::now();
+        }
+        if pending.queue.len() < max_queued {
+            pending.insert(release);
+        }
+        let is_closed = state.closed;
+        drop(state);
+        if is_closed {
+            self.flush();
+        } else {
+            self.timer.fire_by(clock::now());
+        }
+    }
+
+    /// Requests a purge by this time.
+    fn purge_by(&self, at: Moment) {
+        let mut state = self.state.lock();
+        let at = at.max(state.min_purge_at);
+        state.requested_purge_at = state.requested_purge_at.max(at);
+        state.purge_at = state.purge_at.min(at);
+        drop(state);
+        self.timer.fire_by(at);
+    }
+
+    /// Stops purging, and gives each queued release a last attempt.
+    pub fn close(self: &Arc<Self>) {
+        let mut state = self.state.lock();
+        state.closed = true;
+        state.queues.values_mut().for_each(|pending| pending.at = clock::now());
+        let has_pending = state.next_release_at() != NEVER;
+        drop(state);
+        self.timer.fire_at(NEVER);
+        if has_pending {
+            self.flush();
+        }
+    }
+
+    /// Blocks until the last attempts have ended or `deadline` has passed, because the program may
+    /// exit afterwards.
+    pub fn drain(self: &Arc<Self>, deadline: Instant) {
+        let until = from_now(deadline.saturating_duration_since(Instant::now()));
+        let mut state = self.state.lock();
+        while (state.in_flight.is_some() || state.next_release_at() != NEVER)
+            && !clock::passed(until)
+        {
+            // A retry may wait for replicas past the deadline, so this thread sends the untried
+            // releases itself.
+            if state.in_flight == Some(Attempt::Retry)
+                && let Some((server, release)) = state.take_untried()
+            {
+                drop(state);
+                let soon = deadline.min(clock::instant_after(FIRST_ATTEMPT_TIMEOUT));
+                let result = survive(|| release.cleanup.send(&*self.store, &release.key, soon));
+                if !matches!(result, Some(Ok(()))) {
+                    // A distant store may need more than the short timeout.
+                    self.state.lock().unconfirmed(server, release);
+                    self.flush();
+                }
+                state = self.state.lock();
+            } else {
+                state = self.idle.wait(state, until);
+            }
+        }
+    }
+
+    /// Runs the housekeeper without its timer, which stops when the table closes.
+    fn flush(self: &Arc<Self>) {
+        Arc::clone(self).fire();
+    }
+}
+
+impl State {
+    fn next(&mut self) -> Step {
+        // The longest-waiting server goes first. Otherwise servers that hang could starve the
+        // others.
+        let waiting = self.queues.iter_mut().filter(|(_, it)| !it.queue.is_empty());
+        if let Some((server, pending)) = waiting.min_by_key(|(_, it)| it.at)
+            && clock::passed(pending.at)
+            && let Some(release) = pending.queue.pop_front()
+        {
+            return Step::Release(*server, release);
+        }
+        if self.closed {
+            return Step::Wait(NEVER);
+        }
+        if clock::passed(self.purge_at) {
+            return Step::Purge;
+        }
+        if clock::passed(self.keep_up_at) {
+            return Step::KeepUp;
+        }
+        Step::Wait(self.next_release_at().min(self.purge_at).min(self.keep_up_at))
+    }
+
+    fn take_untried(&mut self) -> Option<(u64, PendingRelease)> {
+        self.queues.iter_mut().find_map(|(server, ServerQueue { queue, .. })| {
+            queue.front().filter(|it| !it.was_tried)?;
+            Some((*server, queue.pop_front()?))
+        })
+    }
+
+    /// Returns when the next release is due.
+    fn next_release_at(&self) -> Moment {
+        let waiting = self.queues.values().filter(|pending| !pending.queue.is_empty());
+        waiting.map(|pending| pending.at).min().unwrap_or(NEVER)
+    }
+
+    /// Requeues a failed release, and delays the others for its server.
+    fn failed(&mut self, server: u64, release: PendingRelease, is_last_attempt: bool) {
+        let pending = self.queues.entry(server).or_default();
+        if is_last_attempt {
+            // The remaining claims and leads end with their leases.
+            pending.queue.clear();
+        } else {
+            pending.insert(PendingRelease { was_tried: true, ..release });
+            pending.queue.retain(|it| !clock::passed(it.expires_at));
+            pending.at = from_now(if self.closed { Duration::ZERO } else { RETRY_INTERVAL });
+        }
+    }
+
+    /// Requeues a release that a reachable server didn't confirm, without delaying the untried
+    /// ones.
+    fn unconfirmed(&mut self, server: u64, release: PendingRelease) {
+        self.queues
+            .entry(server)
+            .or_default()
+            .insert(PendingRelease { was_tried: true, ..release });
+    }
+
+    /// Schedules the next purge for `regular_at`, or for a requested time that is not before
+    /// `earliest`.
+    fn purged(&mut self, regular_at: Moment, earliest: Moment) {
+        let requested = if clock::passed(self.requested_purge_at) {
+            NEVER
+        } else {
+            self.requested_purge_at.max(earliest)
+        };
+        (self.purge_at, self.min_purge_at) = (regular_at.min(requested), earliest);
+    }
+}
+
+impl OnTimer for Housekeeper {
+    fn fire(self: Arc<Self>) {
+        let me = Arc::clone(&self);
+        self.pool.run(Lane::Housekeeping, move || me.run());
+    }
+}
+
+impl Housekeeper {
+    fn run(&self) {
+        loop {
+            let mut state = self.state.lock();
+            let (step, is_last_attempt) = (state.next(), state.closed);
+            state.in_flight = match &step {
+                Step::Release(_, it) if it.was_tried => Some(Attempt::Retry),
+                Step::Release(..) => Some(Attempt::First),
+                _ => None,
+            };
+            drop(state);
+            match step {
+                Step::Wait(at) => {
+                    self.idle.notify_all();
+                    return self.timer.fire_by(at);
+                }
+                Step::Release(server, release) => {
+                    let result = survive(|| self.send(&release));
+                    let mut state = self.state.lock();
+                    let has_new =
+                        |it: &ServerQueue| it.queue.front().is_some_and(|next| !next.was_tried);
+                    match result {
+                        Some(Ok(())) => {}
+                        Some(Err(error))
+                            if !error.is_away()
+                                && state.queues.get(&server).is_some_and(has_new) =>
+                        {
+                            state.unconfirmed(server, release);
+                        }
+                        _ => state.failed(server, release, is_last_attempt),
+                    }
+                }
+                Step::KeepUp => {
+                    let interval = survive(|| self.store.keep_up(self.deadline())).flatten();
+                    self.state.lock().keep_up_at = interval.map_or(NEVER, from_now);
+                }
+                Step::Purge => {
+                    // After a suspension, a lead with a short TTL looks expired until its heartbeat
+                    // arrives.
+                    self.pool.wait_out_grace();
+                    let began = clock::now();
+                    let result = survive(|| self.store.purge(PURGE_BATCH, self.deadline()));
+                    let elapsed = Duration::from_nanos(clock::now() - began);
+                    if let Some(result) = &result {
+                        self.record_purge(result);
+                    }
+                    let purged_count = result.and_then(Result::ok).unwrap_or(0);
+                    let mut state = self.state.lock();
+                    state.interval = next_purge_interval(state.interval, purged_count, elapsed);
+                    let regular_at = from_now(state.interval);
+                    state.purged(regular_at, from_now(4 * elapsed));
+                }
+            }
+        }
+    }
+
+    /// Updates the store's health. A store that expires records by itself returns 0 without
+    /// contacting its server, so a 0 proves nothing unless a purge has failed before.
+    fn record_purge(&self, result: &Result<usize, Error>) {
+        let failed_before = std::mem::replace(&mut self.state.lock().purge_failed, result.is_err());
+        if failed_before || !matches!(result, Ok(0)) {
+            self.health.record(result);
+        }
+    }
+
+    fn deadline(&self) -> Instant {
+        clock::instant_after(self.store_timeout)
+    }
+
+    fn send(&self, release: &PendingRelease) -> Result<(), Error> {
+        let is_probe = !release.was_tried && self.health.is_unavailable_for(Duration::ZERO);
+        let time = if is_probe {
+            self.store_timeout.min(FIRST_ATTEMPT_TIMEOUT)
+        } else {
+            self.store_timeout
+        };
+        let done = release.cleanup.send(&*self.store, &release.key, clock::instant_after(time));
+        self.health.record(&done);
+        done
+    }
+
+    /// Counts a completed record with a short TTL. Many of them trigger a purge once they have
+    /// expired, however long the interval has grown.
+    pub(super) fn count_short_lived(&self, ttl: Duration) {
+        if self.short_lived.fetch_add(1, Ordering::Relaxed) % SHORT_LIVED_THRESHOLD
+            == SHORT_LIVED_THRESHOLD - 1
+        {
+            self.purge_by(from_now(ttl + PURGE_DELAY_AFTER_EXPIRY));
+        }
+    }
+}
+
+/// Returns the delay until the next purge, aiming for batches that are a quarter full. Slow purges
+/// take at most a fifth of the time, or half of it while there is a backlog.
+fn next_purge_interval(interval: Duration, purged_count: usize, elapsed: Duration) -> Duration {
+    let interval = match purged_count {
+        many if many > PURGE_BATCH / 2 => return MIN_PURGE_INTERVAL.max(elapsed),
+        some if some > PURGE_BATCH / 8 => interval,
+        _ => 2 * interval,
+    };
+    interval.max(4 * elapsed).min(MAX_PURGE_INTERVAL)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,28 @@
+//! The leads that this process holds, from the store's grant until they are settled.
+//!
+//! | file | type | responsibility |
+//! |-|-|-|
+//! | `state.rs` | `LeadState` | decides every transition of a lead; pure |
+//! | `registry.rs` | `LeaseRegistry` | stores the leads, and applies an event to one of them atomically |
+//! | `driver.rs` | [`LeadDriver`] | turns calls into events, and makes the store calls that they require |
+//! | `heartbeat.rs` | [`Heartbeat`] | hands leads whose timer has fired to the driver, on worker threads |
+//! | `housekeeper.rs` | [`Housekeeper`] | purges expired records, and retries releases that have no owner any more |
+//! | `failure.rs`, `notes.rs` | | the auxiliary records with a failure message and an operator note |
+//!
+//! Start at `state.rs`.
+
+mod driver;
+mod failure;
+mod heartbeat;
+mod housekeeper;
+mod notes;
+mod registry;
+mod state;
+
+pub(crate) use driver::{GrantedLead, LeadDriver};
+pub(super) use driver::{check_lease, check_len};
+pub(super) use heartbeat::Heartbeat;
+pub(super) use housekeeper::{Cleanup, Housekeeper};
+pub(crate) use notes::{Notes, Timing};
+pub(super) use registry::{ActiveLead, Reservation};
+pub(super) use state::{LeadState, Lease};

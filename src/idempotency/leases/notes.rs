@@ -1,0 +1,144 @@
+//! The auxiliary record that describes a lead for operators: its [note](Undecided::note).
+//!
+//! A hook decides whether a lead gets a note, and writes it. The table reads and deletes notes
+//! itself, because `undecided`, `evict` and `recover` must work in a process that has no hook.
+//!
+//! The record stays in progress, and its fingerprint is the note: the Unix time in seconds as 8
+//! little-endian bytes, followed by the text. One store call therefore writes it, and one deletes
+//! it.
+//!
+//! The work matters more than its note, which may be on another server. A failed write or delete
+//! never reaches a caller, and delays it by at most [`TIMEOUT`]. That server is then skipped for
+//! [`BACKOFF`], and the housekeeper deletes the notes that remain.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use super::housekeeper::{Cleanup, Housekeeper};
+use crate::error::Error;
+use crate::idempotency::aux_keys::AuxRecord;
+use crate::idempotency::hook::{SettledLead, Settlement};
+use crate::platform::clock::{self, Moment, from_now};
+use crate::platform::signals::survive;
+use crate::platform::sync::Mutex;
+use crate::store::{RecordKey, Store, Token, Undecided};
+
+const TIMEOUT: Duration = Duration::from_millis(250);
+const BACKOFF: Duration = Duration::from_secs(5);
+
+pub(crate) struct Notes {
+    store: Arc<dyn Store>,
+    store_timeout: Duration,
+    housekeeper: Arc<Housekeeper>,
+    /// Until when each server is skipped.
+    backoff_until: Mutex<HashMap<u64, Moment>>,
+}
+
+/// Which thread deletes a note.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Timing {
+    /// The calling thread tries first, because the housekeeper alone couldn't keep up with many
+    /// leaders.
+    Now,
+    /// The housekeeper does it, because a closing table needs its time for the other leads.
+    Deferred,
+}
+
+impl Notes {
+    pub(super) fn new(
+        store: &Arc<dyn Store>,
+        store_timeout: Duration,
+        housekeeper: &Arc<Housekeeper>,
+    ) -> Self {
+        let (store, housekeeper) = (Arc::clone(store), Arc::clone(housekeeper));
+        Self { store, store_timeout, housekeeper, backoff_until: Mutex::default() }
+    }
+
+    /// Returns whether an operator could read a note from this store after a crash.
+    pub fn are_supported(&self) -> bool {
+        let capabilities = self.store.capabilities();
+        capabilities.lists_records && !capabilities.in_memory
+    }
+
+    /// Returns the key of a record's note.
+    pub fn key_of(record: &RecordKey) -> RecordKey {
+        AuxRecord::Note.key_of(record)
+    }
+
+    /// Returns the stored form of a note that is written now.
+    pub fn encode(text: &str) -> Vec<u8> {
+        [&unix_time().as_secs().to_le_bytes(), text.as_bytes()].concat()
+    }
+
+    /// Adds the note to a record. It also stands in for a missing time or failure message.
+    pub(in crate::idempotency) fn read_into(&self, record: &mut Undecided) -> Result<(), Error> {
+        let note = self
+            .store
+            .read(&Self::key_of(&record.key), clock::instant_after(self.store_timeout))?;
+        let bytes = note.and_then(|note| note.fingerprint);
+        if let Some((time, text)) = bytes.as_deref().and_then(<[u8]>::split_first_chunk) {
+            let text = String::from_utf8_lossy(text).into_owned();
+            let age = unix_time().saturating_sub(Duration::from_secs(u64::from_le_bytes(*time)));
+            record.since.get_or_insert(age);
+            record.last_failure.get_or_insert_with(|| text.clone());
+            record.note = Some(text);
+        }
+        Ok(())
+    }
+
+    /// Deletes a record's note, whichever lead wrote it.
+    pub fn evict(&self, record: &RecordKey, timing: Timing) {
+        if !self.are_supported() {
+            return;
+        }
+        let key = Self::key_of(record);
+        let evict = |store: &dyn Store, deadline| store.evict(&key, deadline);
+        if timing == Timing::Deferred || self.try_call(&key, None, evict).is_none() {
+            self.housekeeper.delete_note(key, Cleanup::Evict);
+        }
+    }
+
+    /// Deletes the lost leader's note once a recovery has completed the key.
+    pub fn clear_if_recovered(&self, lead: &SettledLead<'_>) {
+        if lead.has_recovered && matches!(lead.settlement, Settlement::Completed(..)) {
+            self.evict(lead.key, lead.timing);
+        }
+    }
+
+    /// Has the housekeeper delete the note that was written with `token`.
+    pub fn withdraw_later(&self, note: RecordKey, token: Token) {
+        self.housekeeper.delete_note(note, Cleanup::Withdraw(token));
+    }
+
+    /// Makes a store call for a note, within an eighth of `lease` if there is one. Returns `None`
+    /// if the call fails or is skipped.
+    pub fn try_call<T>(
+        &self,
+        note: &RecordKey,
+        lease: Option<Duration>,
+        call: impl FnOnce(&dyn Store, Instant) -> Result<T, Error>,
+    ) -> Option<T> {
+        if self.is_backing_off(note) {
+            return None;
+        }
+        let timeout = TIMEOUT.min(self.store_timeout);
+        let deadline = clock::instant_after(lease.map_or(timeout, |lease| timeout.min(lease / 8)));
+        let result = survive(|| call(&*self.store, deadline)).and_then(Result::ok);
+        if result.is_none() {
+            let server = self.store.server_of(note);
+            self.backoff_until.lock().insert(server, from_now(BACKOFF));
+        }
+        result
+    }
+
+    /// Returns whether calls for this note are skipped, because its server has failed recently.
+    pub fn is_backing_off(&self, note: &RecordKey) -> bool {
+        let server = self.store.server_of(note);
+        self.backoff_until.lock().get(&server).is_some_and(|until| !clock::passed(*until))
+    }
+}
+
+fn unix_time() -> Duration {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
+}

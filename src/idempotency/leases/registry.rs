@@ -1,0 +1,304 @@
+//! The leads that this process holds, by ID, with the schedule of their timers.
+//!
+//! [`LeaseRegistry::apply`] is the only way to change a lead's state. A lead's ID is that of its
+//! local group, which is unique within the table.
+//!
+//! Lock order: the registry's lock is a leaf.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::mem;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::state::{Effects, Env, Event, LeadState, Phase};
+use crate::idempotency::group::Sequence;
+use crate::idempotency::hook::LeadHook;
+use crate::idempotency::pool::Timer;
+use crate::idempotency::stale::Renewal;
+use crate::platform::clock::{self, Moment, NEVER};
+use crate::platform::sync::{Mutex, MutexGuard};
+use crate::store::{Held, RecordId, RecordKey};
+
+/// Maximum total size of the unrecorded responses that are kept in memory.
+const MAX_UNRECORDED_BYTES: usize = 256 << 20;
+
+/// A lead that the store has granted. Values outside the registry are snapshots.
+#[derive(Clone)]
+pub(crate) struct ActiveLead {
+    pub id: u64,
+    pub key: Arc<RecordKey>,
+    pub fingerprint: Option<Arc<[u8]>>,
+    pub held: Held,
+    pub attempt: u32,
+    pub ttl: Duration,
+    /// How long the store remembers the lead after it is lost or cancelled.
+    pub retention: Duration,
+    /// Whether it succeeded an attempt that may have taken effect.
+    pub taken_over: bool,
+    /// Whether it did so for a request with `recover`.
+    pub has_recovered: bool,
+    pub at_most_once: bool,
+    pub renewal: Option<Arc<Renewal>>,
+    pub hook: Option<Arc<dyn LeadHook>>,
+
+    pub checkpoint: Option<Arc<[u8]>>,
+    /// The leader's failure message, which is stored when the lead is settled.
+    pub failure: Option<Arc<str>>,
+    /// When `forget` was called for the key. Callers that began later don't get the response.
+    pub invalidated_at: Option<Sequence>,
+
+    pub state: LeadState,
+}
+
+pub(crate) struct LeaseRegistry {
+    inner: Mutex<Inner>,
+    /// Fires no later than the earliest entry of the schedule.
+    timer: Timer,
+}
+
+/// Capacity for one lead, reserved while its claim is in flight.
+pub(crate) struct Reservation<'a>(&'a LeaseRegistry);
+
+#[derive(Default)]
+struct Inner {
+    leads: HashMap<u64, ActiveLead>,
+    /// The leads' timers. A timer that has fired is absent until an event sets it again.
+    schedule: BTreeSet<(Moment, u64)>,
+    /// When `timer` fires at the latest. Later entries don't touch it, so most requests avoid the
+    /// pool's lock.
+    timer_at: Moment,
+    /// The IDs of the unrecorded leads, by record.
+    unrecorded: HashMap<RecordId, u64>,
+    unrecorded_bytes: usize,
+    reserved: usize,
+    is_closed: bool,
+    is_shut_down: bool,
+}
+
+impl LeaseRegistry {
+    pub fn new(timer: Timer) -> Self {
+        Self { inner: Mutex::new(Inner { timer_at: NEVER, ..Inner::default() }), timer }
+    }
+
+    /// Reserves capacity for a lead. Returns `None` if `max` leads are held or being claimed.
+    pub fn reserve(&self, max: usize) -> Option<Reservation<'_>> {
+        let mut inner = self.lock();
+        if inner.leads.len() + inner.reserved >= max {
+            return None;
+        }
+        inner.reserved += 1;
+        drop(inner);
+        Some(Reservation(self))
+    }
+
+    /// Applies an event to a lead. Returns the lead in its new state and the effects for the
+    /// driver, or `None` if the lead is already over.
+    pub(super) fn apply(&self, id: u64, event: Event) -> Option<(ActiveLead, Effects)> {
+        let mut guard = self.lock();
+        let inner = &mut *guard;
+        let lead = inner.leads.get_mut(&id)?;
+        let env = Env {
+            now: clock::now(),
+            ttl: lead.ttl,
+            retention: lead.retention,
+            taken_over: lead.taken_over,
+            at_most_once: lead.at_most_once,
+            is_shut_down: inner.is_shut_down,
+            unrecorded_capacity: MAX_UNRECORDED_BYTES.saturating_sub(inner.unrecorded_bytes),
+        };
+        let (next, effects) = lead.state.clone().next(event, env);
+        let previous = mem::replace(&mut lead.state, next);
+        let lead = if effects.is_over { inner.leads.remove(&id)? } else { lead.clone() };
+
+        let remaining = if effects.is_over { None } else { unrecorded_len(&lead.state) };
+        inner.index_unrecorded(&lead, unrecorded_len(&previous), remaining);
+        if effects.is_over || effects.sets_timer {
+            inner.schedule.remove(&(previous.timer_at, id));
+        }
+        if effects.is_over {
+            self.stop_timer_if_drained(guard);
+        } else if effects.sets_timer {
+            self.schedule(guard, lead.state.timer_at, id);
+        }
+        Some((lead, effects))
+    }
+
+    pub fn get(&self, id: u64) -> Option<ActiveLead> {
+        self.lock().leads.get(&id).cloned()
+    }
+
+    /// Returns the unrecorded lead of a key.
+    pub fn unrecorded(&self, key: &RecordKey) -> Option<ActiveLead> {
+        let inner = self.lock();
+        let id = inner.unrecorded.get(&key.id())?;
+        inner.leads.get(id).filter(|lead| *lead.key == *key).cloned()
+    }
+
+    /// Returns the IDs of the leads that satisfy `filter`, which runs under the lock.
+    pub fn ids(&self, filter: impl Fn(&ActiveLead) -> bool) -> Vec<u64> {
+        self.lock().leads.values().filter(|lead| filter(lead)).map(|lead| lead.id).collect()
+    }
+
+    /// Returns the records that this process leads.
+    pub fn records(&self) -> HashSet<RecordId> {
+        self.lock().leads.values().map(|lead| lead.key.id()).collect()
+    }
+
+    pub fn count(&self) -> usize {
+        self.lock().leads.len()
+    }
+
+    pub(super) fn set_checkpoint(&self, id: u64, data: &[u8]) {
+        if let Some(lead) = self.lock().leads.get_mut(&id) {
+            lead.checkpoint = Some(data.into());
+        }
+    }
+
+    /// Sets a lead's failure message. An existing one is kept unless `overwrite` is true.
+    pub(super) fn set_failure(&self, id: u64, message: Arc<str>, overwrite: bool) {
+        if let Some(lead) = self.lock().leads.get_mut(&id)
+            && (overwrite || lead.failure.is_none())
+        {
+            lead.failure = Some(message);
+        }
+    }
+
+    /// Records on all leads of a key that it was forgotten.
+    pub(super) fn invalidate(&self, key: &RecordKey, at: Sequence) {
+        for lead in self.lock().leads.values_mut().filter(|lead| *lead.key == *key) {
+            lead.invalidated_at = Some(at);
+        }
+    }
+
+    /// Removes the expired timers from the schedule, and returns their leads.
+    pub(super) fn take_due(&self) -> Vec<(u64, Arc<RecordKey>)> {
+        let mut inner = self.lock();
+        let mut due = Vec::new();
+        while let Some(&(at, id)) = inner.schedule.first().filter(|(at, _)| clock::passed(*at)) {
+            inner.schedule.remove(&(at, id));
+            due.extend(inner.leads.get(&id).map(|lead| (id, Arc::clone(&lead.key))));
+        }
+        let next = inner.schedule.first().map_or(NEVER, |(at, _)| *at);
+        inner.timer_at = next;
+        drop(inner);
+        if next != NEVER {
+            self.timer.fire_by(next);
+        }
+        due
+    }
+
+    /// Rejects new leads. Existing ones can still be settled.
+    pub fn close(&self) {
+        let mut inner = self.lock();
+        inner.is_closed = true;
+        self.stop_timer_if_drained(inner);
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.lock().is_closed
+    }
+
+    /// From now on, a lead whose write fails is given up instead of kept for a retry.
+    pub(super) fn shut_down(&self) {
+        self.lock().is_shut_down = true;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        let inner = self.inner.lock();
+        #[cfg(debug_assertions)]
+        inner.validate();
+        inner
+    }
+
+    fn schedule(&self, mut inner: MutexGuard<'_, Inner>, at: Moment, id: u64) {
+        if at == NEVER {
+            return;
+        }
+        inner.schedule.insert((at, id));
+        if at < inner.timer_at {
+            inner.timer_at = at;
+            drop(inner);
+            self.timer.fire_by(at);
+        }
+    }
+
+    /// Lets the timer thread of a closed table exit once the last lead is over.
+    fn stop_timer_if_drained(&self, inner: MutexGuard<'_, Inner>) {
+        let is_drained = inner.is_closed && inner.leads.is_empty();
+        drop(inner);
+        if is_drained {
+            self.timer.fire_at(NEVER);
+        }
+    }
+}
+
+impl Reservation<'_> {
+    /// Registers a new lead. Returns `false` if the table has closed, and so wouldn't renew it.
+    pub(super) fn insert(self, lead: ActiveLead) -> bool {
+        let registry = self.0;
+        // The count is decremented below, under the same lock as the insertion.
+        mem::forget(self);
+        let mut inner = registry.lock();
+        inner.reserved -= 1;
+        if inner.is_closed {
+            return false;
+        }
+        let (id, at) = (lead.id, lead.state.timer_at);
+        inner.leads.insert(id, lead);
+        registry.schedule(inner, at, id);
+        true
+    }
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        self.0.lock().reserved -= 1;
+    }
+}
+
+impl Inner {
+    /// Updates the index of unrecorded leads, given [`unrecorded_len`] before and after an event.
+    fn index_unrecorded(&mut self, lead: &ActiveLead, before: Option<usize>, after: Option<usize>) {
+        match (before, after) {
+            (None, Some(len)) => {
+                self.unrecorded_bytes += len;
+                self.unrecorded.insert(lead.key.id(), lead.id);
+            }
+            (Some(len), None) => {
+                self.unrecorded_bytes -= len;
+                // A later lead of the same key may have replaced the entry.
+                if self.unrecorded.get(&lead.key.id()) == Some(&lead.id) {
+                    self.unrecorded.remove(&lead.key.id());
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Checks that the indexes agree with the leads. Large registries are skipped, because this
+    /// runs on every lock.
+    #[cfg(debug_assertions)]
+    fn validate(&self) {
+        if self.leads.len() > 64 {
+            return;
+        }
+        for (at, id) in &self.schedule {
+            assert_eq!(Some(*at), self.leads.get(id).map(|lead| lead.state.timer_at));
+            assert!(self.timer_at <= *at, "a lead is scheduled before the timer fires");
+        }
+        let lens = self.leads.values().filter_map(|lead| unrecorded_len(&lead.state));
+        assert_eq!(self.unrecorded_bytes, lens.sum::<usize>());
+        for (record, id) in &self.unrecorded {
+            let lead = self.leads.get(id).expect("an indexed lead is registered");
+            assert!(!lead.state.is_live() && lead.key.id() == *record);
+        }
+    }
+}
+
+/// Returns the size of the response of an unrecorded lead.
+fn unrecorded_len(state: &LeadState) -> Option<usize> {
+    match &state.phase {
+        Phase::Unrecorded { result, .. } => Some(result.response.data().len()),
+        _ => None,
+    }
+}
