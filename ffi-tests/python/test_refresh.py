@@ -175,6 +175,15 @@ class Memory(InMemory, Cases, unittest.TestCase):
             self.assertEqual({load() for _ in range(100)}, {"old"})
         self.assertIn(query.calls, range(4, 50))
 
+    def test_refresh_that_is_skipped_at_the_limit_is_not_a_failure(self):
+        load = self.decorated(Query("old", "new", "newer"), **ALWAYS_STALE)
+        with mock.patch.object(background, "_slots", threading.Semaphore(0)):
+            self.assertEqual({load() for _ in range(10)}, {"old"})
+        self.assertEqual((self.table().stats().leads, load()), (1, "old"))
+        renewals_end()
+        self.assertEqual(load(), "new")
+        renewals_end()
+
     def test_oversized_refresh_leaves_the_old_result(self):
         table = Table(completed_ttl=LONG, renew_before=LONG, max_completed_bytes=10_000)
         table.run("k", lambda: "old")

@@ -35,7 +35,7 @@ from .errors import OnceflightError, error_for
 
 LEAD, SHARED, REPLAYED, PENDING, BYPASS, REFUSED = 1, 2, 3, 4, 5, 6
 E_TIMEOUT, E_STALE, E_FORKED, E_BUFFER = -4, -5, -12, -15
-RECOVER, BACK_OFF = 2, 8
+RECOVER, BACK_OFF, NO_REFRESH = 2, 8, 16
 FOREVER = 2**64 - 1
 DEFAULT = 2**64 - 2
 

@@ -12,7 +12,7 @@ from . import _native, typed_json
 from ._common import fork as _fork
 from ._common.checks import Duration
 from ._table.aside import aside
-from ._table.background import abandon_tasks_of_closed_loops, log_failure, refresh_in_task
+from ._table.background import abandon_tasks_of_closed_loops, log_failure, refresh_in_task, skip_refresh_if_full
 from ._values.callee import check_async_function, finished, is_time_limit
 from ._table.many import AsyncMany
 from ._native import LEAD, check
@@ -70,6 +70,8 @@ class AsyncTable(AsyncMany):
             table._ask_to_renew(request, ttl, stale_for, renew_before, valid)
             if takes_stale(request):
                 abandon_tasks_of_closed_loops()
+                if background:
+                    skip_refresh_if_full(request)
         reply: Reply = [None]
         todo = steps(table, name, fn, request, serializer, copy, reply, asyncio.current_task(), valid, False, background)
         return await self._follow(pump, name, todo, fn, reply)

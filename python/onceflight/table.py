@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Callable, NamedTuple, Optional, Tuple, Ty
 from . import _native, _travel, typed_json
 from ._common import checks as _checks
 from ._common.checks import Duration
-from ._table.background import log_failure, refresh_on_thread
+from ._table.background import log_failure, refresh_on_thread, skip_refresh_if_full
 from ._table.base import is_child
 from ._table.cache import Cache
 from ._values.callee import ONCE, check_function, is_coroutine_function, is_time_limit
@@ -41,7 +41,7 @@ from ._table.one_at_a_time import Lock
 from ._operators import Operators, to_scope
 from ._request import make_request
 from ._table.run import CALL, Begin, Drop, Raised, Renew, Reply, Steps, call, steps
-from ._table.stale import FRESH, warn_of_constant_renewals, without_ttl
+from ._table.stale import FRESH, takes_stale, warn_of_constant_renewals, without_ttl
 from ._table.waits import Wait
 from .aio import AsyncTable
 from .errors import InvalidArgument, Timeout
@@ -215,6 +215,8 @@ class Table(Cache, Many, Operators):
         if stale_for is not None or renew_before is not None or valid is not None or self._staleness is not FRESH:
             request = self._ask_for(name, timeout, ttl, lease, fingerprint)
             self._ask_to_renew(request, ttl, stale_for, renew_before, valid)
+            if background and takes_stale(request):
+                skip_refresh_if_full(request)
         elif timeout is not None or ttl is not None or lease is not None or fingerprint is not None or len(name) > KEY_LEN:
             request = self._ask_for(name, timeout, ttl, lease, fingerprint)
         elif not self._durable and not copy:

@@ -10,6 +10,7 @@ from contextvars import copy_context
 from typing import TYPE_CHECKING, Any, Callable, Coroutine
 
 from .._common import fork, loops
+from .._native import NO_REFRESH, Request
 from ..outcome import STARTED, Grant
 
 if TYPE_CHECKING:
@@ -21,6 +22,14 @@ logger = logging.getLogger("onceflight")
 
 _slots = threading.Semaphore(LIMIT)
 _tasks: dict[asyncio.Task[Any], tuple[Renew, Coroutine[Any, Any, object]]] = {}
+
+
+def skip_refresh_if_full(request: Request) -> None:
+    """Spares the caller a lead that it would have to cancel, which the library counts and logs as a failed refresh."""
+    if _slots.acquire(blocking=False):
+        _slots.release()
+    else:
+        request.flags |= NO_REFRESH
 
 
 def refresh_on_thread(name: bytes, refresh: Callable[[], object], cancel: Callable[[], object]) -> None:
