@@ -16,7 +16,7 @@ programs() {
     for program; do need "${program#*=}" command -v "${program%=*}"; done
 }
 
-programs gcc g++ make cmake pkg-config nm=binutils curl git faketime openssl unshare=util-linux python3 psql=postgresql-client \
+programs gcc g++ make cmake pkg-config nm=binutils ld.lld=lld curl git faketime openssl unshare=util-linux python3 psql=postgresql-client \
     redis-server redis-cli=redis-tools memcached mariadb=mariadb-client-core pgrep=procps
 need libmicrohttpd-dev pkg-config --exists libmicrohttpd
 need libc6-dev test -e /usr/include/stdlib.h
@@ -68,6 +68,17 @@ cargo clippy --version >/dev/null 2>&1 || rustup component add clippy
 command -v cargo-nextest >/dev/null || cargo install --locked cargo-nextest
 [[ $suite == test ]] || rustc +nightly --version >/dev/null 2>&1 || rustup toolchain install --profile minimal nightly ||
     { echo "setup: the sanitizers need a nightly Rust: install it with rustup (https://rustup.rs)" >&2 && exit 1; }
+
+if [[ $suite == nightly ]] && ! command -v cargo-deny >/dev/null; then
+    deny=${CARGO_TARGET_DIR:-target}/deny
+    if [[ -x $deny/bin/cargo-deny ]]; then
+        :
+    elif command -v micromamba >/dev/null; then
+        micromamba create -q -y -p "$(realpath -m "$deny")" --override-channels -c conda-forge cargo-deny
+    else
+        cargo install --locked --root "$deny" cargo-deny
+    fi
+fi
 
 # `make test` does this beside its build.
 [[ $suite == @(test|sanitize) ]] || scripts/tools.sh ffi-tests/python/packages-nightly.txt

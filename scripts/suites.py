@@ -262,6 +262,8 @@ OLDEST_RUST = Step(
 # A user's workspace may stay on an LTS release of tokio.
 TOKIO_LTS = Step("tokio-lts", "CARGO_TARGET_DIR=$TARGET/tokio-lts tests/released/tokio_lts.sh 1.51")
 
+HAS_FREE_THREADED = "command -v python3.14t || command -v micromamba"
+
 # A new system and a network namespace need root.
 ROOT_ONLY = 'test "$(id -u)" = 0'
 
@@ -305,7 +307,7 @@ PLATFORMS = (
     platform("c-arm64", ARM64, C_ARM64),
 )
 
-FEATURES = ("capi", "store", "sqlite", "postgres", "mysql", "redis", "memcached", "tls", "http", "ureq", "rayon")
+FEATURES = "capi capi-core header store sqlite postgres mysql redis memcached tls http ureq rayon".split()
 
 # Random runs at night. `make test` has the tests' own, shorter ones.
 LONGER = {
@@ -326,8 +328,10 @@ NIGHTLY: Sequence[Stage] = [
             Step("asan-c", "ffi-tests/run.sh $TARGET/release address"),
             Step("valgrind", "ffi-tests/run.sh $TARGET/release valgrind"),
             Step("python-types", "ffi-tests/python/check_types.sh"),
-            Step("free-threaded", "ffi-tests/python/free_threaded.sh $TARGET/release"),
+            Step("free-threaded", "ffi-tests/python/free_threaded.sh $TARGET/release", need=HAS_FREE_THREADED),
             Step("languages", "ffi-tests/languages.sh $TARGET/release"),
+            Step("deny", "PATH=$TARGET/deny/bin:$PATH cargo deny --locked --workspace check licenses bans sources"),
+            Step("features", "ffi-tests/install/features.sh"),
             Step("dist", "make dist"),
             Step("clean-root", "packaging/dist_test.sh $TARGET/dist", need=ROOT_ONLY),
             Step("pip", PIP),
