@@ -1,4 +1,4 @@
-//! Begin on a thread that may block.
+//! The blocking `begin` functions.
 
 use std::time::Duration;
 
@@ -96,7 +96,7 @@ pub unsafe extern "C" fn onceflight_begin_request(
     })
 }
 
-/// The part of a begin that reads the table.
+/// Performs the part of a begin that needs the table's handle.
 ///
 /// # Safety
 /// As for `table_ref` and `parse`.
@@ -134,7 +134,7 @@ pub(super) struct Outs {
 }
 
 impl Outs {
-    /// Resets both, also if one is NULL.
+    /// Zeroes both out-parameters, even if the other one is NULL.
     ///
     /// # Safety
     /// Each is NULL or the caller's to write, until the call returns.

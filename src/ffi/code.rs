@@ -1,4 +1,4 @@
-//! Result codes, their names and texts, and the detail of a thread's last error.
+//! Result codes, each thread's last error, and the wrapper around every exported function.
 
 use std::any::Any;
 use std::borrow::Cow;
@@ -72,7 +72,8 @@ pub const ONCEFLIGHT_E_MALFORMED: i32 = -25;
 /// The snapshot is corrupt or has an unknown version.
 pub const ONCEFLIGHT_E_FORMAT: i32 = -26;
 
-/// The name and the text of each code. (cbindgen finds no constants inside a macro, so those stand above.)
+/// Generates the lookup of each code's name and description. The constants are defined separately,
+/// because cbindgen does not expand macros.
 macro_rules! describe {
     ($($name:ident: $text:literal,)*) => {
         fn describe(code: i32) -> (&'static CStr, &'static CStr) {
@@ -125,7 +126,7 @@ const fn c_str(text: &'static str) -> &'static CStr {
     }
 }
 
-/// Why a call failed: its code, and the detail for `onceflight_last_error`.
+/// The error of a C function: its code, and the message for `onceflight_last_error`.
 #[derive(Clone)]
 pub(super) struct CallFailure {
     code: i32,
@@ -145,9 +146,9 @@ impl CallFailure {
         Self::new(ONCEFLIGHT_E_INVALID, detail)
     }
 
-    /// Stores the detail for `onceflight_last_error`, and returns the code.
+    /// Saves the message for `onceflight_last_error`, and returns the code.
     pub(super) fn report(self) -> i32 {
-        // While a thread ends, its thread-locals may be gone. Then there is only the code.
+        // The message is lost if the thread is exiting and its thread-locals are gone.
         let _ = DETAIL.try_with(|detail| {
             if let Ok(mut detail) = detail.try_borrow_mut() {
                 *detail = self.detail;
@@ -269,7 +270,8 @@ pub unsafe extern "C" fn onceflight_last_error(buffer: *mut c_char, size: *mut u
     }
 }
 
-/// Writes a text and a NUL. `*size` is the size of the buffer, and then the size that is needed.
+/// Writes a NUL-terminated string. `*size` is the capacity on entry, and the required size on
+/// return.
 ///
 /// # Safety
 /// `size` is NULL or the caller's to read and write, and `buffer` has `*size` bytes.

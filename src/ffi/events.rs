@@ -1,6 +1,5 @@
-//! The log of the library, for programs in other languages. They ask for each event, since the C ABI has no callbacks.
-//!
-//! The first call installs a logger for the crate `log`. It keeps the events in a queue.
+//! The library's log for programs in other languages. They poll it, because the C ABI has no
+//! callbacks. The first call installs a `log` logger that queues the lines.
 
 use std::collections::VecDeque;
 use std::ffi::c_char;
@@ -16,7 +15,7 @@ use super::options::duration;
 use crate::platform::clock;
 use crate::platform::sync::{Condvar, Mutex, StaticMutex, static_mutex};
 
-/// The longest that the queue gets. Then the oldest event is dropped.
+/// The capacity of the queue. A full queue drops its oldest line.
 const KEPT: usize = 256;
 
 static QUEUE: StaticMutex<Option<Arc<Queue>>> = static_mutex!(None);

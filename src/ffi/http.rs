@@ -1,5 +1,5 @@
-//! The rules for `Idempotency-Key`, for servers in any language. An adapter reads requests and sends responses. These functions
-//! decide what they mean.
+//! The `Idempotency-Key` rules for servers in any language. The server does the I/O, and these
+//! functions make the decisions.
 
 use std::ffi::c_char;
 use std::time::Duration;
@@ -273,7 +273,7 @@ pub(super) unsafe fn method<'a>(name: *const c_char) -> Result<&'a str, CallFail
     unsafe { optional(name, "method") }?.ok_or_else(|| CallFailure::null("method"))
 }
 
-/// Invalid text counts as GET, which needs no key.
+/// Parses a method. An invalid one is treated as GET, which needs no key.
 pub(super) fn parsed(method: &str) -> Method {
     Method::from_bytes(method.as_bytes()).unwrap_or(Method::GET)
 }
@@ -308,9 +308,7 @@ pub(super) fn code_of(keep: Keep) -> i32 {
     }
 }
 
-/// Runs a call that may answer with a reply, and returns its code.
-///
-/// C gets a reply as its status and one block of bytes: the header lines, an empty line, and the body, as HTTP/1.1 sends them.
+/// Runs a call that may produce a reply, and returns its code.
 ///
 /// # Safety
 /// As for `http_ref`; `response` is NULL or the caller's to write.
@@ -328,7 +326,7 @@ pub(super) unsafe fn replying(
 }
 
 impl Out<*mut onceflight_response> {
-    /// Returns `code`.
+    /// Serializes the reply in HTTP/1.1 format into this out-parameter, and returns `code`.
     pub(super) fn put_reply(self, reply: &Reply<'_>, code: i32) -> i32 {
         let mut text = Vec::with_capacity(512 + reply.body.len());
         for (name, value) in reply.fields() {

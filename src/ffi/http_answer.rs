@@ -1,6 +1,4 @@
-//! An application's answer to a request with an `Idempotency-Key`: what it says, and settling a lead by it.
-//!
-//! `crate::http` decides. These functions read their arguments, and carry it out.
+//! Classifies an application's response with the rules of `crate::http`, and settles its lead.
 
 use std::ffi::c_char;
 use std::ptr::{null, null_mut};
@@ -163,13 +161,13 @@ pub unsafe extern "C" fn onceflight_http_settle_answer(
     entry(|| {
         // SAFETY: the caller's pointer, for this call.
         let table = unsafe { table::table_ref(table)? };
-        let most = table.lengths().http_response;
-        let mut lead = Numbered { backend: table.backend(), lead, most };
+        let max_len = table.lengths().http_response;
+        let mut lead = Numbered { backend: table.backend(), lead, max_len };
         let settled = (|| -> Result<_, CallFailure> {
             // SAFETY: the caller's pointers, for this call.
             let (out, decided) = unsafe {
                 let out = (!verdict.is_null()).then(|| OutFields::reset(verdict, "verdict"));
-                (out.transpose()?, decide(http, request, answer, most)?)
+                (out.transpose()?, decide(http, request, answer, max_len)?)
             };
             if let Some(out) = out {
                 out.put(&verdict_of(&decided.settlement));
@@ -178,7 +176,7 @@ pub unsafe extern "C" fn onceflight_http_settle_answer(
             Ok(decided.fault)
         })();
         if settled.is_err() {
-            // The client gets its response anyway, and the next attempt learns of this one.
+            // The client still receives its response, so the next attempt must learn of this one.
             let _ = lead.abandon(0, None);
         }
         settled?.map(|()| ONCEFLIGHT_OK)
@@ -246,11 +244,11 @@ fn plain(
 
 struct Decided {
     settlement: Settlement,
-    /// The first fault of the answer. The request was executed anyway.
+    /// The first error in the response. The request was executed regardless.
     fault: Result<(), CallFailure>,
 }
 
-/// A body of more than `most` bytes isn't read, since its length may be wrong.
+/// Classifies a response. A body above `max_len` is not read, because its length may be garbage.
 ///
 /// # Safety
 /// As for `http_ref` and `read`; `request` is NULL, or as for `HttpRequest::read`; the answer's bytes are readable.
@@ -258,7 +256,7 @@ unsafe fn decide(
     http: *const onceflight_http,
     request: *const onceflight_http_request,
     answer: *const onceflight_http_answer,
-    most: usize,
+    max_len: usize,
 ) -> Result<Decided, CallFailure> {
     // SAFETY: the caller's promise.
     let (rules, it, request) = unsafe {
@@ -267,7 +265,7 @@ unsafe fn decide(
     };
     // SAFETY: the caller's promise.
     let read = |data, len, what| unsafe { bytes(data, len, what) };
-    let body = (it.body_len <= most).then(|| read(it.body, it.body_len, "body")).transpose()?;
+    let body = (it.body_len <= max_len).then(|| read(it.body, it.body_len, "body")).transpose()?;
     let head = read(it.head, it.head_len, "head")?;
     let trailers = read(it.trailers, it.trailers_len, "trailers")?;
     let (fields, fault) = match lines(head).and_then(|head| Ok((head, lines(trailers)?))) {
@@ -284,7 +282,7 @@ unsafe fn decide(
     let request = request.map(|request| rules.summarize(&request.received));
     let headers = fields.as_ref().map_or(&[][..], |(headers, _)| headers);
     let status = status(it.status);
-    // What is no status counts as a success.
+    // An invalid status is treated as a success.
     let counted = status.as_ref().copied().unwrap_or_default();
     let mut answer = AppAnswer::new(request.as_ref(), counted, headers, content);
     answer.keep_by_status = chosen(it.keep)?;
@@ -318,7 +316,7 @@ fn chosen(keep: i32) -> Result<Option<Keep>, CallFailure> {
 
 fn lines(text: &[u8]) -> Result<Vec<HeaderField<'_>>, CallFailure> {
     headers::lines(text).map_err(|line| {
-        // Without its value, which may be a secret.
+        // The message omits the header's value, which may be a secret.
         let name = String::from_utf8_lossy(line.split(|&byte| byte == b':').next().unwrap_or(line));
         CallFailure::invalid(format!(
             "the response isn't kept, because its line {name:?} isn't a header; write \"Name: value\", without control characters"
@@ -326,7 +324,7 @@ fn lines(text: &[u8]) -> Result<Vec<HeaderField<'_>>, CallFailure> {
     })
 }
 
-/// Without its record.
+/// Converts a settlement into its C form, without the record.
 fn verdict_of(settlement: &Settlement) -> onceflight_http_verdict {
     let verdict = settlement.verdict;
     let ms = |ttl: Duration| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
@@ -344,17 +342,17 @@ fn verdict_of(settlement: &Settlement) -> onceflight_http_verdict {
     }
 }
 
-/// A lead as C knows it.
+/// A lead that is identified by its ID.
 struct Numbered<'t> {
     backend: BackendRef<'t>,
     lead: u64,
-    /// The longest record.
-    most: usize,
+    /// The maximum length of a record.
+    max_len: usize,
 }
 
 impl Settles for Numbered<'_> {
     fn complete(&mut self, status: i32, data: &[u8], ttl: Option<Duration>) -> Result<(), Error> {
-        let data = if data.len() <= self.most { data } else { NOT_KEPT };
+        let data = if data.len() <= self.max_len { data } else { NOT_KEPT };
         self.backend.complete(self.lead, status, Some(data), ttl).map(drop)
     }
 

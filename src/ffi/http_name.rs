@@ -1,4 +1,4 @@
-//! What the record of an HTTP request is called: `onceflight_http_identify` writes it, and a begin reads it.
+//! The identity of an HTTP request's record. `onceflight_http_identify` writes it for a begin.
 
 use std::marker::PhantomData;
 use std::ptr::NonNull;
@@ -55,11 +55,12 @@ pub struct onceflight_http_name {
     pub note: [u8; 768],
 }
 
-/// What a begin reads of a name. It is no reference, since the struct of an earlier header is shorter.
+/// A validated `onceflight_http_name`. It is not a reference, because the struct is shorter in
+/// older headers.
 #[derive(Clone, Copy)]
 pub(super) struct HttpName<'a>(NonNull<onceflight_http_name>, PhantomData<&'a ()>);
 
-/// A field of a name.
+/// Borrows a field of an `HttpName`.
 macro_rules! field {
     ($name:expr, $field:ident) => {
         // SAFETY: `read` has checked the size for the fields before `operation_len`, and `is_unique` and `note` do for the others.
@@ -87,13 +88,13 @@ impl<'a> HttpName<'a> {
         Ok(Some(name))
     }
 
-    /// Whether the key names its operation. For a program with an earlier header, none does.
+    /// Returns whether the key is globally unique. With an older header, no key is.
     pub fn is_unique(self) -> bool {
         *field!(self, struct_size) >= std::mem::offset_of!(onceflight_http_name, note_len)
             && *field!(self, operation_len) > 0
     }
 
-    /// `None`: the program has an earlier header.
+    /// Returns the note for operators, or `None` if the program has an older header.
     pub fn note(self) -> Option<&'a str> {
         if *field!(self, struct_size) < size_of::<onceflight_http_name>() {
             return None;
@@ -101,7 +102,7 @@ impl<'a> HttpName<'a> {
         str::from_utf8(field!(self, note).get(..*field!(self, note_len))?).ok()
     }
 
-    /// As a table in memory has it.
+    /// Returns the record's key in an in-memory table.
     pub fn text(self) -> &'a [u8] {
         if self.is_unique() {
             &field!(self, operation)[..*field!(self, operation_len)]
@@ -110,7 +111,7 @@ impl<'a> HttpName<'a> {
         }
     }
 
-    /// The same with the caller.
+    /// Returns the record's per-user key, which includes the principal.
     pub fn own_text(self) -> &'a [u8] {
         &field!(self, name)[..*field!(self, name_len)]
     }
@@ -123,7 +124,7 @@ impl<'a> HttpName<'a> {
         }
     }
 
-    /// The fingerprint without the caller's mark.
+    /// Returns the payload's fingerprint, without the mark of who may read the response.
     pub fn payload(self) -> &'a [u8] {
         field!(self, fingerprint)
     }
@@ -152,10 +153,10 @@ impl<'a> HttpName<'a> {
     }
 }
 
-/// The hexadecimal digits of a scope.
+/// The length of a scope in hexadecimal.
 pub(super) const DIGITS: usize = 32;
 
-/// The scope that a name begins with.
+/// Parses the scope at the start of a name.
 pub(super) fn digits(name: &[u8]) -> Option<[u8; 16]> {
     let text = str::from_utf8(name.get(..DIGITS)?).ok()?;
     u128::from_str_radix(text, 16).ok().map(u128::to_be_bytes)

@@ -1,4 +1,4 @@
-//! Replays and refusals of requests with an `Idempotency-Key`.
+//! Builds replays and rejections for requests with an `Idempotency-Key`.
 
 use std::ffi::c_char;
 
@@ -142,7 +142,7 @@ fn problem(reason: i32) -> Result<Problem, CallFailure> {
         ONCEFLIGHT_HTTP_LENGTH_REQUIRED => Problem::LengthRequired,
         ONCEFLIGHT_HTTP_NOT_EXECUTED => Problem::NothingHappened,
         ONCEFLIGHT_HTTP_NO_RESPONSE => Problem::NoResponse(StatusCode::INTERNAL_SERVER_ERROR),
-        // Another user of the table has declined to share its response, so there is none.
+        // A leader that declined to share leaves no response to replay.
         ONCEFLIGHT_BYPASS | ONCEFLIGHT_E_TIMEOUT => of(ErrorKind::Timeout),
         ONCEFLIGHT_E_CANCELLED => of(ErrorKind::Cancelled),
         ONCEFLIGHT_E_WOULD_DEADLOCK => of(ErrorKind::WouldDeadlock),

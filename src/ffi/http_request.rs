@@ -1,4 +1,4 @@
-//! A request with an `Idempotency-Key`: whether it can be used, and what its record is called.
+//! Validates a request with an `Idempotency-Key`, and computes the identity of its record.
 
 use std::ffi::{CStr, c_char};
 
@@ -202,9 +202,9 @@ pub unsafe extern "C" fn onceflight_http_identify(
     }
 }
 
-/// A request that was checked.
+/// A validated `onceflight_http_request`.
 pub(super) struct HttpRequest<'a> {
-    /// `None`: it has no such header.
+    /// The `Idempotency-Key` header, if there is one.
     pub key: Option<&'a [u8]>,
     pub received: ReceivedRequest<'a>,
     former_principal: Option<&'a [u8]>,
@@ -270,18 +270,18 @@ impl onceflight_http {
         let Names { own, operation } = names;
         name.fingerprint = *own.fingerprint.as_bytes();
         let [earlier, first] = rules.fingerprints_of_first_release(received);
-        // There are two places, and the latest releases count most.
+        // The struct has room for two legacy fingerprints, so the newest two are used.
         let later = rules.fingerprint_of_later_releases(received, &own);
         let [earlier, first] = later.map_or([earlier, first], |later| [later, earlier]);
         let is_old = received.host.is_none() || rules.old_names;
         let has_earlier = !is_old || earlier != first;
         name.is_old = is_old.into();
         name.has_earlier = has_earlier.into();
-        // In place of what it has begun with.
+        // The fallback must differ from the fingerprint that the program tries first.
         let second = if own.fingerprint == earlier { first } else { earlier };
         name.earlier_fingerprint = if has_earlier { *second.as_bytes() } else { [0; 16] };
         name.first_fingerprint = *first.as_bytes();
-        // A program that begins with this text keeps hosts apart by the digits.
+        // For programs that begin with `key`, the scope must distinguish hosts.
         let scope = match own.key.strip_prefix(&*key) {
             Some("") | None => own.scope,
             Some(host) => {

@@ -1,4 +1,5 @@
-//! What a leader can do before it settles: ask about its lead, renew it, and leave something for the next leader.
+//! Calls that a leader makes before it settles: details, renewals, checkpoints and failure
+//! messages.
 
 use super::backend::LeadDetails;
 use super::code::{CallFailure, ONCEFLIGHT_OK, entry};

@@ -1,4 +1,4 @@
-//! Many keys in one call. `table/many.rs` says how a batch goes.
+//! Batches of requests. `table/many.rs` describes the algorithm.
 
 use std::mem::{self, align_of};
 use std::ptr;
@@ -23,19 +23,19 @@ use crate::table::many::firsts;
 /// Requests that are begun and completed together. A batch may be used by one thread at a time.
 pub struct onceflight_batch {
     source: Box<dyn Batch>,
-    /// For each request, the place of the first one with its key and fingerprint.
+    /// For each request, the index of the first one with the same key and fingerprint.
     firsts: Vec<usize>,
     states: Vec<KeyState>,
-    /// The places that need the work, and that the caller hasn't got yet.
+    /// The requests that need work, and that `next` has not returned yet.
     unseen: Vec<usize>,
-    /// Those that it has got last, with their leads.
+    /// The requests that `next` returned last, with their leads.
     given: Vec<(usize, Option<u64>)>,
     max_response_len: usize,
 }
 
 enum KeyState {
     Pending,
-    /// It needs the work. Without a lead, the leader has declined.
+    /// The request needs work. It has no lead if its leader declined to share.
     Missing(Option<u64>),
     Done(i32, Response),
     Failed(CallFailure),
@@ -59,7 +59,7 @@ pub unsafe extern "C" fn onceflight_batch_new(
         if count > 0 {
             // SAFETY: NULL, or the first of the caller's requests.
             let first = unsafe { read(requests, onceflight_request::zeroed(), "requests") }?;
-            // In some languages the size is without the padding at the end.
+            // Some languages report a struct's size without its trailing padding.
             step = first.struct_size.next_multiple_of(align_of::<onceflight_request>());
         }
         // SAFETY: the caller has `count` requests, in an array of its own header's struct.
@@ -134,7 +134,7 @@ pub unsafe extern "C" fn onceflight_batch_complete(
             let (place, result) = unsafe { (places.add(at).read(), &*results.add(at)) };
             // SAFETY: likewise.
             let status = if statuses.is_null() { 0 } else { unsafe { statuses.add(at).read() } };
-            // The length is checked before the bytes are read, since it may be wrong.
+            // The length may be garbage, so it is checked before the bytes are read.
             let response = if result.len > batch.max_response_len {
                 Response::unkept(status)
             } else {
@@ -243,7 +243,7 @@ impl onceflight_batch {
         }
     }
 
-    /// Returns the code, and the places that go with it.
+    /// Returns the result code and the indexes of the requests that it refers to.
     fn next(&mut self, until: Moment) -> Result<(i32, Vec<usize>), Error> {
         self.source.check_fork()?;
         self.abandon();
@@ -278,7 +278,7 @@ impl onceflight_batch {
                 )));
             }
         }
-        // Those that are too large stay unsettled for now: the caller may find a shorter response.
+        // Oversized responses are left out here, and handled by `too_large`.
         let with_leads = all.iter().filter_map(|(place, it)| Some((self.lead(*place)?, it)));
         let fitting: Vec<_> = with_leads.filter(|(_, it)| it.is_kept()).collect();
         let mut saved = self.source.complete(&fitting).into_iter();
@@ -298,17 +298,17 @@ impl onceflight_batch {
         first
     }
 
-    /// Remembers that the work was done.
+    /// Records that the work of an oversized response was done, and returns its error.
     fn too_large(&self, lead: Option<u64>, unkept: &Response) -> CallFailure {
         let noted = lead.map_or(Ok(()), |lead| self.source.complete_oversized(lead, unkept));
-        let most = self.max_response_len;
+        let max = self.max_response_len;
         let detail = format!(
-            "a result has more bytes than max_response_len, {most}; use a shorter one, or raise the limit"
+            "a result has more bytes than max_response_len, {max}; use a shorter one, or raise the limit"
         );
         noted.map_or_else(CallFailure::from, |()| CallFailure::new(ONCEFLIGHT_E_TOO_LARGE, detail))
     }
 
-    /// Ends the leads that the caller has got, and hasn't settled.
+    /// Abandons the leads that `next` returned and that the caller has not settled.
     fn abandon(&mut self) {
         let mut leads = Vec::new();
         for (place, lead) in mem::take(&mut self.given) {

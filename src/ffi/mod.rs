@@ -1,35 +1,35 @@
-//! The C ABI: `include/onceflight.h`, generated from these files.
+//! The C ABI. `include/onceflight.h` is generated from these modules, whose documentation comments
+//! are therefore written for Doxygen.
 //!
-//! Each C function resets its out-parameters, checks its arguments, calls what Rust programs call, and returns the result as an
-//! `int32_t`. `code::entry` catches panics.
+//! Each function zeroes its out-parameters, validates its arguments, calls the same code as Rust
+//! programs do, and returns a result code. `code::entry` catches panics.
 //!
-//! | files | what they have |
-//! |-|-|
-//! | `table`, `begin`, `lead`, `settle`, `stale`, `stored`, `stats` | the calls of a table, on threads that may block |
-//! | `queue`, `queue_event`, `settle_async` | the same for event loops |
-//! | `cache`, `object` | `get`, `insert` and `clear`; responses that carry an object |
-//! | `many` | many keys in one call |
-//! | `sessions` | the sessions of a replicated state machine |
-//! | `http`, `http_request`, `http_name`, `http_answer`, `http_reply` | the rules for `Idempotency-Key` |
-//! | `key`, `sql`, `steps`, `events` | keys and fingerprints, SQL statements and steps, the log |
-//! | `operate` | what operators do with records |
-//! | `backend` | a table in memory and one over a store, behind the same functions |
-//! | `code`, `out`, `request`, `response`, `options` | what all of them share: errors, out-parameters, structs, responses, options |
+//! | Modules | Contents | Feature |
+//! |-|-|-|
+//! | `table`, `begin`, `lead`, `settle`, `stale`, `stored`, `stats` | Blocking calls | `capi-core` |
+//! | `cache`, `object` | `get`, `insert` and `clear`; shared objects | `capi-core` |
+//! | `queue`, `queue_event`, `settle_async` | Calls for event loops | `capi-core` |
+//! | `many`, `sessions`, `key`, `events` | Batches, sessions, keys and the log | `capi-core` |
+//! | `operate`, `sql`, `steps` | Operator calls; SQL for the caller's transaction | any store |
+//! | `http`, `http_request`, `http_answer`, `http_reply` | `Idempotency-Key` rules | `capi` |
+//! | `backend` | One interface for in-memory and store-backed tables | |
+//! | `code`, `out`, `request`, `response`, `options`, `http_name` | Shared types | |
+//! | `header` | The header's generator and template, which `build.rs` uses | `header` |
 //!
-//! The feature `capi-core` exports the in-memory table, batches, queues, keys, the log and
-//! sessions. Any store's feature adds that store, `operate`, `sql` and `steps`, and `capi` adds the
-//! HTTP functions. Functions that are left out are not exported.
+//! Functions whose feature is disabled are not exported.
 //!
-//! Handles are pointers to boxes and to counted references. Responses, queues and tables keep alive what they need of each
-//! other, so callers may free them in any order. A lead is a number: the library looks it up, and refuses one that is over.
-//!
-//! - Nothing calls back, since many languages can't run code on a foreign thread. There are queues instead.
-//! - Structs begin with their size, so that older and newer headers work. A field that the library doesn't know must be 0.
-//! - The library stays loaded after a `dlclose`, because its threads outlive that.
+//! - Handles are boxes or counted references. Responses, queues and tables own what they need of
+//!   each other, so they may be freed in any order.
+//! - A lead is an ID that the library looks up, so using one that has ended is safe.
+//! - There are no callbacks other than object destructors, because many languages cannot run code
+//!   on a foreign thread. Queues take their place.
+//! - Structs begin with their size, so that older and newer headers work. A field that the library
+//!   does not know must be 0.
+//! - The library stays loaded after `dlclose`, because its threads outlive that.
 
-#![allow(non_camel_case_types)] // C's names, as cbindgen prints them
-#![allow(clippy::missing_safety_doc)] // it would be copied into the header; the rules stand there once
-#![allow(clippy::doc_markdown)] // the docs become the header's, where backticks would be noise
+#![allow(non_camel_case_types)] // cbindgen prints these names unchanged.
+#![allow(clippy::missing_safety_doc)] // The header states the contract once, at its top.
+#![allow(clippy::doc_markdown)] // Doxygen links C names only without backticks.
 
 mod backend;
 mod begin;

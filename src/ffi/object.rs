@@ -90,7 +90,8 @@ pub unsafe extern "C" fn onceflight_abandon_with_object(
         let memory = table.for_objects()?;
         let response = Response::with_object(status, data, Object { at: object, destroy });
         let reached = memory.abandon_with_object(lead, response)?;
-        // Only now: the loader may be waiting for a follower. The plugin is still there, since its call hasn't returned.
+        // This must follow the settlement, because the loader may be waiting for a follower. The
+        // plugin is still loaded, since its call has not returned.
         if let Some(destroy) = destroy.filter(|_| reached > 0) {
             dylib::keep(destroy as *const c_void);
         }

@@ -50,7 +50,7 @@ pub(super) struct Lengths {
     pub http_response: usize,
 }
 
-/// Milliseconds from C.
+/// Converts milliseconds from C.
 pub(super) fn duration(ms: u64) -> Duration {
     if ms == ONCEFLIGHT_FOREVER { FOREVER } else { Duration::from_millis(ms) }
 }
@@ -63,7 +63,7 @@ impl Lengths {
 }
 
 impl onceflight_options {
-    /// Changes what was set.
+    /// Overrides the defaults in `config` with the options that were set.
     pub(super) fn apply_to(&self, mut config: TableConfig) -> TableConfig {
         for (name, &value) in &self.0 {
             let _ = apply(&mut config, name, value); // it was accepted before
@@ -76,7 +76,7 @@ impl onceflight_options {
     }
 }
 
-/// Changes one option, whose name and value are as C has them.
+/// Validates and applies one option, given by its C name.
 fn apply(config: &mut TableConfig, name: &str, value: u64) -> Result<(), CallFailure> {
     let count = usize::try_from(value).unwrap_or(usize::MAX);
     let choose = |values: &str| match value {
@@ -124,7 +124,7 @@ fn apply(config: &mut TableConfig, name: &str, value: u64) -> Result<(), CallFai
     Ok(())
 }
 
-/// A duration of zero would be over before anybody could use it.
+/// Converts a duration that must not be zero.
 fn some_time(ms: u64) -> Result<Duration, CallFailure> {
     if ms == 0 {
         return Err(CallFailure::invalid(
@@ -176,7 +176,7 @@ pub(super) unsafe fn set(options: *mut onceflight_options, name: &str, value: u6
         // SAFETY: NULL, or options that the caller hasn't freed and that no other thread uses.
         let options = unsafe { options.as_mut() }.ok_or_else(|| CallFailure::null("options"))?;
         let is_default = value == ONCEFLIGHT_DEFAULT;
-        // Every option can be 1.
+        // The value 1 is valid for every option, so it checks only the name.
         apply(&mut TableConfig::default(), name, if is_default { 1 } else { value })?;
         let name = if name == "at_most_once" { "on_lease_expired" } else { name };
         if is_default {

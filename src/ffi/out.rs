@@ -1,8 +1,8 @@
-//! Out-parameters: places of the caller's that the library writes.
+//! Out-parameters.
 
 use super::code::CallFailure;
 
-/// An out-parameter that was reset. A call that fails leaves it so.
+/// An out-parameter that has been zeroed. It stays zero if the call fails.
 pub(super) struct Out<T>(*mut T);
 
 impl<T> Out<T> {

@@ -43,23 +43,23 @@ pub struct onceflight_queue(Arc<CompletionQueue>);
 pub(super) struct CompletionQueue {
     state: Mutex<State>,
     arrived: Condvar,
-    /// Wakes callers of `onceflight_queue_leave` when a wait has been polled. (They don't share `arrived`, where one of them
-    /// could take the only wake-up from a reader of events.)
+    /// Wakes callers of `onceflight_queue_leave` when a wait has been polled. If they shared
+    /// `arrived`, one of them could consume the notification that was meant for a reader.
     polled: Condvar,
-    /// `None`: only threads wait for events.
+    /// A queue for blocking threads has no pipe.
     pipe: Option<(PipeReader, PipeWriter)>,
     generation: u64,
 }
 
-/// The tag of a wait, which other waits may have too, and its own number. So waits are sorted by tag.
+/// A wait's tag, which need not be unique, and its sequence number. Waits are thus sorted by tag.
 pub(super) type WaitId = (u64, u64);
 
 #[derive(Default)]
 struct State {
     waits: BTreeMap<WaitId, Wait>,
-    /// The oldest first.
+    /// The waits that may have an outcome, oldest first.
     ready: BTreeMap<u64, WaitId>,
-    /// The last number that a wait or a place in `ready` got.
+    /// The last sequence number that was given to a wait or to an entry of `ready`.
     last: u64,
     /// Whether the byte is in the pipe, unless the event loop has read it.
     signalled: bool,
@@ -67,9 +67,9 @@ struct State {
 }
 
 struct Wait {
-    /// `None` while a thread polls it.
+    /// This is `None` while a thread polls the follower.
     follower: Option<EventFollower>,
-    /// Its place in `ready`.
+    /// The wait's key in `State::ready`.
     ready: Option<u64>,
     /// Whether a caller of `onceflight_queue_leave` waits until it has been polled.
     awaited: bool,
@@ -100,7 +100,7 @@ impl CompletionQueue {
         (wait, Arc::new(QueueWaker { queue: Arc::downgrade(self), wait }))
     }
 
-    /// A wait may have an outcome. If it isn't in the queue yet, `park` finds the outcome.
+    /// Marks a wait as ready. If it is not in the queue yet, `park` will notice its outcome.
     fn ready(&self, wait: WaitId) {
         let mut state = self.state.lock();
         let number = state.number();
@@ -123,7 +123,7 @@ impl CompletionQueue {
         }
     }
 
-    /// A wait has left `ready`. The byte stays in the pipe if there are others.
+    /// Updates the pipe after a wait has left `ready`. It stays readable if other waits are ready.
     fn signal_others(&self, state: &mut MutexGuard<'_, State>) {
         let Some((reader, _)) = &self.pipe else { return };
         if !state.ready.is_empty() {
@@ -158,7 +158,7 @@ impl CompletionQueue {
         }
     }
 
-    /// Begins. If the caller has to wait, the outcome arrives here with that tag.
+    /// Begins a request. If the caller has to wait, the outcome arrives here with `tag`.
     fn begin(
         self: &Arc<Self>,
         table: &Table,
@@ -191,7 +191,7 @@ impl CompletionQueue {
                 drop(state);
                 let polled = follower.poll();
                 match polled {
-                    // The offer to it has lapsed, or it follows another flight.
+                    // The follower's offer has expired, or it now follows another flight.
                     None => self.park(id, follower),
                     Some(result) => {
                         drop(follower);
@@ -206,7 +206,7 @@ impl CompletionQueue {
                 continue;
             }
             drop(state);
-            // If the system refused to start the thread for alarms, this thread runs them.
+            // If the timer thread could not be started, this thread runs the timers.
             let until = Timer::shared(AlarmKind::Transition).before_wait(deadline);
             state = self.state.lock();
             if !state.ready.is_empty() || state.freed {
@@ -233,7 +233,7 @@ impl State {
     }
 }
 
-/// `Ok(None)`: a lead was settled.
+/// Converts a result into an event. `Ok(None)` means that a lead was settled.
 fn event(tag: u64, result: Result<Option<Arrived<Response>>, Error>) -> onceflight_event {
     let mut event = onceflight_event { tag, ..Versioned::zeroed() };
     match result {
@@ -397,7 +397,7 @@ pub unsafe extern "C" fn onceflight_queue_free(queue: *mut onceflight_queue) {
         // SAFETY: it came from `onceflight_queue_new`, and the caller gives it up.
         let queue = unsafe { Box::from_raw(queue) }.0;
         if queue.check_fork().is_err() {
-            // Its locks may be locked, and its followers belong to the parent's tables.
+            // The queue's locks may be held, and its followers belong to the parent's tables.
             std::mem::forget(queue);
             return Ok(ONCEFLIGHT_OK);
         }
@@ -522,12 +522,12 @@ mod tests {
     /// Catches a wait that never ends, for a leader whose lease no thread watches. (Where a table of another test has started
     /// that thread, this shows nothing: nextest gives each test a process.)
     #[test]
-    fn without_a_timer_thread_the_queue_tells_that_a_leader_was_lost() {
+    fn queue_reports_lost_leader_without_timer_thread() {
         // On a machine that stalls, the lease may have passed before anybody waits.
-        assert!((0..12).any(|doubled| hears_of_a_lost_leader(5 << doubled)));
+        assert!((0..12).any(|doubled| reports_lost_leader(5 << doubled)));
     }
 
-    fn hears_of_a_lost_leader(lease_ms: u64) -> bool {
+    fn reports_lost_leader(lease_ms: u64) -> bool {
         let request =
             onceflight_request { lease_ms, ..plain(b"k".as_ptr(), 1, ONCEFLIGHT_FOREVER) };
         let mut event =

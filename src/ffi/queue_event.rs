@@ -1,4 +1,4 @@
-//! An outcome as one struct: a queue fills it in, and so do the calls for languages in which each argument takes time.
+//! The struct in which queues and `onceflight_begin_event` return an outcome.
 
 use super::request::Versioned;
 use super::response::onceflight_response;

@@ -1,4 +1,4 @@
-//! Structs that later releases extend. The first field is the size that the struct has in the caller's header.
+//! Requests, and extensible structs: their first field is their size in the caller's header.
 
 use std::time::Duration;
 
@@ -82,7 +82,7 @@ impl onceflight_request {
     }
 }
 
-/// No struct will ever be larger. Such a size means that the struct wasn't initialised.
+/// A larger size means that the struct was not initialized.
 const LARGEST: usize = 4096;
 
 /// A struct whose first field is its size in the caller's header.
@@ -90,8 +90,8 @@ const LARGEST: usize = 4096;
 /// # Safety
 /// `#[repr(C)]`, begins with a `usize`, and any bytes are a valid value.
 pub(super) unsafe trait Versioned: Copy {
-    /// The smallest size that is accepted. Once a release adds a field, which mustn't be in the padding at the end, this is
-    /// the offset of that field.
+    /// The smallest accepted size. When a release adds a field, this becomes that field's offset,
+    /// which must not lie in the old trailing padding.
     const FIRST: usize;
 
     fn zeroed() -> Self {
@@ -102,7 +102,7 @@ pub(super) unsafe trait Versioned: Copy {
 
 // SAFETY: repr(C), struct_size first, integers and raw pointers only.
 unsafe impl Versioned for onceflight_request {
-    // In some languages the size is without the padding at the end.
+    // Some languages report a struct's size without its trailing padding.
     const FIRST: usize = std::mem::offset_of!(Self, flags) + size_of::<u32>();
 }
 
@@ -151,7 +151,7 @@ pub(super) unsafe fn read<T: Versioned>(
     Ok(value)
 }
 
-/// A struct of the caller's that the library fills in. A call that fails leaves zeros.
+/// An extensible struct as an out-parameter. It stays zero if the call fails.
 pub(super) struct OutFields<T>(*mut T);
 
 impl<T: Versioned> OutFields<T> {
@@ -184,7 +184,7 @@ impl<T: Versioned> OutFields<T> {
     }
 }
 
-/// A request that was checked. `None` stands for the table's own value.
+/// A validated request. `None` selects the table's value.
 pub(super) struct Parsed<'a> {
     pub key: &'a [u8],
     pub fingerprint: Option<&'a [u8]>,
@@ -200,7 +200,7 @@ pub(super) struct Parsed<'a> {
 }
 
 impl<'a> Parsed<'a> {
-    /// What `onceflight_begin` asks for.
+    /// Returns the request of `onceflight_begin`.
     pub fn plain(key: &'a [u8], timeout: Duration) -> Self {
         Self {
             key,
@@ -217,7 +217,7 @@ impl<'a> Parsed<'a> {
         }
     }
 
-    /// `None`: as the table has it.
+    /// Returns the request's staleness settings, or `None` if they equal the table's.
     #[inline(always)]
     pub fn staleness(&self, config: &TableConfig) -> Option<Staleness> {
         if (self.stale_for_ms, self.renew_before_ms) == (ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT) {
@@ -236,8 +236,7 @@ pub(super) fn timeout(ms: u64) -> Duration {
     if ms == ONCEFLIGHT_DEFAULT { FOREVER } else { duration(ms) }
 }
 
-/// Returns the caller's bytes, if a key may have so many. They aren't read before that is checked, since the length may be
-/// wrong.
+/// Borrows a key or a fingerprint. The length may be garbage, so it is checked first.
 ///
 /// # Safety
 /// `data` is NULL, or points to `len` bytes that do not change while the result is used.
@@ -319,7 +318,7 @@ pub(super) unsafe fn parse<'a>(
     };
     // SAFETY: the caller's promise.
     let http = unsafe { HttpName::read(request.http_name) }?;
-    // A pointer says that there is one, even if it is empty.
+    // A pointer that is not NULL means that there is a fingerprint, even an empty one.
     let fingerprint = (!request.fingerprint.is_null()).then_some(fingerprint);
     Ok(Parsed {
         key: http.map_or(key, HttpName::text),
@@ -340,7 +339,7 @@ pub(super) unsafe fn parse<'a>(
     })
 }
 
-/// `None`: the table's own value.
+/// Converts a duration, or returns `None` for `ONCEFLIGHT_DEFAULT`.
 fn own(ms: u64) -> Option<Duration> {
     (ms != ONCEFLIGHT_DEFAULT).then(|| duration(ms))
 }

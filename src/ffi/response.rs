@@ -1,4 +1,4 @@
-//! A response: a status and bytes, which all holders share.
+//! Reference-counted responses.
 
 use std::ffi::c_void;
 use std::mem::ManuallyDrop;
@@ -10,12 +10,12 @@ use crate::response::{BlockHead, Response};
 /// An immutable, reference-counted status and body. It is thread-safe, and may outlive its table.
 pub struct onceflight_response(#[allow(dead_code)] BlockHead); // only `borrow` reads it
 
-/// Turns one hold into a pointer for C.
+/// Converts one reference into a pointer for C.
 pub(super) fn into_handle(response: Response) -> *mut onceflight_response {
     response.into_handle().cast()
 }
 
-/// Returns the hold behind a pointer. The caller keeps it.
+/// Borrows the response behind a pointer, without changing its reference count.
 ///
 /// # Safety
 /// NULL, or a hold that the caller hasn't freed and doesn't free while the result is used.

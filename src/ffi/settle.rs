@@ -1,4 +1,4 @@
-//! Settling a lead, on a thread that may block.
+//! The blocking functions that settle a lead.
 
 use std::ptr::NonNull;
 use std::time::Duration;
@@ -230,7 +230,7 @@ pub unsafe extern "C" fn onceflight_decline(
     unsafe { with_backend(table, |backend| backend.settle(lead, Settle::Decline)) }
 }
 
-/// Returns how many followers the response reached.
+/// Completes a lead with bytes, and returns the number of followers that it reached.
 ///
 /// # Safety
 /// As for `table_ref`, and for `bytes`.
@@ -278,7 +278,8 @@ unsafe fn complete_slow(
     Ok(table.backend().complete(lead, status, Some(data), ttl)?)
 }
 
-/// Returns the bytes of a completion. If they are too many, the table remembers that the work was executed.
+/// Borrows the bytes of a completion. If they exceed the limit, a store-backed table records that
+/// the work was executed.
 ///
 /// # Safety
 /// As for `bytes`.
@@ -317,7 +318,7 @@ unsafe fn settle_with(
     })
 }
 
-/// Returns the caller's bytes, unless they are more than a response may have.
+/// Borrows bytes that must not exceed `max_response_len`.
 ///
 /// # Safety
 /// As for `bytes`.

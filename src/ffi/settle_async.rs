@@ -96,7 +96,7 @@ unsafe fn settle(
     }
 }
 
-/// Begins to settle. Unless that is done at once, an event on the queue says how it went.
+/// Starts to settle a lead. Unless that finishes immediately, an event reports the result.
 ///
 /// # Safety
 /// As for `table_ref` and `share`.

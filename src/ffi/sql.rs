@@ -140,7 +140,8 @@ fn sqlite(statement: &str) -> Option<String> {
     })
 }
 
-/// Asks the server, since the statements contain the name of the schema.
+/// Returns a Postgres statement. A full URL is opened, because statements contain the schema's
+/// name.
 #[cfg(feature = "postgres")]
 fn postgres(url: &str, statement: &str) -> Result<Option<String>, CallFailure> {
     use crate::store::{PostgresStatement, PostgresStore};

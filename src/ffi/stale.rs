@@ -1,4 +1,4 @@
-//! Results that outlast their ttl: callers get the old one while one of them makes a new one.
+//! Stale-while-revalidate: callers receive an expired response while one of them refreshes it.
 
 use super::code::{ONCEFLIGHT_OK, entry};
 use super::options::{onceflight_options, set};

@@ -19,7 +19,7 @@ pub const ONCEFLIGHT_SQL_BYTES: i32 = 2;
 /// may be used by one thread at a time.
 pub struct onceflight_steps {
     steps: Steps,
-    /// What was put since the last step.
+    /// The values that were put since the last step.
     given: NamedValues,
     sql: Option<CString>,
     /// The parameters of `sql`, or the results.

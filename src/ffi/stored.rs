@@ -1,4 +1,4 @@
-//! What a table has for a key: whether there is a record, and dropping it.
+//! Checking for and removing a key's record.
 
 use super::code::{CallFailure, ONCEFLIGHT_E_UNSUPPORTED, ONCEFLIGHT_OK, entry};
 use super::request::key_bytes;

@@ -1,4 +1,4 @@
-//! Tables: making, closing and freeing them.
+//! Creating, closing and freeing tables.
 
 use std::ffi::c_char;
 

@@ -1,4 +1,4 @@
-//! A call that older programs make.
+//! A function that exists only for compatibility.
 
 /// Does nothing. It exists for programs that use ONCEFLIGHT_IN_TURN.
 #[unsafe(no_mangle)]

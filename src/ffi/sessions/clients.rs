@@ -1,4 +1,4 @@
-//! The life of a client's session: from its registration until it ends or expires.
+//! Registering, renewing and ending a client's session.
 
 use super::{change, known, onceflight_sessions};
 use crate::ffi::code::{ONCEFLIGHT_OK, entry};

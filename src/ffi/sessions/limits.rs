@@ -86,7 +86,7 @@ pub unsafe extern "C" fn onceflight_sessions_upgrade(sessions: *mut onceflight_s
     })
 }
 
-/// The limits that aren't ONCEFLIGHT_DEFAULT, in place of the builder's.
+/// Overrides the builder's limits with those that are not `ONCEFLIGHT_DEFAULT`.
 pub(super) fn set(
     mut builder: Builder,
     limits: &onceflight_session_limits,

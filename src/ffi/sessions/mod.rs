@@ -245,8 +245,7 @@ unsafe fn change<'a>(
     Ok(table)
 }
 
-/// Returns the name of a client that may have a session. Longer names than any client has aren't read, since the length may be
-/// wrong.
+/// Borrows a client's name. A name above the limit is not read, because its length may be garbage.
 ///
 /// # Safety
 /// As for [`bytes`].

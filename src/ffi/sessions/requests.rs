@@ -1,4 +1,4 @@
-//! The requests in the log: whether one is executed now, and its response.
+//! Executing, recording and replaying the requests in the log.
 
 use super::{change, known, lock, onceflight_sessions};
 use crate::error::Error;

@@ -1,4 +1,5 @@
-//! Sessions as rows, for a database of the caller. The caller gets a list of changed rows, since the C ABI has no callbacks.
+//! Saves sessions as rows in the caller's database. The changes are returned as a list, because the
+//! C ABI has no callbacks.
 
 use super::{change, make, onceflight_sessions};
 use crate::ffi::code::{CallFailure, ONCEFLIGHT_OK, entry};
