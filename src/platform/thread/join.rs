@@ -1,17 +1,21 @@
-//! Joins the library's threads at exit, once a C program has freed all of its tables.
+//! Joins the library's threads at exit, if a C program runs under Valgrind and has freed its tables.
 //!
 //! Freeing the last table tells the threads to stop, but cannot wait for them: the caller may hold
 //! a lock that a destructor on one of them needs. If `main` returned before they had stopped,
-//! Valgrind would report their thread-local storage as leaked.
+//! Valgrind would report their thread-local storage as leaked. Other programs do not wait, because
+//! a store's listener may take a quarter of a second to stop.
 
 #[cfg(all(feature = "capi-core", target_os = "linux", not(miri)))]
 #[allow(unsafe_code)] // The standard library cannot join with a timeout.
 mod system {
+    use std::env;
     use std::ffi::{c_int, c_void};
     use std::os::unix::thread::JoinHandleExt;
     use std::ptr::null_mut;
     use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
     use std::thread::JoinHandle;
+
+    use once_cell::race::OnceBool;
 
     use crate::platform::sync::{StaticMutex, static_mutex};
     use crate::platform::{exit, fork};
@@ -26,12 +30,12 @@ mod system {
     }
 
     /// Limits the delay of an exit by a thread that is blocked, for example in a DNS lookup.
-    const TIMEOUT_SECONDS: u8 = 2;
+    const TIMEOUT_SECONDS: u8 = 10;
 
     /// The threads that have not been joined, each with the fork generation that started it.
     static THREADS: StaticMutex<Vec<(u64, usize)>> = static_mutex!(Vec::new());
     static TABLES: AtomicUsize = AtomicUsize::new(0);
-    /// Set by the first C table. The threads of a Rust program are simply detached.
+    /// Set by the first C table under Valgrind. Otherwise threads are simply detached.
     static ENABLED: AtomicBool = AtomicBool::new(false);
     static EXITING: AtomicBool = AtomicBool::new(false);
 
@@ -41,7 +45,7 @@ mod system {
     impl InUse {
         pub(crate) fn new() -> Self {
             TABLES.fetch_add(1, Ordering::SeqCst);
-            if !ENABLED.swap(true, Ordering::Relaxed) {
+            if is_under_valgrind() && !ENABLED.swap(true, Ordering::Relaxed) {
                 exit::first(at_exit);
             }
             Self(())
@@ -55,6 +59,12 @@ mod system {
                 join_all();
             }
         }
+    }
+
+    /// Valgrind preloads a library of its own into every program.
+    fn is_under_valgrind() -> bool {
+        static DETECTED: OnceBool = OnceBool::new();
+        DETECTED.get_or_init(|| env::var("LD_PRELOAD").is_ok_and(|it| it.contains("vgpreload_")))
     }
 
     extern "C" fn at_exit() {
