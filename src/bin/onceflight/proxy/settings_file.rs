@@ -73,7 +73,7 @@ fn unquoted(text: &str, is_free_text: bool) -> Result<Option<&str>, &'static str
             value = &text[..at];
             break;
         }
-        if space_before || space_after || !is_free_text {
+        if at == 0 || space_before || space_after || !is_free_text {
             return Err("this # could start a comment or belong to the value; \
                         put spaces around it, or quote the value");
         }
@@ -148,6 +148,7 @@ mod tests {
         for (line, cause) in [
             ("count-cookie sid#logins", "could start a comment"),
             ("store sqlite:shop #2.db", "could start a comment"),
+            ("store=#main", "could start a comment"),
             ("store sqlite:keys.db# main", "could start a comment"),
             ("count-cookie \"sid", "closing quote is missing"),
             ("count-cookie sid\"", "opening quote is missing"),
