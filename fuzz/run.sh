@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
-# Runs a target under libFuzzer: fuzz/run.sh restore|calls SECONDS [libFuzzer's options]. Needs a nightly Rust, for the
-# instrumentation. What is found stands in fuzz/artifacts, what was learned in fuzz/corpus; neither is kept in git.
+# Runs a target under libFuzzer: fuzz/run.sh TARGET SECONDS [libFuzzer's options]
+#
+# TARGET is restore, calls, http1, json, multipart or settings. The instrumentation needs a nightly Rust. FUZZ_PROFILE=dev
+# builds faster and fuzzes more slowly. Failing inputs go to fuzz/artifacts and the corpus to fuzz/corpus; git ignores both.
 set -euo pipefail
 cd "$(dirname "$0")"
 target=$1 seconds=$2
@@ -12,8 +14,9 @@ export RUSTFLAGS="-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4
 -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table \
 -Cllvm-args=-sanitizer-coverage-trace-compares --cfg fuzzing -Zsanitizer=address -Ccodegen-units=1"
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}
-cargo +nightly build --locked --release --target "$host" --example "$target"
+profile=${FUZZ_PROFILE:-release}
+cargo +nightly build --locked --profile "$profile" --target "$host" --example "$target"
 
 mkdir -p "corpus/$target" "artifacts/$target" "seeds/$target"
-"$CARGO_TARGET_DIR/$host/release/examples/$target" -max_total_time="$seconds" -timeout=10 -rss_limit_mb=2048 \
+"$CARGO_TARGET_DIR/$host/${profile/#dev/debug}/examples/$target" -max_total_time="$seconds" -timeout=10 -rss_limit_mb=2048 \
     -print_final_stats=1 -artifact_prefix="artifacts/$target/" "$@" "corpus/$target" "seeds/$target"
