@@ -103,6 +103,15 @@ set_target_properties(onceflight::onceflight_static PROPERTIES
   INTERFACE_LINK_LIBRARIES "${static_libs}")
 add_dependencies(onceflight::onceflight_static onceflight_libraries)
 
+# Installing the whole staging directory would change the permissions of existing directories.
 if(ONCEFLIGHT_INSTALL)
-  install(DIRECTORY "${stage}/" DESTINATION . USE_SOURCE_PERMISSIONS)
+  set(lib "${stage}/${libdir}")
+  file(GLOB headers include/onceflight*)
+  install(FILES ${headers} DESTINATION include)
+  install(PROGRAMS "${shared}" DESTINATION "${libdir}")
+  install(FILES "${static}" "${lib}/libonceflight.so" "${lib}/libonceflight.so.${PROJECT_VERSION_MAJOR}"
+    DESTINATION "${libdir}")
+  install(FILES "${lib}/pkgconfig/onceflight.pc" DESTINATION "${libdir}/pkgconfig")
+  install(DIRECTORY "${lib}/cmake/onceflight" DESTINATION "${libdir}/cmake")
+  install(DIRECTORY "${stage}/share/onceflight" DESTINATION share)
 endif()
