@@ -11,6 +11,7 @@ from django.db import transaction
 from django.db.models import QuerySet
 from django.http import HttpRequest, HttpResponse
 from django.template.response import TemplateResponse
+from django.utils.html import format_html
 
 from .._once import staff
 from .._once.records import SCOPES
@@ -61,11 +62,11 @@ class UnknownOutcomeAdmin(admin.ModelAdmin):
         return super().changelist_view(request, {"title": title, "subtitle": subtitle, **(extra_context or {})})
 
     def reference(self, record: UnknownOutcome) -> str:
-        return record.outcome.reference
+        return _on_one_line(record.outcome.reference)
 
     @admin.display(description="Key")
     def order_key(self, record: UnknownOutcome) -> str:
-        return record.outcome.key
+        return _on_one_line(record.outcome.key) if record.outcome.is_lock else record.outcome.key
 
     def request(self, record: UnknownOutcome) -> str:
         return record.outcome.request
@@ -134,6 +135,11 @@ class UnknownOutcomeAdmin(admin.ModelAdmin):
 def _listed(request: HttpRequest) -> Dict[int, staff.UnknownOutcome]:
     listed: Dict[int, staff.UnknownOutcome] = request.__dict__.setdefault(LISTED, {})
     return listed
+
+
+def _on_one_line(text: str) -> str:
+    html: str = format_html('<span class="nowrap">{}</span>', text)
+    return html
 
 
 def _searchable(text: str) -> str:
