@@ -1,0 +1,157 @@
+"""200 retrying customers pay in each example application, while workers are killed and the bank loses responses.
+
+`run.py --all` runs this file. `killed.Unreliable` is the bank.
+"""
+
+import base64
+import http.client
+import http.cookiejar
+import json
+import re
+import sqlite3
+import time
+import unittest
+import urllib.error
+import urllib.parse
+import urllib.request
+import uuid
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import killed
+from test_django import PATH
+from test_servers import Place
+
+from onceflight._once import staff
+from onceflight._once.records import Records
+
+from stores import ALL, PATIENCE
+
+AT_ONCE = 8
+DECLINED, GOOD = "0000", "4242"
+
+
+class Client:
+    def __init__(self, port):
+        self.url = f"http://127.0.0.1:{port}"
+        cookies = urllib.request.HTTPCookieProcessor(http.cookiejar.CookieJar())
+        self.opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), cookies)
+
+    def until_answered(self, path, request=lambda: (None, {})):
+        """Sends what `request` returns until the response is final, and returns its text."""
+        deadline = time.monotonic() + 4 * PATIENCE
+        while time.monotonic() < deadline:
+            try:
+                with self.opener.open(urllib.request.Request(self.url + path, *request()), timeout=PATIENCE) as answer:
+                    return answer.read().decode()
+            except urllib.error.HTTPError as error:
+                if error.code < 500 and error.headers["Onceflight-Problem"] != "in-progress":
+                    return error.read().decode()
+            except (OSError, http.client.HTTPException):  # The worker was killed.
+                pass
+            time.sleep(0.1)
+        raise AssertionError(f"{path} never got a final response")
+
+    def post(self, path, request, *, is_new_each_time):
+        """Retries either the same request, or a new one with a new key, as after reloading the form."""
+        first = request()
+        return self.until_answered(path, request if is_new_each_time else lambda: first)
+
+    def form(self, path, **fields):
+        hidden = dict(re.findall(r'<input type="hidden" name="(.*?)" value="(.*?)"', self.until_answered(path)))
+        return urllib.parse.urlencode({**hidden, **fields}).encode(), {}
+
+
+@unittest.skipUnless(ALL, "it takes minutes; run.py --all has it")
+class Shop(Place):
+    def run_customers(self, count, bank):
+        """Returns the number of charges for each order."""
+        self.port, self.database, charges = killed.free_port(), self.folder / "shop.db", self.folder / "charges.txt"
+        self.serve(SHOP_CHARGES=str(charges), SHOP_BANK=bank, SHOP_BANK_SECONDS="0.02")
+
+        def customer(number):
+            client = Client(self.port)
+            order = self.order(client)
+            for card in [DECLINED] * (number % 5 == 0) + [GOOD]:
+                last = self.pay(client, order, card, is_new_each_time=number % 2 == 0)
+            return last
+
+        with ThreadPoolExecutor(AT_ONCE) as pool:
+            self.last_pages = list(pool.map(customer, range(count)))
+        return Counter(int(line.split()[1]) for line in charges.read_text().splitlines())
+
+    def gunicorn(self, app, **settings):
+        command = f"python -m gunicorn --preload --bind 127.0.0.1:{self.port} --workers 3 --threads 3 killed:{app}()"
+        self.start(*command.split(), **settings)
+
+    def test_every_order_is_paid_and_charged_once(self):
+        charged, orders = self.run_customers(200, "unreliable"), list(range(1, 201))
+        self.assertEqual(charged, dict.fromkeys(orders, 1))
+        self.assertEqual([page for page in self.last_pages if "R-" not in page], [], "everybody sees a receipt")
+        self.assertEqual(len(list(self.folder.glob("killed at *"))), 20)
+        with closing(sqlite3.connect(self.database)) as connection:
+            self.assertEqual(connection.execute(self.PAYMENTS).fetchall(), [(order, 1) for order in orders])
+            records = Records("sqlite", lambda sql, values: connection.execute(sql, values).fetchall())
+            self.assertEqual(staff.unknown_outcomes(records, str(self.database), 0), [])
+
+
+class Django(Shop):
+    PAYMENTS = "SELECT id, (SELECT count(*) FROM shop_payment WHERE order_id = o.id) FROM shop_order AS o ORDER BY id"
+
+    def serve(self, **settings):
+        site = {"DJANGO_SETTINGS_MODULE": "django_crashes", "SHOP_DATABASE": str(self.database), "PYTHONPATH": PATH}
+        self.gunicorn("django_shop", **site, **settings)
+
+    def order(self, client):
+        page = client.post("/", lambda: client.form("/", books=1, email="a@example.com"), is_new_each_time=False)
+        return int(re.search(r"Order (\d+)", page)[1])
+
+    def pay(self, client, order, card, **how):
+        # The hidden fields come from the front page, because the page of an order loses its form once it is paid.
+        return client.post(f"/orders/{order}/pay/", lambda: client.form("/", card=card), **how)
+
+
+class Flask(Shop):
+    PAYMENTS = "SELECT id, receipt IS NOT NULL FROM orders ORDER BY id"
+
+    def serve(self, **settings):
+        self.gunicorn("flask_site", FLASK_SQLALCHEMY_DATABASE_URI=f"sqlite:///{self.database}", **settings)
+
+    def order(self, client):
+        page = client.post("/", lambda: client.form("/", tickets=1), is_new_each_time=False)
+        return int(re.search(r"Order (\d+)", page)[1])
+
+    def pay(self, client, order, card, **how):
+        return client.post(f"/orders/{order}/pay", lambda: client.form(f"/orders/{order}", card=card), **how)
+
+    def test_a_bank_that_ignores_keys_charges_twice(self):
+        """Shows that the faults of these tests can cause a double charge."""
+        self.assertGreater(self.run_customers(5, "unreliable, ignores keys")[3], 1)
+
+
+class FastApi(Shop):
+    PAYMENTS = Flask.PAYMENTS
+
+    def serve(self, **settings):
+        settings["DATABASE_URL"] = f"sqlite:///{self.database}"
+        self.start("python", "-c", "import killed; killed.fastapi_orders()", **settings).wait()  # creates the tables
+        command = f"python -m uvicorn --port {self.port} --workers 3 --factory killed:fastapi_orders"
+        self.start(*command.split(), **settings)
+
+    def request(self, **fields):
+        ada = "Basic " + base64.b64encode(b"ada:tea").decode()
+        headers = {"Authorization": ada, "Content-Type": "application/json", "Idempotency-Key": str(uuid.uuid4())}
+        return json.dumps(fields).encode(), headers
+
+    def order(self, client):
+        return json.loads(client.post("/orders", lambda: self.request(article="lamp"), is_new_each_time=False))["order"]
+
+    def pay(self, client, order, card, **how):
+        return client.post(f"/orders/{order}/pay", lambda: self.request(card=card), **how)
+
+
+del Shop
+
+if __name__ == "__main__":
+    unittest.main()
