@@ -206,6 +206,14 @@ SOAK = {
 QUICK = {"CARGO_PROFILE_RELEASE_LTO": "off", "CARGO_PROFILE_RELEASE_CODEGEN_UNITS": "16"}
 
 
+# The parsers that this project wrote. The nightly suite fuzzes each for a minute.
+PARSERS = ("http1", "json", "multipart", "settings")
+
+
+def fuzz(target: str, seconds: int) -> Step:
+    return Step(f"fuzz-{target}", f"CARGO_TARGET_DIR=$TARGET/fuzz fuzz/run.sh {target} {seconds}")
+
+
 def soak() -> Lane:
     amounts = {name: int(os.environ.get(name, amount)) for name, amount in SOAK.items()}
     seed = int(os.environ.get("ONCEFLIGHT_SEED", int.from_bytes(os.urandom(3), "little")))
@@ -213,10 +221,6 @@ def soak() -> Lane:
     def step(name: str, command: str, variable: str, **more: str) -> Step:
         environment = {**QUICK, "ONCEFLIGHT_SEED": str(seed), variable: str(amounts[variable]), **more}
         return Step(f"soak-{name}", command, environment)
-
-    def fuzz(target: str) -> Step:
-        command = f"CARGO_TARGET_DIR=$TARGET/fuzz fuzz/run.sh {target} {amounts['ONCEFLIGHT_FUZZ']}"
-        return Step(f"fuzz-{target}", command)
 
     def again(turn: int) -> Step:
         # More threads than cores, and another seed each time: what only luck kept apart meets. A simulated cluster
@@ -243,8 +247,7 @@ def soak() -> Lane:
         step("records", f"{crash} --test-threads 1 many::", "ONCEFLIGHT_RECORDS"),
         step("cluster", f"{release} --test examples -- --nocapture cluster::", "ONCEFLIGHT_SEEDS"),
         step("nodes", f"{release} --test examples -- --nocapture nodes::", "ONCEFLIGHT_CHAOS"),
-        fuzz("restore"),
-        fuzz("calls"),
+        *(fuzz(target, amounts["ONCEFLIGHT_FUZZ"]) for target in ("restore", "calls", *PARSERS)),
         *(again(turn + 1) for turn in range(amounts["ONCEFLIGHT_REPEAT"])),
     ]
 
@@ -355,6 +358,7 @@ NIGHTLY: Sequence[Stage] = [
             *PLATFORMS,
             OLDEST_RUST,
             TOKIO_LTS,
+            *(fuzz(target, 60) for target in PARSERS),
         ],
         [tsan("--lib --test stress --test fingerprint --test alloc --test session --test idempotency"), TSAN_C, COST],
     ],
