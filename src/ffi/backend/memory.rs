@@ -145,7 +145,7 @@ impl Backend for MemoryBackend {
     ) -> Result<Result<EventFollower, Arrived<Response>>, Error> {
         Ok(match self.begin_request(self.query(request.key), request, Some(waker))? {
             Next::Have(arrived) => Err(arrived),
-            Next::Wait(waiter) => Ok(EventFollower::Memory(waiter)),
+            Next::Wait(waiter) => Ok(EventFollower::Memory(Box::new(waiter))),
             Next::Claim(_) => unreachable!("only a store is claimed"),
         })
     }

@@ -39,7 +39,8 @@ pub trait StoreCall: Send {
 
 /// A call whose result is delivered through an event queue.
 pub enum EventFollower {
-    Memory(Waiter<BytesKey, Response>),
+    /// The waiter is boxed because the queue's B-tree moves its entries on every removal.
+    Memory(Box<Waiter<BytesKey, Response>>),
     Store(Box<dyn StoreCall>),
 }
 
