@@ -10,7 +10,7 @@ import pyarrow
 from test_sizes import LENGTH, Item, Limits
 
 from onceflight import Table
-from onceflight._values.names import to_name
+from onceflight._values.names import encode_argument, to_name
 
 from stores import Sqlite
 
@@ -46,6 +46,12 @@ class Keys(unittest.TestCase):
     def test_a_duration_that_earlier_releases_accepted_keeps_its_bytes(self):
         self.assertEqual(to_name(numpy.timedelta64(5, "ns")), b"\xffint:5")
         self.assertEqual(to_name(("a", numpy.timedelta64(5, "ns"))), b"\xfftuple:1:a6:\xffint:5")
+
+    def test_default_key_includes_categories(self):
+        kinds = [pandas.CategoricalDtype(*each) for each in ([["x"]], [["x", "y"]], [["x", "y"], True])]
+        values = [pandas.Series(["x"], dtype=kind) for kind in kinds]
+        values += [each.to_frame() for each in values] + [pandas.Series([1], index=each) for each in values]
+        self.assertEqual(len(set(map(encode_argument, values))), 9)
 
     def test_each_is_a_key_of_its_own(self):
         def keys():

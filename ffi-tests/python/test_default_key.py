@@ -7,8 +7,11 @@ import inspect
 import itertools
 import random
 import unittest
-from datetime import date
+from array import array
+from datetime import date, datetime, timezone
+from http import HTTPStatus
 from typing import NamedTuple
+from zoneinfo import ZoneInfo
 
 from onceflight import Table, dedupe
 from onceflight._dedupe.arguments import ArgumentKey
@@ -45,6 +48,20 @@ class Functions(Sqlite, unittest.TestCase):
         load = counting(Table(completed_ttl=60), lambda value: None)
         self.assertEqual([load(value) for value in values * 2], list(range(1, len(values) + 1)) * 2)
 
+    def test_equal_values_that_behave_differently_have_distinct_keys(self):
+        class Markup(str):
+            pass
+
+        values = ["<b>", Markup("<b>"), ["<b>"], [Markup("<b>")], 200, HTTPStatus.OK, (1,), Point(1)]
+        values += [datetime(2026, 1, 1, tzinfo=zone) for zone in (None, timezone.utc, ZoneInfo("Europe/London"))]
+        values += [memoryview(array(code, [1])) for code in "iI"]
+        load = counting(Table(completed_ttl=60), lambda value: None)
+        self.assertEqual([load(value) for value in values * 2], list(range(1, len(values) + 1)) * 2)
+
+    def test_order_counts_only_for_variadic_keywords(self):
+        load = counting(Table(completed_ttl=60), lambda a, b, **more: None)
+        self.assertEqual([load(a=1, b=2, x=3, y=4), load(x=3, b=2, y=4, a=1), load(1, 2, y=4, x=3)], [1, 1, 2])
+
     def test_binding_agrees_with_inspect(self):
         rng = random.Random(1)
         for fn in (
@@ -60,9 +77,9 @@ class Functions(Sqlite, unittest.TestCase):
                 try:
                     bound = inspect.signature(fn).bind(*args, **kwargs)
                     bound.apply_defaults()
-                    call = bound.args, sorted(bound.kwargs.items())
+                    call = bound.args, list(bound.kwargs.items())
                 except TypeError:
-                    call = "invalid", args, sorted(kwargs.items())
+                    call = "invalid", args, list(kwargs.items())
                 self.assertEqual(seen.setdefault(key.encode(args, kwargs), call), call)
             self.assertEqual(len(seen), len(set(map(repr, seen.values()))))
 

@@ -37,6 +37,7 @@ class ArgumentKey:
         self._defaults = {each.name: each.default for each in parameters if each.default is not Parameter.empty}
         self._positional = sum(each.kind in _POSITIONAL for each in parameters)
         self._is_variadic = any(each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD) for each in parameters)
+        self._var_keyword = next((each.name for each in parameters if each.kind is each.VAR_KEYWORD), None)
         self._keywords = frozenset(each.name for each in parameters if each.kind is not each.POSITIONAL_ONLY)
         self._template = _template(self._names)
 
@@ -47,7 +48,7 @@ class ArgumentKey:
             values = self._bind(args, kwargs)
         if values is None:
             # Either the function will reject the call, or a wrapper accepts more than its signature says.
-            names, values = ("*args", "**kwargs"), (args, kwargs)
+            names, values = ("*args", "**kwargs"), (args, tuple(kwargs.items()))
             template = _template(names)
         fields: list[object] = []
         for name, value in zip(names, values):
@@ -66,6 +67,8 @@ class ArgumentKey:
             if self._is_variadic:
                 bound = self._signature.bind(*args, **kwargs)
                 bound.apply_defaults()
+                if self._var_keyword:  # The function can observe this order, which a dict's encoding ignores.
+                    bound.arguments[self._var_keyword] = tuple(bound.arguments[self._var_keyword].items())
                 return tuple(bound.arguments.values())
             # Signature.bind takes as long as the rest of a cache hit, so ordinary signatures are bound here.
             rest = self._names[len(args) :]

@@ -28,7 +28,7 @@ import hashlib
 import sys
 from collections import OrderedDict
 from contextlib import suppress
-from datetime import date, time, timedelta
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from fractions import Fraction
@@ -39,7 +39,7 @@ from typing import Any, Callable, Dict, Iterable, Optional, Tuple
 from uuid import UUID
 
 from .._common.keys import join, to_key
-from .classes import class_name
+from .classes import class_name, has_name
 
 KEY_LEN = 64 << 10  # the library's own max_key_len
 SHOWN = 100  # bytes of a longer key that stay readable, for the log and for operators
@@ -75,9 +75,13 @@ def to_name(value: Any) -> bytes:
 
 
 def encode_argument(value: Any) -> bytes:
-    """Encodes an argument for the default key. Unlike ``to_name``, it accepts None and tells bytes from text."""
+    """Encodes an argument for the default key. Unlike ``to_name``, it accepts None.
+
+    It also distinguishes values that ``to_name`` has to conflate for the sake of stored keys: bytes and text, a
+    subclass and its base, time zones with the same offset, and the formats of memoryviews and categoricals.
+    """
     try:
-        return _bytes(value, tags_bytes=True)
+        return _bytes(value, is_exact=True)
     except RecursionError:
         raise TypeError("the value contains itself") from None
 
@@ -116,41 +120,54 @@ def is_empty(value: object) -> bool:
     return value is None or (isinstance(value, (str, bytes, bytearray, memoryview, dict)) and not value)
 
 
-def _bytes(value: Any, is_state: bool = False, tags_bytes: bool = False) -> bytes:
+def _bytes(value: Any, is_state: bool = False, is_exact: bool = False) -> bytes:
     """``is_state``: of an object, as pickle sees it. There, classes and functions say how to make the object."""
 
     def each(tag: str, *items: Any) -> bytes:
-        return _tagged(tag, [_bytes(item, is_state, tags_bytes) for item in items])
+        return _tagged(tag, [_bytes(item, is_state, is_exact) for item in items])
 
     if value is None or isinstance(value, bool):
         return b"\xff" + repr(value).encode()
     numpy, pandas = sys.modules.get("numpy"), sys.modules.get("pandas")
     if numpy is not None and isinstance(value, (numpy.datetime64, numpy.timedelta64)):  # the latter is an Integral
         return each("numpy", str(value))
-    if tags_bytes and isinstance(value, (bytes, bytearray, memoryview)):
-        return b"\xffbytes:" + bytes(value)
-    if isinstance(value, (str, bytes, bytearray, memoryview, Integral, UUID)):
-        return to_key(value)  # type: ignore[arg-type]
     kind = type(value)
-    if isinstance(value, Enum):
-        return each("enum", _class(kind), value.name if value.name in type(value).__members__ else value.value)
 
     def with_attributes(base: type, content: bytes) -> bytes:
-        attributes = None if kind is base else _attributes(value, base)
-        return each("subclass", _class(kind), content, attributes) if attributes else content
+        if kind is base:
+            return content
+        if attributes := _attributes(value, base):
+            return each("subclass", _class(kind), content, attributes)
+        return each("subclass", _loose_class(kind), content) if is_exact else content
 
+    if is_exact:
+        if isinstance(value, memoryview):
+            return each("memoryview", value.format, value.shape, value.tobytes())
+        if isinstance(value, Enum) and isinstance(value, (str, bytes, int)):
+            return each("enum", _loose_class(kind), value.value)
+        base: type
+        for base in (str, int, bytes, bytearray):
+            if isinstance(value, base):
+                return with_attributes(base, (b"" if base in (str, int) else b"\xffbytes:") + to_key(value))
+        if isinstance(value, (datetime, time)) and value.tzinfo is not None:
+            content = each("zoned", value.isoformat(), _zone(value), value.fold)
+            return with_attributes(datetime if isinstance(value, datetime) else time, content)
+    if isinstance(value, (str, bytes, bytearray, memoryview, Integral, UUID)):
+        return to_key(value)  # type: ignore[arg-type]
+    if isinstance(value, Enum):
+        return each("enum", _class(kind), value.name if value.name in type(value).__members__ else value.value)
     if isinstance(value, (tuple, list)):
-        base: type = tuple if isinstance(value, tuple) else list
+        base = tuple if isinstance(value, tuple) else list
         return with_attributes(base, each(base.__name__, *value))
     if isinstance(value, dict):
         if kind is not dict and (lists := _lists(value)):
             return each("lists", lists)
         if hasattr(kind, "lists"):  # its attributes only say how it was parsed
-            return _bytes(dict(value.items()), is_state, tags_bytes)
+            return _bytes(dict(value.items()), is_state, is_exact)
         pairs = [each("tuple", *pair) for pair in value.items()]
         return with_attributes(dict, _tagged("dict", pairs if isinstance(value, OrderedDict) else sorted(pairs)))
     if isinstance(value, (set, frozenset)):
-        return with_attributes(set, _tagged("set", sorted(_bytes(item, is_state, tags_bytes) for item in value)))
+        return with_attributes(set, _tagged("set", sorted(_bytes(item, is_state, is_exact) for item in value)))
     for base, text in _TEXTS:
         if isinstance(value, base):
             return with_attributes(base, each(base.__name__.lower(), text(value)))
@@ -158,19 +175,20 @@ def _bytes(value: Any, is_state: bool = False, tags_bytes: bool = False) -> byte
         return each("dataclass", _class(kind), _fields(value))
     if numpy is not None and isinstance(value, numpy.generic):
         item = value.item()
-        return each("numpy", str(value)) if isinstance(item, numpy.generic) else _bytes(item)
+        return each("numpy", str(value)) if isinstance(item, numpy.generic) else _bytes(item, False, is_exact)
     if numpy is not None and kind is numpy.ndarray:
         items = value.tolist() if value.dtype.hasobject else value.tobytes()
         return each("array", str(value.dtype), value.shape, items)
     if pandas is not None and isinstance(value, (pandas.DataFrame, pandas.Series)):
         columns = value.items() if value.ndim == 2 else [(value.name, value)]
         data = [(name, str(column.dtype), column.tolist()) for name, column in columns]
-        return each("frame", value.ndim, value.index.names[:], value.index.tolist(), data)
+        types = [_pandas_types(value)] if is_exact else []
+        return each("frame", value.ndim, value.index.names[:], value.index.tolist(), data, *types)
     if is_state and isinstance(value, type):
         return each("class", _class(value))
     if is_state and _is_named(value):
         return each("name", value.__module__, value.__qualname__)
-    return _tagged("object", [_bytes(_state(value), True, tags_bytes)])
+    return _tagged("object", [_bytes(_state(value), True, is_exact)])
 
 
 def _class(kind: type) -> str:
@@ -181,6 +199,26 @@ def _class(kind: type) -> str:
             f"a {kind.__qualname__} can't identify a request, since another class may have that name: define the class "
             "once, at the top of a module, or pass text that says all that matters"
         ) from None
+
+
+def _loose_class(kind: type) -> str:
+    """Also names a local class. That suffices for a value that is identified by its content."""
+    return class_name(kind) if has_name(kind) else f"{kind.__module__}:{kind.__qualname__}"
+
+
+def _zone(value: datetime | time) -> list[str | None]:
+    """Names the time zone. The default ``repr`` is omitted because it contains an address."""
+    kind = type(value.tzinfo)
+    return [_loose_class(kind), value.tzname(), None if kind.__repr__ is object.__repr__ else repr(value.tzinfo)]
+
+
+def _pandas_types(value: Any) -> list[Any]:
+    """The types of the columns and labels, with the categories that ``str(dtype)`` omits."""
+    columns = list(value.dtypes) if value.ndim == 2 else [value.dtype]
+    labels = [level.dtype for axis in value.axes for level in getattr(axis, "levels", [axis])]
+    return [
+        (kind.categories.tolist(), kind.ordered) if str(kind) == "category" else str(kind) for kind in columns + labels
+    ]
 
 
 def _lists(value: Any) -> Optional[Dict[Any, Any]]:
