@@ -1,6 +1,8 @@
 """``one_at_a_time``: its lead, its use as a decorator, and the bookkeeping of who holds a key."""
 
 import asyncio
+import contextlib
+import functools
 import unittest
 
 from onceflight import Stale, Table, Timeout
@@ -83,6 +85,19 @@ class Memory(Cases, unittest.TestCase):
             for generator in (stream, lambda: (yield)):
                 self.assertRaisesRegex(TypeError, "generator", lock, generator)
         self.assertRaisesRegex(TypeError, "without the lock", table.one_at_a_time("k")(lambda: asyncio.sleep(0)))
+
+    def test_wrapped_generator_is_rejected_unless_the_wrapper_consumes_it(self):
+        def rows():
+            yield 1
+
+        async def stream():
+            yield 1
+
+        lock, wrap = Table().one_at_a_time("k"), functools.wraps(rows)
+        managers = contextlib.contextmanager(rows), contextlib.asynccontextmanager(stream)
+        for fn in (*managers, lambda: rows(), lambda: stream(), wrap(lambda: map(str, rows()))):
+            self.assertRaisesRegex(TypeError, "without the lock", lock(fn))
+        self.assertEqual(lock(wrap(lambda: list(rows())))(), [1])
 
     def test_holder_that_finishes_during_its_predecessors_cleanup_can_enter_again(self):
         """The first holder pops its successor's entry, and the successor settles before that entry is put back."""

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 F = TypeVar("F", bound=Callable[..., Any])
 
 PREFIX = b"\xffone at a time:"  # It keeps the lock apart from a cached result with the same key.
+GENERATOR = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
 
 
 class _Decorator:
@@ -34,7 +35,7 @@ class _Decorator:
 
     def __call__(self, fn: F) -> F:
         arguments, title = self._arguments, getattr(fn, "__qualname__", None) or repr(fn)
-        if _flags(fn) & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR):
+        if _flags(fn) & GENERATOR:
             raise TypeError(
                 f"one_at_a_time cannot decorate the generator {title}, whose body runs after the call has returned: "
                 "use a with block inside the generator"
@@ -44,7 +45,7 @@ class _Decorator:
             @functools.wraps(fn)
             async def locked_async(*args: Any, **kwargs: Any) -> Any:
                 async with _hold_async(*arguments):
-                    return await fn(*args, **kwargs)
+                    return _reject_lazy(await fn(*args, **kwargs), fn, title)
 
             return cast(F, locked_async)
 
@@ -58,12 +59,27 @@ class _Decorator:
                     f"{title} returned a coroutine, which would run without the lock: "
                     "decorate it with table.aio.one_at_a_time instead"
                 )
-            return result
+            return _reject_lazy(result, fn, title)
 
         return cast(F, locked)
 
     def _awaits(self, fn: Callable[..., Any]) -> bool:
         return is_coroutine_function(fn)
+
+
+def _reject_lazy(result: Any, fn: Callable[..., Any], title: str) -> Any:
+    """Raises ``TypeError`` if the result would run a generator's body after the lock is released.
+
+    Only the result reveals this, because a wrapper around a generator function may also consume the generator.
+    """
+    is_generator = (inspect.isgenerator(result) or inspect.isasyncgen(result)) and result.__name__ != "<genexpr>"
+    is_lazy = any(hasattr(type(result), method) for method in ("__next__", "__anext__", "__enter__", "__aenter__"))
+    if is_lazy and (is_generator or _flags(inspect.unwrap(fn)) & GENERATOR):
+        raise TypeError(
+            f"{title} returned a generator or a wrapper of one, whose body would run without the lock: "
+            "use a with block inside the generator"
+        )
+    return result
 
 
 class Lock(_Decorator):
