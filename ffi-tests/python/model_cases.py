@@ -2,8 +2,10 @@
 
 import enum
 import functools
+import ipaddress
 import unittest
 import warnings
+from collections import deque
 from datetime import date
 from typing import Generic, Optional, TypeVar
 from unittest import mock
@@ -126,6 +128,18 @@ class Stored(Sqlite, unittest.TestCase):
 
     def test_masked_array_is_rejected(self):
         self.assertRaises(TypeError, typed_json.dumps, numpy.ma.array([1, 2], mask=[True, False]))
+
+    def test_addresses_deques_and_numpy_times_and_strings_round_trip(self):
+        values = [deque([(1, 2)], 3), numpy.datetime64("2020"), numpy.timedelta64(5, "ns")]
+        values += [
+            ipaddress.ip_address("::1"),
+            ipaddress.ip_interface("10.0.0.1/8"),
+            ipaddress.ip_network("10.0.0.0/8"),
+        ]
+        if hasattr(numpy.dtypes, "StringDType"):
+            values.append(numpy.array([["tea", "thé"]], "T"))
+        model = RootModel(values)
+        self.assertEqual(repr(typed_json.loads(typed_json.dumps(model))), repr(model))
 
     def test_stored_format_is_stable(self):
         state = '{"fields": {"cents": 2}, "set": ["cents"], "extra": null, "private": null}'

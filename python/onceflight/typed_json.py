@@ -19,8 +19,10 @@ from __future__ import annotations
 
 import base64
 import dataclasses
+import ipaddress
 import json
 import sys
+from collections import deque
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -148,6 +150,8 @@ def _pack(value: Any) -> Any:
         return {"!url": [stored_name(type(value)), str(value)]}
     if third_party.is_array(value):
         return {"!ndarray": _pack(third_party.array_state(value))}
+    if third_party.is_time_scalar(value):
+        return {"!npscalar": _pack(third_party.array_state(value))}
     raise TypeError(f"it can't write a value of type {type(value).__name__}")
 
 
@@ -251,6 +255,9 @@ def _find(name: str, base: Union[Type[Any], Tuple[Type[Any], ...]]) -> Any:
     return found
 
 
+# An interface is a subclass of an address, so it is listed first.
+_IP_CLASSES = [getattr(ipaddress, f"IPv{each}{kind}") for kind in ("Interface", "Address", "Network") for each in "46"]
+
 _TYPES: Dict[str, Tuple[Type[Any], Callable[[Any], Any], Callable[[Any], Any]]] = {
     "tuple": (tuple, _pack_tuple, _unpack_tuple),
     "set": (set, lambda value: [_pack(item) for item in value], set),
@@ -274,6 +281,8 @@ _TYPES: Dict[str, Tuple[Type[Any], Callable[[Any], Any], Callable[[Any], Any]]] 
     ),
     "uuid": (UUID, str, UUID),
     "path": (PurePath, str, Path),
+    "deque": (deque, lambda value: [[_pack(item) for item in value], value.maxlen], lambda parts: deque(*parts)),
+    **{kind.__name__.lower(): (kind, str, kind) for kind in _IP_CLASSES},
     "process": (
         CompletedProcess,
         lambda value: _pack([value.args, value.returncode, value.stdout, value.stderr]),
@@ -299,4 +308,5 @@ _READERS: Dict[str, Callable[[Any], Any]] = {
     "!pydantic": _unpack_model,
     "!url": lambda packed: _find(packed[0], third_party.url_classes())(packed[1]),
     "!ndarray": third_party.restore_array,
+    "!npscalar": lambda state: third_party.restore_array(state)[()],
 }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from collections import deque
 from datetime import datetime, time
 from typing import Any, Iterator, List, Tuple
 
@@ -32,6 +33,6 @@ def _parts(before: Any, after: Any) -> Iterator[Tuple[str, Any, Any]]:
         before, after = ([getattr(each, name) for name in names] for each in (before, after))
     elif isinstance(before, model_classes()):
         before, after = model_state(before).values(), model_state(after).values()
-    elif not isinstance(before, (list, tuple)):
+    elif not isinstance(before, (list, tuple, deque)):
         return
     yield from (("value", one, other) for one, other in zip(before, after))

@@ -103,10 +103,18 @@ def is_array(value: Any) -> bool:
     return type(value) in _class("numpy", "ndarray")
 
 
+def is_time_scalar(value: Any) -> bool:
+    return isinstance(value, (*_class("numpy", "datetime64"), *_class("numpy", "timedelta64")))
+
+
 def array_state(array: Any) -> Any:
-    """The array in numpy's ``.npy`` format, or its shape and items if these are objects, which that format pickles."""
+    """The array in numpy's ``.npy`` format, or its shape and items where that format would pickle the items."""
     if array.dtype.kind == "O":
         return [list(array.shape), list(array.flat)]
+    if array.dtype.kind == "T":
+        if hasattr(array.dtype, "na_object"):
+            raise TypeError("it can't write a StringDType array that has an na_object")
+        return [list(array.shape), list(array.flat), "T"]
     file = io.BytesIO()
     sys.modules["numpy"].save(file, array, allow_pickle=False)
     return file.getvalue()
@@ -116,8 +124,8 @@ def restore_array(state: Any) -> Any:
     numpy = importlib.import_module("numpy")
     if isinstance(state, bytes):
         return numpy.lib.format.read_array(io.BytesIO(state), allow_pickle=False)
-    shape, items = state
-    array = numpy.empty(len(items), object)
+    shape, items, *dtype = state
+    array = numpy.empty(len(items), dtype[0] if dtype else object)
     for index, item in enumerate(items):  # Assigning the whole list would treat nested lists as dimensions.
         array[index] = item
     return array.reshape(shape)
