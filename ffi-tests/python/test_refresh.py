@@ -125,17 +125,51 @@ class Cases:
             query.answers.put("new")
             self.assertEqual([load(), load.renew(), load(), query.calls], ["old", "new", "new", 3])
 
-    def test_renew_that_was_overtaken_is_not_cached(self):
-        for overtake in ("forget", "renew"):
+    def test_renew_is_not_cached_after_forget(self):
+        table, key = self.table(completed_ttl=LONG), self.key()
+        removals = [lambda: load.forget(), lambda: table.forget(key)]
+        removals += [lambda: table.evict(key)] if table._durable else [table.clear, lambda: table.insert(key, "new")]
+        for remove, ttl in itertools.product(removals, (None, LONG)):
             results = iter(["old", "outdated", "new"])
 
             def query():
                 if (result := next(results)) == "outdated":
-                    Thread(getattr(load, overtake)).result()
+                    remove()
                 return result
 
-            load = self.decorated(query, ttl=LONG)
+            load = dedupe(table, key=lambda: key, scope="", ttl=ttl)(query)
+            load.forget()
             self.assertEqual([load(), load.renew(), load()], ["old", "outdated", "new"])
+
+    def test_renew_publishes_after_a_failing_reader_leads_in_the_gap(self):
+        table, query, readers = self.table(), Query("old", "new"), []
+        load = dedupe(table, scope=self.key(), ttl=LONG)(lambda: query())
+        invalidate = table._invalidate
+
+        def fail_reader():
+            if table._durable:
+                until_waiting(table, 1)
+                query.answers.put(OSError("no database"))
+
+        def invalidate_and_admit_reader(name):
+            invalidate(name)
+            if not readers:
+                readers.append(Thread(load))
+                until(lambda: query.calls == 3, "the reader's lead")
+                Thread(fail_reader)
+
+        load()
+        with mock.patch.object(table, "_invalidate", invalidate_and_admit_reader):
+            self.assertEqual([load.renew(), load()], ["new", "new"])
+        query.answers.put(OSError("no database"))
+        self.assertRaises(OSError, readers[0].result)
+
+    def test_failure_of_a_fresh_only_caller_leaves_the_stale_result(self):
+        table, key = self.table(), self.key()
+        table.run(key, lambda: "old", **ALWAYS_STALE)
+        self.assertRaises(OSError, table.run, key, Query(OSError()), stale_for=0, renew_before=0)
+        with self.assertLogs("onceflight"):
+            self.assertEqual(table.run(key, Query(OSError()), background=False, **ALWAYS_STALE), "old")
 
     def test_uncacheable_renew_leaves_the_old_result(self):
         load = self.decorated(Query("old", iter("x")), ttl=LONG)
@@ -168,6 +202,38 @@ class Cases:
 
 
 class Memory(InMemory, Cases, unittest.TestCase):
+    def overlapping_renewals(self, ttl, is_cached):
+        """Returns the function, and a function that makes one of its two running renewals end with an outcome."""
+        queries, renewals = [Query(), Query()], []
+        work = iter([lambda: "old"] * is_cached + queries)
+        load = dedupe(Table(completed_ttl=LONG), ttl=ttl)(lambda: next(work)())
+        if is_cached:
+            load()
+        for query in queries:
+            renewals.append(Thread(load.renew))
+            until(lambda: query.calls, "the renewal")
+
+        def finish(index, outcome):
+            queries[index].answers.put(outcome)
+            return renewals[index].result()
+
+        return load, finish
+
+    def test_overlapping_renewals_cache_the_latest_success(self):
+        for case in itertools.product((None, LONG), (True, False)):
+            load, finish = self.overlapping_renewals(*case)
+            self.assertEqual([finish(0, "a"), load(), finish(1, "b"), load()], ["a", "a", "b", "b"])
+            load, finish = self.overlapping_renewals(*case)
+            self.assertEqual([finish(1, "b"), finish(0, "a"), load()], ["b", "a", "b"])
+            load, finish = self.overlapping_renewals(*case)
+            self.assertRaises(OSError, finish, 1, OSError())
+            self.assertEqual([finish(0, "a"), load()], ["a", "a"])
+
+    def test_renew_with_the_tables_options_never_removes_the_result(self):
+        table = Table(completed_ttl=LONG)
+        load = dedupe(table, key=lambda: "k")(Query("old", "new"))
+        self.assertEqual([load(), load.renew(), load(), table.stats().leads], ["old", "new", "new", 1])
+
     def test_failing_refreshes_back_off(self):
         query = Query("old", *[OSError("rate limit")] * 100)
         load = self.decorated(query, background=False, **ALWAYS_STALE)
@@ -216,6 +282,27 @@ class Stores(Sqlite, Cases, unittest.TestCase):
         self.assertEqual(renewal.result(), "new")
         with table.begin("k", **ALWAYS_STALE) as lead:
             self.assertEqual(lead.stale().data, b'"new"')
+
+    def test_queued_renewals_keep_the_running_one_and_share_the_next(self):
+        table, query = self.table(), Query("old")
+        load = dedupe(table, key=lambda: "k", scope=self.key())(query)
+        load()
+        first = Thread(load.renew)
+        until(lambda: query.calls == 2, "the first renewal")
+        queued = [Thread(load.renew) for _ in range(3)]
+        until_waiting(table, 3)
+        query.answers.put("first")
+        self.assertEqual([first.result(), load()], ["first", "first"])
+        until(lambda: query.calls == 3, "the second renewal")
+        until_waiting(table, 2)
+        query.answers.put("second")
+        self.assertEqual([*(each.result() for each in queued), load(), query.calls], ["second"] * 4 + [3])
+
+    def test_oversized_renew_leaves_the_old_result(self):
+        table = self.table(max_response_len=1000)
+        load = dedupe(table, key=lambda: "k", scope=self.key())(Query("old", "x" * 5000))
+        with self.assertWarnsRegex(Warning, "max_response_len"):
+            self.assertEqual([load(), len(load.renew()), load()], ["old", 5000, "old"])
 
     def test_renew_outlasts_its_lease(self):
         results = iter(["old", "new"])

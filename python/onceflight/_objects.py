@@ -121,7 +121,7 @@ class Objects:
         self.settling: Dict[int, Any] = {}  # outcomes, and values that nobody may have asked for
         self.links: Dict[bytes, weakref.ref[Link]] = {}
         self._attached: Dict[bytes, int] = {}  # the leads that may be retained
-        self.renewals: Dict[bytes, object] = {}  # the calls of ``renew`` whose results may still be cached
+        self.renewals: Dict[bytes, List[object]] = {}  # the calls of ``renew`` that may still cache, oldest first
         self.kept: Dict[bytes, Outcome] = {}
         self._due: List[Tuple[float, int, bytes]] = []  # a heap; entries of the replaced stay in until due
         self._start_over()
@@ -175,7 +175,7 @@ class Objects:
                 outcome = Outcome(lead, outcome, None)
             if self.links and key in self.links:
                 self._hand_over(key, outcome)
-            if ttl_ms or key in self.kept:
+            if ttl_ms or (outcome.error is None and key in self.kept):  # the library keeps a stale result on failure
                 self._keep(key, outcome, ttl_ms / 1000, fingerprint_len)
         finally:
             self.settling.pop(lead, None)
@@ -216,7 +216,7 @@ class Objects:
         if evicted:
             self._warn_if_full(evicted)
 
-    def insert(self, key: bytes, outcome: Outcome, ttl: float) -> None:
+    def insert(self, key: bytes, outcome: Outcome, ttl: float, renewal: object = None) -> None:
         if not self._measure(key, outcome, 0):
             raise TooLarge(
                 f"this {type(outcome.value).__name__} is larger than the table's max_completed_bytes, "
@@ -225,8 +225,11 @@ class Objects:
         try:
             self.settling[outcome.lead] = outcome
             with self._lock:
+                if renewal is not None and not self.supersede_renewals(key, renewal):
+                    return
                 self.native.insert(key, outcome.lead)
-                self.renewals.pop(key, None)
+                if renewal is None:
+                    self.revoke_renewals(key)
                 replaced = self._drop(key)
                 evicted = self._add(key, outcome, ttl)
         finally:
@@ -316,16 +319,33 @@ class Objects:
         outcome = self.kept.get(key)
         return outcome if outcome is not None and outcome.lead == lead else None
 
+    def begin_renewal(self, key: bytes, renewal: object) -> None:
+        with self._lock:
+            self.renewals.setdefault(key, []).append(renewal)
+
+    def supersede_renewals(self, key: bytes, renewal: object) -> bool:
+        """Revokes the renewals that started before this one. Returns False if this one was revoked itself."""
+        with self._lock:
+            running = self.renewals.get(key, [])
+            if renewal in running:
+                del running[: running.index(renewal)]
+            return renewal in running
+
     def end_renewal(self, key: bytes, renewal: object) -> None:
         with self._lock:
-            if self.renewals.get(key) is renewal:
+            running = self.renewals.get(key, [])
+            if renewal in running:
+                running.remove(renewal)
+            if not running:
                 self.renewals.pop(key, None)
 
-    def forget(self, key: bytes, renewal: object = None) -> None:
+    def revoke_renewals(self, key: bytes) -> None:
+        with self._lock:
+            self.renewals.pop(key, None)
+
+    def forget(self, key: bytes) -> None:
         """To be called before the library forgets: no lead of the time after may be taken for detached."""
         with self._lock:
-            if self.renewals.get(key) is not renewal:
-                self.renewals.pop(key, None)
             self._attached.pop(key, None)
             gone = self._drop(key)
         del gone

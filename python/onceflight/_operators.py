@@ -51,6 +51,8 @@ class Operators(Base):
         there was one.
         """
         scope, name = (key.scope, key.key) if isinstance(key, Record) else (self._scope, self._name(key))
+        if self._durable:
+            self._revoke_renewals(scope, name)
         return self._call("evict", scope, len(scope), name, len(name)) == 1
 
     def list_scope(self, scope: Union[str, bytes], max: Optional[int] = None) -> List[Record]:

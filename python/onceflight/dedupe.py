@@ -16,7 +16,6 @@ from ._common.loops import run_blocking
 from ._dedupe import foreground, generators
 from ._dedupe.generators import stream_key
 from ._dedupe.renew import Renewal
-from ._dedupe.renew import forget as _forget
 from ._values.names import KEY_LEN, is_empty, to_name
 from ._native import to_ms
 from ._dedupe.moves import check_module
@@ -192,7 +191,7 @@ def _for_threads(table: Table, fn: Callable[..., Any], names: Names, terms: Term
 
     def forget(*args: Any, **kwargs: Any) -> None:
         check_receiver(fn, "forget", args)
-        _forget(table, names.of(args, kwargs))
+        table._forget(table._name(names.of(args, kwargs)))
 
     def renew(*args: Any, **kwargs: Any) -> Any:
         check_receiver(fn, "renew", args)
@@ -210,9 +209,9 @@ def _for_tasks(table: Table, fn: Callable[..., Any], names: Names, terms: Terms)
     async def forget(*args: Any, **kwargs: Any) -> None:
         check_receiver(fn, "forget", args)
         if table._durable:
-            await aside(_forget, table, names.of(args, kwargs))
+            await aside(table._forget, table._name(names.of(args, kwargs)))
         else:
-            _forget(table, names.of(args, kwargs))
+            table._forget(table._name(names.of(args, kwargs)))
 
     async def renew(*args: Any, **kwargs: Any) -> Any:
         check_receiver(fn, "renew", args)
@@ -232,7 +231,7 @@ def _for_generators(table: Table, fn: Callable[..., Any], names: Names, terms: T
     def forget(*args: Any, **kwargs: Any) -> None:
         check_receiver(fn, "forget", args)
         name = names.of(args, kwargs)
-        _forget(table, name)
+        table._forget(table._name(name))
         _streams.forget(stream_key(table, name, terms(args, kwargs)))
 
     def renew(*args: Any, **kwargs: Any) -> Any:
@@ -242,7 +241,7 @@ def _for_generators(table: Table, fn: Callable[..., Any], names: Names, terms: T
         if not run_blocking(renewal.has_old_result()):
             forget(*args, **kwargs)
             return once(*args, **kwargs)
-        items = run_blocking(renewal.replace())
+        items = run_blocking(renewal.run())
         _streams.forget(stream_key(table, name, options))
         return (item for item in items)
 
@@ -264,7 +263,7 @@ def _for_async_generators(table: Table, fn: Callable[..., Any], names: Names, te
     async def forget(*args: Any, **kwargs: Any) -> None:
         check_receiver(fn, "forget", args)
         name = names.of(args, kwargs)
-        await aside(_forget, table, name)
+        await aside(table._forget, table._name(name))
         _streams.forget(stream_key(table, name, terms(args, kwargs)))
 
     async def renew(*args: Any, **kwargs: Any) -> Any:
@@ -281,7 +280,7 @@ def _for_async_generators(table: Table, fn: Callable[..., Any], names: Names, te
         if not await renewal.has_old_result():
             await forget(*args, **kwargs)
             return once(*args, **kwargs)
-        items = await renewal.replace()
+        items = await renewal.run()
         _streams.forget(stream_key(table, name, options))
         return replay(items)
 

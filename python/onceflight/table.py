@@ -349,7 +349,7 @@ class Table(Cache, Many, Operators):
             found.cancel()
         elif isinstance(found, Response) and found.data == step.data:
             if step.is_valid is None or not step.is_valid(found):
-                self._forget(step.name)
+                self._invalidate(step.name)
 
     def begin(
         self,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import threading
 import weakref
 from collections import deque
@@ -141,9 +142,25 @@ class Base:
     ) -> _native.Request:
         return make_request(name, timeout, ttl, lease, None if fingerprint is None else self._name(fingerprint), flags)
 
-    def _forget(self, name: bytes, renewal: object = None) -> None:
-        self._objects.forget(name, renewal)
+    def _forget(self, name: bytes) -> None:
+        self._revoke_renewals(self._scope, name)
+        self._invalidate(name)
+
+    def _invalidate(self, name: bytes) -> None:
+        """Removes the cached result, but lets running calls of ``renew`` cache theirs."""
+        self._objects.forget(name)
         self._call("forget", name, len(name))
+
+    def _revoke_renewals(self, scope: bytes, name: bytes) -> None:
+        """Prevents running calls of ``renew`` from caching their results; see ``_dedupe.renew``."""
+        if not self._durable:
+            self._objects.revoke_renewals(name)
+        elif not self._holds:
+            key = self._ticket_key(name)
+            self._call("evict", scope, len(scope), key, len(key))
+
+    def _ticket_key(self, name: bytes) -> bytes:
+        return (b"\xffrenew:" + hashlib.sha256(name).hexdigest()[:32].encode())[: self._settings["max_key_len"]]
 
     def _call(self, function: str, *arguments: object) -> int:
         """Calls a function of the library that takes this table first."""

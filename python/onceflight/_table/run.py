@@ -80,6 +80,8 @@ PLAIN = frozenset((bool, bytes, dict, float, int, list, str, type(None)))  # whi
 
 DROPS = 3  # of outdated results in one call: earlier code that still runs may store one again
 
+TOO_LARGE = "it is larger than the table's max_response_len. Raise that, or return less"
+
 raw_status = raw("response_status")
 raw_free = raw("response_free")
 
@@ -451,7 +453,7 @@ def _lead_over_store(
         yield Settle(grant, VALUE, result.data)
         store_error = reply[0]
         if isinstance(store_error, TooLarge):
-            result.lost = "it is larger than the table's max_response_len. Raise that, or return less"
+            result.lost = TOO_LARGE
     if result.lost and renews:
         grant.state = ASKED  # so it is cancelled, and the old result stays
         raise NotKept(f"{LOST}: {result.lost}")
