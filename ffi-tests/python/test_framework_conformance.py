@@ -16,7 +16,8 @@ OPTIONS = (
     " optional payload_field retry_after_ms store_timeout_ms strict strip keep_alive chunks"
 ).split()
 # A view's key is held after a failure. Requests that wait read the database, where a failure leaves no answer.
-OF_VIEWS = [*OPTIONS, "repeats", "shares_failures"]
+# Without a verified user, a stored response also requires the first request's cookies.
+OF_VIEWS = [*OPTIONS, "repeats", "shares_failures", "any_cookies"]
 OF_ONCE = [*OF_VIEWS, "keyless_put"]
 # Each of these takes a server more, and pay_once.py shows that options count.
 FURTHER_SERVERS = [] if ALL else "hold ignore_fields lasting shared ttl_ms wait_ms".split()
