@@ -270,7 +270,7 @@ impl WorkerPool {
     /// Returns when this process resumed, if it was recently suspended for longer than `time`.
     fn resumed_after(&self, time: Duration) -> Option<Moment> {
         let mut state = self.0.state.lock();
-        if state.detect_suspension() {
+        if state.detect_suspension(clock::now()) {
             self.0.timers_changed.notify_one();
         }
         let (resumed, length) = state.suspension;
@@ -297,8 +297,7 @@ impl WorkerPool {
 impl State {
     /// Records a suspension if the timer thread is late, and returns whether it is. Any thread may
     /// be the first to run after a suspension.
-    fn detect_suspension(&mut self) -> bool {
-        let now = clock::now();
+    fn detect_suspension(&mut self, now: Moment) -> bool {
         let Some(due) = self.wakes_at.take_if(|due| now.saturating_sub(*due) > MIN_SUSPENSION)
         else {
             return false;
@@ -425,8 +424,10 @@ impl Shared {
     fn run_timers(&self) {
         let mut state = self.state.lock();
         loop {
-            state.detect_suspension();
-            state.wakes_at = Some(clock::now());
+            // The clock is read once, because a suspension between two reads would go unnoticed.
+            let now = clock::now();
+            state.detect_suspension(now);
+            state.wakes_at = Some(now);
             let first = state.timers.first_key_value().map(|(key, _)| *key);
             if let Some(key) = first.filter(|(at, _)| clock::passed(*at)) {
                 let callback = state.timers.remove(&key).and_then(|callback| callback.upgrade());
@@ -438,7 +439,7 @@ impl Shared {
                 (state.has_timer_thread, state.wakes_at) = (false, None);
                 return;
             } else {
-                let slice = clock::from_now(MAX_TIMER_SLEEP);
+                let slice = now + clock::span(MAX_TIMER_SLEEP);
                 let until = first.map_or(slice, |(at, _)| at.min(slice));
                 state.wakes_at = Some(until);
                 state = self.timers_changed.wait(state, until);
