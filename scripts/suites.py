@@ -330,6 +330,7 @@ NIGHTLY: Sequence[Stage] = [
             python_tests("$TARGET/release", "--all"),
             Step("asan-c", "ffi-tests/run.sh $TARGET/release address"),
             Step("valgrind", "ffi-tests/run.sh $TARGET/release valgrind"),
+            Step("user-tsan", "ffi-tests/run.sh $TARGET/release user-thread"),
             Step("python-types", "ffi-tests/python/check_types.sh"),
             Step("free-threaded", "ffi-tests/python/free_threaded.sh $TARGET/release", need=HAS_FREE_THREADED),
             Step("languages", "ffi-tests/languages.sh $TARGET/release"),

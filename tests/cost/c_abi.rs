@@ -4,11 +4,14 @@ use std::hint::black_box;
 use std::ptr;
 
 use onceflight::ffi::{
-    ONCEFLIGHT_FOREVER, ONCEFLIGHT_LEAD, ONCEFLIGHT_OK, ONCEFLIGHT_PENDING, ONCEFLIGHT_REPLAYED,
-    onceflight_begin, onceflight_begin_queued, onceflight_complete, onceflight_lead,
+    ONCEFLIGHT_BACK_OFF, ONCEFLIGHT_DEFAULT, ONCEFLIGHT_FOREVER, ONCEFLIGHT_LEAD, ONCEFLIGHT_OK,
+    ONCEFLIGHT_PENDING, ONCEFLIGHT_REPLAYED, ONCEFLIGHT_SAME_THREAD, onceflight_batch_free,
+    onceflight_batch_new, onceflight_batch_outcome, onceflight_begin, onceflight_begin_queued,
+    onceflight_begin_request, onceflight_complete, onceflight_complete_counted, onceflight_lead,
     onceflight_options_free, onceflight_options_new, onceflight_options_set_completed_ttl_ms,
-    onceflight_queue_free, onceflight_queue_leave, onceflight_queue_new, onceflight_response,
-    onceflight_response_free, onceflight_table, onceflight_table_free, onceflight_table_new,
+    onceflight_queue_free, onceflight_queue_leave, onceflight_queue_new, onceflight_request,
+    onceflight_response, onceflight_response_free, onceflight_table, onceflight_table_free,
+    onceflight_table_new,
 };
 
 use crate::meter::{counted, keys};
@@ -21,6 +24,8 @@ pub const WORKLOADS: &[Workload] = &[
     workload("c_replay_64", replay::<64>),
     workload("c_replay_64k", replay::<65_536>),
     workload("c_queue_leave", leave_queue),
+    workload("c_run_16", run),
+    workload("c_batch_outcome", batch_outcome),
 ];
 
 /// How many keys a replay goes round.
@@ -143,6 +148,62 @@ fn leave_queue(rounds: usize) -> usize {
             assert_eq!(ONCEFLIGHT_OK, onceflight_queue_leave(queue, round as u64));
         });
         onceflight_queue_free(queue);
+        allocated
+    }
+}
+
+fn request(key: &[u8], flags: u32) -> onceflight_request {
+    onceflight_request {
+        struct_size: size_of::<onceflight_request>(),
+        key: key.as_ptr(),
+        key_len: key.len(),
+        fingerprint: ptr::null(),
+        fingerprint_len: 0,
+        timeout_ms: ONCEFLIGHT_FOREVER,
+        lease_ms: ONCEFLIGHT_DEFAULT,
+        ttl_ms: ONCEFLIGHT_DEFAULT,
+        flags,
+        http_name: ptr::null(),
+        stale_for_ms: ONCEFLIGHT_DEFAULT,
+        renew_before_ms: ONCEFLIGHT_DEFAULT,
+    }
+}
+
+/// Makes the two calls that `run` in C++ makes for a new key.
+fn run(rounds: usize) -> usize {
+    let (table, keys) = (Table::new(0), keys::<16>());
+    let begin: unsafe extern "C" fn(_, _, _, _) -> _ = onceflight_begin_request;
+    let complete: unsafe extern "C" fn(_, _, _, _, _, _) -> _ = onceflight_complete_counted;
+    let (begin, complete) = black_box((begin, complete));
+    let (mut lead, mut response, mut followers) = (0, ptr::null_mut(), 0);
+    counted(rounds, |round| {
+        let request = request(&keys[round], ONCEFLIGHT_SAME_THREAD | ONCEFLIGHT_BACK_OFF);
+        // SAFETY: the table and all other arguments outlive the calls.
+        unsafe {
+            let begun = begin(table.handle, &raw const request, &raw mut lead, &raw mut response);
+            let completed =
+                complete(table.handle, lead, 200, [1; 8].as_ptr(), 8, &raw mut followers);
+            assert_eq!((ONCEFLIGHT_LEAD, ONCEFLIGHT_OK), (begun, completed));
+        }
+    })
+}
+
+/// Reads outcomes of a large batch before its first `next`, which must not search the batch.
+fn batch_outcome(rounds: usize) -> usize {
+    let (table, keys) = (Table::new(0), keys::<16>());
+    let requests: Vec<_> = keys.iter().map(|key| request(key, 0)).collect();
+    let (mut batch, mut lead, mut response) = (ptr::null_mut(), 0, ptr::null_mut());
+    // SAFETY: the batch is freed last, and all other arguments outlive the calls.
+    unsafe {
+        let made =
+            onceflight_batch_new(table.handle, requests.as_ptr(), requests.len(), &raw mut batch);
+        assert_eq!(ONCEFLIGHT_OK, made);
+        let allocated = counted(rounds, |round| {
+            let code =
+                onceflight_batch_outcome(black_box(batch), round, &raw mut lead, &raw mut response);
+            assert_eq!(ONCEFLIGHT_PENDING, code);
+        });
+        onceflight_batch_free(batch);
         allocated
     }
 }
