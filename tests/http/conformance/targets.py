@@ -31,7 +31,8 @@ what it answers itself), `required` (a POST needs a key), `keyless_put` (a PUT o
 `repeats` (what may have happened is executed again, unless an
 option says otherwise), `shares_failures` (requests that wait get an answer that isn't kept), `any_case` (a UUID
 in other letters gets its answer), `any_header` (a handler can
-answer with every header).
+answer with every header), `any_cookies` (a caller without credentials gets the replay of a key that isn't a UUID, even if
+its cookies have changed).
 
 A binding may say that it lacks `repetitions`. That leaves out the cases and values that only repeat a rule of the
 library, which its own server is tested for.
