@@ -1,13 +1,15 @@
-//! A claim in SQL, as steps. The database stores and compares, and [`judge_claim`] decides.
+//! The claim algorithm for SQL databases. The database only stores and compares values, and
+//! [`judge_claim`] makes the decision.
 //!
-//! | statement | what it does | what comes next |
+//! | Statement | Effect | Next step |
 //! |-|-|-|
-//! | `Insert` | inserts a record if the key has none. Postgres returns the record, new or not | the verdict, or `Find` |
-//! | `Find` | returns the record | the verdict, or `Insert` |
-//! | `Replace` | takes the record, if that is still what was judged | `Find`, unless it returns the record |
-//! | `Watch` | marks that the caller waits, if the lead goes on | the answer, or `Find` |
+//! | `Insert` | Inserts a record if there is none. Postgres always returns it | Decide, or `Find` |
+//! | `Find` | Returns the record | Decide, or `Insert` |
+//! | `Replace` | Takes the record if it is unchanged | `Find`, unless it returns the record |
+//! | `Watch` | Flags that a caller waits, if the lead is still active | Return, or `Find` |
 //!
-//! A claim leads if its token stands in the record. So a statement may be sent twice, and no count of changed rows grants a takeover.
+//! A claim leads if the record contains its token. A statement can therefore be sent twice safely,
+//! and a takeover never depends on the count of changed rows.
 
 use std::time::Duration;
 
@@ -20,73 +22,75 @@ use crate::store::{
     Claim, Claimed, Grant, Held, RecordId, RecordKey, RecordState, Response, Token,
 };
 
-/// A claim gives up after so many statements. Each turn that it loses is one that another claim wins.
-const MOST_STATEMENTS: usize = 1000;
+/// Maximum number of statements for one claim. A retry means that a competing claim made progress.
+const MAX_STATEMENTS: usize = 1000;
 
-/// With which statements a claim begins, and reads.
+/// Selects the statement that a claim starts with, and how it reads the record.
 #[derive(Clone, Copy)]
 pub(in crate::store) enum ClaimOrder {
     /// A new key costs one statement.
     InsertFirst,
     /// A key that has a record costs one read, and no lock.
     FindFirst,
-    /// The same in a transaction, whose plain reads may show the past.
+    /// Like `FindFirst`, but rereads with a lock. For transactions, whose plain reads may see an
+    /// old snapshot.
     #[cfg_attr(not(feature = "capi-core"), allow(dead_code))]
     FindThenLock,
-    /// In a MySQL transaction that goes on after the claim: see [`claim_in_line`].
+    /// For a MySQL transaction that continues after the claim. See [`claim_queued`].
     InLine,
 }
 
 impl ClaimOrder {
-    /// A caller that follows a lead knows that there is a record.
+    /// Reads first if the caller follows a lead, since the record is then known to exist.
     pub fn of(claim: &Claim<'_>) -> Self {
         if claim.following.is_some() { Self::FindFirst } else { Self::InsertFirst }
     }
 }
 
-/// A claim of a key.
 #[derive(Clone, Copy)]
 pub(in crate::store) struct SqlClaim<'a> {
     pub key: &'a RecordKey,
     pub claim: &'a Claim<'a>,
-    /// What the lead's checkpoint is from the start.
+    /// The initial checkpoint of the lead.
     pub checkpoint: Option<&'a [u8]>,
 }
 
-/// The answer, and the record that was judged. There is none if `Insert` has told the epoch.
-pub(in crate::store) type Judged<Row> = (Claimed, Option<Row>);
+/// The outcome of a claim and the row that it was derived from. There is no row if `Insert`
+/// returned only the generated epoch.
+pub(in crate::store) type ClaimResult<Row> = (Claimed, Option<Row>);
 
 pub(in crate::store) async fn claim<D: Database>(
     db: &mut D,
-    asked: SqlClaim<'_>,
+    sql_claim: SqlClaim<'_>,
     order: ClaimOrder,
-) -> Result<Judged<D::Row>, Error> {
+) -> Result<ClaimResult<D::Row>, Error> {
     match order {
-        ClaimOrder::InsertFirst => claim_by(db, asked, [Insert, Find]).await,
-        ClaimOrder::FindFirst => claim_by(db, asked, [Find, Find]).await,
-        ClaimOrder::FindThenLock => claim_by(db, asked, [Find, FindLocked]).await,
-        ClaimOrder::InLine => claim_in_line(db, asked).await,
+        ClaimOrder::InsertFirst => claim_by(db, sql_claim, [Insert, Find]).await,
+        ClaimOrder::FindFirst => claim_by(db, sql_claim, [Find, Find]).await,
+        ClaimOrder::FindThenLock => claim_by(db, sql_claim, [Find, FindLocked]).await,
+        ClaimOrder::InLine => claim_queued(db, sql_claim).await,
     }
 }
 
-/// Waits in line with the other transactions that claim this key.
+/// Claims after queueing behind other transactions that claim the same key.
 ///
-/// It locks before it reads, except at READ COMMITTED. At other levels, the first plain read decides what all later ones see, and what
-/// others commit while this claim waits must be among it.
-async fn claim_in_line<D: Database>(
+/// The row is locked before it is read, except at READ COMMITTED. At the other isolation levels,
+/// the first plain read fixes the transaction's snapshot, which must include the commits that
+/// happen while this claim waits.
+async fn claim_queued<D: Database>(
     db: &mut D,
-    asked: SqlClaim<'_>,
-) -> Result<Judged<D::Row>, Error> {
-    let id = asked.key.id();
+    sql_claim: SqlClaim<'_>,
+) -> Result<ClaimResult<D::Row>, Error> {
+    let id = sql_claim.key.id();
     let params = [("id", (&id.0).into())];
-    // Some clusters refuse such locks. Then all wait for the row.
-    let rows = db.ask(Queue, &params).await.map(|reply| reply.rows).unwrap_or_default();
+    // Some clusters reject named locks. All claims then wait for the row lock instead.
+    let rows = db.execute(Queue, &params).await.map(|reply| reply.rows).unwrap_or_default();
     let [is_next, reads_committed] = [0, 1]
         .map(|at| rows.first().is_some_and(|row| Cells { row, id }.flag(at).unwrap_or(false)));
     let first = if reads_committed { Find } else { Insert };
-    let claimed = claim_by(db, asked, [first, FindLocked]).await;
+    let claimed = claim_by(db, sql_claim, [first, FindLocked]).await;
     if is_next {
-        let left = db.ask(Unqueue, &params).await;
+        let left = db.execute(Unqueue, &params).await;
         return claimed.and_then(|claimed| left.map(|_| claimed));
     }
     claimed
@@ -96,9 +100,9 @@ async fn claim_by<D: Database>(
     db: &mut D,
     SqlClaim { key, claim, checkpoint }: SqlClaim<'_>,
     [first, find]: [SqlStatement; 2],
-) -> Result<Judged<D::Row>, Error> {
+) -> Result<ClaimResult<D::Row>, Error> {
     let id = key.id();
-    // `Find` takes the first five, `Insert` the first nine, and `Replace` all.
+    // `Find` uses the first five parameters, `Insert` the first nine, and `Replace` all of them.
     let mut params = vec![
         ("id", (&id.0).into()),
         ("scope", key.scope().into()),
@@ -111,9 +115,9 @@ async fn claim_by<D: Database>(
         ("checkpoint", checkpoint.into()),
     ];
     let mut statement = first;
-    for _ in 0..MOST_STATEMENTS {
+    for _ in 0..MAX_STATEMENTS {
         let finds = matches!(statement, Find | FindLocked);
-        let mut reply = db.ask(statement, if finds { &params[..5] } else { &params }).await?;
+        let mut reply = db.execute(statement, if finds { &params[..5] } else { &params }).await?;
         params.truncate(9);
         if statement != Replace && reply.count > 1 {
             return Err(Error::store(NO_PRIMARY_KEY));
@@ -130,7 +134,7 @@ async fn claim_by<D: Database>(
             Next::Answer(claimed) => return Ok((claimed, Some(row))),
             Next::Watch(claimed) => {
                 let lead = [("id", (&id.0).into()), ("epoch", found.standing.held.epoch.into())];
-                if db.ask(Watch, &lead).await?.count > 0 {
+                if db.execute(Watch, &lead).await?.count > 0 {
                     return Ok((claimed, Some(row)));
                 }
                 find
@@ -151,10 +155,9 @@ async fn claim_by<D: Database>(
     Err(Error::new(ErrorKind::Timeout, detail))
 }
 
-const NO_PRIMARY_KEY: &str = "onceflight_records has a key twice, so it lacks its primary key, as after a copy of the rows alone; see what \
-    the requests with such keys did, delete the extra rows, and make id the primary key";
+const NO_PRIMARY_KEY: &str = "onceflight_records has a duplicate key, so it lacks its primary key, as happens when only the rows are copied; check the effects of the affected requests, delete the extra rows, and make id the primary key";
 
-/// The columns of `Find`, in every database.
+/// Column indices of `Find`, which are the same in every database.
 pub(super) mod column {
     pub const STATE: usize = 0;
     pub const EPOCH: usize = 1;
@@ -163,44 +166,45 @@ pub(super) mod column {
     pub const TOKEN: usize = 4;
     pub const IS_SAME_KEY: usize = 5;
     pub const FINGERPRINT: usize = 6;
-    /// Microseconds. NULL: the lead has no lease.
+    /// Remaining lease in microseconds, or NULL if the lead has no lease.
     pub const LEASE_LEFT: usize = 7;
     pub const IS_EXPIRED: usize = 8;
     pub const IS_WATCHED: usize = 9;
     pub const IS_FORGOTTEN: usize = 10;
     pub const HAS_CHECKPOINT: usize = 11;
-    /// A server sends it to the lead alone.
+    /// A database server returns the checkpoint only to the leader.
     pub const CHECKPOINT: usize = 12;
     pub const STATUS: usize = 13;
-    /// A server sends an expired one to followers alone.
+    /// A database server returns an expired body only to followers.
     pub const BODY: usize = 14;
     /// The table's schema, on a caller's connection to Postgres.
     #[cfg(feature = "capi-core")]
-    pub const PLACE: usize = 15;
-    /// Whether `Insert` has inserted a signpost there, too.
+    pub const SCHEMA: usize = 15;
+    /// Whether `Insert` also inserted the alias, on a caller's connection to Postgres.
     #[cfg(feature = "capi-core")]
-    pub const IS_POSTED: usize = 16;
+    pub const ALIAS_INSERTED: usize = 16;
 }
 
-/// The state of a row in MySQL whose record was dropped.
+/// State of a MySQL tombstone: a row whose record was dropped.
 const GONE: i64 = 4;
 
-/// A record that a claim has found.
+/// An existing record, decoded from the columns of `Find`.
 pub(in crate::store) struct Found<'a, R> {
     cells: Cells<'a, R>,
-    /// As the table has it.
+    /// The raw value of the state column.
     state: i64,
     pub standing: Standing<'a>,
     pub attempt: u32,
     lease_left: Option<Duration>,
 }
 
-/// What a claim does about it.
+/// The action that a claim takes for an existing record.
 pub(in crate::store) enum Next {
     Answer(Claimed),
-    /// The same, once the record has the mark that somebody waits.
+    /// Flag the record as watched, then return this outcome.
     Watch(Claimed),
-    /// The caller may lead. `succeeds`: with the next attempt, and the checkpoint.
+    /// The caller may lead. If `succeeds` is set, it continues with the next attempt number and
+    /// inherits the checkpoint.
     Replace {
         succeeds: bool,
     },
@@ -232,7 +236,8 @@ impl<'a, R: SqlRow> Found<'a, R> {
         Ok(Self { cells, state, standing, attempt, lease_left })
     }
 
-    /// Nothing in such a row counts: evicting a damaged record leaves one.
+    /// Decodes only the epoch of a tombstone. The other columns may be invalid, because evicting a
+    /// corrupt record leaves a tombstone.
     fn gone(cells: Cells<'a, R>) -> Result<Self, Error> {
         let epoch = cells.number::<i64>(column::EPOCH)?.cast_unsigned();
         let standing = Standing {
@@ -261,7 +266,7 @@ impl<'a, R: SqlRow> Found<'a, R> {
                 Claimed::Completed(Response::new(status, cells.bytes(column::BODY)?))
             }
             ClaimVerdict::InProgress => {
-                // Callers that come after a `forget` follow the lead's successor.
+                // Callers that arrive after a `forget` follow the lead's successor.
                 let epoch = epoch + u64::from(cells.flag(column::IS_FORGOTTEN)?);
                 let claimed = Claimed::InProgress { epoch, lease_left: self.lease_left };
                 if claim.watch && !cells.flag(column::IS_WATCHED)? {

@@ -1,16 +1,9 @@
-//! What SQLite, Postgres and MySQL share. Each store has its own texts of the statements, with the same names and columns.
+//! Code shared by the SQLite, Postgres and MySQL stores. Each store has its own SQL for the
+//! statements, with identical names and result columns.
 //!
-//! One function judges every claim. The steps around it do no I/O, so callers can run them on their own connections. Postgres and MySQL keep
-//! the routine `onceflight_claim`, since earlier releases call it.
-//!
-//! | file | has | for |
-//! |-|-|-|
-//! | `rows` | what the columns of each statement mean | all three |
-//! | `steps`, `claim` | a claim, as queries without I/O | all three |
-//! | `verbs` | the other calls of a store, over its pool or in the caller's transaction | the servers |
-//! | `retry` | when a statement is sent again | the servers |
-//! | `search` | a search through the whole table, over several calls | the servers |
-//! | `caller` | steps that a program in any language runs on its own connection | all three |
+//! One function decides every claim. The steps around it perform no I/O, so callers can run them on
+//! their own connections. Postgres and MySQL keep the routine `onceflight_claim` because older
+//! releases call it.
 
 #![cfg_attr(
     not(all(feature = "mysql", feature = "postgres")),
@@ -36,42 +29,46 @@ use self::steps::SqlReply;
 use super::{Held, RecordId};
 use crate::error::Error;
 
-/// What the store says to the server. The texts (from the store's `sql`) are for programs that run them over a connection of their own,
-/// in C or Python for instance, within a transaction of theirs. What each parameter and column means stands at the top of each text.
+/// A statement that the store sends to the database server.
+///
+/// The store's `sql` function returns the text, for programs (in C or Python, for example) that run
+/// it on their own connection, inside their own transaction. A comment at the top of each text
+/// describes its parameters and columns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SqlStatement {
-    /// Who leads? One row, whose first column says what became of it.
+    /// Claims a key. Returns one row, whose first column is the outcome.
     Claim,
-    /// A lead completes.
+    /// Completes a lead and stores its response.
     Complete,
-    /// A lead ends without a response, and nothing happened.
+    /// Ends a lead whose work had no effect.
     Release,
-    /// A lead ends without a response, and it may have happened.
+    /// Ends a lead whose work may have taken effect, without a response.
     Abandon,
-    /// A lease begins anew.
+    /// Renews a lease.
     Renew,
-    /// Bytes for a successor.
+    /// Stores a checkpoint for the next leader.
     Checkpoint,
-    /// Whose a record is: why one of these five changed nothing.
+    /// Reads the owner of a record, to find out why one of the five preceding statements changed
+    /// nothing.
     Look,
-    /// Drops a record that nobody leads.
+    /// Deletes a record that is not in progress.
     Forget,
-    /// Drops a record whatever it is.
+    /// Deletes a record in any state.
     Evict,
-    /// Drops records that expired a while ago.
+    /// Deletes records that expired more than a grace period ago.
     Purge,
-    /// A record.
+    /// Reads one record.
     Read,
-    /// The records of a scope.
+    /// Lists the records of a scope.
     List,
-    /// A claim that no caller knows of is given back.
+    /// Undoes a claim whose reply was lost.
     Withdraw,
-    /// A lead gets a higher epoch.
+    /// Assigns a higher epoch to a lead.
     Fence,
-    /// The records that wait for a decision, in a part of the table.
+    /// Lists the records in one range of the table that await an operator's decision.
     Undecided,
-    // The store's own claim, whose steps are in `claim.rs`. These texts may change with any version.
+    // The steps of the store's own claim (see `claim.rs`). Their texts may change in any release.
     #[doc(hidden)]
     Find,
     #[doc(hidden)]
@@ -101,18 +98,18 @@ impl SqlStatement {
     ];
     pub(super) const COUNT: usize = Self::ALL.len();
 
-    /// Whether it counts for a while only, and its parameter `till` says until when.
+    /// Returns whether the statement has no effect after the deadline in its `till` parameter.
     pub(super) const fn is_timed(self) -> bool {
         matches!(self, Insert | Replace | Renew)
     }
 
-    /// Whether a claim sends it.
+    /// Returns whether the statement is a step of a claim.
     pub(super) const fn is_of_a_claim(self) -> bool {
         matches!(self, Find | Insert | Replace | Watch)
     }
 }
 
-/// The text of a statement, from the folder `sql` beside the file that calls this.
+/// Expands to the text of a statement, from the `sql` directory next to the calling file.
 macro_rules! sql_text {
     ($statement:expr) => {{
         use $crate::store::sql::SqlStatement as It;
@@ -142,17 +139,17 @@ macro_rules! sql_text {
 }
 pub(super) use sql_text;
 
-/// Runs a statement with its parameters.
+/// Executes statements on a blocking connection.
 pub(super) trait SqlRun {
     type Row: SqlRow;
 
-    /// What a program can do that wants to store more in one piece.
+    /// Advice on raising the size limit, appended to the error for an oversized value.
     const MORE: &'static str = "";
 
-    /// So many bytes can be stored in one piece.
+    /// Returns the maximum size of a stored value in bytes.
     fn most(&self) -> usize;
 
-    /// Its rows, and whatever else the server tells.
+    /// Executes a statement and returns its rows, row count and generated ID.
     fn reply(
         &mut self,
         statement: SqlStatement,
@@ -167,16 +164,16 @@ pub(super) trait SqlRun {
         Ok(self.reply(statement, params)?.rows)
     }
 
-    /// How many rows it changed.
+    /// Executes a statement and returns the number of rows that it changed.
     fn count(&mut self, statement: SqlStatement, params: &SqlParams<'_>) -> Result<u64, Error> {
         Ok(self.reply(statement, params)?.count)
     }
 }
 
-/// By their names. Where the text has numbers instead, they count in this order.
+/// Named parameters. A text with numbered placeholders takes them in this order.
 pub(super) type SqlParams<'a> = [(&'static str, SqlParam<'a>)];
 
-/// The parameters that all statements about a lead begin with.
+/// Returns the parameters that every statement about a lead starts with.
 pub(super) fn lead<'a>(id: &'a RecordId, held: &'a Held) -> [(&'static str, SqlParam<'a>); 3] {
     [("id", (&id.0).into()), ("token", (&held.token.0).into()), ("epoch", held.epoch.into())]
 }
@@ -185,7 +182,7 @@ pub(super) fn lead<'a>(id: &'a RecordId, held: &'a Held) -> [(&'static str, SqlP
 #[derive(Clone, Copy, Debug)]
 pub(super) enum SqlParam<'a> {
     Null,
-    /// A truth value, too.
+    /// An integer or a boolean.
     Int(i64),
     Bytes(&'a [u8]),
 }
@@ -203,8 +200,8 @@ impl<'a> From<&'a [u8; 16]> for SqlParam<'a> {
 }
 
 impl From<bool> for SqlParam<'_> {
-    fn from(is_so: bool) -> Self {
-        Self::Int(is_so.into())
+    fn from(flag: bool) -> Self {
+        Self::Int(flag.into())
     }
 }
 
@@ -220,21 +217,22 @@ impl From<i32> for SqlParam<'_> {
     }
 }
 
-/// An epoch: no server's numbers get beyond it.
+/// Converts an epoch. No server generates one above `i64::MAX`.
 impl From<u64> for SqlParam<'_> {
     fn from(number: u64) -> Self {
         Self::Int(i64::try_from(number).unwrap_or(i64::MAX))
     }
 }
 
-/// How many at most.
+/// Converts a row limit.
 impl From<usize> for SqlParam<'_> {
     fn from(number: usize) -> Self {
         Self::Int(i64::try_from(number).unwrap_or(i64::MAX))
     }
 }
 
-/// As microseconds; NULL: so long that it is for ever, and its end might be no time that the server knows.
+/// Converts to microseconds. A very long duration becomes NULL, meaning no expiry, because its end
+/// could overflow the server's timestamp type.
 impl From<Duration> for SqlParam<'_> {
     fn from(duration: Duration) -> Self {
         const THOUSAND_YEARS: Duration = Duration::from_secs(1000 * 366 * 24 * 60 * 60);

@@ -1,11 +1,11 @@
-//! Why a statement has failed on a server, and when it is sent again.
+//! Classification of statement failures, and the retry policy for each class.
 //!
-//! | the server | becomes | so that |
+//! | Cause | Fault | Handling |
 //! |-|-|-|
-//! | is gone, is going, or takes no writes any more | `Failed` and `Broken` | the pool asks once more, over a new connection |
-//! | gave up waiting for a lock, or for the statement | `Locked`: sent again for a while, and then a `Timeout` | a caller can tell it from a failure |
-//! | chose this transaction to give way | `Yielded` | the statement is sent again until the deadline |
-//! | says anything else | `Failed` and `Refused` | the caller gets the server's words |
+//! | Server down, shutting down or read-only | `Failed(Broken)` | One retry on a new connection |
+//! | Lock or statement timeout | `Locked` | Retried for a while, then reported as `Timeout` |
+//! | Deadlock or serialization failure | `Conflict` | Retried until the deadline |
+//! | Any other error | `Failed(Rejected)` | The caller gets the server's message |
 
 use std::fmt::Display;
 use std::thread;
@@ -15,17 +15,19 @@ use super::SqlStatement;
 use crate::error::Error;
 use crate::store::pool::ConnectionFailure;
 
-/// How long a caller that doesn't wait is held up by another transaction: claims that come at once take a moment.
+/// How long a non-waiting claim retries while another transaction holds the row lock. This is not
+/// zero because concurrent claims block each other briefly.
 pub(in crate::store) const A_LOOK: Duration = Duration::from_secs(2);
 
-/// How long a claim that is sent again later takes up its connection: heartbeats and completions need one, too.
-const A_CLAIM: Duration = Duration::from_millis(200);
+/// How long a waiting claim, which the table retries later, may occupy a connection. Heartbeats and
+/// completions need the pool's connections too.
+const CLAIM_LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Why a statement has no reply.
+/// The reason why a statement failed.
 pub(in crate::store) enum SqlFault {
-    /// Another transaction goes first; sending it again is all there is to do.
+    /// The server aborted the statement in favour of another transaction. It can simply be retried.
     Yielded(Error),
-    /// Another transaction holds the key's row, and may commit or roll back yet.
+    /// Another transaction holds the row lock, and may still commit or roll back.
     Locked(Error),
     Failed(ConnectionFailure),
 }
@@ -35,7 +37,7 @@ impl SqlFault {
         Self::Failed(ConnectionFailure::Broken(error))
     }
 
-    /// The connection is gone, or never came to be.
+    /// Creates the fault for a connection that was lost or could not be established.
     pub fn lost(server: &str, cause: impl Display) -> Self {
         Self::broken(Error::away(format!(
             "the connection to {server} failed: {cause}; check whether the server is running"
@@ -56,7 +58,7 @@ impl SqlFault {
         }
     }
 
-    /// No answer came in time.
+    /// Creates the fault for a server that did not respond before the deadline.
     pub fn late(server: &str) -> Self {
         Self::broken(Error::away(format!(
             "{server} didn't answer in time; check whether it is running, or overloaded"
@@ -79,11 +81,11 @@ impl From<SqlFault> for Error {
     }
 }
 
-/// How long a call waits.
+/// Limits how long a statement is retried.
 #[derive(Clone, Copy)]
 pub(in crate::store) struct Patience {
     pub deadline: Instant,
-    /// It is a claim whose caller doesn't wait for others.
+    /// Set for a claim whose caller does not wait for other leaders.
     pub looks_once: bool,
 }
 
@@ -92,7 +94,7 @@ impl Patience {
         Self { deadline, looks_once: false }
     }
 
-    /// Sends one of the store's statements, and again while other transactions are in its way.
+    /// Runs `attempt`, and retries it while other transactions block the statement.
     pub fn send<T>(
         self,
         statement: SqlStatement,
@@ -100,7 +102,9 @@ impl Patience {
     ) -> Result<T, SqlFault> {
         let until = match statement {
             _ if self.looks_once => self.deadline.min(Instant::now() + A_LOOK),
-            _ if statement.is_of_a_claim() => self.deadline.min(Instant::now() + A_CLAIM),
+            _ if statement.is_of_a_claim() => {
+                self.deadline.min(Instant::now() + CLAIM_LOCK_TIMEOUT)
+            }
             _ => self.deadline,
         };
         let mut locked = None;
@@ -108,7 +112,7 @@ impl Patience {
             match attempt() {
                 Err(SqlFault::Yielded(_)) if Instant::now() < self.deadline => thread::yield_now(),
                 Err(SqlFault::Locked(error)) if Instant::now() < until => locked = Some(error),
-                // The deadline has come during another wait for that lock.
+                // If the deadline expired during another wait for the lock, report the lock.
                 Err(SqlFault::Failed(ConnectionFailure::Broken(error))) => {
                     return Err(SqlFault::broken(locked.unwrap_or(error)));
                 }
@@ -118,7 +122,7 @@ impl Patience {
     }
 }
 
-/// Sends any other text, and again until then. Somebody may have locked the table.
+/// Runs SQL other than a `SqlStatement`, and retries it until `until` while the table is locked.
 pub(in crate::store) fn send_until<T>(
     until: Instant,
     mut attempt: impl FnMut() -> Result<T, SqlFault>,

@@ -1,6 +1,7 @@
-//! Reads rows. A statement has the same columns in the same order in every database.
+//! Row decoding. A statement returns the same columns in the same order in every database.
 //!
-//! Nothing in a row is believed: other programs write to the table, and disks rot.
+//! Every value is validated, because other programs can write to the table and storage can be
+//! corrupted.
 
 use std::time::Duration;
 
@@ -8,28 +9,28 @@ use super::SqlParam;
 use crate::error::Error;
 use crate::store::{Held, Record, RecordId, RecordKey, RecordState, Response, Token, Undecided};
 
-/// A driver's row.
+/// A row as returned by a database driver.
 pub(in crate::store) trait SqlRow {
-    /// `None`: there is no such column, or it has neither an integer nor bytes.
+    /// Returns `None` if the column is missing or is not an integer, bytes or NULL.
     fn cell(&self, at: usize) -> Option<SqlParam<'_>>;
 }
 
-/// Who leads a record.
+/// The lead that owns a record.
 pub(in crate::store) struct SqlFound {
     pub held: Held,
     pub attempt: u32,
     pub state: RecordState,
 }
 
-/// A row of `Look`: token, epoch, state, attempt.
+/// Decodes a row of `Look`: token, epoch, state, attempt.
 pub(in crate::store) fn looked(row: &impl SqlRow, id: RecordId) -> Result<SqlFound, Error> {
     let cells = Cells { row, id };
     let held = Held { token: cells.token(0)?, epoch: cells.number(1)? };
     Ok(SqlFound { held, state: cells.state(2)?, attempt: cells.number(3)? })
 }
 
-/// A row of `List`: id, scope, key, state, fingerprint, epoch, attempt, what is left of the lease and of the record, status, body,
-/// checkpoint.
+/// Decodes a row of `List`: ID, scope, key, state, fingerprint, epoch, attempt, remaining lease,
+/// remaining TTL, status, body, checkpoint.
 pub(in crate::store) fn listed(row: &impl SqlRow) -> Result<Record, Error> {
     let (cells, key) = keyed(row)?;
     let state = cells.state(3)?;
@@ -49,7 +50,7 @@ pub(in crate::store) fn listed(row: &impl SqlRow) -> Result<Record, Error> {
     })
 }
 
-/// A row of `Read`, which has the columns of `List`.
+/// Decodes a row of `Read`, which has the columns of `List`.
 pub(in crate::store) fn read(row: &impl SqlRow, key: &RecordKey) -> Result<Record, Error> {
     let (mut record, cells) = (listed(row)?, Cells { row, id: key.id() });
     key.check(record.key.scope(), record.key.key())?;
@@ -59,28 +60,29 @@ pub(in crate::store) fn read(row: &impl SqlRow, key: &RecordKey) -> Result<Recor
     Ok(record)
 }
 
-/// A row of `Undecided`: id, scope, key, attempt, for how long nobody has led it, checkpoint.
+/// Decodes a row of `Undecided`: ID, scope, key, attempt, time without a leader, checkpoint.
 pub(in crate::store) fn undecided(row: &impl SqlRow) -> Result<Undecided, Error> {
     let (cells, key) = keyed(row)?;
     let note = note(&key, cells.some_bytes(5)?);
     Ok(Undecided { note, ..Undecided::new(key, cells.number(3)?, cells.span(4)?) })
 }
 
-/// What a lead of `@once` has noted for staff: its checkpoint after the first byte. See `caller/leads.rs`.
+/// Returns the operator note of a lead of Python's `@once`, which is its checkpoint without the
+/// first byte. See `caller/leads.rs`.
 fn note(key: &RecordKey, checkpoint: Option<&[u8]>) -> Option<String> {
     let has_notes = matches!(key.scope(), b"onceflight: requests" | b"onceflight: routes");
     let note = checkpoint?.get(1..).filter(|note| has_notes && !note.is_empty())?;
     Some(String::from_utf8_lossy(note).into())
 }
 
-/// A row that begins with id, scope and key.
+/// Decodes the leading ID, scope and key columns of a row.
 fn keyed<R: SqlRow>(row: &R) -> Result<(Cells<'_, R>, RecordKey), Error> {
     let cells = Cells { row, id: id_at(row, 0)? };
     let key = RecordKey::new(cells.bytes(1)?, cells.bytes(2)?)?;
     Ok((cells, key))
 }
 
-/// The id in a column.
+/// Decodes the record ID in column `at`.
 pub(in crate::store) fn id_at(row: &impl SqlRow, at: usize) -> Result<RecordId, Error> {
     match row.cell(at) {
         Some(SqlParam::Bytes(id)) if id.len() == 16 => {
@@ -92,7 +94,7 @@ pub(in crate::store) fn id_at(row: &impl SqlRow, at: usize) -> Result<RecordId, 
     }
 }
 
-/// A row about a record. A column that isn't what it must be is an error that names the record.
+/// Typed access to the columns of a record. An invalid value causes an error that names the record.
 pub(in crate::store) struct Cells<'a, R> {
     pub row: &'a R,
     pub id: RecordId,
@@ -119,7 +121,7 @@ impl<'a, R: SqlRow> Cells<'a, R> {
         let number = match self.row.cell(at) {
             Some(SqlParam::Null) => return Ok(None),
             Some(SqlParam::Int(number)) => Some(number),
-            // Some drivers give every value as text.
+            // Some drivers return every value as text.
             Some(SqlParam::Bytes(b"t")) => Some(1),
             Some(SqlParam::Bytes(b"f")) => Some(0),
             Some(SqlParam::Bytes(digits)) => {
@@ -148,7 +150,7 @@ impl<'a, R: SqlRow> Cells<'a, R> {
         }
     }
 
-    /// The column has microseconds. A number below zero counts as zero.
+    /// Decodes a duration in microseconds. Negative values become zero.
     pub fn span(&self, at: usize) -> Result<Option<Duration>, Error> {
         let micros = self.some_number(at)?;
         Ok(micros.map(|micros| Duration::from_micros(micros.try_into().unwrap_or(0))))

@@ -1,6 +1,8 @@
-//! Finds what waits for a decision. No index has it, since each claim would pay for that. So the table is read, a part at a time.
+//! Resumable scan for undecided records. They have no index, since every claim would pay for
+//! maintaining it, so the table is scanned in ranges.
 //!
-//! That may take longer than a call has time. Then the call says so, and the next one goes on where it stopped.
+//! A scan may not finish before the deadline. The call then fails with a timeout, and the next call
+//! resumes where it stopped.
 
 use std::time::{Duration, Instant};
 
@@ -8,41 +10,43 @@ use crate::error::{Error, ErrorKind};
 use crate::platform::sync::Mutex;
 use crate::store::Undecided;
 
-/// For how long a search that was broken off can go on.
-const FRESH: Duration = Duration::from_secs(60);
+/// How long an interrupted scan can be resumed.
+const RESUME_WINDOW: Duration = Duration::from_secs(60);
 
-/// `P`: a place in the table.
+/// A table scan whose cursor has the type `P`.
 #[derive(Default)]
 pub(in crate::store) struct PlaceSearch<P> {
-    /// What was found, where it goes on, and when it was broken off.
-    broken_off: Mutex<Option<(Vec<Undecided>, P, Instant)>>,
+    /// The results so far, the cursor, and the time of the interruption.
+    interrupted: Mutex<Option<(Vec<Undecided>, P, Instant)>>,
 }
 
 impl<P: Copy + Default> PlaceSearch<P> {
-    /// `look` reads the part of the table that begins at a place, for so many records at most. It also says where the next part begins,
-    /// unless it was the last.
+    /// Runs or resumes the scan. `read_range` takes a cursor and a record limit. It returns the
+    /// records found and the next cursor, or `None` after the last range.
     pub fn run(
         &self,
         max: usize,
         deadline: Instant,
-        mut look: impl FnMut(P, usize) -> Result<(Vec<Undecided>, Option<P>), Error>,
+        mut read_range: impl FnMut(P, usize) -> Result<(Vec<Undecided>, Option<P>), Error>,
     ) -> Result<Vec<Undecided>, Error> {
-        let begun = Instant::now();
-        let until = begun + deadline.saturating_duration_since(begun) / 4 * 3;
-        let broken_off = self.broken_off.lock().take().filter(|(.., at)| at.elapsed() < FRESH);
-        let (mut found, mut place) =
-            broken_off.map_or_else(Default::default, |(found, place, _)| (found, place));
+        let start = Instant::now();
+        let until = start + deadline.saturating_duration_since(start) / 4 * 3;
+        let interrupted =
+            self.interrupted.lock().take().filter(|(.., at)| at.elapsed() < RESUME_WINDOW);
+        let (mut found, mut cursor) =
+            interrupted.map_or_else(Default::default, |(found, cursor, _)| (found, cursor));
         while found.len() < max {
             let is_late = Instant::now() > until;
-            let looked = if is_late { Err(too_many()) } else { look(place, max - found.len()) };
-            match looked {
+            let result =
+                if is_late { Err(too_many()) } else { read_range(cursor, max - found.len()) };
+            match result {
                 Ok((more, next)) => {
                     found.extend(more);
                     let Some(next) = next else { break };
-                    place = next;
+                    cursor = next;
                 }
                 Err(error) => {
-                    *self.broken_off.lock() = Some((found, place, Instant::now()));
+                    *self.interrupted.lock() = Some((found, cursor, Instant::now()));
                     return Err(error);
                 }
             }
@@ -53,7 +57,8 @@ impl<P: Copy + Default> PlaceSearch<P> {
 }
 
 fn too_many() -> Error {
-    let detail = "there are too many records to look through them in this time; call again, and the search goes on where it stopped";
+    let detail =
+        "there are too many records to scan before the deadline; call again to resume the scan";
     Error::new(ErrorKind::Timeout, detail)
 }
 
@@ -63,28 +68,28 @@ mod tests {
     use crate::store::RecordKey;
 
     #[test]
-    fn what_takes_too_long_goes_on_where_it_stopped() {
+    fn interrupted_scan_resumes_at_cursor() {
         let search = PlaceSearch::default();
-        let key = |place: u8| RecordKey::new("scope", [place]).expect("a short scope");
-        let mut places = Vec::new();
+        let key = |cursor: u8| RecordKey::new("scope", [cursor]).expect("a short scope");
+        let mut cursors = Vec::new();
         let found = loop {
             let deadline = Instant::now() + Duration::from_millis(1);
-            let looked = search.run(9, deadline, |place: u8, _| {
+            let result = search.run(9, deadline, |cursor: u8, _| {
                 while Instant::now() <= deadline {}
-                places.push(place);
-                if places.len() == 2 {
+                cursors.push(cursor);
+                if cursors.len() == 2 {
                     return Err(Error::store("lost"));
                 }
-                Ok((vec![Undecided::new(key(place), 1, None)], (place < 3).then_some(place + 1)))
+                Ok((vec![Undecided::new(key(cursor), 1, None)], (cursor < 3).then_some(cursor + 1)))
             });
-            match looked {
+            match result {
                 Ok(found) => break found,
                 Err(error) => {
                     assert!(matches!(error.kind(), ErrorKind::Store | ErrorKind::Timeout));
                 }
             }
         };
-        assert_eq!(places, [0, 1, 1, 2, 3]);
+        assert_eq!(cursors, [0, 1, 1, 2, 3]);
         assert_eq!(found.into_iter().map(|it| it.key).collect::<Vec<_>>(), [0, 1, 2, 3].map(key));
     }
 }

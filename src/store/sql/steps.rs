@@ -1,7 +1,8 @@
-//! Steps: code that says which query comes next and what its rows mean, and does no I/O.
+//! Sans-I/O steps: code that chooses the next query and interprets its rows.
 //!
-//! Steps are `async` functions over a [`Database`]. No runtime takes part. A store's connection answers each query before the function
-//! would have to wait: see [`Blocking`]. A caller's connection gets each query as a value, and the function waits for the reply: see `caller`.
+//! Steps are `async` functions over a [`Database`] and need no runtime. On a store's own connection
+//! each query completes synchronously, so the future never suspends (see [`Blocking`]). On a
+//! caller's connection the future suspends until the caller supplies the reply (see `caller`).
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
@@ -10,23 +11,23 @@ use super::rows::SqlRow;
 use super::{SqlParams, SqlRun, SqlStatement};
 use crate::error::Error;
 
-/// Runs the queries of steps, all on the same database.
+/// Executes the queries of steps, all on the same database.
 pub(in crate::store) trait Database {
     type Row: SqlRow;
 
-    async fn ask(
+    async fn execute(
         &mut self,
         statement: SqlStatement,
         params: &SqlParams<'_>,
     ) -> Result<SqlReply<Self::Row>, Error>;
 }
 
-/// What came of a query.
+/// The result of a query.
 pub(in crate::store) struct SqlReply<Row> {
     pub rows: Vec<Row>,
-    /// How many rows it changed or returned.
+    /// The number of rows changed or returned.
     pub count: u64,
-    /// The number that the server has drawn for a new row, if the driver tells it.
+    /// The auto-increment value generated for a new row, if the driver reports it.
     pub drawn: Option<u64>,
 }
 
@@ -36,13 +37,13 @@ impl<Row> From<Vec<Row>> for SqlReply<Row> {
     }
 }
 
-/// A connection that blocks until it has the reply.
+/// Adapts a blocking connection to [`Database`].
 pub(in crate::store) struct Blocking<'a, R>(pub &'a mut R);
 
 impl<R: SqlRun> Database for Blocking<'_, R> {
     type Row = R::Row;
 
-    async fn ask(
+    async fn execute(
         &mut self,
         statement: SqlStatement,
         params: &SqlParams<'_>,
@@ -51,10 +52,10 @@ impl<R: SqlRun> Database for Blocking<'_, R> {
     }
 }
 
-/// Runs steps whose database is [`Blocking`].
+/// Runs steps over a [`Blocking`] database to completion.
 pub(in crate::store) fn finish<T>(steps: impl Future<Output = T>) -> T {
     match pin!(steps).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(done) => done,
-        Poll::Pending => unreachable!("a connection that blocks has answered every query"),
+        Poll::Pending => unreachable!("a blocking connection never suspends"),
     }
 }

@@ -1,4 +1,5 @@
-//! What a store does, over any way to run a statement: on a connection of the pool, or within the caller's own transaction.
+//! Store operations, generic over how statements are executed: on a pooled connection or inside the
+//! caller's transaction.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -19,7 +20,8 @@ use crate::store::{
     Claim, Claimed, Held, Record, RecordId, RecordKey, RecordState, Release, Response, Settled,
 };
 
-/// The methods of `Store` that are one verb each, for a store whose method `until` gives a [`SqlRun`].
+/// Implements the `Store` methods that delegate directly to this module. The store's `until` method
+/// must return a [`SqlRun`].
 #[rustfmt::skip]
 macro_rules! runs_verbs {
     () => {
@@ -54,8 +56,12 @@ macro_rules! runs_verbs {
 }
 pub(in crate::store) use runs_verbs;
 
-/// A lead's fence is above all that were known before, even if the server's counter has gone back. Then `raise` gets the lead and the
-/// highest known epoch, and returns the lead's epoch from now on. `None`: the lead has ended meanwhile, or an earlier answer was lost.
+/// Claims a key, and ensures that a new lead's epoch is not below any epoch that this process has
+/// seen, even if the server's counter has gone backwards.
+///
+/// If the epoch is too low, `raise` is called with the lead and the highest known epoch, and
+/// returns the new epoch. If it returns `None`, because the lead has ended or an earlier reply was
+/// lost, the claim is repeated.
 pub(in crate::store) fn claim<R: SqlRun>(
     run: &mut R,
     key: &RecordKey,
@@ -64,12 +70,12 @@ pub(in crate::store) fn claim<R: SqlRun>(
     highest: &HighestEpoch,
     raise: impl Fn(&mut R, Held, u64) -> Result<Option<u64>, Error>,
 ) -> Result<Claimed, Error> {
-    fits(run, "key", key.key().len())?;
+    check_size(run, "key", key.key().len())?;
     let whole = key.key().len() + claim.fingerprint.map_or(0, <[u8]>::len);
-    fits(run, "key with its fingerprint", whole)?;
+    check_size(run, "key with its fingerprint", whole)?;
     loop {
-        let (known, asked) = (highest.get(), SqlClaim { key, claim, checkpoint: None });
-        let (mut claimed, _) = finish(super::claim::claim(&mut Blocking(run), asked, order))?;
+        let (known, sql_claim) = (highest.get(), SqlClaim { key, claim, checkpoint: None });
+        let (mut claimed, _) = finish(super::claim::claim(&mut Blocking(run), sql_claim, order))?;
         if let Claimed::Lead(grant) = &mut claimed {
             if grant.epoch < known {
                 let held = Held { token: claim.token, epoch: grant.epoch };
@@ -82,7 +88,8 @@ pub(in crate::store) fn claim<R: SqlRun>(
     }
 }
 
-/// What a claim among many gets from a row with the columns of `Find`. `None`: the row has to change or is damaged, or the caller waits.
+/// Derives the outcome of a batched claim from a row with the columns of `Find`. Returns `None` if
+/// a single claim is needed: the row must change or is corrupt, or the caller waits.
 pub(in crate::store) fn answer(
     row: &impl SqlRow,
     id: RecordId,
@@ -95,7 +102,7 @@ pub(in crate::store) fn answer(
     }
 }
 
-/// The highest epoch that this process knows of.
+/// The highest epoch that this process has seen.
 #[derive(Default)]
 pub(in crate::store) struct HighestEpoch(AtomicU64);
 
@@ -108,9 +115,10 @@ impl HighestEpoch {
         self.0.fetch_max(epoch, Ordering::Relaxed);
     }
 
-    /// Notes the leads of many claims. A lead below `known` loses its answer, so that the single claim raises its fence.
-    pub fn check(&self, known: u64, answers: &mut [Option<Claimed>]) {
-        for answer in answers {
+    /// Records the epochs of a batch of claims. The outcome of a lead below `known` is cleared, so
+    /// that it is retried as a single claim, which raises its epoch.
+    pub fn check(&self, known: u64, outcomes: &mut [Option<Claimed>]) {
+        for answer in outcomes {
             match answer {
                 Some(Claimed::Lead(grant)) if grant.epoch < known => *answer = None,
                 Some(Claimed::Lead(grant)) => self.note(grant.epoch),
@@ -135,7 +143,7 @@ pub(in crate::store) fn checkpoint(
     held: Held,
     data: &[u8],
 ) -> Result<Settled, Error> {
-    fits(&run, "checkpoint", data.len())?;
+    check_size(&run, "checkpoint", data.len())?;
     let params = [("data", data.into()), ("number", next_checkpoint().into())];
     settle(run, key, held, RecordState::InProgress, Checkpoint, &params)
 }
@@ -147,7 +155,7 @@ pub(in crate::store) fn complete(
     response: &Response,
     ttl: Duration,
 ) -> Result<Settled, Error> {
-    fits(&run, "response", response.data().len())?;
+    check_size(&run, "response", response.data().len())?;
     let (status, body) = (response.status().into(), response.data().into());
     let params = [("status", status), ("body", body), ("ttl", ttl.into())];
     settle(run, key, held, RecordState::Completed, Complete, &params)
@@ -168,8 +176,8 @@ pub(in crate::store) fn release(
     }
 }
 
-/// Changes the record of a lead that is still that key's. If there was nothing to change, it looks why: what has reached its goal by
-/// an earlier call is done.
+/// Updates the record if `held` still owns it. If no row changed, reads the record to find out why:
+/// the call still succeeds if an earlier call has already reached the `goal` state.
 pub(in crate::store) fn settle(
     mut run: impl SqlRun,
     key: &RecordKey,
@@ -188,11 +196,11 @@ pub(in crate::store) fn settle(
         if let Some(settled) = judge_settle(held, goal, found) {
             return Ok(settled);
         }
-        // A claim or checkpoint was committed between the two.
+        // A claim or checkpoint was committed between the update and the read, so retry.
     }
 }
 
-/// Who leads a record.
+/// Reads the lead that owns a record.
 pub(in crate::store) fn look(
     run: &mut impl SqlRun,
     id: RecordId,
@@ -201,7 +209,7 @@ pub(in crate::store) fn look(
     rows.first().map(|row| rows::looked(row, id)).transpose()
 }
 
-/// Its epoch, whatever else stands in it.
+/// Reads only the epoch of a record, so that it also works if other columns are corrupt.
 pub(in crate::store) fn epoch(run: &mut impl SqlRun, id: RecordId) -> Result<Option<i64>, Error> {
     let rows = run.rows(Look, &[("id", (&id.0).into())])?;
     rows.first().map_or(Ok(None), |row| Cells { row, id }.some_number(1))
@@ -212,7 +220,7 @@ pub(in crate::store) fn read(
     key: &RecordKey,
 ) -> Result<Option<Record>, Error> {
     let rows = run.rows(Read, &[("id", (&key.id().0).into())])?;
-    Ok(rows.first().map(|row| rows::read(row, key)).transpose()?.filter(lasts))
+    Ok(rows.first().map(|row| rows::read(row, key)).transpose()?.filter(is_unexpired))
 }
 
 pub(in crate::store) fn list(
@@ -225,16 +233,16 @@ pub(in crate::store) fn list(
     let params = [("scope", scope.into()), ("after", after.into()), ("max", max.into())];
     let records =
         run.rows(List, &params)?.iter().map(rows::listed).collect::<Result<Vec<_>, _>>()?;
-    Ok(records.into_iter().filter(lasts).collect())
+    Ok(records.into_iter().filter(is_unexpired).collect())
 }
 
-fn lasts(record: &Record) -> bool {
+fn is_unexpired(record: &Record) -> bool {
     record.expires_in != Some(Duration::ZERO)
 }
 
 pub(in crate::store) fn evict(run: &mut impl SqlRun, id: RecordId) -> Result<bool, Error> {
     while let Some(epoch) = epoch(run, id)? {
-        // Nothing is changed, if another leads meanwhile: then that one.
+        // If a new lead has changed the epoch in the meantime, retry with that epoch.
         if run.count(Evict, &[("id", (&id.0).into()), ("epoch", SqlParam::Int(epoch))])? > 0 {
             return Ok(true);
         }
@@ -242,7 +250,7 @@ pub(in crate::store) fn evict(run: &mut impl SqlRun, id: RecordId) -> Result<boo
     Ok(false)
 }
 
-fn fits<T: SqlRun>(run: &T, what: &str, size: usize) -> Result<(), Error> {
+fn check_size<T: SqlRun>(run: &T, what: &str, size: usize) -> Result<(), Error> {
     let most = run.most();
     if size <= most {
         return Ok(());

@@ -7,16 +7,16 @@ use crate::store::RecordKey;
 use crate::store::sql::rows::Cells;
 
 impl Caller {
-    /// Returns the body of a row as the current transaction sees it. `place` is the table's
-    /// schema, because the transaction may belong to work that has changed its `search_path`.
+    /// Returns the body of a row as the current transaction sees it. The table is qualified with
+    /// `schema` because the transaction may belong to work that has changed its `search_path`.
     pub(super) async fn body_of(
         &self,
         name: &RecordKey,
-        place: &[u8],
+        schema: &[u8],
     ) -> Result<Option<Vec<u8>>, Error> {
         const BODY: &str = "SELECT body FROM {records} WHERE id = :id AND state = 2";
         let id = name.id();
-        let row = self.query(BODY, place, &[("id", (&id.0).into())]).await?.rows.pop();
+        let row = self.query(BODY, schema, &[("id", (&id.0).into())]).await?.rows.pop();
         row.map(|row| Ok(Cells { row: &row, id }.bytes(0)?.into())).transpose()
     }
 }

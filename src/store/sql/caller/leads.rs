@@ -1,24 +1,27 @@
-//! A lead on a caller's connections, from its claim to its end.
+//! The lifecycle of a lead on the caller's own connections, from claim to settlement.
 //!
-//! A lead without a lease is claimed and settled in the transaction of its work. One with a lease goes this way:
+//! A lead without a lease is claimed and settled inside the transaction of its work. A lead with a
+//! lease goes through these steps:
 //!
-//! | step | in which transaction | |
+//! | Step | Transaction | Purpose |
 //! |-|-|-|
-//! | `claim` | a short one, before the work begins | at most one caller leads |
-//! | `renew` | short ones, while the work goes on | the leader lives |
-//! | `mark` | each one of the work that commits | "this lead has committed", with its answer if that is known |
-//! | `settle` | a short one, after the work | keeps the answer, frees the key or holds it |
-//! | `recover`, `decide` | a short one | ends a lead that has fallen silent: see `staff.rs` |
+//! | `claim` | short, before the work starts | Elects at most one leader |
+//! | `renew` | short, while the work runs | Shows that the leader is alive |
+//! | `mark` | each one that the work commits | Records the commit, and the response if known |
+//! | `settle` | short, after the work | Stores the response, or releases or blocks the key |
+//! | `recover`, `decide` | short | Ends a lead whose lease expired (`recovery.rs`) |
 //!
-//! The work's transaction leaves the record to the renewals. It inserts the lead's *mark*, a row with a unique id. A successor, or
-//! staff, insert the same row first. So one of the two fails, at every isolation level and on every node of a cluster. Only repeatable
-//! work that knows its answer completes the record there instead, after its renewals have stopped: an earlier release knows no marks.
+//! The work's transaction does not touch the record, so that it cannot block renewals. Instead it
+//! inserts the lead's *mark*, a row with a unique ID. A successor or an operator inserts the same
+//! row before acting, so one of the two inserts fails, at every isolation level and on every node
+//! of a cluster. The exception is repeatable work whose response is already known. It stops its
+//! renewals and completes the record in its own transaction, because older releases ignore marks.
 //!
-//! A *signpost* is a row that leads from a second name to a record. By it, a key is found that comes back under another name: from
-//! another caller, or at a view that has moved.
+//! An *alias* is a row that maps a second key to a record. It detects a key that is resubmitted
+//! under a different name, either by another caller or to a view that has moved.
 //!
-//! Each statement of these steps is safe in a transaction of its own, and all steps may be sent again with the same token. Leads are
-//! remembered for good, and no claim takes one over.
+//! Each statement of these steps is safe to run in its own transaction, and every step can be
+//! retried with the same token. In-progress records never expire, and a claim never takes one over.
 
 use std::time::Duration;
 
@@ -31,60 +34,63 @@ use crate::store::sql::steps::{Database, SqlReply};
 use crate::store::sql::{self, SqlParam, SqlParams, SqlStatement};
 use crate::store::{Claim, Claimed, Held, RecordId, RecordKey, Response, Token};
 
-const MARKS: &str = "onceflight: marks";
-const SIGNPOSTS: &str = "onceflight: signposts";
+const MARK_SCOPE: &str = "onceflight: marks";
+const ALIAS_SCOPE: &str = "onceflight: signposts";
 
-/// The status of a mark without an answer: the work goes on, or has said that nothing happened.
+/// Status of a mark without a response: the work has committed and is still running. `FREED` means
+/// that the work reported that it had no effect.
 pub(super) const COMMITTED: i32 = 0;
 pub(super) const FREED: i32 = -1;
 
-/// The first byte of a lead's checkpoint: whether work that has committed nothing may be done again. A note for staff follows.
+/// First byte of the checkpoint if the work may be repeated as long as it has not committed.
+/// Otherwise the byte is `HELD`. The remaining bytes are a note for operators.
 pub(super) const REPEATABLE: u8 = b'r';
 const HELD: u8 = b'h';
 
-/// A purge drops so many at most.
-const PURGED: usize = 200;
+/// Maximum number of records that one purge deletes.
+const PURGE_BATCH: usize = 200;
 
-const LEADS: &str = "WHERE id = :id AND token = :token AND epoch = :epoch AND state = 1";
+const OWNED_BY_LEAD: &str = "WHERE id = :id AND token = :token AND epoch = :epoch AND state = 1";
 
-/// The right to do the work, and to settle it.
+/// The right to run the work and settle its record.
 #[derive(Clone)]
 pub(super) struct Lead {
     pub id: RecordId,
     pub held: Held,
-    /// The table's schema in Postgres, since the work may change its `search_path`. Empty: where the connection finds the table.
-    pub place: Vec<u8>,
+    /// The Postgres schema of the table, saved because the work may change its `search_path`. If
+    /// empty, the table name is left unqualified.
+    pub schema: Vec<u8>,
 }
 
-/// What a caller wants to lead.
-pub(super) struct Wish {
+/// The arguments of a claim.
+pub(super) struct ClaimRequest {
     pub key: RecordKey,
     pub fingerprint: Option<Vec<u8>>,
     pub token: Token,
-    /// `None`: the claim is a part of the work's transaction.
+    /// `None` if the claim is part of the work's transaction.
     pub lease: Option<Duration>,
     pub note: Vec<u8>,
     pub is_repeatable: bool,
-    pub signpost: Option<Signpost>,
+    pub alias: Option<Alias>,
 }
 
-/// A second name of a record.
-pub(super) struct Signpost {
+/// A second key for a record.
+pub(super) struct Alias {
     pub key: Vec<u8>,
-    /// The user that the framework has verified, or nothing. Two users don't share a signpost.
+    /// The user that the framework authenticated, or empty. Two users never share an alias.
     pub user: Vec<u8>,
     pub ttl: Option<Duration>,
 }
 
-/// What a claim comes to.
+/// The outcome of a claim.
 pub(super) enum Outcome {
     Lead(Lead),
     Completed {
         response: Response,
-        is_by_signpost: bool,
+        via_alias: bool,
     },
-    /// A lead whose lease has passed.
-    Silent {
+    /// The record belongs to a lead whose lease has expired.
+    Expired {
         id: RecordId,
         epoch: u64,
     },
@@ -94,28 +100,28 @@ pub(super) enum Outcome {
 
 /// How a lead ends.
 pub(super) enum End {
-    /// The response is kept for so long. `None`: for good.
+    /// Stores the response for the given TTL, or without expiry if it is `None`.
     Completed(Response, Option<Duration>),
-    /// Nothing happened.
+    /// The work had no effect.
     Cancelled,
-    /// It may have happened.
+    /// The work may have taken effect.
     Abandoned,
 }
 
-/// A row of the table: a record, a mark or a signpost.
+/// A row of the records table: a record, a mark or an alias.
 pub(super) struct Stored {
     pub state: u8,
     pub held: Held,
     pub is_live: bool,
     is_expired: bool,
-    /// An earlier release has claimed it for work that may be done again.
+    /// Whether an older release claimed the record for work that may be repeated.
     pub is_dispensable: bool,
     pub status: i32,
     pub body: Vec<u8>,
     pub checkpoint: Vec<u8>,
 }
 
-/// A mark or a signpost that is to be written.
+/// A mark or an alias to be written.
 pub(super) struct Put<'a> {
     pub name: &'a RecordKey,
     pub status: i32,
@@ -124,12 +130,13 @@ pub(super) struct Put<'a> {
     pub ttl: Option<Duration>,
 }
 
-impl Wish {
+impl ClaimRequest {
     fn claim(&self) -> Claim<'_> {
         Claim {
             token: self.token,
             fingerprint: self.fingerprint.as_deref(),
-            // If a transaction commits its claim and no end, the lead is silent at once.
+            // If a transaction commits its claim without settling it, the lease expires
+            // immediately.
             lease: Some(self.lease.unwrap_or_default()),
             keep: None,
             take_over: false,
@@ -139,26 +146,27 @@ impl Wish {
     }
 }
 
-impl Signpost {
-    /// Returns the outcome for a caller whose signpost `post` points to the record `first`, or
-    /// `None` if that record belongs to another verified user.
-    fn outcome(&self, post: &Stored, id: RecordId, first: &Stored) -> Option<Outcome> {
-        let (owner, user) = (&post.checkpoint, &self.user);
+impl Alias {
+    /// Returns the outcome for a caller whose `alias_row` points to the record `first`, or `None`
+    /// if that record belongs to another authenticated user.
+    fn outcome(&self, alias_row: &Stored, id: RecordId, first: &Stored) -> Option<Outcome> {
+        let (owner, user) = (&alias_row.checkpoint, &self.user);
         match first.state {
             _ if !owner.is_empty() && !user.is_empty() && owner != user => None,
             2 => {
                 let response = Response::new(first.status, &first.body);
-                Some(Outcome::Completed { response, is_by_signpost: true })
+                Some(Outcome::Completed { response, via_alias: true })
             }
             _ if first.is_live => Some(Outcome::InProgress),
-            _ => Some(Outcome::Silent { id, epoch: first.held.epoch }),
+            _ => Some(Outcome::Expired { id, epoch: first.held.epoch }),
         }
     }
 }
 
 impl Lead {
     pub fn mark_name(&self) -> RecordKey {
-        RecordKey::new(MARKS, format!("{} {}", self.id, self.held.epoch)).expect("a short scope")
+        RecordKey::new(MARK_SCOPE, format!("{} {}", self.id, self.held.epoch))
+            .expect("a short scope")
     }
 
     pub fn with_token(&self, token: Token) -> Self {
@@ -167,40 +175,42 @@ impl Lead {
 }
 
 impl Caller {
-    pub(super) async fn claim(&self, wish: &Wish) -> Result<Outcome, Error> {
-        let claim = wish.claim();
+    pub(super) async fn claim(&self, request: &ClaimRequest) -> Result<Outcome, Error> {
+        let claim = request.claim();
         let checkpoint =
-            [&[if wish.is_repeatable { REPEATABLE } else { HELD }], &*wish.note].concat();
-        let asked = SqlClaim { key: &wish.key, claim: &claim, checkpoint: Some(&checkpoint) };
-        let post = match &wish.signpost {
-            Some(signpost) => Some((RecordKey::new(SIGNPOSTS, &signpost.key)?, signpost)),
+            [&[if request.is_repeatable { REPEATABLE } else { HELD }], &*request.note].concat();
+        let sql_claim =
+            SqlClaim { key: &request.key, claim: &claim, checkpoint: Some(&checkpoint) };
+        let alias_row = match &request.alias {
+            Some(alias) => Some((RecordKey::new(ALIAS_SCOPE, &alias.key)?, alias)),
             None => None,
         };
-        let (claimed, row) = self.judged(asked, wish.lease.is_none(), post.as_ref()).await?;
-        let (id, row) = (wish.key.id(), row.unwrap_or_default());
+        let (claimed, row) =
+            self.run_claim(sql_claim, request.lease.is_none(), alias_row.as_ref()).await?;
+        let (id, row) = (request.key.id(), row.unwrap_or_default());
         let cells = Cells { row: &row, id };
         let lead = match claimed {
             Claimed::Lead(grant) => {
-                let place = if self.is(Postgres) { cells.bytes(column::PLACE)? } else { b"" };
+                let schema = if self.is(Postgres) { cells.bytes(column::SCHEMA)? } else { b"" };
                 Lead {
                     id,
-                    held: Held { token: wish.token, epoch: grant.epoch },
-                    place: place.into(),
+                    held: Held { token: request.token, epoch: grant.epoch },
+                    schema: schema.into(),
                 }
             }
             Claimed::Completed(response) => {
-                return Ok(Outcome::Completed { response, is_by_signpost: false });
+                return Ok(Outcome::Completed { response, via_alias: false });
             }
             Claimed::Unknown => {
-                return Ok(Outcome::Silent { id, epoch: cells.number(column::EPOCH)? });
+                return Ok(Outcome::Expired { id, epoch: cells.number(column::EPOCH)? });
             }
             Claimed::InProgress { .. } => return Ok(Outcome::InProgress),
             Claimed::Mismatch => return Ok(Outcome::Mismatch),
         };
-        // Only the row of Postgres's `Insert` has that column.
-        let is_posted = cells.flag(column::IS_POSTED).unwrap_or(false);
-        if let Some((name, signpost)) = post.filter(|_| !is_posted)
-            && let Some(first) = self.follow(&name, signpost, &lead).await?
+        // Only the row that `Insert` returns on Postgres has this column.
+        let alias_inserted = cells.flag(column::ALIAS_INSERTED).unwrap_or(false);
+        if let Some((name, alias)) = alias_row.filter(|_| !alias_inserted)
+            && let Some(first) = self.follow(&name, alias, &lead).await?
         {
             self.end(&lead, &End::Cancelled).await?;
             return Ok(first);
@@ -210,56 +220,57 @@ impl Caller {
 
     /// Returns the outcome that a claim would have, without writing or locking anything. `None`
     /// means that the claim would lead.
-    pub(super) async fn find(&self, wish: &Wish) -> Result<Option<Outcome>, Error> {
-        let id = wish.key.id();
-        let asked = SqlClaim { key: &wish.key, claim: &wish.claim(), checkpoint: None };
-        if let Some((claimed, row)) = self.answer_without_lock(asked).await? {
+    pub(super) async fn find(&self, request: &ClaimRequest) -> Result<Option<Outcome>, Error> {
+        let id = request.key.id();
+        let sql_claim = SqlClaim { key: &request.key, claim: &request.claim(), checkpoint: None };
+        if let Some((claimed, row)) = self.claim_without_lock(sql_claim).await? {
             let cells = Cells { row: &row.unwrap_or_default(), id };
             return Ok(Some(match claimed {
-                Claimed::Completed(response) => {
-                    Outcome::Completed { response, is_by_signpost: false }
-                }
-                Claimed::Unknown => Outcome::Silent { id, epoch: cells.number(column::EPOCH)? },
+                Claimed::Completed(response) => Outcome::Completed { response, via_alias: false },
+                Claimed::Unknown => Outcome::Expired { id, epoch: cells.number(column::EPOCH)? },
                 Claimed::Lead(_) => return Ok(None),
                 Claimed::InProgress { .. } => Outcome::InProgress,
                 Claimed::Mismatch => Outcome::Mismatch,
             }));
         }
-        let Some(signpost) = &wish.signpost else { return Ok(None) };
-        let name = RecordKey::new(SIGNPOSTS, &signpost.key)?;
-        let Some(post) = self.read(name.id(), "").await? else { return Ok(None) };
-        let target = self.target_of(&post, id).await?;
-        Ok(target.and_then(|(id, first)| signpost.outcome(&post, id, &first)))
+        let Some(alias) = &request.alias else { return Ok(None) };
+        let name = RecordKey::new(ALIAS_SCOPE, &alias.key)?;
+        let Some(alias_row) = self.read(name.id(), "").await? else { return Ok(None) };
+        let target = self.target_of(&alias_row, id).await?;
+        Ok(target.and_then(|(id, first)| alias.outcome(&alias_row, id, &first)))
     }
 
-    /// Claims in the order that suits the database. `is_within`: the transaction goes on with the work.
-    async fn judged(
+    /// Runs the claim in the statement order that suits the database. `in_transaction` is set if
+    /// the work continues in the same transaction.
+    async fn run_claim(
         &self,
-        asked: SqlClaim<'_>,
-        is_within: bool,
-        post: Option<&(RecordKey, &Signpost)>,
-    ) -> Result<claim::Judged<Row>, Error> {
-        let mut db = Claiming { db: self, post };
+        sql_claim: SqlClaim<'_>,
+        in_transaction: bool,
+        alias_row: Option<&(RecordKey, &Alias)>,
+    ) -> Result<claim::ClaimResult<Row>, Error> {
+        let mut db = Claiming { db: self, alias_row };
         let order = match self.dialect.kind {
             Postgres => ClaimOrder::InsertFirst,
-            Mysql if is_within => ClaimOrder::InLine,
+            Mysql if in_transaction => ClaimOrder::InLine,
             Mysql => ClaimOrder::FindThenLock,
             Sqlite => {
-                // A replay needs no lock. But a transaction that has read can't wait for one.
-                if !is_within && let Some(answered) = self.answer_without_lock(asked).await? {
-                    return Ok(answered);
+                // A replay needs no lock. This shortcut is skipped inside the work's transaction,
+                // because SQLite cannot wait for the write lock once a transaction has read.
+                if !in_transaction && let Some(decided) = self.claim_without_lock(sql_claim).await?
+                {
+                    return Ok(decided);
                 }
                 self.lock_file().await?;
                 ClaimOrder::FindFirst
             }
         };
-        claim::claim(&mut db, asked, order).await
+        claim::claim(&mut db, sql_claim, order).await
     }
 
-    async fn answer_without_lock(
+    async fn claim_without_lock(
         &self,
         SqlClaim { key, claim, .. }: SqlClaim<'_>,
-    ) -> Result<Option<claim::Judged<Row>>, Error> {
+    ) -> Result<Option<claim::ClaimResult<Row>>, Error> {
         let id = key.id();
         let params = [
             ("id", (&id.0).into()),
@@ -277,7 +288,8 @@ impl Caller {
         })
     }
 
-    /// Takes SQLite's write lock. The clocks are read for each query, so a lease begins after the wait.
+    /// Acquires SQLite's write lock. The clocks are read for each query, so a lease starts only
+    /// after the wait.
     pub(super) async fn lock_file(&self) -> Result<(), Error> {
         if self.is(Sqlite) {
             self.statement(SqlStatement::Queue, &[]).await?;
@@ -285,54 +297,56 @@ impl Caller {
         Ok(())
     }
 
-    /// What has become of the record that came first. `None`: the lead may go on. It must see what others have committed, so it needs
-    /// READ COMMITTED.
+    /// Inserts the alias, or returns the outcome of the record that it already points to. Returns
+    /// `None` if the lead may proceed. Requires READ COMMITTED to see concurrent commits.
     async fn follow(
         &self,
         name: &RecordKey,
-        signpost: &Signpost,
+        alias: &Alias,
         lead: &Lead,
     ) -> Result<Option<Outcome>, Error> {
-        let (user, ttl) = (&*signpost.user, signpost.ttl);
+        let (user, ttl) = (&*alias.user, alias.ttl);
         let put = Put { name, status: 0, body: &lead.id.0, checkpoint: user, ttl };
         while !self.put(lead, &put).await? {
-            let Some(post) = self.read(name.id(), "").await? else { continue };
-            if let Some((id, first)) = self.target_of(&post, lead.id).await? {
-                return Ok(signpost.outcome(&post, id, &first));
+            let Some(alias_row) = self.read(name.id(), "").await? else { continue };
+            if let Some((id, first)) = self.target_of(&alias_row, lead.id).await? {
+                return Ok(alias.outcome(&alias_row, id, &first));
             }
-            // By its token: another lead may have taken it meanwhile, also one of the record that it names.
-            self.drop_row(name, &lead.with_token(post.held.token)).await?;
+            // The delete matches on the token because another lead may have replaced the alias in
+            // the meantime, even a lead of the same record.
+            self.drop_row(name, &lead.with_token(alias_row.held.token)).await?;
         }
         Ok(None)
     }
 
-    /// Returns the record that a signpost points to, unless it is `own`, released or expired.
+    /// Returns the record that an alias points to, unless it is `own`, released or expired.
     async fn target_of(
         &self,
-        post: &Stored,
+        alias_row: &Stored,
         own: RecordId,
     ) -> Result<Option<(RecordId, Stored)>, Error> {
-        let named = post.body.as_slice().try_into().map(RecordId);
+        let named = alias_row.body.as_slice().try_into().map(RecordId);
         let Some(id) = named.ok().filter(|id| *id != own) else { return Ok(None) };
         let found = self.read(id, "").await?;
         Ok(found.filter(|it| matches!(it.state, 1 | 2) && !it.is_expired).map(|it| (id, it)))
     }
 
-    /// Gives back what a claim may have got whose answer was lost.
+    /// Cancels the lead, if any, that was granted to a claim whose reply was lost.
     pub(super) async fn withdraw(&self, id: RecordId, token: Token) -> Result<(), Error> {
         if let Some(found) = self.read(id, "").await?.filter(|found| found.held.token == token) {
-            self.end(&Lead { id, held: found.held, place: Vec::new() }, &End::Cancelled).await?;
+            self.end(&Lead { id, held: found.held, schema: Vec::new() }, &End::Cancelled).await?;
         }
         Ok(())
     }
 
-    /// `false`: the lead is over.
+    /// Extends the lease. Returns `false` if the lead has ended.
     pub(super) async fn renew(&self, lead: &Lead, lease: Duration) -> Result<bool, Error> {
         let renew = "UPDATE {records} SET lease_until = {lease_end}";
         self.change(lead, renew, &[("lease", lease.into())]).await
     }
 
-    /// The last step of a transaction of the work. `false`: the lead is barred, so the transaction mustn't commit.
+    /// Writes the lead's mark, as the last step of a transaction of the work. Returns `false` if
+    /// the lead has been fenced off, in which case the transaction must not commit.
     pub(super) async fn mark(&self, lead: &Lead, end: Option<&End>) -> Result<bool, Error> {
         let (status, body, ttl) = match end {
             Some(End::Completed(response, ttl)) => (response.status(), response.data(), *ttl),
@@ -344,7 +358,7 @@ impl Caller {
         self.put(lead, &Put { name, status, body, checkpoint: seconds.as_bytes(), ttl: None }).await
     }
 
-    /// `false`: the lead is over.
+    /// Ends the lead and deletes its mark. Returns `false` if the lead had already ended.
     pub(super) async fn settle(
         &self,
         lead: &Lead,
@@ -352,7 +366,7 @@ impl Caller {
         has_mark: bool,
     ) -> Result<bool, Error> {
         let is_done = self.end(lead, end).await?;
-        // The mark of an abandoned lead tells staff that it has committed.
+        // An abandoned lead keeps its mark, which shows operators that the work has committed.
         if has_mark && !matches!(end, End::Abandoned) {
             self.drop_row(&lead.mark_name(), lead).await?;
         }
@@ -376,15 +390,15 @@ impl Caller {
         }
     }
 
-    /// Drops some of the records that have expired.
+    /// Deletes a batch of expired records.
     pub(super) async fn purge(&self) -> Result<(), Error> {
         if self.is(Sqlite) {
             self.query("{redate}", b"", &[]).await?;
         }
-        self.statement(SqlStatement::Purge, &[("max", PURGED.into())]).await.map(drop)
+        self.statement(SqlStatement::Purge, &[("max", PURGE_BATCH.into())]).await.map(drop)
     }
 
-    /// Changes a lead's record if it is still that lead's.
+    /// Updates the record if `lead` still owns it, and returns whether it did.
     async fn change(
         &self,
         lead: &Lead,
@@ -392,10 +406,11 @@ impl Caller {
         params: &SqlParams<'_>,
     ) -> Result<bool, Error> {
         let params = [&sql::lead(&lead.id, &lead.held), params].concat();
-        Ok(self.query(&format!("{change} {LEADS}"), &lead.place, &params).await?.count == 1)
+        Ok(self.query(&format!("{change} {OWNED_BY_LEAD}"), &lead.schema, &params).await?.count
+            == 1)
     }
 
-    /// Writes a row for a lead, unless it is there with another token.
+    /// Writes a row on behalf of a lead. Returns `false` if the row exists with another token.
     pub(super) async fn put(&self, lead: &Lead, put: &Put<'_>) -> Result<bool, Error> {
         let id = put.name.id();
         let params = [
@@ -409,21 +424,23 @@ impl Caller {
             ("checkpoint", put.checkpoint.into()),
             ("ttl", put.ttl.into()),
         ];
-        let count = self.query("{put}", &lead.place, &params).await?.count;
+        let count = self.query("{put}", &lead.schema, &params).await?.count;
         if count == 1 || !self.is(Mysql) {
             return Ok(count == 1);
         }
-        // Only for a row that was there: a transaction that is older than the table can't read it.
-        let whose = "SELECT token FROM {records} WHERE id = :id FOR UPDATE";
-        let row = self.query(whose, &lead.place, &params).await?.rows.pop().unwrap_or_default();
+        // This read only runs if the row already existed, because a MySQL transaction that is older
+        // than the table cannot read from it.
+        let select_token = "SELECT token FROM {records} WHERE id = :id FOR UPDATE";
+        let row =
+            self.query(select_token, &lead.schema, &params).await?.rows.pop().unwrap_or_default();
         Ok(Cells { row: &row, id }.bytes(0)? == lead.held.token.0)
     }
 
-    /// Drops a mark or a signpost that has the lead's token.
+    /// Deletes a mark or an alias if it has the lead's token.
     pub(super) async fn drop_row(&self, name: &RecordKey, lead: &Lead) -> Result<(), Error> {
         let id = name.id();
         let params = [("id", (&id.0).into()), ("token", (&lead.held.token.0).into())];
-        self.query("DELETE FROM {records} WHERE id = :id AND token = :token", &lead.place, &params)
+        self.query("DELETE FROM {records} WHERE id = :id AND token = :token", &lead.schema, &params)
             .await
             .map(drop)
     }
@@ -447,31 +464,32 @@ impl Caller {
     }
 }
 
-/// The caller's connection while it claims. In Postgres, the statement that inserts the record inserts the signpost, too.
+/// Wraps the caller's connection during a claim to add the alias parameters. On Postgres, the
+/// statement that inserts the record also inserts the alias.
 struct Claiming<'a> {
     db: &'a Caller,
-    post: Option<&'a (RecordKey, &'a Signpost)>,
+    alias_row: Option<&'a (RecordKey, &'a Alias)>,
 }
 
 impl Database for Claiming<'_> {
     type Row = Row;
 
-    async fn ask(
+    async fn execute(
         &mut self,
         statement: SqlStatement,
         params: &SqlParams<'_>,
     ) -> Result<SqlReply<Row>, Error> {
-        let Some((name, signpost)) = self.post else {
+        let Some((name, alias)) = self.alias_row else {
             return self.db.statement(statement, params).await;
         };
         let id = name.id();
-        let post = [
+        let alias_row = [
             ("post_id", (&id.0).into()),
             ("post_scope", name.scope().into()),
             ("post_key", name.key().into()),
-            ("post_user", signpost.user.as_slice().into()),
-            ("post_ttl", signpost.ttl.into()),
+            ("post_user", alias.user.as_slice().into()),
+            ("post_ttl", alias.ttl.into()),
         ];
-        self.db.statement(statement, &[params, &post].concat()).await
+        self.db.statement(statement, &[params, &alias_row].concat()).await
     }
 }

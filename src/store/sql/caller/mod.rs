@@ -1,22 +1,14 @@
-//! Steps that a caller runs on a connection of its own, in any language: it asks for the next query, runs it, and replies.
+//! Store operations that a caller in any language runs on its own database connection. The caller
+//! requests the next query, executes it, and passes the result back.
 //!
-//! | file | has |
-//! |-|-|
-//! | `verbs.rs` | the names of the steps, their arguments and their results |
-//! | `leads.rs` | a lead from its claim to its end |
-//! | `staff.rs` | what people do about leads that have fallen silent, and about kept answers |
-//! | `aux_rows.rs` | auxiliary rows that a caller stores beside its records |
-//! | `tables.rs` | finds and makes the tables |
-//! | `query.rs` | makes a text that every driver takes |
-//!
-//! Each store has a `dialect.rs` with what its database says in its own way.
+//! Each store supplies its database-specific SQL as a [`Dialect`].
 
 mod aux_rows;
 mod leads;
+mod ops;
 mod query;
-mod staff;
+mod recovery;
 mod tables;
-mod verbs;
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -29,7 +21,7 @@ use super::steps::SqlReply;
 use super::{SqlParam, SqlParams, SqlStatement};
 use crate::error::{Error, ErrorKind};
 
-/// A parameter, a column of a row, an argument or a result.
+/// A query parameter, column value, argument or result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SqlValue {
     Null,
@@ -39,23 +31,24 @@ pub(crate) enum SqlValue {
 
 pub(crate) type NamedValues = Vec<(String, SqlValue)>;
 
-/// What the caller does next.
+/// The next action that the caller has to take.
 pub(crate) enum Step {
-    /// It runs this text, in which each parameter stands once, and in this order.
+    /// Execute this query. Each parameter appears in the text exactly once, in the order given.
     Query(String, NamedValues),
     Done(NamedValues),
 }
 
-/// What a database says in its own way.
+/// The SQL that differs between databases.
 pub(in crate::store) struct Dialect {
     pub kind: DatabaseKind,
-    /// The statements of a claim, and `Purge`.
+    /// Returns the text of a claim statement or of `Purge`.
     pub text: fn(SqlStatement) -> String,
-    /// The parts of the other queries: `{name}`, and what stands for it. A part may contain later ones.
+    /// Placeholders of the form `{name}` in the other queries, with their replacements. A
+    /// replacement may contain placeholders that come later in the list.
     pub parts: &'static [(&'static str, &'static str)],
-    /// What makes the tables.
+    /// Returns the script that creates the tables.
     pub script: fn() -> String,
-    /// Parameters that any query may have. SQLite, for one, has no clock of the boot.
+    /// Returns parameters that any query may use, such as the boot clock, which SQLite lacks.
     pub constants: fn() -> NamedValues,
 }
 
@@ -66,21 +59,21 @@ pub(in crate::store) enum DatabaseKind {
     Mysql,
 }
 
-/// One verb on its way from the arguments to the results.
+/// One operation in progress, driven by calls to [`Steps::next`].
 pub(crate) struct Steps {
     dialect: &'static Dialect,
-    verb: verbs::Verb,
-    desk: Rc<Desk>,
+    operation: ops::Operation,
+    mailbox: Rc<Mailbox>,
     /// `None` before the first step.
     running: Option<Running>,
-    is_over: bool,
+    is_finished: bool,
 }
 
 type Running = Pin<Box<dyn Future<Output = Result<NamedValues, Error>>>>;
 
-/// Where the steps leave a query, and find its reply.
+/// Passes each query from the operation to the caller, and the reply back.
 #[derive(Default)]
-struct Desk {
+struct Mailbox {
     query: Cell<Option<Step>>,
     reply: Cell<Option<Result<SqlReply<Row>, Error>>>,
 }
@@ -88,35 +81,34 @@ struct Desk {
 type Row = Vec<SqlValue>;
 
 impl Steps {
-    pub(in crate::store) fn of(dialect: &'static Dialect, verb: &str) -> Result<Self, Error> {
-        let verb = verbs::named_verb(verb)?;
-        Ok(Self { dialect, verb, desk: Rc::default(), running: None, is_over: false })
+    pub(in crate::store) fn of(dialect: &'static Dialect, operation: &str) -> Result<Self, Error> {
+        let operation = ops::operation_by_name(operation)?;
+        Ok(Self { dialect, operation, mailbox: Rc::default(), running: None, is_finished: false })
     }
 
-    /// At first, `values` are the arguments. Later they are the columns of `count` rows, or there are none and the query has changed
-    /// `count` rows. `None`: the query has failed.
+    /// Advances the operation. On the first call, `values` are its arguments. On later calls they
+    /// are the columns of the `count` rows that the query returned, or empty if the query changed
+    /// `count` rows. A `count` of `None` reports that the query failed.
     pub fn next(&mut self, values: NamedValues, count: Option<u64>) -> Result<Step, Error> {
-        if self.is_over {
-            return Err(Error::new(ErrorKind::Invalid, "these steps have ended; make new ones"));
+        if self.is_finished {
+            return Err(Error::new(ErrorKind::Invalid, "these steps have ended; create new ones"));
         }
         let running = match &mut self.running {
             Some(running) => {
-                self.desk.reply.set(Some(reply(values, count)));
+                self.mailbox.reply.set(Some(reply(values, count)));
                 running
             }
             none => {
-                let db = Caller { dialect: self.dialect, desk: Rc::clone(&self.desk) };
-                let begun = verbs::begin(self.verb, db, values);
-                self.is_over = begun.is_err();
+                let db = Caller { dialect: self.dialect, mailbox: Rc::clone(&self.mailbox) };
+                let begun = ops::begin(self.operation, db, values);
+                self.is_finished = begun.is_err();
                 none.insert(begun?)
             }
         };
         match running.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Pending => {
-                Ok(self.desk.query.take().expect("steps wait for nothing but a query"))
-            }
+            Poll::Pending => Ok(self.mailbox.query.take().expect("steps only suspend for a query")),
             Poll::Ready(results) => {
-                self.is_over = true;
+                self.is_finished = true;
                 results.map(Step::Done)
             }
         }
@@ -139,23 +131,24 @@ fn reply(values: NamedValues, count: Option<u64>) -> Result<SqlReply<Row>, Error
     Ok((0..rows).map(|_| cells.by_ref().take(columns).collect()).collect::<Vec<Row>>().into())
 }
 
-/// The caller's connection.
+/// The caller's connection, as seen by an operation.
 struct Caller {
     dialect: &'static Dialect,
-    desk: Rc<Desk>,
+    mailbox: Rc<Mailbox>,
 }
 
 impl Caller {
-    /// Runs a query that has the dialect's parts in it. `{records}` is the table in the schema `place`, or where the connection finds it.
+    /// Expands the dialect's placeholders in `template` and runs the query. `{records}` becomes the
+    /// table name, qualified with `schema` unless that is empty.
     async fn query(
         &self,
         template: &str,
-        place: &[u8],
+        schema: &[u8],
         params: &SqlParams<'_>,
     ) -> Result<SqlReply<Row>, Error> {
         let fill = |text: String, (name, part): &(&str, &str)| text.replace(name, part);
         let text = self.dialect.parts.iter().fold(template.to_owned(), fill);
-        self.bound(&text.replace("{records}", &query::table(place)?), params).await
+        self.bound(&text.replace("{records}", &query::table(schema)?), params).await
     }
 
     async fn statement(
@@ -173,8 +166,8 @@ impl Caller {
     }
 
     async fn send(&self, text: String, values: NamedValues) -> Result<SqlReply<Row>, Error> {
-        self.desk.query.set(Some(Step::Query(text, values)));
-        poll_fn(|_| self.desk.reply.take().map_or(Poll::Pending, Poll::Ready)).await
+        self.mailbox.query.set(Some(Step::Query(text, values)));
+        poll_fn(|_| self.mailbox.reply.take().map_or(Poll::Pending, Poll::Ready)).await
     }
 
     fn is(&self, kind: DatabaseKind) -> bool {
@@ -198,7 +191,6 @@ impl SqlValue {
     }
 }
 
-/// A value with its name.
 pub(in crate::store) fn named<'a>(
     name: &str,
     value: impl Into<SqlParam<'a>>,

@@ -1,7 +1,8 @@
-//! Makes texts that every driver takes.
+//! Rewrites queries into a form that every database driver accepts.
 //!
-//! A parameter is `:name`, of lower-case letters and underscores, and no name stands twice. Its value is an integer or bytes, never
-//! NULL. In Postgres it has its type beside it. Nothing else in a query looks like a parameter.
+//! A parameter is written `:name`, with lowercase letters and underscores, and no name appears
+//! twice. Its value is an integer or bytes, never NULL. On Postgres it is cast to its type. Nothing
+//! else in a query looks like a parameter.
 
 use std::fmt::Write;
 
@@ -9,7 +10,8 @@ use super::{DatabaseKind, NamedValues, named};
 use crate::error::{Error, ErrorKind};
 use crate::store::sql::{SqlParam, SqlParams};
 
-/// The text and its parameters. The template has `:name`, or `$1::type` for the first of `params`. A name that isn't given is NULL.
+/// Returns the query text and its parameters. The template refers to `params` by `:name` or by
+/// position, as in `$1::type`. A name without a value becomes NULL.
 pub(super) fn bind(
     template: &str,
     kind: DatabaseKind,
@@ -29,8 +31,8 @@ pub(super) fn bind(
             (params[number - 1].0, params[number - 1].1, Some(cast))
         } else {
             let constants = constants.iter().map(|(name, value)| (name.as_str(), value.borrowed()));
-            let given = params.iter().copied().chain(constants).find(|(name, _)| *name == word);
-            let param = given.map_or(SqlParam::Null, |(_, param)| param);
+            let args = params.iter().copied().chain(constants).find(|(name, _)| *name == word);
+            let param = args.map_or(SqlParam::Null, |(_, param)| param);
             let cast = match param {
                 SqlParam::Int(_) => Some("bigint"),
                 SqlParam::Bytes(_) => Some("bytea"),
@@ -38,14 +40,15 @@ pub(super) fn bind(
             };
             match kind {
                 DatabaseKind::Postgres => (word, param, cast),
-                // MySQL takes a sum with a bare NULL for a floating-point number, and rounds the time that stands in for it.
+                // MySQL treats a sum with an untyped NULL as floating point, which would round the
+                // timestamp that is used in its place.
                 DatabaseKind::Mysql if cast.is_none() => (word, param, Some("signed")),
                 DatabaseKind::Mysql | DatabaseKind::Sqlite => (word, param, None),
             }
         };
-        let place = match (param, cast) {
+        let placeholder = match (param, cast) {
             (SqlParam::Null, _) => "NULL".to_owned(),
-            // Postgres casts only some of its integers to a boolean.
+            // Postgres cannot cast every integer type to boolean.
             (SqlParam::Int(number), Some("boolean")) => (number != 0).to_string(),
             _ => {
                 let mut name = name.to_owned();
@@ -57,7 +60,10 @@ pub(super) fn bind(
             }
         };
         text.push_str(
-            &cast.map_or_else(|| place.clone(), |cast| format!("CAST({place} AS {cast})")),
+            &cast.map_or_else(
+                || placeholder.clone(),
+                |cast| format!("CAST({placeholder} AS {cast})"),
+            ),
         );
     }
     (text + rest, values)
@@ -68,20 +74,20 @@ fn first_word(text: &str) -> (&str, &str) {
     text.split_at(end.unwrap_or(text.len()))
 }
 
-/// None of our texts has two dashes in a string.
+/// Strips SQL comments. This relies on no statement having `--` inside a string literal.
 fn without_comments(text: &str) -> String {
     let lines = text.lines().map(|line| line.split("--").next().unwrap_or_default().trim_end());
     lines.filter(|line| !line.is_empty()).collect::<Vec<_>>().join("\n")
 }
 
-/// The table of the records in a schema of Postgres, or wherever the connection finds it.
+/// Returns the name of the records table, qualified with a Postgres schema unless that is empty.
 pub(super) fn table(schema: &[u8]) -> Result<String, Error> {
     if schema.is_empty() {
         return Ok("onceflight_records".into());
     }
     let schema = str::from_utf8(schema)
         .map_err(|_| Error::new(ErrorKind::Invalid, "place isn't what the claim has returned"))?;
-    // With escapes, no driver finds a quote, a comment or a parameter in the name.
+    // Unicode escapes prevent drivers from finding a quote, comment or parameter in the name.
     let mut escaped = String::new();
     for char in schema.chars() {
         if char.is_ascii() && !char.is_ascii_alphanumeric() && char != '_' {
@@ -94,7 +100,8 @@ pub(super) fn table(schema: &[u8]) -> Result<String, Error> {
     Ok(format!("{kind}\"{escaped}\".onceflight_records"))
 }
 
-/// Splits a script. A trigger, or a routine between two `$onceflight$`, is one statement.
+/// Splits a script into statements. A trigger, or a routine body between two `$onceflight$`
+/// delimiters, is not split.
 pub(super) fn statements(script: &str) -> Vec<String> {
     let (mut found, mut text) = (Vec::new(), String::new());
     for line in without_comments(script).lines() {
@@ -115,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_parameter_stands_once_and_none_is_null() {
+    fn parameters_are_unique_and_never_null() {
         let params = [("id", SqlParam::Bytes(b"7")), ("ttl", SqlParam::Null), ("is", true.into())];
         let template = "-- $9: :not\nSELECT $1::bytea, $2::bigint, $3::boolean, :id, :now, :till";
         let (text, values) =

@@ -1,4 +1,4 @@
-//! Finds the tables over a caller's connection, and makes what is missing of them.
+//! Checks for the store's tables over a caller's connection, and creates any missing objects.
 
 use super::DatabaseKind::{Mysql, Postgres, Sqlite};
 use super::{Caller, Row, query};
@@ -6,14 +6,16 @@ use crate::error::Error;
 use crate::store::RecordId;
 use crate::store::sql::rows::Cells;
 
-const OLDEST_SQLITE: [u32; 2] = [3, 37];
+const MIN_SQLITE_VERSION: [u32; 2] = [3, 37];
 
-/// The version of SQLite, whether there is the view that migrations leave, and whether there are tables.
+/// Selects the SQLite version, whether the view that survives migrations exists, and whether the
+/// tables exist.
 const SQLITE: &str =
     "SELECT sqlite_version(), EXISTS (SELECT 1 FROM sqlite_master WHERE name = 'onceflight_keys'),
     EXISTS (SELECT 1 FROM sqlite_master WHERE name = 'onceflight_meta')";
 
-/// What there is in the first schema, as the store looks for it. Another one of the `search_path` may have orders with the same numbers.
+/// Selects which objects exist in the current schema, which is where the store looks. Later schemas
+/// in `search_path` are ignored because they may hold unrelated records with equal keys.
 const POSTGRES: &str = "SELECT records IS NOT NULL,
         EXISTS (SELECT FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attname = 'id'
             WHERE indrelid = records AND indisunique AND indisvalid AND indpred IS NULL AND CAST(indkey AS text) = CAST(attnum AS text)),
@@ -21,17 +23,19 @@ const POSTGRES: &str = "SELECT records IS NOT NULL,
     FROM (SELECT quote_ident(current_schema()) || '.onceflight_' AS here) AS place,
         LATERAL (SELECT to_regclass(here || 'records') AS records, to_regclass(here || 'epochs') AS epochs) AS found";
 
-/// Whether there is a procedure, and whether its text is the latest. It is made last, so it is looked for first.
+/// Selects whether the procedure exists and whether it is the latest revision. The procedure is
+/// created last, so it is checked first.
 const MYSQL_PROCEDURE: &str = "SELECT count(*), coalesce(max(CAST(routine_comment AS signed)), 0) >= :revision
     FROM information_schema.routines WHERE routine_schema = database() AND routine_name = 'onceflight_claim'";
 const MYSQL_RECORDS: &str = "SELECT count(*) FROM information_schema.tables WHERE table_schema = database() AND table_name = 'onceflight_records'";
 
-pub(super) async fn make(db: &Caller) -> Result<(), Error> {
+pub(super) async fn create(db: &Caller) -> Result<(), Error> {
     if exist(db).await? {
         return Ok(());
     }
     for statement in query::statements(&(db.dialect.script)()) {
-        // After the tables: a user that may not make them leaves the old procedure to the programs that call it.
+        // The old procedure is dropped only after the tables are created, so that a user without
+        // DDL privileges fails first and leaves it intact for the programs that call it.
         if statement.starts_with("CREATE PROCEDURE")
             && flags(db, MYSQL_PROCEDURE).await? == [true, false]
         {
@@ -42,14 +46,15 @@ pub(super) async fn make(db: &Caller) -> Result<(), Error> {
     Ok(())
 }
 
-/// Whether all is there, also what only earlier releases need. An error if the tables were dropped.
+/// Returns whether all objects exist, including those that only older releases need. Fails if the
+/// tables were dropped.
 pub(super) async fn exist(db: &Caller) -> Result<bool, Error> {
     match db.dialect.kind {
         Sqlite => {
             let row = one_row(db, SQLITE).await?;
             let cells = Cells { row: &row, id: RecordId([0; 16]) };
             let version = String::from_utf8_lossy(cells.bytes(0)?);
-            if version.split('.').map(|part| part.parse().unwrap_or(0)).lt(OLDEST_SQLITE) {
+            if version.split('.').map(|part| part.parse().unwrap_or(0)).lt(MIN_SQLITE_VERSION) {
                 let detail = format!(
                     "onceflight needs SQLite 3.37 or newer, and this program has {version}"
                 );
@@ -94,9 +99,9 @@ async fn flags<const N: usize>(db: &Caller, text: &str) -> Result<[bool; N], Err
     Ok(flags)
 }
 
-fn were_dropped(way_out: &str) -> Error {
+fn were_dropped(remedy: &str) -> Error {
     Error::store(format!(
         "the tables of onceflight were dropped, perhaps by a migration, and with them all keys: an order could be paid again. Restore them \
-         from a backup. To begin without them, run {way_out}"
+         from a backup. To begin without them, run {remedy}"
     ))
 }

@@ -1,21 +1,22 @@
-//! The steps by their names: which arguments each takes, and which results it gives. Times are in milliseconds.
+//! Dispatches operations by name, parses their arguments and encodes their results. Durations are
+//! in milliseconds.
 
 use std::time::Duration;
 
-use super::leads::{End, Lead, Outcome, Put, Signpost, Wish};
-use super::staff::Recovered;
+use super::leads::{Alias, ClaimRequest, End, Lead, Outcome, Put};
+use super::recovery::Recovered;
 use super::{Caller, NamedValues, Running, SqlValue, named, tables};
 use crate::error::{Error, ErrorKind};
 use crate::store::{Held, RecordId, RecordKey, Response, Token};
 
-/// Reads the arguments, and returns the steps, which haven't begun.
-pub(super) type Verb = fn(Caller, &mut Arguments) -> Result<Running, Error>;
+/// Parses the arguments of an operation and returns its future, not yet polled.
+pub(super) type Operation = fn(Caller, &mut Arguments) -> Result<Running, Error>;
 
-const VERBS: [(&str, Verb); 19] = [
-    ("tables", |db, _| nothing(async move { tables::make(&db).await })),
+const OPERATIONS: [(&str, Operation); 19] = [
+    ("tables", |db, _| without_results(async move { tables::create(&db).await })),
     ("claim", claim),
     ("settle", settle),
-    ("purge", |db, _| nothing(async move { db.purge().await })),
+    ("purge", |db, _| without_results(async move { db.purge().await })),
     ("has_tables", |db, _| done(async move { tables::exist(&db).await })),
     ("find", find),
     ("withdraw", withdraw),
@@ -27,23 +28,28 @@ const VERBS: [(&str, Verb); 19] = [
     ("note", note),
     ("completed", completed),
     ("release", release),
-    ("drop_answers", drop_answers),
+    ("drop_answers", replace_responses),
     ("get_row", get_row),
     ("put_row", put_row),
-    ("empty", |db, _| nothing(async move { db.empty().await })),
+    ("empty", |db, _| without_results(async move { db.empty().await })),
 ];
 
-pub(super) fn named_verb(name: &str) -> Result<Verb, Error> {
-    let found = VERBS.iter().find(|(known, _)| *known == name).map(|(_, verb)| *verb);
+pub(super) fn operation_by_name(name: &str) -> Result<Operation, Error> {
+    let found =
+        OPERATIONS.iter().find(|(known, _)| *known == name).map(|(_, operation)| *operation);
     found.ok_or_else(|| {
         invalid(format!("there are no steps {name}; use tables, claim, settle or purge"))
     })
 }
 
-/// The steps of a verb. An argument that it doesn't take is an error: it may be a misspelt one.
-pub(super) fn begin(verb: Verb, db: Caller, values: NamedValues) -> Result<Running, Error> {
+/// Starts an operation. Unused arguments are rejected because they may be misspelled.
+pub(super) fn begin(
+    operation: Operation,
+    db: Caller,
+    values: NamedValues,
+) -> Result<Running, Error> {
     let mut arguments = Arguments(values);
-    let running = verb(db, &mut arguments)?;
+    let running = operation(db, &mut arguments)?;
     match arguments.0.first() {
         Some((name, _)) => Err(invalid(format!(
             "the argument \"{name}\" is unknown to these steps, or given twice"
@@ -52,33 +58,33 @@ pub(super) fn begin(verb: Verb, db: Caller, values: NamedValues) -> Result<Runni
     }
 }
 
-fn claim(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
-    let wish = given.wish()?;
-    steps(async move { db.claim(&wish).await.map(results_of) })
+fn claim(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+    let request = args.request()?;
+    steps(async move { db.claim(&request).await.map(results_of) })
 }
 
 /// Takes the arguments of `claim`, and has no results if that claim would lead.
-fn find(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
-    let wish = given.wish()?;
-    steps(async move { Ok(db.find(&wish).await?.map(results_of).unwrap_or_default()) })
+fn find(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+    let request = args.request()?;
+    steps(async move { Ok(db.find(&request).await?.map(results_of).unwrap_or_default()) })
 }
 
 fn results_of(found: Outcome) -> NamedValues {
     match found {
-        Outcome::Lead(Lead { id, held, place }) => vec![
+        Outcome::Lead(Lead { id, held, schema }) => vec![
             outcome("lead"),
             named("id", &id.0),
             named("token", &held.token.0),
             named("epoch", held.epoch),
-            named("place", &*place),
+            named("place", &*schema),
         ],
-        Outcome::Completed { response, is_by_signpost } => vec![
+        Outcome::Completed { response, via_alias } => vec![
             outcome("completed"),
             named("status", response.status()),
             named("body", response.data()),
-            named("is_by_signpost", is_by_signpost),
+            named("is_by_signpost", via_alias),
         ],
-        Outcome::Silent { id, epoch } => {
+        Outcome::Expired { id, epoch } => {
             vec![outcome("silent"), named("id", &id.0), named("epoch", epoch)]
         }
         Outcome::InProgress => vec![outcome("in progress")],
@@ -86,28 +92,28 @@ fn results_of(found: Outcome) -> NamedValues {
     }
 }
 
-fn settle(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
-    let (lead, end, has_mark) = (given.lead()?, given.end()?, given.flag("has_mark")?);
+fn settle(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+    let (lead, end, has_mark) = (args.lead()?, args.end()?, args.flag("has_mark")?);
     done(async move { db.settle(&lead, &end, has_mark).await })
 }
 
-fn withdraw(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
-    let (id, token) = (given.key()?.id(), Token(given.sixteen("token")?));
-    nothing(async move { db.withdraw(id, token).await })
+fn withdraw(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+    let (id, token) = (args.key()?.id(), Token(args.bytes16("token")?));
+    without_results(async move { db.withdraw(id, token).await })
 }
 
-fn renew(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
-    let (lead, lease) = (given.lead()?, Duration::from_millis(given.number("lease")?));
+fn renew(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+    let (lead, lease) = (args.lead()?, Duration::from_millis(args.number("lease")?));
     done(async move { db.renew(&lead, lease).await })
 }
 
-fn mark(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
-    let (lead, end) = (given.lead()?, given.has("outcome").then(|| given.end()).transpose()?);
+fn mark(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+    let (lead, end) = (args.lead()?, args.has("outcome").then(|| args.end()).transpose()?);
     done(async move { db.mark(&lead, end.as_ref()).await })
 }
 
-fn recover(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
-    let (id, epoch) = (RecordId(given.sixteen("id")?), given.number("epoch")?);
+fn recover(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+    let (id, epoch) = (RecordId(args.bytes16("id")?), args.number("epoch")?);
     steps(async move {
         Ok(vec![outcome(match db.recover(id, epoch).await? {
             Recovered::Changed => "changed",
@@ -117,9 +123,9 @@ fn recover(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
     })
 }
 
-/// Its results are the same five for each lead.
-fn undecided(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
-    let (scope, quiet) = (given.bytes("scope")?, Duration::from_millis(given.number("quiet")?));
+/// Returns five values for each undecided lead.
+fn undecided(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+    let (scope, quiet) = (args.bytes("scope")?, Duration::from_millis(args.number("quiet")?));
     steps(async move {
         let mut results = Vec::new();
         for open in db.undecided(&scope, quiet).await? {
@@ -135,54 +141,57 @@ fn undecided(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
     })
 }
 
-fn decide(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
-    let (epoch, end) = (given.number("epoch")?, given.end()?);
+fn decide(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+    let (epoch, end) = (args.number("epoch")?, args.end()?);
     done(async move { db.decide(epoch, &end).await })
 }
 
-fn note(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
-    let id = RecordId(given.sixteen("id")?);
+fn note(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+    let id = RecordId(args.bytes16("id")?);
     steps(async move { Ok(vec![named("note", &*db.note(id).await?)]) })
 }
 
-fn completed(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
-    let (scope, suffix) = (given.bytes("scope")?, given.bytes("suffix")?);
+fn completed(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+    let (scope, suffix) = (args.bytes("scope")?, args.bytes("suffix")?);
     steps(async move {
         Ok(db.completed(&scope, &suffix).await?.iter().map(|key| named("key", &**key)).collect())
     })
 }
 
-fn release(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
-    let id = given.key()?.id();
+fn release(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+    let id = args.key()?.id();
     done(async move { db.release(id).await })
 }
 
 /// Has no results if the row doesn't exist.
-fn get_row(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
-    let (name, place) = (given.key()?, given.some_bytes("place")?.unwrap_or_default());
+fn get_row(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+    let (name, schema) = (args.key()?, args.some_bytes("place")?.unwrap_or_default());
     steps(async move {
-        Ok(db.body_of(&name, &place).await?.iter().map(|body| named("body", &**body)).collect())
+        Ok(db.body_of(&name, &schema).await?.iter().map(|body| named("body", &**body)).collect())
     })
 }
 
 /// Inserts a row, or replaces its body if it was written with the same token.
-fn put_row(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
-    let (name, lead) = (given.key()?, given.lead()?);
-    let (body, ttl) = (given.bytes("body")?, given.some_span("ttl")?);
+fn put_row(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+    let (name, lead) = (args.key()?, args.lead()?);
+    let (body, ttl) = (args.bytes("body")?, args.optional_duration("ttl")?);
     done(async move {
         db.put(&lead, &Put { name: &name, status: 0, body: &body, checkpoint: b"", ttl }).await
     })
 }
 
-fn drop_answers(db: Caller, given: &mut Arguments) -> Result<Running, Error> {
-    let (scope, instead) = (given.bytes("scope")?, given.bytes("instead")?);
-    let (in_answer, in_key) = (given.bytes("in_answer")?, given.bytes("in_key")?);
+fn replace_responses(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
+    let (scope, instead) = (args.bytes("scope")?, args.bytes("instead")?);
+    let (in_answer, in_key) = (args.bytes("in_answer")?, args.bytes("in_key")?);
     steps(async move {
-        Ok(vec![named("count", db.drop_answers(&scope, [&in_answer, &in_key, &instead]).await?)])
+        Ok(vec![named(
+            "count",
+            db.replace_responses(&scope, [&in_answer, &in_key, &instead]).await?,
+        )])
     })
 }
 
-#[allow(clippy::unnecessary_wraps)] // each verb ends with it
+#[allow(clippy::unnecessary_wraps)] // matches the return type of an operation
 fn steps(
     steps: impl Future<Output = Result<NamedValues, Error>> + 'static,
 ) -> Result<Running, Error> {
@@ -193,7 +202,9 @@ fn done(is_done: impl Future<Output = Result<bool, Error>> + 'static) -> Result<
     steps(async move { Ok(vec![named("done", is_done.await?)]) })
 }
 
-fn nothing(work: impl Future<Output = Result<(), Error>> + 'static) -> Result<Running, Error> {
+fn without_results(
+    work: impl Future<Output = Result<(), Error>> + 'static,
+) -> Result<Running, Error> {
     steps(async move { work.await.map(|()| Vec::new()) })
 }
 
@@ -205,16 +216,16 @@ fn invalid(detail: String) -> Error {
     Error::new(ErrorKind::Invalid, detail)
 }
 
-/// Those that no verb has taken yet. NULL counts as left out.
+/// The arguments that the operation has not consumed yet. NULL is treated as absent.
 pub(super) struct Arguments(NamedValues);
 
 impl Arguments {
     fn has(&self, name: &str) -> bool {
-        self.0.iter().any(|(given, _)| given == name)
+        self.0.iter().any(|(args, _)| args == name)
     }
 
     fn take(&mut self, name: &str) -> SqlValue {
-        let at = self.0.iter().position(|(given, _)| given == name);
+        let at = self.0.iter().position(|(args, _)| args == name);
         at.map_or(SqlValue::Null, |at| self.0.remove(at).1)
     }
 
@@ -222,7 +233,7 @@ impl Arguments {
         match self.take(name) {
             SqlValue::Null => Ok(None),
             SqlValue::Bytes(bytes) => Ok(Some(bytes)),
-            SqlValue::Int(_) => Err(invalid(format!("the argument \"{name}\" has to be bytes"))),
+            SqlValue::Int(_) => Err(invalid(format!("the argument \"{name}\" must be bytes"))),
         }
     }
 
@@ -233,7 +244,7 @@ impl Arguments {
             SqlValue::Bytes(_) => None,
         };
         number.map(Some).ok_or_else(|| {
-            invalid(format!("the argument \"{name}\" is no integer, or is out of range"))
+            invalid(format!("the argument \"{name}\" is not an integer, or is out of range"))
         })
     }
 
@@ -249,37 +260,38 @@ impl Arguments {
         Ok(self.some_number::<i64>(name)?.is_some_and(|number| number != 0))
     }
 
-    fn some_span(&mut self, name: &str) -> Result<Option<Duration>, Error> {
+    fn optional_duration(&mut self, name: &str) -> Result<Option<Duration>, Error> {
         Ok(self.some_number(name)?.map(Duration::from_millis))
     }
 
-    fn sixteen(&mut self, name: &str) -> Result<[u8; 16], Error> {
+    fn bytes16(&mut self, name: &str) -> Result<[u8; 16], Error> {
         let bytes = self.bytes(name)?.try_into();
-        bytes.map_err(|_| invalid(format!("the argument \"{name}\" has to have 16 bytes")))
+        bytes.map_err(|_| invalid(format!("the argument \"{name}\" must be 16 bytes long")))
     }
 
     fn key(&mut self) -> Result<RecordKey, Error> {
         RecordKey::new(self.some_bytes("scope")?.unwrap_or_default(), self.bytes("key")?)
     }
 
-    fn wish(&mut self) -> Result<Wish, Error> {
-        let (user, ttl) = (self.some_bytes("signpost_user")?, self.some_span("signpost_ttl")?);
-        let signpost = self.some_bytes("signpost")?;
-        Ok(Wish {
+    fn request(&mut self) -> Result<ClaimRequest, Error> {
+        let (user, ttl) =
+            (self.some_bytes("signpost_user")?, self.optional_duration("signpost_ttl")?);
+        let alias = self.some_bytes("signpost")?;
+        Ok(ClaimRequest {
             key: self.key()?,
             fingerprint: self.some_bytes("fingerprint")?,
-            token: if self.has("token") { Token(self.sixteen("token")?) } else { Token::draw()? },
-            lease: self.some_span("lease")?,
+            token: if self.has("token") { Token(self.bytes16("token")?) } else { Token::draw()? },
+            lease: self.optional_duration("lease")?,
             note: self.some_bytes("note")?.unwrap_or_default(),
             is_repeatable: self.flag("is_repeatable")?,
-            signpost: signpost.map(|key| Signpost { key, user: user.unwrap_or_default(), ttl }),
+            alias: alias.map(|key| Alias { key, user: user.unwrap_or_default(), ttl }),
         })
     }
 
     fn lead(&mut self) -> Result<Lead, Error> {
-        let held = Held { token: Token(self.sixteen("token")?), epoch: self.number("epoch")? };
-        let place = self.some_bytes("place")?.unwrap_or_default();
-        Ok(Lead { id: RecordId(self.sixteen("id")?), held, place })
+        let held = Held { token: Token(self.bytes16("token")?), epoch: self.number("epoch")? };
+        let schema = self.some_bytes("place")?.unwrap_or_default();
+        Ok(Lead { id: RecordId(self.bytes16("id")?), held, schema })
     }
 
     fn end(&mut self) -> Result<End, Error> {
@@ -288,13 +300,13 @@ impl Arguments {
                 let status = self.some_number("status")?.unwrap_or(200);
                 Ok(End::Completed(
                     Response::new(status, &self.bytes("body")?),
-                    self.some_span("ttl")?,
+                    self.optional_duration("ttl")?,
                 ))
             }
             b"cancelled" => Ok(End::Cancelled),
             b"abandoned" => Ok(End::Abandoned),
             _ => Err(invalid(
-                "the argument \"outcome\" has to be completed, cancelled or abandoned".into(),
+                "the argument \"outcome\" must be completed, cancelled or abandoned".into(),
             )),
         }
     }

@@ -1,4 +1,5 @@
-//! Leads that have fallen silent, and answers that may no longer be kept. `leads.rs` explains marks.
+//! Recovery of leads whose lease has expired, and operator actions on stored responses. See
+//! `leads.rs` for an explanation of marks.
 
 use std::time::Duration;
 
@@ -10,42 +11,43 @@ use crate::store::sql::SqlParam;
 use crate::store::sql::rows::{Cells, corrupt, id_at};
 use crate::store::{Held, RecordId, Response, Token};
 
-/// For so long a mark keeps its lead from committing.
-const BARRED_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
+/// How long a mark that fences off a lead is retained.
+const FENCE_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// What has become of a silent lead.
+/// The result of trying to recover an expired lead.
 pub(super) enum Recovered {
-    /// It is over, or isn't silent any more: claim again.
+    /// The lead has ended or has renewed its lease. The caller should claim again.
     Changed,
     InProgress,
     Unknown,
 }
 
-/// A lead of which nobody knows whether its work took effect.
-pub(super) struct Open {
+/// A lead whose work may or may not have taken effect.
+pub(super) struct UndecidedLead {
     pub epoch: u64,
     pub key: Vec<u8>,
     pub note: Vec<u8>,
-    /// When its work began, in seconds since 1970.
+    /// Start of the work, in seconds since the Unix epoch.
     pub since: i64,
     pub has_committed: bool,
 }
 
 impl Caller {
-    /// Ends a silent lead if its mark tells how. It needs a transaction.
+    /// Ends an expired lead if its mark determines the outcome. Must run in a transaction.
     pub(super) async fn recover(&self, id: RecordId, epoch: u64) -> Result<Recovered, Error> {
         self.lock_file().await?;
         let Some(found) = self.read(id, "{unless_locked}").await? else {
-            // It is gone, or a view of an earlier release has its lock.
+            // The record was deleted, or a view running an older release has locked it.
             let is_gone = self.read(id, "").await?.is_none();
             return Ok(if is_gone { Recovered::Changed } else { Recovered::InProgress });
         };
         if found.held.epoch != epoch || found.state != 1 || found.is_live {
             return Ok(Recovered::Changed);
         }
-        let lead = Lead { id, held: found.held, place: Vec::new() };
+        let lead = Lead { id, held: found.held, schema: Vec::new() };
         let is_repeatable = found.is_dispensable || found.checkpoint.first() == Some(&REPEATABLE);
-        let mark = if is_repeatable { self.bar(&lead).await? } else { self.mark_of(&lead).await? };
+        let mark =
+            if is_repeatable { self.fence_off(&lead).await? } else { self.mark_of(&lead).await? };
         if self.settle_by(mark.as_ref(), &lead).await? {
             return Ok(Recovered::Changed);
         }
@@ -56,13 +58,14 @@ impl Caller {
         Ok(Recovered::Changed)
     }
 
-    /// The leads of a scope that were abandoned, or whose lease passed `quiet` ago. It only reads.
+    /// Lists the leads in `scope` that were abandoned, or whose lease expired at least `quiet` ago.
+    /// Does not write.
     pub(super) async fn undecided(
         &self,
         scope: &[u8],
         quiet: Duration,
-    ) -> Result<Vec<Open>, Error> {
-        const SILENT: &str = "SELECT id, epoch, {key}, checkpoint, {since} FROM {records}
+    ) -> Result<Vec<UndecidedLead>, Error> {
+        const EXPIRED: &str = "SELECT id, epoch, {key}, checkpoint, {since} FROM {records}
             WHERE scope = :scope AND state = 1 AND NOT {is_dispensable} AND (token = :nobody OR {is_quiet})";
         let params = [
             ("scope", scope.into()),
@@ -70,30 +73,31 @@ impl Caller {
             ("quiet", quiet.into()),
         ];
         let mut found = Vec::new();
-        for row in self.query(SILENT, b"", &params).await?.rows {
+        for row in self.query(EXPIRED, b"", &params).await?.rows {
             let id = id_at(&row, 0)?;
             let cells = Cells { row: &row, id };
-            let (epoch, said) = (cells.number(1)?, cells.some_bytes(3)?.unwrap_or_default());
-            let lead = Lead { id, held: Held { token: Token::NOBODY, epoch }, place: Vec::new() };
+            let (epoch, checkpoint) = (cells.number(1)?, cells.some_bytes(3)?.unwrap_or_default());
+            let lead = Lead { id, held: Held { token: Token::NOBODY, epoch }, schema: Vec::new() };
             let mark = self.mark_of(&lead).await?.filter(|mark| mark.held.token != Token::NOBODY);
-            // Otherwise the next claim recovers it.
+            // The next claim recovers all other leads automatically.
             let is_open = match &mark {
                 Some(mark) => mark.status == COMMITTED,
-                None => said.first() != Some(&REPEATABLE),
+                None => checkpoint.first() != Some(&REPEATABLE),
             };
             if is_open {
-                let (key, note) = (cells.bytes(2)?.into(), said.get(1..).unwrap_or_default());
+                let (key, note) = (cells.bytes(2)?.into(), checkpoint.get(1..).unwrap_or_default());
                 let (since, has_committed) = (cells.number(4)?, mark.is_some());
-                found.push(Open { epoch, key, note: note.into(), since, has_committed });
+                found.push(UndecidedLead { epoch, key, note: note.into(), since, has_committed });
             }
         }
         Ok(found)
     }
 
-    /// Settles a silent lead for somebody who has found out what happened. It needs a transaction. `false`: the lead isn't open any more.
+    /// Settles an expired lead with the outcome that an operator has determined. Returns `false` if
+    /// the lead is no longer undecided. Must run in a transaction.
     pub(super) async fn decide(&self, epoch: u64, end: &End) -> Result<bool, Error> {
         const WHICH: &str = "SELECT id FROM {records} WHERE epoch = :epoch AND state = 1";
-        const BAR: &str = "UPDATE {records} SET token = :nobody, {expire} WHERE id = :id";
+        const FENCE_OFF: &str = "UPDATE {records} SET token = :nobody, {expire} WHERE id = :id";
         self.lock_file().await?;
         let Some(row) = self.query(WHICH, b"", &[("epoch", epoch.into())]).await?.rows.pop() else {
             return Ok(false);
@@ -104,23 +108,24 @@ impl Caller {
         let Some(found) = self.read(id, "{unless_locked}").await?.filter(is_open) else {
             return Ok(false);
         };
-        let lead = Lead { id, held: found.held, place: Vec::new() };
-        if self.settle_by(self.bar(&lead).await?.as_ref(), &lead).await? {
+        let lead = Lead { id, held: found.held, schema: Vec::new() };
+        if self.settle_by(self.fence_off(&lead).await?.as_ref(), &lead).await? {
             return Ok(false);
         }
-        // The work may have committed once. It mustn't commit again.
+        // The work may already have written its mark. Resetting the token stops further commits.
         let mark = lead.mark_name().id();
         let params = [
             ("id", (&mark.0).into()),
             ("nobody", (&Token::NOBODY.0).into()),
-            ("ttl", BARRED_FOR.into()),
+            ("ttl", FENCE_TTL.into()),
         ];
-        self.query(BAR, b"", &params).await?;
+        self.query(FENCE_OFF, b"", &params).await?;
         self.end(&lead, end).await
     }
 
-    /// Replaces the answers of a scope that contain `in_answer`, or whose key ends with `in_key`. Returns how many.
-    pub(super) async fn drop_answers(
+    /// Replaces the responses in `scope` that contain `in_answer` or whose key ends with `in_key`.
+    /// Returns the number of responses replaced.
+    pub(super) async fn replace_responses(
         &self,
         scope: &[u8],
         [in_answer, in_key, instead]: [&[u8]; 3],
@@ -133,7 +138,7 @@ impl Caller {
         Ok(self.query(REPLACE, b"", &params).await?.count)
     }
 
-    /// Returns the note that a lead was claimed with, or nothing if the record is gone.
+    /// Returns the note that a lead was claimed with, which is empty if the record is gone.
     pub(super) async fn note(&self, id: RecordId) -> Result<Vec<u8>, Error> {
         let checkpoint = self.read(id, "").await?.map(|it| it.checkpoint).unwrap_or_default();
         Ok(checkpoint.get(1..).unwrap_or_default().into())
@@ -158,7 +163,7 @@ impl Caller {
         Ok(self.query(RELEASE, b"", &[("id", (&id.0).into())]).await?.count == 1)
     }
 
-    /// Drops all records, as between two tests.
+    /// Deletes all records, for example between tests.
     pub(super) async fn empty(&self) -> Result<(), Error> {
         self.query("DELETE FROM {records}", b"", &[]).await.map(drop)
     }
@@ -167,21 +172,23 @@ impl Caller {
         self.read(lead.mark_name().id(), "").await
     }
 
-    /// Inserts a lead's mark before its work can. Returns the mark that there is then.
-    async fn bar(&self, lead: &Lead) -> Result<Option<Stored>, Error> {
+    /// Fences off a lead by inserting its mark before the work can. Returns the mark that exists
+    /// afterwards, which may be the work's own.
+    async fn fence_off(&self, lead: &Lead) -> Result<Option<Stored>, Error> {
         let name = &lead.mark_name();
         if self.is(Mysql) {
-            // A connection that has died without a word may hold it.
+            // Fail instead of waiting, because a half-open connection may still hold the row lock.
             let is_free = "SELECT 1 FROM {records} WHERE id = :id FOR UPDATE NOWAIT";
             self.query(is_free, b"", &[("id", (&name.id().0).into())]).await?;
         }
-        let bar =
-            Put { name, status: COMMITTED, body: b"", checkpoint: b"", ttl: Some(BARRED_FOR) };
-        self.put(&lead.with_token(Token::NOBODY), &bar).await?;
+        let fence_off =
+            Put { name, status: COMMITTED, body: b"", checkpoint: b"", ttl: Some(FENCE_TTL) };
+        self.put(&lead.with_token(Token::NOBODY), &fence_off).await?;
         self.read(name.id(), "{as_committed}").await
     }
 
-    /// Does what a leader would have done that died after its last commit. `false`: its mark doesn't say.
+    /// Settles a lead from its mark, on behalf of a leader that died after its last commit. Returns
+    /// `false` if the mark records no outcome.
     async fn settle_by(&self, mark: Option<&Stored>, lead: &Lead) -> Result<bool, Error> {
         let Some(mark) = mark.filter(|mark| mark.status != COMMITTED) else { return Ok(false) };
         let end = if mark.status == FREED {
@@ -195,7 +202,8 @@ impl Caller {
     }
 }
 
-/// For how long the answer in a mark is to be kept: its checkpoint has the seconds, or nothing.
+/// Returns the TTL of the response in a mark. The mark's checkpoint holds it in seconds, and is
+/// empty if the response never expires.
 fn ttl_of(mark: &Stored, lead: &Lead) -> Result<Option<Duration>, Error> {
     if mark.checkpoint.is_empty() {
         return Ok(None);
