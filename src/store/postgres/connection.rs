@@ -1,4 +1,4 @@
-//! One connection: its settings, and the statements over it. `line` moves the bytes.
+//! A Postgres connection: session setup and statement execution. I/O is handled by `driver`.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -10,9 +10,9 @@ use futures_util::{FutureExt, TryStreamExt};
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Row, RowStream, SimpleQueryMessage, Statement};
 
-use super::dial::{PostgresAddress, PostgresHost, in_turn};
-use super::line::Line;
-use super::parameters::WantedServers;
+use super::dial::{PostgresAddress, PostgresHost, connect_order};
+use super::driver::ConnectionDriver;
+use super::parameters::TargetSessionAttrs;
 use super::pooler;
 use super::server::PostgresServer;
 use super::statements::{Texts, types};
@@ -25,23 +25,27 @@ use crate::store::sql::SqlParams;
 use crate::store::sql::retry::{A_LOOK, Patience, SqlFault, send_until};
 use crate::store::sql::steps::SqlReply;
 
-/// Said to the server first, since the statements are made for it: each sees what was committed before
-/// it; plans are made once, and never for a table that was small when they were. A scan that is off counts as
-/// so dear that the server would compile the statement first, which takes it 0.4 s.
+/// Session settings that the statements rely on. Each statement must see all earlier commits. Plans
+/// are made once, and must not use a sequential scan just because the table was small at the time.
+/// JIT is off because a disabled scan inflates the estimated cost so much that the server would
+/// compile the statement, which takes 0.4 s.
 ///
-/// A statement that waits for a row which another transaction holds is soon given up, and sent again. The server says so,
-/// while a deadline that passes in the middle of a statement could as well mean that the server is down.
+/// The short `lock_timeout` makes a statement that waits for a row lock fail quickly and be
+/// retried. That gives an explicit error, whereas a deadline that expires during a statement is
+/// indistinguishable from a server that is down.
 const SETUP: &str = "SET default_transaction_isolation TO 'read committed';
     SET plan_cache_mode TO force_generic_plan; SET enable_seqscan TO off; SET jit TO off;
     SET lock_timeout TO '100ms'; SET statement_timeout TO 0";
 
-/// Has the server look every second whether we are still there. Else a statement that waits for a lock,
-/// and was given up here, would hold its connection there, and might claim later for nobody. Before
-/// Postgres 14, and on Windows, servers don't know this; then the lease and `withdraw` must do.
-const SETUP_IF_KNOWN: &str = "SET client_connection_check_interval TO '1s'";
+/// Makes the server check every second that the client is still connected. Otherwise a statement
+/// that the client abandoned while it waited for a lock would occupy its connection, and might
+/// later claim a key for no caller. The setting is unavailable before Postgres 14 and on Windows,
+/// where the lease and `withdraw` cover this case.
+const OPTIONAL_SETUP: &str = "SET client_connection_check_interval TO '1s'";
 
-/// How many more connections the server takes from this role to this database. Every role may count the connections of all.
-const ROOM: &str = "SELECT least(
+/// Selects how many more connections the server accepts for this role and database. Any role may
+/// count the connections of all roles.
+const SPARE_CONNECTIONS: &str = "SELECT least(
         current_setting('max_connections')::integer - current_setting('superuser_reserved_connections')::integer
             - coalesce(current_setting('reserved_connections', true)::integer, 0) - count(*),
         nullif(min(r.rolconnlimit), -1) - count(*) FILTER (WHERE a.usesysid = r.oid),
@@ -52,20 +56,20 @@ const ROOM: &str = "SELECT least(
 pub(super) struct Connection {
     server: Arc<PostgresServer>,
     client: Client,
-    /// `None` behind a pooler, which may give each transaction another session.
+    /// `None` behind a pooler, which may run each transaction in a different session.
     prepared: Option<[Option<Statement>; PostgresStatement::COUNT]>,
-    line: Line,
-    /// The server's clock, and when it had been read.
+    driver: ConnectionDriver,
+    /// When the server's clock was last read, and its value at that time.
     clock: (Instant, SystemTime),
     room: Option<i64>,
 }
 
-/// How long a look at the server's clock is relied on: no two clocks are equally fast.
-const CLOCK_FOR: Duration = Duration::from_secs(600);
+/// How long a reading of the server's clock is used before drift requires a new one.
+const CLOCK_MAX_AGE: Duration = Duration::from_secs(600);
 
 impl Lent for Connection {
     fn doubt(&mut self) {
-        self.line.doubted = true;
+        self.driver.is_reused = true;
     }
 
     fn room(&self) -> Option<i64> {
@@ -74,31 +78,31 @@ impl Lent for Connection {
 }
 
 impl Connection {
-    /// To the first server of the URL that takes it.
+    /// Connects to the first host in the URL that accepts the connection.
     pub(super) fn open(server: &Arc<PostgresServer>, deadline: Instant) -> Result<Self, Error> {
-        first_of(&in_turn(&server.config, &server.places), deadline, |place, until| {
-            let opened = Self::to_one_of(server, place, until);
+        first_of(&connect_order(&server.config, &server.targets), deadline, |host, until| {
+            let opened = Self::connect_host(server, host, until);
             if opened.is_err() && Instant::now() >= until {
-                place.was_silent();
+                host.mark_timed_out();
             }
             opened
         })
     }
 
-    /// To the first address of a host that takes it.
-    fn to_one_of(
+    /// Connects to the first address of a host that accepts the connection.
+    fn connect_host(
         server: &Arc<PostgresServer>,
-        place: &PostgresHost,
+        host: &PostgresHost,
         deadline: Instant,
     ) -> Result<Self, Error> {
-        let addresses = place.addresses(&server.config, deadline);
+        let addresses = host.addresses(&server.config, deadline);
         let addresses =
             addresses.map_err(|error| SqlFault::lost(&server.name, &error).with_source(error))?;
         let mut failed = None;
         for (address, until) in shares(&addresses, deadline) {
-            match Self::to(server, place, address, until).map_err(Error::from) {
+            match Self::connect_address(server, host, address, until).map_err(Error::from) {
                 Ok(connection) => return Ok(connection),
-                // Where nobody listens, nothing is learnt about the server.
+                // Keep an earlier error from the server itself, which is more informative.
                 Err(_)
                     if failed.as_ref().is_some_and(|it: &Error| !it.is_away() || it.is_full()) => {}
                 Err(error) => failed = Some(error),
@@ -107,17 +111,17 @@ impl Connection {
         Err(failed.expect("a name has an address"))
     }
 
-    fn to(
+    fn connect_address(
         server: &Arc<PostgresServer>,
-        place: &PostgresHost,
+        host: &PostgresHost,
         address: &PostgresAddress,
         deadline: Instant,
     ) -> Result<Self, ConnectionFailure> {
-        let (client, line) = Line::open(server, place, address, deadline)?;
+        let (client, driver) = ConnectionDriver::open(server, host, address, deadline)?;
         let server = Arc::clone(server);
         let clock = (Instant::now(), SystemTime::now());
-        let mut connection = Self { server, client, prepared: None, line, clock, room: None };
-        let has_session = connection.greet(deadline)?;
+        let mut connection = Self { server, client, prepared: None, driver, clock, room: None };
+        let has_session = connection.probe_session(deadline)?;
         connection.server.pooled.store(!has_session, Ordering::Relaxed);
         if has_session {
             connection.prepared = Some([const { None }; PostgresStatement::COUNT]);
@@ -127,39 +131,40 @@ impl Connection {
     }
 
     fn set_up(&mut self, deadline: Instant) -> Result<(), ConnectionFailure> {
-        let Self { server, client, line, .. } = self;
-        // In one round trip.
+        let Self { server, client, driver, .. } = self;
+        // The three queries are pipelined in one round trip.
         let all = join3(
-            client.simple_query(ROOM),
+            client.simple_query(SPARE_CONNECTIONS),
             client.batch_execute(SETUP),
-            client.batch_execute(SETUP_IF_KNOWN),
+            client.batch_execute(OPTIONAL_SETUP),
         );
         let all = all.map(|(room, set_up, _)| set_up.map(|()| room.unwrap_or_default()));
-        self.room = line.drive(&server.name, all, deadline)?.iter().find_map(|said| match said {
-            SimpleQueryMessage::Row(row) => row.get(0)?.parse().ok(),
-            _ => None,
-        });
+        self.room =
+            driver.drive(&server.name, all, deadline)?.iter().find_map(|message| match message {
+                SimpleQueryMessage::Row(row) => row.get(0)?.parse().ok(),
+                _ => None,
+            });
         Ok(())
     }
 
-    /// Whether it is the same session of the server's from one transaction to the next. Fails if the URL wants another
-    /// kind of server.
-    fn greet(&mut self, deadline: Instant) -> Result<bool, ConnectionFailure> {
-        const WHO: &str = "SELECT pg_backend_pid(), current_setting('transaction_read_only') = 'on', clock_timestamp(),
+    /// Returns whether the connection keeps one server session across transactions, which is not
+    /// the case behind a pooler. Fails if the server does not match `target_session_attrs`.
+    fn probe_session(&mut self, deadline: Instant) -> Result<bool, ConnectionFailure> {
+        const SESSION_INFO: &str = "SELECT pg_backend_pid(), current_setting('transaction_read_only') = 'on', clock_timestamp(),
             pg_is_in_recovery()";
-        let named = pooler::process_named(&self.client.cancel_token());
-        let rows = self.ask(WHO, deadline)?;
+        let named = pooler::startup_pid(&self.client.cancel_token());
+        let rows = self.query(SESSION_INFO, deadline)?;
         let (process, read_only) = rows.first().map(|row| (row.get(0), row.get(1))).unzip();
         if let Some(row) = rows.first() {
             self.clock = (Instant::now(), row.get(2));
         }
-        let refused = match self.server.wanted {
-            WantedServers::Any => false,
-            WantedServers::ReadWrite => read_only == Some(true),
-            WantedServers::ReadOnly => read_only == Some(false),
-            WantedServers::Primary => rows.first().is_some_and(|row| row.get(3)),
+        let is_mismatch = match self.server.wanted {
+            TargetSessionAttrs::Any => false,
+            TargetSessionAttrs::ReadWrite => read_only == Some(true),
+            TargetSessionAttrs::ReadOnly => read_only == Some(false),
+            TargetSessionAttrs::Primary => rows.first().is_some_and(|row| row.get(3)),
         };
-        if refused {
+        if is_mismatch {
             let name = &self.server.name;
             let text = format!(
                 "{name}: no server fits target_session_attrs in the URL; check which one is the primary"
@@ -169,15 +174,15 @@ impl Connection {
         Ok(process == named)
     }
 
-    /// The server's name, for texts.
+    /// Returns the server's name for error messages.
     pub(super) fn server(&self) -> &str {
         &self.server.name
     }
 
-    /// Runs one of the statements.
+    /// Executes one of the store's statements.
     ///
-    /// One that is timed gets the time at which this side gives it up. A copy that the network, a pooler or the server itself holds back
-    /// for longer changes nothing.
+    /// A timed statement also receives the time at which the client gives up on it. A copy that the
+    /// network, a pooler or the server delays beyond that time has no effect.
     pub(super) fn reply(
         &mut self,
         texts: &Texts,
@@ -190,36 +195,42 @@ impl Connection {
             return Ok(self.perform(texts, statement, &params, patience)?);
         }
         let in_time = |this: &mut Self| {
-            let till = this.till(patience.deadline)?;
-            Ok(this.perform(texts, statement, &[&params[..], &[&till]].concat(), patience)?)
+            let server_deadline = this.server_deadline(patience.deadline)?;
+            Ok(this.perform(
+                texts,
+                statement,
+                &[&params[..], &[&server_deadline]].concat(),
+                patience,
+            )?)
         };
         let reply = in_time(self)?;
         if reply.count > 0 {
             return Ok(reply);
         }
-        // Somebody may have set the server's clock.
+        // The statement may have been ignored because the server's clock was adjusted.
         self.read_clock(patience.deadline)?;
         in_time(self)
     }
 
-    /// When this side gives up what it sends now, by the server's clock.
-    fn till(&mut self, deadline: Instant) -> Result<SystemTime, ConnectionFailure> {
-        if self.clock.0.elapsed() > CLOCK_FOR {
+    /// Returns the time, on the server's clock, at which the client gives up on a request sent now.
+    fn server_deadline(&mut self, deadline: Instant) -> Result<SystemTime, ConnectionFailure> {
+        if self.clock.0.elapsed() > CLOCK_MAX_AGE {
             self.read_clock(deadline)?;
         }
         let (read, clock) = self.clock;
-        Ok(clock + self.line.given_up_at(deadline).saturating_duration_since(read))
+        Ok(clock + self.driver.given_up_at(deadline).saturating_duration_since(read))
     }
 
     fn read_clock(&mut self, deadline: Instant) -> Result<(), ConnectionFailure> {
-        let rows = self.ask("SELECT clock_timestamp()", deadline)?;
-        // No later than now. So the time that is made of it isn't too late.
+        let rows = self.query("SELECT clock_timestamp()", deadline)?;
+        // The server read its clock before this instant, so derived deadlines are never too late.
         self.clock = (Instant::now(), rows[0].get(0));
         Ok(())
     }
 
-    /// A statement may be refused for its notification: the server's queue of them may be full. Then it is sent without one, and
-    /// callers that wait look for themselves.
+    /// Executes a statement with retries. If the server rejects it, the cause may be a full
+    /// notification queue, so it is sent again without its `NOTIFY`. Waiting callers then find the
+    /// result by polling.
     fn perform(
         &mut self,
         texts: &Texts,
@@ -227,94 +238,98 @@ impl Connection {
         params: &Params<'_>,
         patience: Patience,
     ) -> Result<SqlReply<Row>, SqlFault> {
-        let mut send = |text, keeps| {
-            patience
-                .send(statement, || self.attempt(text, statement, keeps, params, patience.deadline))
+        let mut send = |text, prepare| {
+            patience.send(statement, || {
+                self.attempt(text, statement, prepare, params, patience.deadline)
+            })
         };
-        match (send(texts.of(statement), true), texts.untold(statement)) {
-            (Err(SqlFault::Failed(ConnectionFailure::Refused(_))), Some(untold)) => {
-                send(untold, false)
+        match (send(texts.of(statement), true), texts.without_notify(statement)) {
+            (Err(SqlFault::Failed(ConnectionFailure::Refused(_))), Some(without_notify)) => {
+                send(without_notify, false)
             }
             (done, _) => done,
         }
     }
 
-    /// Sends it once. `keeps`: as a prepared statement, if the session lasts.
+    /// Sends a statement once. It is prepared if `prepare` is set and the connection has its own
+    /// session.
     fn attempt(
         &mut self,
         text: &str,
         statement: PostgresStatement,
-        keeps: bool,
+        prepare: bool,
         params: &Params<'_>,
         deadline: Instant,
     ) -> Result<SqlReply<Row>, SqlFault> {
-        let Self { server, client, prepared, line, .. } = self;
+        let Self { server, client, prepared, driver, .. } = self;
         let prepared =
-            match prepared.as_mut().filter(|_| keeps).map(|all| &mut all[statement as usize]) {
-                None => return self.send_whole(text, &typed(params, types(statement)), deadline),
+            match prepared.as_mut().filter(|_| prepare).map(|all| &mut all[statement as usize]) {
+                None => {
+                    return self.send_unprepared(text, &typed(params, types(statement)), deadline);
+                }
                 Some(Some(prepared)) => prepared,
                 Some(none) => {
                     let preparing = client.prepare_typed(text, types(statement));
-                    none.insert(line.drive(&server.name, preparing, deadline)?)
+                    none.insert(driver.drive(&server.name, preparing, deadline)?)
                 }
             };
-        line.drive(
+        driver.drive(
             &server.name,
             collect(client.query_raw(prepared, params.iter().copied())),
             deadline,
         )
     }
 
-    /// Sends a statement that isn't prepared. Behind a pooler, it goes in a transaction of its own.
-    fn send_whole(
+    /// Sends an unprepared statement. Behind a pooler, it is wrapped in its own transaction.
+    fn send_unprepared(
         &mut self,
         text: &str,
         params: &[(&(dyn ToSql + Sync), Type)],
         deadline: Instant,
     ) -> Result<SqlReply<Row>, SqlFault> {
-        let Self { server, client, prepared, line, .. } = self;
+        let Self { server, client, prepared, driver, .. } = self;
         let reply = collect(client.query_typed_raw(text, params.iter().cloned()));
         match prepared {
-            Some(_) => line.drive(&server.name, reply, deadline),
-            None => line.drive(&server.name, pooler::alone(client, reply), deadline),
+            Some(_) => driver.drive(&server.name, reply, deadline),
+            None => driver.drive(&server.name, pooler::in_own_transaction(client, reply), deadline),
         }
     }
 
-    /// Runs a statement for many keys. It isn't prepared: beside its rows, its plan costs little. It gets one more parameter: the time at
-    /// which this side gives it up.
+    /// Executes a batch statement. It is not prepared, because planning is cheap compared with
+    /// processing its rows. The time at which the client gives up is appended to `params`.
     pub(super) fn query_many(
         &mut self,
         text: &str,
         params: &[(&(dyn ToSql + Sync), Type)],
         deadline: Instant,
     ) -> Result<Vec<Row>, ConnectionFailure> {
-        // Half of the time is for single calls, since one key that is locked holds up all others here.
+        // One locked key blocks the whole batch, so half of the time is reserved for single calls.
         let now = Instant::now();
         send_until(now + A_LOOK.min(deadline.saturating_duration_since(now) / 2), || {
-            let till = self.till(deadline).map_err(SqlFault::Failed)?;
-            let params = [params, &[(&till, Type::TIMESTAMPTZ)]].concat();
-            Ok(self.send_whole(text, &params, deadline)?.rows)
+            let server_deadline = self.server_deadline(deadline).map_err(SqlFault::Failed)?;
+            let params = [params, &[(&server_deadline, Type::TIMESTAMPTZ)]].concat();
+            Ok(self.send_unprepared(text, &params, deadline)?.rows)
         })
     }
 
-    /// The rows of a statement that is seldom needed.
-    pub(super) fn ask(
+    /// Runs an infrequent query without preparing it, and returns its rows.
+    pub(super) fn query(
         &mut self,
         text: &str,
         deadline: Instant,
     ) -> Result<Vec<Row>, ConnectionFailure> {
-        let Self { server, client, line, .. } = self;
-        send_until(deadline, || line.drive(&server.name, client.query_typed(text, &[]), deadline))
+        let Self { server, client, driver, .. } = self;
+        send_until(deadline, || driver.drive(&server.name, client.query_typed(text, &[]), deadline))
     }
 
-    /// Runs statements that have nothing to say.
+    /// Executes statements that return no rows.
     pub(super) fn run(&mut self, text: &str, deadline: Instant) -> Result<(), ConnectionFailure> {
-        Ok(self.line.drive(&self.server.name, self.client.batch_execute(text), deadline)?)
+        Ok(self.driver.drive(&self.server.name, self.client.batch_execute(text), deadline)?)
     }
 
-    /// What the server tells of its own accord: all that is there, or what comes first until `until`.
-    pub(super) fn hear(&mut self, until: Instant) -> Result<Vec<String>, Error> {
-        self.line.hear(&self.server.name, until)
+    /// Returns the payloads of all pending notifications, waiting until `until` for the first one.
+    pub(super) fn notifications(&mut self, until: Instant) -> Result<Vec<String>, Error> {
+        self.driver.notifications(&self.server.name, until)
     }
 }
 

@@ -1,7 +1,7 @@
-//! From the hosts in a URL to a socket.
+//! Resolves the hosts in a URL and opens a socket.
 //!
-//! Each host, and each address of a host, has its part of the time: the driver would give the first all of it. A host that
-//! used up its part is the last to be tried for a while.
+//! The timeout is divided among the hosts and their addresses, whereas the driver would let the
+//! first one use all of it. A host that timed out is tried last for the next minute.
 
 use std::borrow::Cow;
 use std::hash::{BuildHasher, RandomState};
@@ -19,57 +19,60 @@ use tokio_postgres::config::{Host, LoadBalanceHosts};
 
 use super::executor::Executor;
 #[cfg(unix)]
-use super::parameters::usual_host;
+use super::parameters::default_host;
 use super::wire::Wire;
 use crate::platform::{clock, signals};
 
-const A_WHILE: Duration = Duration::from_secs(60);
+const TIMED_OUT_PENALTY: Duration = Duration::from_secs(60);
 
 /// One of the hosts in a URL.
 pub(super) struct PostgresHost {
-    /// What its certificate has to be for.
+    /// The name that the server's certificate must be valid for.
     pub(super) name: String,
     host: Host,
     pub(super) port: u16,
-    /// Until when others are tried first.
-    silent: AtomicU64,
+    /// The host is tried last until this time.
+    penalized_until: AtomicU64,
 }
 
-/// Where a connection goes.
+/// A TCP or Unix socket address.
 pub(super) enum PostgresAddress {
     Tcp(SocketAddr),
     #[cfg(unix)]
     Unix(PathBuf),
 }
 
-/// The hosts that a URL names.
-pub(super) fn places(config: &Config) -> Vec<PostgresHost> {
+/// Returns the hosts listed in the configuration.
+pub(super) fn targets(config: &Config) -> Vec<PostgresHost> {
     let (hosts, ports) = (config.get_hosts(), config.get_ports());
     let addresses = config.get_hostaddrs();
-    let place = |number: usize| PostgresHost {
+    let target = |number: usize| PostgresHost {
         name: match hosts.get(number) {
             Some(Host::Tcp(name)) => name.clone(),
             _ => addresses.get(number).map(ToString::to_string).unwrap_or_default(),
         },
-        // An address spares the look-up of the name beside it.
+        // A `hostaddr` avoids the DNS lookup of the corresponding `host`.
         host: match addresses.get(number) {
             Some(address) => Host::Tcp(address.to_string()),
             None => hosts[number].clone(),
         },
         port: ports.get(number).or(ports.first()).copied().unwrap_or(5432),
-        silent: AtomicU64::new(0),
+        penalized_until: AtomicU64::new(0),
     };
-    (0..hosts.len().max(addresses.len())).map(place).collect()
+    (0..hosts.len().max(addresses.len())).map(target).collect()
 }
 
-/// In the order in which they are to be tried.
-pub(super) fn in_turn<'a>(config: &Config, places: &'a [PostgresHost]) -> Vec<&'a PostgresHost> {
-    let mut all = shuffled(config, places.iter());
-    all.sort_by_key(|place| !clock::passed(place.silent.load(Ordering::Relaxed)));
+/// Returns the hosts in the order in which to try them.
+pub(super) fn connect_order<'a>(
+    config: &Config,
+    targets: &'a [PostgresHost],
+) -> Vec<&'a PostgresHost> {
+    let mut all = shuffled(config, targets.iter());
+    all.sort_by_key(|target| !clock::passed(target.penalized_until.load(Ordering::Relaxed)));
     all
 }
 
-/// In that order, unless the URL wants any.
+/// Collects the items, in random order if the URL sets `load_balance_hosts=random`.
 fn shuffled<T>(config: &Config, all: impl Iterator<Item = T>) -> Vec<T> {
     let mut all: Vec<_> = all.collect();
     if config.get_load_balance_hosts() == LoadBalanceHosts::Random {
@@ -79,11 +82,11 @@ fn shuffled<T>(config: &Config, all: impl Iterator<Item = T>) -> Vec<T> {
 }
 
 impl PostgresHost {
-    /// In a password file.
-    pub(super) fn named(&self) -> Cow<'_, str> {
+    /// Returns the name under which the host is listed in a password file.
+    pub(super) fn passfile_name(&self) -> Cow<'_, str> {
         match &self.host {
             #[cfg(unix)]
-            Host::Unix(directory) if directory != Path::new(usual_host()) => {
+            Host::Unix(directory) if directory != Path::new(default_host()) => {
                 directory.to_string_lossy()
             }
             _ if self.name.is_empty() => "localhost".into(),
@@ -91,12 +94,12 @@ impl PostgresHost {
         }
     }
 
-    /// It had its time, and nothing came of it.
-    pub(super) fn was_silent(&self) {
-        self.silent.store(clock::after(clock::span(A_WHILE)), Ordering::Relaxed);
+    /// Records that a connection attempt timed out, so that other hosts are tried first.
+    pub(super) fn mark_timed_out(&self) {
+        self.penalized_until.store(clock::after(clock::span(TIMED_OUT_PENALTY)), Ordering::Relaxed);
     }
 
-    /// All that its name stands for.
+    /// Resolves the host to its socket addresses.
     pub(super) fn addresses(
         &self,
         config: &Config,
@@ -114,7 +117,7 @@ impl PostgresHost {
         if let Ok(address) = name.parse::<IpAddr>() {
             return Ok(vec![PostgresAddress::Tcp((address, self.port).into())]);
         }
-        let found = look_up(name, self.port, until)?;
+        let found = resolve(name, self.port, until)?;
         if found.is_empty() {
             return Err(io::Error::new(io::ErrorKind::NotFound, "its name has no address"));
         }
@@ -122,21 +125,21 @@ impl PostgresHost {
     }
 }
 
-/// The system may take longer than there is time. Then it isn't waited for.
-fn look_up(name: &str, port: u16, until: Instant) -> io::Result<Vec<SocketAddr>> {
-    let (found, taker) = sync_channel(1);
+/// Resolves a name on a separate thread, because the system resolver has no timeout parameter.
+fn resolve(name: &str, port: u16, until: Instant) -> io::Result<Vec<SocketAddr>> {
+    let (found, receiver) = sync_channel(1);
     let name = name.to_owned();
     signals::spawn("onceflight-dns", move || {
         let _ = found.send((&*name, port).to_socket_addrs().map(Iterator::collect));
     })?;
     let left = until.saturating_duration_since(Instant::now());
     let late = || io::Error::new(io::ErrorKind::TimedOut, "its name couldn't be looked up in time");
-    taker.recv_timeout(left).unwrap_or_else(|_| Err(late()))
+    receiver.recv_timeout(left).unwrap_or_else(|_| Err(late()))
 }
 
 impl PostgresAddress {
-    /// Then it is this machine, and TLS isn't spoken.
-    pub(super) fn is_file(&self) -> bool {
+    /// Returns whether this is a Unix socket, which is local and does not use TLS.
+    pub(super) fn is_unix_socket(&self) -> bool {
         !matches!(self, Self::Tcp(_))
     }
 
@@ -152,7 +155,7 @@ impl PostgresAddress {
             Self::Unix(path) => return executor.watch(mio::net::UnixStream::connect(path)?),
         };
         let left = deadline.saturating_duration_since(Instant::now());
-        // Nothing would be an error of another kind.
+        // A zero timeout would fail with `InvalidInput` instead of `TimedOut`.
         let socket = TcpStream::connect_timeout(address, left.max(Duration::from_millis(1)))?;
         socket.set_nodelay(true)?;
         socket.set_nonblocking(true)?;
@@ -166,7 +169,8 @@ impl PostgresAddress {
     }
 }
 
-/// What the URL says. Else whoever listens, and hears nothing for hours, learns within half a minute that the server is gone.
+/// Returns the keepalive settings from the URL. The defaults let a listener, which may be idle for
+/// hours, detect a dead server within 30 seconds.
 fn keepalive(config: &Config) -> TcpKeepalive {
     let idle = config.get_keepalives_idle();
     let unset = idle == Config::new().get_keepalives_idle();

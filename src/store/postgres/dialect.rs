@@ -1,4 +1,4 @@
-//! What Postgres says in its own way in the steps that a caller runs.
+//! The Postgres SQL for operations that run on a caller's connection.
 
 use super::{schema, statements};
 use crate::store::sql::caller::{DatabaseKind, Dialect};

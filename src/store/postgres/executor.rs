@@ -1,8 +1,8 @@
-//! Runs a connection's futures on the thread that makes a call, which sleeps until the socket can go on. A runtime won't do, since
-//! it can't start within another.
+//! A minimal executor that polls a connection's futures on the calling thread and blocks until the
+//! socket is ready. An async runtime is unsuitable because it cannot be started inside another.
 //!
-//! The futures of one connection only wait for its socket, and for one another. So when none of them was woken, there is
-//! nothing to do until something moves there.
+//! The futures of a connection wait only for its socket and for each other. If none of them was
+//! woken, no progress is possible until the socket becomes ready.
 
 use std::io;
 use std::pin::Pin;
@@ -22,7 +22,7 @@ pub(super) struct Executor {
     woken: Arc<Woken>,
 }
 
-/// Whether a future has something to do that doesn't wait for the socket.
+/// Set when a future can make progress without waiting for the socket.
 #[derive(Default)]
 struct Woken(AtomicBool);
 
@@ -42,7 +42,7 @@ impl Executor {
         Ok(Self { socket: mio::Poll::new()?, events, woken: Arc::default() })
     }
 
-    /// From now on it waits for that socket, which mustn't block.
+    /// Registers a non-blocking socket with the executor.
     pub(super) fn watch(
         &self,
         mut socket: impl AsyncSocket + Source + 'static,
@@ -52,7 +52,7 @@ impl Executor {
         Ok(Wire::new(socket))
     }
 
-    /// `None`: it isn't done by then.
+    /// Polls `work` to completion. Returns `None` if it has not finished by `until`.
     pub(super) fn run<T>(
         &mut self,
         mut work: Pin<&mut impl Future<Output = T>>,
@@ -71,7 +71,7 @@ impl Executor {
             if left.is_zero() {
                 return None;
             }
-            // An error is a signal that came meanwhile. The next turn finds out what there is to do.
+            // An error means that a signal interrupted the wait. The next iteration polls again.
             let _ = self.socket.poll(&mut self.events, Some(left));
         }
     }

@@ -1,4 +1,4 @@
-//! What the server's errors mean to a store, and what helps. `sql/retry.rs` says what follows from each kind.
+//! Classifies Postgres errors and adds advice to them. See `sql/retry.rs` for the retry policy.
 
 use tokio_postgres::error::{DbError, Severity, SqlState};
 
@@ -12,7 +12,7 @@ pub(super) fn explain(server: &str, error: tokio_postgres::Error) -> SqlFault {
 }
 
 fn classify(server: &str, error: &tokio_postgres::Error) -> SqlFault {
-    let Some(said) = error.as_db_error() else {
+    let Some(db_error) = error.as_db_error() else {
         #[cfg(feature = "tls")]
         if let Some(why) = crate::store::tls::explain(error) {
             let text = format!("there is no TLS connection to {server}: {why}");
@@ -26,21 +26,21 @@ fn classify(server: &str, error: &tokio_postgres::Error) -> SqlFault {
         }
         return SqlFault::lost(server, cause);
     };
-    let text = format!("{server}: {}{}", said.message(), advice(said.code()));
-    match *said.code() {
+    let text = format!("{server}: {}{}", db_error.message(), advice(db_error.code()));
+    match *db_error.code() {
         SqlState::T_R_SERIALIZATION_FAILURE | SqlState::T_R_DEADLOCK_DETECTED => {
             SqlFault::Yielded(Error::store(text))
         }
         SqlState::LOCK_NOT_AVAILABLE | SqlState::QUERY_CANCELED => {
             SqlFault::Locked(Error::new(ErrorKind::Timeout, text))
         }
-        SqlState::CANNOT_CONNECT_NOW => SqlFault::broken(Error::away(text)), // it is starting
-        _ if breaks(said) => SqlFault::broken(Error::store(text)),
+        SqlState::CANNOT_CONNECT_NOW => SqlFault::broken(Error::away(text)), // The server is starting up.
+        _ if breaks_connection(db_error) => SqlFault::broken(Error::store(text)),
         _ => SqlFault::Failed(ConnectionFailure::Refused(Error::store(text))),
     }
 }
 
-/// The innermost reason: those around it only say that there was an error.
+/// Returns the message of the innermost error, because the outer ones are generic.
 fn cause(error: &tokio_postgres::Error) -> String {
     let mut inner: &dyn std::error::Error = error;
     while let Some(source) = inner.source() {
@@ -49,14 +49,14 @@ fn cause(error: &tokio_postgres::Error) -> String {
     inner.to_string()
 }
 
-fn breaks(said: &DbError) -> bool {
-    matches!(said.parsed_severity(), Some(Severity::Fatal | Severity::Panic))
-        || *said.code() == SqlState::READ_ONLY_SQL_TRANSACTION
+fn breaks_connection(db_error: &DbError) -> bool {
+    matches!(db_error.parsed_severity(), Some(Severity::Fatal | Severity::Panic))
+        || *db_error.code() == SqlState::READ_ONLY_SQL_TRANSACTION
 }
 
 const READ_ONLY: &str = "; this server is a standby, or set to read-only; name the primary, or all servers and target_session_attrs=read-write";
 
-/// Whether the server has refused a statement because it takes no writes.
+/// Returns whether the server rejected a statement because it is read-only.
 pub(super) fn is_read_only(error: &Error) -> bool {
     error.to_string().contains(READ_ONLY)
 }
@@ -68,14 +68,14 @@ fn advice(code: &SqlState) -> &'static str {
         | SqlState::UNDEFINED_OBJECT
         | SqlState::UNDEFINED_FUNCTION
         | SqlState::INVALID_SCHEMA_NAME => {
-            "; the tables were dropped or moved; open the store again, and it makes them or says why not"
+            "; the tables were dropped or moved; open the store again to recreate them or get a diagnosis"
         }
-        // What claims rely on, so none was granted.
+        // Claims depend on this index, so no claim has been granted without it.
         SqlState::INVALID_COLUMN_REFERENCE => {
-            "; onceflight_records lacks its primary key, as after a restore of the table alone; open the store again, and it makes one"
+            "; onceflight_records lacks its primary key, as after a restore of the table alone; open the store again to create it"
         }
         SqlState::UNIQUE_VIOLATION => {
-            "; while the table had no primary key, two callers have led this key; see what they did, and delete one of its rows"
+            "; while the table had no primary key, two callers have led this key; check the effects of both, and delete one of its rows"
         }
         SqlState::INSUFFICIENT_PRIVILEGE => {
             "; this role needs USAGE on the schema, SELECT on onceflight_schema, SELECT, INSERT, UPDATE and DELETE on onceflight_records, USAGE on onceflight_epochs (and UPDATE if the sequence is behind the records, as after logical replication); and the one that opens the store first needs CREATE on the schema"

@@ -1,43 +1,47 @@
-//! Fences grow, even if the sequence that they come from goes back.
+//! Keeps epochs increasing even if the sequence that generates them goes backwards.
 //!
-//! Logical replication copies the records, but not the sequence. On a replica that takes over, the sequence begins anew. So it
-//! is compared with the records, and with the highest epoch that this process knows of:
+//! Logical replication copies the records but not the sequence, so the sequence restarts on a
+//! promoted replica. It is therefore compared with the records, and with the highest epoch that
+//! this process has seen:
 //!
 //! - whenever a connection is opened;
-//! - whenever a claim gets a lower epoch than was known when the claim began: a pooler keeps connections open over such a switch.
+//! - whenever a claim gets an epoch below the highest one known when the claim started, because a
+//!   pooler keeps client connections open across a failover.
 //!
-//! A sequence that nobody has drawn from begins at the clock, in microseconds, as epochs do in Redis and Memcached. So it is
-//! ahead of the former server's even if no record is left.
+//! An unused sequence starts at the current time in microseconds, as epochs do in Redis and
+//! Memcached. It is then ahead of the previous server's sequence even if no record remains.
 
 use std::time::Instant;
 
 use super::connection::Connection;
-use super::schema::alone;
+use super::schema::begin_exclusive;
 use super::template::Schema;
 use crate::store::pool::ConnectionFailure;
 use crate::store::sql::verbs::HighestEpoch;
 
-/// How far the sequence is set ahead of all known epochs, since later ones may be gone. So many aren't drawn between two claims.
-pub(super) const AHEAD: u64 = 1_000_000_000;
+/// How far the sequence is advanced past all known epochs, since records with higher ones may have
+/// been deleted. Far fewer epochs than this are generated between two claims.
+pub(super) const EPOCH_GAP: u64 = 1_000_000_000;
 
-/// The last epoch of the sequence, the highest of the records that are kept the longest (mostly the last ones), and whether this
-/// role may set the sequence. Nothing where nobody may write.
-const LOOK: &str = "
+/// Selects the last value of the sequence, the highest epoch among the records that expire last
+/// (usually the newest), and whether this role may set the sequence. Returns no row on a read-only
+/// server.
+const INSPECT: &str = "
     SELECT {drawn}, coalesce(max(epoch), 0), has_sequence_privilege({epochs}, 'UPDATE')
     FROM (SELECT epoch FROM {schema}.onceflight_records ORDER BY expires_at DESC LIMIT 100) AS last
     HAVING current_setting('transaction_read_only') = 'off'";
 
-/// Sets the sequence ahead. Under the lock, so that only one process does.
+/// Advances the sequence. Runs under the advisory lock, so that only one process does so.
 const CATCH_UP: &str = "
     SELECT setval({epochs}, greatest(last + {ahead}, (extract(epoch FROM clock_timestamp()) * 1000000)::bigint))
     FROM (SELECT greatest(max(epoch), {known}) AS last FROM {schema}.onceflight_records) AS records
     WHERE last > {drawn} OR {drawn} = 0; COMMIT";
 
-/// The last epoch of the sequence, as a role may see it that may only draw. 0: nobody has drawn one.
-const DRAWN: &str = "coalesce(pg_sequence_last_value(CAST({epochs} AS regclass)), 0)";
+/// The last value of the sequence, or 0 if it is unused. Needs only the `USAGE` privilege.
+const LAST_VALUE: &str = "coalesce(pg_sequence_last_value(CAST({epochs} AS regclass)), 0)";
 
 pub(super) struct Fences {
-    look: String,
+    inspect: String,
     catch_up: String,
     pub(super) highest: HighestEpoch,
 }
@@ -45,35 +49,36 @@ pub(super) struct Fences {
 impl Fences {
     pub(super) fn new(schema: &Schema) -> Self {
         let fill = |template: &str| {
-            let text = template.replace("{drawn}", DRAWN).replace("{ahead}", &AHEAD.to_string());
+            let text =
+                template.replace("{drawn}", LAST_VALUE).replace("{ahead}", &EPOCH_GAP.to_string());
             schema.fill(&text)
         };
-        Self { look: fill(LOOK), catch_up: fill(CATCH_UP), highest: HighestEpoch::default() }
+        Self { inspect: fill(INSPECT), catch_up: fill(CATCH_UP), highest: HighestEpoch::default() }
     }
 
-    /// Sets the sequence ahead if it is behind. Returns its last epoch.
+    /// Advances the sequence if it is behind, and returns its last value.
     pub(super) fn keep(
         &self,
         connection: &mut Connection,
         deadline: Instant,
     ) -> Result<u64, ConnectionFailure> {
         loop {
-            // Read first: meanwhile others draw.
+            // Load this before the query, because concurrent claims keep raising it.
             let known = self.highest.get();
-            let rows = connection.ask(&self.look, deadline)?;
+            let rows = connection.query(&self.inspect, deadline)?;
             let Some(row) = rows.first() else { return Ok(known) };
             let epoch = |column| u64::try_from(row.get::<_, i64>(column)).unwrap_or(0);
-            let (drawn, kept) = (epoch(0), epoch(1));
-            self.highest.note(drawn.max(kept));
-            let known = known.max(kept);
+            let (drawn, stored) = (epoch(0), epoch(1));
+            self.highest.note(drawn.max(stored));
+            let known = known.max(stored);
             let is_new = drawn == 0 && row.get(2);
             if known <= drawn && !is_new {
                 return Ok(drawn);
             }
             let catch_up = self.catch_up.replace("{known}", &known.to_string());
-            let done = connection.run(&alone(), deadline);
+            let done = connection.run(&begin_exclusive(), deadline);
             let done = done.and_then(|()| connection.run(&catch_up, deadline));
-            // Closing the connection ends the transaction.
+            // Closing the connection rolls back the transaction.
             done.map_err(|failure| ConnectionFailure::Broken(failure.into()))?;
         }
     }

@@ -1,7 +1,7 @@
-//! Many keys in one statement, one round trip and one transaction: `sql/many.sql`.
+//! Batch operations: many keys in one statement, round trip and transaction. See `sql/many.sql`.
 //!
-//! The server gives a connection one core, and the time of these statements is that of their rows. So a large call goes in two halves at
-//! once, over two connections.
+//! The server uses one core per connection, and the cost of these statements is proportional to
+//! their rows. A large batch is therefore split in two and sent over two connections in parallel.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -16,18 +16,18 @@ use crate::error::Error;
 use crate::store::sql::{SqlParam, verbs};
 use crate::store::{Claim, Claimed, Completion, Grant, Held, RecordKey};
 
-/// A call with more keys goes in halves.
-const HALF: usize = 500;
+/// Batches with more keys than this are split in two.
+const SPLIT_THRESHOLD: usize = 500;
 
-pub(super) struct ManyTexts {
+pub(super) struct BatchTexts {
     claim: String,
     renew: String,
     complete: String,
 }
 
-impl ManyTexts {
+impl BatchTexts {
     pub fn new(schema: &Schema) -> Self {
-        // What a single claim has as parameters, these have as columns.
+        // The parameters of a single claim are columns in a batch.
         let columns = [
             ("$2::bytea", "my_scope"),
             ("$3::bytea", "my_key"),
@@ -70,22 +70,22 @@ fn claim_half(
         array(claims, Type::INT8_ARRAY, |(_, claim)| claim.lease.into()),
         array(claims, Type::INT8_ARRAY, |(_, claim)| claim.keep.into()),
     ];
-    let mut answers = vec![None; claims.len()];
+    let mut results = vec![None; claims.len()];
     for row in query(store, &store.many.claim, &arrays, None, deadline)? {
         if let Some(at) = column(&row, "place").and_then(index).filter(|at| *at < claims.len()) {
-            answers[at] = verbs::answer(&row, claims[at].0.id(), &claims[at].1);
+            results[at] = verbs::answer(&row, claims[at].0.id(), &claims[at].1);
             continue;
         }
-        let made = column::<&[u8]>(&row, "body").unwrap_or_default().chunks_exact(24);
-        let epochs: HashMap<_, _> = made.map(|made| made.split_at(16)).collect();
-        for (answer, id) in answers.iter_mut().zip(&ids) {
+        let inserted = column::<&[u8]>(&row, "body").unwrap_or_default().chunks_exact(24);
+        let epochs: HashMap<_, _> = inserted.map(|inserted| inserted.split_at(16)).collect();
+        for (answer, id) in results.iter_mut().zip(&ids) {
             if let Some(epoch) = epochs.get(&id[..]).and_then(|epoch| epoch.first_chunk()) {
                 *answer = Some(Claimed::Lead(Grant::again(u64::from_be_bytes(*epoch), 1, None)));
             }
         }
     }
-    store.fences.highest.check(known, &mut answers);
-    Ok(answers)
+    store.fences.highest.check(known, &mut results);
+    Ok(results)
 }
 
 pub(super) fn renew(
@@ -131,21 +131,21 @@ fn complete_half(
 
 fn in_halves<T: Sync, A: Send>(
     all: &[T],
-    ask: impl Fn(&[T]) -> Result<Vec<A>, Error> + Sync,
+    query: impl Fn(&[T]) -> Result<Vec<A>, Error> + Sync,
 ) -> Result<Vec<A>, Error> {
-    if all.len() <= HALF {
-        return ask(all);
+    if all.len() <= SPLIT_THRESHOLD {
+        return query(all);
     }
     let (one, other) = all.split_at(all.len() / 2);
     thread::scope(|scope| {
         let helper = thread::Builder::new().name("onceflight-many".into());
-        let helper = helper.spawn_scoped(scope, || ask(other));
-        let mut answers = ask(one)?;
-        answers.extend(match helper {
+        let helper = helper.spawn_scoped(scope, || query(other));
+        let mut results = query(one)?;
+        results.extend(match helper {
             Ok(helper) => helper.join().unwrap_or_else(|panic| panic::resume_unwind(panic))?,
-            Err(_) => ask(other)?,
+            Err(_) => query(other)?,
         });
-        Ok(answers)
+        Ok(results)
     })
 }
 
@@ -168,11 +168,11 @@ fn query(
     store.pool.with(deadline, |connection| connection.query_many(text, &params, deadline))
 }
 
-/// For each of `count` keys, whether the statement has changed its row.
+/// Returns, for each of `count` keys, whether the statement changed its row.
 fn changed(rows: &[Row], count: usize) -> Vec<bool> {
     let mut changed = vec![false; count];
-    let places = rows.first().and_then(|row| column::<Vec<i64>>(row, "places"));
-    for at in places.into_iter().flatten().filter_map(index).filter(|at| *at < count) {
+    let positions = rows.first().and_then(|row| column::<Vec<i64>>(row, "places"));
+    for at in positions.into_iter().flatten().filter_map(index).filter(|at| *at < count) {
         changed[at] = true;
     }
     changed
@@ -182,6 +182,6 @@ fn column<'a, T: FromSql<'a>>(row: &'a Row, name: &str) -> Option<T> {
     row.try_get::<_, Option<T>>(name).ok()?
 }
 
-fn index(place: i64) -> Option<usize> {
-    usize::try_from(place).ok()?.checked_sub(1)
+fn index(position: i64) -> Option<usize> {
+    usize::try_from(position).ok()?.checked_sub(1)
 }

@@ -1,53 +1,46 @@
-//! Records in Postgres (12 or newer; tested with 15).
+//! A store backed by Postgres 12 or newer (tested with 15).
 //!
-//! One row a record, in `onceflight_records`; `sql/schema-1.sql` says what its columns mean.
-//! Each transition is one statement, one round trip and one transaction:
+//! Each record is one row of `onceflight_records`, whose columns are described in
+//! `sql/schema-1.sql`. Each transition is one statement, one round trip and one transaction:
 //!
-//! | from | to | by |
+//! | From | To | Statement |
 //! |-|-|-|
-//! | none | in progress | `sql/insert.sql`, which returns the record if there is one |
-//! | free to be claimed | in progress | `sql/replace.sql`, after that record was judged |
-//! | in progress | completed | `UPDATE … WHERE id, token, epoch, state = 1`, with a `pg_notify` if it is watched |
-//! | in progress | released, or none | the same, or a `DELETE` |
+//! | none | in progress | `sql/insert.sql`, which returns the existing record if there is one |
+//! | claimable | in progress | `sql/replace.sql`, after the record was evaluated |
+//! | in progress | completed | `UPDATE … WHERE id, token, epoch, state = 1`; notifies if watched |
+//! | in progress | released, or none | a similar `UPDATE`, or a `DELETE` |
 //! | any | none | `forget`, `evict`, `purge` |
 //!
-//! 1. A replay, and any other refusal, is one statement that only reads: no lock of a row, no WAL. (The first caller
-//!    that waits for a lead marks it.)
-//! 2. A claim of a free key holds an advisory lock of that key, which no other claim of the key can have
-//!    before this one is committed. The epoch is drawn under it, so a key's epochs are in the order of its
-//!    leads, over evictions and purges too. The sequence isn't owned by the table, so truncating that
-//!    doesn't set it back.
-//!    Logical replication leaves it behind; `fences.rs` sets it ahead again.
-//! 3. The record that a claim replaces is still the one that it judged: its epoch, its state, and whether
-//!    lease and record have ended stand in the `WHERE` of the write.
-//! 4. All times are the server's `clock_timestamp()`, for it has no other clock to ask. If somebody sets
-//!    that, leases and responses end so much sooner or later. Where a lease ends too soon another may take
-//!    over; who led is stale then. Epochs go by no clock.
+//! 1. A replay, like any other claim that does not lead, is one read-only statement that takes no
+//!    row lock and writes no WAL. Only the first caller that waits for a lead writes, to flag it.
+//! 2. A claim of a free key holds an advisory lock on that key until it commits. The epoch is
+//!    generated under this lock, so the epochs of a key follow the order of its leads, even across
+//!    evictions and purges. The table does not own the sequence, so truncating the table does not
+//!    reset it. Logical replication does not copy it, which `fences.rs` corrects.
+//! 3. A claim replaces only the record that it evaluated. The `WHERE` clause of the write compares
+//!    the epoch, the state, and whether the lease and the record have expired.
+//! 4. All times come from the server's `clock_timestamp()`, as Postgres has no monotonic clock.
+//!    Adjusting that clock makes leases and responses expire earlier or later. If a lease expires
+//!    early, another caller may take over and the previous leader is superseded. The order of
+//!    epochs does not depend on the clock.
 //!
-//! Durability is the server's: what was answered survives a crash if `synchronous_commit` is on, and a
-//! failover if the standby is synchronous. Otherwise the last claims and epochs before it may be
-//! forgotten, and given out again.
+//! Durability depends on the server. An acknowledged write survives a crash if `synchronous_commit`
+//! is on, and a failover if the standby is synchronous. Otherwise the most recent claims and epochs
+//! may be lost and granted again.
 //!
-//! Through a pooler, which may change sessions between transactions, nothing is kept in a session (`pooler.rs`).
-//!
-//! | files, each on those above it | their job |
-//! |-|-|
-//! | `url`, `passfile`, `service`, `security`, `parameters`, `server` | read a URL as libpq does |
-//! | `wire`, `executor`, `dial`, `pooler`, `fault`, `line` | move a connection's bytes until a deadline |
-//! | `template`, `statements`, `values`, `connection` | run one statement |
-//! | `schema`, `fences`, `news` | make the tables, keep epochs growing, and listen |
-//! | `many`, `undecided`, `transaction`, `dialect` | many keys, the search for operators, and the caller's own transaction |
+//! Behind a pooler, which may switch sessions between transactions, the store keeps no session
+//! state (see `pooler.rs`).
 
 mod connection;
 mod dial;
 #[cfg(feature = "capi-core")]
 pub(super) mod dialect;
+mod driver;
 mod executor;
 mod fault;
 mod fences;
-mod line;
+mod listener;
 mod many;
-mod news;
 mod parameters;
 mod passfile;
 mod pooler;
@@ -72,7 +65,7 @@ use tokio_postgres::Row;
 
 use self::connection::Connection;
 use self::fences::Fences;
-use self::news::PostgresListener;
+use self::listener::PostgresListener;
 #[cfg(feature = "capi-core")]
 pub(crate) use self::schema::tables;
 use self::server::PostgresServer;
@@ -94,18 +87,21 @@ use super::{
 use crate::error::Error;
 use crate::platform::clock;
 
-/// How long [`PostgresStore::open`] waits for an answer, and any opening for its tables to be made.
-const OPENING: Duration = Duration::from_secs(10);
+/// How long [`PostgresStore::open`] waits for the server to respond.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The server takes a gigabyte in one piece. A record has two pieces that may be large.
+/// Maximum size of a value. The server's limit is 1 GiB, and a record has two large values.
 const MAX_BYTES: usize = 512 << 20;
 
-/// Records in Postgres 12 or newer. Threads may share it. Each call takes a connection, and blocks. In asynchronous code, call
-/// it where blocking is allowed.
+/// A store backed by Postgres 12 or newer.
 ///
-/// Leases are counted by the server's wall clock. If somebody sets it forward, a lease can end too early: another caller takes
-/// over, and the first one gets [`Stale`](crate::ErrorKind::Stale). If it is set back, lost leaders are replaced later. Fences
-/// grow in any case. Have the clock adjusted slowly.
+/// It can be shared between threads. Each call takes a pooled connection and blocks, so
+/// asynchronous code must call it where blocking is allowed.
+///
+/// Leases are measured by the server's wall clock. If that clock jumps forward, a lease can expire
+/// early: another caller takes over, and the first one gets [`Stale`](crate::ErrorKind::Stale). If
+/// it jumps back, lost leaders are replaced later. Fences increase in either case. Configure the
+/// server to slew its clock instead of stepping it.
 ///
 /// ```no_run
 /// use onceflight::IdempotencyTable;
@@ -119,37 +115,43 @@ const MAX_BYTES: usize = 512 << 20;
 pub struct PostgresStore {
     server: Arc<PostgresServer>,
     texts: Texts,
-    many: many::ManyTexts,
+    many: many::BatchTexts,
     fences: Arc<Fences>,
     channel: String,
     pool: Pool<Connection>,
-    /// By the page that comes next.
+    /// The scan for undecided records. Its cursor is the next page number.
     search: PlaceSearch<i64>,
-    /// Asks how many pages there are.
+    /// The query for the number of pages in the table.
     size: String,
-    /// Such a server refuses `Insert` even for a key that has a record. So claims read first until one of them leads.
+    /// Set if the server is read-only. It then rejects `Insert` even for an existing key, so claims
+    /// read first until one of them leads.
     is_read_only: AtomicBool,
 }
 
 impl PostgresStore {
-    /// Opens the store that a URL names: `postgres://USER:PASSWORD@HOST:PORT/DATABASE?PARAMETER=VALUE`. Its parameters are those of
-    /// [libpq](https://www.postgresql.org/docs/current/libpq-connect.html#LIBPQ-PARAMKEYWORDS), and `max_connections=N`. What it doesn't
-    /// say may stand in the variables `PG…`, a service file or a password file, as for `psql`. Makes the tables, in the
-    /// first schema of the `search_path`, unless they are there. Takes 10 seconds at most.
+    /// Opens the store at `postgres://USER:PASSWORD@HOST:PORT/DATABASE?PARAMETER=VALUE`.
+    ///
+    /// The parameters are those of
+    /// [libpq](https://www.postgresql.org/docs/current/libpq-connect.html#LIBPQ-PARAMKEYWORDS),
+    /// plus `max_connections=N`. As with `psql`, missing values are taken from the `PG…`
+    /// environment variables, a service file or a password file. Missing tables are created in the
+    /// first schema of the `search_path`. The server has 10 seconds to respond.
     ///
     /// # Errors
-    /// [`Invalid`](crate::ErrorKind::Invalid): the URL. [`Unsupported`](crate::ErrorKind::Unsupported): it wants TLS, and
-    /// this build has none (feature `tls`).
-    /// [`Store`](crate::ErrorKind::Store): the server can't be reached, or its tables can't be made or used.
+    /// - [`Invalid`](crate::ErrorKind::Invalid) if the URL is invalid.
+    /// - [`Unsupported`](crate::ErrorKind::Unsupported) if the URL requires TLS and the `tls`
+    ///   feature is disabled.
+    /// - [`Store`](crate::ErrorKind::Store) if the server is unreachable, or the tables cannot be
+    ///   created or used.
     pub fn open(url: &str) -> Result<Self, Error> {
         Self::open_within(url, None)
     }
 
-    /// [`open`](Self::open) for a table that has a `store_timeout`.
+    /// Like [`open`](Self::open), with the table's `store_timeout` in place of the default.
     pub(crate) fn open_within(url: &str, timeout: Option<Duration>) -> Result<Self, Error> {
         let (server, max_connections) = PostgresServer::of(url)?;
         let server = Arc::new(server);
-        let deadline = clock::instant_after(timeout.unwrap_or(OPENING));
+        let deadline = clock::instant_after(timeout.unwrap_or(OPEN_TIMEOUT));
         let mut connection = Connection::open(&server, deadline)?;
         let schema = Schema::prepare(&mut connection, deadline)?;
         let fences = Arc::new(Fences::new(&schema));
@@ -165,19 +167,19 @@ impl PostgresStore {
         pool.keep(connection);
         let (texts, channel) = (Texts::new(&schema), schema.channel());
         let (search, size) = (PlaceSearch::default(), schema.fill(undecided::SIZE));
-        let (many, is_read_only) = (many::ManyTexts::new(&schema), AtomicBool::new(false));
+        let (many, is_read_only) = (many::BatchTexts::new(&schema), AtomicBool::new(false));
         Ok(Self { server, texts, many, fences, channel, pool, search, size, is_read_only })
     }
 
-    /// Limits the connections (16 by default, at least one). They are opened when they are needed. If all are in use, calls
-    /// wait. Each listener has one more.
+    /// Sets the maximum number of connections (16 by default, at least one). Connections are opened
+    /// on demand, and calls wait while all are in use. Each listener uses one more.
     #[must_use]
     pub fn with_max_connections(mut self, max: usize) -> Self {
         self.pool.set_max(max);
         self
     }
 
-    /// The text of a statement, for programs that run it on their own connection.
+    /// Returns the text of a statement, for programs that run it on their own connection.
     ///
     /// ```no_run
     /// use onceflight::store::{PostgresStatement, PostgresStore};
@@ -190,7 +192,7 @@ impl PostgresStore {
         self.texts.public(statement)
     }
 
-    /// Claims by `run`. A lead's fence is above all that were known before.
+    /// Claims through `run`, and raises the new lead's epoch if it is below one seen before.
     fn claim_by(
         &self,
         run: &mut impl SqlRun,
@@ -201,27 +203,27 @@ impl PostgresStore {
     ) -> Result<Claimed, Error> {
         verbs::claim(run, key, claim, order, &self.fences.highest, |run, held, known| {
             let drawn = self.pool.with(deadline, |it| self.fences.keep(it, deadline))?;
-            if drawn <= known + fences::AHEAD / 2 {
-                return Ok(Some(held.epoch)); // the claim was sent again, and its lead had that epoch from the start
+            if drawn <= known + fences::EPOCH_GAP / 2 {
+                return Ok(Some(held.epoch)); // A retried claim keeps its original epoch.
             }
             let rows = run.rows(PostgresStatement::Fence, &sql::lead(&key.id(), &held))?;
             rows.first().map(|row| Cells { row, id: key.id() }.number(0)).transpose()
         })
     }
 
-    /// What the verbs run their statements by.
-    fn until(&self, deadline: Instant) -> Until<'_> {
-        Until { store: self, patience: Patience::until(deadline) }
+    /// Returns a statement runner that uses the pool until `deadline`.
+    fn until(&self, deadline: Instant) -> PoolRunner<'_> {
+        PoolRunner { store: self, patience: Patience::until(deadline) }
     }
 }
 
-/// A connection of the pool for each statement.
-struct Until<'a> {
+/// Runs each statement on a connection from the pool.
+struct PoolRunner<'a> {
     store: &'a PostgresStore,
     patience: Patience,
 }
 
-impl SqlRun for Until<'_> {
+impl SqlRun for PoolRunner<'_> {
     type Row = Row;
 
     fn most(&self) -> usize {
@@ -240,7 +242,7 @@ impl SqlRun for Until<'_> {
 
 impl fmt::Debug for PostgresStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The password stands in the configuration.
+        // The configuration is omitted because it contains the password.
         f.debug_struct("PostgresStore").field("server", &self.server.name).finish_non_exhaustive()
     }
 }
@@ -256,7 +258,7 @@ impl Store for PostgresStore {
         deadline: Instant,
     ) -> Result<Claimed, Error> {
         let mut run =
-            Until { store: self, patience: Patience { deadline, looks_once: !claim.watch } };
+            PoolRunner { store: self, patience: Patience { deadline, looks_once: !claim.watch } };
         if !self.is_read_only.load(Ordering::Relaxed) {
             match self.claim_by(&mut run, key, claim, ClaimOrder::of(claim), deadline) {
                 Err(error) if fault::is_read_only(&error) => {
@@ -275,7 +277,7 @@ impl Store for PostgresStore {
         let is_it = |found: &SqlFound| found.held.token == token;
         let mut found = verbs::look(&mut run, id)?.filter(is_it);
         if found.is_none() {
-            // This changes nothing, but waits for a claim that is still on its way into the table.
+            // This statement changes nothing, but waits for a claim that has not committed yet.
             let none = Held { token, epoch: 0 };
             run.count(PostgresStatement::Withdraw, &sql::lead(&id, &none))?;
             found = verbs::look(&mut run, id)?.filter(is_it);
@@ -303,7 +305,7 @@ impl Store for PostgresStore {
             if let Some(row) = run.rows(PostgresStatement::Forget, &params)?.first() {
                 return Ok(row.get("live"));
             }
-            self.read(key, deadline)?; // an error if the record is another key's
+            self.read(key, deadline)?; // Fails if the record belongs to another key.
             if verbs::epoch(&mut run, id)? != Some(epoch) {
                 return Ok(false);
             }

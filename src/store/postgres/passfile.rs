@@ -1,22 +1,23 @@
-//! Password files, as libpq reads them: each line is `HOST:PORT:DATABASE:USER:PASSWORD`, and the first that fits counts.
+//! Password files in libpq's format. Each line is `HOST:PORT:DATABASE:USER:PASSWORD`, and the first
+//! matching line wins.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use tokio_postgres::Config;
 
-/// The one that is read if none is named.
-pub(super) fn usual() -> Option<PathBuf> {
+/// Returns the path of the default password file.
+pub(super) fn default_path() -> Option<PathBuf> {
     if cfg!(windows) {
         return Some(Path::new(&env::var_os("APPDATA")?).join("postgresql/pgpass.conf"));
     }
     Some(env::home_dir()?.join(".pgpass"))
 }
 
-/// The password for a connection.
+/// Looks up the password for a connection.
 pub(super) fn password(file: &Path, host: &str, port: u16, config: &Config) -> Option<String> {
-    let found = fs::metadata(file).ok().filter(fs::Metadata::is_file)?; // a pipe would be waited for
-    if is_open(&found) {
+    let found = fs::metadata(file).ok().filter(fs::Metadata::is_file)?; // Reading a FIFO would block.
+    if is_accessible_to_others(&found) {
         log::warn!(target: "onceflight", "{} isn't used: others may read it; run chmod 0600 for it", file.display());
         return None;
     }
@@ -25,14 +26,14 @@ pub(super) fn password(file: &Path, host: &str, port: u16, config: &Config) -> O
     find(&fs::read_to_string(file).ok()?, [host, &port.to_string(), database, user])
 }
 
-/// Whether others than its owner have rights to it.
+/// Returns whether the group or other users have any permissions on the file.
 #[cfg(unix)]
-fn is_open(file: &fs::Metadata) -> bool {
+fn is_accessible_to_others(file: &fs::Metadata) -> bool {
     std::os::unix::fs::MetadataExt::mode(file) & 0o077 != 0
 }
 
 #[cfg(not(unix))]
-fn is_open(_: &fs::Metadata) -> bool {
+fn is_accessible_to_others(_: &fs::Metadata) -> bool {
     false
 }
 
@@ -40,12 +41,12 @@ fn find(text: &str, wanted: [&str; 4]) -> Option<String> {
     let lines = text.lines().filter(|line| !line.starts_with('#'));
     lines.map(fields).find_map(|fields| {
         let (password, names) = fields.get(4).zip(fields.get(..4))?;
-        let fits = names.iter().zip(wanted).all(|(name, wanted)| name == "*" || name == wanted);
-        fits.then(|| password.clone())
+        let matches = names.iter().zip(wanted).all(|(name, wanted)| name == "*" || name == wanted);
+        matches.then(|| password.clone())
     })
 }
 
-/// A backslash takes a colon or a backslash for what it is.
+/// Splits a line at colons. A backslash escapes a colon or another backslash.
 fn fields(line: &str) -> Vec<String> {
     let mut fields = vec![String::new()];
     let mut rest = line.chars();
@@ -66,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_line_that_fits_has_the_password() {
+    fn first_matching_line_wins() {
         let text = "# shops\ndb:5432:shop:ada:t\\:e\\\\a\n*:*:*:ada:coffee\n::1\n";
         let find = |host, user| find(text, [host, "5432", "shop", user]);
         assert_eq!(find("db", "ada").as_deref(), Some("t:e\\a"));

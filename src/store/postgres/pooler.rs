@@ -1,12 +1,13 @@
-//! Servers that are reached through a pooler, such as `PgBouncer`.
+//! Support for connection poolers such as `PgBouncer`.
 //!
-//! A pooler may give each transaction another session of the server's, and each session to other
-//! programs in between. So nothing is left in it: a statement goes whole, in a transaction that brings
-//! its settings along, and all of that is one round trip. Nobody can listen there.
+//! A pooler may run each transaction in a different server session, and lend that session to other
+//! clients in between. The store therefore keeps no session state: each statement is sent
+//! unprepared, in a transaction that applies its own settings, all in one round trip. `LISTEN` is
+//! unavailable.
 //!
-//! A connection tells whether it has a session of its own: the server names the session's process when
-//! it begins, for requests to cancel, and in every answer that is asked for it. Poolers can't pass the
-//! first on, since the process changes, and make up one of their own.
+//! A pooler is detected by comparing two process IDs: the one that the server sends at startup for
+//! cancel requests, and the result of `pg_backend_pid()`. A pooler has to invent the first, because
+//! the backend process changes.
 
 use std::future::{Future, Ready, ready};
 use std::io;
@@ -19,27 +20,28 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
 use tokio_postgres::{CancelToken, Client, Error};
 
-/// What a statement needs: the first three so that a plan which the server keeps for the next ones, in whatever
-/// session, is made as `connection` says.
+/// Starts a transaction with the settings of `connection::SETUP`. The planner settings matter
+/// because the server may cache the plan for later statements in any session.
 const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED;
     SET LOCAL plan_cache_mode TO force_generic_plan; SET LOCAL enable_seqscan TO off; SET LOCAL jit TO off;
     SET LOCAL lock_timeout TO '100ms'; SET LOCAL statement_timeout TO 0";
 
-/// The server's process, as it was named when the connection began.
-pub(super) fn process_named(token: &CancelToken) -> Option<i32> {
-    // The driver writes it into requests to cancel alone. This one goes nowhere.
-    let mut request = Note(Vec::new());
+/// Returns the backend process ID that the server sent at startup.
+pub(super) fn startup_pid(token: &CancelToken) -> Option<i32> {
+    // The driver exposes the ID only in cancel requests, so write one to an in-memory buffer.
+    let mut request = Recorder(Vec::new());
     token.cancel_query_raw(&mut request, Plain).now_or_never()?.ok()?;
     let (process, _secret) = request.0.last_chunk::<8>()?.split_first_chunk()?;
     Some(i32::from_be_bytes(*process))
 }
 
-/// Runs one statement in a transaction of its own.
-pub(super) async fn alone<T>(
+/// Runs one statement in its own transaction.
+pub(super) async fn in_own_transaction<T>(
     client: &Client,
     statement: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
-    // Each is sent when it is first polled, and that is in this order. After a failure COMMIT is a rollback.
+    // Each future sends its query when first polled, which happens in this order. After a failure,
+    // COMMIT rolls back.
     let all = join3(client.batch_execute(BEGIN), statement, client.batch_execute("COMMIT"));
     let (begun, done, ended) = all.await;
     begun?;
@@ -47,28 +49,28 @@ pub(super) async fn alone<T>(
     ended.map(|()| done)
 }
 
-/// Takes down what is written, and agrees to TLS, which is then left out.
-struct Note(Vec<u8>);
+/// A fake stream that records writes and accepts the TLS request. `Plain` then skips the handshake.
+struct Recorder(Vec<u8>);
 
 struct Plain;
 
-impl<'a> TlsConnect<&'a mut Note> for Plain {
-    type Stream = &'a mut Note;
+impl<'a> TlsConnect<&'a mut Recorder> for Plain {
+    type Stream = &'a mut Recorder;
     type Error = io::Error;
-    type Future = Ready<io::Result<&'a mut Note>>;
+    type Future = Ready<io::Result<&'a mut Recorder>>;
 
-    fn connect(self, note: &'a mut Note) -> Self::Future {
-        ready(Ok(note))
+    fn connect(self, recorder: &'a mut Recorder) -> Self::Future {
+        ready(Ok(recorder))
     }
 }
 
-impl TlsStream for &mut Note {
+impl TlsStream for &mut Recorder {
     fn channel_binding(&self) -> ChannelBinding {
         ChannelBinding::none()
     }
 }
 
-impl AsyncRead for Note {
+impl AsyncRead for Recorder {
     fn poll_read(
         self: Pin<&mut Self>,
         _: &mut Context<'_>,
@@ -79,7 +81,7 @@ impl AsyncRead for Note {
     }
 }
 
-impl AsyncWrite for Note {
+impl AsyncWrite for Recorder {
     fn poll_write(
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,

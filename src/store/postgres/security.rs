@@ -1,15 +1,16 @@
-//! Whether a connection is encrypted, and whose certificate is taken: `sslmode` and what goes with it, as in libpq.
+//! Encryption and certificate verification: `sslmode` and related parameters, as in libpq.
 //!
-//! | `sslmode` | is tried | the server's certificate |
+//! | `sslmode` | Attempts | Server certificate |
 //! |-|-|-|
-//! | `disable` | without TLS | |
-//! | `allow` | without, then with it | isn't looked at |
-//! | `prefer`, the default | with TLS, then without | isn't looked at |
-//! | `require` | with TLS | isn't looked at |
-//! | `verify-ca` | with TLS | is signed by an authority of `sslrootcert`, or else of the system's |
-//! | `verify-full` | with TLS | and is for the host in the URL |
+//! | `disable` | Plain text | |
+//! | `allow` | Plain text, then TLS | Not verified |
+//! | `prefer` (default) | TLS, then plain text | Not verified |
+//! | `require` | TLS | Not verified |
+//! | `verify-ca` | TLS | Signed by a CA in `sslrootcert`, or else by a system CA |
+//! | `verify-full` | TLS | As `verify-ca`, and valid for the host in the URL |
 //!
-//! With `sslrootcert`, the weaker ones look at it as `verify-ca` does. `sslrootcert=system` means `verify-full`.
+//! If `sslrootcert` is set, the weaker modes verify the certificate as `verify-ca` does.
+//! `sslrootcert=system` implies `verify-full`.
 
 #[cfg(feature = "tls")]
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +19,7 @@ use tokio_postgres::config::SslMode;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls};
 
-use super::wire::{Driver, Wire};
+use super::wire::{RawConnection, Wire};
 use crate::error::{Error, ErrorKind};
 #[cfg(feature = "tls")]
 use crate::store::tls::{self, TlsOptions, Verify};
@@ -27,23 +28,23 @@ use rustls::version::{TLS12, TLS13};
 #[cfg(feature = "tls")]
 use std::sync::Arc;
 
-/// What a URL says of it.
+/// The TLS parameters of a URL.
 #[cfg_attr(not(feature = "tls"), allow(dead_code))] // only `mode` matters
-pub(super) struct AskedSecurity {
+pub(super) struct TlsParameters {
     pub mode: Option<String>,
     pub roots: Option<String>,
     pub certificate: Option<String>,
     pub key: Option<String>,
-    /// `sslsni`: tells the server, in clear, which host is meant.
-    pub names_host: bool,
+    /// `sslsni`: whether to send the host name, unencrypted, in the handshake.
+    pub send_sni: bool,
     /// `ssl_min_protocol_version` and `ssl_max_protocol_version`.
-    pub lowest: Option<String>,
-    pub highest: Option<String>,
+    pub min_version: Option<String>,
+    pub max_version: Option<String>,
 }
 
-/// What connections are made with.
+/// The validated TLS configuration for new connections.
 pub(super) struct Security {
-    /// In the order in which they are tried.
+    /// The modes to try, in order.
     pub(super) modes: &'static [SslMode],
     #[cfg(feature = "tls")]
     tls: Option<Arc<rustls::ClientConfig>>,
@@ -52,19 +53,19 @@ pub(super) struct Security {
     has_warned: AtomicBool,
 }
 
-/// For sockets that are files, too.
+/// The modes for unencrypted connections, including Unix sockets.
 pub(super) const PLAIN: &[SslMode] = &[SslMode::Disable];
 
 impl Security {
     /// # Errors
-    /// [`Invalid`](ErrorKind::Invalid): the URL, or a file that it names. [`Unsupported`](ErrorKind::Unsupported): there is
-    /// no TLS in this build.
+    /// - [`Invalid`](ErrorKind::Invalid) if a parameter, or a file that it names, is invalid.
+    /// - [`Unsupported`](ErrorKind::Unsupported) if this build has no TLS.
     #[cfg(feature = "tls")]
-    pub(super) fn new(asked: &AskedSecurity) -> Result<Self, Error> {
-        let system = asked.roots.as_deref() == Some("system");
+    pub(super) fn new(requested: &TlsParameters) -> Result<Self, Error> {
+        let system = requested.roots.as_deref() == Some("system");
         let usual = if system { "verify-full" } else { "prefer" };
-        let authority = if asked.roots.is_some() { Verify::Authority } else { Verify::Nothing };
-        let (modes, verify): (&[_], _) = match asked.mode.as_deref().unwrap_or(usual) {
+        let authority = if requested.roots.is_some() { Verify::Authority } else { Verify::Nothing };
+        let (modes, verify): (&[_], _) = match requested.mode.as_deref().unwrap_or(usual) {
             "disable" => return Ok(Self { modes: PLAIN, tls: None, has_warned: false.into() }),
             "verify-full" => (&[SslMode::Require], Verify::Name),
             _ if system => return Err(invalid("sslrootcert=system needs sslmode=verify-full")),
@@ -74,22 +75,22 @@ impl Security {
             "verify-ca" => (&[SslMode::Require], Verify::Authority),
             _ => return Err(invalid(MODES)),
         };
-        let client = match (&asked.certificate, &asked.key) {
+        let client = match (&requested.certificate, &requested.key) {
             (None, None) => None,
             (Some(certificate), Some(key)) => Some((certificate.into(), key.into())),
             _ => return Err(invalid("it has only one of sslcert and sslkey; name both")),
         };
-        let roots = asked.roots.as_ref().map(Into::into);
-        let options = TlsOptions { verify, roots, client, versions: versions(asked)? };
+        let roots = requested.roots.as_ref().map(Into::into);
+        let options = TlsOptions { verify, roots, client, versions: versions(requested)? };
         let mut config = tls::config(&options)?.as_ref().clone();
-        config.enable_sni = asked.names_host;
+        config.enable_sni = requested.send_sni;
         config.alpn_protocols = vec![b"postgresql".into()];
         Ok(Self { modes, tls: Some(Arc::new(config)), has_warned: false.into() })
     }
 
     #[cfg(not(feature = "tls"))]
-    pub(super) fn new(asked: &AskedSecurity) -> Result<Self, Error> {
-        match asked.mode.as_deref() {
+    pub(super) fn new(requested: &TlsParameters) -> Result<Self, Error> {
+        match requested.mode.as_deref() {
             None | Some("disable" | "allow" | "prefer") => Ok(Self { modes: PLAIN }),
             Some("require" | "verify-ca" | "verify-full") => Err(Error::new(
                 ErrorKind::Unsupported,
@@ -120,14 +121,14 @@ impl Security {
         }
     }
 
-    /// Logs in over a socket to `host`.
-    pub(super) async fn log_in(
+    /// Performs the handshake and authentication over a socket that is connected to `host`.
+    pub(super) async fn authenticate(
         &self,
         mode: SslMode,
         host: &str,
         config: &Config,
         wire: Wire,
-    ) -> Result<(Client, Box<dyn Driver>), tokio_postgres::Error> {
+    ) -> Result<(Client, Box<dyn RawConnection>), tokio_postgres::Error> {
         let mut config = config.clone();
         config.ssl_mode(mode);
         #[cfg(feature = "tls")]
@@ -143,9 +144,9 @@ impl Security {
     }
 }
 
-/// Those of TLS. Older ones than 1.2 nobody speaks any more.
+/// Returns the allowed TLS versions. A minimum below 1.2 is raised to 1.2.
 #[cfg(feature = "tls")]
-fn versions(asked: &AskedSecurity) -> Result<tls::Versions, Error> {
+fn versions(requested: &TlsParameters) -> Result<tls::Versions, Error> {
     let read = |name: &str, value: &Option<String>| match value.as_deref().map(str::to_lowercase) {
         None => Ok(None),
         Some(it) if it == "tlsv1.3" => Ok(Some(3)),
@@ -153,17 +154,17 @@ fn versions(asked: &AskedSecurity) -> Result<tls::Versions, Error> {
         Some(it) if name == "ssl_min_protocol_version" && it.starts_with("tlsv1") => Ok(Some(2)),
         Some(_) => Err(invalid(&format!("{name} must be TLSv1.2 or TLSv1.3"))),
     };
-    let lowest = read("ssl_min_protocol_version", &asked.lowest)?.unwrap_or(2);
-    match (lowest, read("ssl_max_protocol_version", &asked.highest)?.unwrap_or(3)) {
-        (2, 3) => Ok(tls::Versions::Usual),
+    let min_version = read("ssl_min_protocol_version", &requested.min_version)?.unwrap_or(2);
+    match (min_version, read("ssl_max_protocol_version", &requested.max_version)?.unwrap_or(3)) {
+        (2, 3) => Ok(tls::Versions::Default),
         (2, 2) => Ok(tls::Versions::Only(&TLS12)),
         (3, 3) => Ok(tls::Versions::Only(&TLS13)),
         _ => Err(invalid("ssl_min_protocol_version is above ssl_max_protocol_version")),
     }
 }
 
-/// Whether the next mode may fare better: TLS failed, or the server lets nobody in that way.
-pub(super) fn is_about_tls(error: &tokio_postgres::Error) -> bool {
+/// Returns whether the next mode may succeed: TLS failed, or `pg_hba.conf` rejects this mode.
+pub(super) fn should_try_next_mode(error: &tokio_postgres::Error) -> bool {
     #[cfg(feature = "tls")]
     if tls::explain(error).is_some() {
         return true;

@@ -1,4 +1,4 @@
-//! The server that a URL names.
+//! The connection settings that all connections of a store share.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,27 +6,26 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio_postgres::Config;
 use tokio_postgres::config::Host;
 
-use super::dial::{PostgresHost, places};
-use super::parameters::{PostgresSettings, WantedServers};
+use super::dial::{PostgresHost, targets};
+use super::parameters::{PostgresSettings, TargetSessionAttrs};
 use super::security::{Security, invalid};
 use crate::error::Error;
 
-/// A server, and how to get there.
 pub(super) struct PostgresServer {
     pub(super) config: Config,
-    /// For texts: without the password.
+    /// The server's name for error messages, without the password.
     pub(super) name: String,
     pub(super) security: Security,
-    /// Where passwords may stand.
+    /// The path of the password file.
     pub(super) passfile: Option<PathBuf>,
-    pub(super) wanted: WantedServers,
-    pub(super) places: Vec<PostgresHost>,
-    /// Whether the last connection led to a pooler.
+    pub(super) wanted: TargetSessionAttrs,
+    pub(super) targets: Vec<PostgresHost>,
+    /// Whether the most recent connection went through a pooler.
     pub(super) pooled: AtomicBool,
 }
 
 impl PostgresServer {
-    /// And how many connections there may be to it.
+    /// Parses a URL into the server settings and the maximum number of connections.
     pub(super) fn of(url: &str) -> Result<(Self, usize), Error> {
         let PostgresSettings { config, max_connections, wanted, security, passfile } =
             PostgresSettings::parse(url).map_err(|why| invalid(&why))?;
@@ -48,11 +47,11 @@ impl PostgresServer {
         };
         let name = format!("postgres at {}{port}", hosts.join(","));
         let security = Security::new(&security)?;
-        let (places, pooled) = (places(&config), AtomicBool::new(false));
-        Ok((Self { config, name, security, passfile, wanted, places, pooled }, max_connections))
+        let (targets, pooled) = (targets(&config), AtomicBool::new(false));
+        Ok((Self { config, name, security, passfile, wanted, targets, pooled }, max_connections))
     }
 
-    /// As far as the last connection could tell.
+    /// Returns whether the most recent connection went through a pooler.
     pub(super) fn is_pooled(&self) -> bool {
         self.pooled.load(Ordering::Relaxed)
     }

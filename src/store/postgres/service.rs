@@ -1,9 +1,10 @@
-//! Service files: parameters that a server's administrator has written down under a name, as libpq reads them.
+//! Connection service files in libpq's format, which define named sets of parameters.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-/// What a service says. `file`: the only one to look at, if it is named. `system`: the directory of the system's.
+/// Returns the parameters of a service. If `file` is given, only that file is read. `system` is the
+/// directory of the system-wide service file.
 pub(super) fn read(
     service: &str,
     file: Option<String>,
@@ -29,6 +30,6 @@ fn section(text: &str, service: &str) -> Option<Vec<(String, String)>> {
     let lines = lines.skip_while(|line| *line != head);
     let mut lines = lines.peekable();
     lines.next()?;
-    let said = lines.take_while(|line| !is_head(line)).filter_map(|line| line.split_once('='));
-    Some(said.map(|(name, value)| (name.trim().into(), value.trim().into())).collect())
+    let entries = lines.take_while(|line| !is_head(line)).filter_map(|line| line.split_once('='));
+    Some(entries.map(|(name, value)| (name.trim().into(), value.trim().into())).collect())
 }

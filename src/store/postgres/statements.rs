@@ -1,4 +1,4 @@
-//! The statements: their texts for one schema, and the types of their parameters.
+//! The texts of the statements for one schema, and their parameter types.
 
 use tokio_postgres::types::Type;
 
@@ -13,7 +13,8 @@ use PostgresStatement::{
     Look, Purge, Queue, Read, Release, Renew, Replace, Undecided, Unqueue, Watch, Withdraw,
 };
 
-/// Of $1, $2, ... The store's own texts have one more at the end than those that programs get.
+/// Returns the types of `$1`, `$2` and so on. The store's own variant of a statement may have one
+/// more trailing parameter than the public one.
 pub(super) const fn types(statement: PostgresStatement) -> &'static [Type] {
     const BYTES: Type = Type::BYTEA;
     const BIG: Type = Type::INT8;
@@ -41,35 +42,38 @@ pub(super) const fn types(statement: PostgresStatement) -> &'static [Type] {
     }
 }
 
-/// The texts for programs that have a connection, and whose `search_path` says where the tables are. No server is asked.
+/// Returns the text of a statement for a caller's connection, which finds the tables through its
+/// `search_path`. Needs no server.
 #[cfg(feature = "capi-core")]
 pub(crate) fn unqualified(statement: PostgresStatement) -> String {
-    fill_unqualified(&only("public", sql_text!(statement)))
+    fill_unqualified(&select_variant("public", sql_text!(statement)))
 }
 
-/// All texts, for one schema.
+/// The texts of all statements for one schema.
 #[derive(Debug)]
 pub(super) struct Texts {
     own: [String; PostgresStatement::COUNT],
-    /// For transactions of a program's own, and so for its own connections: what is sent there isn't sent again.
+    /// Variants for a program's own connection and transaction, where nothing is retried.
     public: [String; PostgresStatement::COUNT],
-    /// Those that tell who waits, without that.
-    untold: [Option<String>; PostgresStatement::COUNT],
+    /// Variants without `NOTIFY`, for the statements that notify waiting callers.
+    without_notify: [Option<String>; PostgresStatement::COUNT],
 }
 
 impl Texts {
     pub(super) fn new(schema: &Schema) -> Self {
-        let untold = |text: &str| {
-            let text = only("own", text);
+        let without_notify = |text: &str| {
+            let text = select_variant("own", text);
             text.contains("{tell}").then(|| schema.fill(&text.replace("{tell}", "NULL::text")))
         };
-        let fill = |whose| {
-            PostgresStatement::ALL.map(|statement| schema.fill(&only(whose, sql_text!(statement))))
+        let fill = |variant| {
+            PostgresStatement::ALL
+                .map(|statement| schema.fill(&select_variant(variant, sql_text!(statement))))
         };
         Self {
             own: fill("own"),
             public: fill("public"),
-            untold: PostgresStatement::ALL.map(|statement| untold(sql_text!(statement))),
+            without_notify: PostgresStatement::ALL
+                .map(|statement| without_notify(sql_text!(statement))),
         }
     }
 
@@ -81,20 +85,21 @@ impl Texts {
         &self.public[statement as usize]
     }
 
-    /// The same without a word to those who wait, if it has one for them.
-    pub(super) fn untold(&self, statement: PostgresStatement) -> Option<&str> {
-        self.untold[statement as usize].as_deref()
+    /// Returns the statement without its `NOTIFY`, or `None` if it has none.
+    pub(super) fn without_notify(&self, statement: PostgresStatement) -> Option<&str> {
+        self.without_notify[statement as usize].as_deref()
     }
 }
 
-/// A template without the parts between `{own}` and `{/own}`, or between `{public}` and `{/public}`, that are the other's.
-fn only(whose: &str, template: &str) -> String {
+/// Keeps either the `{own}…{/own}` or the `{public}…{/public}` sections of a template, as `variant`
+/// selects, and removes the others.
+fn select_variant(variant: &str, template: &str) -> String {
     let mut text = template.to_owned();
     for part in ["own", "public"] {
         let (begin, end) = (format!("{{{part}}}"), format!("{{/{part}}}"));
         while let (Some(from), Some(to)) = (text.find(&begin), text.find(&end)) {
             let inner = text[from + begin.len()..to].to_owned();
-            text.replace_range(from..to + end.len(), if part == whose { &inner } else { "" });
+            text.replace_range(from..to + end.len(), if part == variant { &inner } else { "" });
         }
     }
     text

@@ -1,46 +1,49 @@
-//! Fills the placeholders in the texts of the folder `sql`: the names of one schema, and the parts that several texts share.
+//! Expands the placeholders in the files of the `sql` directory: schema-specific names, and
+//! fragments that several statements share.
 
 use crate::store::grace::grace;
 
-/// Where the tables are.
+/// The schema that contains the tables.
 pub(super) struct Schema {
-    /// As an identifier, quoted if it must be.
+    /// The schema name as an identifier, quoted if necessary.
     pub(super) name: String,
-    /// Its sequence, as a string literal.
+    /// The name of the epoch sequence as a string literal.
     pub(super) epochs: String,
     pub(super) oid: u32,
 }
 
 impl Schema {
-    /// What those listen to who wait for records in this schema. Channels are shared by the database.
+    /// Returns the notification channel of this schema. Channel names are database-wide.
     pub(super) fn channel(&self) -> String {
         format!("onceflight_{}", self.oid)
     }
 
-    /// A text with the names in their places.
+    /// Expands all placeholders in `template` for this schema.
     pub(super) fn fill(&self, template: &str) -> String {
-        // Only if somebody waits: NOTIFY makes commits go one by one.
-        let tell = format!(
+        // Notify only if a caller waits, because NOTIFY serializes commits.
+        let notify = format!(
             "CASE WHEN watched THEN pg_notify('{}', encode(id, 'hex'))::text END",
             self.channel()
         );
         with_parts(template)
-            // These are for the steps that a caller runs.
+            // These placeholders are used only on a caller's connection.
             .replace("{place}", "")
             .replace("{signpost}", "")
             .replace("{is_posted}", "")
-            .replace("{tell}", &tell)
+            .replace("{tell}", &notify)
             .replace("{epochs}", &self.epochs)
             .replace("{grace}", &format!("{} s", grace().as_secs()))
             .replace("{schema}", &self.name)
     }
 }
 
-/// Puts in what several texts have.
+/// Inserts the fragments that several statements share.
 ///
-/// `{lock}` is true once the transaction alone may draw an epoch for the key `$1`. The function `onceflight_claim` locks a number that
-/// is the same in all schemas. Sharing that lock keeps out programs that claim by the function. The exclusive lock is of one schema, so
-/// tenants with equal keys don't wait for each other.
+/// `{lock}` evaluates to true once the transaction has the exclusive right to generate an epoch for
+/// the key `$1`. It takes two advisory locks. The function `onceflight_claim` locks a number that
+/// is the same in all schemas, and holding that lock in shared mode excludes programs that claim
+/// through the function. The exclusive lock is specific to the schema, so tenants with equal keys
+/// don't wait for each other.
 fn with_parts(template: &str) -> String {
     const NUMBER: &str =
         "CAST(CAST('x' || encode(substr($1::bytea, 1, 8), 'hex') AS bit(64)) AS bigint)";
@@ -50,20 +53,20 @@ fn with_parts(template: &str) -> String {
         .replace("{number}", NUMBER)
 }
 
-/// Fills a text for a connection that finds the tables by its own `search_path`, whichever schema they are in.
+/// Expands a template for a connection that finds the tables through its own `search_path`.
 #[cfg(feature = "capi-core")]
 pub(super) fn fill_unqualified(template: &str) -> String {
-    // Without a colon, which begins a parameter's name for some drivers.
-    const TELL: &str = "CASE WHEN watched THEN CAST(pg_notify('onceflight_' ||
+    // This avoids `::` casts, because some drivers treat a colon as the start of a parameter.
+    const NOTIFY: &str = "CASE WHEN watched THEN CAST(pg_notify('onceflight_' ||
         (SELECT relnamespace FROM pg_class WHERE oid = to_regclass('onceflight_records')), encode(id, 'hex')) AS text) END";
-    // The work may change the `search_path` before it settles.
-    const PLACE: &str = ",
+    // The claim returns the schema because the work may change `search_path` before it settles.
+    const SCHEMA_COLUMN: &str = ",
         (pg_identify_object_as_address(CAST('pg_class' AS regclass), CAST('onceflight_records' AS regclass), 0)).object_names[1] AS place";
     with_parts(template)
-        .replace("{place}", PLACE)
+        .replace("{place}", SCHEMA_COLUMN)
         .replace("{signpost}", include_str!("sql/signpost.sql").trim_end())
         .replace("{is_posted}", ", (SELECT count(*) FROM posted) AS is_posted")
-        .replace("{tell}", TELL)
+        .replace("{tell}", NOTIFY)
         .replace("{epochs}", "'onceflight_epochs'")
         .replace("{grace}", &format!("{} s", grace().as_secs()))
         .replace("{schema}.", "")

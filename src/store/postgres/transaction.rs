@@ -1,12 +1,13 @@
-//! A lead within the caller's own transaction: its record and the caller's rows are committed together,
-//! or none of them is.
+//! Leads inside the caller's own transaction, so that the record and the caller's rows are
+//! committed atomically.
 //!
-//! The first of two callers claims, does its work, completes, and commits; the second waits inside its
-//! claim until then, and reads the committed response. If the first rolls back or its connection dies,
-//! the second leads, and of the first nothing is left. No lease takes part. How long a caller waits is
-//! its connection's `lock_timeout`, which is an error of kind [`Timeout`](crate::ErrorKind::Timeout).
+//! The first of two callers claims, does its work, completes and commits. The second blocks in its
+//! claim until then, and reads the committed response. If the first rolls back or loses its
+//! connection, it leaves no trace and the second leads. No lease is involved. The wait is limited
+//! by the connection's `lock_timeout`, which causes an error of kind
+//! [`Timeout`](crate::ErrorKind::Timeout).
 //!
-//! Any error of the server's has aborted the transaction: roll it back, and begin anew if you like.
+//! Any server error aborts the transaction. The caller must roll back, and may then retry.
 
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use tokio_postgres::Row;
 
 use super::statements::types;
 use super::values::{in_order, typed};
-use super::{MAX_BYTES, OPENING, PostgresStore, fault};
+use super::{MAX_BYTES, OPEN_TIMEOUT, PostgresStore, fault};
 use crate::error::Error;
 use crate::platform::clock;
 use crate::store::sql::claim::ClaimOrder;
@@ -26,19 +27,22 @@ use crate::store::{
     Claim, Claimed, Held, PostgresStatement, RecordKey, Release, Response, Settled,
 };
 
-/// Same-transaction mode. The transaction may be of any connection to the store's database whose role may
-/// use its tables, at any isolation level. Don't hold it over calls to other services: others wait.
+/// Same-transaction mode. The transaction may use any isolation level, on any connection to the
+/// store's database whose role can access the tables. Avoid holding it open across calls to other
+/// services, because duplicates wait for it.
 impl PostgresStore {
-    /// Claims `key` as part of a transaction: others see the claim, and may go on, once it is committed or
-    /// rolled back. `claim.watch` is ignored: who waits within a transaction would hold up the lead.
+    /// Claims `key` inside a transaction. Other claims of the key wait until it commits or rolls
+    /// back. `claim.watch` is ignored, because a follower that waited inside a transaction would
+    /// block the leader.
     ///
-    /// The server keeps two locks for each key claimed until the transaction ends. It has room for some
-    /// thousands of them (`max_locks_per_transaction`).
+    /// The server holds two locks for each claimed key until the transaction ends. By default it
+    /// has capacity for a few thousand locks (see `max_locks_per_transaction`).
     ///
     /// # Errors
-    /// [`Timeout`](crate::ErrorKind::Timeout): another's claim wasn't committed until `lock_timeout`.
-    /// [`Store`](crate::ErrorKind::Store): anything else; also that the server chose this transaction to
-    /// end a deadlock, or that it is serializable and came too late.
+    /// - [`Timeout`](crate::ErrorKind::Timeout) if another claim did not commit within
+    ///   `lock_timeout`.
+    /// - [`Store`](crate::ErrorKind::Store) for any other failure, including deadlocks and
+    ///   serialization failures.
     pub fn claim_in(
         &self,
         tx: &mut Transaction<'_>,
@@ -46,14 +50,15 @@ impl PostgresStore {
         claim: &Claim<'_>,
     ) -> Result<Claimed, Error> {
         let claim = Claim { watch: false, ..*claim };
-        let deadline = clock::instant_after(OPENING);
+        let deadline = clock::instant_after(OPEN_TIMEOUT);
         self.claim_by(&mut self.within(tx), key, &claim, ClaimOrder::of(&claim), deadline)
     }
 
-    /// Completes a lead as part of a transaction, and tells those who wait once it is committed.
+    /// Completes a lead inside a transaction. Waiting callers are notified when it commits.
     ///
     /// # Errors
-    /// As of [`claim_in`](Self::claim_in); and [`TooLarge`](crate::ErrorKind::TooLarge), which aborts nothing.
+    /// The errors of [`claim_in`](Self::claim_in), and [`TooLarge`](crate::ErrorKind::TooLarge),
+    /// which does not abort the transaction.
     pub fn complete_in(
         &self,
         tx: &mut Transaction<'_>,
@@ -65,10 +70,11 @@ impl PostgresStore {
         verbs::complete(self.within(tx), key, held, response, ttl)
     }
 
-    /// Ends a lead without a response as part of a transaction. (A rollback does so too, and leaves nothing.)
+    /// Ends a lead without a response, inside a transaction. A rollback also ends the lead, and
+    /// leaves no record.
     ///
     /// # Errors
-    /// As of [`claim_in`](Self::claim_in).
+    /// The errors of [`claim_in`](Self::claim_in).
     pub fn release_in(
         &self,
         tx: &mut Transaction<'_>,
@@ -79,18 +85,18 @@ impl PostgresStore {
         verbs::release(self.within(tx), key, held, release)
     }
 
-    fn within<'a, 'b, 'c>(&'a self, tx: &'b mut Transaction<'c>) -> Within<'a, 'b, 'c> {
-        Within { store: self, tx }
+    fn within<'a, 'b, 'c>(&'a self, tx: &'b mut Transaction<'c>) -> TransactionRunner<'a, 'b, 'c> {
+        TransactionRunner { store: self, tx }
     }
 }
 
-/// One round trip a statement, with nothing prepared on a connection that isn't ours.
-struct Within<'a, 'b, 'c> {
+/// Runs each statement in one round trip, without preparing anything on the caller's connection.
+struct TransactionRunner<'a, 'b, 'c> {
     store: &'a PostgresStore,
     tx: &'b mut Transaction<'c>,
 }
 
-impl SqlRun for Within<'_, '_, '_> {
+impl SqlRun for TransactionRunner<'_, '_, '_> {
     type Row = Row;
 
     fn most(&self) -> usize {
@@ -126,8 +132,8 @@ impl crate::store::Transaction for Transaction<'_> {
 
     crate::store::transaction::settles_in!();
 
-    /// A statement that failed has spoiled the transaction: its COMMIT is a rollback, and the driver calls that a
-    /// success. Any other statement is refused.
+    /// Detects an aborted transaction, in which the server rejects every statement. Its COMMIT
+    /// would roll back, and the driver would report that as success.
     fn check(&mut self) -> Result<(), Error> {
         self.batch_execute("SELECT 1").map_err(|error| fault::explain("postgres", error).into())
     }

@@ -1,4 +1,4 @@
-//! The search for what waits for a decision reads some pages of the table at a time.
+//! Scans the table for undecided records, one range of pages at a time.
 
 use std::time::Instant;
 
@@ -8,11 +8,11 @@ use crate::store::sql::SqlRun;
 use crate::store::sql::rows::undecided;
 use crate::store::{PostgresStatement, Undecided};
 
-/// Of so many pages a step reads 64 MiB.
+/// Pages per step of the scan, which is 64 MiB at the default page size.
 const STEP: i64 = 8192;
 
-/// How many pages the table has, and whether the server can begin to read anywhere: before version 14, it reads all of them each time. No
-/// row: the table is empty.
+/// Selects the number of pages, and whether the server supports TID range scans. Before version 14,
+/// each range would read the whole table. Returns no row if the table is empty.
 pub(super) const SIZE: &str = "
     SELECT pg_relation_size(tableoid) / current_setting('block_size')::bigint + 1,
         current_setting('server_version_num')::integer >= 140000
@@ -24,13 +24,13 @@ impl PostgresStore {
         max: usize,
         deadline: Instant,
     ) -> Result<Vec<Undecided>, Error> {
-        let size = self.pool.with(deadline, |connection| connection.ask(&self.size, deadline))?;
+        let size = self.pool.with(deadline, |connection| connection.query(&self.size, deadline))?;
         let Some(size) = size.first() else { return Ok(Vec::new()) };
         let (pages, has_steps): (i64, bool) = (size.get(0), size.get(1));
         let step = if has_steps { STEP } else { pages };
         self.search.run(max, deadline, |page, max| {
-            let place = |page: i64| format!("({page},0)");
-            let (from, to) = (place(page), place(page + step));
+            let tid = |page: i64| format!("({page},0)");
+            let (from, to) = (tid(page), tid(page + step));
             let params = [
                 ("from", from.as_bytes().into()),
                 ("to", to.as_bytes().into()),

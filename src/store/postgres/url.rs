@@ -1,5 +1,7 @@
-//! libpq's two forms of a connection string: `postgres://USER:PASSWORD@HOST:PORT,HOST:PORT/DATABASE?NAME=VALUE&NAME=VALUE`, and
-//! `NAME=VALUE NAME=VALUE`. Here they become names and values. `parameters` says what those mean.
+//! Splits a connection string into names and values, which `parameters` interprets.
+//!
+//! Both of libpq's forms are supported: `NAME=VALUE NAME=VALUE`, and
+//! `postgres://USER:PASSWORD@HOST:PORT,HOST:PORT/DATABASE?NAME=VALUE&NAME=VALUE`.
 
 use percent_encoding::percent_decode_str;
 
@@ -7,7 +9,7 @@ use crate::store::hosts::split_port;
 
 pub(super) type Named = (String, String);
 
-/// What a text says, in its order. `None`: it can't be read.
+/// Returns the parameters in order, or `None` if the string is malformed.
 pub(super) fn read(text: &str) -> Option<Vec<Named>> {
     match text.split_once("://") {
         Some((_, rest)) => read_url(rest),
@@ -44,8 +46,8 @@ fn read_url(rest: &str) -> Option<Vec<Named>> {
     Some(named)
 }
 
-/// What stands before the first `@`. A password may have a question mark or a slash that should be escaped, and parameters may have
-/// an `@`.
+/// Splits off the credentials before the first `@`. This tolerates an unescaped `?` or `/` in the
+/// password, and an `@` in a query parameter.
 fn split_login(rest: &str) -> (&str, &str) {
     match rest.split_once('@') {
         Some((login, after)) if !login.split_once('/').is_some_and(|(_, it)| it.contains('?')) => {
@@ -71,7 +73,7 @@ fn read_words(text: &str) -> Option<Vec<Named>> {
     Some(named)
 }
 
-/// The value that a text begins with, and what follows it.
+/// Parses the value at the start of `text`, and returns it with the remaining text.
 fn value(text: &str) -> Option<(String, &str)> {
     let quoted = text.starts_with('\'');
     let mut value = String::new();
@@ -87,7 +89,7 @@ fn value(text: &str) -> Option<(String, &str)> {
     (!quoted).then_some((value, ""))
 }
 
-/// A value in that form, whatever it is.
+/// Quotes and escapes a value for the `NAME=VALUE` form.
 pub(super) fn quoted(value: &str) -> String {
     format!("'{}'", value.replace('\\', r"\\").replace('\'', r"\'"))
 }
@@ -102,8 +104,8 @@ mod tests {
     }
 
     #[test]
-    fn both_forms_say_the_same() {
-        for (text, said) in [
+    fn parses_url_and_keyword_forms() {
+        for (text, expected) in [
             ("postgres://", ""),
             ("postgres:///shop", "dbname=shop"),
             ("postgres://host", "host=host"),
@@ -119,7 +121,7 @@ mod tests {
             (r"host = a  dbname='my \'db\''", "host=a dbname=my 'db'"),
             (r"user=a\ b", "user=a b"),
         ] {
-            assert_eq!(named(text).as_deref(), Some(said), "{text}");
+            assert_eq!(named(text).as_deref(), Some(expected), "{text}");
         }
         for wrong in
             ["postgres://[::1", "postgres://[::1]2", "postgres://%ff", "host", "host='a", "a\\"]
@@ -129,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quoted_value_is_read_as_it_was() {
+    fn quoting_round_trips() {
         for text in ["", "a b", r"it's a \ b\"] {
             let read = read(&format!("a={} b=c", quoted(text))).unwrap();
             assert_eq!(read[0].1, text);

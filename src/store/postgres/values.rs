@@ -1,4 +1,4 @@
-//! Parameters and columns, as the driver wants and gives them.
+//! Conversions between the store's parameter values and the driver's types.
 
 use std::error::Error as StdError;
 use std::time::Duration;
@@ -10,14 +10,14 @@ use tokio_postgres::types::{FromSql, IsNull, ToSql, Type, to_sql_checked};
 use crate::store::sql::rows::SqlRow;
 use crate::store::sql::{SqlParam, SqlParams};
 
-/// As the driver takes them.
+/// Parameters in the form that the driver takes.
 pub(super) type Params<'a> = [&'a (dyn ToSql + Sync)];
 
 pub(super) fn in_order<'a>(params: &'a SqlParams<'_>) -> Vec<&'a (dyn ToSql + Sync)> {
     params.iter().map(|(_, param)| param as &(dyn ToSql + Sync)).collect()
 }
 
-/// Parameters with their types, as statements that aren't prepared need them.
+/// Pairs parameters with their types, as unprepared statements require.
 pub(super) fn typed<'a>(
     params: &Params<'a>,
     types: &[Type],
@@ -27,7 +27,7 @@ pub(super) fn typed<'a>(
 
 type Converted<T> = Result<T, Box<dyn StdError + Sync + Send>>;
 
-/// As the statement's type for it.
+/// Encodes the value as the type that the statement declares for it.
 impl ToSql for SqlParam<'_> {
     fn to_sql(&self, kind: &Type, out: &mut BytesMut) -> Converted<IsNull> {
         match *self {
@@ -54,7 +54,8 @@ impl<'a> FromSql<'a> for SqlParam<'a> {
             Type::INT2 => Self::Int(i16::from_sql(kind, raw)?.into()),
             Type::INT4 => i32::from_sql(kind, raw)?.into(),
             Type::INT8 => i64::from_sql(kind, raw)?.into(),
-            // A span in seconds, and infinity for ever. The other databases have microseconds, and NULL.
+            // Postgres returns durations in seconds, with infinity for no expiry. Convert to
+            // microseconds and NULL, as in the other databases.
             Type::FLOAT8 => {
                 Duration::try_from_secs_f64(f64::from_sql(kind, raw)?.max(0.0)).ok().into()
             }

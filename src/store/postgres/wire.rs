@@ -1,4 +1,5 @@
-//! The socket of a connection. It tells whether anything moves, so that a long answer can be told from none.
+//! The socket of a connection. It tracks transfer progress, so that a long response can be
+//! distinguished from an unresponsive server.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::pin::Pin;
@@ -12,40 +13,41 @@ use tokio_postgres::AsyncMessage;
 use crate::platform::sync::Mutex;
 use crate::store::stream::{Flow, SystemSocket};
 
-/// How much is read at once: room for it is cleared before.
-const PIECE: usize = 64 << 10;
+/// Maximum size of one read, which bounds the cost of zeroing the buffer beforehand.
+const MAX_READ: usize = 64 << 10;
 
-/// One that doesn't block.
+/// A non-blocking socket.
 pub(super) trait AsyncSocket: Read + Write + Send + SystemSocket {}
 
 impl<T: Read + Write + Send + SystemSocket> AsyncSocket for T {}
 
-/// It wakes nobody: who waits for it is woken by the [executor](super::executor).
+/// Adapts a socket to `AsyncRead` and `AsyncWrite`. It registers no waker, because the
+/// [executor](super::executor) polls the socket for readiness itself.
 pub(super) struct Wire {
     socket: Box<dyn AsyncSocket>,
-    moved: Arc<Mutex<Moved>>,
+    activity: Arc<Mutex<Activity>>,
 }
 
-/// What the socket, which the driver owns, shares with the caller that waits.
-pub(super) struct Moved {
+/// Transfer progress, shared between the socket, which the driver owns, and the waiting caller.
+pub(super) struct Activity {
     pub(super) flow: Flow,
-    /// When something came last.
-    pub(super) heard: Instant,
+    /// When data was last received.
+    pub(super) last_read: Instant,
 }
 
 impl Wire {
     pub(super) fn new(socket: impl AsyncSocket + 'static) -> Self {
         let now = Instant::now();
-        let moved = Moved { flow: Flow::new(now), heard: now };
-        Self { socket: Box::new(socket), moved: Arc::new(Mutex::new(moved)) }
+        let activity = Activity { flow: Flow::new(now), last_read: now };
+        Self { socket: Box::new(socket), activity: Arc::new(Mutex::new(activity)) }
     }
 
-    pub(super) fn moved(&self) -> Arc<Mutex<Moved>> {
-        Arc::clone(&self.moved)
+    pub(super) fn activity(&self) -> Arc<Mutex<Activity>> {
+        Arc::clone(&self.activity)
     }
 }
 
-/// What comes of a call, or that the socket isn't ready.
+/// Retries an interrupted call, and maps `WouldBlock` to `Pending`.
 fn ready<T>(mut call: impl FnMut() -> io::Result<T>) -> Poll<io::Result<T>> {
     loop {
         match call() {
@@ -62,16 +64,16 @@ impl AsyncRead for Wire {
         _: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let room = buffer.initialize_unfilled_to(buffer.remaining().min(PIECE));
-        let Poll::Ready(read) = ready(|| self.socket.read(room))? else {
-            // The driver tries to read whenever it is polled, also while it writes.
-            self.moved.lock().flow.look(&*self.socket);
+        let unfilled = buffer.initialize_unfilled_to(buffer.remaining().min(MAX_READ));
+        let Poll::Ready(read) = ready(|| self.socket.read(unfilled))? else {
+            // The driver tries to read on every poll, so this also tracks the progress of writes.
+            self.activity.lock().flow.look(&*self.socket);
             return Poll::Pending;
         };
         buffer.advance(read);
-        let mut moved = self.moved.lock();
-        moved.flow.arrived(read);
-        moved.heard = Instant::now();
+        let mut activity = self.activity.lock();
+        activity.flow.arrived(read);
+        activity.last_read = Instant::now();
         Poll::Ready(Ok(()))
     }
 }
@@ -83,28 +85,28 @@ impl AsyncWrite for Wire {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = std::task::ready!(ready(|| self.socket.write(bytes)))?;
-        self.moved.lock().flow.wrote(written);
+        self.activity.lock().flow.wrote(written);
         Poll::Ready(Ok(written))
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(())) // a socket keeps nothing back
+        Poll::Ready(Ok(())) // The socket is unbuffered.
     }
 
-    /// The connection is closed as it is dropped.
+    /// Does nothing, because the socket is closed when it is dropped.
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
 }
 
-/// A connection of the driver's, with TLS or without.
-pub(super) trait Driver: Send {
+/// A `tokio_postgres` connection, with or without TLS.
+pub(super) trait RawConnection: Send {
     fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Option<Message>>;
 }
 
 type Message = Result<AsyncMessage, tokio_postgres::Error>;
 
-impl<S, T> Driver for tokio_postgres::Connection<S, T>
+impl<S, T> RawConnection for tokio_postgres::Connection<S, T>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send,
     T: AsyncRead + AsyncWrite + Unpin + Send,

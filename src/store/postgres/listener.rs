@@ -1,8 +1,9 @@
-//! What was settled, as the server tells it: LISTEN on a connection of its own.
+//! Settlement notifications, received with `LISTEN` on a dedicated connection.
 //!
-//! A settlement's NOTIFY is part of its transaction, so it is told if and when that is committed, and
-//! its payload is the record's id. A pooler passes none on, and callers that wait look for themselves there. Once the connection fails,
-//! news may have been missed, and all that this listener says is an error.
+//! A settlement sends `NOTIFY` in its own transaction, so the notification is delivered only on
+//! commit. Its payload is the record ID. Poolers do not forward notifications, so waiting callers
+//! poll there. Once the connection fails, notifications may have been lost and the listener only
+//! returns errors.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -15,7 +16,7 @@ use crate::store::pool::spare;
 use crate::store::{Heard, News};
 
 pub(super) struct PostgresListener {
-    /// `None` once it has failed.
+    /// `None` after the connection has failed.
     connection: Owned<Option<Connection>>,
 }
 
@@ -26,7 +27,7 @@ impl PostgresListener {
         deadline: Instant,
     ) -> Result<Self, Error> {
         let connection = if server.is_pooled() {
-            None // as far as the last connection could tell
+            None // The most recent connection went through a pooler.
         } else {
             Some(spare(Connection::open(server, deadline)?)?).filter(|_| !server.is_pooled())
         };
@@ -40,14 +41,15 @@ impl PostgresListener {
 }
 
 impl News for PostgresListener {
-    fn wait(&mut self, until: Instant, heard: &mut dyn FnMut(Heard)) -> Result<(), Error> {
+    fn wait(&mut self, until: Instant, notify: &mut dyn FnMut(Heard)) -> Result<(), Error> {
         self.connection.check_fork()?;
         let Some(connection) = &mut *self.connection else {
             return Err(Error::store("the connection for notifications has failed; listen again"));
         };
-        let news = connection.hear(until).inspect_err(|_| drop(self.connection.take()))?;
-        for payload in news {
-            heard(payload.parse().map_or(Heard::Any, Heard::Record));
+        let payloads =
+            connection.notifications(until).inspect_err(|_| drop(self.connection.take()))?;
+        for payload in payloads {
+            notify(payload.parse().map_or(Heard::Any, Heard::Record));
         }
         Ok(())
     }

@@ -1,0 +1,194 @@
+//! Drives the I/O of a Postgres connection on the calling thread.
+//!
+//! `tokio_postgres` expects a task to drive its connection. Here the calling thread drives it for
+//! the duration of each call, so the store needs no background threads and every call ends at its
+//! deadline even if the server hangs. A connection whose call timed out must be discarded, because
+//! the next call would receive the outstanding response.
+//!
+//! No async runtime is involved, so the store also works on the threads of a runtime.
+
+use std::future::{Future, poll_fn};
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+use std::{io, mem};
+
+use tokio_postgres::error::{DbError, SqlState};
+use tokio_postgres::{AsyncMessage, Client};
+
+use super::dial::{PostgresAddress, PostgresHost};
+use super::executor::Executor;
+use super::security::{PLAIN, should_try_next_mode};
+use super::server::PostgresServer;
+use super::wire::{Activity, RawConnection};
+use super::{fault, passfile};
+use crate::error::Error;
+use crate::platform::sync::Mutex;
+use crate::store::sql::retry::SqlFault;
+use crate::store::stream::{LOOK, put_off};
+
+/// A reused connection that receives nothing for this long is assumed to have been dropped by a
+/// firewall.
+const REUSED_READ_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) struct ConnectionDriver {
+    /// `None` once the connection has ended, after which it must not be polled.
+    connection: Option<Box<dyn RawConnection>>,
+    executor: Executor,
+    /// Payloads of notifications that have not been consumed yet.
+    notifications: Vec<String>,
+    activity: Arc<Mutex<Activity>>,
+    /// Whether the connection was reused from the pool, so that [`REUSED_READ_TIMEOUT`] applies.
+    pub(super) is_reused: bool,
+}
+
+impl ConnectionDriver {
+    /// Connects to one address of a host and authenticates.
+    pub(super) fn open(
+        server: &PostgresServer,
+        host: &PostgresHost,
+        address: &PostgresAddress,
+        deadline: Instant,
+    ) -> Result<(Client, Self), SqlFault> {
+        let PostgresServer { config, name, security, passfile, .. } = server;
+        let timeout = config.get_connect_timeout();
+        let deadline = timeout.map_or(deadline, |timeout| deadline.min(Instant::now() + *timeout));
+        let lost = |error: io::Error| match error.kind() {
+            io::ErrorKind::TimedOut => SqlFault::late(name).with_source(error),
+            _ => SqlFault::lost(name, &error).with_source(error),
+        };
+        let mut config = config.clone();
+        if config.get_password().is_none()
+            && let Some(file) = passfile
+            && let Some(password) =
+                passfile::password(file, &host.passfile_name(), host.port, &config)
+        {
+            config.password(password);
+        }
+        let mut executor = Executor::new().map_err(lost)?;
+        let modes = if address.is_unix_socket() { PLAIN } else { security.modes };
+        for (number, mode) in modes.iter().enumerate() {
+            let wire = address.connect(&config, &executor, deadline).map_err(lost)?;
+            let activity = wire.activity();
+            let login = pin!(security.authenticate(*mode, &host.name, &config, wire));
+            match executor.run(login, deadline).ok_or_else(|| SqlFault::late(name))? {
+                Ok((client, connection)) => {
+                    let (connection, notifications) = (Some(connection), Vec::new());
+                    return Ok((
+                        client,
+                        Self { connection, executor, notifications, activity, is_reused: false },
+                    ));
+                }
+                Err(error) if error.as_db_error().is_some_and(is_full) => {
+                    let db_error = Error::from(fault::explain(name, error));
+                    return Err(SqlFault::broken(
+                        Error::full(db_error.to_string()).with_source_of(&db_error),
+                    ));
+                }
+                Err(error) if number + 1 < modes.len() && should_try_next_mode(&error) => {
+                    security.warn_of_fallback(*mode, name, &error);
+                }
+                Err(error) => return Err(fault::explain(name, error)),
+            }
+        }
+        unreachable!("the last mode always returns")
+    }
+
+    /// Returns when a request sent now times out if the server sends nothing.
+    pub(super) fn given_up_at(&self, deadline: Instant) -> Instant {
+        let until = put_off(deadline);
+        if self.is_reused { until.min(Instant::now() + REUSED_READ_TIMEOUT) } else { until }
+    }
+
+    /// Drives the connection until `work` completes or `deadline` passes. A transfer in progress
+    /// extends the deadline.
+    pub(super) fn drive<T>(
+        &mut self,
+        server: &str,
+        work: impl Future<Output = Result<T, tokio_postgres::Error>>,
+        deadline: Instant,
+    ) -> Result<T, SqlFault> {
+        let mut work = pin!(work);
+        let Self { connection, executor, notifications, activity, is_reused } = self;
+        let mut both = pin!(poll_fn(|context| {
+            let ended = advance(connection, notifications, context);
+            // The response may have arrived before the connection ended.
+            match work.as_mut().poll(context) {
+                Poll::Ready(done) => Poll::Ready(done.map_err(Some)),
+                Poll::Pending => ended.map_or_else(|end| Poll::Ready(Err(end)), |()| Poll::Pending),
+            }
+        }));
+        activity.lock().flow.end_by(deadline);
+        let begun = Instant::now();
+        let given_up_at = || {
+            let Activity { flow, last_read } = &*activity.lock();
+            if *is_reused && !flow.has_flowed() {
+                flow.until().min(begun.max(*last_read) + REUSED_READ_TIMEOUT)
+            } else {
+                flow.until()
+            }
+        };
+        let done = loop {
+            let done = executor.run(both.as_mut(), given_up_at().min(Instant::now() + LOOK));
+            if done.is_some() || Instant::now() >= given_up_at() {
+                break done;
+            }
+        };
+        match done {
+            Some(done) => done.map_err(|end| ended(server, end)),
+            None => Err(SqlFault::late(server)),
+        }
+    }
+
+    /// Returns the payloads of all pending notifications, waiting until `until` for the first one.
+    pub(super) fn notifications(
+        &mut self,
+        server: &str,
+        until: Instant,
+    ) -> Result<Vec<String>, Error> {
+        let Self { connection, executor, notifications, .. } = self;
+        let some = pin!(poll_fn(|context| match advance(connection, notifications, context) {
+            _ if !notifications.is_empty() => Poll::Ready(Ok(())),
+            Ok(()) => Poll::Pending,
+            Err(end) => Poll::Ready(Err(end)),
+        }));
+        match executor.run(some, until) {
+            Some(Ok(())) | None => Ok(mem::take(notifications)),
+            Some(Err(end)) => Err(ended(server, end).into()),
+        }
+    }
+}
+
+/// Creates the fault for a connection or call that ended, from the driver's error if any.
+fn ended(server: &str, error: Option<tokio_postgres::Error>) -> SqlFault {
+    error.map_or_else(|| SqlFault::lost(server, "closed"), |error| fault::explain(server, error))
+}
+
+/// Returns whether the server is at its connection limit. `PgBouncer` has no error code for this.
+fn is_full(db_error: &DbError) -> bool {
+    *db_error.code() == SqlState::TOO_MANY_CONNECTIONS
+        || db_error.message().starts_with("no more connections allowed")
+}
+
+/// Polls the connection until it would block, and collects notifications. Returns an error, with
+/// the cause if known, once the connection has ended.
+fn advance(
+    connection: &mut Option<Box<dyn RawConnection>>,
+    notifications: &mut Vec<String>,
+    context: &mut Context<'_>,
+) -> Result<(), Option<tokio_postgres::Error>> {
+    loop {
+        match connection.as_mut().ok_or(None)?.poll_message(context) {
+            Poll::Ready(Some(Ok(AsyncMessage::Notification(notification)))) => {
+                notifications.push(notification.payload().to_owned());
+            }
+            Poll::Ready(Some(Ok(_))) => {} // Notices are ignored.
+            Poll::Ready(end) => {
+                *connection = None;
+                return Err(end.and_then(Result::err));
+            }
+            Poll::Pending => return Ok(()),
+        }
+    }
+}
