@@ -377,7 +377,7 @@ fn prepare(
             "the file's sessions have other limits: {wanted:?} were given, and the file has {:?}; open it with the limits of the file, then call set_limits",
             table.limits
         );
-        return Err(SqliteFault::Ours(Error::new(ErrorKind::Invalid, detail)));
+        return Err(SqliteFault::Store(Error::new(ErrorKind::Invalid, detail)));
     }
     Ok(transaction.commit()?)
 }
@@ -394,7 +394,7 @@ fn refresh(
         .query_row([], |row| Ok((row.get(0)?, row.get(1)?)))
         .optional()?;
     let Some((VERSION, change)) = state else {
-        return Err(SqliteFault::Ours(unsupported_version(
+        return Err(SqliteFault::Store(unsupported_version(
             state.map_or(0, |(version, _)| version),
         )));
     };
@@ -459,7 +459,7 @@ fn commit(transaction: Transaction<'_>, table: &mut SessionTable) -> Result<(), 
     // SQLite may have rolled the transaction back after an error that `execute` ignored.
     if transaction.is_autocommit() {
         let detail = "the transaction ended during the request, so its changes may be lost; leave the commit to the table";
-        return Err(SqliteFault::Ours(Error::new(ErrorKind::Invalid, detail)));
+        return Err(SqliteFault::Store(Error::new(ErrorKind::Invalid, detail)));
     }
     table.save(&mut Rows::new(&transaction))?;
     Ok(transaction.commit()?)

@@ -1,8 +1,8 @@
-//! One connection to a file: how it is set up, how long it waits, what its errors mean.
+//! A connection to a SQLite file: setup, busy handling and transactions.
 //!
-//! A deadline bounds what SQLite waits for, which is the lock of another process's writer. There is no
-//! event for that, so it is tried again: after 1 ms, 2, 4, then every 8. What the disk makes a call
-//! wait isn't bounded.
+//! The deadline bounds the wait for another process's write lock. SQLite has no event for its
+//! release, so the lock is retried after 1, 2 and 4 ms, and then every 8 ms. Disk I/O is not
+//! bounded by the deadline.
 
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 use rusqlite::{Connection, OpenFlags};
 
 use super::fault::{FLAGS, SqliteFault, is_busy};
-use super::names::has_log;
-use super::query::RecordVerbs;
+use super::path_checks::has_wal;
+use super::query::RecordOps;
 use super::registry::{self, CountedConnection, InsideSqlite, Known};
 use super::schema;
 use super::times::Times;
@@ -26,15 +26,16 @@ use crate::platform::sync::AtomicU64;
 use crate::store::owned::Owned;
 use crate::store::pool::{ConnectionFailure, Lent};
 
-/// Copies the log back into the file from so many pages on, which is earlier than other programs do it. Those with an SQLite before 3.51.3
-/// can damage the file by it, unless they leave it to this one: see [`CONNECTION`](super::statements::CONNECTION).
+/// Checkpoints the WAL earlier than SQLite's default, so that other programs rarely do. With SQLite
+/// before 3.51.3, their checkpoints can corrupt the file (see
+/// [`CONNECTION`](super::statements::CONNECTION)).
 const CHECKPOINT_EARLY: &str = "PRAGMA wal_autocheckpoint = 500";
 
-/// What is known of a file once it has been found.
-pub(super) struct FilePlace {
+/// The location and identity of an opened file.
+pub(super) struct FileInfo {
     pub(super) path: PathBuf,
-    /// Whether nothing is to be written.
-    pub(super) to_read: bool,
+    /// Whether the file is opened read-only.
+    pub(super) read_only: bool,
     pub(super) known: Arc<Known>,
     pub(super) boot: [u8; 16],
     pub(super) generation: u64,
@@ -42,60 +43,66 @@ pub(super) struct FilePlace {
 
 pub(super) struct Db {
     connection: Own,
-    /// Whether it reads the file as if nobody wrote.
-    is_still: bool,
-    /// Until when the busy handler waits.
-    patience: Arc<AtomicU64>,
-    place: Arc<FilePlace>,
-    /// Dropped after the connection. What the child of a fork inherits stays counted.
+    /// Whether the file was opened with `immutable=1`, which assumes that there are no writers.
+    is_immutable: bool,
+    /// The deadline of the busy handler.
+    busy_deadline: Arc<AtomicU64>,
+    info: Arc<FileInfo>,
+    /// Dropped after the connection. A connection inherited across a fork stays counted.
     _counted: Owned<CountedConnection>,
 }
 
-/// A connection that the child of a fork doesn't close: that would take the parent's locks away.
+/// A connection that is leaked in the child of a fork, where closing it would release the parent's
+/// locks.
 pub(crate) struct Own {
-    /// `None` only while it is dropped.
+    /// `None` only during `drop`.
     connection: Option<Connection>,
     generation: u64,
 }
 
 impl Db {
-    /// A connection to a file that is as it must be, or is made so.
-    pub(super) fn open(place: &Arc<FilePlace>, deadline: Instant) -> Result<Self, Error> {
-        place.check()?;
+    /// Opens a connection, and creates or migrates the tables if necessary.
+    pub(super) fn open(info: &Arc<FileInfo>, deadline: Instant) -> Result<Self, Error> {
+        info.check()?;
         let _inside = InsideSqlite::enter();
-        let counted = Owned::new(CountedConnection::new(&place.known));
-        let connection = if place.to_read {
-            open_to_read(&place.path)
+        let counted = Owned::new(CountedConnection::new(&info.known));
+        let connection = if info.read_only {
+            open_to_read(&info.path)
         } else {
-            Connection::open_with_flags(&place.path, FLAGS).map(|connection| (connection, false))
+            Connection::open_with_flags(&info.path, FLAGS).map(|connection| (connection, false))
         };
-        let (connection, is_still) =
-            connection.map_err(|error| SqliteFault::Sqlite(error).at(&place.path))?;
-        let connection = Own::new(connection, place.generation);
-        let patience = Arc::new(AtomicU64::new(moment(deadline)));
-        let mut db =
-            Self { connection, is_still, patience, place: Arc::clone(place), _counted: counted };
-        db.set_up().map_err(|fault| fault.at(&place.path))?;
+        let (connection, is_immutable) =
+            connection.map_err(|error| SqliteFault::Sqlite(error).at(&info.path))?;
+        let connection = Own::new(connection, info.generation);
+        let busy_deadline = Arc::new(AtomicU64::new(moment(deadline)));
+        let mut db = Self {
+            connection,
+            is_immutable,
+            busy_deadline,
+            info: Arc::clone(info),
+            _counted: counted,
+        };
+        db.set_up().map_err(|fault| fault.at(&info.path))?;
         Ok(db)
     }
 
     fn set_up(&mut self) -> Result<(), SqliteFault> {
-        let until = Arc::clone(&self.patience);
+        let until = Arc::clone(&self.busy_deadline);
         let busy = move |tries| wait(tries, until.load(Ordering::Relaxed));
         self.connection.busy_handler(Some(busy))?;
         let connection = self.connection();
         connection.set_prepared_statement_cache_capacity(48);
-        if self.place.to_read {
+        if self.info.read_only {
             return schema::check(connection);
         }
-        // A commit is on the disk before anybody is told of it.
+        // A commit must be on disk before it is acknowledged.
         connection.pragma_update(None, "synchronous", "FULL")?;
-        // On macOS, where a sync alone leaves it in the disk's own memory. Elsewhere this changes nothing.
+        // On macOS, a plain fsync leaves data in the drive's cache. Other systems ignore this.
         connection.pragma_update(None, "fullfsync", true)?;
-        use_wal(connection, &self.place.path, |tries| self.wait(tries))?;
+        use_wal(connection, &self.info.path, |tries| self.wait(tries))?;
         connection.query_row(CHECKPOINT_EARLY, [], |_| Ok(()))?;
         schema::prepare(connection)?;
-        self.set_patience(Instant::now()); // it can be done another time
+        self.set_busy_deadline(Instant::now()); // The view can be added later, so don't wait.
         schema::add_view(connection);
         Ok(())
     }
@@ -105,101 +112,103 @@ impl Db {
     }
 
     fn wait(&self, tries: i32) -> bool {
-        wait(tries, self.patience.load(Ordering::Relaxed))
+        wait(tries, self.busy_deadline.load(Ordering::Relaxed))
     }
 
-    fn set_patience(&self, deadline: Instant) {
-        self.patience.store(moment(deadline), Ordering::Relaxed);
+    fn set_busy_deadline(&self, deadline: Instant) {
+        self.busy_deadline.store(moment(deadline), Ordering::Relaxed);
     }
 
-    /// Looks at records. One statement: each sees the file as it is at one moment.
+    /// Runs `act` outside a transaction, so each statement sees its own snapshot.
     pub(super) fn read<T>(
         &self,
         deadline: Instant,
-        act: impl FnOnce(&RecordVerbs<'_>) -> Result<T, SqliteFault>,
+        act: impl FnOnce(&RecordOps<'_>) -> Result<T, SqliteFault>,
     ) -> Result<T, ConnectionFailure> {
         let _inside = InsideSqlite::enter();
-        self.set_patience(deadline);
-        let verbs = RecordVerbs { db: self.connection(), times: Times::now(self.place.boot) };
-        let read = act(&verbs);
-        if self.is_still && has_log(&self.place.path) {
-            let detail = "somebody has begun to write to the file while it was read; try again";
+        self.set_busy_deadline(deadline);
+        let ops = RecordOps { db: self.connection(), times: Times::now(self.info.boot) };
+        let read = act(&ops);
+        if self.is_immutable && has_wal(&self.info.path) {
+            let detail =
+                "another process started to write to the file while it was being read; try again";
             return Err(ConnectionFailure::Broken(Error::store(detail)));
         }
-        read.map_err(|fault| fault.failure(&self.place.path))
+        read.map_err(|fault| fault.failure(&self.info.path))
     }
 
-    /// Changes records, in a transaction that has the write lock from its start. One that changes
-    /// nothing costs no sync. `asked`: since when its caller waits, as an uptime.
+    /// Runs `act` in a transaction that holds the write lock from the start. A transaction that
+    /// changes nothing needs no fsync. `queued_at` is the uptime at which the caller began to wait.
     pub(super) fn write<T>(
         &self,
-        asked: u64,
+        queued_at: u64,
         deadline: Instant,
-        act: impl FnOnce(&RecordVerbs<'_>) -> Result<T, SqliteFault>,
+        act: impl FnOnce(&RecordOps<'_>) -> Result<T, SqliteFault>,
     ) -> Result<T, ConnectionFailure> {
         let _inside = InsideSqlite::enter();
-        self.set_patience(deadline);
-        self.place.check().map_err(ConnectionFailure::Refused)?;
-        self.transact("BEGIN IMMEDIATE", asked, act)
-            .map_err(|fault| fault.failure(&self.place.path))
+        self.set_busy_deadline(deadline);
+        self.info.check().map_err(ConnectionFailure::Refused)?;
+        self.transact("BEGIN IMMEDIATE", queued_at, act)
+            .map_err(|fault| fault.failure(&self.info.path))
     }
 
-    /// Looks at records, and may change what it saw: in a transaction that takes the write lock only then.
-    /// `None`: another process has the lock, or has written since the look.
-    pub(super) fn look_and_write<T>(
+    /// Runs `act` in a deferred transaction, which takes the write lock at its first write. Returns
+    /// `None` if another process holds the lock or has written since the first read.
+    pub(super) fn try_write_deferred<T>(
         &self,
         deadline: Instant,
-        act: impl FnOnce(&RecordVerbs<'_>) -> Result<T, SqliteFault>,
+        act: impl FnOnce(&RecordOps<'_>) -> Result<T, SqliteFault>,
     ) -> Result<Option<T>, ConnectionFailure> {
-        /// Whoever waits for longer has to look again.
-        const BRIEFLY: Duration = Duration::from_millis(20);
+        /// After a longer wait, the caller has to read the record again.
+        const MAX_LOCK_WAIT: Duration = Duration::from_millis(20);
         let _inside = InsideSqlite::enter();
-        self.set_patience(deadline.min(Instant::now() + BRIEFLY));
+        self.set_busy_deadline(deadline.min(Instant::now() + MAX_LOCK_WAIT));
         match self.transact("BEGIN", clock::uptime(), act) {
             Ok(done) => Ok(Some(done)),
             Err(SqliteFault::Sqlite(error)) if is_busy(&error) => Ok(None),
-            Err(fault) => Err(fault.failure(&self.place.path)),
+            Err(fault) => Err(fault.failure(&self.info.path)),
         }
     }
 
     fn transact<T>(
         &self,
         begin: &str,
-        asked: u64,
-        act: impl FnOnce(&RecordVerbs<'_>) -> Result<T, SqliteFault>,
+        queued_at: u64,
+        act: impl FnOnce(&RecordOps<'_>) -> Result<T, SqliteFault>,
     ) -> Result<T, SqliteFault> {
         let db = self.connection();
-        let say = |sql| db.prepare_cached(sql)?.execute([]);
-        say(begin)?;
-        // The lock may have been long in coming: what time it is counts from here.
-        let times = Times::now(self.place.boot).after_wait(asked);
-        let done = act(&RecordVerbs { db, times });
-        let done = done.and_then(|done| say("COMMIT").map(|_| done).map_err(SqliteFault::Sqlite));
+        let execute = |sql| db.prepare_cached(sql)?.execute([]);
+        execute(begin)?;
+        // Read the clocks only now, because acquiring the lock may have taken a long time.
+        let times = Times::now(self.info.boot).after_wait(queued_at);
+        let done = act(&RecordOps { db, times });
+        let done =
+            done.and_then(|done| execute("COMMIT").map(|_| done).map_err(SqliteFault::Sqlite));
         if done.is_err() && !db.is_autocommit() {
-            // Of a connection that can't even do that, no more is asked: what failed is told.
-            let _ = say("ROLLBACK");
+            // A failed rollback is ignored, so that the original error is reported.
+            let _ = execute("ROLLBACK");
         }
         done
     }
 }
 
 impl Lent for Db {
-    /// Who opens a file again has to read its tables again.
+    /// Connections stay open, because reopening has to parse the schema again.
     const IDLE: Option<Duration> = None;
 
-    /// One that takes the file for unchanging would tell from memory what it has read before.
+    /// An immutable connection is not reused, because it would serve outdated cached pages.
     fn lasts(&self) -> bool {
-        !self.is_still
+        !self.is_immutable
     }
 }
 
 impl Own {
-    /// Of the process that enrolled as that generation.
+    /// Wraps a connection that was opened in the fork generation `generation`.
     pub(crate) fn new(connection: Connection, generation: u64) -> Self {
         Self { connection: Some(connection), generation }
     }
 
-    /// Whether it is this process's, not its parent's.
+    /// Returns whether this process, and not its parent, opened the connection.
     pub(crate) fn is_ours(&self) -> bool {
         fork::generation() == self.generation
     }
@@ -209,13 +218,13 @@ impl Deref for Own {
     type Target = Connection;
 
     fn deref(&self) -> &Connection {
-        self.connection.as_ref().expect("it is taken away only by drop")
+        self.connection.as_ref().expect("the connection is only taken in drop")
     }
 }
 
 impl DerefMut for Own {
     fn deref_mut(&mut self) -> &mut Connection {
-        self.connection.as_mut().expect("it is taken away only by drop")
+        self.connection.as_mut().expect("the connection is only taken in drop")
     }
 }
 
@@ -231,10 +240,12 @@ impl Drop for Own {
     }
 }
 
-/// For a user who only looks, and may have no right to write. Says also whether the file is read as if it never changed.
+/// Opens a file for a user who may lack write permission. Also returns whether it was opened as
+/// immutable.
 ///
-/// SQLite would put a log beside a file that has none, and its index, and leave them there. They would be this user's, and could keep the
-/// file's own user from writing. Without a log the file is whole.
+/// If the file has no WAL, a normal open would create the WAL and its index and leave them behind.
+/// They would belong to this user, and could stop the file's owner from writing. A file without a
+/// WAL is complete, so it is opened as immutable instead.
 fn open_to_read(path: &Path) -> rusqlite::Result<(Connection, bool)> {
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let digits = |byte: &u8| format!("%{byte:02x}");
@@ -243,18 +254,19 @@ fn open_to_read(path: &Path) -> rusqlite::Result<(Connection, bool)> {
         let name = format!("file:{name}?{how}=1");
         Connection::open_with_flags(name, flags | OpenFlags::SQLITE_OPEN_URI)
     };
-    if !has_log(path) {
+    if !has_wal(path) {
         return Ok((open("immutable")?, true));
     }
     let connection = open("readonly_shm")?;
     if connection.query_row("PRAGMA schema_version", [], |_| Ok(())).is_ok() {
         return Ok((connection, false));
     }
-    // A copy of a file and its log has no index.
+    // A copy of a file and its WAL has no shared-memory index.
     Ok((Connection::open_with_flags(path, flags)?, false))
 }
 
-/// Readers don't wait for the writer then, nor it for them, and a commit is one sync.
+/// Switches the file to WAL mode, in which readers and the writer don't block each other and a
+/// commit needs one fsync.
 pub(crate) fn use_wal(
     connection: &Connection,
     path: &Path,
@@ -262,12 +274,12 @@ pub(crate) fn use_wal(
 ) -> Result<(), SqliteFault> {
     let mode = |pragma| connection.query_row(pragma, [], |row| row.get::<_, String>(0));
     let mut tries = 0;
-    // Asked first: setting it takes the file for oneself alone.
+    // Check the mode first, because setting it needs an exclusive lock.
     while mode("PRAGMA journal_mode")? != "wal" {
         match mode("PRAGMA journal_mode = WAL") {
             Ok(mode) if mode == "wal" => {}
             Ok(mode) => {
-                return Err(SqliteFault::Ours(Error::store(format!(
+                return Err(SqliteFault::Store(Error::store(format!(
                     "{} can't be used, because its journal mode is {mode} and can't be changed to WAL; use a file on a local disk",
                     path.display()
                 ))));
@@ -280,7 +292,7 @@ pub(crate) fn use_wal(
     Ok(())
 }
 
-impl FilePlace {
+impl FileInfo {
     pub(super) fn check(&self) -> Result<(), Error> {
         registry::check(&self.path, &self.known)
     }
@@ -290,7 +302,7 @@ pub(crate) fn moment(deadline: Instant) -> Moment {
     clock::after(clock::span(deadline.saturating_duration_since(Instant::now())))
 }
 
-/// Waits before a lock is tried again; answers false if there is no time left.
+/// Sleeps before a lock is retried. Returns `false` if the deadline has passed.
 pub(crate) fn wait(tries: i32, until: Moment) -> bool {
     let left = until.saturating_sub(clock::now());
     let pause = Duration::from_millis(1 << tries.clamp(0, 3));

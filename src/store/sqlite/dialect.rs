@@ -1,4 +1,5 @@
-//! What SQLite says in its own way in the steps that a caller runs. Spans are in microseconds, as for the servers.
+//! The SQLite SQL for operations that run on a caller's connection. Durations are in microseconds,
+//! as for the database servers.
 
 use once_cell::sync::Lazy;
 
@@ -38,11 +39,11 @@ const PARTS: &[(&str, &str)] = &[
         ON CONFLICT (id) DO UPDATE SET status = excluded.status, body = excluded.body, checkpoint = excluded.checkpoint
         WHERE r.token = excluded.token",
     ),
-    // The clock of the boot ends after some centuries.
+    // Nanoseconds on the boot clock overflow after a few centuries.
     ("{until}", "iif(:ttl < 1 << 52, :now + :ttl * 1000, NULL)"),
 ];
 
-/// A caller's lead is remembered for good. So `expires - keep` is free to say when it began.
+/// Inserts a lead. A caller's lead never expires, so `expires - keep` can hold its start time.
 const NEW_LEAD: &str = "INTO onceflight_records (id, scope, key, fingerprint, state, token, boot, lease_until, keep, expires, attempt, checkpoint)
     SELECT :id, :scope, :key, :fingerprint, 1, :token, :boot, :now + :lease * 1000, 1 << 53, :wall + (1 << 53)";
 
@@ -63,7 +64,7 @@ fn text(statement: SqlStatement) -> String {
 }
 
 fn clocks() -> NamedValues {
-    // Where /proc is hidden, boots aren't told apart, as on other systems than Linux.
+    // If /proc is hidden, boots cannot be distinguished, as on systems other than Linux.
     static BOOT: Lazy<[u8; 16]> = Lazy::new(|| clock::boot_id().unwrap_or([0; 16]));
     let times = Times::now(*BOOT);
     let before = times.wall - times::millis(grace()).unwrap_or(0);

@@ -1,4 +1,4 @@
-//! Why a statement has no result, and what that means for its connection and its caller.
+//! Classifies SQLite errors and adds advice to them.
 
 use std::path::Path;
 
@@ -7,22 +7,22 @@ use rusqlite::{ErrorCode, OpenFlags, ffi};
 use crate::error::{Error, ErrorKind};
 use crate::store::pool::ConnectionFailure;
 
-/// A connection is one thread's at a time, so SQLite needn't lock it.
+/// A connection is used by one thread at a time, so it needs no SQLite mutex.
 pub(crate) const FLAGS: OpenFlags =
     OpenFlags::SQLITE_OPEN_READ_WRITE.union(OpenFlags::SQLITE_OPEN_NO_MUTEX);
 
-/// Why a statement has no result.
+/// The reason why a statement failed.
 pub(crate) enum SqliteFault {
     Sqlite(rusqlite::Error),
-    /// What was read can't be used; the connection can.
-    Ours(Error),
+    /// An error from the store's own checks. The connection remains usable.
+    Store(Error),
 }
 
 pub(super) fn is_busy(error: &rusqlite::Error) -> bool {
     matches!(error.sqlite_error_code(), Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked))
 }
 
-/// A reader would write, and somebody has written since it began.
+/// Returns whether a read transaction failed to upgrade because its snapshot is outdated.
 fn is_stale(error: &rusqlite::Error) -> bool {
     error.sqlite_error().is_some_and(|error| error.extended_code == ffi::SQLITE_BUSY_SNAPSHOT)
 }
@@ -35,16 +35,17 @@ impl From<rusqlite::Error> for SqliteFault {
 
 impl From<Error> for SqliteFault {
     fn from(error: Error) -> Self {
-        Self::Ours(error)
+        Self::Store(error)
     }
 }
 
 impl SqliteFault {
-    /// The same for a transaction that had read before it would write: SQLite doesn't let it wait for another writer.
-    pub fn of_a_reader(self) -> Self {
+    /// Adds advice for a transaction that read before it wrote, which SQLite does not allow to wait
+    /// for another writer.
+    pub fn after_read(self) -> Self {
         match self {
             Self::Sqlite(error) if is_busy(&error) && !is_stale(&error) => {
-                Self::Ours(Error::store(format!(
+                Self::Store(Error::store(format!(
                     "{error}; the transaction had read before it claimed the key, so it can't wait for another writer; begin it with \
                      BEGIN IMMEDIATE (rusqlite: TransactionBehavior::Immediate)"
                 )).with_source(error))
@@ -53,11 +54,11 @@ impl SqliteFault {
         }
     }
 
-    /// What a connection is worth after it: one to a file that can't be read, or is somebody else's by
-    /// now, is opened anew.
+    /// Decides whether the connection remains usable. It is reopened after an error that suggests
+    /// an unreadable or replaced file.
     pub(super) fn failure(self, path: &Path) -> ConnectionFailure {
         let refused = match &self {
-            Self::Ours(_) => true,
+            Self::Store(_) => true,
             Self::Sqlite(error) => {
                 is_busy(error)
                     || matches!(
@@ -70,10 +71,10 @@ impl SqliteFault {
         if refused { ConnectionFailure::Refused(error) } else { ConnectionFailure::Broken(error) }
     }
 
-    /// What to tell the caller.
+    /// Converts the fault to an error that names the file and a remedy.
     pub(crate) fn at(self, path: &Path) -> Error {
         let error = match self {
-            Self::Ours(error) => return error,
+            Self::Store(error) => return error,
             Self::Sqlite(error) => error,
         };
         let advice = match error.sqlite_error_code() {
@@ -97,7 +98,7 @@ impl SqliteFault {
                 "check that its directory exists, and that this user may write there"
             }
             Some(ErrorCode::NotADatabase) => {
-                "this is no SQLite database, or an encrypted one; use another file"
+                "the file contains no SQLite database, or an encrypted one; use another file"
             }
             Some(ErrorCode::DatabaseCorrupt) => "restore it from a backup",
             _ => "see SQLite's documentation of that error",

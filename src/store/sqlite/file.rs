@@ -1,28 +1,28 @@
-//! A file that is open: its connections, and the tables that use it.
+//! The shared state of an open file: its connections and the tables that use it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::connection::{Db, FilePlace};
+use super::connection::{Db, FileInfo};
 use super::registry;
 use super::writer::Writer;
 use crate::platform::sync::{AtomicUsize, Mutex};
 use crate::store::pool::Pool;
 
-/// A file that is open.
 pub(super) struct File {
     pub writer: Writer,
     pub readers: Pool<Db>,
-    pub place: Arc<FilePlace>,
-    /// Up to which epoch purges have looked for lost leads.
-    pub looked_at: Mutex<i64>,
-    /// How many tables use it.
+    pub info: Arc<FileInfo>,
+    /// The epoch up to which purges have scanned for lost leads.
+    pub scan_cursor: Mutex<i64>,
+    /// The number of tables that use the file.
     pub tables: AtomicUsize,
-    /// Dropped last.
+    /// Must be dropped after the connections.
     pub _listing: registry::Listing,
 }
 
-/// A table's use of a file. When the last one ends, the file is closed; whoever still has the store opens it again by using it.
+/// A table's use of a file. Dropping the last one closes the connections, which are reopened if the
+/// store is used again.
 pub(crate) struct InUse(pub(super) Arc<File>);
 
 impl Drop for InUse {

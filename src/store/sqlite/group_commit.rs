@@ -1,15 +1,15 @@
-//! Who may act, one at a time and in the order of asking; and whom the one who acts takes along.
+//! A FIFO queue of writers, in which the current writer can batch the jobs of those behind it.
 //!
-//! | who asks is | leaves it by |
+//! | State of a caller | Left when |
 //! |-|-|
-//! | in line | being called; being taken along; its deadline |
-//! | acting: it has the [`CommitTurn`] | dropping that, which calls the next in line |
-//! | taken along | being told that its job is done; else it is in line again, in front, and wants to act alone |
+//! | Queued | It becomes the writer, is batched, or reaches its deadline |
+//! | Writer (holds the [`CommitGuard`]) | It drops the guard, which wakes the next caller |
+//! | Batched | Its job is done, or the batch fails and it requeues at the front to run alone |
 //!
-//! Invariants: at most one has the turn. Whoever isn't in line any more is told something. Nobody is
-//! called or told under the lock.
+//! Invariants: there is at most one writer. Every caller that another thread removes from the queue
+//! receives a signal. Signals are never sent under the queue's lock.
 //!
-//! Lock order: both kinds of lock here are leaves.
+//! Lock order: the queue's lock and the waiters' locks are all leaves.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -18,161 +18,163 @@ use std::sync::Arc;
 use crate::platform::clock::{self, Moment, NEVER};
 use crate::platform::sync::{Condvar, Mutex};
 
-/// A line of threads that each want a `J` done.
-pub(super) struct CommitLine<J>(Mutex<State<J>>);
+/// A queue of threads that each have a job `J` to run.
+pub(super) struct CommitQueue<J>(Mutex<State<J>>);
 
 struct State<J> {
-    /// Somebody acts, or was called to.
-    acting: bool,
-    waiting: VecDeque<Asked<J>>,
+    /// Whether a thread is the writer, or has been signalled to become it.
+    has_writer: bool,
+    waiting: VecDeque<Entry<J>>,
 }
 
-/// A place in line.
-struct Asked<J> {
-    who: Arc<CommitWaiter<J>>,
+/// An entry in the queue.
+struct Entry<J> {
+    waiter: Arc<CommitWaiter<J>>,
     alone: bool,
 }
 
 struct CommitWaiter<J> {
     job: J,
-    told: Mutex<Option<Told>>,
-    bell: Condvar,
+    signal: Mutex<Option<Signal>>,
+    condvar: Condvar,
 }
 
 #[derive(Clone, Copy)]
-enum Told {
-    Act,
+enum Signal {
+    Write,
     Done,
-    /// What it was part of came to nothing.
-    Again,
+    /// The batch that contained the job failed.
+    Retry,
 }
 
-/// What waiting in line came to.
+/// The result of waiting in the queue.
 pub(super) enum Waited<'l, J> {
-    Turn(CommitTurn<'l, J>),
-    /// Somebody else did it.
+    Writer(CommitGuard<'l, J>),
+    /// Another thread ran the job.
     Done,
     TimedOut,
 }
 
-/// The right to act.
-pub(super) struct CommitTurn<'l, J> {
-    line: &'l CommitLine<J>,
-    /// Whether nobody is to be taken along.
+/// The exclusive right to write.
+pub(super) struct CommitGuard<'l, J> {
+    queue: &'l CommitQueue<J>,
+    /// Whether the writer must run its job without batching others.
     alone: bool,
 }
 
-/// Those who were taken along. Dropped, they act for themselves.
-pub(super) struct Along<J>(Vec<Arc<CommitWaiter<J>>>);
+/// The waiters whose jobs the writer has taken. If dropped, each waiter retries on its own.
+pub(super) struct Batch<J>(Vec<Arc<CommitWaiter<J>>>);
 
-impl<J> CommitLine<J> {
+impl<J> CommitQueue<J> {
     pub fn new() -> Self {
-        Self(Mutex::new(State { acting: false, waiting: VecDeque::new() }))
+        Self(Mutex::new(State { has_writer: false, waiting: VecDeque::new() }))
     }
 
-    /// The turn, if nobody has it.
-    pub fn turn_if_free(&self) -> Option<CommitTurn<'_, J>> {
-        let somebody = mem::replace(&mut self.0.lock().acting, true);
-        if somebody { None } else { Some(CommitTurn { line: self, alone: false }) }
+    /// Becomes the writer, unless there already is one.
+    pub fn try_acquire(&self) -> Option<CommitGuard<'_, J>> {
+        let is_busy = mem::replace(&mut self.0.lock().has_writer, true);
+        if is_busy { None } else { Some(CommitGuard { queue: self, alone: false }) }
     }
 
-    /// Blocks until the turn has come, or another has done `job`, or `until`. (A job that was begun by
-    /// then is waited for.)
+    /// Blocks until the caller becomes the writer, another thread has run `job`, or `until` passes.
+    /// A job that is already batched is awaited even after `until`.
     pub fn wait(&self, job: J, until: Moment) -> Waited<'_, J> {
-        let who = Arc::new(CommitWaiter { job, told: Mutex::new(None), bell: Condvar::default() });
+        let waiter =
+            Arc::new(CommitWaiter { job, signal: Mutex::new(None), condvar: Condvar::default() });
         let mut alone = false;
         loop {
-            if !self.stand(&who, alone) {
-                return Waited::Turn(CommitTurn { line: self, alone });
+            if !self.enqueue(&waiter, alone) {
+                return Waited::Writer(CommitGuard { queue: self, alone });
             }
-            match self.listen(&who, until) {
+            match self.wait_for_signal(&waiter, until) {
                 None => return Waited::TimedOut,
-                Some(Told::Act) => return Waited::Turn(CommitTurn { line: self, alone }),
-                Some(Told::Done) => return Waited::Done,
-                Some(Told::Again) => alone = true,
+                Some(Signal::Write) => return Waited::Writer(CommitGuard { queue: self, alone }),
+                Some(Signal::Done) => return Waited::Done,
+                Some(Signal::Retry) => alone = true,
             }
         }
     }
 
-    /// Gets in line: at its end, or in front. False if it is this one's turn.
-    fn stand(&self, who: &Arc<CommitWaiter<J>>, alone: bool) -> bool {
+    /// Joins the queue, at the front if `alone` is set. Returns `false` if the caller became the
+    /// writer instead.
+    fn enqueue(&self, waiter: &Arc<CommitWaiter<J>>, alone: bool) -> bool {
         let mut state = self.0.lock();
-        if !mem::replace(&mut state.acting, true) {
+        if !mem::replace(&mut state.has_writer, true) {
             return false;
         }
-        let asked = Asked { who: Arc::clone(who), alone };
+        let entry = Entry { waiter: Arc::clone(waiter), alone };
         if alone {
-            state.waiting.push_front(asked);
+            state.waiting.push_front(entry);
         } else {
-            state.waiting.push_back(asked);
+            state.waiting.push_back(entry);
         }
         true
     }
 
-    /// `None`: nothing until then, and it isn't in line any more.
-    fn listen(&self, who: &Arc<CommitWaiter<J>>, mut until: Moment) -> Option<Told> {
-        let mut told = who.told.lock();
+    /// Waits for a signal. Returns `None` after leaving the queue because `until` has passed.
+    fn wait_for_signal(&self, waiter: &Arc<CommitWaiter<J>>, mut until: Moment) -> Option<Signal> {
+        let mut signal = waiter.signal.lock();
         loop {
-            if let Some(told) = told.take() {
-                return Some(told);
+            if let Some(signal) = signal.take() {
+                return Some(signal);
             }
             if until != NEVER && clock::passed(until) {
-                drop(told);
-                if self.leave(who) {
+                drop(signal);
+                if self.leave(waiter) {
                     return None;
                 }
-                // Something is about to be told.
+                // Another thread dequeued this waiter and is about to signal it.
                 until = NEVER;
-                told = who.told.lock();
+                signal = waiter.signal.lock();
             } else {
-                told = who.bell.wait(told, until);
+                signal = waiter.condvar.wait(signal, until);
             }
         }
     }
 
-    fn leave(&self, who: &Arc<CommitWaiter<J>>) -> bool {
+    fn leave(&self, waiter: &Arc<CommitWaiter<J>>) -> bool {
         let mut state = self.0.lock();
-        let place = state.waiting.iter().position(|asked| Arc::ptr_eq(&asked.who, who));
-        place.is_some_and(|place| state.waiting.remove(place).is_some())
+        let index = state.waiting.iter().position(|entry| Arc::ptr_eq(&entry.waiter, waiter));
+        index.is_some_and(|index| state.waiting.remove(index).is_some())
     }
 }
 
 impl<J> CommitWaiter<J> {
-    fn tell(&self, told: Told) {
-        *self.told.lock() = Some(told);
-        self.bell.notify_one();
+    fn send(&self, signal: Signal) {
+        *self.signal.lock() = Some(signal);
+        self.condvar.notify_one();
     }
 }
 
-impl<J> CommitTurn<'_, J> {
-    /// Adds those in line, until they are so many.
-    pub fn take_along(&self, along: &mut Along<J>, most: usize) {
+impl<J> CommitGuard<'_, J> {
+    /// Moves queued waiters into `batch` until it holds `max` of them.
+    pub fn fill_batch(&self, batch: &mut Batch<J>, max: usize) {
         if self.alone {
             return;
         }
-        let mut state = self.line.0.lock();
-        while along.0.len() < most && state.waiting.front().is_some_and(|asked| !asked.alone) {
-            along.0.extend(state.waiting.pop_front().map(|asked| asked.who));
+        let mut state = self.queue.0.lock();
+        while batch.0.len() < max && state.waiting.front().is_some_and(|entry| !entry.alone) {
+            batch.0.extend(state.waiting.pop_front().map(|entry| entry.waiter));
         }
     }
 }
 
-impl<J> Drop for CommitTurn<'_, J> {
+impl<J> Drop for CommitGuard<'_, J> {
     fn drop(&mut self) {
         let next = {
-            let mut state = self.line.0.lock();
+            let mut state = self.queue.0.lock();
             let next = state.waiting.pop_front();
-            state.acting = next.is_some();
+            state.has_writer = next.is_some();
             next
         };
         if let Some(next) = next {
-            next.who.tell(Told::Act);
+            next.waiter.send(Signal::Write);
         }
     }
 }
 
-impl<J> Along<J> {
-    pub const fn nobody() -> Self {
+impl<J> Batch<J> {
+    pub const fn new() -> Self {
         Self(Vec::new())
     }
 
@@ -181,23 +183,23 @@ impl<J> Along<J> {
     }
 
     pub fn jobs(&self) -> impl Iterator<Item = &J> {
-        self.0.iter().map(|who| &who.job)
+        self.0.iter().map(|waiter| &waiter.job)
     }
 
-    /// Tells them so.
+    /// Signals all waiters that their jobs are done.
     pub fn done(mut self) {
-        self.0.drain(..).for_each(|who| who.tell(Told::Done));
+        self.0.drain(..).for_each(|waiter| waiter.send(Signal::Done));
     }
 }
 
-impl<J> Drop for Along<J> {
+impl<J> Drop for Batch<J> {
     fn drop(&mut self) {
-        self.0.drain(..).for_each(|who| who.tell(Told::Again));
+        self.0.drain(..).for_each(|waiter| waiter.send(Signal::Retry));
     }
 }
 
 #[cfg(test)]
-impl<J> CommitLine<J> {
+impl<J> CommitQueue<J> {
     pub fn len(&self) -> usize {
         self.0.lock().waiting.len()
     }
@@ -211,104 +213,106 @@ mod tests {
 
     use super::*;
 
-    fn wait_for_line<J>(line: &CommitLine<J>, len: usize) {
-        while line.len() != len {
+    fn wait_for_queue<J>(queue: &CommitQueue<J>, len: usize) {
+        while queue.len() != len {
             thread::yield_now();
         }
     }
 
-    /// What becomes of so many in line, their numbers in the order in which they are told.
-    fn with_line(
+    /// Queues `len` waiters, runs `act`, and returns their outcomes in order of completion.
+    fn with_queue(
         len: usize,
-        act: impl FnOnce(&CommitLine<usize>, CommitTurn<'_, usize>),
+        act: impl FnOnce(&CommitQueue<usize>, CommitGuard<'_, usize>),
     ) -> Vec<String> {
-        let line = CommitLine::new();
-        let turn = line.turn_if_free().expect("nobody has it");
-        let (told, all) = mpsc::channel();
+        let queue = CommitQueue::new();
+        let guard = queue.try_acquire().expect("there is no writer");
+        let (signal, all) = mpsc::channel();
         thread::scope(|scope| {
             for number in 0..len {
-                let (line, told) = (&line, told.clone());
+                let (queue, signal) = (&queue, signal.clone());
                 scope.spawn(move || {
-                    let waited = line.wait(number, NEVER);
+                    let waited = queue.wait(number, NEVER);
                     let what = match &waited {
-                        Waited::Turn(turn) if turn.alone => "alone",
-                        Waited::Turn(_) => "turn",
+                        Waited::Writer(guard) if guard.alone => "alone",
+                        Waited::Writer(_) => "turn",
                         Waited::Done => "done",
                         Waited::TimedOut => "late",
                     };
-                    told.send(format!("{number} {what}")).unwrap();
+                    signal.send(format!("{number} {what}")).unwrap();
                 });
-                wait_for_line(line, number + 1);
+                wait_for_queue(queue, number + 1);
             }
-            act(&line, turn);
+            act(&queue, guard);
         });
-        drop(told);
+        drop(signal);
         all.into_iter().collect()
     }
 
     #[test]
-    fn one_acts_at_a_time_in_the_order_of_asking() {
-        let told = with_line(3, |line, turn| {
-            assert!(line.turn_if_free().is_none());
-            assert!(line.turn_if_free().is_none(), "asking in vain changes nothing");
-            assert_eq!(line.len(), 3);
-            drop(turn);
+    fn writers_run_one_at_a_time_in_fifo_order() {
+        let signal = with_queue(3, |queue, guard| {
+            assert!(queue.try_acquire().is_none());
+            assert!(queue.try_acquire().is_none(), "asking in vain changes nothing");
+            assert_eq!(queue.len(), 3);
+            drop(guard);
         });
-        assert_eq!(told, ["0 turn", "1 turn", "2 turn"]);
+        assert_eq!(signal, ["0 turn", "1 turn", "2 turn"]);
     }
 
     #[test]
-    fn who_is_taken_along_is_told_when_it_is_done() {
-        let mut told = with_line(4, |line, turn| {
-            let mut along = Along::nobody();
-            turn.take_along(&mut along, 3);
-            assert_eq!(along.jobs().copied().collect::<Vec<_>>(), [0, 1, 2]);
-            assert_eq!(line.len(), 1);
-            along.done();
+    fn batched_waiters_are_signalled_when_done() {
+        let mut signal = with_queue(4, |queue, guard| {
+            let mut batch = Batch::new();
+            guard.fill_batch(&mut batch, 3);
+            assert_eq!(batch.jobs().copied().collect::<Vec<_>>(), [0, 1, 2]);
+            assert_eq!(queue.len(), 1);
+            batch.done();
         });
-        told.sort();
-        assert_eq!(told, ["0 done", "1 done", "2 done", "3 turn"]);
+        signal.sort();
+        assert_eq!(signal, ["0 done", "1 done", "2 done", "3 turn"]);
     }
 
     #[test]
-    fn who_was_taken_along_in_vain_goes_alone_and_first() {
-        let told = with_line(3, |line, turn| {
-            let mut along = Along::nobody();
-            turn.take_along(&mut along, 2);
-            drop(along);
-            wait_for_line(line, 3);
-            let mut nobody = Along::nobody();
-            turn.take_along(&mut nobody, 9);
-            assert!(nobody.is_empty());
+    fn failed_batch_requeues_waiters_at_front() {
+        let signal = with_queue(3, |queue, guard| {
+            let mut batch = Batch::new();
+            guard.fill_batch(&mut batch, 2);
+            drop(batch);
+            wait_for_queue(queue, 3);
+            let mut new = Batch::new();
+            guard.fill_batch(&mut new, 9);
+            assert!(new.is_empty());
         });
-        assert_eq!(told.iter().filter(|told| told.ends_with("alone")).count(), 2);
-        assert_eq!(told[2], "2 turn");
+        assert_eq!(signal.iter().filter(|signal| signal.ends_with("alone")).count(), 2);
+        assert_eq!(signal[2], "2 turn");
     }
 
     #[test]
-    fn who_gives_up_leaves_the_line() {
-        let line = CommitLine::new();
-        let turn = line.turn_if_free().expect("nobody has it");
-        assert!(matches!(line.wait("late", clock::now()), Waited::TimedOut));
-        assert_eq!(line.len(), 0);
-        drop(turn);
-        assert!(line.turn_if_free().is_some());
+    fn timed_out_waiter_leaves_queue() {
+        let queue = CommitQueue::new();
+        let guard = queue.try_acquire().expect("there is no writer");
+        assert!(matches!(queue.wait("late", clock::now()), Waited::TimedOut));
+        assert_eq!(queue.len(), 0);
+        drop(guard);
+        assert!(queue.try_acquire().is_some());
     }
 
-    /// What was begun is waited for.
     #[test]
-    fn who_was_taken_along_waits_past_its_deadline() {
-        let line = CommitLine::new();
-        let _turn = line.turn_if_free().expect("nobody has it");
-        let who =
-            Arc::new(CommitWaiter { job: (), told: Mutex::new(None), bell: Condvar::default() });
-        // Not in line any more, as if it had been taken along, and told a while later.
+    fn batched_waiter_waits_past_its_deadline() {
+        let queue = CommitQueue::new();
+        let _turn = queue.try_acquire().expect("there is no writer");
+        let waiter = Arc::new(CommitWaiter {
+            job: (),
+            signal: Mutex::new(None),
+            condvar: Condvar::default(),
+        });
+        // The waiter is not queued, as if it had been batched, and is signalled later.
         thread::scope(|scope| {
             scope.spawn(|| {
                 thread::sleep(Duration::from_millis(20));
-                who.tell(Told::Done);
+                waiter.send(Signal::Done);
             });
-            assert!(matches!(line.listen(&who, clock::now()), Some(Told::Done)));
+            assert!(matches!(queue.wait_for_signal(&waiter, clock::now()), Some(Signal::Done)));
         });
     }
 }

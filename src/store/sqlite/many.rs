@@ -1,9 +1,9 @@
-//! Many keys in one transaction, and so with one sync of the disk. Each key gets what a single call does.
+//! Batch operations: many keys in one transaction and one fsync, with the results of single calls.
 
 use std::time::{Duration, Instant};
 
-use super::verbs::Look;
-use super::{OwnClaim, SqliteStore};
+use super::ops::Decision;
+use super::{OwnedClaim, SqliteStore};
 use crate::error::Error;
 use crate::store::{Claim, Claimed, Completion, Held, RecordKey, Settled};
 
@@ -12,25 +12,25 @@ pub(super) fn claim(
     claims: &[(&RecordKey, Claim<'_>)],
     deadline: Instant,
 ) -> Result<Vec<Option<Claimed>>, Error> {
-    // A replay waits for no writer.
-    let mut answers: Vec<_> = store.read(deadline, |verbs| {
-        let answer = |(key, claim): &(&RecordKey, Claim<'_>)| {
-            Ok(if let Look::Answer(it) = verbs.look(key, claim)? { Some(it) } else { None })
+    // Read first, so that a replay never waits for a writer.
+    let mut results: Vec<_> = store.read(deadline, |ops| {
+        let result = |(key, claim): &(&RecordKey, Claim<'_>)| {
+            Ok(if let Decision::Return(it) = ops.evaluate(key, claim)? { Some(it) } else { None })
         };
-        claims.iter().map(answer).collect()
+        claims.iter().map(result).collect()
     })?;
-    let open = claims.iter().zip(&answers).filter(|(_, answer)| answer.is_none());
+    let open = claims.iter().zip(&results).filter(|(_, result)| result.is_none());
     let open: Vec<_> =
-        open.map(|((key, claim), _)| ((*key).clone(), OwnClaim::of(claim))).collect();
+        open.map(|((key, claim), _)| ((*key).clone(), OwnedClaim::of(claim))).collect();
     if !open.is_empty() {
-        let claimed: Vec<_> = store.write(deadline, move |verbs| {
-            open.iter().map(|(key, claim)| verbs.claim(key, &claim.borrow())).collect()
+        let claimed: Vec<_> = store.write(deadline, move |ops| {
+            open.iter().map(|(key, claim)| ops.claim(key, &claim.borrow())).collect()
         })?;
-        for (answer, claimed) in answers.iter_mut().filter(|it| it.is_none()).zip(claimed) {
-            *answer = Some(claimed);
+        for (result, claimed) in results.iter_mut().filter(|it| it.is_none()).zip(claimed) {
+            *result = Some(claimed);
         }
     }
-    Ok(answers)
+    Ok(results)
 }
 
 pub(super) fn renew(
@@ -40,11 +40,8 @@ pub(super) fn renew(
     deadline: Instant,
 ) -> Result<Vec<bool>, Error> {
     let leads: Vec<_> = leads.iter().map(|&(key, held)| (key.clone(), held)).collect();
-    store.write(deadline, move |verbs| {
-        leads
-            .iter()
-            .map(|(key, held)| Ok(verbs.renew(key, *held, lease)? == Settled::Done))
-            .collect()
+    store.write(deadline, move |ops| {
+        leads.iter().map(|(key, held)| Ok(ops.renew(key, *held, lease)? == Settled::Done)).collect()
     })
 }
 
@@ -55,9 +52,8 @@ pub(super) fn complete(
 ) -> Result<Vec<bool>, Error> {
     let all: Vec<_> =
         all.iter().map(|it| (it.key.clone(), it.held, it.response.clone(), it.ttl)).collect();
-    store.write(deadline, move |verbs| {
-        let settled =
-            all.iter().map(|(key, held, with, ttl)| verbs.complete(key, *held, with, *ttl));
+    store.write(deadline, move |ops| {
+        let settled = all.iter().map(|(key, held, with, ttl)| ops.complete(key, *held, with, *ttl));
         settled.map(|settled| Ok(settled? == Settled::Done)).collect()
     })
 }

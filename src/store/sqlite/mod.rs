@@ -1,58 +1,65 @@
-//! Records in a SQLite file, shared by any number of processes of one machine.
+//! A store backed by a SQLite file, which any number of processes on one machine can share.
 //!
-//! | column of `onceflight_records` | type | |
-//! |-|-|-|
-//! | `epoch` | integer, primary key | the fence; numbers all leads of the file, and never goes back, whatever is deleted |
-//! | `id` | 16 bytes, unique | the hash of scope and key |
-//! | `scope`, `key` | bytes | whole |
-//! | `fingerprint` | bytes or NULL | NULL: none |
-//! | `state` | 1, 2, 3 | in progress, completed, released |
-//! | `token` | 16 bytes | whose claim it is |
-//! | `attempt` | integer | 1 for the first lead of a flight |
-//! | `boot` | 16 bytes | an id of the boot that `lease_until` counts from; zeros on other systems than Linux. Containers may each have one: see `live!` |
-//! | `lease_until` | integer or NULL | in progress: nanoseconds since that boot. A lease of another boot has passed; NULL: it never does. Otherwise `expires` by that clock: see `expires!` |
-//! | `keep` | integer or NULL | milliseconds that a lost lead is remembered past its lease; 2^53 or NULL: for ever |
-//! | `expires` | integer or NULL | milliseconds since 1970, from when the record counts as gone; from 2^53 on, or NULL: never. In progress: the end of the lease, and `keep` |
-//! | `watched` | 0 to 3 | the sum of 1 if somebody waits elsewhere, and 2 if the key was forgotten while in progress |
-//! | `status`, `body` | integer, bytes | completed: the response |
-//! | `checkpoint` | bytes or NULL | what a lead left for its successor |
+//! # Schema
 //!
-//! `onceflight_news` holds the ids of the last records that were settled while watched; triggers write
-//! it. `onceflight_meta` holds the schema's version. Other tables in the file are left alone.
+//! The columns of `onceflight_records`:
 //!
-//! | step | is |
-//! |-|-|
-//! | `claim` | while nobody writes: a transaction that looks, and takes the write lock only if the caller may lead, or must mark the record. Else a look; and if that says so, a transaction that has the lock from its start, looks again and acts |
-//! | settle, renewal, checkpoint, release | a transaction of one statement that changes the record only if token, epoch and state are this lead's; if it isn't, a look whether an earlier call did |
-//! | purge | see `purge.rs` |
-//! | `listen` | a read of `onceflight_news` every 1 to 10 ms |
+//! - `epoch` (integer primary key): the fence. It numbers all leads of the file and never
+//!   decreases, even if rows are deleted.
+//! - `id` (16 bytes, unique): the hash of `scope` and `key`, which are also stored in full.
+//! - `fingerprint` (bytes or NULL).
+//! - `state`: 1 in progress, 2 completed, 3 released.
+//! - `token` (16 bytes): identifies the claim.
+//! - `attempt`: 1 for the first lead of a flight.
+//! - `boot` (16 bytes): the ID of the boot that `lease_until` counts from, or zeros on systems
+//!   other than Linux. Each container may have its own (see `live!`).
+//! - `lease_until`: while in progress, the end of the lease in nanoseconds since that boot, or NULL
+//!   for never. A lease from another boot has expired. In other states it is `expires` on the boot
+//!   clock (see `expires!`).
+//! - `keep`: milliseconds for which a lost lead is retained after its lease. 2^53 or NULL means
+//!   forever.
+//! - `expires`: expiry in milliseconds since the Unix epoch. 2^53 or more, or NULL, means never.
+//!   While in progress, it is the end of the lease plus `keep`.
+//! - `watched` (flags): 1 if another process waits, 2 if the key was forgotten while in progress.
+//! - `status`, `body`: the response of a completed record.
+//! - `checkpoint` (bytes or NULL): data that a leader stored for its successor.
 //!
-//! Why a claim looks first: a replay then takes 4.6 µs and waits for nobody. The look alone takes
-//! 3.5 µs, and 5.6 µs in a transaction that has the write lock, for which it may have to wait. Why news
-//! have a table: reading it takes 1.8 µs where nothing is new, as long as `PRAGMA data_version` takes,
-//! which would only say that something, somewhere in the file, has changed. (Two-core machine, release
-//! build, the lowest of ten rounds of 20,000.) A listener hears of a completion 5 ms later as a median,
-//! and 10 ms at most if it gets a processor.
+//! Triggers append the IDs of watched records to `onceflight_news` when they are settled.
+//! `onceflight_meta` holds the schema version. Other tables in the file are not touched.
 //!
-//! *Durable*: WAL and `synchronous=FULL`, so what was acknowledged survives a crash and a power cut, if
-//! the disk does what it says. *Weaker than others*: one machine, one local disk (no network file
-//! system), one writer at a time; those of one process are committed together while they wait
-//! (`writer.rs`).
+//! # Operations
 //!
-//! *Clocks.* Leases count on the clock of the boot, which nobody sets. (Elsewhere than on Linux it may
-//! stand still while the machine sleeps, and boots aren't told apart: after one, evict what is in
-//! progress. Where there is no such clock, as on Windows, it is the wall clock.) On Linux, retention
-//! counts on that clock, too. Only records of an earlier boot go by the wall clock, and a purge corrects
-//! their dates after it was set. Processes that share a file share the machine's clock: none of
-//! them may run in a time namespace of its own.
+//! - If no writer is active, a claim reads in a deferred transaction and takes the write lock only
+//!   to lead or to flag the record as watched. Otherwise it reads first and, if it has to write,
+//!   repeats the read in an immediate transaction.
+//! - A settlement, renewal, checkpoint or release is one statement that changes the record only if
+//!   its token, epoch and state match. If they don't, a read determines whether an earlier call
+//!   already succeeded.
+//! - A listener polls `onceflight_news` every 1 to 10 ms.
+//! - Purging is described in `purge.rs`.
 //!
-//! | files, each on those above it | their job |
-//! |-|-|
-//! | `fault`, `names`, `rights`, `registry`, `schema` | find or make a file and its tables, and know which files are open |
-//! | `times`, `statements`, `query`, `verbs` | what each call does on one connection |
-//! | `connection`, `group_commit`, `writer`, `file` | the connections of a process, and its one writer |
-//! | `purge`, `news` | drop what has expired, and look for settled records |
-//! | `many`, `transaction`, `dialect` | many keys, and the caller's own transaction |
+//! A claim reads first so that a replay takes 4.6 µs and never waits. The read alone takes 3.5 µs,
+//! compared with 5.6 µs plus any wait under the write lock. Notifications have a table because
+//! polling it takes 1.8 µs when nothing is new. `PRAGMA data_version` takes as long, but only
+//! reports that something in the file has changed. (Two-core machine, release build, best of ten
+//! rounds of 20,000.) A listener sees a completion after a median of 5 ms, and after at most 10 ms
+//! if it gets CPU time.
+//!
+//! # Durability and limits
+//!
+//! With WAL and `synchronous=FULL`, acknowledged writes survive a crash or power failure if the
+//! disk honours fsync. The file must be on a local disk, not on a network file system. There is one
+//! writer at a time, and waiting writes of one process are committed together (see `writer.rs`).
+//!
+//! # Clocks
+//!
+//! Leases use the boot clock, which cannot be adjusted. On Linux, so does retention: only records
+//! from an earlier boot use the wall clock, and a purge corrects their timestamps after the wall
+//! clock was adjusted. Processes that share a file must not run in separate time namespaces.
+//!
+//! On other systems, the boot clock may stop during sleep and boots cannot be distinguished, so
+//! in-progress records should be evicted after a reboot. Systems without a boot clock, such as
+//! Windows, use the wall clock.
 
 mod connection;
 #[cfg(feature = "capi-core")]
@@ -60,22 +67,22 @@ pub(super) mod dialect;
 mod fault;
 mod file;
 mod group_commit;
+mod listener;
 mod many;
+mod ops;
 #[cfg(unix)]
-mod names;
-mod news;
+mod path_checks;
+#[cfg(unix)]
+mod permissions;
 mod purge;
 mod query;
 mod registry;
-#[cfg(unix)]
-mod rights;
 mod schema;
 mod statements;
 #[cfg(test)]
 mod tests;
 mod times;
 mod transaction;
-mod verbs;
 mod writer;
 
 use std::fmt;
@@ -93,12 +100,12 @@ pub(crate) use registry::{InsideSqlite, Listing, list};
 pub(crate) use schema::TABLES;
 pub use statements::SqliteStatements;
 
-use self::connection::{Db, FilePlace};
+use self::connection::{Db, FileInfo};
 use self::file::File;
-use self::news::SqliteListener;
-use self::query::RecordVerbs;
+use self::listener::SqliteListener;
+use self::ops::Decision;
+use self::query::RecordOps;
 use self::times::Times;
-use self::verbs::Look;
 use self::writer::Writer;
 use super::pool::{MAX_CONNECTIONS, Pool};
 use super::{
@@ -111,13 +118,13 @@ use crate::platform::fork;
 use crate::platform::sync::{AtomicUsize, Mutex};
 
 /// How long [`SqliteStore::open`] waits while another process holds the write lock.
-const OPENING: Duration = Duration::from_secs(5);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Records in a SQLite file. Clones, and other stores of the same file in this process, share its
-/// connections.
+/// A store backed by a SQLite file. Clones, and other stores for the same file in this process,
+/// share its connections.
 ///
-/// In the child of a fork it says `Forked`, and so does opening a file there that was open in the
-/// parent: SQLite's locks don't survive a fork.
+/// SQLite's locks do not survive a fork. In the child, calls return [`Forked`](ErrorKind::Forked),
+/// as does opening a file that was open in the parent.
 ///
 /// ```no_run
 /// use onceflight::IdempotencyTable;
@@ -132,51 +139,55 @@ pub struct SqliteStore {
     file: Arc<File>,
 }
 
-/// Whether a path looks like the URL of another library: `//keys.db`, `///keys.db`, `keys.db?mode=ro`.
+/// Returns whether a path looks like another library's URL syntax, such as `//keys.db`,
+/// `///keys.db` or `keys.db?mode=ro`.
 fn is_misread(path: &str) -> bool {
     path.starts_with("//") || path.contains('?')
 }
 
 impl SqliteStore {
-    /// Opens `sqlite:PATH`, and makes the file and its tables if they aren't there. PATH is taken as it
-    /// stands; a relative one begins at the working directory of now.
+    /// Opens `sqlite:PATH`, and creates the file and its tables if they don't exist. PATH is used
+    /// literally. A relative path is resolved against the current working directory.
     ///
     /// # Errors
-    /// [`Invalid`](ErrorKind::Invalid): no such URL. [`Store`](ErrorKind::Store): the file can't be used;
-    /// its tables are a later version's; another process held its write lock for 5 s.
-    /// [`Forked`](ErrorKind::Forked): it was open when this process was forked.
+    /// - [`Invalid`](ErrorKind::Invalid) if the URL is invalid.
+    /// - [`Store`](ErrorKind::Store) if the file is unusable, its tables are from a newer version,
+    ///   or another process held the write lock for 5 s.
+    /// - [`Forked`](ErrorKind::Forked) if the file was open when this process was forked.
     pub fn open(url: &str) -> Result<Self, Error> {
         Self::open_with(url, MAX_CONNECTIONS)
     }
 
-    /// Opens a file to look at its records, by [`read`](Store::read) and [`list`](Store::list). That needs no right to write, and makes
-    /// no file.
+    /// Opens a file read-only, for [`read`](Store::read) and [`list`](Store::list). This needs no
+    /// write permission and creates no file.
     ///
     /// # Errors
-    /// As [`open`](Self::open). [`Store`](ErrorKind::Store): there is no such file, or it has no records.
+    /// The errors of [`open`](Self::open), and [`Store`](ErrorKind::Store) if the file or its
+    /// tables don't exist.
     pub fn open_to_read(url: &str) -> Result<Self, Error> {
-        Self::open_file(url, MAX_CONNECTIONS, OPENING, true)
+        Self::open_file(url, MAX_CONNECTIONS, OPEN_TIMEOUT, true)
     }
 
-    /// [`open`](Self::open) with at most so many connections: one that writes and at least one that reads, and one
-    /// more for each listener. If this process has the file open already, it stays as it is.
+    /// Like [`open`](Self::open), with at most `max_connections` connections: one writer and at
+    /// least one reader. Each listener uses one more. If this process already has the file open,
+    /// the existing limit stays in effect.
     ///
     /// # Errors
-    /// As [`open`](Self::open).
+    /// The errors of [`open`](Self::open).
     pub fn open_with(url: &str, max_connections: usize) -> Result<Self, Error> {
-        Self::open_file(url, max_connections, OPENING, false)
+        Self::open_file(url, max_connections, OPEN_TIMEOUT, false)
     }
 
-    /// [`open`](Self::open) for a table that has a `store_timeout`.
+    /// Like [`open`](Self::open), with the table's `store_timeout` in place of the default.
     pub(crate) fn open_within(url: &str, timeout: Option<Duration>) -> Result<Self, Error> {
-        Self::open_file(url, MAX_CONNECTIONS, timeout.unwrap_or(OPENING), false)
+        Self::open_file(url, MAX_CONNECTIONS, timeout.unwrap_or(OPEN_TIMEOUT), false)
     }
 
     fn open_file(
         url: &str,
         max_connections: usize,
         timeout: Duration,
-        to_read: bool,
+        read_only: bool,
     ) -> Result<Self, Error> {
         let invalid = |what| Error::new(ErrorKind::Invalid, what);
         let path = match url.strip_prefix("sqlite:") {
@@ -205,7 +216,7 @@ impl SqliteStore {
             }
             Some(path) => Path::new(path),
         };
-        if to_read && !path.exists() {
+        if read_only && !path.exists() {
             return Err(Error::store(format!("there is no file {}", path.display())));
         }
         let boot = clock::boot_id().map_err(|error| {
@@ -213,35 +224,39 @@ impl SqliteStore {
                 "the id of this boot can't be read from /proc, and leases need it: {error}"
             ))
         })?;
-        let fits = |file: &File| file.place.to_read == to_read;
-        let file = registry::share(path, to_read, fits, |path, listing| {
+        let fits = |file: &File| file.info.read_only == read_only;
+        let file = registry::share(path, read_only, fits, |path, listing| {
             let known = listing.known();
-            let place =
-                Arc::new(FilePlace { path, to_read, known, boot, generation: fork::enrol() });
-            let (for_writer, for_readers) = (Arc::clone(&place), Arc::clone(&place));
+            let info =
+                Arc::new(FileInfo { path, read_only, known, boot, generation: fork::enrol() });
+            let (for_writer, for_readers) = (Arc::clone(&info), Arc::clone(&info));
             File {
                 writer: Writer::new(move |deadline| Db::open(&for_writer, deadline)),
                 readers: Pool::new(max_connections.saturating_sub(1), move |deadline| {
                     Db::open(&for_readers, deadline)
                 }),
-                place,
-                looked_at: Mutex::new(0),
+                info,
+                scan_cursor: Mutex::new(0),
                 tables: AtomicUsize::new(0),
                 _listing: listing,
             }
         })?;
-        // One connection, so that what is wrong with the file is told here.
+        // Open one connection now, so that `open` reports problems with the file.
         drop(file.readers.get(clock::instant_after(timeout))?);
         Ok(Self { file })
     }
 
-    /// [`claim`](Store::claim) as a part of `transaction`, which must be on the same file and
-    /// have read nothing yet, or have begun `IMMEDIATE`: the lead is others' to see, or never was, with everything else in it. Other writers
-    /// of the file wait meanwhile, so it doesn't stay open over calls to other systems.
+    /// Runs [`claim`](Store::claim) inside `transaction`, so that the lead is committed or rolled
+    /// back with it.
+    ///
+    /// The transaction must be on the same file, and must either be `IMMEDIATE` or not have read
+    /// anything yet. It blocks all other writers of the file, so don't hold it open across calls to
+    /// other systems.
     ///
     /// # Errors
-    /// [`Store`](ErrorKind::Store): as of every method, and if the lock was waited for in vain.
-    /// [`Invalid`](ErrorKind::Invalid): the transaction is on another file. [`Forked`](ErrorKind::Forked).
+    /// - [`Store`](ErrorKind::Store) if SQLite fails or the wait for the write lock times out.
+    /// - [`Invalid`](ErrorKind::Invalid) if the transaction is on another file.
+    /// - [`Forked`](ErrorKind::Forked) in the child of a fork.
     pub fn claim_in(
         &self,
         transaction: &Transaction<'_>,
@@ -250,17 +265,17 @@ impl SqliteStore {
     ) -> Result<Claimed, Error> {
         let has_read =
             matches!(transaction.transaction_state(None::<&str>), Ok(TransactionState::Read));
-        self.within(transaction, |verbs| {
-            verbs.lock().map_err(|fault| if has_read { fault.of_a_reader() } else { fault })?;
-            // The lock may have been long in coming, and the lease begins now.
-            verbs.now().claim(key, claim)
+        self.within(transaction, |ops| {
+            ops.lock().map_err(|fault| if has_read { fault.after_read() } else { fault })?;
+            // Read the clocks again, so that the lease starts after the wait for the lock.
+            ops.now().claim(key, claim)
         })
     }
 
-    /// [`complete`](Store::complete) as a part of `transaction`: done once that is committed.
+    /// Runs [`complete`](Store::complete) inside `transaction`. It takes effect on commit.
     ///
     /// # Errors
-    /// As [`claim_in`](Self::claim_in).
+    /// The errors of [`claim_in`](Self::claim_in).
     pub fn complete_in(
         &self,
         transaction: &Transaction<'_>,
@@ -269,13 +284,13 @@ impl SqliteStore {
         response: &Response,
         ttl: Duration,
     ) -> Result<Settled, Error> {
-        self.within(transaction, |verbs| verbs.complete(key, held, response, ttl))
+        self.within(transaction, |ops| ops.complete(key, held, response, ttl))
     }
 
-    /// [`release`](Store::release) as a part of `transaction`: done once that is committed.
+    /// Runs [`release`](Store::release) inside `transaction`. It takes effect on commit.
     ///
     /// # Errors
-    /// As [`claim_in`](Self::claim_in).
+    /// The errors of [`claim_in`](Self::claim_in).
     pub fn release_in(
         &self,
         transaction: &Transaction<'_>,
@@ -283,10 +298,10 @@ impl SqliteStore {
         held: Held,
         release: Release,
     ) -> Result<Settled, Error> {
-        self.within(transaction, |verbs| verbs.release(key, held, release))
+        self.within(transaction, |ops| ops.release(key, held, release))
     }
 
-    /// The statements, for programs in other languages with transactions of their own.
+    /// Returns the SQL statements for programs in other languages that run their own transactions.
     pub const fn sql() -> &'static SqliteStatements {
         &statements::SQL
     }
@@ -294,35 +309,35 @@ impl SqliteStore {
     fn within<T>(
         &self,
         transaction: &Transaction<'_>,
-        act: impl FnOnce(&RecordVerbs<'_>) -> Result<T, SqliteFault>,
+        act: impl FnOnce(&RecordOps<'_>) -> Result<T, SqliteFault>,
     ) -> Result<T, Error> {
         self.file.readers.check_fork()?;
-        let place = &self.file.place;
-        if transaction.path().is_none_or(|path| Path::new(path) != place.path) {
+        let info = &self.file.info;
+        if transaction.path().is_none_or(|path| Path::new(path) != info.path) {
             let detail = format!(
                 "the transaction is on another file than {}; begin it on a connection to that file",
-                place.path.display()
+                info.path.display()
             );
             return Err(Error::new(ErrorKind::Invalid, detail));
         }
         let _inside = registry::InsideSqlite::enter();
-        act(&RecordVerbs { db: transaction, times: Times::now(place.boot) })
-            .map_err(|fault| fault.at(&place.path))
+        act(&RecordOps { db: transaction, times: Times::now(info.boot) })
+            .map_err(|fault| fault.at(&info.path))
     }
 
     fn read<T>(
         &self,
         deadline: Instant,
-        act: impl Fn(&RecordVerbs<'_>) -> Result<T, SqliteFault>,
+        act: impl Fn(&RecordOps<'_>) -> Result<T, SqliteFault>,
     ) -> Result<T, Error> {
         self.file.readers.with(deadline, |db| db.read(deadline, &act))
     }
 
-    /// Its arguments are its own: another thread may do it, together with a change of its own.
+    /// Runs `act` on the writer. It must own its data because another thread may run it in a batch.
     fn write<T: Send + 'static>(
         &self,
         deadline: Instant,
-        act: impl Fn(&RecordVerbs<'_>) -> Result<T, SqliteFault> + Send + Sync + 'static,
+        act: impl Fn(&RecordOps<'_>) -> Result<T, SqliteFault> + Send + Sync + 'static,
     ) -> Result<T, Error> {
         self.file.writer.write(deadline, act)
     }
@@ -342,23 +357,23 @@ impl Store for SqliteStore {
         claim: &Claim<'_>,
         deadline: Instant,
     ) -> Result<Claimed, Error> {
-        let look = |verbs: &RecordVerbs<'_>| verbs.look(key, claim);
-        let at_once = |verbs: &RecordVerbs<'_>| match look(verbs)? {
-            Look::Answer(claimed) => Ok(claimed),
-            looked => {
-                self.file.place.check()?;
-                verbs.act(key, claim, looked)
+        let evaluate = |ops: &RecordOps<'_>| ops.evaluate(key, claim);
+        let at_once = |ops: &RecordOps<'_>| match evaluate(ops)? {
+            Decision::Return(claimed) => Ok(claimed),
+            decision => {
+                self.file.info.check()?;
+                ops.act(key, claim, decision)
             }
         };
-        if let Some(claimed) = self.file.writer.look_and_write(deadline, at_once)? {
+        if let Some(claimed) = self.file.writer.try_write_deferred(deadline, at_once)? {
             return Ok(claimed);
         }
-        // A replay waits for no writer.
-        match self.read(deadline, look)? {
-            Look::Answer(claimed) => Ok(claimed),
-            Look::Mark(_) | Look::Vacant(_) => {
-                let (key, claim) = (key.clone(), OwnClaim::of(claim));
-                self.write(deadline, move |verbs| verbs.claim(&key, &claim.borrow()))
+        // Read first, so that a replay never waits for a writer.
+        match self.read(deadline, evaluate)? {
+            Decision::Return(claimed) => Ok(claimed),
+            Decision::Mark(_) | Decision::Vacant(_) => {
+                let (key, claim) = (key.clone(), OwnedClaim::of(claim));
+                self.write(deadline, move |ops| ops.claim(&key, &claim.borrow()))
             }
         }
     }
@@ -371,7 +386,7 @@ impl Store for SqliteStore {
         deadline: Instant,
     ) -> Result<Settled, Error> {
         let key = key.clone();
-        self.write(deadline, move |verbs| verbs.renew(&key, held, lease))
+        self.write(deadline, move |ops| ops.renew(&key, held, lease))
     }
 
     fn checkpoint(
@@ -382,7 +397,7 @@ impl Store for SqliteStore {
         deadline: Instant,
     ) -> Result<Settled, Error> {
         let (key, data) = (key.clone(), Box::<[u8]>::from(data));
-        self.write(deadline, move |verbs| verbs.checkpoint(&key, held, &data))
+        self.write(deadline, move |ops| ops.checkpoint(&key, held, &data))
     }
 
     fn complete(
@@ -394,7 +409,7 @@ impl Store for SqliteStore {
         deadline: Instant,
     ) -> Result<Settled, Error> {
         let (key, response) = (key.clone(), response.clone());
-        self.write(deadline, move |verbs| verbs.complete(&key, held, &response, ttl))
+        self.write(deadline, move |ops| ops.complete(&key, held, &response, ttl))
     }
 
     fn release(
@@ -405,21 +420,21 @@ impl Store for SqliteStore {
         deadline: Instant,
     ) -> Result<Settled, Error> {
         let key = key.clone();
-        self.write(deadline, move |verbs| verbs.release(&key, held, release))
+        self.write(deadline, move |ops| ops.release(&key, held, release))
     }
 
     fn withdraw(&self, key: &RecordKey, token: Token, deadline: Instant) -> Result<(), Error> {
         let key = key.clone();
-        self.write(deadline, move |verbs| verbs.withdraw(&key, token))
+        self.write(deadline, move |ops| ops.withdraw(&key, token))
     }
 
     fn forget(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error> {
         let key = key.clone();
-        self.write(deadline, move |verbs| verbs.forget(&key))
+        self.write(deadline, move |ops| ops.forget(&key))
     }
 
     fn read(&self, key: &RecordKey, deadline: Instant) -> Result<Option<Record>, Error> {
-        self.read(deadline, |verbs| verbs.read(key))
+        self.read(deadline, |ops| ops.read(key))
     }
 
     fn list(
@@ -429,31 +444,32 @@ impl Store for SqliteStore {
         max: usize,
         deadline: Instant,
     ) -> Result<Vec<Record>, Error> {
-        self.read(deadline, |verbs| verbs.list(scope, after, max))
+        self.read(deadline, |ops| ops.list(scope, after, max))
     }
 
     fn undecided(&self, max: usize, deadline: Instant) -> Result<Vec<Undecided>, Error> {
-        self.read(deadline, |verbs| verbs.undecided(max))
+        self.read(deadline, |ops| ops.undecided(max))
     }
 
     fn evict(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error> {
         let key = key.clone();
-        self.write(deadline, move |verbs| verbs.evict(&key))
+        self.write(deadline, move |ops| ops.evict(&key))
     }
 
     fn purge(&self, max: usize, deadline: Instant) -> Result<usize, Error> {
         self.drop_expired(max, deadline)
     }
 
-    /// Copies the log back into the file, whoever has written it: connections that are set up as `SqliteStatements` says don't.
+    /// Checkpoints the WAL, including writes from connections that were set up with
+    /// `SqliteStatements::connection` and never checkpoint themselves.
     fn keep_up(&self, deadline: Instant) -> Option<Duration> {
         const PAUSE: Duration = Duration::from_secs(5);
-        if self.file.place.to_read {
+        if self.file.info.read_only {
             return None;
         }
-        let copied = self.read(deadline, |verbs| verbs.number(statements::COPY_BACK, &[]));
+        let copied = self.read(deadline, |ops| ops.number(statements::WAL_CHECKPOINT, &[]));
         if let Err(error) = copied {
-            log::warn!("the write-ahead log isn't copied back into the file: {error}");
+            log::warn!("checkpointing the write-ahead log failed: {error}");
         }
         Some(PAUSE)
     }
@@ -464,14 +480,14 @@ impl Store for SqliteStore {
     }
 }
 
-/// A claim that outlives its caller's call.
-struct OwnClaim {
+/// A claim that owns its fingerprint, so that it can be sent to another thread.
+struct OwnedClaim {
     fingerprint: Option<Box<[u8]>>,
-    /// The rest of it.
+    /// The claim without its fingerprint.
     bare: Claim<'static>,
 }
 
-impl OwnClaim {
+impl OwnedClaim {
     fn of(claim: &Claim<'_>) -> Self {
         let &Claim { token, fingerprint, lease, keep, take_over, watch, following } = claim;
         let bare = Claim { token, fingerprint: None, lease, keep, take_over, watch, following };
@@ -485,6 +501,6 @@ impl OwnClaim {
 
 impl fmt::Debug for SqliteStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SqliteStore").field("path", &self.file.place.path).finish_non_exhaustive()
+        f.debug_struct("SqliteStore").field("path", &self.file.info.path).finish_non_exhaustive()
     }
 }

@@ -1,15 +1,18 @@
-//! Dropping what has expired, while others write.
+//! Deletes expired records without starving concurrent writers.
 //!
-//! | records | are found by | and dropped |
-//! |-|-|-|
-//! | settled and expired | an index | some thousand in a transaction, with a pause after it that is four times as long. While nobody else writes, an operator's purge drops more at a time, with short pauses. Those that somebody in another process waited for stay for some seconds more |
-//! | lost leads | reading all records, without the write lock | the same |
-//! | settled and expired, very many, in a file that has little else | counting | all at once: see [`Sweep`] |
+//! - Settled records are found through an index and deleted a few thousand per transaction, each
+//!   followed by a pause four times as long. While no other connection writes, an operator's purge
+//!   uses larger batches and short pauses. Records that another process waited for are retained a
+//!   few seconds longer.
+//! - Lost leads are found by scanning all records without the write lock, and then deleted.
+//! - If nearly all of a large table has expired, it is rebuilt in one step (see [`Sweep`]).
 //!
-//! The search for lost leads also corrects `expires` where the wall clock was set since the record was written.
+//! The scan for lost leads also corrects `expires` if the wall clock was adjusted after the record
+//! was written.
 //!
-//! Each record stands in three indexes, two of them in random order. So where there are very many, dropping one changes some pages of its
-//! own, and everybody waits for the lock meanwhile. To empty the table takes SQLite a moment.
+//! Each record appears in three indexes, two of them in random order. In a large table, each
+//! deletion therefore dirties several pages while other writers wait for the lock, whereas
+//! truncating the table is fast.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -18,105 +21,108 @@ use rusqlite::config::DbConfig;
 use rusqlite::named_params;
 
 use super::fault::SqliteFault;
-use super::query::{RecordVerbs, integer};
+use super::query::{RecordOps, integer};
 use super::times;
 use super::{SqliteStore, statements as sql};
 use crate::error::Error;
 use crate::store::grace::{brief, grace};
 
-/// So many are dropped in a transaction: some ten milliseconds with the write lock. Fewer at a time take longer together, since each transaction
-/// writes most pages of the indexes.
-const TOGETHER: usize = 4000;
+/// Records deleted per transaction, which holds the write lock for a few tens of milliseconds.
+/// Smaller batches are slower overall, since each transaction rewrites most index pages.
+const BATCH_SIZE: usize = 4000;
 
-/// An operator's purge drops more and more, as long as nobody else writes and it has the lock for no longer than this.
-const BRIEFLY: Duration = Duration::from_millis(200);
+/// An operator's purge doubles its batch size while no other connection writes and each transaction
+/// takes less than this.
+const MAX_LOCK_TIME: Duration = Duration::from_millis(200);
 
-/// It lets others have the lock for so long after each transaction. Some SQLite libraries ask for it every 100 ms only.
-const OTHERS: Duration = Duration::from_millis(110);
+/// The pause between the transactions of an operator's purge. Some SQLite builds retry a lock only
+/// every 100 ms.
+const SHORT_PAUSE: Duration = Duration::from_millis(110);
 
-/// So many are read in one go.
-const LOOKED_THROUGH: i64 = 4096;
+/// Records read per step of the scan for lost leads.
+const SCAN_STEP: i64 = 4096;
 
-/// A sweep drops at least so many, and writes fewer than so many anew.
-const SWEPT: usize = 50_000;
+/// A sweep runs only if it deletes at least this many records and keeps fewer than `MAX_KEPT`.
+const MIN_SWEPT: usize = 50_000;
 const KEPT: usize = 20_000;
 
-/// How many are dropped in the next transaction, and what comes after it.
+/// Controls the batch size of a purge and the pauses between its transactions.
 struct Pace {
-    together: usize,
-    /// An operator waits for it.
-    hurries: bool,
-    /// Of the file, at the last transaction.
+    batch_size: usize,
+    /// Whether an operator is waiting for the purge.
+    is_urgent: bool,
+    /// The file's `data_version` during the previous transaction.
     version: Option<i64>,
 }
 
 impl Pace {
-    /// How long others have the lock after a transaction that took so long and found the file at that version.
+    /// Adjusts the batch size, and returns the pause after a transaction that took `took` and saw
+    /// the data version `version`.
     fn pause(&mut self, took: Duration, version: i64) -> Duration {
         let is_alone = self.version.replace(version).is_none_or(|last| last == version);
-        if !self.hurries || !is_alone {
-            self.together = TOGETHER;
+        if !self.is_urgent || !is_alone {
+            self.batch_size = BATCH_SIZE;
             return 4 * took;
         }
-        if took < BRIEFLY {
-            self.together *= 2;
+        if took < MAX_LOCK_TIME {
+            self.batch_size *= 2;
         }
-        OTHERS
+        SHORT_PAUSE
     }
 }
 
 impl SqliteStore {
     pub(super) fn drop_expired(&self, max: usize, deadline: Instant) -> Result<usize, Error> {
-        let mut pace = Pace { together: TOGETHER, hurries: max >= SWEPT, version: None };
-        let mut dropped = if max >= SWEPT { self.sweep(SWEPT, deadline)? } else { 0 };
+        let mut pace = Pace { batch_size: BATCH_SIZE, is_urgent: max >= MIN_SWEPT, version: None };
+        let mut dropped = if max >= MIN_SWEPT { self.sweep(MIN_SWEPT, deadline)? } else { 0 };
         while dropped < max {
-            let most = pace.together.min(max - dropped);
-            let (settled, took, version) = self.write(deadline, move |verbs| {
-                let (began, version) = (Instant::now(), verbs.version()?);
-                Ok((verbs.drop_settled(most)?, began.elapsed(), version))
+            let limit = pace.batch_size.min(max - dropped);
+            let (settled, took, version) = self.write(deadline, move |ops| {
+                let (began, version) = (Instant::now(), ops.version()?);
+                Ok((ops.drop_settled(limit)?, began.elapsed(), version))
             })?;
             dropped += settled;
-            if settled < most {
+            if settled < limit {
                 return Ok(dropped + self.drop_lost_leads(max - dropped, deadline)?);
             }
-            let others_turn = pace.pause(took, version);
-            if Instant::now() + others_turn >= deadline {
+            let pause = pace.pause(took, version);
+            if Instant::now() + pause >= deadline {
                 break;
             }
             if dropped < max {
-                thread::sleep(others_turn);
+                thread::sleep(pause);
             }
         }
         Ok(dropped)
     }
 
-    /// Drops all that were settled and have expired, if there are so many at least and little else.
+    /// Deletes all expired settled records at once, if there are at least `fewest` and few others.
     pub(super) fn sweep(&self, fewest: usize, deadline: Instant) -> Result<usize, Error> {
-        match self.read(deadline, |verbs| Sweep::plan(verbs, fewest))? {
+        match self.read(deadline, |ops| Sweep::plan(ops, fewest))? {
             None => Ok(0),
-            Some(sweep) => self.write(deadline, move |verbs| sweep.run(verbs)),
+            Some(sweep) => self.write(deadline, move |ops| sweep.run(ops)),
         }
     }
 
-    /// Looks for half of the time that is left at most: the next call goes on there.
+    /// Scans for at most half of the remaining time. The next call resumes the scan.
     fn drop_lost_leads(&self, max: usize, deadline: Instant) -> Result<usize, Error> {
         let until = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
         let mut dropped = 0;
         loop {
-            let after = *self.file.looked_at.lock();
-            let (mut lost, next) = self.read(deadline, |verbs| verbs.lost_leads(after))?;
-            if self.read(deadline, |verbs| verbs.has_misdated(after))? {
-                self.write(deadline, move |verbs| verbs.redate(after))?;
+            let after = *self.file.scan_cursor.lock();
+            let (mut lost, next) = self.read(deadline, |ops| ops.lost_leads(after))?;
+            if self.read(deadline, |ops| ops.has_misdated(after))? {
+                self.write(deadline, move |ops| ops.redate(after))?;
             }
             lost.truncate(max - dropped);
             if !lost.is_empty() {
-                dropped += self.write(deadline, move |verbs| verbs.drop_lost_leads(&lost))?;
+                dropped += self.write(deadline, move |ops| ops.drop_lost_leads(&lost))?;
             }
             if dropped == max {
-                // If there are more, the next call finds them where this one did.
+                // The cursor is not advanced, because this range may hold more lost leads.
                 return Ok(dropped);
             }
-            *self.file.looked_at.lock() = next;
+            *self.file.scan_cursor.lock() = next;
             if next == 0 || Instant::now() >= until {
                 return Ok(dropped);
             }
@@ -124,13 +130,13 @@ impl SqliteStore {
     }
 }
 
-impl RecordVerbs<'_> {
-    /// Until when a record must have expired: those who followed its flight may read it for some seconds more.
+impl RecordOps<'_> {
+    /// Returns the cutoff for deletion. Followers may read an expired record for the grace period.
     fn before(&self) -> i64 {
         self.times.wall - times::millis(grace()).unwrap_or(0)
     }
 
-    /// Changes when another connection writes.
+    /// Returns the data version, which changes when another connection writes.
     fn version(&self) -> Result<i64, SqliteFault> {
         Ok(self.number("PRAGMA data_version", &[])?.unwrap_or(0))
     }
@@ -141,22 +147,22 @@ impl RecordVerbs<'_> {
         self.change(sql::DROP_SETTLED, params)
     }
 
-    /// Those among the next records after that epoch, and from where to look on.
+    /// Returns the lost leads in the range after the epoch `after`, and the next cursor, which is 0
+    /// at the end.
     fn lost_leads(&self, after: i64) -> Result<(Vec<i64>, i64), SqliteFault> {
-        let next =
-            named_params! {":after": after, ":most": LOOKED_THROUGH, ":before": self.before()};
-        let last = self.number(sql::LOOKED_AT, next)?.unwrap_or(0);
+        let next = named_params! {":after": after, ":max": SCAN_STEP, ":before": self.before()};
+        let last = self.number(sql::RANGE_END, next)?.unwrap_or(0);
         Ok((self.all(sql::LOST_LEADS, next, |row| row.get(0))?, last))
     }
 
-    /// Whether the wall clock was set since one of the next records after that epoch was written.
+    /// Returns whether a record in the range after `after` predates a wall clock adjustment.
     fn has_misdated(&self, after: i64) -> Result<bool, SqliteFault> {
-        let next = named_params! {":after": after, ":most": LOOKED_THROUGH};
+        let next = named_params! {":after": after, ":max": SCAN_STEP};
         Ok(self.number(sql::MISDATED, next)?.is_some())
     }
 
     fn redate(&self, after: i64) -> Result<usize, SqliteFault> {
-        self.change(sql::REDATE, named_params! {":after": after, ":most": LOOKED_THROUGH})
+        self.change(sql::REDATE, named_params! {":after": after, ":max": SCAN_STEP})
     }
 
     fn drop_lost_leads(&self, lost: &[i64]) -> Result<usize, SqliteFault> {
@@ -168,64 +174,72 @@ impl RecordVerbs<'_> {
     }
 }
 
-/// Empties the table and writes anew what stays, in one transaction: others see the table as it was before, or as it is after.
+/// Truncates the table and reinserts the remaining records, atomically in one transaction.
 struct Sweep {
-    /// What stays of the records up to `last`. All later ones do.
+    /// The epochs up to `last` that are kept. All later records are kept too.
     kept: Vec<i64>,
     last: i64,
 }
 
 impl Sweep {
-    /// Reads through the records without the write lock. What it finds expired stays so: where a key is led again, the record has a
-    /// new epoch. `None`: there are too few to drop or too many to keep, or an application has tied something to the table.
-    fn plan(verbs: &RecordVerbs<'_>, fewest: usize) -> Result<Option<Self>, SqliteFault> {
-        let (db, before) = (verbs.db, verbs.before());
-        let expired = named_params! {":before": before, ":most": integer(fewest)};
+    /// Selects the records to keep, without the write lock. The plan stays valid because a key that
+    /// is led again gets a new epoch.
+    ///
+    /// Returns `None` if too few records have expired or too many remain, or if the application has
+    /// triggers or foreign keys on the table.
+    fn plan(ops: &RecordOps<'_>, fewest: usize) -> Result<Option<Self>, SqliteFault> {
+        let (db, before) = (ops.db, ops.before());
+        let expired = named_params! {":before": before, ":max": integer(fewest)};
         let expired: i64 = db.query_row(sql::COUNT_EXPIRED, expired, |row| row.get(0))?;
-        if expired < integer(fewest) || db.prepare(sql::TIED)?.exists([])? {
+        if expired < integer(fewest) || db.prepare(sql::DEPENDENTS)?.exists([])? {
             return Ok(None);
         }
         let last = db.query_row(sql::LAST_EPOCH, [], |row| row.get(0))?;
-        let kept = named_params! {":before": before, ":last": last, ":most": integer(KEPT)};
-        let kept = verbs.all(sql::KEPT, kept, |row| row.get(0))?;
+        let kept = named_params! {":before": before, ":last": last, ":max": integer(KEPT)};
+        let kept = ops.all(sql::KEPT, kept, |row| row.get(0))?;
         Ok((kept.len() < KEPT).then_some(Self { kept, last }))
     }
 
-    /// Answers how many went.
-    fn run(&self, verbs: &RecordVerbs<'_>) -> Result<usize, SqliteFault> {
-        let db = verbs.db;
-        db.execute_batch(sql::MAKE_ASIDE)?;
-        let mut keep = db.prepare(sql::PUT_ASIDE)?;
+    /// Runs the sweep and returns the number of deleted records.
+    fn run(&self, ops: &RecordOps<'_>) -> Result<usize, SqliteFault> {
+        let db = ops.db;
+        db.execute_batch(sql::CREATE_TEMP)?;
+        let mut keep = db.prepare(sql::SAVE_KEPT)?;
         for epoch in &self.kept {
             keep.execute([epoch])?;
         }
         drop(keep);
-        db.execute(sql::PUT_NEW_ASIDE, [self.last])?;
-        // With triggers, SQLite would drop row by row. They only tell of records that somebody watches, and those stay.
+        db.execute(sql::SAVE_NEWER, [self.last])?;
+        // With triggers enabled, SQLite would delete row by row. They only report watched records,
+        // which are kept.
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
         let swept = db
             .execute(sql::EMPTY, [])
-            .and_then(|before| Ok(before.saturating_sub(db.execute(sql::PUT_BACK, [])?)));
+            .and_then(|before| Ok(before.saturating_sub(db.execute(sql::RESTORE, [])?)));
         db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, true)?;
         let swept = swept?;
-        db.execute_batch(sql::DROP_ASIDE)?;
+        db.execute_batch(sql::DROP_TEMP)?;
         Ok(swept)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{BRIEFLY, OTHERS, Pace, TOGETHER};
+    use super::{BATCH_SIZE, MAX_LOCK_TIME, Pace, SHORT_PAUSE};
 
     #[test]
-    fn a_purge_hurries_while_nobody_else_writes() {
-        let mut pace = Pace { together: TOGETHER, hurries: true, version: None };
-        let quick = BRIEFLY / 2;
-        assert_eq!((pace.pause(quick, 1), pace.together), (OTHERS, 2 * TOGETHER));
-        assert_eq!((pace.pause(quick, 1), pace.together), (OTHERS, 4 * TOGETHER));
-        assert_eq!((pace.pause(BRIEFLY, 1), pace.together), (OTHERS, 4 * TOGETHER));
-        assert_eq!((pace.pause(quick, 2), pace.together), (4 * quick, TOGETHER), "somebody wrote");
-        pace.hurries = false;
-        assert_eq!((pace.pause(quick, 2), pace.together), (4 * quick, TOGETHER));
+    fn urgent_purge_grows_batches_without_other_writers() {
+        let mut pace = Pace { batch_size: BATCH_SIZE, is_urgent: true, version: None };
+        let quick = MAX_LOCK_TIME / 2;
+        assert_eq!((pace.pause(quick, 1), pace.batch_size), (SHORT_PAUSE, 2 * BATCH_SIZE));
+        assert_eq!((pace.pause(quick, 1), pace.batch_size), (SHORT_PAUSE, 4 * BATCH_SIZE));
+        assert_eq!((pace.pause(MAX_LOCK_TIME, 1), pace.batch_size), (SHORT_PAUSE, 4 * BATCH_SIZE));
+        assert_eq!(
+            (pace.pause(quick, 2), pace.batch_size),
+            (4 * quick, BATCH_SIZE),
+            "somebody wrote"
+        );
+        pace.is_urgent = false;
+        assert_eq!((pace.pause(quick, 2), pace.batch_size), (4 * quick, BATCH_SIZE));
     }
 }

@@ -1,6 +1,6 @@
-//! Runs a statement with its parameters, and hands its rows to `sql/rows.rs`.
+//! Executes statements with named parameters. Rows are decoded by `sql/rows.rs`.
 //!
-//! Every statement may name the clocks: `:boot`, `:booted`, `:now` and `:wall`.
+//! Every statement may use the clock parameters `:boot`, `:booted`, `:now` and `:wall`.
 
 use rusqlite::types::ValueRef;
 use rusqlite::{CachedStatement, Connection, Row, ToSql, named_params};
@@ -10,22 +10,22 @@ use super::times::Times;
 use crate::store::sql::SqlParam;
 use crate::store::sql::rows::SqlRow;
 
-/// A connection to a file with our tables, at one moment.
-pub(super) struct RecordVerbs<'a> {
+/// Record operations on one connection, with one reading of the clocks.
+pub(super) struct RecordOps<'a> {
     pub(super) db: &'a Connection,
     pub(super) times: Times,
 }
 
 pub(super) type Params<'a> = [(&'a str, &'a dyn ToSql)];
 
-impl RecordVerbs<'_> {
-    /// The same at the present time.
+impl RecordOps<'_> {
+    /// Returns a copy with a fresh reading of the clocks.
     pub(super) fn now(&self) -> Self {
         let waited = self.times.waited;
         Self { db: self.db, times: Times { waited, ..Times::now(self.times.boot) } }
     }
 
-    /// Returns how many rows the statement has changed.
+    /// Executes a statement and returns the number of changed rows.
     pub(super) fn change(&self, text: &str, params: &Params<'_>) -> Result<usize, SqliteFault> {
         Ok(self.bound(text, params)?.raw_execute()?)
     }
@@ -62,7 +62,7 @@ impl RecordVerbs<'_> {
         self.first(text, params, |row| row.get(0))
     }
 
-    /// A parameter in `params` goes before a clock of the same name.
+    /// Prepares a statement and binds its parameters. `params` override clocks of the same name.
     fn bound(&self, text: &str, params: &Params<'_>) -> Result<CachedStatement<'_>, SqliteFault> {
         let (Times { boot, uptime, wall, .. }, booted) = (&self.times, self.times.booted());
         let clocks =
@@ -90,7 +90,7 @@ impl SqlRow for Row<'_> {
     }
 }
 
-/// A count or an epoch as SQLite's integer. No table gets beyond the largest one.
+/// Converts a count or an epoch to a SQLite integer, saturating at a value that no table reaches.
 pub(super) fn integer(number: impl TryInto<i64>) -> i64 {
     number.try_into().unwrap_or(i64::MAX)
 }

@@ -1,15 +1,15 @@
-//! Which files this process has open, and what the child of a fork must not touch.
+//! Tracks the files that this process has open, for connection sharing and fork safety.
 //!
-//! One file is open once, however many stores there are of it: they share its connections, so that the
-//! writers of a process stand in one line and don't fight over SQLite's lock.
+//! All stores for one file share its connections, so the writers of a process queue in order
+//! instead of contending for SQLite's lock.
 //!
-//! SQLite keeps a table of its own of the files and locks of its process, and the child of a fork
-//! inherits that: it takes for its own the locks that the parent has, and where it opens a file that
-//! was open at the fork, both may write at once. Nothing repairs that, so such a file can't be opened.
-//! If another thread was inside SQLite at the fork, the child inherits locks that nobody releases, and
-//! no file can be opened: an error instead of hanging.
+//! SQLite keeps a per-process table of files and locks, which the child of a fork inherits. The
+//! child mistakes the parent's locks for its own, so both could write at once to a file that was
+//! open at the fork. This cannot be repaired, so the child may not open such a file. If another
+//! thread was inside SQLite at the fork, the child inherits mutexes that are never released, and
+//! every open fails instead of hanging.
 //!
-//! Both are noted by generations of forks; what another generation left is read, and never written.
+//! Both conditions are recorded per fork generation. State of other generations is only read.
 
 use std::any::Any;
 use std::path::{Path, PathBuf};
@@ -20,29 +20,29 @@ use rusqlite::{Connection, OpenFlags};
 
 use super::fault::{FLAGS, SqliteFault};
 #[cfg(unix)]
-use super::{names, rights};
+use super::{path_checks, permissions};
 use crate::error::{Error, ErrorKind};
 use crate::platform::fork;
 use crate::platform::sync::{AtomicUsize, MutexGuard, StaticMutex, static_mutex};
 
 static OPEN: StaticMutex<Vec<Listed>> = static_mutex!(Vec::new());
 
-/// How many threads are inside SQLite; as many generations as [`StaticMutex`] tells apart.
+/// The number of threads inside SQLite, for as many generations as [`StaticMutex`] distinguishes.
 static INSIDE: [AtomicUsize; 8] = [const { AtomicUsize::new(0) }; 8];
 
 struct Listed {
     known: Arc<Known>,
-    /// Dead where there are no connections to share: while the last store of the file closes them, and
-    /// of who is [`list`]ed alone.
+    /// Dangling if there are no connections to share: while the file's last store is closing, and
+    /// for entries created by [`list`].
     file: Weak<dyn Any + Send + Sync>,
     path: PathBuf,
     generation: u64,
 }
 
-/// A file on the list.
+/// The identity and connection count of a registered file.
 pub(crate) struct Known {
     identity: FileIdentity,
-    /// How many are open or being opened.
+    /// The number of connections that are open or being opened.
     connections: AtomicUsize,
 }
 
@@ -68,7 +68,7 @@ impl Drop for CountedConnection {
     }
 }
 
-/// What makes two paths the same file.
+/// Identifies a file independently of its path.
 #[cfg(unix)]
 pub(crate) type FileIdentity = (u64, u64);
 #[cfg(not(unix))]
@@ -77,7 +77,7 @@ pub(crate) type FileIdentity = PathBuf;
 #[cfg(unix)]
 pub(super) fn identify(path: &Path) -> std::io::Result<FileIdentity> {
     use std::os::unix::fs::MetadataExt;
-    // Without opening it: closing it again would take every lock away that SQLite has on it.
+    // Don't open the file, because closing it would release all of SQLite's POSIX locks on it.
     let metadata = std::fs::metadata(path)?;
     Ok((metadata.dev(), metadata.ino()))
 }
@@ -87,28 +87,29 @@ pub(super) fn identify(path: &Path) -> std::io::Result<FileIdentity> {
     std::fs::canonicalize(path)
 }
 
-/// Whether the file that was found there still is. Whoever writes to one that was deleted or replaced
-/// writes for nobody, while others go on with the new one.
+/// Fails if `path` no longer refers to the registered file. Writes to a deleted or replaced file
+/// would be invisible to processes that use the new one.
 pub(super) fn check(path: &Path, found: &Known) -> Result<(), Error> {
     match identify(path) {
         Ok(identity) if identity == found.identity => Ok(()),
         _ => Err(Error::store(format!(
-            "{} was deleted or replaced while it was open; open it anew",
+            "{} was deleted or replaced while it was open; open the store again",
             path.display()
         ))),
     }
 }
 
-/// The file at `path`, which is made if there is none; `list` it if none that `fits` is open.
+/// Returns the shared state for the file at `path`, and creates the file if it is missing. Calls
+/// `list` to build new state if no registered one satisfies `fits`.
 pub(super) fn share<F: Any + Send + Sync>(
     path: &Path,
-    to_read: bool,
+    read_only: bool,
     fits: impl Fn(&F) -> bool,
     list: impl FnOnce(PathBuf, Listing) -> F,
 ) -> Result<Arc<F>, Error> {
-    let (path, identity, mut files) = enter(path, to_read)?;
+    let (path, identity, mut files) = enter(path, read_only)?;
     let same = files.iter().filter(|listed| listed.known.identity == identity);
-    // One that is closed may have been deleted, and another have its number.
+    // A closed file may have been deleted and its inode number reused.
     let is_it = |listed: &&Listed| listed.known.is_open() || listed.path == path;
     let shared = |listed: &Listed| listed.file.upgrade()?.downcast().ok().filter(|file| fits(file));
     if let Some(file) = same.filter(is_it).find_map(shared) {
@@ -121,7 +122,8 @@ pub(super) fn share<F: Any + Send + Sync>(
     Ok(file)
 }
 
-/// The same for who has a connection of its own: the child of a fork must know that the file is open.
+/// Registers a file for a caller with its own connection, so that the child of a fork knows that it
+/// is open.
 pub(crate) fn list(path: &Path) -> Result<(PathBuf, Listing), Error> {
     let (path, identity, mut files) = enter(path, false)?;
     let known = Arc::new(Known { identity, connections: AtomicUsize::new(1) });
@@ -132,10 +134,11 @@ pub(crate) fn list(path: &Path) -> Result<(PathBuf, Listing), Error> {
     Ok((path, listing))
 }
 
-/// What may be opened, and the list, held meanwhile.
+/// Checks that the file may be opened. Returns its canonical path and identity, and the locked
+/// registry.
 fn enter(
     path: &Path,
-    to_read: bool,
+    read_only: bool,
 ) -> Result<(PathBuf, FileIdentity, MutexGuard<'static, Vec<Listed>>), Error> {
     fork::enrol();
     let _inside = InsideSqlite::enter();
@@ -143,13 +146,13 @@ fn enter(
         return Err(forked("SQLite can't be used in this process: another thread was using it"));
     }
     let files = OPEN.lock();
-    let (path, identity) = find(path, to_read)?;
+    let (path, identity) = find(path, read_only)?;
     let inherited = |listed: &Listed| {
         listed.known.identity == identity
             && listed.known.is_open()
             && listed.generation != fork::generation()
     };
-    // A lock that can't be had was held at the fork: who knows what for.
+    // If a lock was held at the fork, its data cannot be inspected, so assume the worst.
     let in_parent = others(&OPEN.0)
         .any(|files| files.try_lock().is_none_or(|files| files.iter().any(inherited)));
     if in_parent || files.iter().any(inherited) {
@@ -158,7 +161,7 @@ fn enter(
     Ok((path, identity, files))
 }
 
-/// What other generations than ours have.
+/// Returns the slots of all other fork generations.
 fn others<T>(slots: &[T; 8]) -> impl Iterator<Item = &T> {
     let ours = fork::generation() % 8;
     (0..).zip(slots).filter(move |(slot, _)| *slot != ours).map(|(_, slot)| slot)
@@ -169,31 +172,32 @@ fn forked(what: &str) -> Error {
     Error::new(ErrorKind::Forked, format!("{what} when the parent process forked; {advice}"))
 }
 
-/// The whole path of a file, without links, and what is there.
+/// Creates the file if it is missing, and returns its canonical path and identity.
 #[cfg_attr(not(unix), allow(unused_variables))]
-fn find(path: &Path, to_read: bool) -> Result<(PathBuf, FileIdentity), Error> {
+fn find(path: &Path, read_only: bool) -> Result<(PathBuf, FileIdentity), Error> {
     let unusable = |error: std::io::Error| {
         Error::store(format!("{} can't be used: {error}", path.display())).with_source(error)
     };
-    // A whole one never means anything else to SQLite, as `file:` and `:memory:` do.
-    let whole = std::path::absolute(path).map_err(unusable)?;
+    // SQLite never gives an absolute path a special meaning, as it does `file:` and `:memory:`.
+    let absolute = std::path::absolute(path).map_err(unusable)?;
     #[cfg(unix)]
-    let is_made = !whole.try_exists().map_err(unusable)? && rights::make(&whole).is_ok();
+    let is_created =
+        !absolute.try_exists().map_err(unusable)? && permissions::create(&absolute).is_ok();
     #[cfg(not(unix))]
-    let is_made = false;
-    // SQLite says why it can't be made, or somebody else was quicker.
-    if !is_made && !whole.try_exists().map_err(unusable)? {
-        Connection::open_with_flags(&whole, FLAGS | OpenFlags::SQLITE_OPEN_CREATE)
-            .map_err(|error| SqliteFault::Sqlite(error).at(&whole))?;
+    let is_created = false;
+    // Let SQLite try, which either reports the cause or finds a concurrently created file.
+    if !is_created && !absolute.try_exists().map_err(unusable)? {
+        Connection::open_with_flags(&absolute, FLAGS | OpenFlags::SQLITE_OPEN_CREATE)
+            .map_err(|error| SqliteFault::Sqlite(error).at(&absolute))?;
     }
-    let whole = whole.canonicalize().map_err(unusable)?;
+    let absolute = absolute.canonicalize().map_err(unusable)?;
     #[cfg(unix)]
-    names::check(&whole, &std::fs::metadata(&whole).map_err(unusable)?, to_read)?;
-    let identity = identify(&whole).map_err(unusable)?;
-    Ok((whole, identity))
+    path_checks::check(&absolute, &std::fs::metadata(&absolute).map_err(unusable)?, read_only)?;
+    let identity = identify(&absolute).map_err(unusable)?;
+    Ok((absolute, identity))
 }
 
-/// A file is on the list until this is dropped: after its connections.
+/// Keeps a file registered. Must be dropped after the file's connections.
 pub(crate) struct Listing(Arc<Known>);
 
 impl Listing {
@@ -201,7 +205,7 @@ impl Listing {
         Arc::clone(&self.0)
     }
 
-    /// Whether the file is still where it was.
+    /// Fails if the file was deleted or replaced.
     pub(crate) fn check(&self, path: &Path) -> Result<(), Error> {
         check(path, &self.0)
     }
@@ -209,12 +213,12 @@ impl Listing {
 
 impl Drop for Listing {
     fn drop(&mut self) {
-        // In the child of a fork this finds nothing, and what the parent has open stays listed.
+        // In the child of a fork this matches nothing, so the parent's files stay registered.
         OPEN.lock().retain(|listed| !Arc::ptr_eq(&listed.known, &self.0));
     }
 }
 
-/// This thread is inside SQLite.
+/// Records that the current thread is inside SQLite until it is dropped.
 pub(crate) struct InsideSqlite(&'static AtomicUsize);
 
 impl InsideSqlite {

@@ -1,7 +1,7 @@
-//! Makes a file's tables, once, brings those of an earlier version up to date, and refuses those of a later one.
+//! Creates the tables, migrates older versions and rejects newer ones.
 //!
-//! The version stands in a table of ours, not in `user_version`: the file may be an application's own,
-//! so that its transactions and ours are one.
+//! The version is stored in our own table instead of `user_version`, because an application may use
+//! its own database file in order to share transactions with the store.
 
 use rusqlite::{Connection, Transaction, TransactionBehavior};
 
@@ -10,13 +10,13 @@ use crate::error::Error;
 
 const VERSION: i64 = 2;
 
-/// What makes the tables of this version.
+/// The script that creates the tables of the current version.
 pub(crate) const TABLES: &str = concat!(include_str!("schema.sql"), "\n", include_str!("keys.sql"));
 
-/// What makes the view alone.
+/// The script that creates only the view.
 const VIEW: &str = include_str!("keys.sql");
 
-/// Version 1 had what is in progress in the index, too.
+/// Migrates from version 1, whose expiry index included in-progress records.
 const FROM_1: &str = "
     DROP INDEX IF EXISTS onceflight_records_expires;
     CREATE INDEX onceflight_records_expires ON onceflight_records (expires)
@@ -26,51 +26,51 @@ const FROM_1: &str = "
 const WERE_DROPPED: &str = "the tables of onceflight were dropped from this file, perhaps by a migration, and with them all keys: an order could be \
      paid again. Restore them from a backup. To begin without them, run DROP VIEW onceflight_keys";
 
-const INCOMPLETE: &str = "of the tables whose names begin with onceflight_, something is missing, perhaps since they were copied; copy all of them, \
+const INCOMPLETE: &str = "something is missing from the tables whose names begin with onceflight_, perhaps because they were copied; copy all of them, \
      with their indexes and triggers. To begin without keys, drop these tables and the view onceflight_keys";
 
-/// Sees to it that the file has our tables. Any number of processes may do so at once.
+/// Ensures that the file has the current tables. Safe to call from several processes at once.
 pub(super) fn prepare(db: &Connection) -> Result<(), SqliteFault> {
     if version(db)? == Some(VERSION) {
         return Ok(());
     }
-    // Under the write lock, and looked at again: another process may have been quicker.
+    // Check again under the write lock, because another process may have migrated first.
     let transaction = Transaction::new_unchecked(db, TransactionBehavior::Immediate)?;
     match version(&transaction)? {
         None if has(&transaction, "onceflight_keys")? => {
-            return Err(SqliteFault::Ours(Error::store(WERE_DROPPED)));
+            return Err(SqliteFault::Store(Error::store(WERE_DROPPED)));
         }
         None => transaction.execute_batch(TABLES)?,
         Some(0) => restore_version(&transaction)?,
         Some(1) => transaction.execute_batch(FROM_1)?,
         Some(VERSION) => {}
-        Some(other) => return Err(SqliteFault::Ours(unknown(other))),
+        Some(other) => return Err(SqliteFault::Store(unknown(other))),
     }
     Ok(transaction.commit()?)
 }
 
-/// Gives the view to a file of an earlier release. Whoever may not write does without it.
+/// Adds the view to a file from an older release. Failures are ignored, as the view is optional.
 pub(super) fn add_view(db: &Connection) {
     if has(db, "onceflight_keys").is_ok_and(|has| !has) {
         let _ = db.execute_batch(VIEW);
     }
 }
 
-/// The same for who may only read.
+/// Checks the schema version without writing.
 pub(super) fn check(db: &Connection) -> Result<(), SqliteFault> {
     match version(db)? {
         Some(0..=VERSION) => Ok(()),
-        Some(other) => Err(SqliteFault::Ours(unknown(other))),
-        None => Err(SqliteFault::Ours(Error::store("this file has no tables of onceflight"))),
+        Some(other) => Err(SqliteFault::Store(unknown(other))),
+        None => Err(SqliteFault::Store(Error::store("this file has no tables of onceflight"))),
     }
 }
 
-/// `None`: there are no tables yet.
+/// Returns the schema version, or `None` if the tables don't exist.
 fn version(db: &Connection) -> rusqlite::Result<Option<i64>> {
     if !has(db, "onceflight_meta")? {
         return Ok(None);
     }
-    // 0: the row is missing.
+    // Version 0 means that the row is missing.
     let version = "SELECT ifnull(max(value), 0) FROM onceflight_meta WHERE name = 'schema'";
     db.query_row(version, [], |row| row.get(0)).map(Some)
 }
@@ -79,19 +79,21 @@ fn has(db: &Connection, name: &str) -> rusqlite::Result<bool> {
     db.prepare("SELECT 1 FROM sqlite_schema WHERE name = ?1")?.exists([name])
 }
 
-/// The tables were emptied, or copied without their rows. The version's row is missing, too, but the rest may say which it is.
+/// Restores the version row after the tables were emptied or copied without their rows, provided
+/// that the schema is otherwise complete.
 fn restore_version(db: &Transaction<'_>) -> Result<(), SqliteFault> {
     let made = Connection::open_in_memory()?;
     made.execute_batch(TABLES)?;
     if parts(db)? != parts(&made)? {
-        return Err(SqliteFault::Ours(Error::store(INCOMPLETE)));
+        return Err(SqliteFault::Store(Error::store(INCOMPLETE)));
     }
-    // Version 1 has the same parts, and with the step from there it doesn't matter which it was.
+    // Version 1 has the same objects, and its migration is safe to apply to either version.
     db.execute("INSERT INTO onceflight_meta VALUES ('schema', 1)", [])?;
     Ok(db.execute_batch(FROM_1)?)
 }
 
-/// The columns of our tables, their indexes and their triggers. Tools write the same statements in their own way.
+/// Lists the columns, indexes and triggers of our tables. Names are compared instead of SQL text,
+/// which tools may reformat.
 fn parts(db: &Connection) -> rusqlite::Result<Vec<String>> {
     let mut parts = db.prepare(
         "SELECT tbl_name || '.' || name FROM sqlite_schema WHERE type IN ('index', 'trigger') AND name GLOB 'onceflight_*'

@@ -1,6 +1,7 @@
-//! What is said to SQLite: every statement, each with named parameters.
+//! The SQL statements of the SQLite store.
 
-/// The first columns of a record, as `sql/rows.rs` reads them. A record whose token or boot is damaged has no state.
+/// The leading columns of a record, as `sql/rows.rs` decodes them. The state is NULL if the token
+/// or boot ID is corrupt.
 macro_rules! columns {
     () => {
         concat!(
@@ -13,11 +14,12 @@ macro_rules! columns {
     };
 }
 
-/// The lease has not passed.
+/// SQL condition: the lease has not expired.
 ///
-/// A lease of an earlier boot has. But containers of one boot may each have an id for it. So of another id, the record's two
-/// clocks decide: `expires - keep` is when the lease ends by the wall clock. A boot sets only the other clock back, and by the
-/// whole uptime; whatever moves the two apart by less than half of that was no boot.
+/// A lease from an earlier boot has expired, but containers may see different IDs for the same
+/// boot. If the IDs differ, the record's two clocks decide. `expires - keep` is the end of the
+/// lease on the wall clock. A reboot resets only the boot clock, by the whole uptime, so a
+/// divergence of less than half the uptime is not a reboot.
 macro_rules! live {
     () => {
         "(state = 1 AND (lease_until IS NULL OR (lease_until > :now AND (boot = :boot
@@ -25,11 +27,12 @@ macro_rules! live {
     };
 }
 
-/// From when the record counts as gone, by the wall clock as it is set now.
+/// SQL expression: the record's expiry on the wall clock as it is currently set.
 ///
-/// A record of this boot has that time by the clock of the boot, too, and nobody sets that clock. `lease_until` has it in nanoseconds: for a
-/// settled record the end itself, and else the end of the lease, negative if the lead was given up. `:booted` is the wall clock's time of
-/// the boot. It is NULL where boots aren't told apart. Records without such a time go by `expires`.
+/// A record from this boot also stores its expiry on the boot clock, which cannot be adjusted.
+/// `lease_until` holds it in nanoseconds: the expiry itself for a settled record, and otherwise the
+/// end of the lease, negated if the lead was abandoned. `:booted` is the wall-clock time of the
+/// boot, or NULL if boots cannot be distinguished. Records without a boot-clock time use `expires`.
 macro_rules! expires {
     () => {
         "ifnull(iif(boot = :boot AND expires < 1 << 53,
@@ -37,7 +40,8 @@ macro_rules! expires {
     };
 }
 
-/// The record counts as gone. Never while its lease lasts: no step of the wall clock ends one.
+/// SQL condition: the record has expired. It is false during a lease, so a wall clock jump cannot
+/// end one.
 macro_rules! expired {
     () => {
         concat!("(ifnull(", expires!(), " <= :wall, 0) AND NOT ", live!(), ")")
@@ -49,33 +53,38 @@ pub(super) const IS_LIVE: &str = live!();
 #[cfg(feature = "capi-core")]
 pub(super) const IS_EXPIRED: &str = expired!();
 
-/// This lead's, and not settled.
+/// SQL condition: the record is in progress and belongs to this lead.
 macro_rules! held {
     () => {
         "epoch = :epoch AND id = :id AND token = :token AND state = 1"
     };
 }
 
-/// For programs in other languages that claim and settle in a transaction of their own, on a file that
-/// a [`SqliteStore`](super::SqliteStore) has made. All in one transaction, begun with `BEGIN IMMEDIATE`.
+/// Statements for programs in other languages that claim and settle in their own transaction.
 ///
-/// | parameter | |
+/// The file must have been created by a [`SqliteStore`](super::SqliteStore). Run the statements in
+/// one transaction that starts with `BEGIN IMMEDIATE`.
+///
+/// | Parameter | Value |
 /// |-|-|
 /// | `:id` | 16 bytes, [`RecordKey::id`](crate::store::RecordKey::id) |
-/// | `:scope`, `:key` | bytes |
-/// | `:fingerprint` | bytes, or NULL, which equals only NULL |
-/// | `:token` | 16 random bytes, drawn for each claim |
-/// | `:epoch` | of the lead, as `lead` gave it |
-/// | `:boot` | 16 bytes that name the boot, or a container's share of it: `/proc/sys/kernel/random/boot_id` without its dashes, from hexadecimal |
+/// | `:scope`, `:key` | Bytes |
+/// | `:fingerprint` | Bytes, or NULL, which matches only NULL |
+/// | `:token` | 16 random bytes, generated for each claim |
+/// | `:epoch` | The epoch that `lead` returned |
+/// | `:boot` | 16 bytes: `/proc/sys/kernel/random/boot_id`, hex-decoded without its dashes |
 /// | `:now` | `CLOCK_BOOTTIME` in nanoseconds |
-/// | `:wall` | milliseconds since 1970 |
-/// | `:following` | NULL, or the epoch of a flight waited for |
+/// | `:wall` | Milliseconds since the Unix epoch |
+/// | `:following` | The epoch of the flight that the caller waits for, or NULL |
 /// | `:take_over` | 1 or 0 |
-/// | `:lease_until`, `:ends` | when the lease ends, by `:now`'s clock and by `:wall`'s; NULL: it doesn't. A lead that is settled in the transaction that claimed needs none |
-/// | `:attempt`, `:checkpoint` | 1 and NULL, or as `look` says |
-/// | `:keep` | milliseconds that a lost lead is remembered past its lease; NULL: for ever |
-/// | `:expires` | when the response is forgotten, by `:wall`'s clock; NULL: never |
-/// | `:status`, `:body` | the response: an integer of 32 bits, and bytes |
+/// | `:lease_until` | End of the lease on the clock of `:now`, or NULL for never |
+/// | `:ends` | End of the lease on the clock of `:wall`, or NULL for never |
+/// | `:attempt`, `:checkpoint` | 1 and NULL, or as the verdict of `look` requires |
+/// | `:keep` | Milliseconds to retain a lost lead after its lease, or NULL for forever |
+/// | `:expires` | Expiry of the response on the clock of `:wall`, or NULL for never |
+/// | `:status`, `:body` | The response: a 32-bit integer and bytes |
+///
+/// A lead that is settled in the transaction that claimed it needs no lease.
 ///
 /// ```
 /// use onceflight::store::SqliteStore;
@@ -85,38 +94,44 @@ macro_rules! held {
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct SqliteStatements {
-    /// Sets up a connection of your own, right after it was opened, if its SQLite is older than 3.51.3. Such a one can damage the file when
-    /// it copies the write-ahead log back while others write. From then on it leaves that to the tables that are in use. With `rusqlite`,
-    /// your connections have this library's copy of SQLite, and need nothing.
+    /// Disables automatic checkpoints. Run it right after opening your own connection if its SQLite
+    /// is older than 3.51.3, which can corrupt the file by checkpointing while other connections
+    /// write. The tables that use the file checkpoint it instead. `rusqlite` connections share this
+    /// library's copy of SQLite and don't need it.
     pub connection: &'static str,
-    /// Tells in its column `verdict` what a claim is answered. No row: the key is vacant. Takes `:id`,
-    /// `:token`, `:fingerprint`, `:following`, `:take_over`, `:boot`, `:now`, `:wall`.
+    /// Returns the outcome of a claim in the column `verdict`, or no row if the key is vacant.
+    /// Takes `:id`, `:token`, `:fingerprint`, `:following`, `:take_over`, `:boot`, `:now` and
+    /// `:wall`.
     ///
-    /// | verdict | |
+    /// | Verdict | Meaning |
     /// |-|-|
-    /// | `held` | this token leads already |
+    /// | `held` | This token already leads |
     /// | `completed` | `status` and `body` are the response |
-    /// | `mismatch` | in use with another fingerprint |
-    /// | `in progress` | somebody leads |
-    /// | `unknown` | a lead was lost, and this claim doesn't take over |
-    /// | `vacant` | the caller may lead: `lead` with attempt 1 and no checkpoint |
-    /// | `succeed` | the caller may lead: `lead` with attempt + 1 and the same checkpoint |
+    /// | `mismatch` | The key is in use with another fingerprint |
+    /// | `in progress` | Another caller leads |
+    /// | `unknown` | A lead was lost, and this claim may not take over |
+    /// | `vacant` | Run `lead` with attempt 1 and no checkpoint |
+    /// | `succeed` | Run `lead` with the next attempt and the same checkpoint |
     ///
-    /// Whoever gets a row compares `scope` and `key` with its own: the id is but a hash.
+    /// Compare the row's `scope` and `key` with your own, because the ID is only a hash.
     pub look: &'static str,
-    /// Makes the caller lead, if `look` said so in this transaction, and returns the `epoch`. Takes `:id`,
-    /// `:scope`, `:key`, `:fingerprint`, `:token`, `:attempt`, `:checkpoint`, `:boot`, `:lease_until`, `:ends`, `:keep`.
+    /// Makes the caller the leader, after `look` has allowed it in this transaction, and returns
+    /// the `epoch`. Takes `:id`, `:scope`, `:key`, `:fingerprint`, `:token`, `:attempt`,
+    /// `:checkpoint`, `:boot`, `:lease_until`, `:ends` and `:keep`.
     pub lead: &'static str,
-    /// Completes: one row changes, or the lead is stale. Takes `:id`, `:token`, `:epoch`, `:status`,
-    /// `:body`, `:expires`.
+    /// Completes a lead. Changes one row, or none if the lead was superseded. Takes `:id`,
+    /// `:token`, `:epoch`, `:status`, `:body` and `:expires`.
     pub complete: &'static str,
-    /// Cancels, nothing having happened: one row changes, or the lead is stale. Takes `:id`, `:token`,
-    /// `:epoch`. For attempt 1: a successor rolls back, or takes `abandon`, since an earlier attempt may have taken effect.
+    /// Cancels a lead whose work had no effect. Changes one row, or none if the lead was
+    /// superseded. Takes `:id`, `:token` and `:epoch`. Use it only for attempt 1. A successor must
+    /// roll back or use `abandon`, since an earlier attempt may have taken effect.
     pub cancel: &'static str,
-    /// Deletes expired records, and may run whenever you like. Takes `:before`, a time by `:wall`'s clock: some seconds
-    /// ago, so that those who wait still get their response; and `:max`, the most records.
+    /// Deletes at most `:max` records that expired before `:before`, and can run at any time.
+    /// `:before` is on the clock of `:wall`, and should be a few seconds in the past so that
+    /// waiting callers still get their response.
     pub purge: &'static str,
-    /// Gives the lead up, and leaves the attempt known to the next leader: otherwise as `cancel`.
+    /// Abandons a lead, so that the next leader knows of the attempt. Parameters and result are
+    /// those of `cancel`.
     pub abandon: &'static str,
 }
 
@@ -132,14 +147,14 @@ pub(super) const SQL: SqliteStatements = SqliteStatements {
 
 pub(super) const CONNECTION: &str = "PRAGMA wal_autocheckpoint = 0";
 
-/// Copies the log back into the file, as far as nobody reads from it.
-pub(super) const COPY_BACK: &str = "PRAGMA wal_checkpoint(PASSIVE)";
+/// Checkpoints as much of the WAL as no reader still needs.
+pub(super) const WAL_CHECKPOINT: &str = "PRAGMA wal_checkpoint(PASSIVE)";
 
-/// Changes nothing, and takes the write lock.
+/// Takes the write lock without changing anything.
 pub(super) const LOCK: &str = "UPDATE onceflight_meta SET value = value WHERE 0";
 
-/// The record that a claim is judged by, in the columns that `sql/claim.rs` reads. No column says whether the lead before was lost, so
-/// every successor counts as one that took over.
+/// Selects a record in the columns that `sql/claim.rs` decodes. No column records whether the
+/// previous lead was lost, so every successor counts as a takeover.
 pub(super) const FIND: &str = concat!(
     "SELECT state, epoch, attempt, attempt > 1 AS taken_over, iif(length(boot) = 16, token, NULL) AS token,
         scope = :scope AND key = :key AS is_same_key, fingerprint, iif(",
@@ -151,7 +166,7 @@ pub(super) const FIND: &str = concat!(
     FROM onceflight_records WHERE id = :id"
 );
 
-/// For programs that run it themselves. It decides in the order of `rules::judge_claim`.
+/// The public variant of `FIND`. Its cases follow the order of `rules::judge_claim`.
 const LOOK: &str = concat!(
     "SELECT epoch, scope, key, fingerprint, state, token, attempt, boot, iif(live, lease_until, 0) AS lease_until, expires, watched, status,
         checkpoint, body, CASE
@@ -176,11 +191,11 @@ pub(super) const LEAD: &str = "INSERT OR REPLACE INTO onceflight_records
         :ends + :keep)
     RETURNING epoch";
 
-/// Somebody waits for this one, which was just seen in progress.
+/// Flags an in-progress record as watched.
 pub(super) const MARK: &str =
     "UPDATE onceflight_records SET watched = watched | 1 WHERE id = :id AND state = 1";
 
-/// Its response will be for those alone who waited before.
+/// Flags a lead as forgotten, so that only existing followers get its response.
 pub(super) const FORGET_LEAD: &str =
     "UPDATE onceflight_records SET watched = watched | 2 WHERE id = :id AND state = 1";
 
@@ -192,21 +207,21 @@ pub(super) const RENEW: &str = concat!(
 pub(super) const CHECKPOINT: &str =
     concat!("UPDATE onceflight_records SET checkpoint = :data WHERE ", held!());
 
-/// `:until` is `:expires` by the clock of the boot.
+/// Completes a lead. `:until` is `:expires` on the boot clock.
 pub(super) const SETTLE: &str = concat!(
     "UPDATE onceflight_records SET state = 2, status = :status, body = :body, checkpoint = NULL, boot = :boot,
         lease_until = iif(watched > 1, :now, :until), expires = iif(watched > 1, :wall, :expires), watched = 0 WHERE ",
     held!()
 );
 
-/// The same for programs that run it themselves: the response is kept by the wall clock alone.
+/// The public variant of `SETTLE`, whose retention uses only the wall clock.
 const COMPLETE: &str = concat!(
     "UPDATE onceflight_records SET state = 2, status = :status, body = :body, checkpoint = NULL,
         lease_until = NULL, expires = iif(watched > 1, strftime('%s', 'now') * 1000, :expires), watched = 0 WHERE ",
     held!()
 );
 
-/// The lease is over, whichever clock one asks. The token goes: a renewal that was under way must not revive the lead.
+/// Ends the lease on both clocks. Clearing the token stops an in-flight renewal from reviving it.
 macro_rules! over {
     () => {
         "token = zeroblob(16), boot = :boot, lease_until = -:now, watched = 0, expires = :wall + keep"
@@ -216,19 +231,19 @@ macro_rules! over {
 pub(super) const GIVE_UP: &str =
     concat!("UPDATE onceflight_records SET ", over!(), " WHERE ", held!());
 
-/// The same for programs that run it themselves.
+/// The public variant of `GIVE_UP`.
 const ABANDON: &str = concat!(
     "UPDATE onceflight_records SET token = zeroblob(16), lease_until = 0, watched = 0,
         expires = CAST(round((julianday('now') - 2440587.5) * 86400000) AS INTEGER) + keep WHERE ",
     held!()
 );
 
-/// The same for a claim that no caller knows of: the next lead has its attempt.
+/// Abandons a claim that no caller knows about. The next lead reuses its attempt number.
 pub(super) const WITHDRAW: &str =
     concat!("UPDATE onceflight_records SET ", over!(), ", attempt = attempt - 1 WHERE ", held!());
 
-/// Cancels where something stays for a successor.
-pub(super) const HAND_ON: &str = concat!(
+/// Cancels a lead but keeps the record, if there is a successor, a watcher or a checkpoint.
+pub(super) const RELEASE: &str = concat!(
     "UPDATE onceflight_records SET state = 3, boot = :boot, lease_until = :until, expires = :expires, watched = 0 WHERE ",
     held!(),
     " AND (:successor OR watched & 1 OR checkpoint IS NOT NULL)"
@@ -236,7 +251,7 @@ pub(super) const HAND_ON: &str = concat!(
 
 pub(super) const CANCEL: &str = concat!("DELETE FROM onceflight_records WHERE ", held!());
 
-/// Which lead a record is of: asked where a statement found none to change.
+/// Selects the owner of a record, after a statement has changed nothing.
 pub(super) const HOLDER: &str =
     "SELECT token, epoch, state, attempt FROM onceflight_records WHERE id = :id";
 
@@ -249,7 +264,7 @@ pub(super) const FORGET: &str = concat!(
     " > :wall, 1)"
 );
 
-/// Of that id alone: the way out for one that is corrupt.
+/// Deletes by ID alone, so that it also removes a corrupt record.
 pub(super) const EVICT: &str = "DELETE FROM onceflight_records WHERE id = :id";
 
 pub(super) const READ: &str = concat!(
@@ -258,7 +273,7 @@ pub(super) const READ: &str = concat!(
     expired!()
 );
 
-/// A page of a scope, without responses and checkpoints.
+/// Selects one page of a scope, without responses and checkpoints.
 pub(super) const LIST: &str = concat!(
     columns!(),
     "NULL, NULL, NULL FROM onceflight_records WHERE scope = :scope AND id > :after AND NOT ",
@@ -266,7 +281,8 @@ pub(super) const LIST: &str = concat!(
     " ORDER BY id LIMIT :max"
 );
 
-/// What waits for a decision: leads that were lost and are remembered for ever, and responses of `onceflight::http` that say so.
+/// Selects undecided records: lost leads that never expire, and responses that `onceflight::http`
+/// marked as undecided.
 pub(super) const UNDECIDED: &str = concat!(
     "SELECT id, scope, key, attempt, iif(state = 1, min(:wall - (expires - keep), 1 << 53) * 1000, NULL), substr(checkpoint, 1, 2000)
     FROM onceflight_records WHERE state = 1 AND ifnull(keep, 1 << 53) >= 1 << 53 AND NOT ",
@@ -276,23 +292,23 @@ pub(super) const UNDECIDED: &str = concat!(
     " ORDER BY epoch LIMIT :max"
 );
 
-/// What was settled and expired before `:before`, some seconds ago.
+/// Deletes settled records that expired before `:before`.
 pub(super) const PURGE: &str = "DELETE FROM onceflight_records WHERE epoch IN
     (SELECT epoch FROM onceflight_records WHERE state <> 1 AND expires <= :before LIMIT :max)";
 
-/// The same for a table's own purge. Records that somebody in another process may still ask for are among the news: they
-/// stay until `:before`, all others until `:soon`.
+/// The store's own variant of `PURGE`. Records in `onceflight_news` may still be read by another
+/// process, so their cutoff is `:before`. The cutoff for all others is `:soon`.
 pub(super) const DROP_SETTLED: &str = concat!(
     "DELETE FROM onceflight_records WHERE epoch IN (SELECT epoch FROM onceflight_records WHERE state <> 1 AND expires <= :soon AND ",
     expires!(),
     " <= iif(id IN (SELECT id FROM onceflight_news), :before, :soon) LIMIT :max)"
 );
 
-/// Records that were written before the wall clock was set: of the next `:most` after `:after`.
+/// Selects the records, among the next `:max` after `:after`, that predate a wall clock adjustment.
 macro_rules! misdated {
     () => {
         concat!(
-            "SELECT epoch FROM (SELECT * FROM onceflight_records WHERE epoch > :after ORDER BY epoch LIMIT :most) WHERE abs(expires - ",
+            "SELECT epoch FROM (SELECT * FROM onceflight_records WHERE epoch > :after ORDER BY epoch LIMIT :max) WHERE abs(expires - ",
             expires!(),
             ") > 10000"
         )
@@ -301,7 +317,7 @@ macro_rules! misdated {
 
 pub(super) const MISDATED: &str = misdated!();
 
-/// Gives them the time that the wall clock has now: after the next boot, there is no other.
+/// Corrects `expires` for the current wall clock, which is the only clock left after a reboot.
 pub(super) const REDATE: &str = concat!(
     "UPDATE onceflight_records SET expires = ",
     expires!(),
@@ -310,7 +326,7 @@ pub(super) const REDATE: &str = concat!(
     ")"
 );
 
-/// The same for the latest records, where no table walks through all of them.
+/// Like `REDATE`, but for the newest records. Used where no table scans all of them.
 pub(super) const REDATE_LATEST: &str = concat!(
     "UPDATE onceflight_records SET expires = ",
     expires!(),
@@ -319,16 +335,16 @@ pub(super) const REDATE_LATEST: &str = concat!(
     ") > 10000"
 );
 
-/// The same of lost leads, which stand in no index: of the next `:most` records after `:after`.
+/// Selects the expired lost leads among the next `:max` records after `:after`. They have no index.
 pub(super) const LOST_LEADS: &str = concat!(
-    "SELECT epoch FROM (SELECT * FROM onceflight_records WHERE epoch > :after ORDER BY epoch LIMIT :most) WHERE ",
+    "SELECT epoch FROM (SELECT * FROM onceflight_records WHERE epoch > :after ORDER BY epoch LIMIT :max) WHERE ",
     expires!(),
     " <= :before AND NOT ",
     live!(),
     " AND state = 1"
 );
 
-/// One of them, unless it has changed meanwhile.
+/// Deletes a lost lead, unless it has changed since the scan.
 pub(super) const PURGE_LEAD: &str = concat!(
     "DELETE FROM onceflight_records WHERE epoch = :epoch AND ",
     expires!(),
@@ -337,42 +353,42 @@ pub(super) const PURGE_LEAD: &str = concat!(
     " AND state = 1"
 );
 
-/// How many there are for [`PURGE`], up to `:most`.
+/// Counts the records that [`PURGE`] would delete, up to `:max`.
 pub(super) const COUNT_EXPIRED: &str = "SELECT count(*) FROM
-    (SELECT 1 FROM onceflight_records WHERE state <> 1 AND expires <= :before LIMIT :most)";
+    (SELECT 1 FROM onceflight_records WHERE state <> 1 AND expires <= :before LIMIT :max)";
 
-/// What an application may have tied to the records: triggers, and foreign keys.
-pub(super) const TIED: &str = "SELECT 1 FROM sqlite_schema WHERE type = 'trigger' AND lower(tbl_name) = 'onceflight_records'
+/// Selects the application's triggers and foreign keys on the records table.
+pub(super) const DEPENDENTS: &str = "SELECT 1 FROM sqlite_schema WHERE type = 'trigger' AND lower(tbl_name) = 'onceflight_records'
         AND name NOT IN ('onceflight_settled', 'onceflight_dropped')
     UNION ALL SELECT 1 FROM sqlite_schema AS tables JOIN pragma_foreign_key_list(tables.name) AS keys
         WHERE tables.type = 'table' AND lower(keys.\"table\") = 'onceflight_records'";
 
 pub(super) const LAST_EPOCH: &str = "SELECT ifnull(max(epoch), 0) FROM onceflight_records";
 
-/// What [`PURGE`] would leave of the records up to `:last`.
+/// Selects the records up to `:last` that [`PURGE`] would keep.
 pub(super) const KEPT: &str = concat!(
     "SELECT epoch FROM onceflight_records WHERE epoch <= :last AND (state = 1 OR ifnull(",
     expires!(),
-    " > :before, 1)) LIMIT :most"
+    " > :before, 1)) LIMIT :max"
 );
 
-/// Where a sweep puts what stays.
-pub(super) const MAKE_ASIDE: &str = "DROP TABLE IF EXISTS temp.onceflight_aside;
+/// Creates the temporary table for the records that a sweep keeps.
+pub(super) const CREATE_TEMP: &str = "DROP TABLE IF EXISTS temp.onceflight_aside;
     CREATE TEMP TABLE onceflight_aside AS SELECT * FROM main.onceflight_records WHERE 0";
-pub(super) const PUT_ASIDE: &str =
+pub(super) const SAVE_KEPT: &str =
     "INSERT INTO temp.onceflight_aside SELECT * FROM main.onceflight_records WHERE epoch = ?1";
-pub(super) const PUT_NEW_ASIDE: &str =
+pub(super) const SAVE_NEWER: &str =
     "INSERT INTO temp.onceflight_aside SELECT * FROM main.onceflight_records WHERE epoch > ?1";
 pub(super) const EMPTY: &str = "DELETE FROM main.onceflight_records";
-pub(super) const PUT_BACK: &str =
+pub(super) const RESTORE: &str =
     "INSERT INTO main.onceflight_records SELECT * FROM temp.onceflight_aside";
-pub(super) const DROP_ASIDE: &str = "DROP TABLE temp.onceflight_aside";
+pub(super) const DROP_TEMP: &str = "DROP TABLE temp.onceflight_aside";
 
-/// Up to where those `:most` are; no row if there are fewer.
-pub(super) const LOOKED_AT: &str = "SELECT epoch FROM onceflight_records WHERE epoch > :after
-    ORDER BY epoch LIMIT 1 OFFSET :most - 1";
+/// Selects the last epoch of the next `:max` records, or no row if there are fewer.
+pub(super) const RANGE_END: &str = "SELECT epoch FROM onceflight_records WHERE epoch > :after
+    ORDER BY epoch LIMIT 1 OFFSET :max - 1";
 
-pub(super) const LAST_NEWS: &str = "SELECT ifnull(max(number), 0) FROM onceflight_news";
+pub(super) const LAST_NOTIFICATION: &str = "SELECT ifnull(max(number), 0) FROM onceflight_news";
 
-pub(super) const NEWS: &str =
+pub(super) const NOTIFICATIONS: &str =
     "SELECT number, id FROM onceflight_news WHERE number > :read ORDER BY number";

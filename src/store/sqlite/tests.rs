@@ -1,4 +1,4 @@
-//! What can only be shown from inside: several changes in one commit, purges, and a connection's settings.
+//! Tests that need internals: group commit, purging and connection settings.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ fn response(number: usize) -> Response {
     Response::new(200, number.to_string().as_bytes())
 }
 
-/// Removed in the end.
+/// Deletes the file when dropped.
 struct TestFile(PathBuf);
 
 impl Drop for TestFile {
@@ -64,15 +64,15 @@ fn run(store: &SqliteStore, text: &str) -> usize {
     store.file.writer.connection(soon()).connection().execute(text, []).unwrap()
 }
 
-/// How often was committed, by the log's frames: those that end a transaction say how long the file is.
+/// Counts the commits in the WAL. Only commit frames have a non-zero database size.
 fn commits(path: &Path) -> usize {
     let log = fs::read(format!("{}-wal", path.display())).unwrap();
     let page = u32::from_be_bytes(log[8..12].try_into().unwrap()) as usize;
     log[32..].chunks_exact(24 + page).filter(|frame| frame[4..8] != [0; 4]).count()
 }
 
-/// So many calls, each made once those before it stand in line; then their turn comes.
-fn in_line<T: Send>(store: &SqliteStore, calls: usize, call: impl Fn(usize) -> T + Sync) -> Vec<T> {
+/// Queues `calls` writes in order behind a blocked writer, and then releases it.
+fn queued<T: Send>(store: &SqliteStore, calls: usize, call: impl Fn(usize) -> T + Sync) -> Vec<T> {
     let (held, waiting) = store.file.writer.hold();
     thread::scope(|scope| {
         let call = &call;
@@ -91,27 +91,27 @@ fn in_line<T: Send>(store: &SqliteStore, calls: usize, call: impl Fn(usize) -> T
 }
 
 #[test]
-fn those_who_wait_are_committed_at_once() {
+fn queued_writes_share_one_commit() {
     let (file, store) = store();
     let before = commits(&file.0);
-    let held = in_line(&store, 8, |number| lead(&store, number));
+    let held = queued(&store, 8, |number| lead(&store, number));
     assert_eq!(commits(&file.0), before + 1);
-    in_line(&store, 8, |number| complete(&store, number, held[number]));
+    queued(&store, 8, |number| complete(&store, number, held[number]));
     assert_eq!(commits(&file.0), before + 2);
-    // Of one key, one.
-    let claimed = in_line(&store, 8, |_| claim(&store, 99, false));
+    // Only one claim of the same key in a batch leads.
+    let claimed = queued(&store, 8, |_| claim(&store, 99, false));
     let leads = claimed.iter().filter(|claimed| matches!(claimed, Claimed::Lead(_))).count();
     assert_eq!(leads, 1, "{claimed:?}");
     assert!((0..8).all(|number| is_replayed(&store, number)));
 }
 
-/// One of those who are committed together fails: nobody else does, and what it did is undone.
+/// If one write in a batch fails, it is rolled back and the others succeed.
 #[test]
-fn an_error_is_its_own_callers_alone() {
+fn error_in_batch_affects_only_its_caller() {
     let (_file, store) = store();
     let spoiled = lead(&store, 3);
     assert_eq!(run(&store, "UPDATE onceflight_records SET attempt = 1 << 40"), 1);
-    in_line(&store, 8, |number| {
+    queued(&store, 8, |number| {
         if number == 3 {
             let withdrawn = store.withdraw(&key(3), spoiled.token, soon());
             assert_eq!(withdrawn.unwrap_err().kind(), ErrorKind::Store);
@@ -121,7 +121,7 @@ fn an_error_is_its_own_callers_alone() {
     });
 }
 
-/// So many completed records that have expired.
+/// Inserts `count` completed records that have expired.
 fn expire_many(store: &SqliteStore, count: usize) {
     let fill = format!(
         "WITH RECURSIVE numbers (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < {count})
@@ -131,9 +131,10 @@ fn expire_many(store: &SqliteStore, count: usize) {
     assert_eq!(run(store, &fill), count);
 }
 
-/// Catches ten seconds' worth of expired records in a busy file. Only who waits in another process may still want one.
+/// A busy file must not accumulate ten seconds of expired records. Only a watcher in another
+/// process may still need one.
 #[test]
-fn what_nobody_waits_for_is_dropped_soon() {
+fn unwatched_records_are_purged_early() {
     let (_file, store) = store();
     for number in 0..3 {
         let held = lead(&store, number);
@@ -154,15 +155,15 @@ fn what_nobody_waits_for_is_dropped_soon() {
     assert_eq!(3, dropped + purge_after(12));
 }
 
-/// Very many go at once, and others see nothing of it.
+/// A sweep deletes many records without affecting concurrent callers.
 #[test]
-fn a_sweep_keeps_what_lives() {
+fn sweep_keeps_unexpired_records() {
     const MANY: usize = 2000;
     let (_file, store) = store();
     let watched = lead(&store, 0);
     complete(&store, 1, lead(&store, 1));
     expire_many(&store, MANY);
-    let mut news = store.listen(soon()).unwrap();
+    let mut listener = store.listen(soon()).unwrap();
     assert!(matches!(claim(&store, 0, true), Claimed::InProgress { .. }));
 
     let purged = thread::scope(|scope| {
@@ -173,16 +174,16 @@ fn a_sweep_keeps_what_lives() {
     assert_eq!(purged, Ok(MANY));
     assert!((1..200).all(|number| is_replayed(&store, number)));
     assert!(lead(&store, 200).epoch > watched.epoch + MANY as u64, "a fence went back");
-    // A caller that watches still hears of it.
+    // A watcher is still notified after the sweep.
     complete(&store, 0, watched);
-    let mut heard = Vec::new();
-    news.wait(soon(), &mut |what| heard.push(what)).unwrap();
-    assert_eq!(heard, [Heard::Record(key(0).id())]);
+    let mut received = Vec::new();
+    listener.wait(soon(), &mut |what| received.push(what)).unwrap();
+    assert_eq!(received, [Heard::Record(key(0).id())]);
 }
 
-/// Its triggers run, and its foreign keys hold, where each record goes by itself.
+/// The application's triggers and foreign keys only work if records are deleted row by row.
 #[test]
-fn no_sweep_where_an_application_has_tied_something_to_the_records() {
+fn no_sweep_with_application_triggers_or_foreign_keys() {
     let (file, store) = store();
     expire_many(&store, 1000);
     let other = rusqlite::Connection::open(&file.0).unwrap();
@@ -203,7 +204,7 @@ fn no_sweep_where_an_application_has_tied_something_to_the_records() {
     assert_eq!(store.sweep(1000, soon()), Ok(1000));
 }
 
-/// A lease in a caller's transaction begins when that has the lock.
+/// A lease in a caller's transaction starts when the transaction gets the write lock.
 #[test]
 fn a_lease_in_a_transaction_is_as_long_as_asked_for() {
     const LEASE: Duration = Duration::from_millis(500);
@@ -229,9 +230,10 @@ fn a_lease_in_a_transaction_is_as_long_as_asked_for() {
     assert!(matches!(claim(&store, 1, false), Claimed::InProgress { .. }));
 }
 
-/// A power cut loses nothing, on macOS either; and a file that a program uses by an older copy of SQLite, too, isn't damaged by ours.
+/// Commits survive a power failure, also on macOS, and our checkpoints cannot corrupt a file that
+/// is shared with an older SQLite.
 #[test]
-fn a_connection_is_set_up_to_lose_nothing() {
+fn connection_settings_are_durable() {
     let (_file, store) = store();
     let connection = store.file.writer.connection(soon());
     let setting = |name| {

@@ -1,4 +1,4 @@
-//! The caller's own transaction on a SQLite file.
+//! Implements [`Transaction`] for a caller's `rusqlite` transaction.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ impl Transaction for rusqlite::Transaction<'_> {
         key: &RecordKey,
         claim: &Claim<'_>,
     ) -> Result<Claimed, Error> {
-        // A claim that is dropped must be undone, whatever its transaction was to do.
+        // Dropping the transaction must undo the claim, even if it was set to commit on drop.
         self.set_drop_behavior(DropBehavior::Rollback);
         store.claim_in(self, key, claim)
     }

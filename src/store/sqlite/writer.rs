@@ -1,41 +1,41 @@
-//! The writers of this process: one connection, and one commit for all who wait for it.
+//! The single writer connection of this process, with group commit.
 //!
-//! A commit is a sync of the disk, and as long as one goes on nobody else can write. So whoever has the
-//! turn and SQLite's write lock makes its own change, then those of all in line, and commits once. Each
-//! is told after the commit, as if it had been its own.
+//! A commit needs an fsync, during which no other connection can write. The thread that holds the
+//! write lock therefore applies its own change and those of all queued threads, and commits once.
+//! Each thread gets its result after the commit.
 //!
-//! If any of them fails, or the commit does, all of it is rolled back, and each is made in a transaction
-//! of its own: so nobody gets another's error, and none is undone by another's. What a change does must
-//! therefore bear being done again.
+//! If any change or the commit fails, the batch is rolled back and each change is retried in its
+//! own transaction, so that one caller's error never affects another. Changes must therefore be
+//! repeatable.
 //!
-//! A change can be given up until its deadline as long as it stands in line. Once it is part of a
-//! transaction that has the lock, what is waited for is the disk alone.
+//! A queued change times out at its deadline. Once it is part of a transaction that holds the lock,
+//! it waits only for the disk.
 
 use std::sync::Arc;
 use std::time::Instant;
 
 use super::connection::{Db, moment};
 use super::fault::SqliteFault;
-use super::group_commit::{Along, CommitLine, CommitTurn, Waited};
-use super::query::RecordVerbs;
+use super::group_commit::{Batch, CommitGuard, CommitQueue, Waited};
+use super::query::RecordOps;
 use crate::error::Error;
 use crate::platform::clock;
 use crate::platform::sync::Mutex;
 use crate::store::owned::Owned;
 use crate::store::pool::Pool;
 
-/// So many changes are made in one transaction at most: all of them wait for the last one.
-const TOGETHER: usize = 32;
+/// Maximum number of queued changes per transaction. All of them wait for the last one.
+const MAX_BATCH: usize = 32;
 
 pub(super) struct Writer {
-    /// One, and never waited for: whoever takes it has the turn.
+    /// A pool of one connection. It is never contended, because only the current writer takes it.
     db: Pool<Db>,
-    line: Owned<CommitLine<Arc<dyn Change>>>,
+    queue: Owned<CommitQueue<Arc<dyn Change>>>,
 }
 
-/// What another thread's transaction can make.
+/// A change that another thread can apply in its transaction.
 trait Change: Send + Sync {
-    fn make(&self, verbs: &RecordVerbs<'_>) -> Result<(), SqliteFault>;
+    fn apply(&self, ops: &RecordOps<'_>) -> Result<(), SqliteFault>;
 }
 
 struct Pending<T, A> {
@@ -43,11 +43,11 @@ struct Pending<T, A> {
     done: Mutex<Option<T>>,
 }
 
-impl<T: Send, A: Fn(&RecordVerbs<'_>) -> Result<T, SqliteFault> + Send + Sync> Change
+impl<T: Send, A: Fn(&RecordOps<'_>) -> Result<T, SqliteFault> + Send + Sync> Change
     for Pending<T, A>
 {
-    fn make(&self, verbs: &RecordVerbs<'_>) -> Result<(), SqliteFault> {
-        let done = (self.act)(verbs)?;
+    fn apply(&self, ops: &RecordOps<'_>) -> Result<(), SqliteFault> {
+        let done = (self.act)(ops)?;
         *self.done.lock() = Some(done);
         Ok(())
     }
@@ -55,60 +55,62 @@ impl<T: Send, A: Fn(&RecordVerbs<'_>) -> Result<T, SqliteFault> + Send + Sync> C
 
 impl Writer {
     pub fn new(open: impl Fn(Instant) -> Result<Db, Error> + Send + Sync + 'static) -> Self {
-        Self { db: Pool::new(1, open), line: Owned::new(CommitLine::new()) }
+        Self { db: Pool::new(1, open), queue: Owned::new(CommitQueue::new()) }
     }
 
-    /// Changes records, in a transaction that has the write lock from its start. One that changes
-    /// nothing costs no sync.
+    /// Runs `act` in a transaction that holds the write lock from the start. A transaction that
+    /// changes nothing needs no fsync.
     ///
     /// # Errors
-    /// Of what `act` does. [`Store`](crate::ErrorKind::Store): its turn hadn't come until `deadline`.
-    /// [`Forked`](crate::ErrorKind::Forked).
+    /// The errors of `act`, [`Store`](crate::ErrorKind::Store) if the change was still queued at
+    /// `deadline`, and [`Forked`](crate::ErrorKind::Forked) in the child of a fork.
     pub fn write<T: Send + 'static>(
         &self,
         deadline: Instant,
-        act: impl Fn(&RecordVerbs<'_>) -> Result<T, SqliteFault> + Send + Sync + 'static,
+        act: impl Fn(&RecordOps<'_>) -> Result<T, SqliteFault> + Send + Sync + 'static,
     ) -> Result<T, Error> {
         self.db.check_fork()?;
-        let asked = clock::uptime();
-        if let Some(turn) = self.line.turn_if_free() {
-            return self.lead(&turn, asked, deadline, act);
+        let queued_at = clock::uptime();
+        if let Some(guard) = self.queue.try_acquire() {
+            return self.commit_batch(&guard, queued_at, deadline, act);
         }
         let pending = Arc::new(Pending { act, done: Mutex::new(None) });
         let change = Arc::clone(&pending) as Arc<dyn Change>;
-        match self.line.wait(change, moment(deadline)) {
-            Waited::Turn(turn) => self.lead(&turn, asked, deadline, |verbs| (pending.act)(verbs)),
-            Waited::Done => Ok(pending.done.lock().take().expect("what was done left a result")),
+        match self.queue.wait(change, moment(deadline)) {
+            Waited::Writer(guard) => {
+                self.commit_batch(&guard, queued_at, deadline, |ops| (pending.act)(ops))
+            }
+            Waited::Done => Ok(pending.done.lock().take().expect("a finished change has a result")),
             Waited::TimedOut => Err(Error::store(
                 "other writers of this process held the file until the deadline; allow more time",
             )),
         }
     }
 
-    /// Makes a change that was asked for then, and those in line, and commits them.
-    fn lead<T>(
+    /// Applies the caller's change and the queued ones, and commits them together.
+    fn commit_batch<T>(
         &self,
-        turn: &CommitTurn<'_, Arc<dyn Change>>,
-        asked: u64,
+        guard: &CommitGuard<'_, Arc<dyn Change>>,
+        queued_at: u64,
         deadline: Instant,
-        act: impl Fn(&RecordVerbs<'_>) -> Result<T, SqliteFault>,
+        act: impl Fn(&RecordOps<'_>) -> Result<T, SqliteFault>,
     ) -> Result<T, Error> {
-        let mut along = Along::nobody();
-        let together = self.db.with(deadline, |db| {
-            db.write(asked, deadline, |verbs| {
-                let done = act(verbs)?;
-                turn.take_along(&mut along, TOGETHER);
-                along.jobs().try_for_each(|change| change.make(&verbs.now()))?;
+        let mut batch = Batch::new();
+        let result = self.db.with(deadline, |db| {
+            db.write(queued_at, deadline, |ops| {
+                let done = act(ops)?;
+                guard.fill_batch(&mut batch, MAX_BATCH);
+                batch.jobs().try_for_each(|change| change.apply(&ops.now()))?;
                 Ok(done)
             })
         });
-        match together {
-            Err(_) if !along.is_empty() => {
-                drop(along);
-                self.db.with(deadline, |db| db.write(asked, deadline, &act))
+        match result {
+            Err(_) if !batch.is_empty() => {
+                drop(batch);
+                self.db.with(deadline, |db| db.write(queued_at, deadline, &act))
             }
             done => {
-                along.done();
+                batch.done();
                 done
             }
         }
@@ -118,22 +120,22 @@ impl Writer {
         self.db.close_idle();
     }
 
-    /// Looks at records and may change what it saw, as long as nobody else writes. Then it is the quickest
-    /// way, and takes the write lock only for a change. `None`: somebody does.
-    pub fn look_and_write<T>(
+    /// Runs `act` in a deferred transaction, which is the fast path when there is no contention.
+    /// Returns `None` if another thread or process is writing.
+    pub fn try_write_deferred<T>(
         &self,
         deadline: Instant,
-        act: impl Fn(&RecordVerbs<'_>) -> Result<T, SqliteFault>,
+        act: impl Fn(&RecordOps<'_>) -> Result<T, SqliteFault>,
     ) -> Result<Option<T>, Error> {
         self.db.check_fork()?;
-        let Some(_turn) = self.line.turn_if_free() else { return Ok(None) };
-        self.db.with(deadline, |db| db.look_and_write(deadline, &act))
+        let Some(_turn) = self.queue.try_acquire() else { return Ok(None) };
+        self.db.with(deadline, |db| db.try_write_deferred(deadline, &act))
     }
 
-    /// Has all others wait in line until that is dropped; tells how many do.
+    /// Blocks all writers until the guard is dropped. Also returns a function for the queue length.
     #[cfg(test)]
     pub fn hold(&self) -> (impl Drop + '_, impl Fn() -> usize + '_) {
-        (self.line.turn_if_free().expect("nobody writes"), || self.line.len())
+        (self.queue.try_acquire().expect("there is no writer"), || self.queue.len())
     }
 
     #[cfg(test)]

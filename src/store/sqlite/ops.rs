@@ -1,17 +1,18 @@
-//! The verbs, on any connection to a file with our tables: the store's own, or a caller's in the
-//! middle of a transaction.
+//! Record operations on any connection to the file: the store's own, or a caller's in the middle of
+//! a transaction.
 //!
-//! What writes runs in a transaction that has had the write lock since its start: so what a look finds
-//! is still so when the next statement acts on it, and the times are not older than the lock. Or in one
-//! that takes the lock with its first change, and fails if anybody has written since its look; its times
-//! are a moment older than the lock then, and nobody waits for that there.
+//! A write normally runs in a transaction that has held the write lock from its start, so the
+//! record cannot change between the read and the write, and the clock reading is not older than the
+//! lock. Alternatively it runs in a deferred transaction, which fails if another connection has
+//! written since the read. Its clock reading is slightly older than the lock, which is harmless
+//! because it waits for the lock only briefly.
 
 use std::time::Duration;
 
 use rusqlite::{Row, named_params};
 
 use super::fault::SqliteFault;
-use super::query::{Params, RecordVerbs, integer};
+use super::query::{Params, RecordOps, integer};
 use super::{statements as sql, times};
 use crate::error::Error;
 use crate::store::rules::judge_settle;
@@ -22,16 +23,16 @@ use crate::store::{
     Settled, Token, Undecided,
 };
 
-/// What a claim is answered, as the record stands.
-pub(super) enum Look {
-    Answer(Claimed),
-    /// The same, once the record has the mark that somebody waits.
+/// The action that a claim takes for the current record.
+pub(super) enum Decision {
+    Return(Claimed),
+    /// Flag the record as watched, then return this outcome.
     Mark(Claimed),
     /// The caller may lead.
     Vacant(Succession),
 }
 
-/// What a new lead takes over from the one before it.
+/// The state that a new lead inherits from the previous one.
 pub(super) struct Succession {
     attempt: u32,
     checkpoint: Option<Box<[u8]>>,
@@ -42,8 +43,9 @@ impl Succession {
     const NONE: Self = Self { attempt: 1, checkpoint: None, lost: false };
 }
 
-impl Look {
-    /// `has_waited`: the claim has waited for the file, and so may the leader's heartbeat have.
+impl Decision {
+    /// Evaluates a row. `has_waited` is set if the claim waited for the write lock, so that the
+    /// leader's heartbeat may be delayed too.
     fn at(
         row: &Row<'_>,
         key: &RecordKey,
@@ -51,7 +53,7 @@ impl Look {
         has_waited: bool,
     ) -> Result<Self, Error> {
         let found = Found::of(row, key.id())?;
-        // A heartbeat that was late comes by then.
+        // A delayed heartbeat arrives within a quarter of the lease.
         let patient = |claimed| match claimed {
             Claimed::InProgress { epoch, .. } if has_waited => {
                 Claimed::InProgress { epoch, lease_left: claim.lease.map(|lease| lease / 4) }
@@ -59,7 +61,7 @@ impl Look {
             claimed => claimed,
         };
         Ok(match found.judge(claim)? {
-            Next::Answer(claimed) => Self::Answer(patient(claimed)),
+            Next::Answer(claimed) => Self::Return(patient(claimed)),
             Next::Watch(claimed) => Self::Mark(patient(claimed)),
             Next::Replace { succeeds: false } => Self::Vacant(Succession::NONE),
             Next::Replace { succeeds: true } => Self::Vacant(Succession {
@@ -71,46 +73,51 @@ impl Look {
     }
 }
 
-impl RecordVerbs<'_> {
-    /// Looks and acts on it. In a transaction that has the write lock.
+impl RecordOps<'_> {
+    /// Evaluates a claim and applies the result. The transaction must hold the write lock.
     pub(super) fn claim(&self, key: &RecordKey, claim: &Claim<'_>) -> Result<Claimed, SqliteFault> {
-        self.act(key, claim, self.look(key, claim)?)
+        self.act(key, claim, self.evaluate(key, claim)?)
     }
 
-    /// On what a look in this transaction has found.
+    /// Applies a decision that was made in the same transaction.
     pub(super) fn act(
         &self,
         key: &RecordKey,
         claim: &Claim<'_>,
-        found: Look,
+        found: Decision,
     ) -> Result<Claimed, SqliteFault> {
         match found {
-            Look::Answer(claimed) => Ok(claimed),
-            Look::Mark(claimed) => {
+            Decision::Return(claimed) => Ok(claimed),
+            Decision::Mark(claimed) => {
                 self.change(sql::MARK, named_params! {":id": key.id().0})?;
                 Ok(claimed)
             }
-            Look::Vacant(succession) => self.lead(key, claim, succession),
+            Decision::Vacant(succession) => self.lead(key, claim, succession),
         }
     }
 
-    /// Takes the write lock, where the caller's transaction hasn't yet: a look without it would be at a
-    /// snapshot that nothing may be written to once another has written.
+    /// Takes the write lock in a caller's transaction. Reading first would fix a snapshot, which
+    /// cannot be upgraded once another connection has written.
     pub(super) fn lock(&self) -> Result<(), SqliteFault> {
         self.change(sql::LOCK, &[]).map(drop)
     }
 
-    /// What a claim would be answered.
-    pub(super) fn look(&self, key: &RecordKey, claim: &Claim<'_>) -> Result<Look, SqliteFault> {
+    /// Evaluates a claim without writing.
+    pub(super) fn evaluate(
+        &self,
+        key: &RecordKey,
+        claim: &Claim<'_>,
+    ) -> Result<Decision, SqliteFault> {
         let late = self.times.delay_of_heartbeats(claim.lease);
         let params = named_params! {
             ":id": key.id().0,
             ":scope": key.scope(),
             ":key": key.key(),
-            ":now": (self.times.uptime - late).max(0), // an abandoned lead has a lease until 0 at most
+            ":now": (self.times.uptime - late).max(0), // An abandoned lease ends at or before 0.
         };
-        let look = self.first(sql::FIND, params, |row| Look::at(row, key, claim, late > 0))?;
-        Ok(look.unwrap_or(Look::Vacant(Succession::NONE)))
+        let evaluate =
+            self.first(sql::FIND, params, |row| Decision::at(row, key, claim, late > 0))?;
+        Ok(evaluate.unwrap_or(Decision::Vacant(Succession::NONE)))
     }
 
     fn lead(
@@ -129,8 +136,8 @@ impl RecordVerbs<'_> {
             ":checkpoint": from.checkpoint,
             ":lease_until": self.times.lease_until(claim.lease),
             ":ends": self.times.wall_after(claim.lease),
-            // A number in any case: the record then has the end of its lease by both clocks.
-            ":keep": claim.keep.and_then(times::millis).unwrap_or(times::LONGEST),
+            // Never NULL, so that the end of the lease can be derived on both clocks.
+            ":keep": claim.keep.and_then(times::millis).unwrap_or(times::MAX_MILLIS),
         };
         let epoch = self.first(sql::LEAD, params, |row| Cells { row, id: key.id() }.number(0))?;
         let epoch = epoch.ok_or(rusqlite::Error::QueryReturnedNoRows)?;
@@ -192,13 +199,13 @@ impl RecordVerbs<'_> {
             ":until": self.times.lease_until(Some(keep)),
             ":expires": self.times.wall_after(Some(keep)),
         };
-        match self.change_lead(sql::HAND_ON, key, held, params)? {
+        match self.change_lead(sql::RELEASE, key, held, params)? {
             Settled::Done => Ok(Settled::Done),
             Settled::Stale => self.settle(sql::CANCEL, key, held, &[], RecordState::Released),
         }
     }
 
-    /// Changes a record if it is still this lead's, and in progress.
+    /// Updates a record if it is still in progress and belongs to this lead.
     fn change_lead(
         &self,
         text: &str,
@@ -212,7 +219,7 @@ impl RecordVerbs<'_> {
         Ok(if changed == 1 { Settled::Done } else { Settled::Stale })
     }
 
-    /// Ends a lead. If nothing was changed, an earlier call of this lead may have reached the goal.
+    /// Ends a lead. Also succeeds if an earlier call has already reached the `goal` state.
     fn settle(
         &self,
         text: &str,
@@ -264,7 +271,7 @@ impl RecordVerbs<'_> {
         after: Option<RecordId>,
         max: usize,
     ) -> Result<Vec<Record>, SqliteFault> {
-        // No bytes come before all others.
+        // An empty blob sorts before every ID.
         let after = after.as_ref().map_or(&[][..], |id| &id.0);
         let params = named_params! {":scope": scope, ":after": after, ":max": integer(max)};
         self.all(sql::LIST, params, |row| rows::listed(row))

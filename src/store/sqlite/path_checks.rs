@@ -1,7 +1,7 @@
-//! Refuses a file that processes may open by different names.
+//! Rejects a file that processes could open under different paths.
 //!
-//! SQLite puts the write-ahead log beside the name by which it opened the file. So a file with two names has two logs, and
-//! who uses one doesn't see what the other says: each leads the same keys.
+//! SQLite puts the WAL next to the path by which it opened the file. A file with two paths has two
+//! WALs, so processes would miss each other's commits and could lead the same key.
 
 use std::fs::Metadata;
 use std::os::unix::ffi::OsStrExt;
@@ -10,18 +10,19 @@ use std::path::Path;
 
 use crate::error::Error;
 
-/// `path` is whole and without symbolic links, which SQLite follows by itself. Without a log, whoever only reads may read the file by
-/// any of its names: backups are often links to the one of the day before.
-pub(super) fn check(path: &Path, metadata: &Metadata, to_read: bool) -> Result<(), Error> {
+/// Checks for hard links and bind mounts. `path` must be absolute and free of symbolic links, which
+/// SQLite resolves itself. A read-only open accepts hard links if there is no WAL, because
+/// incremental backups often link to the previous day's file.
+pub(super) fn check(path: &Path, metadata: &Metadata, read_only: bool) -> Result<(), Error> {
     let refused =
         |why| Err(Error::store(format!("{} can't be shared safely: {why}", path.display())));
-    if metadata.nlink() > 1 && (!to_read || has_log(path)) {
+    if metadata.nlink() > 1 && (!read_only || has_wal(path)) {
         return refused(
-            "it has another name (a hard link), and who opens it by that one has another write-ahead log; copy the file, and \
+            "it has another name (a hard link), and a process that opens it by that name uses another write-ahead log; copy the file, and \
              delete the other name",
         );
     }
-    // Elsewhere than on Linux there is no such list, and a file can't be mounted.
+    // Other systems than Linux have no such list, and cannot mount a single file.
     let mounts = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
     if is_mounted(path, &mounts) {
         return refused(
@@ -32,16 +33,16 @@ pub(super) fn check(path: &Path, metadata: &Metadata, to_read: bool) -> Result<(
     Ok(())
 }
 
-/// Whether there is anything in the file's write-ahead log.
-pub(super) fn has_log(path: &Path) -> bool {
+/// Returns whether the file has a non-empty WAL.
+pub(super) fn has_wal(path: &Path) -> bool {
     let mut log = path.as_os_str().to_owned();
     log.push("-wal");
     Path::new(&log).metadata().is_ok_and(|log| log.len() > 0)
 }
 
-/// Whether something is mounted at the path itself, by the lines of Linux's `mountinfo`.
+/// Returns whether `path` itself is a mount point, given the contents of Linux's `mountinfo`.
 fn is_mounted(path: &Path, mounts: &[u8]) -> bool {
-    let mut name = Vec::new(); // as it stands there
+    let mut name = Vec::new(); // The path with mountinfo's escapes.
     for &byte in path.as_os_str().as_bytes() {
         match byte {
             b' ' | b'\t' | b'\n' | b'\\' => name.extend(format!("\\{byte:03o}").bytes()),
