@@ -1,11 +1,9 @@
-//! One connection to one server: commands go out, replies come back, and nothing lasts past its
-//! deadline.
+//! A connection to one Redis server, on which every call ends at its deadline.
 //!
-//! The crate's own connection has a time-out for each read; a server that stops in the middle of a
-//! reply, or trickles, would be given it again and again. So the crate packs and parses, and the
-//! socket is ours.
+//! The `redis` crate's own connection has a timeout per read, which a stalling or trickling server
+//! could restart indefinitely. The crate is therefore used only for encoding and parsing.
 //!
-//! After an error nobody knows what is on its way: the connection is of no use any more.
+//! After an error, the connection must be discarded because a reply may still be in flight.
 
 use std::io::{BufRead, BufReader, ErrorKind, Write};
 use std::time::{Duration, Instant};
@@ -19,23 +17,23 @@ use crate::store::hosts::Address;
 use crate::store::pool::Lent;
 use crate::store::stream::Stream;
 
-/// A value, or that the server refused.
+/// A value, or an error reply from the server.
 pub(super) type RedisReply = Result<Value, ServerError>;
 
 pub(super) struct RedisConnection {
     stream: BufReader<Stream>,
-    /// Has what of a reply came before a deadline: the rest may be waited for later.
+    /// Buffers a partial reply after a timeout, so that reading can resume later.
     parser: Parser,
-    /// The server's clock in microseconds since 1970, and when it had been read.
+    /// When the server's clock was last read, and its value in microseconds since the Unix epoch.
     clock: Option<(Instant, u64)>,
     room: Option<i64>,
 }
 
-/// The digits at the end of a command that counts for a while only: until when, by the server's clock.
+/// Placeholder at the end of a timed command for its deadline on the server's clock.
 pub(super) const TILL: &[u8; 16] = b"9999999999999999";
 
-/// How long a look at the server's clock is relied on: no two clocks are equally fast.
-const CLOCK_FOR: Duration = Duration::from_secs(600);
+/// How long a reading of the server's clock is used before drift requires a new one.
+const CLOCK_MAX_AGE: Duration = Duration::from_secs(600);
 
 impl Lent for RedisConnection {
     fn room(&self) -> Option<i64> {
@@ -44,29 +42,29 @@ impl Lent for RedisConnection {
 }
 
 impl RedisConnection {
-    /// Connects, logs in, and looks at whom it has before it.
+    /// Connects, authenticates, and checks that the server is suitable.
     pub(super) fn open(
         address: &Address,
         settings: &RedisSettings,
         deadline: Instant,
     ) -> Result<Self, Error> {
         let mut this = Self::connect(address, settings, deadline)?;
-        this.log_in(address, &settings.login, deadline)?;
+        this.authenticate(address, &settings.login, deadline)?;
         let database = settings.login.db();
         if database != 0 {
-            this.ask(address, redis::cmd("SELECT").arg(database), deadline)?
-                .map_err(|refusal| no_database(address, settings, &refusal))?;
+            this.request(address, redis::cmd("SELECT").arg(database), deadline)?
+                .map_err(|server_error| no_database(address, settings, &server_error))?;
         }
-        match this.ask(address, &redis::cmd("INFO"), deadline)? {
+        match this.request(address, &redis::cmd("INFO"), deadline)? {
             Ok(info) => this.room = check(address, settings, &info)?,
-            // Some services forbid it; then there is nothing to check by.
-            Err(refusal) if refusal.code() == "NOPERM" || is_unknown(&refusal) => {}
-            Err(refusal) => return Err(refused(address, &refusal)),
+            // Some hosted services forbid INFO, in which case the checks are skipped.
+            Err(server_error) if server_error.code() == "NOPERM" || is_unknown(&server_error) => {}
+            Err(server_error) => return Err(rejected(address, &server_error)),
         }
         Ok(this)
     }
 
-    /// Only connects.
+    /// Connects without authenticating.
     pub(super) fn connect(
         address: &Address,
         settings: &RedisSettings,
@@ -85,8 +83,8 @@ impl RedisConnection {
         Ok(Self { stream: BufReader::new(stream), parser: Parser::new(), clock: None, room: None })
     }
 
-    /// As whom the URL says, if it says so.
-    pub(super) fn log_in(
+    /// Authenticates if the URL has a password.
+    pub(super) fn authenticate(
         &mut self,
         address: &Address,
         login: &RedisConnectionInfo,
@@ -97,18 +95,18 @@ impl RedisConnection {
         if let Some(user) = login.username() {
             auth.arg(user);
         }
-        // Only the code: a server that doesn't know AUTH quotes what it was sent.
-        let answer = self.ask(address, auth.arg(password), deadline)?;
-        answer.map(|_| ()).map_err(|refusal| {
-            let code = refusal.code();
+        // Report only the error code, because a server without AUTH echoes the password.
+        let reply = self.request(address, auth.arg(password), deadline)?;
+        reply.map(|_| ()).map_err(|server_error| {
+            let code = server_error.code();
             Error::store(format!(
                 "Redis at {address} refused the login ({code}); check user and password in the URL"
             ))
         })
     }
 
-    /// Sends a command and waits for its reply. Without one, the error says what may help.
-    pub(super) fn ask(
+    /// Sends a command and waits for its reply. Connection errors include advice.
+    pub(super) fn request(
         &mut self,
         address: &Address,
         command: &Cmd,
@@ -119,7 +117,7 @@ impl RedisConnection {
                 return Error::store(format!("Redis at {address} can't be used: {error}")).with_source(error);
             }
             if error.is_connection_dropped() && self.stream.get_ref().may_want_tls() {
-                // A container's port may be open before the server is there.
+                // A container's port may be open before the server has started.
                 return Error::away(format!(
                     "Redis at {address} closed the connection without an answer; check whether it is running. If it has TLS on that \
                      port, begin the URL with rediss://, rediss-cluster:// or rediss+sentinel://"
@@ -128,9 +126,11 @@ impl RedisConnection {
             lost(address, &error)
         })?;
         match reply {
-            // A full server says so at once, whatever it is asked.
-            Err(refusal)
-                if refusal.details().is_some_and(|it| it.starts_with("max number of clients")) =>
+            // A server at its connection limit sends this in reply to any command.
+            Err(server_error)
+                if server_error
+                    .details()
+                    .is_some_and(|it| it.starts_with("max number of clients")) =>
             {
                 Err(Error::full(format!(
                     "Redis at {address} takes no more connections; raise maxclients there"
@@ -140,15 +140,15 @@ impl RedisConnection {
         }
     }
 
-    /// From now on it is silent until there is news.
+    /// Marks the connection as a subscriber, for which inactivity is normal.
     pub(super) fn listen(&mut self) {
         self.stream.get_mut().may_be_silent(true);
     }
 
-    /// The same command with the time in it at which this side gives it up. A copy that the network, a pooler or the server itself
-    /// holds back for longer changes nothing.
+    /// Returns the command with its deadline placeholder set to the time at which the client gives
+    /// up. A copy that the network, a proxy or the server delays beyond that time has no effect.
     pub(super) fn stamped(&mut self, command: &[u8], deadline: Instant) -> RedisResult<Vec<u8>> {
-        let clock = self.clock.filter(|(read, _)| read.elapsed() < CLOCK_FOR);
+        let clock = self.clock.filter(|(read, _)| read.elapsed() < CLOCK_MAX_AGE);
         let (read, micros) = match clock {
             Some(clock) => clock,
             None => self.read_clock(deadline)?,
@@ -158,26 +158,26 @@ impl RedisConnection {
         let ahead = stream.given_up_at().saturating_duration_since(read).as_micros();
         let till = u128::from(micros).saturating_add(ahead).min(9_999_999_999_999_999);
         let mut stamped = command.to_vec();
-        let end = stamped.len() - 2; // of the last argument
+        let end = stamped.len() - 2; // Skip the final CRLF.
         stamped[end - TILL.len()..end].copy_from_slice(format!("{till:016}").as_bytes());
         Ok(stamped)
     }
 
-    /// Forgets what it knew of the server's clock: somebody has set it.
-    pub(super) fn doubt_clock(&mut self) {
+    /// Discards the reading of the server's clock, which appears to have been adjusted.
+    pub(super) fn invalidate_clock(&mut self) {
         self.clock = None;
     }
 
     fn read_clock(&mut self, deadline: Instant) -> RedisResult<(Instant, u64)> {
         let time = self.call(&redis::cmd("TIME").get_packed_command(), deadline)?;
         let (seconds, micros): (u64, u64) = redis::from_redis_value(time?)?;
-        // No later than now. So the time that is made of it isn't too late.
+        // The server read its clock before this instant, so derived deadlines are never too late.
         let clock = (Instant::now(), seconds * 1_000_000 + micros);
         self.clock = Some(clock);
         Ok(clock)
     }
 
-    /// Sends a packed command and waits for its reply, while no other is on its way.
+    /// Sends a packed command and waits for its reply. No other command may be in flight.
     pub(super) fn call(&mut self, command: &[u8], deadline: Instant) -> RedisResult<RedisReply> {
         self.send(command, deadline)?;
         let reply = self.stream.fill_buf()?;
@@ -187,15 +187,15 @@ impl RedisConnection {
         Ok(Ok(Value::Int(number)))
     }
 
-    /// Sends packed commands. Each will have its reply, in their order.
+    /// Sends packed commands. Their replies arrive in the same order.
     pub(super) fn send(&mut self, packed: &[u8], deadline: Instant) -> RedisResult<()> {
         let stream = self.stream.get_mut();
         stream.end_by(deadline);
         Ok(stream.write_all(packed)?)
     }
 
-    /// Waits for a reply that the server sends once something has happened.
-    pub(super) fn receive_silently(&mut self, deadline: Instant) -> RedisResult<RedisReply> {
+    /// Waits for the reply to a blocking command, without the timeout for reused connections.
+    pub(super) fn receive_blocking(&mut self, deadline: Instant) -> RedisResult<RedisReply> {
         self.stream.get_mut().may_be_silent(true);
         let reply = self.receive(deadline);
         self.stream.get_mut().may_be_silent(false);
@@ -206,13 +206,14 @@ impl RedisConnection {
     pub(super) fn receive(&mut self, deadline: Instant) -> RedisResult<RedisReply> {
         self.stream.get_mut().end_by(deadline);
         match self.parser.parse_value(&mut self.stream)? {
-            Value::ServerError(refusal) => Ok(Err(refusal)),
+            Value::ServerError(server_error) => Ok(Err(server_error)),
             value => Ok(Ok(value)),
         }
     }
 }
 
-/// The server's word on itself: whether records are safe with it. Returns how many more connections it takes, if it tells.
+/// Checks the INFO reply for settings that endanger records. Returns how many more connections the
+/// server accepts, if it reports that.
 fn check(address: &Address, settings: &RedisSettings, info: &Value) -> Result<Option<i64>, Error> {
     let info: InfoDict = redis::from_redis_value_ref(info).map_err(|_| {
         Error::store(format!("the server at {address} isn't Redis; check the address in the URL"))
@@ -245,7 +246,7 @@ fn check(address: &Address, settings: &RedisSettings, info: &Value) -> Result<Op
         _ => {}
     }
     let clients = info.get::<i64>("maxclients").zip(info.get::<i64>("connected_clients"));
-    let room = clients.map(|(most, used)| most.saturating_sub(used));
+    let room = clients.map(|(max, used)| max.saturating_sub(used));
     let policy = text("maxmemory_policy");
     let unlimited = info.get::<u64>("maxmemory") == Some(0);
     if unlimited || policy == "noeviction" || settings.allow_eviction {
@@ -257,7 +258,7 @@ fn check(address: &Address, settings: &RedisSettings, info: &Value) -> Result<Op
              Set the policy to noeviction, or accept this with ?eviction=allow"
         ));
     }
-    // What tells nothing of its memory at all is no Redis Enterprise.
+    // Redis Enterprise reports its memory use, but not its eviction policy.
     if !text("used_memory").is_empty() {
         return no("doesn't report its maxmemory-policy. Redis Enterprise drops records when its memory is full, unless the \
                    database's eviction policy is `noeviction`. Check that policy, then add ?eviction=allow"
@@ -266,7 +267,7 @@ fn check(address: &Address, settings: &RedisSettings, info: &Value) -> Result<Op
     Ok(room)
 }
 
-/// The connection is lost; or no answer came in time, which costs the connection too.
+/// Creates the error for a lost connection, a timeout or an unparsable reply.
 pub(super) fn lost(address: &Address, error: &redis::RedisError) -> Error {
     if error.is_timeout() {
         Error::away(format!(
@@ -284,9 +285,9 @@ pub(super) fn lost(address: &Address, error: &redis::RedisError) -> Error {
     }
 }
 
-/// The server said no, and not because of a record.
-pub(super) fn refused(address: &Address, refusal: &ServerError) -> Error {
-    let advice = match refusal.code() {
+/// Creates the error for an error reply that does not concern a particular record.
+pub(super) fn rejected(address: &Address, server_error: &ServerError) -> Error {
+    let advice = match server_error.code() {
         "OOM" => "; its memory is full, so raise maxmemory",
         "NOAUTH" => "; write user and password in the URL",
         "NOPERM" => "; docs/stores.md lists the rights that its user needs",
@@ -295,23 +296,23 @@ pub(super) fn refused(address: &Address, refusal: &ServerError) -> Error {
         "CLUSTERDOWN" | "MASTERDOWN" | "LOADING" | "TRYAGAIN" => "; try again in a moment",
         _ => "",
     };
-    let (code, details) = (refusal.code(), refusal.details().unwrap_or_default());
+    let (code, details) = (server_error.code(), server_error.details().unwrap_or_default());
     Error::store(format!("Redis at {address} refused: {code} {details}{advice}"))
-        .with_source(redis::RedisError::from(refusal.clone()))
+        .with_source(redis::RedisError::from(server_error.clone()))
 }
 
-fn no_database(address: &Address, settings: &RedisSettings, refusal: &ServerError) -> Error {
+fn no_database(address: &Address, settings: &RedisSettings, server_error: &ServerError) -> Error {
     if settings.topology != Topology::Cluster {
-        return refused(address, refusal);
+        return rejected(address, server_error);
     }
     Error::store(format!(
         "the cluster with {address} has no database {}: {}; Redis has only database 0 there, and Valkey 9 as many as its \
          cluster-databases says",
         settings.login.db(),
-        refusal.details().unwrap_or_default()
+        server_error.details().unwrap_or_default()
     ))
 }
 
-fn is_unknown(refusal: &ServerError) -> bool {
-    refusal.details().is_some_and(|details| details.starts_with("unknown command"))
+fn is_unknown(server_error: &ServerError) -> bool {
+    server_error.details().is_some_and(|details| details.starts_with("unknown command"))
 }

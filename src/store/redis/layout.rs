@@ -1,18 +1,18 @@
-//! The parts of a record that are laid out here. The scripts do the rest, since they have the clock; mod.rs has the
-//! table of all bytes.
+//! The client side of the record encoding. The scripts fill in fields that need the server's clock.
+//! The full format is described in `mod.rs`.
 
 use std::time::Duration;
 
-use super::AGES;
+use super::MAX_MICROS;
 use crate::store::{Claim, Held, RecordKey};
 
-/// What a record begins with.
+/// The format version, which is the first byte of a record.
 pub(super) const FORMAT: char = '2';
-/// How long it is without its last three parts: the first of them tells whose it is.
+/// Length of the fixed header. The scope and key follow it.
 pub(super) const HEAD: usize = 63;
 
-/// The record of a first attempt at a key that has none. What only the server knows it fills in: the epoch, which
-/// is zero here, and when the lease ends, in whose place it is said how long that lasts.
+/// Encodes the record for a first attempt. The script replaces the zero epoch, and converts the
+/// lease from a duration to an end time.
 pub(super) fn first(key: &RecordKey, claim: &Claim<'_>) -> Vec<u8> {
     let name = 4 + key.scope().len() + key.key().len();
     let print = claim.fingerprint.map_or(0, |bytes| 1 + bytes.len());
@@ -37,23 +37,24 @@ pub(super) fn first(key: &RecordKey, claim: &Claim<'_>) -> Vec<u8> {
     record
 }
 
-/// What a record begins with that nobody watches, up to the lengths.
+/// Encodes the bytes before the length fields, for a record that is not watched.
 pub(super) fn begin(state: u8, status: i32) -> [u8; 7] {
     let [a, b, c, d] = status.to_le_bytes();
     [FORMAT as u8, state, b'0', a, b, c, d]
 }
 
-/// Epoch and token, as they stand in a record.
+/// Encodes the epoch and token.
 pub(super) fn lead(held: Held) -> Vec<u8> {
     [&held.epoch.to_le_bytes()[..], &held.token.0].concat()
 }
 
-/// What the names of a scope begin with.
+/// Encodes the prefix that the name field of every record in `scope` starts with.
 pub(super) fn scope(scope: &[u8]) -> Vec<u8> {
     [&len(scope.len())[..], scope].concat()
 }
 
-/// When the lease of a record ends that is remembered for ever, since 1970. By what the record begins with.
+/// Returns the end of the lease, since the Unix epoch, if the header belongs to an in-progress
+/// record that never expires.
 pub(super) fn held_until(head: &[u8]) -> Option<Duration> {
     let number = |at: usize| Some(i64::from_le_bytes(head.get(at..at + 8)?.try_into().ok()?));
     let (ends, keep) = (number(47)?, number(55)?);
@@ -61,17 +62,18 @@ pub(super) fn held_until(head: &[u8]) -> Option<Duration> {
     (head.get(1) == Some(&b'P') && keep < 0).then_some(ends)
 }
 
-/// Whether it has a response with that status.
+/// Returns whether the header belongs to a completed record with this status.
 pub(super) fn has_status(head: &[u8], status: i32) -> bool {
     head.get(1) == Some(&b'C') && head.get(3..7) == Some(&status.to_le_bytes())
 }
 
-/// A lease or how long it is remembered, in microseconds. Rounded up: it isn't over before it is.
+/// Converts a lease or retention to microseconds, or -1 for none. Rounds up, so that it never ends
+/// early.
 pub(super) fn span(time: Option<Duration>) -> i64 {
-    let micros = |time: Duration| time.as_nanos().div_ceil(1000).min(AGES);
+    let micros = |time: Duration| time.as_nanos().div_ceil(1000).min(MAX_MICROS);
     time.map_or(-1, |time| i64::try_from(micros(time)).expect("it is capped"))
 }
 
 fn len(bytes: usize) -> [u8; 4] {
-    u32::try_from(bytes).unwrap_or(u32::MAX).to_le_bytes() // which no record has
+    u32::try_from(bytes).unwrap_or(u32::MAX).to_le_bytes() // No valid record is this long.
 }

@@ -1,5 +1,5 @@
-//! Many keys in one round trip to each server: the scripts of single calls, one after the other. A key whose script is refused is left to
-//! the single call, which follows a cluster's redirections.
+//! Batch operations: the scripts of single calls, pipelined in one round trip per server. If a
+//! script fails, its key is left to a single call, which follows cluster redirections.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use redis::Value;
 
 use super::connection::TILL;
-use super::names::Names;
+use super::names::Keys;
 use super::script::Script;
 use super::server::RedisServer;
-use super::{RedisStore, claim_args, lasts, layout, reply};
+use super::{RedisStore, claim_args, layout, reply, ttl_millis};
 use crate::error::Error;
 use crate::store::{Claim, Claimed, Completion, Held, RecordKey};
 
@@ -20,11 +20,11 @@ pub(super) fn claim(
     deadline: Instant,
 ) -> Result<Vec<Option<Claimed>>, Error> {
     let calls = claims.iter().map(|(key, claim)| {
-        let (first, lasts, asks) = claim_args(key, claim);
-        (*key, vec![first, lasts.into(), asks])
+        let (first, ttl_millis, options) = claim_args(key, claim);
+        (*key, vec![first, ttl_millis.into(), options])
     });
-    let answers = run(store, &store.scripts.claim, calls, deadline)?.into_iter().zip(claims);
-    Ok(answers.map(|(answer, (key, _))| reply::claimed(key, answer?).ok()).collect())
+    let replies = run(store, &store.scripts.claim, calls, deadline)?.into_iter().zip(claims);
+    Ok(replies.map(|(reply, (key, _))| reply::claimed(key, reply?).ok()).collect())
 }
 
 pub(super) fn renew(
@@ -47,23 +47,31 @@ pub(super) fn complete(
 ) -> Result<Vec<bool>, Error> {
     let calls = all.iter().map(|Completion { key, held, response, ttl }| {
         let begin = layout::begin(b'C', response.status());
-        (*key, vec![layout::lead(*held), begin.into(), response.data().into(), lasts(*ttl).into()])
+        (
+            *key,
+            vec![
+                layout::lead(*held),
+                begin.into(),
+                response.data().into(),
+                ttl_millis(*ttl).into(),
+            ],
+        )
     });
     Ok(are_done(&run(store, &store.scripts.complete, calls, deadline)?))
 }
 
-fn are_done(answers: &[Option<Value>]) -> Vec<bool> {
-    answers.iter().map(|answer| *answer == Some(Value::Int(reply::DONE))).collect()
+fn are_done(replies: &[Option<Value>]) -> Vec<bool> {
+    replies.iter().map(|reply| *reply == Some(Value::Int(reply::DONE))).collect()
 }
 
-/// The commands for one server, and their places among all.
+/// The commands for one server, and their positions in the batch.
 struct Pipeline {
     server: Arc<RedisServer>,
     commands: Vec<Vec<u8>>,
-    places: Vec<usize>,
+    positions: Vec<usize>,
 }
 
-/// Runs a script for each record, with these arguments.
+/// Runs a script once for each key, with that key's arguments.
 fn run<'a>(
     store: &RedisStore,
     script: &Script,
@@ -72,26 +80,26 @@ fn run<'a>(
 ) -> Result<Vec<Option<Value>>, Error> {
     store.servers.check_fork()?;
     let settings = store.servers.settings();
-    let (mut answers, mut pipelines) = (vec![None; calls.len()], Vec::<Pipeline>::new());
-    for (place, (key, args)) in calls.enumerate() {
-        let names = Names::of(settings, key.id(), key.scope());
+    let (mut results, mut pipelines) = (vec![None; calls.len()], Vec::<Pipeline>::new());
+    for (position, (key, args)) in calls.enumerate() {
+        let names = Keys::of(settings, key.id(), key.scope());
         let args: Vec<_> = args.iter().map(Vec::as_slice).collect();
         let server = store.servers.owner(key.id().0[0], deadline)?;
         if let Some(known) = pipelines.iter_mut().find(|it| Arc::ptr_eq(&it.server, &server)) {
             known.commands.push(script.by_hash(&names, &args));
-            known.places.push(place);
+            known.positions.push(position);
         } else {
-            // The server knows the hash from then on.
+            // The first command sends the text, which caches the script for the others.
             let commands = vec![script.by_text(&names, &args)];
-            pipelines.push(Pipeline { server, commands, places: vec![place] });
+            pipelines.push(Pipeline { server, commands, positions: vec![position] });
         }
     }
-    let replicas = if script.vital { settings.replicas } else { 0 };
-    for Pipeline { server, commands, places } in pipelines {
+    let replicas = if script.needs_replicas { settings.replicas } else { 0 };
+    for Pipeline { server, commands, positions } in pipelines {
         let replies = server.call_many(&commands, script.timed, replicas, deadline)?;
-        for (place, reply) in places.into_iter().zip(replies) {
-            answers[place] = reply.ok();
+        for (position, reply) in positions.into_iter().zip(replies) {
+            results[position] = reply.ok();
         }
     }
-    Ok(answers)
+    Ok(results)
 }

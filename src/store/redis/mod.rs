@@ -1,75 +1,74 @@
-//! Records in Redis (6 or newer), or in a Redis Cluster.
+//! A store backed by Redis 6 or newer, or by Redis Cluster.
 //!
-//! Each verb is one script, which the server runs as one atomic step, and one round trip: a claim, a
-//! replay, a settle. Times are the server's own clock. Functions would need Redis 7.
+//! Each operation is one Lua script, which runs atomically in one round trip. (Redis functions
+//! would require version 7.) All times come from the server's clock.
 //!
-//! A record is a string under `onceflight:{7f}:7f2a…`: the record's id in hexadecimal digits, the first
-//! two of which also say in which of 256 partitions it stands, and are the hash tag of a cluster. Beside
-//! them is `onceflight:{7f}:epoch`, the last epoch of the partition's records, which stays for ever. With `?scopes=index`, sorted
-//! sets have the ids of each scope (`names.rs`, `lua/index.lua`). That isn't the default: it costs each write five commands or more.
+//! # Keys and records
 //!
-//! | bytes | meaning |
+//! A record is a string under `onceflight:{7f}:7f2a…`, which ends with the record ID in
+//! hexadecimal. The first two digits select one of 256 partitions and form the cluster hash tag.
+//! `onceflight:{7f}:epoch` holds the last epoch of the partition and never expires. With
+//! `?scopes=index`, sorted sets hold the IDs of each scope (see `names.rs` and `lua/index.lua`). The
+//! index is off by default because it adds at least five commands to each write.
+//!
+//! | Bytes | Field |
 //! |-|-|
-//! | 1 | the format: `2` (1 was a hash) |
-//! | 1 | the state: `P` in progress, `C` completed, `R` released |
-//! | 1 | `1` if somebody waits elsewhere, else `0` |
-//! | 4 | status of the response; while in progress, see `lua/record.lua` |
-//! | 4, 4, 4 | the lengths of the last three parts; of the rest -1 if there is none |
-//! | 8 | epoch of the last lead |
-//! | 16 | its token |
-//! | 4 | its attempt |
-//! | 8 | until when no other may lead, in µs since 1970; -1: no lease. Abandoned: when that was |
-//! | 8 | how long past its lease a lead is remembered, in µs; -1: for ever |
-//! | n | whose record it is: the length of the scope in 4 bytes, the scope, the key |
-//! | n | `=` and the fingerprint; empty: there is none |
-//! | n | the rest: of completed records the response's bytes, of others the checkpoint |
+//! | 1 | Format: `2` (format 1 was a hash) |
+//! | 1 | State: `P` in progress, `C` completed, `R` released |
+//! | 1 | `1` if another process waits, otherwise `0` |
+//! | 4 | Response status; while in progress, see `lua/record.lua` |
+//! | 4, 4, 4 | Lengths of the last three fields; -1 if there is no payload |
+//! | 8 | Epoch of the last lead |
+//! | 16 | Token |
+//! | 4 | Attempt |
+//! | 8 | End of the lease, or time of abandonment, in µs since the Unix epoch; -1 for no lease |
+//! | 8 | Retention after the lease in µs; -1 for forever |
+//! | n | Name: the length of the scope in 4 bytes, the scope, the key |
+//! | n | `=` followed by the fingerprint; empty if there is none |
+//! | n | Payload: the response body if completed, otherwise the checkpoint |
 //!
-//! Numbers are little-endian. When a record expires, the server says: it drops it 10 s later.
+//! Numbers are little-endian. The expiry is derived from the key's TTL on the server, which is 10 s
+//! longer.
 //!
-//! | step | script | when | leads to |
+//! | Operation | Script | Precondition | Result |
 //! |-|-|-|-|
-//! | claim | `fresh.lua`, `claim.lua`; `take.lua` and `apart.lua` while a cluster moves the keys | none or expired; released; lost, and may be taken over | `in_progress`, a new token, a higher epoch |
-//! | renew, checkpoint | `renew.lua`, `checkpoint.lua` | `in_progress`, token and epoch are the lead's | the same lead |
-//! | complete | `complete.lua` | the same | `completed` |
-//! | release, withdraw | `release.lua` | the same | none; `released`; or a lease that has passed |
-//! | forget | `forget.lua` | not `in_progress` | none |
-//! | evict | `evict.lua` | always | none |
+//! | claim | `fresh.lua`, `claim.lua` | Absent, expired, released or taken over | New token and epoch |
+//! | renew, checkpoint | `renew.lua`, `checkpoint.lua` | In progress, owned by the lead | Same lead |
+//! | complete | `complete.lua` | In progress, owned by the lead | Completed |
+//! | release, withdraw | `release.lua` | In progress, owned by the lead | Absent, released or lost |
+//! | forget | `forget.lua` | Not in progress | Absent |
+//! | evict | `evict.lua` | None | Absent |
 //!
-//! Why a string, and not a hash with a field for each part: what a lead costs the server is the number of
-//! its commands, of all arguments, and of the strings that a script makes. A leader's claim is four commands now, its
-//! completion two, and what the claimer knows of its record comes as one argument.
+//! While a cluster migrates a partition, a claim uses `take.lua` and `apart.lua` instead.
 //!
-//! An epoch is the partition's last one + 1, or the server's clock in µs if that is higher: so it grows
-//! even where the counter was lost. News of a record that somebody waits for is its id, published on
-//! `onceflight:0:settled` (0 is the database).
+//! A record is a string instead of a hash because the server's cost depends on the number of
+//! commands, arguments and strings that a script creates. A leading claim takes four commands and
+//! its completion two, and the client sends the prebuilt record as one argument.
 //!
-//! # What is weaker than in a database
+//! A new epoch is the greater of the partition's last epoch plus 1 and the server's clock in µs, so
+//! epochs increase even if the counter is lost. When a watched record is settled, its ID is
+//! published on `onceflight:0:settled`, where 0 is the database number.
 //!
-//! - A write is on disk when Redis likes: with `appendonly yes` and `appendfsync always` before it is
-//!   acknowledged, as Redis is set up by default up to an hour later. What a crash loses, runs again.
-//! - Replication is asynchronous: a failover can lose what the primary had acknowledged, claims too,
-//!   and a key may then have two leads, unless they wait for replicas (`?replicas=1`). The second one's epoch is higher if the new primary's clock
-//!   isn't behind, and then a resource that compares fences refuses the first.
-//! - A server that is allowed to drop keys when its memory is full (`maxmemory-policy` other than
-//!   `noeviction`) drops records, live ones too. Such a server is refused, since the loss would be
-//!   silent, and so is one that doesn't say; `?eviction=allow` in the URL accepts it. (Where INFO is forbidden, nobody can
-//!   tell.)
-//! - The clock is the server's wall clock, for a script has no other: a step moves leases and expiries with
-//!   it, and so does a failover to a server whose clock differs. Where a lease ends too soon another may
-//!   take over; who led is stale then. Epochs still grow.
+//! # Weaker guarantees than a SQL database
 //!
-//! | files, each on those above it | their job |
-//! |-|-|
-//! | `url`, `wire`, `connection`, `server` | talk to one server until a deadline |
-//! | `sentinel`, `servers` | know which server has a record |
-//! | `names`, `layout`, `reply`, `script` | the keys, arguments and answers of the scripts in `lua` |
-//! | `many`, `scan`, `news` | many keys, lists, and listening |
+//! - Durability depends on the configuration. With `appendonly yes` and `appendfsync always`, a
+//!   write is on disk before it is acknowledged; by default it can take an hour. Work whose record
+//!   is lost in a crash runs again.
+//! - Replication is asynchronous. A failover can lose acknowledged claims, so a key may have two
+//!   leads unless writes wait for replicas (`?replicas=1`). The second lead has the higher epoch if
+//!   the new primary's clock is not behind, so a resource that checks fences rejects the first.
+//! - With a `maxmemory-policy` other than `noeviction`, a full server silently evicts records,
+//!   including live ones. Such a server is rejected, as is one that does not report its policy,
+//!   unless the URL has `?eviction=allow`. The policy cannot be checked if INFO is forbidden.
+//! - Scripts only have the server's wall clock. A clock jump, or a failover to a server with a
+//!   different clock, shifts leases and expiries. If a lease ends early, another caller may take
+//!   over and the previous leader is superseded. Epochs still increase.
 
 mod connection;
 mod layout;
+mod listener;
 mod many;
 mod names;
-mod news;
 mod reply;
 mod scan;
 mod script;
@@ -85,11 +84,11 @@ use std::time::{Duration, Instant};
 use redis::Value;
 
 use self::connection::{RedisReply, TILL};
-use self::names::Names;
-use self::news::RedisListener;
-use self::scan::Walks;
+use self::listener::RedisListener;
+use self::names::Keys;
+use self::scan::Scans;
 use self::script::{Script, Scripts};
-use self::server::Ask;
+use self::server::Request;
 use self::servers::RedisServers;
 use self::url::RedisSettings;
 use super::checkpoints::next_checkpoint;
@@ -102,34 +101,37 @@ use super::{
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock;
 
-/// So long [`RedisStore::open`] waits for a server.
-const OPENING: Duration = Duration::from_secs(5);
-/// Some 70 years, in microseconds: sums must stay below 2^53, where the scripts' numbers are exact.
-const AGES: u128 = 1 << 51;
-/// Some 1,100 years, in milliseconds: the same for how long a record is kept.
-const LONGEST_KEPT: u128 = 1 << 45;
-/// So many bytes of an argument are much more than a script has.
+/// How long [`RedisStore::open`] waits for a server.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Cap on durations in microseconds, about 70 years. Sums must stay below 2^53 to be exact in Lua.
+const MAX_MICROS: u128 = 1 << 51;
+/// Cap on TTLs in milliseconds, about 1,100 years, which keeps sums exact in Lua.
+const MAX_TTL_MILLIS: u128 = 1 << 45;
+/// An argument of more bytes than this is much larger than any script.
 const LARGE: usize = 64 << 10;
-/// The longest value that a server takes is 512 MiB (`proto-max-bulk-len`).
+/// The server's default limit for a value (`proto-max-bulk-len`).
 const MAX_BYTES: usize = 512 << 20;
 
-/// Records in Redis, in a Redis Cluster, or on the primary of a group with sentinels: `redis://…`, `redis-cluster://…`,
-/// `redis+sentinel://…`. It needs Redis 6 or newer, or a compatible server.
+/// A store backed by Redis (`redis://…`), Redis Cluster (`redis-cluster://…`) or a primary that is
+/// managed by sentinels (`redis+sentinel://…`). Requires Redis 6 or newer, or a compatible server.
 ///
-/// A user of its own needs the rights `~onceflight:* &onceflight:* +@read +@write +@scripting +@pubsub +@connection +time
-/// +select +asking +wait`, in a cluster also `+cluster|slots`. With `+info`, the store can check that the server keeps its
-/// records. Redis 6.0 has no rights to channels: leave out `&onceflight:*`. Without that right, other processes learn of a
-/// result within a second, and not at once.
+/// A dedicated user needs the ACL rules `~onceflight:* &onceflight:* +@read +@write +@scripting
+/// +@pubsub +@connection +time +select +asking
+/// +wait`, and `+cluster|slots` in a cluster. With `+info`, the store can verify that the server
+/// does not evict records. Redis 6.0 has no channel permissions, so omit `&onceflight:*` there. If
+/// the user may not use the channel, other processes see a result within a second instead of
+/// immediately.
 ///
-/// If the server crashes or fails over, it can lose records, and their work runs again. `docs/stores.md` says which settings
-/// prevent that.
+/// A crash or failover of the server can lose records, whose work then runs again. `docs/stores.md`
+/// lists the settings that prevent this.
 ///
-/// Leases are counted by the server's wall clock. If somebody sets it forward, a lease can end too early: another caller takes
-/// over, and the first one gets [`Stale`](crate::ErrorKind::Stale). If it is set back, lost leaders are replaced later. Fences
-/// grow in any case. Have the clock adjusted slowly.
+/// Leases are measured by the server's wall clock. If that clock jumps forward, a lease can expire
+/// early: another caller takes over, and the first one gets [`Stale`](crate::ErrorKind::Stale). If
+/// it jumps back, lost leaders are replaced later. Fences increase in either case. Configure the
+/// server to slew its clock instead of stepping it.
 ///
-/// It may be used from any thread. Every call ends at its deadline, except for the look-up of a host's name. In the child of a
-/// fork, an inherited store returns [`Forked`](ErrorKind::Forked).
+/// The store can be used from any thread. Every call ends at its deadline, except while it resolves
+/// a host name. In the child of a fork, an inherited store returns [`Forked`](ErrorKind::Forked).
 ///
 /// ```no_run
 /// use onceflight::IdempotencyTable;
@@ -143,43 +145,49 @@ const MAX_BYTES: usize = 512 << 20;
 pub struct RedisStore {
     servers: Owned<RedisServers>,
     scripts: Scripts,
-    /// What tells of records that somebody waits for.
+    /// The channel on which the IDs of settled, watched records are published.
     channel: String,
-    /// Of the list that was asked for last.
-    walks: Walks,
+    /// The most recent scans, which later calls resume.
+    scans: Scans,
 }
 
 impl RedisStore {
-    /// Opens `redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]`, or
-    /// `redis-cluster://[USER:PASSWORD@]HOST:PORT,HOST:PORT`, any of whose servers lead to the others.
+    /// Opens
+    /// `redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]` or `redis-cluster://[USER:PASSWORD@]HOST:PORT,HOST:PORT`.
+    /// Any listed node of a cluster is enough to discover the others.
     ///
-    /// With TLS, these are `rediss://…` and `rediss-cluster://…`.
+    /// For TLS, use `rediss://…` or `rediss-cluster://…`.
     ///
-    /// Parameters may follow a question mark: `prefix=NAME`, what names of keys begin with
-    /// (`onceflight`); `replicas=COUNT`, how many replicas every change but a heartbeat waits for; `eviction=allow`, to use a
-    /// server that drops records when its memory is full; `active-replica=allow`, to use a `KeyDB` that is one;
-    /// `sslrootcert=FILE`, `sslcert=FILE`, `sslkey=FILE`, `sslmode=MODE`, as in libpq.
+    /// The URL may have these query parameters:
+    ///
+    /// - `prefix=NAME`: the prefix of all keys, `onceflight` by default.
+    /// - `replicas=COUNT`: how many replicas must acknowledge each write, except heartbeats.
+    /// - `eviction=allow`: accept a server that evicts records when its memory is full.
+    /// - `active-replica=allow`: accept a `KeyDB` active replica.
+    /// - `sslrootcert=FILE`, `sslcert=FILE`, `sslkey=FILE`, `sslmode=MODE`: as in libpq.
     ///
     /// # Errors
-    /// [`Invalid`](ErrorKind::Invalid): no such URL, or one of its files can't be used.
-    /// [`Unsupported`](ErrorKind::Unsupported): TLS, in a build without the feature `tls`.
-    /// [`Store`](ErrorKind::Store): no server answers within 5 s, or it can't be used.
+    /// - [`Invalid`](ErrorKind::Invalid) if the URL, or a file that it names, is invalid.
+    /// - [`Unsupported`](ErrorKind::Unsupported) if the URL requires TLS and the `tls` feature is
+    ///   disabled.
+    /// - [`Store`](ErrorKind::Store) if no server responds within 5 s, or the server is unsuitable.
     pub fn open(url: &str) -> Result<Self, Error> {
         Self::open_within(url, None)
     }
 
-    /// [`open`](Self::open) for a table that has a `store_timeout`.
+    /// Like [`open`](Self::open), with the table's `store_timeout` in place of the default.
     pub(crate) fn open_within(url: &str, timeout: Option<Duration>) -> Result<Self, Error> {
         let store = Self::new(RedisSettings::parse(url)?);
-        let deadline = clock::instant_after(timeout.unwrap_or(OPENING));
-        // What it answers doesn't matter: it may still be loading.
+        let deadline = clock::instant_after(timeout.unwrap_or(OPEN_TIMEOUT));
+        // Any reply will do, because the server may still be loading its data.
         let _ = store.servers.any(deadline, |server, deadline| {
-            server.call(Ask::plain(&redis::cmd("PING").get_packed_command()), deadline)
+            server.call(Request::plain(&redis::cmd("PING").get_packed_command()), deadline)
         })?;
         Ok(store)
     }
 
-    /// Limits the connections to each server (16 by default, at least one). Each listener has one more.
+    /// Sets the maximum number of connections to each server (16 by default, at least one). Each
+    /// listener uses one more.
     #[must_use]
     pub fn with_max_connections(self, max: usize) -> Self {
         Self::new(RedisSettings { max_connections: max, ..self.servers.settings().clone() })
@@ -189,7 +197,7 @@ impl RedisStore {
         let channel = format!("{}:{}:settled", settings.prefix, settings.login.db());
         let servers = Owned::new(RedisServers::new(settings));
         let scripts = Scripts::new(&channel, servers.settings());
-        Self { servers, scripts, channel, walks: Walks::default() }
+        Self { servers, scripts, channel, scans: Scans::default() }
     }
 
     /// Runs a script on a record.
@@ -202,59 +210,62 @@ impl RedisStore {
     ) -> Result<Value, Error> {
         self.servers.check_fork()?;
         let id = key.id();
-        let names = Names::of(self.servers.settings(), id, key.scope());
+        let names = Keys::of(self.servers.settings(), id, key.scope());
         let mut reply = self.send(script, id, &names, args, deadline)?;
-        let are_apart = reply.as_ref().is_err_and(|refusal| refusal.code() == "TRYAGAIN");
-        if are_apart && let Some(unindexed) = &script.unindexed {
-            // A move may outlast a lease, so a heartbeat or a completion can't wait for the index.
+        let is_migrating =
+            reply.as_ref().is_err_and(|server_error| server_error.code() == "TRYAGAIN");
+        if is_migrating && let Some(unindexed) = &script.unindexed {
+            // A slot migration may outlast a lease, so a heartbeat or completion cannot wait for
+            // the index.
             reply = self.send(unindexed, id, &names, args, deadline)?;
-            let _the_verb_counts_more = self.index_apart(id, &names, deadline);
-        } else if are_apart {
-            // Of the others, only claims have two keys.
-            let counter = Names::only(&names.epochs);
+            let _best_effort = self.update_index(id, &names, deadline);
+        } else if is_migrating {
+            // Without the index, only claims use two keys.
+            let counter = Keys::only(&names.epochs);
             let taken = self.send(&self.scripts.take, id, &counter, &[], deadline)?;
-            let taken = taken.map_err(|refusal| reply::refusal(id, &refusal))?;
+            let taken = taken.map_err(|server_error| reply::server_error(id, &server_error))?;
             let taken = reply::epoch(id, &taken)?.to_string();
             let args = [args, &[taken.as_bytes()]].concat();
-            let claim = &self.scripts.claim_apart;
+            let claim = &self.scripts.claim_migrating;
             reply = self.send(claim, id, &names, &args, deadline)?;
         }
-        reply.map_err(|refusal| reply::refusal(id, &refusal))
+        reply.map_err(|server_error| reply::server_error(id, &server_error))
     }
 
-    /// Brings a record's entry in its scope's set up to date, by commands that have one key each.
-    fn index_apart(&self, id: RecordId, names: &Names, deadline: Instant) -> Result<(), Error> {
-        let question = redis::cmd("PTTL").arg(&names.record).get_packed_command();
-        let left = self.servers.call(id.0[0], Ask::plain(&question), Duration::ZERO, deadline)?;
+    /// Updates a record's entry in the scope index with single-key commands.
+    fn update_index(&self, id: RecordId, names: &Keys, deadline: Instant) -> Result<(), Error> {
+        let command = redis::cmd("PTTL").arg(&names.record).get_packed_command();
+        let left =
+            self.servers.call(id.0[0], Request::plain(&command), Duration::ZERO, deadline)?;
         let Ok(Value::Int(left)) = left else { return Ok(()) };
-        let (set, left) = (Names::only(&names.index), left.to_string());
+        let (set, left) = (Keys::only(&names.index), left.to_string());
         let args = [&id.digits()[..], left.as_bytes()];
-        self.send(&self.scripts.index_apart, id, &set, &args, deadline).map(drop)
+        self.send(&self.scripts.update_index, id, &set, &args, deadline).map(drop)
     }
 
     fn send(
         &self,
         script: &Script,
         id: RecordId,
-        keys: &Names,
+        keys: &Keys,
         args: &[&[u8]],
         deadline: Instant,
     ) -> Result<RedisReply, Error> {
-        let replicas = if script.vital { self.servers.settings().replicas } else { 0 };
+        let replicas = if script.needs_replicas { self.servers.settings().replicas } else { 0 };
         let call = |command: &[u8]| {
             self.servers.call(
                 id.0[0],
-                Ask { command, replicas, early: false, timed: script.timed },
-                script.patience,
+                Request { command, replicas, send_asking: false, timed: script.timed },
+                script.migration_timeout,
                 deadline,
             )
         };
-        // On a slow line, a server that lacks the script would cost a second transfer.
+        // On a slow network, a NOSCRIPT reply would mean sending the large argument twice.
         if args.iter().any(|arg| arg.len() > LARGE) {
             return call(&script.by_text(keys, args));
         }
         let reply = call(&script.by_hash(keys, args))?;
-        if reply.as_ref().is_err_and(|refusal| refusal.code() == "NOSCRIPT") {
+        if reply.as_ref().is_err_and(|server_error| server_error.code() == "NOSCRIPT") {
             return call(&script.by_text(keys, args));
         }
         Ok(reply)
@@ -281,9 +292,13 @@ impl RedisStore {
         deadline: Instant,
     ) -> Result<Option<Record>, Error> {
         self.servers.check_fork()?;
-        let names = Names::of(self.servers.settings(), id, b""); // reading needs no index
-        let answer = self.send(&self.scripts.read, id, &names, &[flag(whole)], deadline)?;
-        reply::record(id, answer.map_err(|refusal| reply::refusal(id, &refusal))?, whole)
+        let names = Keys::of(self.servers.settings(), id, b""); // Reading needs no index key.
+        let reply = self.send(&self.scripts.read, id, &names, &[flag(whole)], deadline)?;
+        reply::record(
+            id,
+            reply.map_err(|server_error| reply::server_error(id, &server_error))?,
+            whole,
+        )
     }
 }
 
@@ -296,8 +311,8 @@ impl Store for RedisStore {
         claim: &Claim<'_>,
         deadline: Instant,
     ) -> Result<Claimed, Error> {
-        let (first, lasts, asks) = claim_args(key, claim);
-        let args = [&*first, lasts.as_bytes(), &asks];
+        let (first, ttl_millis, options) = claim_args(key, claim);
+        let args = [&*first, ttl_millis.as_bytes(), &options];
         reply::claimed(key, self.run(&self.scripts.claim, key, &args, deadline)?)
     }
 
@@ -334,8 +349,8 @@ impl Store for RedisStore {
     ) -> Result<Settled, Error> {
         check_len(response.data())?;
         let begin = layout::begin(b'C', response.status());
-        let lasts = lasts(ttl);
-        let args = [&begin, response.data(), lasts.as_bytes()];
+        let ttl_millis = ttl_millis(ttl);
+        let args = [&begin, response.data(), ttl_millis.as_bytes()];
         self.settle(&self.scripts.complete, key, held, &args, deadline)
     }
 
@@ -350,20 +365,20 @@ impl Store for RedisStore {
             Release::Cancel { successor, keep } => (b"cancel", successor, keep),
             Release::Abandon => (b"abandon", false, Duration::ZERO),
         };
-        let lasts = lasts(keep);
-        let args = [how, flag(successor), lasts.as_bytes()];
+        let ttl_millis = ttl_millis(keep);
+        let args = [how, flag(successor), ttl_millis.as_bytes()];
         self.settle(&self.scripts.release, key, held, &args, deadline)
     }
 
     fn withdraw(&self, key: &RecordKey, token: Token, deadline: Instant) -> Result<(), Error> {
-        let lasts = lasts(Duration::ZERO);
-        let args = [&token.0[..], b"cancel", flag(false), lasts.as_bytes()];
-        let answer = self.run(&self.scripts.release, key, &args, deadline)?;
-        reply::settled(key.id(), &answer).map(|_| ())
+        let ttl_millis = ttl_millis(Duration::ZERO);
+        let args = [&token.0[..], b"cancel", flag(false), ttl_millis.as_bytes()];
+        let reply = self.run(&self.scripts.release, key, &args, deadline)?;
+        reply::settled(key.id(), &reply).map(|_| ())
     }
 
     fn forget(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error> {
-        // Without an argument, the script says whose lead the record is.
+        // Without an argument, the script returns the lead that owns the record.
         let run = |args: &[&[u8]]| self.run(&self.scripts.forget, key, args, deadline);
         let lead: Option<Vec<u8>> = reply::parse(key.id(), run(&[])?)?;
         lead.map_or(Ok(false), |lead| reply::parse(key.id(), run(&[&lead])?))
@@ -377,11 +392,12 @@ impl Store for RedisStore {
         Ok(record)
     }
 
-    /// Without `?scopes=index`, it walks over all names of all servers, not only this scope's. What a cluster moves
-    /// from server to server meanwhile may be missed.
+    /// Without `?scopes=index`, this scans all keys on all servers. Records that a cluster migrates
+    /// during the scan may be missed.
     ///
     /// # Errors
-    /// [`Timeout`](ErrorKind::Timeout): there are too many for the time until `deadline`. The next call goes on from there.
+    /// [`Timeout`](ErrorKind::Timeout) if the scan does not finish by `deadline`. The next call
+    /// resumes it.
     fn list(
         &self,
         scope: &[u8],
@@ -398,7 +414,7 @@ impl Store for RedisStore {
         scan::some(self, scopes, max, deadline)
     }
 
-    /// Walks over all names of all servers.
+    /// Scans all keys on all servers.
     fn undecided(&self, max: usize, deadline: Instant) -> Result<Vec<Undecided>, Error> {
         self.servers.check_fork()?;
         scan::undecided(self, max, deadline)
@@ -407,7 +423,7 @@ impl Store for RedisStore {
     fn evict(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error> {
         let run = |args: &[&[u8]]| self.run(&self.scripts.evict, key, args, deadline);
         while let Some(lead) = reply::parse::<Option<Vec<u8>>>(key.id(), run(&[])?)? {
-            // Not, if another leads meanwhile: then that one.
+            // If a new lead has taken the record in the meantime, retry with that lead.
             if reply::parse(key.id(), run(&[&lead])?)? {
                 return Ok(true);
             }
@@ -415,7 +431,7 @@ impl Store for RedisStore {
         Ok(false)
     }
 
-    /// Nothing to do: Redis drops expired records by itself.
+    /// Does nothing, because Redis deletes expired records itself.
     fn purge(&self, _: usize, _: Instant) -> Result<usize, Error> {
         self.servers.check_fork()?;
         Ok(0)
@@ -439,26 +455,26 @@ impl fmt::Debug for RedisStore {
     }
 }
 
-/// The arguments of `fresh.lua`.
+/// Returns the arguments of `fresh.lua`.
 fn claim_args(key: &RecordKey, claim: &Claim<'_>) -> (Vec<u8>, String, Vec<u8>) {
     let first = layout::first(key, claim);
     let ends = claim.lease.zip(claim.keep).map(|(lease, keep)| lease.saturating_add(keep));
-    let lasts = ends.map_or_else(String::new, outlasts);
+    let ttl_millis = ends.map_or_else(String::new, lead_ttl_millis);
     let following = claim.following.map_or_else(String::new, |epoch| epoch.to_string());
-    let asks = [flag(claim.take_over), flag(claim.watch), following.as_bytes(), TILL].concat();
-    (first, lasts, asks)
+    let options = [flag(claim.take_over), flag(claim.watch), following.as_bytes(), TILL].concat();
+    (first, ttl_millis, options)
 }
 
-/// For how many milliseconds the server keeps what expires so soon. Rounded down: nothing is replayed
-/// past its ttl.
-fn lasts(time: Duration) -> String {
-    (time.as_millis().min(LONGEST_KEPT) + grace().as_millis()).to_string()
+/// Returns the key's TTL in milliseconds for a record that expires after `time`, including the
+/// grace period. Rounds down, so that a response is never replayed beyond its TTL.
+fn ttl_millis(time: Duration) -> String {
+    (time.as_millis().min(MAX_TTL_MILLIS) + grace().as_millis()).to_string()
 }
 
-/// The same for a lead. Rounded up, and one more for the millisecond that has begun on the server's clock: it
-/// doesn't expire before its lease has passed.
-fn outlasts(time: Duration) -> String {
-    lasts(time.saturating_add(Duration::from_micros(1999)))
+/// Returns the key's TTL for a lead. Rounds up and adds one for the server's current millisecond,
+/// so that the record never expires before its lease.
+fn lead_ttl_millis(time: Duration) -> String {
+    ttl_millis(time.saturating_add(Duration::from_micros(1999)))
 }
 
 fn flag(on: bool) -> &'static [u8] {
@@ -481,15 +497,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn in_the_child_of_a_fork_every_call_says_so() {
+    fn every_call_fails_after_fork() {
         let settings = RedisSettings::parse("redis-cluster://127.0.0.1:1,127.0.0.1:2").unwrap();
         let mut store = RedisStore::new(settings);
-        store.servers.generation += 1; // as it looks from a child
+        store.servers.generation += 1; // Simulate a fork.
         let (key, at) = (RecordKey::new("s", "k").unwrap(), Instant::now());
         let claim = Claim::for_a_test();
         let held = Held { token: claim.token, epoch: 1 };
         let response = Response::new(0, b"");
-        let answers = [
+        let replies = [
             store.claim(&key, &claim, at).err(),
             store.renew(&key, held, None, at).err(),
             store.checkpoint(&key, held, b"", at).err(),
@@ -503,8 +519,8 @@ mod tests {
             store.purge(1, at).err(),
             store.listen(at).err(),
         ];
-        for (number, answer) in answers.into_iter().enumerate() {
-            assert_eq!(answer.map(|error| error.kind()), Some(ErrorKind::Forked), "call {number}");
+        for (number, reply) in replies.into_iter().enumerate() {
+            assert_eq!(reply.map(|error| error.kind()), Some(ErrorKind::Forked), "call {number}");
         }
     }
 }

@@ -1,18 +1,19 @@
-//! The names of Redis's keys. Braces stand around the partition, so a cluster keeps all keys of one script on one server.
+//! Redis key names. The partition is the hash tag, so a cluster keeps all keys of a script on one
+//! server.
 
 use super::url::{RedisSettings, Topology};
 use crate::store::RecordId;
 
-/// The keys that a script on one record may need.
-pub(super) struct Names {
+/// The keys that a script may need for one record.
+pub(super) struct Keys {
     pub record: Vec<u8>,
-    /// The last epoch of the record's partition.
+    /// The epoch counter of the record's partition.
     pub epochs: Vec<u8>,
-    /// Empty without `?scopes=index`.
+    /// The scope's sorted set. Empty without `?scopes=index`.
     pub index: Vec<u8>,
 }
 
-impl Names {
+impl Keys {
     pub fn of(settings: &RedisSettings, id: RecordId, scope: &[u8]) -> Self {
         let digits = id.digits();
         let name =
@@ -21,13 +22,14 @@ impl Names {
         Self { record: name(&digits), epochs: name(b"epoch"), index }
     }
 
-    /// For a script whose one key is no record.
+    /// Creates the keys for a script whose only key is not a record.
     pub fn only(name: &[u8]) -> Self {
         Self { record: name.into(), epochs: Vec::new(), index: Vec::new() }
     }
 }
 
-/// The sorted set with the ids of a scope's records. A cluster has one in each partition. No name fits the pattern of records.
+/// Returns the key of the sorted set that holds the IDs of a scope. A cluster has one per
+/// partition. These keys never match the pattern of record keys.
 pub(super) fn index(settings: &RedisSettings, partition: u8, scope: &[u8]) -> Vec<u8> {
     let prefix = &settings.prefix;
     let begin = match settings.topology {

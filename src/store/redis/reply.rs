@@ -1,5 +1,5 @@
-//! What the scripts' answers mean, and what they take. An answer that isn't one of theirs is an
-//! error: never a panic, and never taken for "there is none".
+//! Decodes the replies of the scripts. An unexpected reply is an error; it never causes a panic and
+//! is never mistaken for a missing record.
 
 use std::time::Duration;
 use std::vec;
@@ -9,16 +9,16 @@ use redis::{FromRedisValue, ServerError, Value, from_redis_value};
 use crate::error::Error;
 use crate::store::{Claimed, Grant, Record, RecordId, RecordKey, RecordState, Response, Settled};
 
-/// What scripts answer that end or change a lead.
+/// The replies of scripts that end or change a lead.
 pub(super) const DONE: i64 = 1;
 pub(super) const STALE: i64 = 0;
 
-/// The answer of a claim.
-pub(super) fn claimed(key: &RecordKey, answer: Value) -> Result<Claimed, Error> {
-    if let Value::Int(below_zero @ ..=-1) = answer {
+/// Decodes the reply to a claim.
+pub(super) fn claimed(key: &RecordKey, reply: Value) -> Result<Claimed, Error> {
+    if let Value::Int(below_zero @ ..=-1) = reply {
         return Ok(Claimed::Lead(Grant::again(below_zero.unsigned_abs(), 1, None)));
     }
-    let mut fields = Fields::of(key.id(), answer)?;
+    let mut fields = Fields::of(key.id(), reply)?;
     Ok(match fields.next::<String>()?.as_str() {
         "lead" => Claimed::Lead(Grant {
             epoch: fields.number()?,
@@ -42,21 +42,21 @@ pub(super) fn claimed(key: &RecordKey, answer: Value) -> Result<Claimed, Error> 
     })
 }
 
-/// The answer of the scripts that end or change a lead.
-pub(super) fn settled(id: RecordId, answer: &Value) -> Result<Settled, Error> {
-    match answer {
+/// Decodes the reply of a script that ends or changes a lead.
+pub(super) fn settled(id: RecordId, reply: &Value) -> Result<Settled, Error> {
+    match reply {
         Value::Int(DONE) => Ok(Settled::Done),
         Value::Int(STALE) => Ok(Settled::Stale),
         _ => Err(unreadable(id)),
     }
 }
 
-/// The answer of `read.lua`, asked for the whole record or not.
-pub(super) fn record(id: RecordId, answer: Value, whole: bool) -> Result<Option<Record>, Error> {
-    if answer == Value::Nil {
+/// Decodes the reply of `read.lua`. `whole` is whether the response body was requested.
+pub(super) fn record(id: RecordId, reply: Value, whole: bool) -> Result<Option<Record>, Error> {
+    if reply == Value::Nil {
         return Ok(None);
     }
-    let mut fields = Fields::of(id, answer)?;
+    let mut fields = Fields::of(id, reply)?;
     let (scope, key) = fields.name()?;
     let key = RecordKey::new(scope, key)?;
     let fingerprint = match fields.next::<Vec<u8>>()?.split_first() {
@@ -88,16 +88,16 @@ pub(super) fn record(id: RecordId, answer: Value, whole: bool) -> Result<Option<
     Ok(Some(record))
 }
 
-/// The answer of `take.lua`.
-pub(super) fn epoch(id: RecordId, answer: &Value) -> Result<u64, Error> {
-    let Value::Int(epoch) = answer else { return Err(unreadable(id)) };
+/// Decodes the reply of `take.lua`.
+pub(super) fn epoch(id: RecordId, reply: &Value) -> Result<u64, Error> {
+    let Value::Int(epoch) = reply else { return Err(unreadable(id)) };
     u64::try_from(*epoch).map_err(|_| unreadable(id))
 }
 
-/// A script's own refusal.
-pub(super) fn refusal(id: RecordId, refusal: &ServerError) -> Error {
-    let details = refusal.details().unwrap_or_default();
-    if refusal.code() == "FORMAT" {
+/// Converts an error that a script raised.
+pub(super) fn server_error(id: RecordId, server_error: &ServerError) -> Error {
+    let details = server_error.details().unwrap_or_default();
+    if server_error.code() == "FORMAT" {
         return Error::store(format!(
             "record {id} has format {details}, which this version of onceflight doesn't know; upgrade it"
         ));
@@ -105,15 +105,15 @@ pub(super) fn refusal(id: RecordId, refusal: &ServerError) -> Error {
     corrupt(id, details)
 }
 
-/// What is left of an answer that is an array.
+/// The remaining elements of an array reply.
 struct Fields {
     id: RecordId,
     left: vec::IntoIter<Value>,
 }
 
 impl Fields {
-    fn of(id: RecordId, answer: Value) -> Result<Self, Error> {
-        let Value::Array(left) = answer else { return Err(unreadable(id)) };
+    fn of(id: RecordId, reply: Value) -> Result<Self, Error> {
+        let Value::Array(left) = reply else { return Err(unreadable(id)) };
         Ok(Self { id, left: left.into_iter() })
     }
 
@@ -121,18 +121,18 @@ impl Fields {
         parse(self.id, self.left.next().ok_or_else(|| unreadable(self.id))?)
     }
 
-    /// Not as the crate makes a `u64` of an integer: by a cast.
+    /// Decodes an integer with a range check. The crate's own conversion to `u64` is a plain cast.
     fn number<T: TryFrom<i64>>(&mut self) -> Result<T, Error> {
         T::try_from(self.next()?).map_err(|_| unreadable(self.id))
     }
 
-    /// A duration, or none.
+    /// Decodes an optional duration.
     fn time(&mut self, unit: fn(u64) -> Duration) -> Result<Option<Duration>, Error> {
         let time = self.next::<Option<i64>>()?.map(u64::try_from).transpose();
         Ok(time.map_err(|_| unreadable(self.id))?.map(unit))
     }
 
-    /// Scope and key.
+    /// Decodes the scope and key.
     fn name(&mut self) -> Result<(Vec<u8>, Vec<u8>), Error> {
         let name = self.next::<Vec<u8>>()?;
         let parts = name.split_first_chunk().and_then(|(len, rest)| {
@@ -142,7 +142,7 @@ impl Fields {
         Ok((scope.into(), key.into()))
     }
 
-    /// Nothing isn't the same as no bytes.
+    /// Decodes optional bytes. Nil is distinct from an empty string.
     fn bytes(&mut self) -> Result<Option<Box<[u8]>>, Error> {
         Ok(self.next::<Option<Vec<u8>>>()?.map(Into::into))
     }
@@ -154,10 +154,10 @@ impl Fields {
     }
 }
 
-/// An answer that is one value.
-pub(super) fn parse<T: FromRedisValue>(id: RecordId, answer: Value) -> Result<T, Error> {
-    // The crate's own text quotes what it read.
-    from_redis_value(answer).map_err(|_| unreadable(id))
+/// Decodes a reply that is a single value.
+pub(super) fn parse<T: FromRedisValue>(id: RecordId, reply: Value) -> Result<T, Error> {
+    // The crate's error is discarded because it quotes the data.
+    from_redis_value(reply).map_err(|_| unreadable(id))
 }
 
 fn unreadable(id: RecordId) -> Error {
@@ -183,9 +183,9 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_no_script_gives_are_errors_that_name_the_record() {
+    fn invalid_replies_are_errors_that_name_the_record() {
         let one = || Value::Int(1);
-        let answers = [
+        let replies = [
             Value::Nil,
             Value::Okay,
             one(),
@@ -202,14 +202,14 @@ mod tests {
             Value::Array(vec![text("other"), text("scope"), text("key")]),
             Value::Array(vec![text("?")]),
         ];
-        for answer in answers {
-            let error = claimed(&key(), answer.clone()).expect_err(&format!("{answer:?}"));
+        for reply in replies {
+            let error = claimed(&key(), reply.clone()).expect_err(&format!("{reply:?}"));
             assert!(error.to_string().contains(&key().id().to_string()), "{error}");
-            if answer != Value::Nil {
-                assert!(record(key().id(), answer.clone(), true).is_err(), "{answer:?}");
+            if reply != Value::Nil {
+                assert!(record(key().id(), reply.clone(), true).is_err(), "{reply:?}");
             }
-            if !matches!(answer, Value::Int(DONE | STALE)) {
-                assert!(settled(key().id(), &answer).is_err(), "{answer:?}");
+            if !matches!(reply, Value::Int(DONE | STALE)) {
+                assert!(settled(key().id(), &reply).is_err(), "{reply:?}");
             }
         }
     }

@@ -1,16 +1,16 @@
-//! Sentinels: they watch a primary and its replicas, and know which of them is the primary.
+//! Discovers the current primary through Redis Sentinel.
 
 use std::time::Instant;
 
 use redis::{Value, from_redis_value};
 
-use super::connection::{RedisConnection, refused};
+use super::connection::{RedisConnection, rejected};
 use super::url::RedisSettings;
 use crate::error::Error;
 use crate::store::hosts::{Address, any_of};
 
-/// Asks for the primary of a service. One that a failed server had is taken only if all of them say so: a sentinel that is
-/// cut off from the others doesn't hear of a failover.
+/// Asks the sentinels for the primary of a service. The address `failed` is accepted only if no
+/// sentinel reports another one, because a partitioned sentinel does not learn of a failover.
 pub(super) fn primary(
     settings: &RedisSettings,
     service: &str,
@@ -19,7 +19,7 @@ pub(super) fn primary(
 ) -> Result<Address, Error> {
     let mut last = None;
     let new = any_of(&settings.servers, deadline, |sentinel, deadline| {
-        let primary = ask(sentinel, settings, service, deadline)?;
+        let primary = request(sentinel, settings, service, deadline)?;
         if Some(&primary) == failed {
             last = Some(primary);
             return Err(Error::store(format!(
@@ -31,30 +31,30 @@ pub(super) fn primary(
     new.or_else(|error| last.ok_or(error))
 }
 
-fn ask(
+fn request(
     sentinel: &Address,
     settings: &RedisSettings,
     service: &str,
     deadline: Instant,
 ) -> Result<Address, Error> {
-    let mut question = redis::cmd("SENTINEL");
-    question.arg("get-master-addr-by-name").arg(service);
+    let mut command = redis::cmd("SENTINEL");
+    command.arg("get-master-addr-by-name").arg(service);
     let mut connection = RedisConnection::connect(sentinel, settings, deadline)?;
     if let Some(login) = &settings.sentinel_login {
-        connection.log_in(sentinel, login, deadline)?;
+        connection.authenticate(sentinel, login, deadline)?;
     }
-    let mut answer = connection.ask(sentinel, &question, deadline)?;
-    if answer.as_ref().is_err_and(|refusal| refusal.code() == "NOAUTH") {
-        connection.log_in(sentinel, &settings.login, deadline)?;
-        answer = connection.ask(sentinel, &question, deadline)?;
+    let mut reply = connection.request(sentinel, &command, deadline)?;
+    if reply.as_ref().is_err_and(|server_error| server_error.code() == "NOAUTH") {
+        connection.authenticate(sentinel, &settings.login, deadline)?;
+        reply = connection.request(sentinel, &command, deadline)?;
     }
-    let answer = answer.map_err(|refusal| refused(sentinel, &refusal))?;
-    if answer == Value::Nil {
+    let reply = reply.map_err(|server_error| rejected(sentinel, &server_error))?;
+    if reply == Value::Nil {
         return Err(Error::store(format!(
             "the sentinel at {sentinel} knows no service {service}; use the name after `sentinel monitor` in its configuration"
         )));
     }
-    let (host, port) = from_redis_value(answer).map_err(|_| {
+    let (host, port) = from_redis_value(reply).map_err(|_| {
         Error::store(format!(
             "the server at {sentinel} isn't a sentinel; check the address in the URL"
         ))

@@ -1,4 +1,4 @@
-//! One server: the connections to it, and what it says of itself and others.
+//! One Redis server: its connection pool, and the parsing of its cluster replies.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -7,31 +7,32 @@ use std::time::Instant;
 
 use redis::{RedisError, RedisResult, ServerError, ServerErrorKind, Value, from_redis_value_ref};
 
-use super::connection::{RedisConnection, RedisReply, lost, refused};
+use super::connection::{RedisConnection, RedisReply, lost, rejected};
 use super::url::RedisSettings;
 use crate::error::Error;
 use crate::store::hosts::Address;
 use crate::store::pool::{ConnectionFailure, Pool};
 
-/// What is asked of a server.
+/// A command and its options.
 #[derive(Clone, Copy)]
-pub(super) struct Ask<'a> {
-    /// Packed.
+pub(super) struct Request<'a> {
+    /// The encoded command.
     pub command: &'a [u8],
-    /// So many replicas must have all that it led to.
+    /// The number of replicas that must acknowledge the write.
     pub replicas: u32,
-    /// Whether it is about to be this server's, so that one must ask for it.
-    pub early: bool,
-    /// Whether it ends with [`TILL`](super::connection::TILL).
+    /// Whether to send ASKING first, because the slot is being migrated to this server.
+    pub send_asking: bool,
+    /// Whether the command ends with [`TILL`](super::connection::TILL).
     pub timed: bool,
 }
 
-impl<'a> Ask<'a> {
+impl<'a> Request<'a> {
     pub(super) fn plain(command: &'a [u8]) -> Self {
-        Self { command, replicas: 0, early: false, timed: false }
+        Self { command, replicas: 0, send_asking: false, timed: false }
     }
 
-    /// Sends it again if the server calls it late though its caller still waits: then the clock was set.
+    /// Sends the request. If the server rejects it as late before the deadline, its clock was
+    /// adjusted, so the clock is read again and the request is resent.
     fn over(
         &self,
         connection: &mut RedisConnection,
@@ -42,54 +43,56 @@ impl<'a> Ask<'a> {
         }
         for _ in 0..2 {
             let command = connection.stamped(self.command, deadline)?;
-            let answer = Ask { command: &command, ..*self }.once(connection, deadline)?;
-            if !matches!(&answer.0, Err(refusal) if refusal.code() == "LATE") {
-                return Ok(answer);
+            let reply = Request { command: &command, ..*self }.once(connection, deadline)?;
+            if !matches!(&reply.0, Err(server_error) if server_error.code() == "LATE") {
+                return Ok(reply);
             }
-            connection.doubt_clock();
+            connection.invalidate_clock();
         }
         Err(io::Error::from(io::ErrorKind::TimedOut).into())
     }
 
-    /// One round trip. Answers also how many replicas have it, if that was asked.
+    /// Performs one round trip. Also returns the number of acknowledging replicas, if any are
+    /// required.
     fn once(
         &self,
         connection: &mut RedisConnection,
         deadline: Instant,
     ) -> RedisResult<(RedisReply, Option<i64>)> {
-        if !self.early && self.replicas == 0 {
+        if !self.send_asking && self.replicas == 0 {
             return Ok((connection.call(self.command, deadline)?, None));
         }
         let mut all = Vec::new();
-        if self.early {
+        if self.send_asking {
             redis::cmd("ASKING").write_packed_command(&mut all);
         }
         all.extend_from_slice(self.command);
         if self.replicas > 0 {
-            // It should answer before the deadline, and looks at the time ten times a second. Zero would be for ever.
+            // WAIT must return before the deadline, and Redis checks timeouts only every 100 ms. A
+            // timeout of zero would wait forever.
             let left = deadline.saturating_duration_since(Instant::now()).as_millis();
-            let patience = u64::try_from(left.saturating_sub(200)).unwrap_or(u64::MAX).max(1);
-            redis::cmd("WAIT").arg(self.replicas).arg(patience).write_packed_command(&mut all);
+            let timeout = u64::try_from(left.saturating_sub(200)).unwrap_or(u64::MAX).max(1);
+            redis::cmd("WAIT").arg(self.replicas).arg(timeout).write_packed_command(&mut all);
         }
         connection.send(&all, deadline)?;
-        if self.early {
-            let _asked = connection.receive(deadline)?;
+        if self.send_asking {
+            let _ok = connection.receive(deadline)?;
         }
         let reply = connection.receive(deadline)?;
         let have = match (self.replicas, &reply) {
             (0, _) => None,
-            // The server answers once the replicas have it.
-            _ => match connection.receive_silently(deadline)? {
+            // WAIT blocks until the replicas have acknowledged the write.
+            _ => match connection.receive_blocking(deadline)? {
                 Ok(Value::Int(have)) => Some(have),
                 Ok(_) => Some(0),
-                Err(refusal) => return Ok((Err(refusal), None)),
+                Err(server_error) => return Ok((Err(server_error), None)),
             },
         };
         Ok((reply, have))
     }
 }
 
-/// A server, and the connections to it.
+/// A server and its connection pool.
 pub(super) struct RedisServer {
     pub address: Address,
     settings: Arc<RedisSettings>,
@@ -104,28 +107,32 @@ impl RedisServer {
         Arc::new(Self { address, settings, pool })
     }
 
-    /// A connection beside the others.
+    /// Opens a connection outside the pool.
     pub(super) fn connect(&self, deadline: Instant) -> Result<RedisConnection, Error> {
         RedisConnection::open(&self.address, &self.settings, deadline)
     }
 
-    /// Sends a command, then reads its reply. It may be sent twice.
+    /// Sends a command and reads its reply. The command may be sent twice.
     ///
     /// # Errors
-    /// Also if too few replicas have it by the deadline.
-    pub(super) fn call(&self, ask: Ask<'_>, deadline: Instant) -> Result<RedisReply, Error> {
+    /// Also fails if too few replicas have acknowledged the write by the deadline.
+    pub(super) fn call(
+        &self,
+        request: Request<'_>,
+        deadline: Instant,
+    ) -> Result<RedisReply, Error> {
         self.pool.with(deadline, |connection| {
-            let reply = ask.over(connection, deadline).map_err(|error| self.broken(&error))?;
+            let reply = request.over(connection, deadline).map_err(|error| self.broken(&error))?;
             match reply {
-                // After a failover another server may have the address: a new connection will show.
-                (Err(refusal), _) if refusal.kind() == Some(ServerErrorKind::ReadOnly) => {
-                    Err(ConnectionFailure::Broken(refused(&self.address, &refusal)))
+                // After a failover the address may belong to another server, so reconnect.
+                (Err(server_error), _) if server_error.kind() == Some(ServerErrorKind::ReadOnly) => {
+                    Err(ConnectionFailure::Broken(rejected(&self.address, &server_error)))
                 }
-                (Ok(_), Some(have)) if have < i64::from(ask.replicas) => {
+                (Ok(_), Some(have)) if have < i64::from(request.replicas) => {
                     Err(ConnectionFailure::Refused(Error::store(format!(
                         "Redis at {} has stored the change, but only {have} replicas had it at the deadline, and \
                          {} are required (replicas={}); check the replicas",
-                        self.address, ask.replicas, ask.replicas
+                        self.address, request.replicas, request.replicas
                     ))))
                 }
                 (reply, _) => Ok(reply),
@@ -133,8 +140,9 @@ impl RedisServer {
         })
     }
 
-    /// Sends many commands before it reads their replies. Returns a reply for each, or none at all if fewer than `replicas` have the
-    /// changes. `is_timed`: each command ends with [`TILL`](super::connection::TILL). They may be sent twice.
+    /// Pipelines commands, which may be sent twice. Returns one reply per command, or none at all
+    /// if fewer than `replicas` acknowledged the writes. If `is_timed` is set, each command ends
+    /// with [`TILL`](super::connection::TILL).
     pub(super) fn call_many(
         &self,
         commands: &[Vec<u8>],
@@ -152,16 +160,17 @@ impl RedisServer {
                 }
             }
             if replicas > 0 {
-                // The other half of the time is for a single call, which says what is wrong. Zero would be for ever.
+                // Half of the time is reserved for a single call, which reports the cause. A
+                // timeout of zero would wait forever.
                 let half = deadline.saturating_duration_since(Instant::now()).as_millis() / 2;
-                let patience = u64::try_from(half).unwrap_or(u64::MAX).max(1);
-                redis::cmd("WAIT").arg(replicas).arg(patience).write_packed_command(&mut all);
+                let timeout = u64::try_from(half).unwrap_or(u64::MAX).max(1);
+                redis::cmd("WAIT").arg(replicas).arg(timeout).write_packed_command(&mut all);
             }
             connection.send(&all, deadline)?;
             let replies = commands.iter().map(|_| connection.receive(deadline));
             let replies = replies.collect::<RedisResult<_>>()?;
             let is_safe = replicas == 0
-                || matches!(connection.receive_silently(deadline)?, Ok(Value::Int(have)) if have >= replicas.into());
+                || matches!(connection.receive_blocking(deadline)?, Ok(Value::Int(have)) if have >= replicas.into());
             Ok(if is_safe { replies } else { Vec::new() })
         };
         self.pool.with(deadline, |connection| call(connection).map_err(|error| self.broken(&error)))
@@ -171,21 +180,20 @@ impl RedisServer {
         ConnectionFailure::Broken(lost(&self.address, error))
     }
 
-    /// Where a refusal sends the caller: "SLOT HOST:PORT", without the host if that is the same. `None`: to a node
-    /// that has no name.
-    pub(super) fn elsewhere(&self, refusal: &ServerError) -> Option<Address> {
-        let (host, port) = refusal.details()?.split(' ').nth(1)?.rsplit_once(':')?;
+    /// Parses the target of a redirection, `SLOT HOST:PORT`. An empty host means this server's.
+    /// Returns `None` if the node's name is unknown.
+    pub(super) fn redirect_target(&self, server_error: &ServerError) -> Option<Address> {
+        let (host, port) = server_error.details()?.split(' ').nth(1)?.rsplit_once(':')?;
         Some(Address { host: self.host(host)?, port: port.parse().ok()? })
     }
 
-    /// Who has which slots, in an answer of this server: of each range the first and the last one,
-    /// the primary and the replicas.
-    pub(super) fn ranges(&self, answer: &Value) -> Option<Vec<(RangeInclusive<u16>, Address)>> {
+    /// Parses a CLUSTER SLOTS reply into slot ranges and their primaries.
+    pub(super) fn ranges(&self, reply: &Value) -> Option<Vec<(RangeInclusive<u16>, Address)>> {
         let range = |range: &Value| {
             let [first, last, primary, ..] = range.as_sequence()? else { return None };
             let [host, port, more @ ..] = primary.as_sequence()? else { return None };
             let host: Option<String> = from_redis_value_ref(host).ok()?;
-            // A node without a name has its address among what else is said of it.
+            // A node without a name has its IP address in the metadata.
             let address = || -> Option<String> {
                 let more: Vec<String> = from_redis_value_ref(more.get(1)?).ok()?;
                 more.chunks_exact(2).find(|pair| pair[0] == "ip").map(|pair| pair[1].clone())
@@ -194,11 +202,11 @@ impl RedisServer {
             let number = |value| u16::try_from(from_redis_value_ref::<i64>(value).ok()?).ok();
             Some((number(first)?..=number(last)?, Address { host, port: number(port)? }))
         };
-        let ranges: Vec<_> = answer.as_sequence()?.iter().map(range).collect::<Option<_>>()?;
+        let ranges: Vec<_> = reply.as_sequence()?.iter().map(range).collect::<Option<_>>()?;
         (!ranges.is_empty()).then_some(ranges)
     }
 
-    /// A server that doesn't know its own name leaves it out. `?` is a node of which no name is known.
+    /// Resolves a host in a reply. An empty one means this server, and `?` means an unknown name.
     fn host(&self, host: &str) -> Option<String> {
         match host {
             "" => Some(self.address.host.clone()),
@@ -217,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_a_name_is_not_the_one_that_was_asked() {
+    fn unnamed_node_is_not_mistaken_for_the_queried_one() {
         let settings = Arc::new(RedisSettings::parse("redis-cluster://asked:1").expect("a URL"));
         let server = RedisServer::new(settings.servers[0].clone(), settings);
         let host = |host: Value, more: Vec<Value>| {

@@ -1,23 +1,23 @@
-//! Which server has what, and how it is asked.
+//! Routes commands to the server that owns a record.
 //!
-//! Records stand in 256 partitions, by the first byte of their ids, and a partition stands on one
-//! server. A single server has all of them. In a cluster the first two hexadecimal digits of an id
-//! are its key's hash tag, so a partition is a hash slot of the cluster's; who has which is learnt
-//! from any server of it, and anew
+//! Records are divided into 256 partitions by the first byte of their ID, and each partition is on
+//! one server. In a cluster, that byte is the key's hash tag, so a partition maps to one hash slot.
+//! The slot map is fetched from any node and updated as follows:
 //!
-//! | when | then the command |
+//! | Event | Handling of the command |
 //! |-|-|
-//! | a server says MOVED | goes where it says |
-//! | a server says ASK | goes there, this once |
-//! | a server can't be reached | goes on if the partition has another server now, else fails |
-//! | a server didn't answer in time | fails; the next one begins by asking who has what |
-//! | a server isn't ready (CLUSTERDOWN, LOADING, TRYAGAIN) | is sent again in a moment, until the deadline |
-//! | a partition is on its way for longer than the script waits (TRYAGAIN) | is refused: its caller can do without the keys that are elsewhere |
+//! | MOVED | Sent to the new owner, which is recorded |
+//! | ASK | Sent to the named server, this time only |
+//! | Server unreachable | Retried if the partition has a new owner; otherwise fails |
+//! | Timeout | Fails; the next command refreshes the slot map |
+//! | CLUSTERDOWN, LOADING, TRYAGAIN | Retried after a pause, until the deadline |
+//! | TRYAGAIN beyond the script's timeout | Returned, so the caller can use fewer keys |
 //!
-//! Behind sentinels all partitions are the primary's. They are asked which server that is, and anew when it fails.
+//! With sentinels, the primary owns all partitions. The sentinels are asked for its address at
+//! first, and again when it fails.
 //!
-//! The crate's own cluster connection isn't used: it opens its connections, and sleeps between
-//! attempts, for as long as its settings say and not until the caller's deadline.
+//! The `redis` crate's cluster connection is not used because its connect timeouts and retry delays
+//! follow its own settings instead of the caller's deadline.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -26,21 +26,21 @@ use std::time::{Duration, Instant};
 
 use redis::{ServerError, ServerErrorKind};
 
-use super::connection::{RedisReply, refused};
+use super::connection::{RedisReply, rejected};
 use super::sentinel;
-use super::server::{Ask, RedisServer};
+use super::server::{RedisServer, Request};
 use super::url::{RedisSettings, Topology};
 use crate::error::Error;
 use crate::platform::sync::Mutex;
 use crate::store::hosts::{Address, any_of};
 
-/// Before a server that isn't ready is asked again.
+/// Delay before retrying a server that is not ready.
 const PAUSE: Duration = Duration::from_millis(20);
-/// So many redirections are followed at once: more, and the servers disagree at the moment.
-const HOPS: u32 = 4;
-/// Partitions: the values of a byte.
+/// Redirections that are followed without a pause. More indicate that the nodes disagree.
+const MAX_HOPS: u32 = 4;
+/// One partition for each value of an ID's first byte.
 const PARTITIONS: usize = 256;
-/// What a server says that will soon be able to do more.
+/// Errors from a server that is temporarily unavailable.
 const NOT_READY: [ServerErrorKind; 4] = [
     ServerErrorKind::TryAgain,
     ServerErrorKind::ClusterDown,
@@ -48,7 +48,7 @@ const NOT_READY: [ServerErrorKind; 4] = [
     ServerErrorKind::BusyLoading,
 ];
 
-/// One server, those of a cluster, or those that sentinels watch.
+/// The servers of a store: a single one, a cluster, or a primary behind sentinels.
 pub(super) struct RedisServers {
     settings: Arc<RedisSettings>,
     map: Mutex<Map>,
@@ -56,16 +56,17 @@ pub(super) struct RedisServers {
 
 #[derive(Default)]
 struct Map {
-    /// Those of the URL, unless they are sentinels, and those that have partitions.
+    /// The seed servers and the servers that own partitions.
     servers: HashMap<Address, Arc<RedisServer>>,
-    /// Who has which partition. Empty: to be asked for.
+    /// The owner of each partition. Empty until it has been fetched.
     owners: Vec<Arc<RedisServer>>,
-    /// The one that failed last. It is asked last who has what, and not used before that is known.
+    /// The server that failed most recently. It is asked for the slot map last, and is not used
+    /// until the map has been refreshed.
     suspect: Option<Address>,
 }
 
 impl RedisServers {
-    /// Nothing is connected yet.
+    /// Creates the routing state without connecting.
     pub(super) fn new(settings: RedisSettings) -> Self {
         let this = Self { settings: Arc::new(settings), map: Mutex::default() };
         for address in this.settings.seeds() {
@@ -81,50 +82,51 @@ impl RedisServers {
         &self.settings
     }
 
-    /// Has the server of a partition run a command, which may happen more than once. `patience`: how long it waits for keys that are on two
-    /// servers.
+    /// Runs a command on the owner of a partition, possibly more than once. `migration_timeout` is
+    /// how long to retry while its keys are on two servers.
     ///
     /// # Errors
-    /// No reply until the deadline; a refusal that isn't a script's own, nor TRYAGAIN.
+    /// Fails if no reply arrives by the deadline, or on an error reply other than TRYAGAIN or a
+    /// script error.
     pub(super) fn call(
         &self,
         partition: u8,
-        mut ask: Ask<'_>,
-        patience: Duration,
+        mut request: Request<'_>,
+        migration_timeout: Duration,
         deadline: Instant,
     ) -> Result<RedisReply, Error> {
         let mut server = self.owner(partition, deadline)?;
-        let (mut hops, mut on_its_way) = (0, None);
+        let (mut hops, mut migrating_since) = (0, None);
         loop {
-            let refusal = match server.call(ask, deadline) {
-                Ok(Err(refusal)) if !is_scripts_own(&refusal) => refusal,
+            let server_error = match server.call(request, deadline) {
+                Ok(Err(server_error)) if !is_script_error(&server_error) => server_error,
                 Ok(reply) => return Ok(reply),
                 Err(error) => {
                     server = self.successor(partition, &server, deadline).ok_or(error)?;
                     continue;
                 }
             };
-            if refusal.kind() == Some(ServerErrorKind::TryAgain)
-                && on_its_way.get_or_insert_with(Instant::now).elapsed() >= patience
+            if server_error.kind() == Some(ServerErrorKind::TryAgain)
+                && migrating_since.get_or_insert_with(Instant::now).elapsed() >= migration_timeout
             {
-                return Ok(Err(refusal));
+                return Ok(Err(server_error));
             }
-            ask.early = refusal.kind() == Some(ServerErrorKind::Ask);
+            request.send_asking = server_error.kind() == Some(ServerErrorKind::Ask);
             hops += 1;
             let cluster = self.settings.topology == Topology::Cluster;
-            let elsewhere = server.elsewhere(&refusal).filter(|_| cluster);
-            let at_once = match (refusal.kind(), elsewhere) {
+            let redirect_target = server.redirect_target(&server_error).filter(|_| cluster);
+            let at_once = match (server_error.kind(), redirect_target) {
                 (Some(ServerErrorKind::Ask), Some(address)) => {
                     server = self.server(&address);
-                    hops <= HOPS
+                    hops <= MAX_HOPS
                 }
                 (Some(ServerErrorKind::Moved), Some(address)) => {
                     server = self.server(&address);
                     self.map.lock().owners[usize::from(partition)] = Arc::clone(&server);
-                    hops <= HOPS
+                    hops <= MAX_HOPS
                 }
                 (Some(ServerErrorKind::Moved), None) if cluster => {
-                    self.learn(deadline)?;
+                    self.refresh(deadline)?;
                     server = self.owner(partition, deadline)?;
                     false
                 }
@@ -132,11 +134,11 @@ impl RedisServers {
                     server = self.owner(partition, deadline)?;
                     false
                 }
-                _ => return Err(refused(&server.address, &refusal)),
+                _ => return Err(rejected(&server.address, &server_error)),
             };
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                return Err(refused(&server.address, &refusal));
+                return Err(rejected(&server.address, &server_error));
             }
             if !at_once {
                 thread::sleep(PAUSE.min(left));
@@ -144,23 +146,23 @@ impl RedisServers {
         }
     }
 
-    /// Of the server that has a partition, as far as is known: the first partition that it has.
+    /// Identifies the last known owner of a partition by the first partition that it owns.
     pub(super) fn number(&self, partition: u8) -> u64 {
         let map = self.map.lock();
         let Some(server) = map.owners.get(usize::from(partition)) else { return 0 };
         map.owners.iter().position(|other| Arc::ptr_eq(other, server)).unwrap_or_default() as u64
     }
 
-    /// Has any server do something, the next one if one fails.
+    /// Calls `request` on one server after another until it succeeds.
     pub(super) fn any<T>(
         &self,
         deadline: Instant,
-        mut ask: impl FnMut(&Arc<RedisServer>, Instant) -> Result<T, Error>,
+        mut request: impl FnMut(&Arc<RedisServer>, Instant) -> Result<T, Error>,
     ) -> Result<T, Error> {
         if matches!(self.settings.topology, Topology::Sentinels(_)) {
             let primary = self.owner(0, deadline)?;
-            return ask(&primary, deadline).or_else(|error| {
-                ask(&self.successor(0, &primary, deadline).ok_or(error)?, deadline)
+            return request(&primary, deadline).or_else(|error| {
+                request(&self.successor(0, &primary, deadline).ok_or(error)?, deadline)
             });
         }
         let servers: Vec<Arc<RedisServer>> = {
@@ -169,13 +171,13 @@ impl RedisServers {
                 map.servers.values().cloned().partition(|server| map.suspects(server));
             good.into_iter().chain(bad).collect()
         };
-        any_of(&servers, deadline, ask)
+        any_of(&servers, deadline, request)
     }
 
-    /// The servers that have partitions.
+    /// Returns the servers that own partitions.
     pub(super) fn all(&self, deadline: Instant) -> Result<Vec<Arc<RedisServer>>, Error> {
         if self.settings.topology != Topology::One {
-            self.learn(deadline)?;
+            self.refresh(deadline)?;
         }
         let mut all: Vec<Arc<RedisServer>> = Vec::new();
         for owner in &self.map.lock().owners {
@@ -205,11 +207,11 @@ impl RedisServers {
                 return Ok(owner);
             }
         }
-        self.learn(deadline)?;
+        self.refresh(deadline)?;
         Ok(known(&self.map.lock()).expect("all partitions are known"))
     }
 
-    /// Who has a partition now that its server has failed, if it is another.
+    /// Returns the new owner of a partition after `failed` has failed, if there is one.
     fn successor(
         &self,
         partition: u8,
@@ -227,19 +229,19 @@ impl RedisServers {
         (owner.address != failed.address).then_some(owner)
     }
 
-    /// Asks who has what.
-    fn learn(&self, deadline: Instant) -> Result<(), Error> {
+    /// Refreshes the slot map from the cluster or the sentinels.
+    fn refresh(&self, deadline: Instant) -> Result<(), Error> {
         if let Topology::Sentinels(service) = &self.settings.topology {
             let suspect = self.map.lock().suspect.clone();
             let primary = sentinel::primary(&self.settings, service, suspect.as_ref(), deadline)?;
-            self.settle(vec![self.server(&primary); PARTITIONS]);
+            self.set_owners(vec![self.server(&primary); PARTITIONS]);
             return Ok(());
         }
-        let question = redis::cmd("CLUSTER").arg("SLOTS").get_packed_command();
-        let (asked, ranges) = self.any(deadline, |server, deadline| {
-            let answer = server.call(Ask::plain(&question), deadline)?;
-            let answer = answer.map_err(|refusal| refused(&server.address, &refusal))?;
-            let ranges = server.ranges(&answer).ok_or_else(|| {
+        let command = redis::cmd("CLUSTER").arg("SLOTS").get_packed_command();
+        let (responder, ranges) = self.any(deadline, |server, deadline| {
+            let reply = server.call(Request::plain(&command), deadline)?;
+            let reply = reply.map_err(|server_error| rejected(&server.address, &server_error))?;
+            let ranges = server.ranges(&reply).ok_or_else(|| {
                 Error::store(format!(
                     "Redis at {} has no slots of a cluster yet; finish setting up the cluster",
                     server.address
@@ -250,15 +252,15 @@ impl RedisServers {
         let owner = |partition| {
             let slot = slot(format!("{partition:02x}").as_bytes());
             let range = ranges.iter().find(|(range, _)| range.contains(&slot));
-            // Whoever was asked will say what is wrong with a slot that nobody has.
-            self.server(range.map_or(&asked, |(_, address)| address))
+            // Route an unassigned slot to the node that replied, which will report the problem.
+            self.server(range.map_or(&responder, |(_, address)| address))
         };
-        self.settle((0..PARTITIONS).map(owner).collect());
+        self.set_owners((0..PARTITIONS).map(owner).collect());
         Ok(())
     }
 
-    /// Takes over who has which partition, and forgets servers that have none.
-    fn settle(&self, owners: Vec<Arc<RedisServer>>) {
+    /// Installs a new slot map, and drops servers that are neither owners nor seeds.
+    fn set_owners(&self, owners: Vec<Arc<RedisServer>>) {
         let mut map = self.map.lock();
         let seeds = self.settings.seeds();
         map.servers.retain(|address, server| {
@@ -275,12 +277,12 @@ impl Map {
     }
 }
 
-/// What the scripts themselves answer with, and what is answered by sending their texts.
-fn is_scripts_own(refusal: &ServerError) -> bool {
-    ["NOSCRIPT", "CORRUPT", "FORMAT"].contains(&refusal.code())
+/// Returns whether a script raised the error, or has to be sent as text.
+fn is_script_error(server_error: &ServerError) -> bool {
+    ["NOSCRIPT", "CORRUPT", "FORMAT"].contains(&server_error.code())
 }
 
-/// The cluster's hash of a key's tag: CRC-16/XMODEM, of which it takes 14 bits.
+/// Returns the cluster slot of a hash tag: the low 14 bits of its CRC-16/XMODEM.
 fn slot(tag: &[u8]) -> u16 {
     let shift = |crc: u16, _| if crc >> 15 == 1 { crc << 1 ^ 0x1021 } else { crc << 1 };
     let crc = tag.iter().fold(0, |crc, byte| (0..8).fold(crc ^ u16::from(*byte) << 8, shift));

@@ -1,20 +1,20 @@
-//! What a URL says: which servers, as whom, under which names.
+//! Parses Redis URLs.
 //!
-//! `redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE][?…]`, and `redis-cluster://` with several
-//! `HOST:PORT` after commas, any of which leads to the others; so with `redis+sentinel://`, where they are sentinels.
-//! With TLS it is `rediss`. After the question mark:
+//! The basic form is `redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE][?…]`. `redis-cluster://` takes
+//! a comma-separated list of seed nodes, and `redis+sentinel://` a list of sentinels. For TLS, the
+//! scheme starts with `rediss`. These are the query parameters:
 //!
-//! | parameter | meaning |
+//! | Parameter | Meaning |
 //! |-|-|
-//! | `service=NAME` | what the sentinels call the primary |
-//! | `sentinel_username=USER`, `sentinel_password=PASSWORD` | of the sentinels, if they have others than the primary |
-//! | `replicas=COUNT` | claims and completions wait until so many replicas have them |
-//! | `prefix=NAME` | what names of keys begin with; `onceflight` |
-//! | `scopes=index` | keep an index of the records of each scope |
-//! | `eviction=allow` | use a server that may drop records when its memory is full |
-//! | `active-replica=allow` | use a KeyDB that takes writes which another server takes, too |
-//! | `max_connections=COUNT` | how many connections there are to each server at most; 16 |
-//! | `sslrootcert`, `sslcert`, `sslkey`, `sslmode` | files and rules for TLS, as in libpq |
+//! | `service=NAME` | The sentinels' name for the primary |
+//! | `sentinel_username`, `sentinel_password` | Credentials for the sentinels, if they differ |
+//! | `replicas=COUNT` | Replicas that must acknowledge claims and completions |
+//! | `prefix=NAME` | Prefix of all keys; `onceflight` by default |
+//! | `scopes=index` | Maintain an index of the records in each scope |
+//! | `eviction=allow` | Accept a server that may evict records |
+//! | `active-replica=allow` | Accept a KeyDB active replica |
+//! | `max_connections=COUNT` | Connection limit for each server; 16 by default |
+//! | `sslrootcert`, `sslcert`, `sslkey`, `sslmode` | TLS settings, as in libpq |
 
 use redis::{ConnectionAddr, IntoConnectionInfo, RedisConnectionInfo};
 
@@ -23,15 +23,15 @@ use crate::store::hosts::Address;
 use crate::store::pool::MAX_CONNECTIONS;
 use crate::store::stream::{Parameters, Tls};
 
-/// What there is to know before a connection is opened. Shows no password.
+/// A parsed URL. Its `Debug` output omits passwords.
 #[derive(Clone, Debug)]
 pub(super) struct RedisSettings {
-    /// Those of the URL: sentinels, too.
+    /// The hosts in the URL, which may be sentinels.
     pub servers: Vec<Address>,
     pub topology: Topology,
     /// User, password, database.
     pub login: RedisConnectionInfo,
-    /// Of the sentinels, if they have others.
+    /// Credentials for the sentinels, if they differ from `login`.
     pub sentinel_login: Option<RedisConnectionInfo>,
     pub prefix: String,
     pub replicas: u32,
@@ -42,20 +42,21 @@ pub(super) struct RedisSettings {
     pub tls: Option<Tls>,
 }
 
-/// How the servers of a URL lead to the records.
+/// The role of the servers in a URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Topology {
-    /// There is one, and it has them.
+    /// A single server holds all records.
     One,
-    /// Each has some, and knows who has which.
+    /// The servers are seed nodes of a cluster.
     Cluster,
-    /// They know who has them, by the name of that service.
+    /// The servers are sentinels that monitor the named service.
     Sentinels(String),
 }
 
 impl RedisSettings {
     /// # Errors
-    /// [`Invalid`](ErrorKind::Invalid); [`Unsupported`](ErrorKind::Unsupported): a build without TLS.
+    /// [`Invalid`](ErrorKind::Invalid) if the URL is invalid, and
+    /// [`Unsupported`](ErrorKind::Unsupported) if it requires TLS in a build without it.
     pub(super) fn parse(url: &str) -> Result<Self, Error> {
         let (scheme, rest) = url.split_once("://").ok_or_else(|| invalid("`//` is missing"))?;
         let secure = scheme.starts_with("rediss");
@@ -65,14 +66,14 @@ impl RedisSettings {
             "redis+sentinel" | "rediss+sentinel" => Topology::Sentinels(String::new()),
             _ => return Err(invalid("it begins with another scheme")),
         };
-        let usual_port = if matches!(topology, Topology::Sentinels(_)) { 26379 } else { 6379 };
+        let default_port = if matches!(topology, Topology::Sentinels(_)) { 26379 } else { 6379 };
         let (authority, tail) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
         let (login, hosts) = authority.split_at(authority.rfind('@').map_or(0, |at| at + 1));
-        // How a URL is to be read, the crate knows; but not that there may be several hosts.
+        // The crate's parser accepts only one host, so each host is parsed as its own URL.
         let one = |host: &str| {
             let port = host.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
             let port =
-                if port || host.is_empty() { String::new() } else { format!(":{usual_port}") };
+                if port || host.is_empty() { String::new() } else { format!(":{default_port}") };
             redis::parse_redis_url(&format!("redis://{login}{host}{port}{tail}"))
         };
         let urls: Option<Vec<_>> = hosts.split(',').map(one).collect();
@@ -108,7 +109,7 @@ impl RedisSettings {
                     Topology::Sentinels(service) => value.clone_into(service),
                     _ => return Err(invalid("`service` is for redis+sentinel://")),
                 },
-                ("sentinel_username" | "sentinel_password", _) if usual_port == 6379 => {
+                ("sentinel_username" | "sentinel_password", _) if default_port == 6379 => {
                     return Err(invalid("`sentinel_password` is for redis+sentinel://"));
                 }
                 ("sentinel_username", value) => sentinel_user = Some(value.to_owned()),
@@ -145,19 +146,19 @@ impl RedisSettings {
         Ok(settings)
     }
 
-    /// Those of the URL's servers that may have records.
+    /// Returns the servers in the URL that may hold records, which excludes sentinels.
     pub(super) fn seeds(&self) -> &[Address] {
         if matches!(self.topology, Topology::Sentinels(_)) { &[] } else { &self.servers }
     }
 }
 
-/// Whether it can stand in names and in patterns for them.
+/// Returns whether a prefix is safe to use in key names and SCAN patterns.
 fn is_plain(prefix: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:/".contains(&byte);
     !prefix.is_empty() && prefix.bytes().all(plain)
 }
 
-/// Never the URL itself: there may be a password in it.
+/// Creates an error that does not quote the URL, which may contain a password.
 fn invalid(why: &str) -> Error {
     let detail = format!(
         "this Redis URL can't be used, because {why}; write redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE][?prefix=NAME], \
@@ -175,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn says_where_and_as_whom() {
+    fn parses_hosts_and_credentials() {
         assert_eq!(servers("redis://example.com"), ["example.com:6379"]);
         assert_eq!(servers("redis://[::1]:7000/3"), ["[::1]:7000"]);
         assert_eq!(servers("redis-cluster://a:1,b:2,c"), ["a:1", "b:2", "c:6379"]);
@@ -192,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_it_does_not_know_without_telling_the_password() {
+    fn rejects_invalid_urls_without_leaking_password() {
         let urls = [
             "redis:secret",
             "redis://",
@@ -213,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn sentinels_have_a_port_of_their_own_and_know_a_service() {
+    fn parses_sentinel_urls() {
         let url = "redis+sentinel://:p%40ss@a,b:1,[::1]/2?service=shop&replicas=1";
         assert_eq!(servers(url), ["a:26379", "b:1", "[::1]:26379"]);
         let settings = RedisSettings::parse(url).unwrap();
@@ -245,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn says_whether_tls_is_wanted() {
+    fn scheme_selects_tls() {
         let wanted = |url| {
             RedisSettings::parse(url)
                 .map(|settings| settings.tls.is_some())
@@ -258,7 +259,7 @@ mod tests {
             assert_eq!(wanted(url), kind, "{url}");
         }
         assert_eq!(wanted("redis://a"), Ok(false));
-        // Who names an authority wants TLS.
+        // A root certificate without a TLS scheme is a mistake.
         assert_eq!(wanted("redis://a/?sslrootcert=ca.pem"), Err(ErrorKind::Invalid));
     }
 }

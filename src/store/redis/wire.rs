@@ -1,11 +1,11 @@
-//! What goes over a connection with every lead, without the crate's detours: commands whose words are there, which it
-//! would copy twice, and replies that are a number, for which its parser clears 8 KiB. Anything else is the crate's.
+//! Fast paths for the messages of every lead. The `redis` crate copies command arguments twice, and
+//! its parser zeroes 8 KiB even for an integer reply. All other messages use the crate.
 
-/// A command, as it is sent.
+/// Encodes a command as a RESP array.
 pub(super) fn pack<'a>(words: impl Iterator<Item = &'a [u8]> + Clone) -> Vec<u8> {
     let (count, bytes) =
         words.clone().fold((0, 0), |(count, bytes), word| (count + 1, bytes + word.len()));
-    // A length, its marks and the ends of lines: seldom more.
+    // The framing of an element rarely exceeds 10 bytes.
     let mut packed = Vec::with_capacity(bytes + (count + 1) * 10);
     push_head(&mut packed, b'*', count);
     for word in words {
@@ -32,7 +32,7 @@ fn push_head(packed: &mut Vec<u8>, mark: u8, mut number: usize) {
     packed.extend_from_slice(b"\r\n");
 }
 
-/// The number that a reply is, if it is one and all of it is there.
+/// Parses `reply` if it is exactly one complete integer reply.
 pub(super) fn number(reply: &[u8]) -> Option<i64> {
     let digits = reply.strip_prefix(b":")?.strip_suffix(b"\r\n")?;
     std::str::from_utf8(digits).ok()?.parse().ok()
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_is_one_whole_line() {
+    fn number_requires_one_complete_line() {
         assert_eq!(number(b":0\r\n"), Some(0));
         assert_eq!(number(b":-9223372036854775808\r\n"), Some(i64::MIN));
         let others = [

@@ -1,0 +1,88 @@
+//! Settlement notifications, received by a subscription on a dedicated connection.
+//!
+//! A cluster forwards messages to all nodes, so the listener can use any of them. Notifications may
+//! be lost when the connection is, and an idle connection may have been dropped silently. The
+//! listener therefore sends PING when idle, and fails if no reply arrives.
+
+use std::time::{Duration, Instant};
+
+use redis::Msg;
+
+use super::connection::{RedisConnection, lost, rejected};
+use super::servers::RedisServers;
+use crate::error::Error;
+use crate::store::hosts::Address;
+use crate::store::owned::Owned;
+use crate::store::{Heard, News, pool};
+
+/// Idle time before a PING is sent, and also the timeout for its reply.
+const PING_INTERVAL: Duration = Duration::from_secs(5);
+
+pub(super) struct RedisListener {
+    address: Address,
+    connection: Owned<RedisConnection>,
+    /// When a message was last received.
+    last_message: Instant,
+    /// When the outstanding PING was sent.
+    ping_sent: Option<Instant>,
+}
+
+impl RedisListener {
+    /// Subscribes to `channel`, and returns once the server has confirmed it.
+    pub(super) fn open(
+        servers: &RedisServers,
+        channel: &str,
+        deadline: Instant,
+    ) -> Result<Self, Error> {
+        servers.any(deadline, |server, deadline| {
+            let address = server.address.clone();
+            let mut connection = server.connect(deadline).and_then(pool::spare)?;
+            let _confirmation = connection
+                .call(&redis::cmd("SUBSCRIBE").arg(channel).get_packed_command(), deadline)
+                .map_err(|error| lost(&address, &error))?
+                .map_err(|server_error| rejected(&address, &server_error))?;
+            connection.listen();
+            Ok(Self {
+                address,
+                connection: Owned::new(connection),
+                last_message: Instant::now(),
+                ping_sent: None,
+            })
+        })
+    }
+
+    fn ping(&mut self) -> Result<(), Error> {
+        let now = Instant::now();
+        self.ping_sent = Some(now);
+        let ping = redis::cmd("PING").get_packed_command();
+        self.connection
+            .send(&ping, now + PING_INTERVAL)
+            .map_err(|error| lost(&self.address, &error))
+    }
+}
+
+impl News for RedisListener {
+    fn wait(&mut self, until: Instant, last_message: &mut dyn FnMut(Heard)) -> Result<(), Error> {
+        self.connection.check_fork()?;
+        loop {
+            let idle_until = self.ping_sent.unwrap_or(self.last_message) + PING_INTERVAL;
+            match self.connection.receive(until.min(idle_until)) {
+                Ok(Ok(value)) => {
+                    self.last_message = Instant::now();
+                    self.ping_sent = None;
+                    if let Some(message) = Msg::from_owned_value(value) {
+                        let id = std::str::from_utf8(message.get_payload_bytes());
+                        let id = id.ok().and_then(|id| id.parse().ok());
+                        last_message(id.map_or(Heard::Any, Heard::Record));
+                        return Ok(());
+                    }
+                }
+                Ok(Err(server_error)) => return Err(rejected(&self.address, &server_error)),
+                Err(error) if !error.is_timeout() => return Err(lost(&self.address, &error)),
+                Err(_) if Instant::now() < idle_until => return Ok(()),
+                Err(error) if self.ping_sent.is_some() => return Err(lost(&self.address, &error)),
+                Err(_) => self.ping()?,
+            }
+        }
+    }
+}
