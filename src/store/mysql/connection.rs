@@ -1,14 +1,14 @@
-//! One connection: its settings, and the statements over it. `wire` moves the packets.
+//! A MySQL connection: session setup and statement execution. Packets are handled by `wire`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use super::fault::{self, READ_ONLY};
-use super::login::{MysqlGreeting, log_in};
+use super::login::{MysqlGreeting, authenticate};
 use super::statements::{MysqlTexts, fill};
 use super::url::MysqlSettings;
-use super::wire::{MysqlReply, MysqlSilence, MysqlWire, value};
+use super::wire::{MysqlReply, MysqlWire, WireError, value};
 use crate::error::Error;
 use crate::store::MysqlStatement;
 use crate::store::hosts::{Address, first_of};
@@ -17,54 +17,57 @@ use crate::store::sql::SqlParams;
 use crate::store::sql::retry::{Patience, send_until};
 use crate::store::stream::Stream;
 
-/// How long a look at the server's clock is relied on: no two clocks are equally fast.
-const CLOCK_FOR: Duration = Duration::from_secs(600);
+/// How long a reading of the server's clock is used before drift requires a new one.
+const CLOCK_MAX_AGE: Duration = Duration::from_secs(600);
 
-/// Said to the server first. A statement that waits for a row which another transaction holds is soon given up, and sent again. The
-/// server says so, while a deadline that passes in the middle of a statement could as well mean that the server is down.
+/// Session settings. The short lock timeout makes a statement that waits for a row lock fail
+/// quickly and be retried. That gives an explicit error, whereas a deadline that expires during a
+/// statement is indistinguishable from a server that is down.
 const SETUP: &str = "SET autocommit = 1, sql_mode = 'STRICT_ALL_TABLES', innodb_lock_wait_timeout = 1, sql_safe_updates = 0;
     SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED";
 
-/// What the server is: a name and a value in each row. A server leaves out what it doesn't know.
-const WHO: &str = "SHOW VARIABLES WHERE variable_name IN ('read_only', 'innodb_read_only', 'max_allowed_packet', 'wsrep_on', 'log_bin', 'binlog_format',
+/// Reads the server's settings and status as name-value rows. A server omits unknown names.
+const SERVER_INFO: &str = "SHOW VARIABLES WHERE variable_name IN ('read_only', 'innodb_read_only', 'max_allowed_packet', 'wsrep_on', 'log_bin', 'binlog_format',
         'max_connections', 'max_user_connections');
     SHOW GLOBAL STATUS WHERE variable_name IN ('Slaves_running', 'Threads_connected');
     SELECT connection_id(), {now}";
 
-/// How many connections this user has. Every user sees its own.
+/// Counts this user's connections, which needs no privilege.
 const OWN_CONNECTIONS: &str = "SELECT count(*) FROM information_schema.processlist WHERE user = substring_index(user(), '@', 1)";
 
-/// The errors by which a server refuses a login because it has as many connections as it allows: in all, or of this user.
-const FULL: [u16; 3] = [1040, 1203, 1226];
+/// Error codes for a login that exceeds the global or per-user connection limit.
+const TOO_MANY_CONNECTIONS: [u16; 3] = [1040, 1203, 1226];
 
-/// In a Galera cluster, each node is asked for what the others have committed.
-const UP_TO_DATE: &str = "SET wsrep_sync_wait = 7";
+/// Makes a Galera node wait until it has applied the commits of the other nodes.
+const GALERA_SYNC_WAIT: &str = "SET wsrep_sync_wait = 7";
 
-/// Fails, by a subquery with two rows, if the caller has given up. It also fails long before a record with a later epoch could have come and
-/// been purged, and on a server that is read-only, which stops no user with `SUPER` by itself.
+/// Aborts a batch, through a subquery that returns two rows, in three cases: the caller has given
+/// up; half of the grace period has passed, long before a record with a later epoch could have been
+/// created and purged; or the server is read-only, which does not by itself stop a user with
+/// `SUPER`.
 const GUARD: &str = "SELECT (SELECT 1 UNION ALL SELECT 2 FROM DUAL
     WHERE {now} >= least({till}, @onceflight_began + {grace} / 2) OR concat(@@global.read_only) NOT IN ('0', 'OFF'));";
 
 const TWO_ROWS: u16 = 1242;
 
-/// The oldest that know `SKIP LOCKED`.
-const OLDEST_MYSQL: (u16, u16, u16) = (8, 0, 1);
-const OLDEST_MARIADB: (u16, u16, u16) = (10, 6, 0);
+/// The first versions that support `SKIP LOCKED`.
+const MIN_MYSQL_VERSION: (u16, u16, u16) = (8, 0, 1);
+const MIN_MARIADB_VERSION: (u16, u16, u16) = (10, 6, 0);
 
-/// A server, and how to get there.
+/// The connection settings that all connections of a store share.
 pub(super) struct MysqlServer {
     pub settings: MysqlSettings,
-    /// For texts: without the password.
+    /// The server's name for error messages, without the password.
     pub name: String,
-    /// The largest packet that it takes, and sends.
-    largest: AtomicUsize,
+    /// The server's `max_allowed_packet`.
+    max_packet: AtomicUsize,
 }
 
 pub(super) struct MysqlConnection {
     server: Arc<MysqlServer>,
     wire: MysqlWire,
     prepared: [Option<u32>; MysqlStatement::COUNT],
-    /// The server's clock in microseconds, and when it had been read.
+    /// When the server's clock was last read, and its value in microseconds.
     clock: (Instant, i64),
     room: Option<i64>,
 }
@@ -81,71 +84,77 @@ impl Drop for MysqlConnection {
     }
 }
 
-/// What a packet has beside a key or a response: the other columns.
-const BESIDE: usize = 4 << 10;
+/// Bytes of a packet that are reserved for columns other than the key or response.
+const PACKET_OVERHEAD: usize = 4 << 10;
 
 impl MysqlServer {
     pub fn of(url: &str) -> Result<Self, Error> {
         let settings = MysqlSettings::parse(url)?;
         let hosts: Vec<_> = settings.addresses.iter().map(ToString::to_string).collect();
         let name = format!("mysql at {}", hosts.join(","));
-        Ok(Self { settings, name, largest: AtomicUsize::new(0) })
+        Ok(Self { settings, name, max_packet: AtomicUsize::new(0) })
     }
 
-    /// So many bytes may a key or a response have.
+    /// Returns the maximum size of a key or response in bytes.
     pub fn most(&self) -> usize {
-        self.largest.load(Ordering::Relaxed).saturating_sub(BESIDE)
+        self.max_packet.load(Ordering::Relaxed).saturating_sub(PACKET_OVERHEAD)
     }
 }
 
 impl MysqlConnection {
-    /// To the first server of the URL that takes writes.
+    /// Connects to the first writable server in the URL.
     pub fn open(server: &Arc<MysqlServer>, deadline: Instant) -> Result<Self, Error> {
         let mut connection = first_of(&server.settings.addresses, deadline, |address, until| {
-            Self::to(server, address, until)
+            Self::connect(server, address, until)
         })?;
         connection.serves_until(deadline);
         Ok(connection)
     }
 
-    /// It is new, and the call that it is for has so much time. Its server may be silent for as long.
+    /// Treats the connection as new for the call with this deadline, so that the short timeout for
+    /// reused connections does not apply.
     pub fn serves_until(&mut self, deadline: Instant) {
         self.wire.stream().serves_until(deadline);
     }
 
-    fn to(server: &Arc<MysqlServer>, address: &Address, deadline: Instant) -> Result<Self, Error> {
-        let lost = |silence| {
-            let is_full = matches!(&silence, MysqlSilence::Refused(error) if FULL.contains(&error.error_code()));
-            let said = Error::from(fault::explain(&server.name, silence));
-            if is_full { Error::full(said.to_string()).with_source_of(&said) } else { said }
+    fn connect(
+        server: &Arc<MysqlServer>,
+        address: &Address,
+        deadline: Instant,
+    ) -> Result<Self, Error> {
+        let lost = |wire_error| {
+            let is_full = matches!(&wire_error, WireError::Refused(error) if TOO_MANY_CONNECTIONS.contains(&error.error_code()));
+            let error = Error::from(fault::explain(&server.name, wire_error));
+            if is_full { Error::full(error.to_string()).with_source_of(&error) } else { error }
         };
-        let place = (&*address.host, address.port);
-        let stream = Stream::connect(&address.host, place, None, deadline);
-        let stream = stream.map_err(|error| lost(MysqlSilence::Lost(error)))?;
-        let (wire, greeting) = log_in(stream, &server.settings, address).map_err(lost)?;
+        let target = (&*address.host, address.port);
+        let stream = Stream::connect(&address.host, target, None, deadline);
+        let stream = stream.map_err(|error| lost(WireError::Lost(error)))?;
+        let (wire, greeting) = authenticate(stream, &server.settings, address).map_err(lost)?;
         let (server, clock) = (Arc::clone(server), (Instant::now(), 0));
         let prepared = [None; MysqlStatement::COUNT];
         let mut connection = Self { server, wire, prepared, clock, room: None };
-        connection.greet(&greeting, deadline)?;
+        connection.set_up(&greeting, deadline)?;
         Ok(connection)
     }
 
-    /// Sets the session up. Fails if the server can't be used safely.
-    fn greet(&mut self, greeting: &MysqlGreeting, deadline: Instant) -> Result<(), Error> {
+    /// Configures the session, and fails if the server cannot be used safely.
+    fn set_up(&mut self, greeting: &MysqlGreeting, deadline: Instant) -> Result<(), Error> {
         let server = Arc::clone(&self.server);
-        let refuse = |why: &str| Err(Error::store(format!("{}{why}", server.name)));
+        let reject = |why: &str| Err(Error::store(format!("{}{why}", server.name)));
         let (major, minor, patch) = greeting.version;
-        let oldest = if greeting.is_mariadb { OLDEST_MARIADB } else { OLDEST_MYSQL };
+        let oldest = if greeting.is_mariadb { MIN_MARIADB_VERSION } else { MIN_MYSQL_VERSION };
         if greeting.version < oldest {
             let why = format!(
                 " has version {major}.{minor}.{patch}; onceflight needs MySQL 8.0 or MariaDB 10.6"
             );
-            return refuse(&why);
+            return reject(&why);
         }
         let endless = if greeting.is_mariadb { "max_statement_time" } else { "max_execution_time" };
-        let reply = self.ask(&format!("{SETUP}; SET {endless} = 0; {}", fill(WHO)), deadline)?;
+        let reply =
+            self.query(&format!("{SETUP}; SET {endless} = 0; {}", fill(SERVER_INFO)), deadline)?;
         let [variables, status, _] = &reply.results[..] else {
-            return refuse(" gives answers that make no sense");
+            return reject(" sent an invalid response");
         };
         let variable = |name: &str| {
             let is_it =
@@ -155,60 +164,60 @@ impl MysqlConnection {
         };
         let is_on = |name| !matches!(&*variable(name), "" | "OFF" | "0");
         if is_on("read_only") || is_on("innodb_read_only") {
-            return refuse(&format!(" takes no writes{READ_ONLY}"));
+            return reject(&format!(" takes no writes{READ_ONLY}"));
         }
-        // MariaDB tells every user how many servers it replicates from, and MySQL only some users.
+        // MariaDB reports its replication status to every user, MySQL only to privileged ones.
         let count = |name| variable(name).parse::<i64>().ok();
         if count("Slaves_running") > Some(0) && !self.server.settings.allow_replica {
-            return refuse(
+            return reject(
                 " is a replica: it lags behind, and work would run twice. Name the primary, and set read_only=ON on all replicas. If all claims go to \
                  this server, as one of two primaries, add ?replica=allow to the URL",
             );
         }
         if is_on("log_bin") && variable("binlog_format").eq_ignore_ascii_case("STATEMENT") {
-            return refuse(
+            return reject(
                 " can't log what the store writes; set binlog_format to ROW or MIXED there",
             );
         }
         if reply.value(2, 0) != Some(greeting.connection) && !server.settings.allow_proxy {
-            return refuse(
+            return reject(
                 " is a proxy, such as ProxySQL or MaxScale. It may ask replicas, which lag behind: then work runs twice. Name the primary itself. \
                  Or let the proxy send all statements of this user to the primary, and add ?proxy=allow to the URL",
             );
         }
         self.clock = (Instant::now(), reply.value(2, 1).unwrap_or(0));
-        let largest = variable("max_allowed_packet").parse().unwrap_or(usize::MAX);
-        self.server.largest.store(largest, Ordering::Relaxed);
+        let max_packet = variable("max_allowed_packet").parse().unwrap_or(usize::MAX);
+        self.server.max_packet.store(max_packet, Ordering::Relaxed);
         if is_on("wsrep_on") {
-            self.ask(UP_TO_DATE, deadline)?;
+            self.query(GALERA_SYNC_WAIT, deadline)?;
         }
         let in_all = count("max_connections").zip(count("Threads_connected"));
-        let own = match count("max_user_connections").filter(|most| *most > 0) {
-            Some(most) => Some((most, self.own_connections(deadline)?.unwrap_or(most))),
+        let own = match count("max_user_connections").filter(|max| *max > 0) {
+            Some(max) => Some((max, self.own_connections(deadline)?.unwrap_or(max))),
             None => None,
         };
-        self.room = in_all.into_iter().chain(own).map(|(most, used)| most - used).min();
+        self.room = in_all.into_iter().chain(own).map(|(max, used)| max - used).min();
         Ok(())
     }
 
-    /// `None`: the server doesn't tell.
+    /// Returns the number of this user's connections, or `None` if the server rejects the query.
     fn own_connections(&mut self, deadline: Instant) -> Result<Option<i64>, ConnectionFailure> {
-        match self.ask(OWN_CONNECTIONS, deadline) {
+        match self.query(OWN_CONNECTIONS, deadline) {
             Ok(reply) => Ok(reply.value(0, 0)),
             Err(ConnectionFailure::Refused(_)) => Ok(None),
             Err(broken) => Err(broken),
         }
     }
 
-    /// The server's name, for texts.
+    /// Returns the server's name for error messages.
     pub fn server(&self) -> &str {
         &self.server.name
     }
 
-    /// Runs one of the statements.
+    /// Executes one of the store's statements.
     ///
-    /// One that is timed gets the time at which this side gives it up. A copy that the network or the server itself holds back for longer
-    /// changes nothing.
+    /// A timed statement also receives the time at which the client gives up on it. A copy that the
+    /// network or the server delays beyond that time has no effect.
     pub fn reply(
         &mut self,
         texts: &MysqlTexts,
@@ -220,22 +229,23 @@ impl MysqlConnection {
             return self.perform(texts, statement, params, patience);
         }
         let in_time = |this: &mut Self| {
-            let params = [params, &[("till", this.till(patience.deadline)?.into())]].concat();
+            let params =
+                [params, &[("till", this.server_deadline(patience.deadline)?.into())]].concat();
             this.perform(texts, statement, &params, patience)
         };
         let reply = in_time(self)?;
-        // A late claim fails, and the next connection reads the clock.
+        // A late claim fails with an error instead, and the next connection rereads the clock.
         if reply.changed > 0 || statement.is_of_a_claim() {
             return Ok(reply);
         }
-        // Somebody may have set the server's clock.
+        // The statement may have been ignored because the server's clock was adjusted.
         self.read_clock(patience.deadline)?;
         in_time(self)
     }
 
-    /// When this side gives up what it sends now, by the server's clock.
-    fn till(&mut self, deadline: Instant) -> Result<i64, ConnectionFailure> {
-        if self.clock.0.elapsed() > CLOCK_FOR {
+    /// Returns the time, on the server's clock, at which the client gives up on a request sent now.
+    fn server_deadline(&mut self, deadline: Instant) -> Result<i64, ConnectionFailure> {
+        if self.clock.0.elapsed() > CLOCK_MAX_AGE {
             self.read_clock(deadline)?;
         }
         self.wire.end_by(deadline);
@@ -245,8 +255,8 @@ impl MysqlConnection {
     }
 
     fn read_clock(&mut self, deadline: Instant) -> Result<(), ConnectionFailure> {
-        let reply = self.ask(&fill("SELECT {now}"), deadline)?;
-        // No later than now. So the time that is made of it isn't too late.
+        let reply = self.query(&fill("SELECT {now}"), deadline)?;
+        // The server read its clock before this instant, so derived deadlines are never too late.
         self.clock = (Instant::now(), reply.value(0, 0).unwrap_or(0));
         Ok(())
     }
@@ -259,7 +269,7 @@ impl MysqlConnection {
         patience: Patience,
     ) -> Result<MysqlReply, ConnectionFailure> {
         let Self { server, wire, prepared, .. } = self;
-        let lost = |silence| fault::explain(&server.name, silence);
+        let lost = |wire_error| fault::explain(&server.name, wire_error);
         let params = texts.in_order(statement, params);
         Ok(patience.send(statement, || {
             wire.end_by(patience.deadline);
@@ -271,39 +281,48 @@ impl MysqlConnection {
         })?)
     }
 
-    /// What comes of a text that is seldom needed, which may have several statements.
-    pub fn ask(&mut self, text: &str, deadline: Instant) -> Result<MysqlReply, ConnectionFailure> {
+    /// Runs infrequent SQL without preparing it. `text` may contain several statements.
+    pub fn query(
+        &mut self,
+        text: &str,
+        deadline: Instant,
+    ) -> Result<MysqlReply, ConnectionFailure> {
         send_until(deadline, || {
             self.wire.end_by(deadline);
-            self.wire.query(text).map_err(|silence| fault::explain(&self.server.name, silence))
+            self.wire
+                .query(text)
+                .map_err(|wire_error| fault::explain(&self.server.name, wire_error))
         })
     }
 
-    /// Commits `changes`, and then runs `question`. `is_timed`: only if this side still waits once all their rows are locked. The commit is
-    /// in the same text, so a process that is paused holds no rows.
+    /// Commits `changes` and then runs `select`. If `is_timed` is set, the changes are rolled
+    /// back unless the client is still waiting once all rows are locked. The COMMIT is part of the
+    /// same request, so a paused process never holds row locks.
     pub fn change_many(
         &mut self,
         changes: &str,
-        question: &str,
+        select: &str,
         is_timed: bool,
         deadline: Instant,
     ) -> Result<MysqlReply, ConnectionFailure> {
-        let till = self.till(deadline)?;
+        let server_deadline = self.server_deadline(deadline)?;
         let guard = if is_timed {
-            fill(&GUARD.replace("{till}", &till.to_string()))
+            fill(&GUARD.replace("{till}", &server_deadline.to_string()))
         } else {
             String::new()
         };
         let begin = fill("SET @onceflight_began = {now}; START TRANSACTION;");
-        let reply = self.wire.query(&format!("{begin} {changes}; {guard} COMMIT; {question}"));
-        let explain = |silence| ConnectionFailure::from(fault::explain(&self.server.name, silence));
-        if matches!(reply, Err(MysqlSilence::Refused(_))) {
+        let reply = self.wire.query(&format!("{begin} {changes}; {guard} COMMIT; {select}"));
+        let explain =
+            |wire_error| ConnectionFailure::from(fault::explain(&self.server.name, wire_error));
+        if matches!(reply, Err(WireError::Refused(_))) {
             let ended = self.wire.query("ROLLBACK");
-            ended.map_err(|silence| ConnectionFailure::Broken(explain(silence).into()))?;
+            ended.map_err(|wire_error| ConnectionFailure::Broken(explain(wire_error).into()))?;
         }
         match reply {
-            // The guard has refused, as after an upload over a slow line. Single calls have their own time, and tell any other reason.
-            Err(MysqlSilence::Refused(error)) if error.error_code() == TWO_ROWS => {
+            // The guard aborted the batch, for example after a slow upload. The single calls that
+            // follow have their own timeouts, and report any other cause.
+            Err(WireError::Refused(error)) if error.error_code() == TWO_ROWS => {
                 Ok(MysqlReply::default())
             }
             reply => reply.map_err(explain),

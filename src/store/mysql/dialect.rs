@@ -1,4 +1,4 @@
-//! What MySQL and MariaDB say in their own way in the steps that a caller runs.
+//! The MySQL and MariaDB SQL for operations that run on a caller's connection.
 
 use super::schema::{self, REVISION};
 use super::statements::{self, NEVER, NOW};
@@ -24,9 +24,10 @@ const PARTS: &[(&str, &str)] = &[
     ("{as_committed}", "FOR UPDATE"),
     ("{lease_end}", "{now} + :lease"),
     ("{expire}", "expires_at = {expiry}"),
-    // Only a purge deletes a record, so that epochs grow.
+    // Only a purge deletes rows, which keeps epochs increasing.
     ("{cancel}", "UPDATE {records} SET state = 4, checkpoint = NULL, expires_at = {now}"),
-    // A row that is there always changes, and so counts as two. Drivers count one that stays as it is in different ways.
+    // An existing row is always modified, so it counts as two affected rows. Drivers disagree on
+    // the count for an unchanged row.
     (
         "{put}",
         "INSERT INTO {records} (id, scope, `key`, state, token, attempt, status, body, checkpoint, expires_at, epoch, taken_over,

@@ -1,19 +1,19 @@
-//! What the server's errors mean to a store, and what helps. `sql/retry.rs` says what follows from each kind.
+//! Classifies MySQL errors and adds advice to them. See `sql/retry.rs` for the retry policy.
 
 use std::io::ErrorKind::{TimedOut, Unsupported};
 
 use mysql_common::packets::ServerError;
 
-use super::wire::MysqlSilence;
+use super::wire::WireError;
 use crate::error::{Error, ErrorKind};
 use crate::store::pool::ConnectionFailure;
 use crate::store::sql::retry::SqlFault;
 
-/// `server`: the one that said it, or nothing.
-pub(super) fn explain(server: &str, silence: MysqlSilence) -> SqlFault {
-    let error = match silence {
-        MysqlSilence::Refused(error) => return refused(server, &error),
-        MysqlSilence::Lost(error) => error,
+/// Classifies a failed request to `server`.
+pub(super) fn explain(server: &str, wire_error: WireError) -> SqlFault {
+    let error = match wire_error {
+        WireError::Refused(error) => return refused(server, &error),
+        WireError::Lost(error) => error,
     };
     let fault = match error.kind() {
         TimedOut => SqlFault::late(server),
@@ -23,11 +23,11 @@ pub(super) fn explain(server: &str, silence: MysqlSilence) -> SqlFault {
     fault.with_source(error)
 }
 
-/// The numbers are those that the manuals of MySQL and MariaDB list.
+/// Classifies an error packet by its code, as listed in the MySQL and MariaDB manuals.
 pub(super) fn refused(server: &str, error: &ServerError<'_>) -> SqlFault {
     let code = error.error_code();
     let text = if code == 1690 {
-        // A number is out of range: so `sql/may_lead.sql` refuses a claim.
+        // `sql/may_lead.sql` rejects a claim by causing this out-of-range error.
         format!(
             "{server} had no time left for this claim, or takes no writes; try again, and check its read_only"
         )
@@ -35,12 +35,12 @@ pub(super) fn refused(server: &str, error: &ServerError<'_>) -> SqlFault {
         format!("{server}: {}{}", error.message_str(), advice(code))
     };
     let fault = match code {
-        // A deadlock; in Galera and Group Replication, also a commit that another node's goes before.
+        // A deadlock, or a certification conflict in Galera or Group Replication.
         1213 | 3101 => SqlFault::Yielded(Error::store(text)),
         1205 | 1317 | 1969 | 3024 | 3572 => SqlFault::Locked(Error::new(ErrorKind::Timeout, text)),
-        // A node that doesn't belong to its cluster yet.
+        // The node has not joined its cluster yet.
         1047 => SqlFault::broken(Error::away(text)),
-        // It stops, or has ended this connection; it was set to read-only; a claim was late.
+        // The server is stopping, closed the connection or is read-only, or a claim was late.
         1040 | 1053 | 1226 | 1152..=1161 | 1203 | 1290 | 1690 | 1792 | 1836 | 1927 | 4031 => {
             SqlFault::broken(Error::store(text))
         }
@@ -54,11 +54,11 @@ fn advice(code: u16) -> &'static str {
         1040 | 1203 | 1226 => {
             "; raise max_connections there, or allow each store fewer with ?max_connections=4 in its URL"
         }
-        1044 | 1142 | 1227 | 1370 | 1410 => RIGHTS,
+        1044 | 1142 | 1227 | 1370 | 1410 => PRIVILEGES,
         1045 | 1698 => "; check user and password in the URL",
         1049 => "; create the database, or name another one in the URL",
         1146 => {
-            "; the tables were dropped; open the store again, and it makes them or says why not"
+            "; the tables were dropped; open the store again to recreate them or get a diagnosis"
         }
         1021 | 1030 | 1114 => "; make room there, and try again",
         1205 | 1317 | 1969 | 3024 | 3572 => "; another transaction holds this key; try again",
@@ -72,12 +72,12 @@ fn advice(code: u16) -> &'static str {
     }
 }
 
-const RIGHTS: &str = "; this user needs SELECT, INSERT, UPDATE and DELETE on the database, and the first one to open the store CREATE, INDEX and CREATE ROUTINE, too";
+const PRIVILEGES: &str = "; this user needs SELECT, INSERT, UPDATE and DELETE on the database, and the first one to open the store CREATE, INDEX and CREATE ROUTINE, too";
 
-/// Whether the server has refused a statement because the user may not run it.
-pub(super) fn lacks_rights(error: &Error) -> bool {
-    error.to_string().contains(RIGHTS)
+/// Returns whether the server rejected a statement for lack of privileges.
+pub(super) fn is_access_denied(error: &Error) -> bool {
+    error.to_string().contains(PRIVILEGES)
 }
 
-/// Of a server that takes no writes.
+/// Advice for a server that rejects writes.
 pub(super) const READ_ONLY: &str = "; this server is a replica, or set to read-only; name the primary, or all servers with commas between them";

@@ -1,4 +1,4 @@
-//! How a connection begins: the server greets, TLS takes over if it is wanted, and the user logs in.
+//! The connection phase: the server's greeting, the optional TLS upgrade, and authentication.
 
 use std::io;
 
@@ -10,35 +10,36 @@ use mysql_common::packets::{
 use mysql_common::proto::MySerialize;
 
 use super::url::{MysqlSecurity, MysqlSettings};
-use super::wire::{MysqlSilence, MysqlWire};
+use super::wire::{MysqlWire, WireError};
 use crate::store::hosts::Address;
 use crate::store::stream::Stream;
 
-/// What is understood of an answer to a password.
-const SWITCH: u8 = 0xfe;
-const MORE: u8 = 1;
-/// What follows [`MORE`] if the server knows the password already, and if it wants it whole.
-const KNOWN: u8 = 3;
-const WANTED: u8 = 4;
+/// The first byte of an authentication switch request, and of a packet with more auth data.
+const AUTH_SWITCH: u8 = 0xfe;
+const AUTH_MORE_DATA: u8 = 1;
+/// The second byte after [`AUTH_MORE_DATA`]: the password was cached, or must be sent in full.
+const FAST_AUTH_OK: u8 = 3;
+const FULL_AUTH: u8 = 4;
 
 const UTF8: u8 = 45;
 const GIGABYTE: u32 = 1 << 30;
 
-/// What the server says of itself.
+/// The information in the server's initial handshake packet.
 pub(super) struct MysqlGreeting {
     pub is_mariadb: bool,
     pub version: (u16, u16, u16),
-    /// The number that it gives this connection.
+    /// The connection ID.
     pub connection: u32,
 }
 
 /// # Errors
-/// The server refuses, or it wants what isn't there: an error of the kind `Unsupported` says what.
-pub(super) fn log_in(
+/// Fails if the server rejects the login. If it requires an unsupported feature, the error has the
+/// kind `Unsupported` and names it.
+pub(super) fn authenticate(
     stream: Stream,
     settings: &MysqlSettings,
     address: &Address,
-) -> Result<(MysqlWire, MysqlGreeting), MysqlSilence> {
+) -> Result<(MysqlWire, MysqlGreeting), WireError> {
     let mut wire = MysqlWire::new(stream);
     let packet = wire.next()?.to_vec();
     let hello = ParseBuf(&packet).parse::<HandshakePacket<'_>>(())?;
@@ -85,7 +86,7 @@ pub(super) fn log_in(
     let proof = plugin.gen_data(password, &nonce).map(|proof| proof.to_vec());
     let response = HandshakeResponse::new(
         proof,
-        (8, 0, 0), // for the character set
+        (8, 0, 0), // This version selects the character set.
         Some(settings.user.as_bytes()),
         Some(settings.database.as_bytes()),
         Some(plugin.borrow()),
@@ -99,7 +100,7 @@ pub(super) fn log_in(
     loop {
         let packet = wire.next()?.to_vec();
         match &packet[..] {
-            [SWITCH, _, ..] => {
+            [AUTH_SWITCH, _, ..] => {
                 let switch = ParseBuf(&packet).parse::<AuthSwitchRequest<'_>>(())?;
                 nonce = switch.plugin_data().to_vec();
                 plugin = switch.auth_plugin().into_owned();
@@ -117,21 +118,21 @@ pub(super) fn log_in(
                 let proof = plugin.gen_data(password, &nonce).map(|proof| proof.to_vec());
                 wire.send(&proof.unwrap_or_default())?;
             }
-            [MORE, KNOWN, ..] => {}
-            [MORE, WANTED, ..] if is_secure => {
+            [AUTH_MORE_DATA, FAST_AUTH_OK, ..] => {}
+            [AUTH_MORE_DATA, FULL_AUTH, ..] if is_secure => {
                 wire.send(&[settings.password.as_bytes(), &[0]].concat())?;
             }
-            [MORE, WANTED, ..] => {
+            [AUTH_MORE_DATA, FULL_AUTH, ..] => {
                 return Err(unsupported(
                     "it wants the password, which isn't sent without TLS; leave out sslmode=disable, or build with the feature `tls`",
                 ));
             }
             [0, ..] => return Ok((wire, greeting)),
-            _ => return Err(unsupported("its answer to the login isn't understood")),
+            _ => return Err(unsupported("its response to the login is invalid")),
         }
     }
 }
 
-fn unsupported(why: &str) -> MysqlSilence {
-    MysqlSilence::Lost(io::Error::new(io::ErrorKind::Unsupported, why))
+fn unsupported(why: &str) -> WireError {
+    WireError::Lost(io::Error::new(io::ErrorKind::Unsupported, why))
 }

@@ -1,6 +1,8 @@
-//! Many keys in one transaction. The server has no arrays, so the values stand in the text, as numbers and hexadecimal digits.
+//! Batch operations: many keys in one transaction. MySQL has no array parameters, so values are
+//! inlined as numbers and hexadecimal literals.
 //!
-//! A claim reads first, in a round trip of its own. So a replay locks nothing, and draws no epochs.
+//! A batch of claims first reads in a separate round trip, so replays take no locks and consume no
+//! epochs.
 
 use std::collections::HashMap;
 use std::fmt::Write;
@@ -18,7 +20,7 @@ use crate::store::{
     Claim, Claimed, Completion, Held, MysqlStatement, RecordId, RecordKey, RecordState,
 };
 
-/// The columns of `Find`, then scope and key, which `claim` compares itself.
+/// Selects the columns of `Find`, then the scope and key, which `claim` compares itself.
 const READ: &str = "SELECT state, epoch, attempt, taken_over, token, 1, fingerprint, nullif(lease_until, {never}) - {now}, expires_at <= {now},
     watched, coalesce(status, 0) < 0, checkpoint IS NOT NULL, checkpoint, status, body, scope, `key`, id FROM onceflight_records WHERE id IN ";
 
@@ -37,7 +39,7 @@ pub(super) fn claim(
 ) -> Result<Vec<Option<Claimed>>, Error> {
     let known = store.highest.get();
     let read = fill(READ) + &ids(claims.iter().map(|(key, _)| *key));
-    let before = store.pool.with(deadline, |connection| connection.ask(&read, deadline))?;
+    let before = store.pool.with(deadline, |connection| connection.query(&read, deadline))?;
     let mut rows = by_id(before);
     let new: Vec<_> = claims.iter().filter(|(key, _)| !rows.contains_key(&key.id())).collect();
     if !new.is_empty() {
@@ -52,7 +54,7 @@ pub(super) fn claim(
             insert.push(',');
         }
         insert.pop();
-        insert.push_str(" ON DUPLICATE KEY UPDATE id = id"); // another claim has been quicker
+        insert.push_str(" ON DUPLICATE KEY UPDATE id = id"); // A concurrent claim may have won.
         let read = fill(READ) + &ids(new.iter().map(|(key, _)| *key));
         rows.extend(change(store, &insert, &read, true, deadline)?);
     }
@@ -62,9 +64,9 @@ pub(super) fn claim(
         key.check(cells.bytes(15).ok()?, cells.bytes(16).ok()?).ok()?;
         verbs::answer(row, id, claim)
     };
-    let mut answers: Vec<_> = claims.iter().map(answer).collect();
-    store.highest.check(known, &mut answers);
-    Ok(answers)
+    let mut results: Vec<_> = claims.iter().map(answer).collect();
+    store.highest.check(known, &mut results);
+    Ok(results)
 }
 
 pub(super) fn renew(
@@ -94,7 +96,8 @@ pub(super) fn complete(
     settle(store, &leads, MysqlStatement::Complete, params, RecordState::Completed, deadline)
 }
 
-/// Runs the statement of a single call for each lead. Returns which records are in the state `goal` then, and still these leads'.
+/// Runs the single-call statement for each lead. Returns, for each, whether its record is now in
+/// the `goal` state and still belongs to it.
 fn settle<'a>(
     store: &MysqlStore,
     leads: &[(&RecordKey, Held)],
@@ -121,23 +124,22 @@ fn settle<'a>(
     Ok(leads.iter().map(is_done).collect())
 }
 
-/// Returns the rows of `question`, or none if the text doesn't fit into a packet.
+/// Returns the rows of `select`, or none if the request does not fit in a packet.
 fn change(
     store: &MysqlStore,
     changes: &str,
-    question: &str,
+    select: &str,
     is_timed: bool,
     deadline: Instant,
 ) -> Result<HashMap<RecordId, Row>, Error> {
-    if changes.len() + question.len() > store.server.most() {
+    if changes.len() + select.len() > store.server.most() {
         return Ok(HashMap::new());
     }
-    let reply =
-        store.pool.with(deadline, |it| it.change_many(changes, question, is_timed, deadline));
+    let reply = store.pool.with(deadline, |it| it.change_many(changes, select, is_timed, deadline));
     reply.map(by_id)
 }
 
-/// Appends a statement, with a value in place of each question mark.
+/// Appends a statement with its `?` placeholders replaced by literals.
 fn write_with(text: &mut String, statement: &str, values: &[SqlParam<'_>]) {
     let mut values = values.iter();
     for part in statement.split('?') {
@@ -145,7 +147,7 @@ fn write_with(text: &mut String, statement: &str, values: &[SqlParam<'_>]) {
         match values.next() {
             None => {}
             Some(SqlParam::Null) => text.push_str("NULL"),
-            Some(SqlParam::Int(number)) => drop(write!(text, "{number}")), // a String takes all
+            Some(SqlParam::Int(number)) => drop(write!(text, "{number}")), // Cannot fail.
             Some(SqlParam::Bytes(bytes)) => {
                 let halves = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
                 text.push_str("x'");
@@ -161,7 +163,7 @@ fn ids<'a>(keys: impl Iterator<Item = &'a RecordKey>) -> String {
     format!("({})", ids.join(","))
 }
 
-/// The rows of the last statement, which end with their ids.
+/// Indexes the rows of the last result by their last column, the record ID.
 fn by_id(mut reply: MysqlReply) -> HashMap<RecordId, Row> {
     let rows = reply.results.pop().into_iter().flatten();
     rows.filter_map(|row| Some((rows::id_at(&row, row.len() - 1).ok()?, row))).collect()

@@ -1,44 +1,42 @@
-//! Records in MySQL (8.0 or newer) and MariaDB (10.6 or newer).
+//! A store backed by MySQL 8.0 or MariaDB 10.6, or newer. It has its own protocol client because
+//! the `mysql` crate has no deadline for a whole call.
 //!
-//! One row a record, in `onceflight_records`; `sql/schema-1.sql` says what its columns mean. Each transition is one statement, one
-//! round trip and one transaction:
+//! Each record is one row of `onceflight_records`, whose columns are described in
+//! `sql/schema-1.sql`. Each transition is one statement, one round trip and one transaction:
 //!
-//! | from | to | by |
+//! | From | To | Statement |
 //! |-|-|-|
 //! | none | in progress | `sql/insert.sql` |
-//! | free to be claimed | in progress | `sql/replace.sql`, after the record was read and judged |
-//! | in progress | completed, released, gone | `UPDATE … WHERE id, token, epoch, state = 1` |
-//! | any | gone | `forget`, `evict` |
-//! | gone or expired for a while | none | `purge` |
+//! | claimable | in progress | `sql/replace.sql`, after the record was read and evaluated |
+//! | in progress | completed, released, tombstone | `UPDATE … WHERE id, token, epoch, state = 1` |
+//! | any | tombstone | `forget`, `evict` |
+//! | tombstone or expired, after the grace period | none | `purge` |
 //!
-//! 1. A replay, and any other refusal, is an insert that changes nothing, and a read. The first caller that waits for a lead marks it.
-//! 2. An epoch is the row's `AUTO_INCREMENT`, which the server draws without waiting for other transactions. A claim draws it a moment
-//!    before it writes the row. So nothing but `purge` deletes rows, seconds after their end: else another's record could come and go in
-//!    that moment, with a higher epoch.
-//! 3. The record that a claim replaces is still the one that it judged: epoch, state, and whether lease and record have ended are compared
-//!    as it writes.
-//! 4. All times are the server's clock, in microseconds since 1970, in every time zone.
+//! 1. A replay, like any other claim that does not lead, is an insert that changes nothing followed
+//!    by a read. The first caller that waits for a lead flags it as watched.
+//! 2. An epoch is the row's `AUTO_INCREMENT` value, which the server generates without waiting for
+//!    other transactions, shortly before it writes the row. For that reason only `purge` deletes
+//!    rows, and only seconds after they end. Otherwise a record with a higher epoch could be
+//!    created and deleted within that window.
+//! 3. A claim replaces only the record that it evaluated. The write compares the epoch, the state,
+//!    and whether the lease and the record have expired.
+//! 4. All times are microseconds since the Unix epoch on the server's clock, independent of the
+//!    time zone.
 //!
-//! Durability is the server's: what was answered survives a crash if `innodb_flush_log_at_trx_commit` is 1, and a failover if the replica
-//! had received it.
+//! Durability depends on the server. An acknowledged write survives a crash if
+//! `innodb_flush_log_at_trx_commit` is 1, and a failover if the replica had received it.
 //!
-//! A response has to fit into a packet (`max_allowed_packet`), and in MySQL into a tenth of `innodb_redo_log_capacity`.
-//!
-//! | files, each on those above it | their job |
-//! |-|-|
-//! | `url`, `wire`, `login`, `fault` | a client of our own, since the crate `mysql` has no deadline for a whole call |
-//! | `statements`, `connection` | run one statement |
-//! | `schema`, `fences`, `news` | make the tables, keep epochs growing, and look for settled records |
-//! | `many`, `transaction`, `dialect` | many keys, and the caller's own transaction |
+//! A response must fit in `max_allowed_packet`, and on MySQL also in a tenth of
+//! `innodb_redo_log_capacity`.
 
 mod connection;
 #[cfg(feature = "capi-core")]
 pub(super) mod dialect;
 mod fault;
 mod fences;
+mod listener;
 mod login;
 mod many;
-mod news;
 mod schema;
 mod statements;
 mod transaction;
@@ -52,7 +50,7 @@ use std::time::{Duration, Instant};
 use mysql::Row;
 
 use self::connection::{MysqlConnection, MysqlServer};
-use self::news::{MysqlListener, MysqlWaits};
+use self::listener::{MysqlListener, MysqlWaits};
 #[cfg(feature = "capi-core")]
 pub(crate) use self::schema::tables;
 use self::statements::MysqlTexts;
@@ -72,21 +70,24 @@ use super::{
 use crate::error::Error;
 use crate::platform::clock;
 
-/// How long [`MysqlStore::open`] waits for an answer, and any opening for its tables to be made.
-const OPENING: Duration = Duration::from_secs(10);
+/// How long [`MysqlStore::open`] waits for the server, and the minimum timeout for creating tables.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// For who wants to store more than the server takes.
+/// Advice for a value that exceeds the server's size limit.
 const MORE: &str = ", or raise max_allowed_packet there";
 
-/// The narrowest part of the table that a search reads at once, as a part of all ids.
-const NARROWEST: u128 = u128::MAX >> 16;
+/// The width of the smallest ID range that one step of a scan reads.
+const MIN_SCAN_WIDTH: u128 = u128::MAX >> 16;
 
-/// Records in MySQL 8.0 or newer, or MariaDB 10.6 or newer. Threads may share it. Each call takes a connection, and blocks. In
-/// asynchronous code, call it where blocking is allowed.
+/// A store backed by MySQL 8.0 or MariaDB 10.6, or newer.
 ///
-/// Leases are counted by the server's wall clock. If somebody sets it forward, a lease can end too early: another caller takes over, and
-/// the first one gets [`Stale`](crate::ErrorKind::Stale). If it is set back, lost leaders are replaced later. Fences grow in any case.
-/// Have the clock adjusted slowly.
+/// It can be shared between threads. Each call takes a pooled connection and blocks, so
+/// asynchronous code must call it where blocking is allowed.
+///
+/// Leases are measured by the server's wall clock. If that clock jumps forward, a lease can expire
+/// early: another caller takes over, and the first one gets [`Stale`](crate::ErrorKind::Stale). If
+/// it jumps back, lost leaders are replaced later. Fences increase in either case. Configure the
+/// server to slew its clock instead of stepping it.
 ///
 /// ```no_run
 /// use onceflight::IdempotencyTable;
@@ -103,26 +104,28 @@ pub struct MysqlStore {
     waits: Arc<MysqlWaits>,
     highest: HighestEpoch,
     pool: Pool<MysqlConnection>,
-    /// By the id that comes next.
+    /// The scan for undecided records. Its cursor is the next record ID.
     search: PlaceSearch<u128>,
 }
 
 impl MysqlStore {
-    /// Opens the store that a URL names: `mysql://USER:PASSWORD@HOST:PORT/DATABASE?NAME=VALUE`. Makes the tables, unless they are there.
-    /// Takes 10 seconds at most.
+    /// Opens the store at `mysql://USER:PASSWORD@HOST:PORT/DATABASE?NAME=VALUE`, and creates its
+    /// tables if they don't exist. The server has 10 seconds to respond.
     ///
     /// # Errors
-    /// [`Invalid`](crate::ErrorKind::Invalid): the URL. [`Unsupported`](crate::ErrorKind::Unsupported): it wants TLS, and this build has none
-    /// (feature `tls`). [`Store`](crate::ErrorKind::Store): the server can't be reached, isn't safe to use, or its tables can't be made or
-    /// used.
+    /// - [`Invalid`](crate::ErrorKind::Invalid) if the URL is invalid.
+    /// - [`Unsupported`](crate::ErrorKind::Unsupported) if the URL requires TLS and the `tls`
+    ///   feature is disabled.
+    /// - [`Store`](crate::ErrorKind::Store) if the server is unreachable or unsafe to use, or the
+    ///   tables cannot be created or used.
     pub fn open(url: &str) -> Result<Self, Error> {
         Self::open_within(url, None)
     }
 
-    /// [`open`](Self::open) for a table that has a `store_timeout`.
+    /// Like [`open`](Self::open), with the table's `store_timeout` in place of the default.
     pub(crate) fn open_within(url: &str, timeout: Option<Duration>) -> Result<Self, Error> {
         let server = Arc::new(MysqlServer::of(url)?);
-        let deadline = clock::instant_after(timeout.unwrap_or(OPENING));
+        let deadline = clock::instant_after(timeout.unwrap_or(OPEN_TIMEOUT));
         let mut connection = MysqlConnection::open(&server, deadline)?;
         schema::prepare(&mut connection, deadline)?;
         let highest = fences::highest(&mut connection, deadline)?;
@@ -137,15 +140,16 @@ impl MysqlStore {
         Ok(Self { server, texts, waits, highest, pool, search })
     }
 
-    /// Limits the connections (16 by default, at least one). They are opened when they are needed. If all are in use, calls wait. Each
-    /// listener has one more.
+    /// Sets the maximum number of connections (16 by default, at least one). Connections are opened
+    /// on demand, and calls wait while all are in use. Each listener uses one more.
     #[must_use]
     pub fn with_max_connections(mut self, max: usize) -> Self {
         self.pool.set_max(max);
         self
     }
 
-    /// The text of a statement, for programs that run it on their own connection. Parameters are written `:name`.
+    /// Returns the text of a statement, for programs that run it on their own connection.
+    /// Parameters are written `:name`.
     ///
     /// ```
     /// use onceflight::store::{MysqlStatement, MysqlStore};
@@ -156,7 +160,7 @@ impl MysqlStore {
         statements::public(statement)
     }
 
-    /// Claims by `run`. A lead's fence is above all that were known before.
+    /// Claims through `run`, and raises the new lead's epoch if it is below one seen before.
     fn claim_by(
         &self,
         run: &mut impl SqlRun,
@@ -177,19 +181,19 @@ impl MysqlStore {
         })
     }
 
-    /// What the verbs run their statements by.
-    fn until(&self, deadline: Instant) -> Until<'_> {
-        Until { store: self, patience: Patience::until(deadline) }
+    /// Returns a statement runner that uses the pool until `deadline`.
+    fn until(&self, deadline: Instant) -> PoolRunner<'_> {
+        PoolRunner { store: self, patience: Patience::until(deadline) }
     }
 }
 
-/// A connection of the pool for each statement.
-struct Until<'a> {
+/// Runs each statement on a connection from the pool.
+struct PoolRunner<'a> {
     store: &'a MysqlStore,
     patience: Patience,
 }
 
-impl SqlRun for Until<'_> {
+impl SqlRun for PoolRunner<'_> {
     type Row = Row;
     const MORE: &'static str = MORE;
 
@@ -212,7 +216,7 @@ impl SqlRun for Until<'_> {
 
 impl fmt::Debug for MysqlStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The password stands in the settings.
+        // The settings are omitted because they contain the password.
         f.debug_struct("MysqlStore").field("server", &self.server.name).finish_non_exhaustive()
     }
 }
@@ -228,7 +232,7 @@ impl Store for MysqlStore {
         deadline: Instant,
     ) -> Result<Claimed, Error> {
         let mut run =
-            Until { store: self, patience: Patience { deadline, looks_once: !claim.watch } };
+            PoolRunner { store: self, patience: Patience { deadline, looks_once: !claim.watch } };
         let claimed = self.claim_by(&mut run, key, claim, ClaimOrder::of(claim), deadline)?;
         if let Claimed::InProgress { epoch, .. } = claimed
             && claim.watch
@@ -240,7 +244,7 @@ impl Store for MysqlStore {
 
     fn withdraw(&self, key: &RecordKey, token: Token, deadline: Instant) -> Result<(), Error> {
         let (mut run, id) = (self.until(deadline), key.id());
-        // This waits for a claim that is still on its way into the table.
+        // This statement also waits for a claim that has not committed yet.
         let params = [("id", (&id.0).into()), ("token", (&token.0).into())];
         if run.count(MysqlStatement::Withdraw, &params)? == 0
             && let Some(found) = verbs::look(&mut run, id)?.filter(|it| it.held.token == token)
@@ -270,25 +274,25 @@ impl Store for MysqlStore {
                 let is_live = cells.flag(4)?;
                 return Ok(is_live && found.state != RecordState::InProgress);
             }
-            self.read(key, deadline)?; // an error if the record is another key's
+            self.read(key, deadline)?; // Fails if the record belongs to another key.
         }
         Ok(false)
     }
 
     fn undecided(&self, max: usize, deadline: Instant) -> Result<Vec<Undecided>, Error> {
-        let mut width = NARROWEST;
+        let mut width = MIN_SCAN_WIDTH;
         self.search.run(max, deadline, |from, max| {
-            // Ids are hashes: of two ranges of them that are equally wide, one has as many records as the other.
+            // IDs are hashes, so ranges of equal width hold about equally many records.
             let (begun, to) = (Instant::now(), from.saturating_add(width));
             let ids = [from, to].map(u128::to_be_bytes);
             let params =
                 [("from", (&ids[0]).into()), ("to", (&ids[1]).into()), ("max", max.into())];
             let rows = self.until(deadline).rows(MysqlStatement::Undecided, &params)?;
-            // A connection may be silent for no more than some seconds.
+            // Keep each step well below the read timeout of a reused connection.
             width = match begun.elapsed().as_millis() {
                 0..50 => width.saturating_mul(8),
                 50..500 => width,
-                _ => (width / 8).max(NARROWEST),
+                _ => (width / 8).max(MIN_SCAN_WIDTH),
             };
             let found = rows.iter().map(rows::undecided).collect::<Result<_, _>>()?;
             Ok((found, to.checked_add(1)))

@@ -1,37 +1,38 @@
-//! The tables, and which version of them there is.
+//! Creates and upgrades the tables and the stored procedure.
 //!
-//! | what is found | what happens |
+//! | Schema found | Action |
 //! |-|-|
-//! | this version | it is used; no more rights are needed than to use it |
-//! | none | it is made. Each step may be made by several processes at once, since the server has no transactions for tables |
-//! | an older text of the procedure | it is replaced |
-//! | no procedure, and the user may not make or see it | the tables are used: the procedure is for programs that run the statement `claim` |
-//! | a newer one | an error: this program is too old for it |
-//! | the procedure without the records | an error: a migration has dropped them |
+//! | Current version | Used as is, without DDL privileges |
+//! | None | Created; DDL is not transactional, so each step tolerates concurrent processes |
+//! | Older revision of the procedure | Replaced |
+//! | No procedure, and no privilege for it | Tables are used; only the statement `Claim` needs it |
+//! | Newer version | Error, because this program is too old |
+//! | Procedure without the records table | Error, because a migration has dropped the records |
 
 use std::time::Instant;
 
 use super::connection::MysqlConnection;
 use super::statements::fill;
-use super::{OPENING, fault};
+use super::{OPEN_TIMEOUT, fault};
 use crate::error::Error;
 use crate::store::pool::ConnectionFailure;
 
 const VERSION: i64 = 1;
 
-/// Of the procedure's text, which stands in its comment. Each change of the text needs a higher one.
+/// The revision of the procedure, stored in its comment. Increase it whenever the text changes.
 pub(super) const REVISION: i64 = 5;
 
 const TABLES: &str = include_str!("sql/schema-1.sql");
 const PROCEDURE: &str = include_str!("sql/procedure-1.sql");
 
-/// The procedure is looked for first: it is made last.
+/// Selects which objects exist. The procedure is created last, so it is checked first.
 const PARTS: &str = "
     SELECT count(*), max(CAST(routine_comment AS signed)) FROM information_schema.routines WHERE routine_schema = database() AND routine_name = 'onceflight_claim';
     SELECT count(*) FROM information_schema.tables WHERE table_schema = database() AND table_name = 'onceflight_records';
     SELECT count(*) FROM information_schema.tables WHERE table_schema = database() AND table_name = 'onceflight_schema'";
 
-/// What makes the tables in a database that has none. Epochs begin at the clock: so they are above those of an earlier table.
+/// Returns the script that creates the schema. Epochs start at the current time, so that they
+/// exceed those of any earlier table.
 pub(crate) fn tables() -> String {
     let since = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     let procedure = PROCEDURE
@@ -40,11 +41,12 @@ pub(crate) fn tables() -> String {
     fill(&[TABLES, &procedure].join("\n")).replace("{epoch}", &since.as_micros().to_string())
 }
 
-/// Finds the tables, and makes them if need be.
+/// Checks the schema, and creates or upgrades it if necessary.
 pub(super) fn prepare(connection: &mut MysqlConnection, deadline: Instant) -> Result<(), Error> {
     let MysqlParts { procedure, has_records, has_version } = parts(connection, deadline)?;
     if procedure.is_some() && !has_records {
-        // Migrations drop tables that they don't know, and no procedures. Made anew, the table would let orders be paid again.
+        // Migration tools drop tables that they don't know, but leave procedures. Silently
+        // recreating the table would let completed work run again.
         return Err(Error::store(format!(
             "{}: the table onceflight_records was dropped, perhaps by a migration, and with it all keys: an order could be paid again. \
              Restore it from a backup. To begin without them, run DROP PROCEDURE onceflight_claim",
@@ -52,7 +54,7 @@ pub(super) fn prepare(connection: &mut MysqlConnection, deadline: Instant) -> Re
         )));
     }
     if has_version {
-        let reply = connection.ask("SELECT max(version) FROM onceflight_schema", deadline)?;
+        let reply = connection.query("SELECT max(version) FROM onceflight_schema", deadline)?;
         if let Some(version) = reply.value::<i64>(0, 0).filter(|version| *version > VERSION) {
             return Err(Error::store(format!(
                 "{}: the tables are from a newer onceflight (version {version}, and this program knows {VERSION}); upgrade this program",
@@ -64,18 +66,18 @@ pub(super) fn prepare(connection: &mut MysqlConnection, deadline: Instant) -> Re
         return Ok(());
     }
     let is_old = procedure.is_some();
-    // That is more work than any request.
-    let deadline = deadline.max(Instant::now() + OPENING);
+    // Creating the schema takes longer than any request.
+    let deadline = deadline.max(Instant::now() + OPEN_TIMEOUT);
     connection.serves_until(deadline);
     let script = tables();
     let (tables, procedure) =
         script.split_at(script.find("CREATE PROCEDURE").unwrap_or(script.len()));
     if !(has_records && has_version) {
-        connection.ask(tables, deadline)?;
+        connection.query(tables, deadline)?;
     }
     let drop = if is_old { "DROP PROCEDURE IF EXISTS onceflight_claim; " } else { "" };
-    match connection.ask(&format!("{drop}{procedure}"), deadline) {
-        Err(ConnectionFailure::Refused(error)) if fault::lacks_rights(&error) => {
+    match connection.query(&format!("{drop}{procedure}"), deadline) {
+        Err(ConnectionFailure::Refused(error)) if fault::is_access_denied(&error) => {
             if !has_records {
                 log::warn!(
                     "without its procedure, the store won't notice if a migration drops its table: {error}"
@@ -84,7 +86,7 @@ pub(super) fn prepare(connection: &mut MysqlConnection, deadline: Instant) -> Re
             Ok(())
         }
         Err(ConnectionFailure::Refused(error)) => {
-            // Another process may have been quicker.
+            // Another process may have created the procedure first.
             if parts(connection, deadline)?.procedure >= Some(REVISION) {
                 return Ok(());
             }
@@ -96,16 +98,16 @@ pub(super) fn prepare(connection: &mut MysqlConnection, deadline: Instant) -> Re
     }
 }
 
-/// What there is.
+/// The schema objects that exist.
 struct MysqlParts {
-    /// Its revision.
+    /// The revision of the procedure, if it exists.
     procedure: Option<i64>,
     has_records: bool,
     has_version: bool,
 }
 
 fn parts(connection: &mut MysqlConnection, deadline: Instant) -> Result<MysqlParts, Error> {
-    let reply = connection.ask(PARTS, deadline)?;
+    let reply = connection.query(PARTS, deadline)?;
     let is_there = |part| reply.value(part, 0) > Some(0_i64);
     let revision = reply.value(0, 1).unwrap_or(0);
     Ok(MysqlParts {
@@ -120,7 +122,8 @@ mod tests {
     use super::*;
     use crate::Fingerprint;
 
-    /// Catches a mend that no database gets whose procedure is there already. If this fails, raise `REVISION`, and write down the new pair.
+    /// Existing databases only get a changed procedure if its revision is higher. If this test
+    /// fails, increase `REVISION` and update the expected pair.
     #[test]
     fn each_text_of_the_procedure_has_its_own_revision() {
         let text = Fingerprint::of([PROCEDURE, include_str!("sql/look_in_claim.sql")]);

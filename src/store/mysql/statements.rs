@@ -1,18 +1,19 @@
-//! The statements: their texts, and where their parameters stand.
+//! The texts of the statements, and the positions of their parameters.
 
 use crate::store::MysqlStatement;
 use crate::store::grace::grace;
 use crate::store::sql::{SqlParam, SqlParams, sql_text};
 
-/// The server's clock in microseconds. The same in every time zone.
+/// The server's clock in microseconds since the Unix epoch, independent of the time zone.
 pub(super) const NOW: &str = "timestampdiff(MICROSECOND, '1970-01-01', utc_timestamp(6))";
-/// A time that never comes.
+/// The timestamp that means no expiry.
 pub(super) const NEVER: &str = "9223372036854775807";
 
-/// A text with what is the same in all of them.
+/// Expands the placeholders that all statements share.
 ///
-/// `{may_lead}` is 1, or an error that undoes the statement: the claim's caller waited until `:till` only, or the server is read-only.
-/// That setting stops no users with SUPER, and after a switchover they would lead here and at the new primary.
+/// `{may_lead}` evaluates to 1, or raises an error that rolls back the statement if `:till` has
+/// passed or the server is read-only. The `read_only` setting does not stop users with SUPER, who
+/// after a switchover would otherwise lead both here and on the new primary.
 pub(super) fn fill(template: &str) -> String {
     template
         .replace("{may_lead}", include_str!("sql/may_lead.sql").trim_end())
@@ -21,17 +22,17 @@ pub(super) fn fill(template: &str) -> String {
         .replace("{grace}", &grace().as_micros().to_string())
 }
 
-/// The text for programs, which wait for as long as they like, in transactions of their own.
+/// Returns the text for a program's own transactions, which have no deadline.
 pub(super) fn public(statement: MysqlStatement) -> String {
     let till = if statement == MysqlStatement::Claim { "0" } else { "NULL" };
     text(statement).replace(":till", till)
 }
 
 fn text(statement: MysqlStatement) -> String {
-    // The newest servers have no md5.
+    // CRC32 is used because the newest servers have no MD5.
     const QUEUE: &str = "concat('onceflight ', crc32(database()), hex(:id))";
     fill(&match statement {
-        // Transactions that replay a response don't wait for each other.
+        // A shared lock lets transactions replay the same response concurrently.
         MysqlStatement::FindLocked => format!("{} LOCK IN SHARE MODE", sql_text!(statement)),
         MysqlStatement::Queue => include_str!("sql/queue.sql").replace("{queue}", QUEUE),
         MysqlStatement::Unqueue => format!("SELECT RELEASE_LOCK({QUEUE})"),
@@ -39,14 +40,14 @@ fn text(statement: MysqlStatement) -> String {
     })
 }
 
-/// One statement as the server gets it.
+/// A statement with positional parameters.
 struct MysqlText {
-    /// With `?` in place of each name.
+    /// The text, with `?` in place of each named parameter.
     text: String,
     names: Vec<String>,
 }
 
-/// All texts.
+/// The texts of all statements.
 pub(super) struct MysqlTexts([MysqlText; MysqlStatement::COUNT]);
 
 impl MysqlTexts {
@@ -58,7 +59,7 @@ impl MysqlTexts {
         &self.0[statement as usize].text
     }
 
-    /// The parameters in the order in which the text has them. What isn't given is NULL.
+    /// Returns the parameters in the order of their placeholders. Missing ones are NULL.
     pub(super) fn in_order<'a>(
         &self,
         statement: MysqlStatement,
@@ -94,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_gets_no_deadline_and_no_name_of_ours() {
+    fn public_texts_have_no_deadline_or_placeholder() {
         for statement in MysqlStatement::ALL {
             let text = public(statement);
             assert!(!text.contains('{') && !text.contains(":till"), "{text}");

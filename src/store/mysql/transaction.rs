@@ -1,19 +1,22 @@
-//! A lead within the caller's own transaction: its record and the caller's rows are committed together, or none of them is.
+//! Leads inside the caller's own transaction, so that the record and the caller's rows are
+//! committed atomically.
 //!
-//! The first of two callers claims, does its work, completes, and commits; the second waits inside its claim until then, and reads the
-//! committed response. If the first rolls back or its connection dies, the second leads, and of the first nothing is left. No lease
-//! takes part. How long a caller waits is its connection's `innodb_lock_wait_timeout`, which is an error of kind
+//! The first of two callers claims, does its work, completes and commits. The second blocks in its
+//! claim until then, and reads the committed response. If the first rolls back or loses its
+//! connection, it leaves no trace and the second leads. No lease is involved. The wait is limited
+//! by the connection's `innodb_lock_wait_timeout`, which causes an error of kind
 //! [`Timeout`](crate::ErrorKind::Timeout).
 //!
-//! If the server chooses a transaction to end a deadlock, it rolls all of it back, the claim too, and runs what follows without one. So
-//! a completion is stale then, and a commit looks first whether there is something to commit.
+//! The server rolls back a deadlock victim completely, including its claim, and runs later
+//! statements outside any transaction. A completion then reports a superseded lead, and `commit`
+//! first checks that the transaction still exists.
 
 use std::time::Duration;
 
 use mysql::prelude::Queryable;
 use mysql::{Params, Row, Transaction, Value};
 
-use super::{MORE, MysqlStore, OPENING, fault};
+use super::{MORE, MysqlStore, OPEN_TIMEOUT, fault};
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock;
 use crate::store::sql::claim::ClaimOrder;
@@ -21,22 +24,25 @@ use crate::store::sql::steps::SqlReply;
 use crate::store::sql::{SqlParam, SqlParams, SqlRun, verbs};
 use crate::store::{Claim, Claimed, Held, MysqlStatement, RecordKey, Release, Response, Settled};
 
-/// Same-transaction mode. The transaction may be of any connection to the store's database whose user may use its tables, at any
-/// isolation level. Claim before you read anything else: at `REPEATABLE READ`, a transaction sees what was there at its first look.
-/// Don't hold it over calls to other services: others wait.
+/// Same-transaction mode. The transaction may use any isolation level, on any connection to the
+/// store's database whose user can access the tables. Claim before reading anything else, because
+/// at `REPEATABLE READ` the first read fixes the snapshot. Avoid holding the transaction open
+/// across calls to other services, because duplicates wait for it.
 ///
-/// Unless you lead, end the transaction soon. Except at `READ COMMITTED`, it has a lock on the record, and who leads outside of a transaction
-/// can't renew the lease.
+/// If the claim does not lead, end the transaction promptly. Except at `READ COMMITTED`, it holds a
+/// lock on the record, which stops a leader outside a transaction from renewing its lease.
 ///
-/// After any error, roll back and begin a new transaction. To end a deadlock, the server has rolled back all of this one, and commits at
-/// once whatever is written after that.
+/// After any error, roll back and start a new transaction. The server rolls back a deadlock victim
+/// completely, and would autocommit any later writes.
 impl MysqlStore {
-    /// Claims `key` as part of a transaction: others see the claim, and may go on, once it is committed or rolled back.
-    /// `claim.watch` is ignored: who waits within a transaction would hold up the lead.
+    /// Claims `key` inside a transaction. Other claims of the key wait until it commits or rolls
+    /// back. `claim.watch` is ignored, because a follower that waited inside a transaction would
+    /// block the leader.
     ///
     /// # Errors
-    /// [`Timeout`](crate::ErrorKind::Timeout): another's claim wasn't committed until `innodb_lock_wait_timeout`.
-    /// [`Store`](crate::ErrorKind::Store): anything else; also that the server chose this transaction to end a deadlock.
+    /// - [`Timeout`](crate::ErrorKind::Timeout) if another claim did not commit within
+    ///   `innodb_lock_wait_timeout`.
+    /// - [`Store`](crate::ErrorKind::Store) for any other failure, including deadlocks.
     pub fn claim_in(
         &self,
         tx: &mut Transaction<'_>,
@@ -44,14 +50,15 @@ impl MysqlStore {
         claim: &Claim<'_>,
     ) -> Result<Claimed, Error> {
         let claim = Claim { watch: false, ..*claim };
-        let deadline = clock::instant_after(OPENING);
+        let deadline = clock::instant_after(OPEN_TIMEOUT);
         self.claim_by(&mut self.within(tx), key, &claim, ClaimOrder::InLine, deadline)
     }
 
-    /// Completes a lead as part of a transaction.
+    /// Completes a lead inside a transaction.
     ///
     /// # Errors
-    /// As of [`claim_in`](Self::claim_in); and [`TooLarge`](crate::ErrorKind::TooLarge), which changes nothing.
+    /// The errors of [`claim_in`](Self::claim_in), and [`TooLarge`](crate::ErrorKind::TooLarge),
+    /// which changes nothing.
     pub fn complete_in(
         &self,
         tx: &mut Transaction<'_>,
@@ -63,10 +70,11 @@ impl MysqlStore {
         verbs::complete(self.within(tx), key, held, response, ttl)
     }
 
-    /// Ends a lead without a response as part of a transaction. (A rollback does so too, and leaves nothing.)
+    /// Ends a lead without a response, inside a transaction. A rollback also ends the lead, and
+    /// leaves no record.
     ///
     /// # Errors
-    /// As of [`claim_in`](Self::claim_in).
+    /// The errors of [`claim_in`](Self::claim_in).
     pub fn release_in(
         &self,
         tx: &mut Transaction<'_>,
@@ -77,17 +85,17 @@ impl MysqlStore {
         verbs::release(self.within(tx), key, held, release)
     }
 
-    fn within<'a, 'b, 'c>(&'a self, tx: &'b mut Transaction<'c>) -> MysqlWithin<'a, 'b, 'c> {
-        MysqlWithin { store: self, tx }
+    fn within<'a, 'b, 'c>(&'a self, tx: &'b mut Transaction<'c>) -> TransactionRunner<'a, 'b, 'c> {
+        TransactionRunner { store: self, tx }
     }
 }
 
-struct MysqlWithin<'a, 'b, 'c> {
+struct TransactionRunner<'a, 'b, 'c> {
     store: &'a MysqlStore,
     tx: &'b mut Transaction<'c>,
 }
 
-impl SqlRun for MysqlWithin<'_, '_, '_> {
+impl SqlRun for TransactionRunner<'_, '_, '_> {
     type Row = Row;
     const MORE: &'static str = MORE;
 
@@ -146,7 +154,8 @@ impl crate::store::Transaction for Transaction<'_> {
 
     crate::store::transaction::settles_in!();
 
-    /// The server calls it a success if there is nothing to commit any more. Only within a transaction does a savepoint last.
+    /// COMMIT succeeds even if the server has already rolled the transaction back. A savepoint
+    /// detects that case, because it only persists inside a transaction.
     fn commit(mut self) -> Result<(), Error> {
         self.query_drop("SAVEPOINT onceflight").map_err(|error| explain("mysql", error))?;
         self.query_drop("RELEASE SAVEPOINT onceflight").map_err(|_| {

@@ -1,14 +1,16 @@
-//! What a URL says: `mysql://USER:PASSWORD@HOST:PORT,HOST:PORT/DATABASE?NAME=VALUE&NAME=VALUE`.
+//! Parses MySQL URLs: `mysql://USER:PASSWORD@HOST:PORT,HOST:PORT/DATABASE?NAME=VALUE&NAME=VALUE`.
 //!
-//! Each parameter is honoured, or refused by its name: one that was ignored could leave a connection less safe than its owner
-//! believes. Those that other clients have for texts and times concern nothing that is sent here.
+//! Each parameter is either honoured or rejected by name, because ignoring one could make a
+//! connection less secure than the user expects. Other clients' parameters for character sets and
+//! time zones are accepted, since they affect nothing that the store sends.
 //!
-//! | parameter | meaning |
+//! | Parameter | Meaning |
 //! |-|-|
-//! | `max_connections=COUNT` | how many connections there are at most; 16 |
-//! | `proxy=allow` | use a proxy such as `ProxySQL`, which sends everything to one server |
-//! | `replica=allow` | use a server that replicates from another, as one of two primaries does |
-//! | `sslmode`, `sslrootcert`, `sslcert`, `sslkey` | files and rules for TLS, as in libpq; or `ssl-mode`, `ssl-ca`, `ssl-cert`, `ssl-key`, as in MySQL |
+//! | `max_connections=COUNT` | Connection limit; 16 by default |
+//! | `proxy=allow` | Accept a proxy such as `ProxySQL` that sends everything to one server |
+//! | `replica=allow` | Accept a server that replicates from another, such as one of two primaries |
+//! | `sslmode`, `sslrootcert`, `sslcert`, `sslkey` | TLS settings, as in libpq |
+//! | `ssl-mode`, `ssl-ca`, `ssl-cert`, `ssl-key` | The same settings under MySQL's names |
 
 use percent_encoding::percent_decode_str;
 
@@ -17,9 +19,9 @@ use crate::store::hosts::{Address, split_port};
 use crate::store::pool::MAX_CONNECTIONS;
 use crate::store::stream::{Parameters, Tls};
 
-/// What there is to know before a connection is opened.
+/// A parsed URL.
 pub(super) struct MysqlSettings {
-    /// One of them takes writes.
+    /// The candidate servers. The first writable one is used.
     pub addresses: Vec<Address>,
     pub user: String,
     pub password: String,
@@ -30,15 +32,15 @@ pub(super) struct MysqlSettings {
     pub max_connections: usize,
 }
 
-/// Whether connections are under TLS.
+/// Whether connections use TLS.
 pub(super) enum MysqlSecurity {
     Never,
     IfOffered(Tls),
     Always(Tls),
 }
 
-/// Of other clients: for texts and times, and when to connect.
-const NOTHING: &[&str] = &[
+/// Parameters of other clients, for character sets, time zones and reconnecting, that are ignored.
+const IGNORED: &[&str] = &[
     "charset",
     "collation",
     "use_unicode",
@@ -54,13 +56,14 @@ const NOTHING: &[&str] = &[
 
 impl MysqlSettings {
     /// # Errors
-    /// [`Invalid`](ErrorKind::Invalid); [`Unsupported`](ErrorKind::Unsupported): a build without TLS. No value is repeated: it may be a
-    /// part of the password.
+    /// [`Invalid`](ErrorKind::Invalid) if the URL is invalid, and
+    /// [`Unsupported`](ErrorKind::Unsupported) if it requires TLS in a build without it. The
+    /// message never quotes a value, which could be part of the password.
     pub fn parse(url: &str) -> Result<Self, Error> {
         let (_, rest) = url.split_once("://").ok_or_else(|| invalid("`//` is missing"))?;
         let (login, rest) = split_login(rest);
-        let (place, parameters) = rest.split_once('?').unwrap_or((rest, ""));
-        let (hosts, database) = place.split_once('/').unwrap_or((place, ""));
+        let (location, parameters) = rest.split_once('?').unwrap_or((rest, ""));
+        let (hosts, database) = location.split_once('/').unwrap_or((location, ""));
         let (user, password) = login.split_once(':').unwrap_or((login, ""));
         let addresses = hosts.split(',').map(address).collect::<Option<Vec<_>>>();
         let addresses = addresses.ok_or_else(|| invalid("a host or port can't be read"))?;
@@ -90,7 +93,7 @@ impl MysqlSettings {
                 }
                 ("proxy", "allow") => settings.allow_proxy = true,
                 ("replica", "allow") => settings.allow_replica = true,
-                // As Prisma, Node.js and Java say it.
+                // These are the spellings of Prisma, Node.js and JDBC.
                 ("ssl" | "useSSL", "false") => mode = Some("disable"),
                 ("ssl" | "useSSL", "true")
                 | ("ssl", r#"{"rejectUnauthorized":false}"#)
@@ -104,8 +107,8 @@ impl MysqlSettings {
                 }
                 ("sslcert" | "ssl-cert" | "ssl_cert", file) => drop(tls.take("sslcert", file)),
                 ("sslkey" | "ssl-key" | "ssl_key", file) => drop(tls.take("sslkey", file)),
-                (name, _) if NOTHING.contains(&name) => {}
-                // What stands before an `@` may belong to the password.
+                (name, _) if IGNORED.contains(&name) => {}
+                // Do not quote the name, because text before an `@` may be part of the password.
                 _ if parameters.contains('@') => {
                     let why =
                         "a parameter isn't known; a question mark in the password is written %3F";
@@ -114,7 +117,7 @@ impl MysqlSettings {
                 (name, _) => return Err(invalid(&format!("the parameter {name} isn't known"))),
             }
         }
-        // Whoever names an authority wants it to count.
+        // Naming a root certificate implies that it should be verified.
         let mode = mode.unwrap_or(if has_roots { "verify-full" } else { "prefer" });
         settings.security = match mode {
             "disable" => MysqlSecurity::Never,
@@ -132,7 +135,7 @@ impl MysqlSettings {
     }
 }
 
-/// libpq's name for a mode, by that or by MySQL's.
+/// Normalizes a libpq or MySQL mode name to libpq's.
 fn mode_of(value: &str) -> Result<&'static str, Error> {
     Ok(match value.to_lowercase().replace('_', "-").as_str() {
         "disable" | "disabled" => "disable",
@@ -148,15 +151,15 @@ fn mode_of(value: &str) -> Result<&'static str, Error> {
     })
 }
 
-/// What stands before the last `@` of the part that has hosts. A password may have an `@`, a slash or a question mark that should be
-/// escaped, and parameters may have an `@`.
+/// Splits off the credentials before the last `@` of the authority. This tolerates an unescaped
+/// `@`, `/` or `?` in the password, and an `@` in a query parameter.
 fn split_login(rest: &str) -> (&str, &str) {
-    let place = rest.split('?').next().unwrap_or_default();
-    let at = place.rfind('@').or_else(|| rest.rfind('@').filter(|_| !place.contains('/')));
+    let location = rest.split('?').next().unwrap_or_default();
+    let at = location.rfind('@').or_else(|| rest.rfind('@').filter(|_| !location.contains('/')));
     at.map_or(("", rest), |at| (&rest[..at], &rest[at + 1..]))
 }
 
-/// `HOST:PORT`, `[ADDRESS]:PORT`, or without a port.
+/// Parses `HOST:PORT` or `[ADDRESS]:PORT`. The port is optional.
 fn address(text: &str) -> Option<Address> {
     let (host, port) = split_port(text)?;
     let port = if port.is_empty() { 3306 } else { port.parse().ok()? };
@@ -180,7 +183,7 @@ fn invalid(why: &str) -> Error {
 mod tests {
     use super::*;
 
-    fn told(url: &str) -> String {
+    fn parsed(url: &str) -> String {
         let settings = MysqlSettings::parse(url).unwrap_or_else(|error| panic!("{url}: {error}"));
         let hosts: Vec<_> = settings.addresses.iter().map(ToString::to_string).collect();
         let MysqlSettings { user, password, database, .. } = settings;
@@ -188,8 +191,8 @@ mod tests {
     }
 
     #[test]
-    fn says_where_and_as_whom() {
-        for (url, said) in [
+    fn parses_hosts_and_credentials() {
+        for (url, expected) in [
             ("mysql://me:p%40ss@host:1/db", "me p@ss host:1 db"),
             ("mysql://me:p@ss@host/db", "me p@ss host:3306 db"),
             ("mysql://me:a/b@host/db?charset=utf8mb4", "me a/b host:3306 db"),
@@ -197,12 +200,12 @@ mod tests {
             ("mariadb://me@a,[::1]:2/db", "me  a:3306,[::1]:2 db"),
             ("mysql+pymysql://me@/db", "me  localhost:3306 db"),
         ] {
-            assert_eq!(told(url), said, "{url}");
+            assert_eq!(parsed(url), expected, "{url}");
         }
     }
 
     #[test]
-    fn what_it_cannot_honour_is_refused_by_name() {
+    fn unsupported_parameters_are_rejected_by_name() {
         for (url, name) in [
             ("mysql://me@host", "names no database"),
             ("mysql:me@host/db", "`//`"),
@@ -221,7 +224,7 @@ mod tests {
 
     #[cfg(feature = "tls")]
     #[test]
-    fn tls_is_asked_for_by_either_name() {
+    fn accepts_all_spellings_of_tls_mode() {
         let mode = |parameters: &str| {
             let url = format!("mysql://me@host/db?{parameters}");
             match MysqlSettings::parse(&url).unwrap().security {

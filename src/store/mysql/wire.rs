@@ -1,4 +1,5 @@
-//! What client and server say to each other: packets over a stream whose calls end at a deadline. `mysql_common` reads their contents.
+//! MySQL packet framing and commands, over a stream whose calls end at a deadline. `mysql_common`
+//! parses the packet contents.
 
 use std::io::{self, BufReader, ErrorKind, Read, Write};
 use std::mem;
@@ -21,33 +22,33 @@ use crate::store::sql::SqlParam;
 use crate::store::sql::rows::SqlRow;
 use crate::store::stream::{Stream, Tls};
 
-/// Why there is no answer.
-pub(super) enum MysqlSilence {
-    /// The connection is of no use any more.
+/// The reason why a command failed.
+pub(super) enum WireError {
+    /// An I/O or protocol error. The connection is unusable.
     Lost(io::Error),
-    /// The server refuses.
+    /// The server sent an error packet.
     Refused(ServerError<'static>),
 }
 
-impl From<io::Error> for MysqlSilence {
+impl From<io::Error> for WireError {
     fn from(error: io::Error) -> Self {
         Self::Lost(error)
     }
 }
 
-type MysqlAnswer<T> = Result<T, MysqlSilence>;
+type WireResult<T> = Result<T, WireError>;
 
-/// The rows of each result that has any, and how many the last one changed.
+/// The rows of each result set, and the number of rows that the last statement changed.
 #[derive(Default)]
 pub(super) struct MysqlReply {
     pub results: Vec<Vec<Row>>,
     pub changed: u64,
-    /// The `AUTO_INCREMENT` of the first row that it inserted.
+    /// The `AUTO_INCREMENT` value of the first inserted row.
     pub drawn: Option<u64>,
 }
 
 impl MysqlReply {
-    /// A column of the first row of a result.
+    /// Returns a column of the first row of a result set.
     pub fn value<T: FromValue>(&self, result: usize, column: usize) -> Option<T> {
         value(self.results.get(result)?.first()?, column)
     }
@@ -71,15 +72,15 @@ impl SqlRow for Row {
 
 pub(super) struct MysqlWire {
     stream: BufReader<Stream>,
-    /// Of the next packet.
+    /// The sequence ID of the next packet.
     number: u8,
-    /// The last one that came.
+    /// The payload of the last packet received.
     packet: Vec<u8>,
-    /// Whether the server owes an answer.
-    waits: bool,
+    /// Whether a response is outstanding.
+    awaits_response: bool,
 }
 
-/// Reads a row in the format of a protocol.
+/// Decodes a row of the text or binary protocol.
 type ReadRow = fn(Arc<[Column]>, &[u8]) -> io::Result<Row>;
 
 fn text_row(columns: Arc<[Column]>, packet: &[u8]) -> io::Result<Row> {
@@ -90,9 +91,9 @@ fn binary_row(columns: Arc<[Column]>, packet: &[u8]) -> io::Result<Row> {
     ParseBuf(packet).parse::<RowDeserializer<ServerSide, Binary>>(columns).map(Into::into)
 }
 
-/// How long a connection that served before may be silent: longer than the server waits for a lock. For what it has to write, it gets a
-/// second more for each megabyte.
-const SILENCE: Duration = Duration::from_millis(2500);
+/// How long a reused connection may receive nothing. This exceeds the server's lock timeout, and
+/// grows by one second for each megabyte that the server has to write.
+const REUSED_READ_TIMEOUT: Duration = Duration::from_millis(2500);
 
 const OK: u8 = 0;
 const END: u8 = 0xfe;
@@ -105,10 +106,15 @@ const EXECUTE: u8 = 0x17;
 
 impl MysqlWire {
     pub fn new(stream: Stream) -> Self {
-        Self { stream: BufReader::new(stream), number: 0, packet: Vec::new(), waits: false }
+        Self {
+            stream: BufReader::new(stream),
+            number: 0,
+            packet: Vec::new(),
+            awaits_response: false,
+        }
     }
 
-    /// The same connection, under TLS from now on.
+    /// Upgrades the connection to TLS.
     pub fn secured(self, tls: &Tls, host: &str) -> io::Result<Self> {
         let stream = BufReader::new(self.stream.into_inner().secured(tls, host)?);
         Ok(Self { stream, ..self })
@@ -118,25 +124,25 @@ impl MysqlWire {
         self.stream.get_mut()
     }
 
-    /// Sends one packet. What has room in none goes in several.
+    /// Sends a payload, split into several packets if it exceeds the maximum size.
     pub fn send(&mut self, mut payload: &[u8]) -> io::Result<()> {
         let mut bytes = Vec::with_capacity(payload.len() + 4);
         loop {
-            let (piece, rest) = payload.split_at(payload.len().min(MAX_PAYLOAD_LEN));
-            let size = u32::try_from(piece.len()).map_err(io::Error::other)?;
+            let (chunk, rest) = payload.split_at(payload.len().min(MAX_PAYLOAD_LEN));
+            let size = u32::try_from(chunk.len()).map_err(io::Error::other)?;
             bytes.extend_from_slice(&size.to_le_bytes()[..3]);
             bytes.push(self.number);
-            bytes.extend_from_slice(piece);
+            bytes.extend_from_slice(chunk);
             self.number = self.number.wrapping_add(1);
             payload = rest;
-            if piece.len() < MAX_PAYLOAD_LEN {
+            if chunk.len() < MAX_PAYLOAD_LEN {
                 return self.stream.get_mut().write_all(&bytes);
             }
         }
     }
 
-    /// The next packet that isn't an error.
-    pub fn next(&mut self) -> MysqlAnswer<&[u8]> {
+    /// Reads the next payload. An error packet is returned as an error.
+    pub fn next(&mut self) -> WireResult<&[u8]> {
         self.packet.clear();
         loop {
             let mut head = [0; 4];
@@ -156,59 +162,61 @@ impl MysqlWire {
             }
         }
         if self.packet.first() == Some(&ERROR) {
-            // Before the login, the server doesn't know yet how this side reads an error: a state may be missing.
+            // Before the login, the protocol version is not negotiated, so the SQLSTATE may be
+            // missing.
             let mut flags = CapabilityFlags::empty();
             flags.set(CapabilityFlags::CLIENT_PROTOCOL_41, self.packet.get(3) == Some(&b'#'));
             let error = ParseBuf(&self.packet).parse::<ErrPacket<'_>>(flags)?;
-            self.waits = false;
-            return Err(MysqlSilence::Refused(error.server_error().clone().into_owned()));
+            self.awaits_response = false;
+            return Err(WireError::Refused(error.server_error().clone().into_owned()));
         }
         Ok(&self.packet)
     }
 
     fn command(&mut self, payload: &[u8]) -> io::Result<()> {
         self.number = 0;
-        self.waits = true;
+        self.awaits_response = true;
         self.send(payload)
     }
 
-    /// Says that this side is about to close the connection: else the server logs a warning. One that was silent isn't told, as it may
-    /// have been forgotten on the way.
+    /// Sends `COM_QUIT`, without which the server logs a warning on close. This is skipped while a
+    /// response is outstanding, because the connection may have been dropped.
     pub fn quit(&mut self) {
-        if !self.waits {
+        if !self.awaits_response {
             self.stream().end_by(Instant::now() + Duration::from_millis(100));
-            let _ = self.command(&[QUIT]); // it has no answer
+            let _ = self.command(&[QUIT]); // The server does not reply.
         }
     }
 
-    /// Runs a text, which may have several statements.
-    pub fn query(&mut self, text: &str) -> MysqlAnswer<MysqlReply> {
+    /// Runs one or more statements with the text protocol.
+    pub fn query(&mut self, text: &str) -> WireResult<MysqlReply> {
         self.command(&[&[QUERY], text.as_bytes()].concat())?;
         self.reply(text_row)
     }
 
-    /// The number of a statement.
-    pub fn prepare(&mut self, text: &str) -> MysqlAnswer<u32> {
+    /// Prepares a statement and returns its ID.
+    pub fn prepare(&mut self, text: &str) -> WireResult<u32> {
         self.command(&[&[PREPARE], text.as_bytes()].concat())?;
         let statement = ParseBuf(self.next()?).parse::<StmtPacket>(())?;
         for count in [statement.num_params(), statement.num_columns()] {
-            // They end with a packet of their own.
+            // Each non-empty list of definitions ends with an EOF packet.
             for _ in 0..if count == 0 { 0 } else { count + 1 } {
                 self.next()?;
             }
         }
-        self.waits = false;
+        self.awaits_response = false;
         Ok(statement.statement_id())
     }
 
-    pub fn execute(&mut self, statement: u32, params: &[SqlParam<'_>]) -> MysqlAnswer<MysqlReply> {
+    pub fn execute(&mut self, statement: u32, params: &[SqlParam<'_>]) -> WireResult<MysqlReply> {
         let packet = execution(statement, params);
-        self.stream().may_be_silent_for(SILENCE + Duration::from_micros(packet.len() as u64));
+        self.stream()
+            .may_be_silent_for(REUSED_READ_TIMEOUT + Duration::from_micros(packet.len() as u64));
         self.command(&packet)?;
         self.reply(binary_row)
     }
 
-    fn reply(&mut self, read: ReadRow) -> MysqlAnswer<MysqlReply> {
+    fn reply(&mut self, read: ReadRow) -> WireResult<MysqlReply> {
         let mut reply = MysqlReply::default();
         loop {
             let packet = self.next()?;
@@ -221,21 +229,21 @@ impl MysqlWire {
                 reply.drawn = ok.last_insert_id();
                 ok.status_flags()
             } else {
-                let count = packet.first().map_or(0, |count| usize::from(*count)); // none of ours has 251 columns
+                let count = packet.first().map_or(0, |count| usize::from(*count)); // Our results have under 251 columns.
                 let (rows, status) = self.rows(count, read)?;
                 reply.results.push(rows);
                 status
             };
             if !status.contains(StatusFlags::SERVER_MORE_RESULTS_EXISTS) {
-                self.waits = false;
+                self.awaits_response = false;
                 return Ok(reply);
             }
         }
     }
 
-    fn rows(&mut self, columns: usize, read: ReadRow) -> MysqlAnswer<(Vec<Row>, StatusFlags)> {
+    fn rows(&mut self, columns: usize, read: ReadRow) -> WireResult<(Vec<Row>, StatusFlags)> {
         let parsed = (0..columns).map(|_| Ok(ParseBuf(self.next()?).parse::<Column>(())?));
-        let columns: Arc<[Column]> = parsed.collect::<MysqlAnswer<Vec<_>>>()?.into();
+        let columns: Arc<[Column]> = parsed.collect::<WireResult<Vec<_>>>()?.into();
         self.next()?;
         let mut rows = Vec::new();
         loop {
@@ -250,11 +258,11 @@ impl MysqlWire {
         }
     }
 
-    /// Until when every call must have ended.
+    /// Sets the deadline for subsequent commands.
     pub fn end_by(&mut self, deadline: Instant) {
         self.stream().end_by(deadline);
-        self.stream().may_be_silent_for(SILENCE);
-        // A large body isn't kept for the next call.
+        self.stream().may_be_silent_for(REUSED_READ_TIMEOUT);
+        // Release the buffer of a large response instead of keeping it for the next call.
         if self.packet.capacity() > 64 << 10 {
             drop(mem::take(&mut self.packet));
         }
@@ -262,10 +270,11 @@ impl MysqlWire {
 }
 
 fn garbled() -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, "its answer makes no sense")
+    io::Error::new(ErrorKind::InvalidData, "the server sent an invalid packet")
 }
 
-/// Says to run a statement, with the parameters as they are in memory: a response isn't copied once more.
+/// Encodes `COM_STMT_EXECUTE` directly from borrowed parameters, which saves a copy of the
+/// response.
 fn execution(statement: u32, params: &[SqlParam<'_>]) -> Vec<u8> {
     let sizes = params
         .iter()
@@ -273,13 +282,13 @@ fn execution(statement: u32, params: &[SqlParam<'_>]) -> Vec<u8> {
     let mut packet = Vec::with_capacity(32 + 3 * params.len() + sizes.sum::<usize>());
     packet.push(EXECUTE);
     packet.extend_from_slice(&statement.to_le_bytes());
-    packet.extend_from_slice(&[0, 1, 0, 0, 0]); // without a cursor, once
+    packet.extend_from_slice(&[0, 1, 0, 0, 0]); // No cursor, one iteration.
     if params.is_empty() {
         return packet;
     }
     let nulls = packet.len();
     packet.resize(nulls + params.len().div_ceil(8), 0);
-    packet.push(1); // their types follow
+    packet.push(1); // The parameter types follow.
     for (number, param) in params.iter().enumerate() {
         let kind = match param {
             SqlParam::Null => {
@@ -296,7 +305,7 @@ fn execution(statement: u32, params: &[SqlParam<'_>]) -> Vec<u8> {
             SqlParam::Null => {}
             SqlParam::Int(number) => packet.extend_from_slice(&number.to_le_bytes()),
             SqlParam::Bytes(bytes) => {
-                packet.push(0xfe); // its length has 8 bytes
+                packet.push(0xfe); // An 8-byte length follows.
                 packet.extend_from_slice(&(bytes.len() as u64).to_le_bytes());
                 packet.extend_from_slice(bytes);
             }

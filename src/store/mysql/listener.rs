@@ -1,7 +1,7 @@
-//! Hears of settled records by looking, since the server tells nobody of anything.
+//! Polls for settled records, because MySQL has no notifications.
 //!
-//! A process asks for all the keys that it waits for at once, by their ids. It looks again after a hundredth of the time for which the
-//! last of its waits has gone on: so a short wait ends at once, and a long one is no load.
+//! One query covers all keys that the process waits for. The polling interval is one hundredth of
+//! the age of the newest wait, so short waits end promptly and long ones cause little load.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -16,18 +16,19 @@ use crate::store::owned::Owned;
 use crate::store::pool::spare;
 use crate::store::{Heard, News, RecordId};
 
-/// Between two looks, at least and at most.
-const SOON: Span = 1_000_000;
-const LATE: Span = 50_000_000;
+/// Bounds of the polling interval, in nanoseconds.
+const MIN_INTERVAL: Span = 1_000_000;
+const MAX_INTERVAL: Span = 50_000_000;
 
-/// A wait for a key is told to look for itself after so long, and forgotten: whoever still waits, claims again.
-const A_WHILE: Duration = Duration::from_secs(5);
+/// After this long, a wait is reported as ended and dropped. A caller that still waits claims
+/// again.
+const WAIT_TTL: Duration = Duration::from_secs(5);
 
-/// How many ends are kept for other listeners of the same store.
+/// Number of ended waits that are retained for other listeners of the same store.
 const KEPT: usize = 4096;
 
-/// How many ids a question has.
-const AT_ONCE: usize = 1000;
+/// Maximum number of IDs per query.
+const MAX_IDS: usize = 1000;
 
 /// The keys that a store's callers wait for.
 #[derive(Default)]
@@ -38,11 +39,11 @@ pub(super) struct MysqlWaits {
 
 #[derive(Default)]
 struct State {
-    /// With the lead's epoch, and until when the wait is remembered.
+    /// The active waits, each with its lead's epoch and its expiry.
     open: HashMap<RecordId, (u64, Moment)>,
-    /// When the last one began.
+    /// When the newest wait started.
     begun: Moment,
-    /// Those that ended last, and how many ended in all.
+    /// The most recently ended waits. `count` is the total number.
     ended: VecDeque<RecordId>,
     count: u64,
 }
@@ -59,13 +60,13 @@ impl State {
 }
 
 impl MysqlWaits {
-    /// Somebody waits for this lead, as the last claim said it.
+    /// Registers a wait for the lead with the epoch that the last claim returned.
     pub(super) fn begin(&self, id: RecordId, epoch: u64) {
-        let until = clock::after(clock::span(A_WHILE));
+        let until = clock::after(clock::span(WAIT_TTL));
         let mut state = self.state.lock();
         if state.open.len() == state.open.capacity() {
-            // A full server has no listener, which would end these waits.
-            let old = clock::now().saturating_sub(clock::span(A_WHILE));
+            // Prune here too, because a store whose server is full has no listener to do it.
+            let old = clock::now().saturating_sub(clock::span(WAIT_TTL));
             state.open.retain(|_, (_, until)| *until > old);
         }
         let before = state.open.insert(id, (epoch, until));
@@ -77,13 +78,13 @@ impl MysqlWaits {
 }
 
 pub(super) struct MysqlListener {
-    /// `None` once it has failed.
+    /// `None` after the connection has failed.
     connection: Owned<Option<MysqlConnection>>,
     waits: Arc<MysqlWaits>,
-    /// How many ends it has told.
-    told: u64,
-    /// When it looked last, and how long that took.
-    looked: (Moment, Span),
+    /// The number of ended waits that this listener has reported.
+    reported: u64,
+    /// The time and duration of the last poll.
+    last_poll: (Moment, Span),
 }
 
 impl MysqlListener {
@@ -93,39 +94,39 @@ impl MysqlListener {
         deadline: Instant,
     ) -> Result<Self, Error> {
         let connection = Owned::new(Some(spare(MysqlConnection::open(server, deadline)?)?));
-        let told = waits.state.lock().count;
-        Ok(Self { connection, waits: Arc::clone(waits), told, looked: (0, 0) })
+        let reported = waits.state.lock().count;
+        Ok(Self { connection, waits: Arc::clone(waits), reported, last_poll: (0, 0) })
     }
 
-    /// Tells what has ended since the last time. Whether there was anything.
-    fn tell(&mut self, state: &State, heard: &mut Vec<Heard>) -> bool {
-        let new = usize::try_from(state.count - self.told).unwrap_or(usize::MAX);
-        self.told = state.count;
+    /// Collects the waits that have ended since the last call, and returns whether there were any.
+    fn collect_ended(&mut self, state: &State, out: &mut Vec<Heard>) -> bool {
+        let new = usize::try_from(state.count - self.reported).unwrap_or(usize::MAX);
+        self.reported = state.count;
         if new > state.ended.len() {
-            heard.push(Heard::Any);
+            out.push(Heard::Any);
         } else {
-            heard.extend(state.ended.iter().rev().take(new).map(|id| Heard::Record(*id)));
+            out.extend(state.ended.iter().rev().take(new).map(|id| Heard::Record(*id)));
         }
         new > 0
     }
 
-    /// Which of these leads are still as they were.
-    fn look(
+    /// Returns the current epochs of those `leads` whose records are still in progress.
+    fn poll(
         &mut self,
         leads: &[(RecordId, u64)],
         until: Instant,
     ) -> Result<HashMap<RecordId, u64>, Error> {
         let Some(connection) = &mut *self.connection else {
-            return Err(Error::store("the connection for news has failed; listen again"));
+            return Err(Error::store("the connection for notifications has failed; listen again"));
         };
         let mut same = HashMap::new();
-        for leads in leads.chunks(AT_ONCE) {
+        for leads in leads.chunks(MAX_IDS) {
             let ids: Vec<_> = leads.iter().map(|(id, _)| format!("x'{id}'")).collect();
             let text = format!(
                 "SELECT id, epoch + (coalesce(status, 0) < 0) FROM onceflight_records WHERE id IN ({}) AND state = 1 AND token <> repeat(x'00', 16)",
                 ids.join(",")
             );
-            let reply = connection.ask(&text, until)?;
+            let reply = connection.query(&text, until)?;
             let lead = |row| Some((RecordId(value(row, 0)?), value(row, 1)?));
             same.extend(reply.results.iter().flatten().filter_map(lead));
         }
@@ -134,17 +135,18 @@ impl MysqlListener {
 }
 
 impl News for MysqlListener {
-    fn wait(&mut self, until: Instant, heard: &mut dyn FnMut(Heard)) -> Result<(), Error> {
+    fn wait(&mut self, until: Instant, out: &mut dyn FnMut(Heard)) -> Result<(), Error> {
         self.connection.check_fork()?;
         let end = clock::after(clock::span(until.saturating_duration_since(Instant::now())));
         let waits = Arc::clone(&self.waits);
-        let mut news = Vec::new();
+        let mut notifications = Vec::new();
         let mut state = waits.state.lock();
-        while !self.tell(&state, &mut news) {
-            let (last, took) = self.looked;
+        while !self.collect_ended(&state, &mut notifications) {
+            let (last, took) = self.last_poll;
             let age = clock::now().saturating_sub(state.begun);
-            // A server that is slow to answer is asked less often.
-            let next = last.max(state.begun) + (age / 100).clamp(SOON, LATE).max(took);
+            // A slow server is polled less often.
+            let next =
+                last.max(state.begun) + (age / 100).clamp(MIN_INTERVAL, MAX_INTERVAL).max(took);
             if state.open.is_empty() || !clock::passed(next) {
                 if clock::passed(end) {
                     break;
@@ -156,12 +158,12 @@ impl News for MysqlListener {
             let leads: Vec<_> = state.open.iter().map(|(id, (epoch, _))| (*id, *epoch)).collect();
             drop(state);
             let begun = clock::now();
-            let same = self.look(&leads, until.max(Instant::now() + Duration::from_secs(1)));
+            let same = self.poll(&leads, until.max(Instant::now() + Duration::from_secs(1)));
             let same = same.inspect_err(|_| drop(self.connection.take()))?;
-            self.looked = (clock::now(), clock::now() - begun);
+            self.last_poll = (clock::now(), clock::now() - begun);
             state = waits.state.lock();
             for (id, epoch) in leads {
-                // Meanwhile somebody may have begun to wait for the next lead.
+                // Skip a wait that was replaced by one for the next lead during the poll.
                 let wait = state.open.get(&id).copied().filter(|(known, _)| *known == epoch);
                 if wait
                     .is_some_and(|(_, until)| same.get(&id) != Some(&epoch) || clock::passed(until))
@@ -172,7 +174,7 @@ impl News for MysqlListener {
             }
         }
         drop(state);
-        news.into_iter().for_each(heard);
+        notifications.into_iter().for_each(out);
         Ok(())
     }
 }
