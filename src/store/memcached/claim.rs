@@ -1,18 +1,18 @@
-//! What a claim comes to, as things stand.
+//! Decides the outcome of a claim from the current item.
 
 use super::item::{Item, span};
-use super::{Seeing, Turn, wall};
+use super::{Decision, Observed, wall};
 use crate::store::rules::{ClaimVerdict, Standing, judge_claim};
 use crate::store::{Claim, Claimed, Grant, Held, RecordKey, RecordState};
 
 pub(super) fn decide(
     key: &RecordKey,
     claim: &Claim<'_>,
-    seeing: Option<Seeing<'_>>,
-) -> Turn<Claimed> {
-    let Some(seeing) = seeing else { return grant(key, claim, 0, None) };
-    let is_expired = seeing.is_expired();
-    let Seeing { item, unchanged, .. } = seeing;
+    current: Option<Observed<'_>>,
+) -> Decision<Claimed> {
+    let Some(current) = current else { return grant(key, claim, 0, None) };
+    let is_expired = current.is_expired();
+    let Observed { item, unchanged, .. } = current;
     let Some(state) = item.state else { return grant(key, claim, item.held.epoch, None) };
     let standing = Standing {
         state,
@@ -23,34 +23,36 @@ pub(super) fn decide(
         is_live: item.is_live(unchanged),
     };
     match judge_claim(claim, &standing) {
-        ClaimVerdict::LeadsAlready => Turn::Answer(Claimed::Lead(granted(&item, item.attempt > 1))),
+        ClaimVerdict::LeadsAlready => {
+            Decision::Return(Claimed::Lead(granted(&item, item.attempt > 1)))
+        }
         ClaimVerdict::Completed => {
-            Turn::Answer(Claimed::Completed(item.response().expect("a completed item has one")))
+            Decision::Return(Claimed::Completed(item.response().expect("a completed item has one")))
         }
         ClaimVerdict::InProgress => {
             let (epoch, lease_left) = (item.followed_epoch(), item.lease_left(unchanged));
             let claimed = Claimed::InProgress { epoch, lease_left };
             if claim.watch && !item.watched {
-                Turn::write(&Item { watched: true, ..item }, claimed)
+                Decision::write(&Item { watched: true, ..item }, claimed)
             } else {
-                Turn::Answer(claimed)
+                Decision::Return(claimed)
             }
         }
-        ClaimVerdict::Mismatch => Turn::Answer(Claimed::Mismatch),
-        ClaimVerdict::Unknown => Turn::Answer(Claimed::Unknown),
+        ClaimVerdict::Mismatch => Decision::Return(Claimed::Mismatch),
+        ClaimVerdict::Unknown => Decision::Return(Claimed::Unknown),
         ClaimVerdict::Leads { succeeds } => {
             grant(key, claim, item.held.epoch, succeeds.then_some(&item))
         }
     }
 }
 
-/// A lead for a claim. `before` is the same flight's, which goes on.
+/// Creates the write that grants a lead. `before` is the previous attempt of the same flight.
 fn grant(
     key: &RecordKey,
     claim: &Claim<'_>,
     last_epoch: u64,
     before: Option<&Item<'_>>,
-) -> Turn<Claimed> {
+) -> Decision<Claimed> {
     let epoch = last_epoch.saturating_add(1).max(wall::now());
     let item = Item {
         state: Some(RecordState::InProgress),
@@ -69,7 +71,7 @@ fn grant(
         body: None,
     };
     let lost = before.is_some_and(|item| item.state == Some(RecordState::InProgress));
-    Turn::write(&item, Claimed::Lead(granted(&item, lost)))
+    Decision::write(&item, Claimed::Lead(granted(&item, lost)))
 }
 
 fn granted(item: &Item<'_>, taken_over: bool) -> Grant {

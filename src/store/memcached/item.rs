@@ -1,23 +1,23 @@
-//! A record as one value of memcached's: what stands in it, byte by byte.
+//! The encoding of a record as a memcached value.
 //!
-//! | bytes | what |
+//! | Bytes | Field |
 //! |-|-|
-//! | 1 | version of this format: 1 |
-//! | 1 | state: 0 in progress, 1 completed, 2 released, 3 gone |
-//! | 16 | token of the last lead |
-//! | 8 | its epoch |
-//! | 4 | its attempt |
-//! | 8 | its lease in ns; all ones: none |
-//! | 8 | how long past its lease it is remembered, in ns; all ones: until it is settled |
-//! | 8 | when it expires, in µs since 1970; all ones: never, or not yet known |
-//! | 4 | status of the response; while in progress -1 if the key was forgotten meanwhile |
-//! | 4 | how often the lead has said that it lives, or anything else |
-//! | 1 | 1 if somebody waits elsewhere |
-//! | 5 × (4 + n) | scope, key, fingerprint, checkpoint, body: the length, then the bytes; a length of all ones: there is none |
-//! | 16 | the [`Fingerprint`] of all that stands before |
+//! | 1 | Format version: 1 |
+//! | 1 | State: 0 in progress, 1 completed, 2 released, 3 tombstone |
+//! | 16 | Token of the last lead |
+//! | 8 | Epoch |
+//! | 4 | Attempt |
+//! | 8 | Lease in ns; all ones for none |
+//! | 8 | Retention after the lease in ns; all ones to retain until settled |
+//! | 8 | Expiry in µs since the Unix epoch; all ones for never or not yet known |
+//! | 4 | Response status; while in progress, -1 if the key was forgotten |
+//! | 4 | Number of heartbeats and checkpoints by the leader |
+//! | 1 | 1 if another process waits |
+//! | 5 × (4 + n) | Scope, key, fingerprint, checkpoint, body: length (all ones if absent), bytes |
+//! | 16 | Checksum: the [`Fingerprint`] of all preceding bytes |
 //!
-//! Numbers are little-endian. Nothing follows the checksum. A value that isn't exactly so is
-//! refused: cut off, changed on its way, or written by somebody else.
+//! Numbers are little-endian, and nothing follows the checksum. A value that does not match this
+//! format exactly is rejected as truncated, corrupted or written by another program.
 
 use std::time::Duration;
 
@@ -30,13 +30,13 @@ use crate::store::{Held, RecordKey, RecordState, Response, Token};
 const VERSION: u8 = 1;
 const NONE: u32 = u32::MAX;
 const CHECKSUM: usize = 16;
-/// Longer than a network holds back what was sent.
-const A_WHILE: Duration = Duration::from_secs(60);
-/// In place of a response's status.
+/// Lifetime of a tombstone, chosen to exceed the time for which a network can delay a request.
+const TOMBSTONE_TTL: Duration = Duration::from_secs(60);
+/// Status of a record that was forgotten while in progress.
 const FORGOTTEN: i32 = -1;
-/// From here on memcached takes a duration for a time.
-const RELATIVE: i32 = 30 * 24 * 3600;
-/// In the order of their numbers.
+/// Memcached interprets a larger expiration time as a Unix timestamp instead of a duration.
+const MAX_RELATIVE_EXPTIME: i32 = 30 * 24 * 3600;
+/// The states, indexed by their encoded value.
 const STATES: [Option<RecordState>; 4] = [
     Some(RecordState::InProgress),
     Some(RecordState::Completed),
@@ -44,23 +44,24 @@ const STATES: [Option<RecordState>; 4] = [
     None,
 ];
 
-/// A record; its bytes are somebody else's.
+/// A decoded record that borrows its byte fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Item<'a> {
-    /// `None`: gone. Nothing is left but an epoch to go on from: it was cancelled, forgotten or evicted.
+    /// `None` for a tombstone, which preserves only the epoch of a record that was cancelled,
+    /// forgotten or evicted.
     pub state: Option<RecordState>,
     pub held: Held,
     pub attempt: u32,
-    /// How long the lead is safe after each write of the record.
+    /// How long the lead is protected after each write of the record.
     pub lease: Span,
-    /// How long past that.
+    /// How long the record is retained after its lease expires.
     pub keep: Span,
-    /// By the wall clock. [`wall::NEVER`] while in progress: there the lease and `keep` say.
+    /// Wall-clock expiry. [`wall::NEVER`] while in progress, when `lease` and `keep` apply instead.
     pub expires: wall::Time,
     pub status: i32,
-    /// Changed by the lead alone, so whoever looks knows that it lives.
+    /// Heartbeat counter. Only the leader changes it, so a change proves that the leader is alive.
     pub beat: u32,
-    /// Whether somebody waits elsewhere.
+    /// Whether another process waits for the record.
     pub watched: bool,
     pub scope: &'a [u8],
     pub key: &'a [u8],
@@ -69,25 +70,25 @@ pub(super) struct Item<'a> {
     pub body: Option<&'a [u8]>,
 }
 
-/// Why bytes are no record.
+/// The reason why a value cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Flaw {
-    /// Of a later release's format.
+pub(super) enum DecodeError {
+    /// The value has the format of a newer release.
     Version(u8),
     Corrupt,
 }
 
 impl<'a> Item<'a> {
-    /// An epoch, and that there is nothing else. It stays for a while, so that a claim which was sent twice, and comes late, finds
-    /// the place taken.
-    pub fn gone(key: &'a RecordKey, held: Held, now: wall::Time) -> Self {
+    /// Creates a tombstone, which holds only an epoch. It is retained for a while, so that a
+    /// delayed duplicate of a claim finds the key occupied.
+    pub fn tombstone(key: &'a RecordKey, held: Held, now: wall::Time) -> Self {
         Self {
             state: None,
             held,
             attempt: 0,
             lease: 0,
             keep: 0,
-            expires: wall::after(now, A_WHILE),
+            expires: wall::after(now, TOMBSTONE_TTL),
             status: 0,
             beat: 0,
             watched: false,
@@ -99,7 +100,7 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// Forgotten while in progress: its response is for those alone who waited before.
+    /// Marks an in-progress record as forgotten. Only existing followers will get its response.
     pub fn forgotten(self) -> Self {
         Self { status: FORGOTTEN, ..self }
     }
@@ -108,25 +109,26 @@ impl<'a> Item<'a> {
         self.state == Some(RecordState::InProgress) && self.status == FORGOTTEN
     }
 
-    /// What those follow who come now: a forgotten lead's successor.
+    /// Returns the epoch that new followers wait for. For a forgotten lead, it is the successor's.
     pub fn followed_epoch(&self) -> u64 {
         self.held.epoch + u64::from(self.is_forgotten())
     }
 
-    /// A lease of nothing has passed for whoever looks. And it is nobody's: a renewal that was under way must not revive
-    /// it.
+    /// Abandons the lead. A zero lease has expired for every observer, and clearing the token stops
+    /// a renewal that is still in flight from reviving it.
     pub fn abandoned(self) -> Self {
         let held = Held { token: Token::NOBODY, ..self.held };
         Self { held, lease: 0, watched: false, ..self }
     }
 
-    /// When the server may drop what is written now, in memcached's terms.
+    /// Returns the memcached expiration time for a write of this item at `now`.
     pub fn exptime(&self, now: wall::Time) -> i32 {
         match self.state {
-            // Never by a wall clock: one that is behind would have a lead dropped at once.
+            // Never use an absolute time here. With a slow clock, the lead would expire
+            // immediately.
             Some(RecordState::InProgress) => {
                 match exptime(self.lease.saturating_add(self.keep), now) {
-                    RELATIVE.. => 0,
+                    MAX_RELATIVE_EXPTIME.. => 0,
                     seconds => seconds,
                 }
             }
@@ -134,7 +136,8 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// Whether it counts as gone, if a record in progress has stood unchanged for so long.
+    /// Returns whether the record has expired. `unchanged` is how long an in-progress record has
+    /// been observed without a heartbeat.
     pub fn is_expired(&self, unchanged: Span, now: wall::Time) -> bool {
         match self.state {
             Some(RecordState::InProgress) => {
@@ -145,7 +148,7 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// Whether no other may lead.
+    /// Returns whether the lease is still valid, so that no other caller may lead.
     pub fn is_live(&self, unchanged: Span) -> bool {
         self.state == Some(RecordState::InProgress) && unchanged < self.lease
     }
@@ -169,9 +172,9 @@ impl<'a> Item<'a> {
         let state = STATES.iter().position(|state| *state == self.state).unwrap_or_default();
         let fields =
             [Some(self.scope), Some(self.key), self.fingerprint, self.checkpoint, self.body];
-        // The others, the lengths and the sum take less than the first.
-        let room = 128 + fields.iter().flatten().map(|field| field.len()).sum::<usize>();
-        let mut bytes = Vec::with_capacity(room);
+        // The fixed fields, lengths and checksum take fewer than 128 bytes.
+        let capacity = 128 + fields.iter().flatten().map(|field| field.len()).sum::<usize>();
+        let mut bytes = Vec::with_capacity(capacity);
         bytes.extend([VERSION, state.to_le_bytes()[0]]);
         bytes.extend(self.held.token.0);
         bytes.extend(self.held.epoch.to_le_bytes());
@@ -183,7 +186,7 @@ impl<'a> Item<'a> {
         bytes.extend(self.beat.to_le_bytes());
         bytes.push(u8::from(self.watched));
         for field in fields {
-            // What is that long no server takes, so a length that is cut off here goes nowhere.
+            // No server accepts a field this long, so a clamped length is never stored.
             let len = field.map_or(NONE, |field| u32::try_from(field.len()).unwrap_or(NONE - 1));
             bytes.extend(len.to_le_bytes());
             bytes.extend(field.unwrap_or_default());
@@ -193,44 +196,48 @@ impl<'a> Item<'a> {
         bytes
     }
 
-    /// What came from a server.
-    pub fn decode(bytes: &'a [u8]) -> Result<Self, Flaw> {
+    /// Decodes a value from the server and verifies its checksum.
+    pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         match bytes.first() {
             Some(&VERSION) => {}
-            // It may have been written as it should, but not for us.
-            Some(&version) if version > VERSION => return Err(Flaw::Version(version)),
-            _ => return Err(Flaw::Corrupt),
+            // The value may be valid in a newer format.
+            Some(&version) if version > VERSION => return Err(DecodeError::Version(version)),
+            _ => return Err(DecodeError::Corrupt),
         }
-        let (rest, sum) = bytes.split_last_chunk::<CHECKSUM>().ok_or(Flaw::Corrupt)?;
+        let (rest, sum) = bytes.split_last_chunk::<CHECKSUM>().ok_or(DecodeError::Corrupt)?;
         if Fingerprint::of([rest]).as_bytes() != sum {
-            return Err(Flaw::Corrupt);
+            return Err(DecodeError::Corrupt);
         }
-        Self::own(bytes)
+        Self::decode_trusted(bytes)
     }
 
-    /// What this very process has encoded: the sum, two thirds of the work, isn't made again.
-    pub fn own(bytes: &'a [u8]) -> Result<Self, Flaw> {
+    /// Decodes a value that this process encoded. Skips the checksum, which is two thirds of the
+    /// cost.
+    pub fn decode_trusted(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let rest = bytes.len().checked_sub(CHECKSUM).and_then(|len| bytes.get(1..len));
-        let mut fields = Fields(rest.ok_or(Flaw::Corrupt)?);
-        let item = fields.item().ok_or(Flaw::Corrupt)?;
+        let mut fields = Fields(rest.ok_or(DecodeError::Corrupt)?);
+        let item = fields.item().ok_or(DecodeError::Corrupt)?;
         let completed = item.state == Some(RecordState::Completed);
         if !fields.0.is_empty() || completed != item.body.is_some() {
-            return Err(Flaw::Corrupt);
+            return Err(DecodeError::Corrupt);
         }
         Ok(item)
     }
 }
 
-/// When the server may drop what must last so long, in memcached's terms: seconds from now, the seconds
-/// since 1970 if that is more than 30 days, or 0 for never.
+/// Returns the memcached expiration time for an item that must live for `lasts`: seconds from now,
+/// a Unix timestamp if that exceeds 30 days, or 0 for never.
 fn exptime(lasts: Span, now: wall::Time) -> i32 {
     if lasts == ENDLESS {
         return 0;
     }
-    // Followers may still ask for what has expired; and the server counts whole seconds.
+    // Add the grace period for followers, and a margin because the server counts whole seconds.
     let seconds = Duration::from_nanos(lasts).as_secs() + grace().as_secs() + 2;
-    let at =
-        if seconds < RELATIVE.unsigned_abs().into() { seconds } else { now / 1_000_000 + seconds };
+    let at = if seconds < MAX_RELATIVE_EXPTIME.unsigned_abs().into() {
+        seconds
+    } else {
+        now / 1_000_000 + seconds
+    };
     i32::try_from(at).unwrap_or(0)
 }
 
@@ -238,12 +245,12 @@ fn left(span: Span, passed: Span) -> Option<Duration> {
     (span != ENDLESS).then(|| Duration::from_nanos(span.saturating_sub(passed)))
 }
 
-/// A duration as it stands in an item.
+/// Converts a duration to its encoding in an item.
 pub(super) fn span(duration: Option<Duration>) -> Span {
     duration.map_or(ENDLESS, clock::span)
 }
 
-/// What is still to be read.
+/// The bytes that remain to be decoded.
 struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {
@@ -276,8 +283,8 @@ impl<'a> Fields<'a> {
         Some(*array)
     }
 
-    /// `Some(None)`: a field that isn't there.
-    #[allow(clippy::option_option)] // `None` is what every read says where the bytes end
+    /// Reads a length-prefixed field. Returns `Some(None)` if the field is absent.
+    #[allow(clippy::option_option)] // the outer `None` means truncated input
     fn bytes(&mut self) -> Option<Option<&'a [u8]>> {
         let len = u32::from_le_bytes(self.array()?);
         if len == NONE {
@@ -312,15 +319,15 @@ mod tests {
         }
     }
 
-    /// The version in place, and the sum made right again.
-    fn summed(mut bytes: Vec<u8>) -> Vec<u8> {
+    /// Recomputes the checksum of modified bytes.
+    fn with_checksum(mut bytes: Vec<u8>) -> Vec<u8> {
         bytes.truncate(bytes.len() - CHECKSUM);
         let sum = *Fingerprint::of([&bytes]).as_bytes();
         bytes.extend(sum);
         bytes
     }
 
-    /// Records outlive the release that wrote them: these bytes must be read for ever.
+    /// Records outlive the release that wrote them, so this layout must remain readable.
     #[test]
     fn version_1_is_laid_out_as_documented() {
         let fixed = [
@@ -341,55 +348,55 @@ mod tests {
         .concat();
         let encoded = some().encode();
         assert_eq!(encoded[..encoded.len() - CHECKSUM], fixed);
-        assert_eq!(encoded, summed(encoded.clone()));
+        assert_eq!(encoded, with_checksum(encoded.clone()));
     }
 
     #[test]
-    fn what_is_cut_off_changed_or_longer_is_refused() {
+    fn rejects_truncated_modified_or_extended_values() {
         let whole = some().encode();
         for len in 0..whole.len() {
-            assert_eq!(Item::decode(&whole[..len]), Err(Flaw::Corrupt), "{len} bytes");
+            assert_eq!(Item::decode(&whole[..len]), Err(DecodeError::Corrupt), "{len} bytes");
         }
-        for place in 1..whole.len() {
+        for index in 1..whole.len() {
             let mut changed = whole.clone();
-            changed[place] ^= 1;
-            assert_eq!(Item::decode(&changed), Err(Flaw::Corrupt), "byte {place}");
+            changed[index] ^= 1;
+            assert_eq!(Item::decode(&changed), Err(DecodeError::Corrupt), "byte {index}");
         }
         let longer = [&whole[..], b"\0"].concat();
-        assert_eq!(Item::decode(&longer), Err(Flaw::Corrupt));
-        assert_eq!(Item::decode(b"somebody else's"), Err(Flaw::Version(b's')));
-        assert_eq!(Item::decode(&[&[0], &whole[1..]].concat()), Err(Flaw::Corrupt));
+        assert_eq!(Item::decode(&longer), Err(DecodeError::Corrupt));
+        assert_eq!(Item::decode(b"somebody else's"), Err(DecodeError::Version(b's')));
+        assert_eq!(Item::decode(&[&[0], &whole[1..]].concat()), Err(DecodeError::Corrupt));
     }
 
-    /// Even where the checksum is right.
+    /// Invalid contents are rejected even if the checksum matches.
     #[test]
-    fn what_means_nothing_is_refused() {
+    fn rejects_invalid_contents() {
         let whole = some().encode();
         for len in 1..whole.len() - CHECKSUM {
-            let cut = summed([&whole[..len], &[0; CHECKSUM]].concat());
-            assert_eq!(Item::decode(&cut), Err(Flaw::Corrupt), "{len} bytes");
+            let cut = with_checksum([&whole[..len], &[0; CHECKSUM]].concat());
+            assert_eq!(Item::decode(&cut), Err(DecodeError::Corrupt), "{len} bytes");
         }
         let state = |state: u8| {
             let mut bytes = whole.clone();
             bytes[1] = state;
-            summed(bytes)
+            with_checksum(bytes)
         };
         for other in [0, 2, 4] {
-            assert_eq!(Item::decode(&state(other)), Err(Flaw::Corrupt), "state {other}");
+            assert_eq!(Item::decode(&state(other)), Err(DecodeError::Corrupt), "state {other}");
         }
         let without_body = Item { body: None, ..some() }.encode();
-        assert_eq!(Item::decode(&without_body), Err(Flaw::Corrupt));
+        assert_eq!(Item::decode(&without_body), Err(DecodeError::Corrupt));
     }
 
     #[test]
-    fn the_server_keeps_an_item_longer_than_it_is_wanted() {
+    fn exptime_exceeds_retention() {
         const SECOND: Span = 1_000_000_000;
         const DAY: Span = 24 * 3600 * SECOND;
         let exptime = |lasts| exptime(lasts, wall::now());
         assert_eq!(exptime(ENDLESS), 0);
         assert_eq!(exptime(0), 12);
         assert_eq!(exptime(3 * SECOND / 2), 13);
-        // Beyond 30 days memcached would take a duration for a time.
+        // Beyond 30 days, memcached would interpret a duration as a timestamp.
         let late = u64::try_from(exptime(31 * DAY)).unwrap();
         assert!(late > wall::now() / 1_000_000 + 31 * 24 * 3600);
         assert_eq!(exptime(100 * 365 * DAY), 0);

@@ -1,11 +1,13 @@
-//! What this store object has written for its own leads: a settle begins from that, and not with a look.
+//! A cache of the items that this store wrote for its own leads, which saves a read when it settles
+//! them.
 //!
-//! The number of a version is as good as the process that counts it: one that was restarted counts from
-//! the beginning, and may give another's record the number that a lost one had. So what was written is
-//! only believed on a connection that was open before: as long as that lasts, so does the process.
+//! A CAS value is only meaningful within one server process. A restarted server counts from the
+//! beginning, and may give another record the CAS value of a lost one. A cached item is therefore
+//! used only on a connection that was already open when the item was written, which proves that the
+//! server has not restarted.
 //!
-//! Bounded: of more than [`MOST`] leads some are forgotten, and records longer than [`LONGEST`] aren't
-//! kept. Either costs a look.
+//! The cache holds at most [`MAX_ENTRIES`] items of up to [`MAX_ITEM_SIZE`] bytes. A miss costs one
+//! read.
 
 use std::collections::HashMap;
 
@@ -14,27 +16,26 @@ use crate::platform::clock::Moment;
 use crate::platform::sync::Mutex;
 use crate::store::Held;
 
-const MOST: usize = 8192;
-/// In bytes.
-const LONGEST: usize = 2048;
+const MAX_ENTRIES: usize = 8192;
+const MAX_ITEM_SIZE: usize = 2048;
 
 #[derive(Default)]
-pub(super) struct Leads(Mutex<HashMap<Held, KnownLead>>);
+pub(super) struct Leads(Mutex<HashMap<Held, CachedLead>>);
 
-/// A lead's record, as it was written.
-pub(super) struct KnownLead {
+/// The item that a lead wrote.
+pub(super) struct CachedLead {
     pub found: FoundItem,
-    /// No later than that.
+    /// A time no later than the write.
     pub since: Moment,
 }
 
 impl Leads {
-    pub fn keep(&self, held: Held, lead: KnownLead) {
-        if lead.found.value.len() > LONGEST {
+    pub fn keep(&self, held: Held, lead: CachedLead) {
+        if lead.found.value.len() > MAX_ITEM_SIZE {
             return;
         }
         let mut leads = self.0.lock();
-        if leads.len() >= MOST
+        if leads.len() >= MAX_ENTRIES
             && let Some(any) = leads.keys().next().copied()
         {
             leads.remove(&any);
@@ -42,8 +43,8 @@ impl Leads {
         leads.insert(held, lead);
     }
 
-    /// Whoever settles changes it, so it is good for once.
-    pub fn take(&self, held: Held) -> Option<KnownLead> {
+    /// Removes and returns an entry. It is valid only once, because settling changes the item.
+    pub fn take(&self, held: Held) -> Option<CachedLead> {
         self.0.lock().remove(&held)
     }
 }

@@ -1,38 +1,31 @@
-//! Records in memcached: look, decide, write on a condition.
+//! A store backed by memcached, using optimistic concurrency control.
 //!
-//! A record is one item, under `onceflight:` and its id in hexadecimal; what stands in it is in
-//! `item`. Of memcached's commands only two are safe, and nothing else is used to write: `add`, which
-//! fails if there is an item, and `cas`, which fails if it has changed since it was read. (A heartbeat that a
-//! full server refuses gives the item a new version in place, on the same condition.) Every verb is
-//! a loop: look, decide, write on the condition that nothing has changed meanwhile.
+//! A record is one item, whose key is `onceflight:` followed by the record ID in hexadecimal and
+//! whose value is described in `item`. Only conditional writes are safe, so the store uses `add`,
+//! which fails if the item exists, and `cas`, which fails if it has changed since it was read. (If
+//! a full server rejects a heartbeat, the item's CAS value is bumped in place, under the same
+//! condition.) Every operation is a loop that reads, decides and writes conditionally.
 //!
-//! The first look is spared where it is known what it would show, and the condition says whether that was
-//! right: a claim takes the key for vacant, and sends its `add` and a look together; a settle begins from
-//! what its claim wrote ([`leads`]). So a claim is one round trip, unless it succeeds another's record, and
-//! the completion one more.
+//! The first read is skipped if its result can be predicted, and the conditional write verifies the
+//! prediction. A claim assumes that the key is vacant and pipelines its `add` with a read. A
+//! settlement starts from the item that its claim wrote (see [`leads`]). A claim therefore takes
+//! one round trip unless it replaces an existing record, and the completion takes one more.
 //!
-//! | step | by |
+//! | Transition | Command |
 //! |-|-|
 //! | none → in progress | `add` |
-//! | in progress → in progress (renewed, checkpoint, abandoned, taken over), completed, released | `cas` |
-//! | completed and expired, released, gone → in progress | `cas` |
-//! | in progress → the same, with a mark that somebody waits | `cas`, once a lead |
-//! | in progress → the same, on a full server: only its version is new | `md` with `I`, in place |
-//! | any → gone (cancelled, forgotten, evicted): an item that says so | `cas`; a delete can't have a condition |
-//! | any → none | the server, when it is told to, or when it needs the room |
-//!
-//! | files | their job |
-//! |-|-|
-//! | `wire`, `servers` | talk to one server, and know which server has a record |
-//! | `item`, `wall`, `claim` | a record's bytes, its clock, and what a claim makes of it |
-//! | `leads`, `seen` | what this process remembers of its own leads, and of others' |
-//! | `news` | say when to look again |
+//! | in progress → renewed, checkpointed, abandoned, taken over, completed, released | `cas` |
+//! | completed and expired, released, tombstone → in progress | `cas` |
+//! | in progress → watched | `cas`, once per lead |
+//! | in progress → renewed on a full server (only the CAS value changes) | `md` with `I` |
+//! | any → tombstone (cancelled, forgotten, evicted) | `cas`, since `delete` is unconditional |
+//! | any → none | expiry or eviction by the server |
 
 mod claim;
 mod item;
 mod leads;
-mod news;
-mod seen;
+mod observed;
+mod poller;
 mod servers;
 mod wall;
 mod wire;
@@ -43,10 +36,10 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use self::item::{Flaw, Item, span};
-use self::leads::{KnownLead, Leads};
-use self::news::Watch;
-use self::seen::{SeenRecords, Version};
+use self::item::{DecodeError, Item, span};
+use self::leads::{CachedLead, Leads};
+use self::observed::{Observations, Version};
+use self::poller::Watch;
 use self::servers::MemcachedServers;
 use self::wall::Time;
 use self::wire::FoundItem;
@@ -59,34 +52,38 @@ use super::{
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::{self, Moment, Span};
 
-/// Records on one or several memcached servers: for work where doing it twice now and then is no harm.
+/// A store backed by one or more memcached servers, for work that may occasionally run twice.
 ///
-/// It may be used from any thread, and not in the child of a fork. A new lead's claim costs one round trip
-/// and its completion one; a replay or a refusal one; other calls two.
+/// It can be used from any thread, but not in the child of a fork. Claiming a new key, completing
+/// it, and a claim that does not lead each take one round trip. Other calls take two.
 ///
 /// # Weaker than other stores
 ///
-/// - **A record may vanish**: the server is restarted, or evicts it for room. Its key is vacant then,
-///   while its lead still works. Have memory enough, and watch the server's `evictions`.
-/// - **Epochs are as good as clocks**: the greater of the last one + 1 and the microseconds since 1970.
-///   They go back if an item vanished and the clock was put back.
-/// - **Retention goes by the server's clock**, to within three seconds: a client whose own clock agrees uses that.
-/// - **A lease is waited for by each observer**: it has passed when the lead has said nothing for so
-///   long by the observer's own monotonic clock. So a takeover comes up to one lease later
-///   than elsewhere, but no process's clock is compared with another's, and setting one, the server's
-///   included, ends no lease. What was abandoned is taken over at once.
-/// - **News are a poll**, 2 to 8 ms apart.
-/// - **No `list`** (memcached has no index), and nothing to `purge`. A record, its key and checkpoint
-///   included, is at most as large as the server's item: 1 MiB by default.
+/// - **A record can be lost** if the server restarts or evicts it. Its key is then vacant although
+///   its leader is still working. Provision enough memory and monitor the server's `evictions`.
+/// - **Epochs depend on the clock.** A new epoch is the greater of the previous one plus 1 and the
+///   microseconds since the Unix epoch. It can decrease if an item was lost and the clock was set
+///   back.
+/// - **Retention follows the server's clock**, to within three seconds. A client uses its own clock
+///   while the two agree.
+/// - **Each observer times a lease itself.** A lease has expired once the observer has seen no
+///   heartbeat for its duration, on its own monotonic clock. A takeover can therefore come up to
+///   one lease later than with other stores. In return, clocks of different processes are never
+///   compared, and adjusting any clock, including the server's, cannot end a lease. An abandoned
+///   lead is taken over immediately.
+/// - **Followers poll**, every 2 to 8 ms.
+/// - **`list` is unsupported** because memcached has no index, and `purge` does nothing.
+/// - **A record must fit in one item**, including its key and checkpoint: 1 MiB by default.
 ///
 /// # Several servers
 ///
-/// Each record lives on one: that whose name and the record's id have the greatest common fingerprint
-/// (rendezvous hashing; a function that never changes). All processes must name the same servers in the
-/// same words, in any order. A server that is down is an error for the records on it: were they looked
-/// for on another, those that it still has would lead twice. Adding or removing a server moves only the
-/// records that it gets or had; do it when nothing is in progress. Servers are connected to directly: behind a
-/// proxy a restart would go unseen, and a lead that it lost might settle another's record.
+/// Each record is assigned to one server by rendezvous hashing of the server's name and the record
+/// ID, with a hash function that never changes. All processes must list the same servers with the
+/// same spelling, in any order. If a server is down, calls for its records fail, because failing
+/// over to another server would let those keys lead twice. Adding or removing a server moves only
+/// the records that it gains or loses; do so while nothing is in progress. Connect to the servers
+/// directly. A proxy would hide a restart, and a lead that was lost in it could then settle another
+/// lead's record.
 ///
 /// ```no_run
 /// use onceflight::IdempotencyTable;
@@ -100,190 +97,200 @@ use crate::platform::clock::{self, Moment, Span};
 pub struct MemcachedStore {
     servers: MemcachedServers,
     leads: Leads,
-    seen: SeenRecords,
+    observed: Observations,
     watch: Arc<Watch>,
 }
 
 impl MemcachedStore {
-    /// The servers of `memcached://HOST:PORT,HOST:PORT,…`, where a port of 11211 may be left out. With TLS it is
-    /// `memcacheds://…`, and `?sslrootcert=FILE`, `sslcert=FILE`, `sslkey=FILE` and `sslmode=MODE` mean what they do in libpq.
+    /// Opens the store at `memcached://HOST:PORT,HOST:PORT,…`. The default port is 11211. For TLS,
+    /// use `memcacheds://…`; the parameters `sslrootcert=FILE`, `sslcert=FILE`, `sslkey=FILE` and
+    /// `sslmode=MODE` have the same meaning as in libpq.
     ///
-    /// A server that doesn't answer within a second is left to the first call. Names are resolved by the system, whose own
-    /// time limit is then a call's: use addresses where deadlines matter.
+    /// A server that does not respond within a second is checked on first use instead. Host names
+    /// are looked up by the system resolver, which ignores a call's deadline, so use IP addresses
+    /// where deadlines matter.
     ///
     /// # Errors
-    /// [`Store`](ErrorKind::Store): a server was started with `-C`, so two callers could lead one key.
-    /// [`Invalid`](ErrorKind::Invalid): no such URL, or one of its files can't be used.
-    /// [`Unsupported`](ErrorKind::Unsupported): it has a user or a password, or wants TLS in a build without that.
+    /// - [`Store`](ErrorKind::Store) if a server was started with `-C`, which would let two callers
+    ///   lead one key.
+    /// - [`Invalid`](ErrorKind::Invalid) if the URL, or a file that it names, is invalid.
+    /// - [`Unsupported`](ErrorKind::Unsupported) if the URL has credentials, or requires TLS in a
+    ///   build without it.
     pub fn open(url: &str) -> Result<Self, Error> {
         Self::open_within(url, None)
     }
 
     pub(crate) fn open_within(url: &str, timeout: Option<Duration>) -> Result<Self, Error> {
         let servers = MemcachedServers::of(url)?;
-        servers.check(clock::instant_after(timeout.map_or(OPENING, |time| time.min(OPENING))))?;
-        let (leads, seen) = (Leads::default(), SeenRecords::default());
-        Ok(Self { servers, leads, seen, watch: Arc::default() })
+        servers.check(clock::instant_after(
+            timeout.map_or(OPEN_TIMEOUT, |time| time.min(OPEN_TIMEOUT)),
+        ))?;
+        let (leads, observed) = (Leads::default(), Observations::default());
+        Ok(Self { servers, leads, observed, watch: Arc::default() })
     }
 
-    /// Waits until all servers answer, or that time has come: then the keys of those that don't fail.
+    /// Waits until all servers respond or `until` passes. After that, calls fail for the keys of
+    /// servers that are still down.
     pub(crate) fn wait_for_servers(&self, until: Instant, timeout: Duration) {
         const PAUSE: Duration = Duration::from_millis(100);
         while Instant::now() + PAUSE < until
             && self.servers.check(until.min(clock::instant_after(timeout))) == Ok(false)
         {
-            thread::sleep(PAUSE); // nothing tells when a server is there
+            thread::sleep(PAUSE); // No event signals that a server has started.
         }
     }
 
-    /// Limits the connections to each server (16 by default). If all are in use, calls wait.
+    /// Sets the maximum number of connections to each server (16 by default). Calls wait while all
+    /// are in use.
     #[must_use]
     pub fn with_max_connections(mut self, max: usize) -> Self {
         self.servers.set_max(max);
         self
     }
 
-    /// Looks at a record, has `decide` say what follows from it, and writes that if nothing has changed
-    /// meanwhile; else again. All of it is done twice if a connection turns out to be dead.
-    fn turn<T>(
+    /// Reads a record, calls `decide`, and performs the resulting write if the record is unchanged.
+    /// Repeats on a conflict. The whole loop runs a second time if the connection is broken.
+    fn update<T>(
         &self,
         key: &RecordKey,
         deadline: Instant,
-        mut first: First,
-        decide: impl Fn(Result<Option<Seeing<'_>>, Error>, Time) -> Result<Turn<T>, Error>,
+        mut first: Assumption,
+        decide: impl Fn(Result<Option<Observed<'_>>, Error>, Time) -> Result<Decision<T>, Error>,
     ) -> Result<T, Error> {
         let name = format!("onceflight:{}", key.id());
         self.servers.of_record(key.id()).with(deadline, |connection| {
             connection.end_by(deadline);
-            let (mut asked, mut found) = match mem::replace(&mut first, First::Look) {
-                First::Led(lead) if connection.opened <= lead.since => (None, Some(lead.found)),
-                First::Vacant => (Some(clock::now()), None),
+            let (mut requested_at, mut found) = match mem::replace(&mut first, Assumption::Unknown) {
+                Assumption::Cached(lead) if connection.opened <= lead.since => (None, Some(lead.found)),
+                Assumption::Vacant => (Some(clock::now()), None),
                 _ => (Some(clock::now()), connection.get(&name)?),
             };
             for round in 1.. {
-                if round > ROUNDS && Instant::now() >= deadline {
+                if round > MIN_ROUNDS && Instant::now() >= deadline {
                     break;
                 }
                 let now = connection.now()?;
-                let seeing = match &found {
-                    Some(found) => self.see(key, found, asked, now).map(Some),
+                let current = match &found {
+                    Some(found) => self.observe(key, found, requested_at, now).map(Some),
                     None => Ok(None),
                 };
-                let write = match decide(seeing, now).map_err(ConnectionFailure::Refused)? {
-                    Turn::Answer(answer) => return Ok(answer),
-                    Turn::Write(write) => write,
+                let write = match decide(current, now).map_err(ConnectionFailure::Refused)? {
+                    Decision::Return(result) => return Ok(result),
+                    Decision::Write(write) => write,
                 };
-                let Write { value, held, only_lives, answer } = write;
-                let exptime = Item::own(&value).map_or(0, |item| item.exptime(now));
+                let Write { value, held, is_heartbeat, result } = write;
+                let exptime = Item::decode_trusted(&value).map_or(0, |item| item.exptime(now));
                 let since = clock::now();
                 let put = connection.put(&name, &value, exptime, found.as_ref());
                 if let (true, Err(ConnectionFailure::Refused(error)), Some(found)) =
-                    (only_lives, &put, &found)
+                    (is_heartbeat, &put, &found)
                 {
-                    // A full server: what there is to say needs no room.
+                    // The server is full, but a plain heartbeat needs no memory.
                     let renewed = connection.renew(&name, exptime, found)?;
                     return if renewed {
-                        Ok(answer)
+                        Ok(result)
                     } else {
                         Err(ConnectionFailure::Refused(error.clone()))
                     };
                 }
                 let (written, there) = put?;
                 if written {
-                    // It isn't what was written if somebody was there already, to mark or to evict it.
+                    // The item differs if another client has already flagged or evicted it.
                     if let Some(found) = there.filter(|there| there.value == value) {
-                        self.leads.keep(held, KnownLead { found, since });
+                        self.leads.keep(held, CachedLead { found, since });
                     }
-                    return Ok(answer);
+                    return Ok(result);
                 }
-                (asked, found) = (Some(since), there);
+                (requested_at, found) = (Some(since), there);
             }
-            let why = "the record changed each time that it was sent to memcached; on a slow line, use a longer lease";
+            let why = "the record changed each time that it was sent to memcached; on a slow network, use a longer lease";
             Err(ConnectionFailure::Refused(Error::store(why)))
         })
     }
 
-    /// A record as an answer has it to what was asked then; or as it is only remembered.
-    fn see<'a>(
+    /// Decodes an item and determines how long it has been unchanged. `requested_at` is when the
+    /// read was sent, or `None` if the item comes from the cache of this store's own leads.
+    fn observe<'a>(
         &self,
         key: &RecordKey,
         found: &'a FoundItem,
-        asked: Option<Moment>,
+        requested_at: Option<Moment>,
         now: Time,
-    ) -> Result<Seeing<'a>, Error> {
-        let decode = if asked.is_some() { Item::decode } else { Item::own };
-        let item = decode(&found.value).map_err(|flaw| unreadable(key.id(), flaw))?;
+    ) -> Result<Observed<'a>, Error> {
+        let decode = if requested_at.is_some() { Item::decode } else { Item::decode_trusted };
+        let item = decode(&found.value).map_err(|error| unreadable(key.id(), error))?;
         key.check(item.scope, item.key)?;
         let marks = [item.watched, item.is_forgotten()];
         let (epoch, beat) = (item.held.epoch, item.beat);
         let version = Version { epoch, beat, marks, cas: found.cas };
-        let unchanged = match (asked, item.state) {
-            // Others here may have seen a successor's since.
+        let unchanged = match (requested_at, item.state) {
+            // A cached item must not overwrite a newer observation of its successor.
             (None, _) => 0,
-            (Some(asked), Some(RecordState::InProgress)) => {
-                self.seen.unchanged(key.id(), version, asked)
+            (Some(requested_at), Some(RecordState::InProgress)) => {
+                self.observed.unchanged(key.id(), version, requested_at)
             }
             _ => {
-                self.seen.forget(key.id());
+                self.observed.forget(key.id());
                 0
             }
         };
-        Ok(Seeing { item, unchanged, now })
+        Ok(Observed { item, unchanged, now })
     }
 
-    /// Changes the record of a lead that is still that key's. What has reached its goal by an earlier
-    /// call is done.
+    /// Updates the record if `held` still owns it. Also succeeds if an earlier call has already
+    /// reached the `goal` state.
     fn settle(
         &self,
         key: &RecordKey,
         held: Held,
         goal: RecordState,
         deadline: Instant,
-        change: impl Fn(Item<'_>, Time) -> Turn<Settled>,
+        change: impl Fn(Item<'_>, Time) -> Decision<Settled>,
     ) -> Result<Settled, Error> {
         self.servers.check_fork()?;
-        let first = self.leads.take(held).map_or(First::Look, First::Led);
-        let settled = self.turn(key, deadline, first, |seeing, now| {
-            let item = seeing?.map(|seeing| seeing.item);
+        let first = self.leads.take(held).map_or(Assumption::Unknown, Assumption::Cached);
+        let settled = self.update(key, deadline, first, |current, now| {
+            let item = current?.map(|current| current.item);
             let found = item.as_ref().and_then(|item| Some((item.held, item.state?)));
             Ok(match (judge_settle(held, goal, found), item) {
                 (None, Some(item)) => change(item, now),
-                (settled, _) => Turn::Answer(settled.unwrap_or(Settled::Stale)),
+                (settled, _) => Decision::Return(settled.unwrap_or(Settled::Stale)),
             })
         })?;
         if settled == Settled::Done {
-            // It is this object's own: nobody here waits for its lease to pass.
-            self.seen.forget(key.id());
+            // This store owns the lead, so it need not track the lease as an observer.
+            self.observed.forget(key.id());
         }
         Ok(settled)
     }
 }
 
-/// So long opening waits for all servers.
-const OPENING: Duration = Duration::from_secs(1);
+/// How long `open` waits for all servers.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A transfer puts the deadline off. So many of them a turn may make after its deadline has passed.
-const ROUNDS: u32 = 3;
+/// Number of rounds that an update may make even after its deadline, since a transfer in progress
+/// extends the deadline.
+const MIN_ROUNDS: u32 = 3;
 
-/// What a turn begins with.
-enum First {
-    /// A look.
-    Look,
-    /// That there is nothing.
+/// The initial assumption of an update about the item.
+enum Assumption {
+    /// The item is unknown and must be read.
+    Unknown,
+    /// No item exists.
     Vacant,
-    /// What the lead wrote.
-    Led(KnownLead),
+    /// The item is still as the lead wrote it.
+    Cached(CachedLead),
 }
 
-/// A record as it was found.
-struct Seeing<'a> {
+/// A record as it was read.
+struct Observed<'a> {
     item: Item<'a>,
-    /// For how long it has surely been so, if it is in progress.
+    /// For an in-progress record, a lower bound on the time since its last change.
     unchanged: Span,
     now: Time,
 }
 
-impl Seeing<'_> {
+impl Observed<'_> {
     fn exists(&self) -> bool {
         self.item.state.is_some()
     }
@@ -293,36 +300,36 @@ impl Seeing<'_> {
     }
 }
 
-/// What follows from a record as it was found.
-enum Turn<T> {
-    Answer(T),
+/// The action to take for a record.
+enum Decision<T> {
+    Return(T),
     Write(Write<T>),
 }
 
-/// A record to be written, and what to answer once it is.
+/// A value to write, and the result to return if the write succeeds.
 struct Write<T> {
     value: Vec<u8>,
-    /// Whose it is then.
+    /// The owner of the record after the write.
     held: Held,
-    /// Whether all that is new is that its lead lives.
-    only_lives: bool,
-    answer: T,
+    /// Whether the write is a heartbeat that changes nothing else.
+    is_heartbeat: bool,
+    result: T,
 }
 
-impl<T> Turn<T> {
-    fn write(item: &Item<'_>, answer: T) -> Self {
-        Self::Write(Write { value: item.encode(), held: item.held, only_lives: false, answer })
+impl<T> Decision<T> {
+    fn write(item: &Item<'_>, result: T) -> Self {
+        Self::Write(Write { value: item.encode(), held: item.held, is_heartbeat: false, result })
     }
 }
 
-fn unreadable(id: RecordId, flaw: Flaw) -> Error {
-    Error::store(match flaw {
-        Flaw::Corrupt => {
+fn unreadable(id: RecordId, error: DecodeError) -> Error {
+    Error::store(match error {
+        DecodeError::Corrupt => {
             format!(
                 "record {id} is damaged, or belongs to another program; check what its request did, then evict the record"
             )
         }
-        Flaw::Version(version) => format!(
+        DecodeError::Version(version) => format!(
             "record {id} has format {version}, which this version of onceflight doesn't know; upgrade it"
         ),
     })
@@ -339,10 +346,11 @@ impl Store for MemcachedStore {
         claim: &Claim<'_>,
         deadline: Instant,
     ) -> Result<Claimed, Error> {
-        // Who follows knows that there is something.
-        let first = if claim.following.is_some() { First::Look } else { First::Vacant };
-        let claimed =
-            self.turn(key, deadline, first, |seeing, _| Ok(claim::decide(key, claim, seeing?)))?;
+        // A follower knows that the record exists.
+        let first =
+            if claim.following.is_some() { Assumption::Unknown } else { Assumption::Vacant };
+        let claimed = self
+            .update(key, deadline, first, |current, _| Ok(claim::decide(key, claim, current?)))?;
         if matches!(claimed, Claimed::InProgress { .. }) && claim.watch && claim.following.is_none()
         {
             self.watch.begin();
@@ -358,11 +366,11 @@ impl Store for MemcachedStore {
         deadline: Instant,
     ) -> Result<Settled, Error> {
         self.settle(key, held, RecordState::InProgress, deadline, |item, _| {
-            let only_lives = item.lease == span(lease);
+            let is_heartbeat = item.lease == span(lease);
             let item = Item { lease: span(lease), beat: item.beat.wrapping_add(1), ..item };
-            match Turn::write(&item, Settled::Done) {
-                Turn::Write(write) => Turn::Write(Write { only_lives, ..write }),
-                answer @ Turn::Answer(_) => answer,
+            match Decision::write(&item, Settled::Done) {
+                Decision::Write(write) => Decision::Write(Write { is_heartbeat, ..write }),
+                result @ Decision::Return(_) => result,
             }
         })
     }
@@ -376,7 +384,7 @@ impl Store for MemcachedStore {
     ) -> Result<Settled, Error> {
         self.settle(key, held, RecordState::InProgress, deadline, |item, _| {
             let item = Item { checkpoint: Some(data), beat: item.beat.wrapping_add(1), ..item };
-            Turn::write(&item, Settled::Done)
+            Decision::write(&item, Settled::Done)
         })
     }
 
@@ -399,7 +407,7 @@ impl Store for MemcachedStore {
                 watched: false,
                 ..item
             };
-            Turn::write(&item, Settled::Done)
+            Decision::write(&item, Settled::Done)
         })
     }
 
@@ -419,23 +427,27 @@ impl Store for MemcachedStore {
                     let expires = wall::after(now, keep);
                     Item { state: Some(RecordState::Released), expires, ..item }
                 }
-                Release::Cancel { .. } => Item::gone(key, item.held, now),
+                Release::Cancel { .. } => Item::tombstone(key, item.held, now),
             };
-            Turn::write(&item, Settled::Done)
+            Decision::write(&item, Settled::Done)
         })
     }
 
     fn withdraw(&self, key: &RecordKey, token: Token, deadline: Instant) -> Result<(), Error> {
-        let lead = self.turn(key, deadline, First::Look, |seeing, now| {
-            let Some(Seeing { item, .. }) = seeing? else {
-                // The claim may still be on its way, to a server that has been frozen: its `add` then fails.
-                return Ok(Turn::write(&Item::gone(key, Held { token, epoch: 0 }, now), None));
+        let lead = self.update(key, deadline, Assumption::Unknown, |current, now| {
+            let Some(Observed { item, .. }) = current? else {
+                // The claim may still be in flight to a stalled server. The tombstone makes its
+                // `add` fail.
+                return Ok(Decision::write(
+                    &Item::tombstone(key, Held { token, epoch: 0 }, now),
+                    None,
+                ));
             };
             Ok(match item.state {
-                _ if item.held.token == token => Turn::Answer(Some((item.attempt, item.held))),
-                Some(RecordState::InProgress) => Turn::Answer(None),
-                // The same again, as a new version: then a claim's `cas` fails, too.
-                _ => Turn::write(&item, None),
+                _ if item.held.token == token => Decision::Return(Some((item.attempt, item.held))),
+                Some(RecordState::InProgress) => Decision::Return(None),
+                // Rewriting the item changes its CAS value, so a delayed claim's `cas` fails too.
+                _ => Decision::write(&item, None),
             })
         })?;
         let _ = match lead {
@@ -443,7 +455,10 @@ impl Store for MemcachedStore {
             Some((..=1, held)) => self.release(key, held, Release::of_withdrawn(1), deadline)?,
             Some((attempt, held)) => {
                 self.settle(key, held, RecordState::Released, deadline, |item, _| {
-                    Turn::write(&Item { attempt: attempt - 1, ..item.abandoned() }, Settled::Done)
+                    Decision::write(
+                        &Item { attempt: attempt - 1, ..item.abandoned() },
+                        Settled::Done,
+                    )
                 })?
             }
         };
@@ -451,22 +466,27 @@ impl Store for MemcachedStore {
     }
 
     fn forget(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error> {
-        self.turn(key, deadline, First::Look, |seeing, now| {
-            let Some(seeing) = seeing?.filter(Seeing::exists) else {
-                return Ok(Turn::Answer(false));
+        self.update(key, deadline, Assumption::Unknown, |current, now| {
+            let Some(current) = current?.filter(Observed::exists) else {
+                return Ok(Decision::Return(false));
             };
-            Ok(match seeing.item.state {
-                Some(RecordState::InProgress) if seeing.item.is_forgotten() => Turn::Answer(false),
-                Some(RecordState::InProgress) => Turn::write(&seeing.item.forgotten(), false),
-                _ => Turn::write(&Item::gone(key, seeing.item.held, now), !seeing.is_expired()),
+            Ok(match current.item.state {
+                Some(RecordState::InProgress) if current.item.is_forgotten() => {
+                    Decision::Return(false)
+                }
+                Some(RecordState::InProgress) => Decision::write(&current.item.forgotten(), false),
+                _ => Decision::write(
+                    &Item::tombstone(key, current.item.held, now),
+                    !current.is_expired(),
+                ),
             })
         })
     }
 
     fn read(&self, key: &RecordKey, deadline: Instant) -> Result<Option<Record>, Error> {
-        self.turn(key, deadline, First::Look, |seeing, now| {
-            let live = seeing?.filter(|seeing| !seeing.is_expired());
-            Ok(Turn::Answer(live.and_then(|Seeing { item, unchanged, .. }| {
+        self.update(key, deadline, Assumption::Unknown, |current, now| {
+            let live = current?.filter(|current| !current.is_expired());
+            Ok(Decision::Return(live.and_then(|Observed { item, unchanged, .. }| {
                 Some(Record {
                     key: key.clone(),
                     state: item.state?,
@@ -483,7 +503,7 @@ impl Store for MemcachedStore {
     }
 
     /// # Errors
-    /// [`Unsupported`](ErrorKind::Unsupported), always.
+    /// Always returns [`Unsupported`](ErrorKind::Unsupported).
     fn list(
         &self,
         _: &[u8],
@@ -498,19 +518,20 @@ impl Store for MemcachedStore {
         ))
     }
 
-    /// Whatever stands there, readable or not.
+    /// Replaces the item with a tombstone, even if it cannot be decoded.
     fn evict(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error> {
-        self.turn(key, deadline, First::Look, |seeing, now| {
-            let held = match seeing {
-                Ok(seeing) => seeing.filter(Seeing::exists).map(|seeing| seeing.item.held),
+        self.update(key, deadline, Assumption::Unknown, |current, now| {
+            let held = match current {
+                Ok(current) => current.filter(Observed::exists).map(|current| current.item.held),
                 Err(_) => Some(Held { token: Token::NOBODY, epoch: wall::now() }),
             };
-            Ok(held
-                .map_or(Turn::Answer(false), |held| Turn::write(&Item::gone(key, held, now), true)))
+            Ok(held.map_or(Decision::Return(false), |held| {
+                Decision::write(&Item::tombstone(key, held, now), true)
+            }))
         })
     }
 
-    /// Nothing: the server drops what has expired.
+    /// Does nothing, because the server drops expired items itself.
     fn purge(&self, _: usize, _: Instant) -> Result<usize, Error> {
         self.servers.check_fork()?;
         Ok(0)

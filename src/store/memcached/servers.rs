@@ -1,4 +1,4 @@
-//! Which servers there are, and on which of them a record is.
+//! Parses the server list and assigns records to servers.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +11,7 @@ use crate::store::RecordId;
 use crate::store::pool::{ConnectionFailure, MAX_CONNECTIONS, Pool};
 use crate::store::stream::{Parameters, Tls};
 
-/// All of them; at least one.
+/// The servers of a store. There is at least one.
 pub(super) struct MemcachedServers(Vec<MemcachedServer>);
 
 struct MemcachedServer {
@@ -20,7 +20,7 @@ struct MemcachedServer {
 }
 
 impl MemcachedServers {
-    /// Those that a URL names.
+    /// Creates a connection pool for each server in the URL.
     pub fn of(url: &str) -> Result<Self, Error> {
         let Settings { names, several, tls, max_connections } = parse(url)?;
         let servers = names.into_iter().map(|name| {
@@ -37,7 +37,7 @@ impl MemcachedServers {
                         Err(ConnectionFailure::Broken(error)) if error.is_away() => {
                             return Err(error);
                         }
-                        // The call will show what is wrong.
+                        // The call itself will report the problem.
                         Err(ConnectionFailure::Broken(_)) => {}
                     }
                 }
@@ -54,39 +54,40 @@ impl MemcachedServers {
         }
     }
 
-    /// Refuses servers that can't be used. What doesn't answer until then is left to the first call. Returns whether all did.
+    /// Rejects servers that are unsuitable, and returns whether all servers responded. A server
+    /// that does not respond by `deadline` is checked on first use.
     pub fn check(&self, deadline: Instant) -> Result<bool, Error> {
-        let mut all_answer = true;
+        let mut all_respond = true;
         for server in &self.0 {
             match server.pool.open_aside(deadline) {
-                Err(error) if error.is_away() => all_answer = false,
-                answer => drop(answer?),
+                Err(error) if error.is_away() => all_respond = false,
+                result => drop(result?),
             }
         }
-        Ok(all_answer)
+        Ok(all_respond)
     }
 
-    /// For calls that need none of them.
+    /// Checks for a fork, on behalf of calls that use no connection.
     ///
     /// # Errors
-    /// [`Forked`](ErrorKind::Forked): a parent process made this.
+    /// [`Forked`](ErrorKind::Forked) if the store was created by a parent process.
     pub fn check_fork(&self) -> Result<(), Error> {
         self.0.iter().try_for_each(|server| server.pool.check_fork())
     }
 
-    /// The connections to the server that has a record.
+    /// Returns the pool of the server that holds a record.
     pub fn of_record(&self, id: RecordId) -> &Pool<MemcachedConnection> {
         &self.server(id).pool
     }
 
-    /// Of the server that has a record.
+    /// Returns the index of the server that holds a record.
     pub fn number(&self, id: RecordId) -> u64 {
         let server = self.server(id);
         self.0.iter().position(|other| std::ptr::eq(other, server)).unwrap_or_default() as u64
     }
 
-    /// That one whose name and the record's id have the greatest fingerprint together: the same for
-    /// every process, whatever their order, and for every release.
+    /// Selects a server by rendezvous hashing. The result must be the same in every process and
+    /// release, regardless of the order of the servers.
     fn server(&self, id: RecordId) -> &MemcachedServer {
         if let [only] = &self.0[..] {
             return only;
@@ -104,15 +105,14 @@ impl fmt::Debug for MemcachedServers {
     }
 }
 
-/// What a URL says.
+/// A parsed URL.
 struct Settings {
-    /// Of the servers, each with its port.
+    /// The servers as `HOST:PORT`.
     names: Vec<Box<str>>,
-    /// Whether a name may have several addresses.
+    /// Whether a host name may resolve to several addresses.
     several: bool,
-    /// How connections to them are secured.
     tls: Option<Tls>,
-    /// To each of them.
+    /// The limit for each server.
     max_connections: usize,
 }
 
@@ -153,7 +153,7 @@ fn parse(url: &str) -> Result<Settings, Error> {
     }
     let servers = servers.strip_suffix('/').unwrap_or(servers).split(',');
     let names = servers.map(|server| {
-        // The colons of an address of IPv6 stand in brackets.
+        // The colons of an IPv6 address are inside brackets.
         let port = server.rsplit_once(':').filter(|(_, port)| !port.ends_with(']'));
         match port {
             _ if server.is_empty() => Err(invalid("a server has no name")),
@@ -169,7 +169,7 @@ fn parse(url: &str) -> Result<Settings, Error> {
     Ok(Settings { names, several, tls: tls.config(secure)?, max_connections })
 }
 
-/// A value without its `%` and two digits for a byte.
+/// Percent-decodes a value.
 fn decoded(value: &str) -> Option<String> {
     let mut parts = value.split('%');
     let mut bytes = parts.next()?.as_bytes().to_vec();
@@ -187,7 +187,7 @@ mod tests {
     use crate::store::RecordKey;
 
     #[test]
-    fn urls_are_read_whole() {
+    fn parses_and_validates_urls() {
         let names =
             |url: &str| parse(url).map(|url| url.names.join(" ")).map_err(|error| error.kind());
         assert_eq!(names("memcached://a:1,b:2").as_deref(), Ok("a:1 b:2"));
@@ -203,24 +203,24 @@ mod tests {
         assert_eq!((decoded("%"), decoded("%zz"), decoded("%ff")), (None, None, None));
     }
 
-    /// Where a record is must never change, or it would be led twice.
+    /// If the assignment of records to servers changed, a key could be led twice.
     #[test]
     fn records_stay_with_their_server() {
-        let place = |url: &str, key: u32| {
+        let server_of = |url: &str, key: u32| {
             let key = RecordKey::new("scope", key.to_le_bytes()).unwrap();
             MemcachedServers::of(url).unwrap().server(key.id()).name.clone()
         };
         let mut on_a = 0;
         for key in 0..300 {
-            let two = place("memcached://a:1,b:1", key);
-            assert_eq!(place("memcached://b:1,a:1", key), two);
+            let two = server_of("memcached://a:1,b:1", key);
+            assert_eq!(server_of("memcached://b:1,a:1", key), two);
             on_a += u32::from(&*two == "a:1");
-            // A third takes from both, and moves nothing between them.
-            let three = place("memcached://a:1,b:1,c:1", key);
+            // A third server takes records from both, and none move between the first two.
+            let three = server_of("memcached://a:1,b:1,c:1", key);
             assert!(three == two || &*three == "c:1");
         }
         assert!((100..200).contains(&on_a), "{on_a} of 300");
-        let fixed: Vec<_> = (0..8).map(|key| place("memcached://a:1,b:1,c:1", key)).collect();
+        let fixed: Vec<_> = (0..8).map(|key| server_of("memcached://a:1,b:1,c:1", key)).collect();
         assert_eq!(fixed.join(" "), "b:1 a:1 a:1 c:1 a:1 a:1 a:1 a:1");
     }
 }

@@ -1,29 +1,31 @@
-//! The time of day, by which records are kept. Who leads never depends on it.
+//! Wall-clock time, which determines retention. Leadership never depends on it.
 //!
-//! All clients of a server need the same clock, and any of them may have a wrong one. The server's own is right for all, but tells only whole
-//! seconds. So a client uses its own clock while that agrees with the server's, and otherwise the server's.
+//! All clients of a server need the same clock, but any of them may have a wrong one. The server's
+//! clock is common to all, but has a resolution of one second. A client therefore uses its own
+//! clock while that agrees with the server's, and the server's otherwise.
 
 use std::time::{Duration, SystemTime};
 
 use crate::platform::clock::{self, ENDLESS, Moment, Span};
 
-/// Microseconds since 1970.
+/// Microseconds since the Unix epoch.
 pub(super) type Time = u64;
 
 pub(super) const NEVER: Time = Time::MAX;
 
 const SECOND: Time = 1_000_000;
 
-/// So far two clocks that are right may seem apart: the server cuts off a fraction at its start, and again at each tick.
-const APART: Time = 3 * SECOND;
+/// Maximum apparent skew between two correct clocks. The server truncates to whole seconds at
+/// startup and again on each tick.
+const MAX_SKEW: Time = 3 * SECOND;
 
-/// How long a look at the server's clock is relied on: no two clocks are equally fast.
-const CLOCK_FOR: Duration = Duration::from_secs(600);
+/// How long a reading of the server's clock is used before drift requires a new one.
+const CLOCK_MAX_AGE: Duration = Duration::from_secs(600);
 
-/// A look at a server's clock.
+/// A reading of the server's clock.
 #[derive(Clone, Copy)]
 pub(super) struct ServerClock {
-    /// `None`: it doesn't tell.
+    /// `None` if the server does not report its time.
     time: Option<Time>,
     read: Moment,
 }
@@ -37,23 +39,23 @@ impl ServerClock {
     }
 
     pub fn is_old(&self) -> bool {
-        clock::passed(self.read.saturating_add(clock::span(CLOCK_FOR)))
+        clock::passed(self.read.saturating_add(clock::span(CLOCK_MAX_AGE)))
     }
 
     pub fn now(&self) -> Time {
         let (own, since) = (now(), clock::now().saturating_sub(self.read) / 1000);
         let servers = self.time.map(|time| time.saturating_add(since));
-        servers.filter(|servers| servers.abs_diff(own) > APART).unwrap_or(own)
+        servers.filter(|servers| servers.abs_diff(own) > MAX_SKEW).unwrap_or(own)
     }
 }
 
-/// By this machine's clock.
+/// Returns the time on the local clock.
 pub(super) fn now() -> Time {
     let since = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     u64::try_from(since.as_micros()).unwrap_or(NEVER)
 }
 
-/// The time so long after `now`.
+/// Returns `now + duration`, saturating at [`NEVER`].
 pub(super) fn after(now: Time, duration: Duration) -> Time {
     match clock::span(duration) {
         ENDLESS => NEVER,
@@ -61,7 +63,7 @@ pub(super) fn after(now: Time, duration: Duration) -> Time {
     }
 }
 
-/// How long it is from `now` until then, in nanoseconds.
+/// Returns the nanoseconds from `now` until `time`.
 pub(super) fn until(now: Time, time: Time) -> Span {
     if time == NEVER { ENDLESS } else { time.saturating_sub(now).saturating_mul(1000) }
 }

@@ -1,13 +1,13 @@
-//! A connection to one server, and the three commands of memcached's text protocol that are needed.
+//! A connection to one server, with the subset of memcached's text protocol that the store needs.
 //!
-//! Each call has a deadline, whatever the server does. A connection that was cut off in the middle of an
-//! answer is [`ConnectionFailure::Broken`], and so is one whose answer isn't understood: what comes next on it
-//! could be taken for something else.
+//! Every call ends at its deadline, regardless of the server. A connection is
+//! [`ConnectionFailure::Broken`] if a response was truncated or not understood, because the
+//! remaining bytes could be mistaken for the next response.
 //!
-//! Why no client library: those that were read connect without a time limit or can't be told one a
-//! call. And the newer `ms` command, which they prefer, drops the item that is there if the new one is
-//! too large for the server, whatever its mode: a record in progress would vanish. `add` and `cas` leave
-//! it. (`ms` could tell the number of the version that it wrote; `gets`, sent with the `add`, does too.)
+//! The client libraries that were evaluated either connect without a timeout or have no per-call
+//! timeout. They also prefer the newer `ms` command, which in every mode deletes the existing item
+//! if the new one is too large, so an in-progress record would be lost. `add` and `cas` keep it.
+//! (`ms` can return the new CAS value, but so does a `gets` pipelined with the `add`.)
 
 use std::collections::HashMap;
 use std::fmt::Arguments;
@@ -21,29 +21,29 @@ use crate::platform::clock::{self, Moment};
 use crate::store::pool::{ConnectionFailure, Lent};
 use crate::store::stream::{Stream, Tls};
 
-/// More than memcached takes as an item under any setting.
-const LARGEST: usize = 1 << 30;
-/// More than any line of an answer has.
-const LONGEST_LINE: u64 = 2048;
+/// The largest item size that memcached can be configured to accept.
+const MAX_VALUE_SIZE: usize = 1 << 30;
+/// An upper bound on the length of a response line.
+const MAX_LINE_LENGTH: u64 = 2048;
 
-/// The oldest version that the tests were run with.
-const OLDEST: [u32; 3] = [1, 4, 15];
-/// Since then, a lease can be renewed while the memory is full and nothing may be evicted.
+/// The oldest server version that has been tested.
+const MIN_VERSION: [u32; 3] = [1, 4, 15];
+/// The first version that can renew a lease while memory is full and evictions are disabled.
 const RENEWS_WHEN_FULL: [u32; 3] = [1, 6, 13];
 
 pub(super) struct MemcachedConnection {
     server: Box<str>,
     line: BufReader<Stream>,
-    /// The last command that was sent, and the last line that was read: room for the next.
+    /// Reusable buffers for the last command sent and the last line read.
     command: Vec<u8>,
-    answer: Vec<u8>,
-    /// From when on it has surely been to one and the same process.
+    response: Vec<u8>,
+    /// When the connection was established. The server has not restarted since.
     pub opened: Moment,
     clock: ServerClock,
     room: Option<i64>,
 }
 
-/// What is stored under a key, and the number of that version.
+/// A stored value and its CAS value.
 pub(super) struct FoundItem {
     pub value: Vec<u8>,
     pub cas: u64,
@@ -56,11 +56,11 @@ impl Lent for MemcachedConnection {
 }
 
 impl MemcachedConnection {
-    /// Connects to `server`, a host and a port.
+    /// Connects to `server`, given as `HOST:PORT`.
     ///
     /// # Errors
-    /// Also if several servers may have that name, unless `several` addresses are known to be one's: a record is on one of them, and
-    /// others would look for it elsewhere.
+    /// Also fails if the name resolves to several addresses, unless `several` declares them to be
+    /// one server. Otherwise clients could look for the same record on different servers.
     pub fn open(
         server: &str,
         several: bool,
@@ -83,15 +83,15 @@ impl MemcachedConnection {
         let stream = Stream::connect(host, &found[..], tls, deadline);
         let stream = stream.map_err(|error| failed(server, error))?;
         let (line, opened) = (BufReader::new(stream), clock::now());
-        let (command, answer) = Default::default();
+        let (command, response) = Default::default();
         let clock = ServerClock::new(None);
         let mut this =
-            Self { server: server.into(), line, command, answer, opened, clock, room: None };
+            Self { server: server.into(), line, command, response, opened, clock, room: None };
         this.read_stats()?;
         Ok(this)
     }
 
-    /// Asks what time it is there, and how many more connections the server takes.
+    /// Reads the server's time and the number of further connections that it accepts.
     fn read_stats(&mut self) -> Result<(), ConnectionFailure> {
         self.send(format_args!("stats\r\n"), &[], format_args!(""))?;
         let mut stats = HashMap::new();
@@ -99,7 +99,7 @@ impl MemcachedConnection {
             let (name, value) = stat.split_once(' ').unwrap_or_default();
             stats.extend(value.parse::<u32>().ok().map(|value| (name.to_owned(), value)));
         }
-        if self.answer.ends_with(b"Too many open connections") {
+        if self.response.ends_with(b"Too many open connections") {
             let text = format!(
                 "memcached at {} takes no more connections; raise its limit with -c",
                 self.server
@@ -108,14 +108,14 @@ impl MemcachedConnection {
         }
         self.clock = ServerClock::new(stats.get("time").copied().map(u64::from));
         let count = |name| stats.get(name).copied().map(i64::from);
-        // Its limit is one of files. It has more of them for itself than it tells.
+        // The limit counts file descriptors, and the server uses more of them than it reports.
         let own = count("reserved_fds").unwrap_or(0) + 16;
         let clients = count("max_connections").zip(count("curr_connections"));
-        self.room = clients.map(|(most, used)| most - used - own);
+        self.room = clients.map(|(max, used)| max - used - own);
         Ok(())
     }
 
-    /// The time by which this server's records are kept.
+    /// Returns the current time for the retention of this server's records.
     pub fn now(&mut self) -> Result<Time, ConnectionFailure> {
         if self.clock.is_old() {
             self.read_stats()?;
@@ -123,46 +123,48 @@ impl MemcachedConnection {
         Ok(self.clock.now())
     }
 
-    /// From now on, until when every call must have ended.
+    /// Sets the deadline for subsequent commands.
     pub fn end_by(&mut self, deadline: Instant) {
         self.line.get_mut().end_by(deadline);
     }
 
-    /// Refuses a server that can't be used: it is too old, counts no versions, or may be any of several, unless that is known to be one.
+    /// Rejects a server that is too old or has CAS disabled. Unless `several` is set, also rejects
+    /// a name that may lead to any node of a cluster.
     pub fn check(&mut self, several: bool) -> Result<(), ConnectionFailure> {
         self.send(format_args!("version\r\n"), &[], format_args!(""))?;
         let version = self.read_line()?.trim_start_matches("VERSION ").to_owned();
-        if is_older(&version, OLDEST) {
-            return Err(self.too_old(&version, "", OLDEST));
+        if is_older(&version, MIN_VERSION) {
+            return Err(self.too_old(&version, "", MIN_VERSION));
         }
         self.send(format_args!("stats settings\r\n"), &[], format_args!(""))?;
-        let mut refused = None;
+        let mut rejection = None;
         loop {
             match self.read_line()? {
-                "STAT cas_enabled no" => refused = Some(self.without_versions()),
+                "STAT cas_enabled no" => rejection = Some(self.cas_disabled()),
                 "STAT evictions off" if is_older(&version, RENEWS_WHEN_FULL) => {
-                    refused =
+                    rejection =
                         Some(self.too_old(&version, " and was started with -M", RENEWS_WHEN_FULL));
                 }
                 line if line.starts_with("STAT ") => {}
-                _ => break, // the end; or it has no such command, and its answers will show it
+                _ => break, // The list has ended, or the command is unsupported.
             }
         }
-        match refused {
-            Some(refused) => Err(refused),
+        match rejection {
+            Some(rejection) => Err(rejection),
             None if several => Ok(()),
             None => self.check_members(),
         }
     }
 
-    /// The configuration endpoint of Amazon's service is a name for any of the servers. Each of them tells the names of all.
+    /// Detects the configuration endpoint of an Amazon `ElastiCache` cluster, which resolves to an
+    /// arbitrary node. Every node reports the names of all nodes.
     fn check_members(&mut self) -> Result<(), ConnectionFailure> {
         self.send(format_args!("config get cluster\r\n"), &[], format_args!(""))?;
         let head = self.read_line()?;
         let Some(("CONFIG cluster 0", len)) = head.rsplit_once(' ') else {
-            return Ok(()); // it has no such command
+            return Ok(()); // The server does not support this command.
         };
-        let len = len.parse().unwrap_or(0).min(LARGEST);
+        let len = len.parse().unwrap_or(0).min(MAX_VALUE_SIZE);
         let found = self.read_value(len)?;
         let found = String::from_utf8_lossy(&found);
         let members: Vec<_> = found.split_whitespace().filter_map(member_names).collect();
@@ -184,13 +186,13 @@ impl MemcachedConnection {
         self.read_found(key)
     }
 
-    /// Writes over what was found, if that is still there; or where nothing was, if still nothing is.
+    /// Writes a value if the item is still `over`, or is still absent if `over` is `None`.
     ///
-    /// Answers whether it was written, and what is there now: the latter not where it was written over
-    /// another. It is one round trip, but for a second one where another isn't there any more.
+    /// Returns whether the value was written, and the current item except after a successful `cas`.
+    /// Takes one round trip, or two if a `cas` fails.
     ///
     /// # Errors
-    /// [`TooLarge`](ErrorKind::TooLarge): nothing has changed.
+    /// [`TooLarge`](ErrorKind::TooLarge) if the server rejects the size. The item is unchanged.
     pub fn put(
         &mut self,
         key: &str,
@@ -199,7 +201,7 @@ impl MemcachedConnection {
         over: Option<&FoundItem>,
     ) -> Result<(bool, Option<FoundItem>), ConnectionFailure> {
         let len = value.len();
-        if len > LARGEST {
+        if len > MAX_VALUE_SIZE {
             return Err(ConnectionFailure::Refused(self.too_large(len)));
         }
         if let Some(FoundItem { cas, .. }) = over {
@@ -219,13 +221,13 @@ impl MemcachedConnection {
         };
         match self.read_found(key)? {
             None => Ok((added?, None)),
-            // Refused for want of room: what is there has it.
+            // If the `add` ran out of memory but an item exists, treat it as a conflict.
             found => Ok((added.unwrap_or(false), found)),
         }
     }
 
-    /// Gives what was found the number of a new version, and lets it last from now on: in place, so that a full server
-    /// does it, too. Answers whether that was still there.
+    /// Bumps the CAS value and expiration time of an item in place, which works even on a full
+    /// server. Returns `false` if the item is no longer `found`.
     pub fn renew(
         &mut self,
         key: &str,
@@ -237,7 +239,7 @@ impl MemcachedConnection {
         match self.read_line()? {
             "HD" => Ok(true),
             "EX" | "NF" => Ok(false),
-            _ => Err(self.refused()),
+            _ => Err(self.rejection()),
         }
     }
 
@@ -245,15 +247,15 @@ impl MemcachedConnection {
         let Some((len, cas)) = self.read_head(key)? else { return Ok(None) };
         let value = self.read_value(len)?;
         if cas == 0 {
-            return Err(self.without_versions());
+            return Err(self.cas_disabled());
         }
         Ok(Some(FoundItem { value, cas }))
     }
 
-    /// What was announced to be so long, and the end of the answer.
+    /// Reads a value of `len` bytes and the terminator of the response.
     fn read_value(&mut self, len: usize) -> Result<Vec<u8>, ConnectionFailure> {
         let end = len + b"\r\nEND\r\n".len();
-        // Past some kilobytes it grows with what comes, not with what was announced.
+        // Preallocate at most a few kilobytes, because the announced length is not trusted.
         let mut value = Vec::with_capacity(end.min(8192) + 1);
         match self.line.by_ref().take(end as u64).read_to_end(&mut value) {
             Ok(read) if read == end && value.ends_with(b"\r\nEND\r\n") => {}
@@ -264,22 +266,22 @@ impl MemcachedConnection {
         Ok(value)
     }
 
-    fn too_old(&self, version: &str, and: &str, least: [u32; 3]) -> ConnectionFailure {
-        let least = least.map(|number| number.to_string()).join(".");
+    fn too_old(&self, version: &str, and: &str, min: [u32; 3]) -> ConnectionFailure {
+        let min = min.map(|number| number.to_string()).join(".");
         ConnectionFailure::Refused(Error::store(format!(
-            "memcached at {} has version {version}{and}; use {least} or newer",
+            "memcached at {} has version {version}{and}; use {min} or newer",
             self.server
         )))
     }
 
-    fn without_versions(&self) -> ConnectionFailure {
+    fn cas_disabled(&self) -> ConnectionFailure {
         ConnectionFailure::Refused(Error::store(format!(
             "memcached at {} was started with -C, so two callers could lead one key; start it without -C",
             self.server
         )))
     }
 
-    /// How long the value is that follows, and the number of its version.
+    /// Reads a `VALUE` line and returns the length and CAS value, or `None` for a miss.
     fn read_head(&mut self, key: &str) -> Result<Option<(usize, u64)>, ConnectionFailure> {
         let line = self.read_line()?;
         if line == "END" {
@@ -288,15 +290,15 @@ impl MemcachedConnection {
         let words = line.strip_prefix("VALUE ").and_then(|rest| rest.strip_prefix(key));
         let mut words = words.unwrap_or_default().split(' ');
         let found = match (words.next(), words.next(), words.next(), words.next(), words.next()) {
-            // Before the flags there is nothing but a space, or it is another key.
+            // Anything but a space before the flags means that the response is for another key.
             (Some(""), Some(_flags), Some(len), Some(cas), None) => {
                 len.parse().ok().zip(cas.parse().ok())
             }
             _ => None,
         };
-        match found.filter(|(len, _)| *len <= LARGEST) {
+        match found.filter(|(len, _)| *len <= MAX_VALUE_SIZE) {
             Some(found) => Ok(Some(found)),
-            None => Err(self.refused()),
+            None => Err(self.rejection()),
         }
     }
 
@@ -307,7 +309,7 @@ impl MemcachedConnection {
             error if error.starts_with("SERVER_ERROR object too large") => {
                 Err(ConnectionFailure::Refused(self.too_large(len)))
             }
-            _ => Err(self.refused()),
+            _ => Err(self.rejection()),
         }
     }
 
@@ -319,7 +321,7 @@ impl MemcachedConnection {
     ) -> Result<(), ConnectionFailure> {
         let (command, stream) = (&mut self.command, self.line.get_mut());
         command.clear();
-        // A copy of what is short costs less than a packet more.
+        // Copying a short value is cheaper than sending another packet.
         let sent = command.write_fmt(begin).and_then(|()| {
             if value.len() > 65_536 {
                 stream.write_all(command)?;
@@ -334,24 +336,24 @@ impl MemcachedConnection {
         sent.map_err(|error| self.broken(error))
     }
 
-    /// A line of an answer, without its end. Of what isn't text nothing is understood anyway.
+    /// Reads a response line without its terminator. Invalid UTF-8 yields an empty line.
     fn read_line(&mut self) -> Result<&str, ConnectionFailure> {
-        self.answer.clear();
-        let read = self.line.by_ref().take(LONGEST_LINE).read_until(b'\n', &mut self.answer);
+        self.response.clear();
+        let read = self.line.by_ref().take(MAX_LINE_LENGTH).read_until(b'\n', &mut self.response);
         match read {
-            Ok(_) if self.answer.ends_with(b"\r\n") => {
-                self.answer.truncate(self.answer.len() - 2);
-                Ok(str::from_utf8(&self.answer).unwrap_or_default())
+            Ok(_) if self.response.ends_with(b"\r\n") => {
+                self.response.truncate(self.response.len() - 2);
+                Ok(str::from_utf8(&self.response).unwrap_or_default())
             }
             Ok(_) => Err(self.broken(io::ErrorKind::UnexpectedEof.into())),
             Err(error) => Err(self.broken(error)),
         }
     }
 
-    /// What the server says instead of an answer. The connection isn't used any more but where the
-    /// server has read all that it was sent.
-    fn refused(&self) -> ConnectionFailure {
-        let line = String::from_utf8_lossy(&self.answer);
+    /// Converts an unexpected response line to an error. The connection remains usable only after
+    /// `SERVER_ERROR`, when the server has consumed the whole request.
+    fn rejection(&self) -> ConnectionFailure {
+        let line = String::from_utf8_lossy(&self.response);
         let error = Error::store(format!("memcached at {} answered: {line}", self.server));
         if line.starts_with("SERVER_ERROR ") {
             ConnectionFailure::Refused(error)
@@ -381,14 +383,15 @@ impl MemcachedConnection {
     }
 }
 
-/// What a URL may call the server that others describe as `HOST|ADDRESS|PORT`.
+/// Returns the two names that a URL may use for a node described as `HOST|ADDRESS|PORT`.
 fn member_names(text: &str) -> Option<[String; 2]> {
     let mut parts = text.split('|');
     let (host, address, port) = (parts.next()?, parts.next()?, parts.next()?);
     Some([host, address].map(|name| format!("{name}:{port}")))
 }
 
-/// Whether these addresses of a name may be those of several servers. One server may have an address of each family.
+/// Returns whether the addresses may belong to several servers. A single server may have one IPv4
+/// and one IPv6 address.
 fn may_be_several(found: &[SocketAddr]) -> bool {
     let differ = |ours: &dyn Fn(&&SocketAddr) -> bool| {
         let mut ours = found.iter().filter(ours);
@@ -397,7 +400,8 @@ fn may_be_several(found: &[SocketAddr]) -> bool {
     differ(&|address| address.is_ipv4()) || differ(&|address| address.is_ipv6())
 }
 
-/// What isn't memcached's own may count in another way.
+/// Returns whether `version` is older than `than`. Other implementations may use a different
+/// scheme, so an unparsable version is accepted.
 fn is_older(version: &str, than: [u32; 3]) -> bool {
     let numbers: Vec<u32> = version.split('.').map_while(|part| part.parse().ok()).collect();
     numbers.len() == 3 && *numbers < than[..]
@@ -428,7 +432,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_may_stand_for_several_servers() {
+    fn detects_name_with_several_servers() {
         for (found, expected) in [
             (&["10.0.0.1:1"][..], false),
             (&["10.0.0.1:1", "10.0.0.1:1"], false),

@@ -1,6 +1,7 @@
-//! memcached tells nothing of its own accord: who waits looks again and again.
+//! Polling in place of notifications, which memcached does not have.
 //!
-//! The looks begin 2 ms apart and back off to 8 ms, until somebody begins to wait for another flight.
+//! The interval backs off from 2 ms to 8 ms, and is reset when a caller starts to wait for another
+//! flight.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -11,10 +12,10 @@ use crate::platform::sync::{Condvar, Mutex};
 use crate::store::owned::Owned;
 use crate::store::{Heard, News};
 
-const FIRST: Span = 2_000_000;
-const LAST: Span = 8_000_000;
+const MIN_INTERVAL: Span = 2_000_000;
+const MAX_INTERVAL: Span = 8_000_000;
 
-/// How many flights were begun to be waited for.
+/// Counts the flights that callers have started to wait for.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
     begun: Mutex<u64>,
@@ -22,7 +23,7 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    /// A flight more is waited for: it may end soon.
+    /// Resets the backoff, because a newly watched flight may end soon.
     pub fn begin(&self) {
         *self.begun.lock() += 1;
         self.one_more.notify_all();
@@ -30,11 +31,11 @@ impl Watch {
 
     pub fn poll(self: &Arc<Self>) -> Poll {
         let (known, watch) = (*self.begun.lock(), Owned::new(Arc::clone(self)));
-        Poll { watch, known, step: FIRST, next: clock::after(FIRST) }
+        Poll { watch, known, step: MIN_INTERVAL, next: clock::after(MIN_INTERVAL) }
     }
 }
 
-/// Says `Any` whenever it is time to look.
+/// Reports [`Heard::Any`] whenever it is time to poll.
 pub(super) struct Poll {
     watch: Owned<Arc<Watch>>,
     known: u64,
@@ -43,15 +44,15 @@ pub(super) struct Poll {
 }
 
 impl News for Poll {
-    fn wait(&mut self, until: Instant, heard: &mut dyn FnMut(Heard)) -> Result<(), Error> {
+    fn wait(&mut self, until: Instant, notify: &mut dyn FnMut(Heard)) -> Result<(), Error> {
         self.watch.check_fork()?;
         let until = clock::after(clock::span(until.saturating_duration_since(Instant::now())));
         let mut begun = self.watch.begun.lock();
         loop {
             if *begun != self.known {
                 self.known = *begun;
-                self.step = FIRST;
-                self.next = self.next.min(clock::after(FIRST));
+                self.step = MIN_INTERVAL;
+                self.next = self.next.min(clock::after(MIN_INTERVAL));
             }
             if clock::passed(self.next) || clock::passed(until) {
                 break;
@@ -60,9 +61,9 @@ impl News for Poll {
         }
         drop(begun);
         if clock::passed(self.next) {
-            self.step = (2 * self.step).min(LAST);
+            self.step = (2 * self.step).min(MAX_INTERVAL);
             self.next = clock::after(self.step);
-            heard(Heard::Any);
+            notify(Heard::Any);
         }
         Ok(())
     }
@@ -78,20 +79,20 @@ mod tests {
     fn backs_off_until_another_flight_is_waited_for() {
         let watch = Arc::<Watch>::default();
         let mut poll = watch.poll();
-        let mut looks = 0;
-        while poll.step < LAST {
-            poll.wait(Instant::now() + Duration::from_secs(60), &mut |_| looks += 1).unwrap();
+        let mut polls = 0;
+        while poll.step < MAX_INTERVAL {
+            poll.wait(Instant::now() + Duration::from_secs(60), &mut |_| polls += 1).unwrap();
         }
-        assert_eq!(looks, 2, "after 2 and 4 ms");
+        assert_eq!(polls, 2, "after 2 and 4 ms");
         watch.begin();
-        poll.wait(Instant::now() + Duration::from_secs(60), &mut |_| looks += 1).unwrap();
-        assert_eq!(poll.step, 2 * FIRST);
+        poll.wait(Instant::now() + Duration::from_secs(60), &mut |_| polls += 1).unwrap();
+        assert_eq!(poll.step, 2 * MIN_INTERVAL);
     }
 
     #[test]
-    fn ends_without_a_look_if_it_is_not_time() {
+    fn does_not_poll_before_interval() {
         let mut poll = Arc::<Watch>::default().poll();
-        poll.next = clock::after(60 * LAST);
+        poll.next = clock::after(60 * MAX_INTERVAL);
         poll.wait(Instant::now(), &mut |_| panic!("too early")).unwrap();
     }
 }

@@ -1,0 +1,130 @@
+//! Tracks how long the leads of other processes have gone without a heartbeat.
+//!
+//! Memcached has no usable clock for leases, and the clocks of other processes cannot be compared
+//! with ours. A lease is therefore considered expired once its record has been unchanged for that
+//! long on this process's monotonic clock. Every renewal changes the record's `beat`. The time is
+//! measured from the arrival of one response to the sending of a later request, so the server had
+//! the same version throughout.
+//!
+//! At most [`MAX_ENTRIES`] records are tracked. Dropping one delays its takeover by one lease.
+
+use std::collections::HashMap;
+
+use crate::platform::clock::{self, Moment, Span};
+use crate::platform::sync::Mutex;
+use crate::store::RecordId;
+
+const MAX_ENTRIES: usize = 16_384;
+
+#[derive(Debug, Default)]
+pub(super) struct Observations(Mutex<HashMap<RecordId, Observation>>);
+
+#[derive(Clone, Copy, Debug)]
+struct Observation {
+    version: Version,
+    since: Moment,
+}
+
+/// The fields that identify a version of a record, to detect heartbeats.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Version {
+    pub epoch: u64,
+    pub beat: u32,
+    /// The flags that other clients set: watched and forgotten.
+    pub marks: [bool; 2],
+    /// The CAS value, which is the only thing that a heartbeat changes on a full server.
+    pub cas: u64,
+}
+
+impl Version {
+    /// Returns whether the leader has sent no heartbeat since `earlier`. Other clients set each
+    /// flag once, which also changes the CAS value but is not a heartbeat.
+    fn has_no_heartbeat_since(&self, earlier: &Self) -> bool {
+        let marked = self.marks != earlier.marks;
+        (self.epoch, self.beat) == (earlier.epoch, earlier.beat)
+            && (self.cas == earlier.cas || marked)
+    }
+}
+
+impl Observations {
+    /// Records an observation, and returns how long the record has been unchanged. Call it after
+    /// the response to the read sent at `requested_at` has arrived.
+    pub fn unchanged(&self, id: RecordId, version: Version, requested_at: Moment) -> Span {
+        let mut observed = self.0.lock();
+        let observation = observed.get_mut(&id);
+        if let Some(observation) =
+            observation.filter(|observation| version.has_no_heartbeat_since(&observation.version))
+        {
+            observation.version = version;
+            return requested_at.saturating_sub(observation.since);
+        }
+        if observed.len() >= MAX_ENTRIES
+            && !observed.contains_key(&id)
+            && let Some(any) = observed.keys().next().copied()
+        {
+            observed.remove(&any);
+        }
+        observed.insert(id, Observation { version, since: clock::now() });
+        0
+    }
+
+    /// Stops tracking a record.
+    pub fn forget(&self, id: RecordId) {
+        self.0.lock().remove(&id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ONE: Version = Version { epoch: 1, beat: 1, marks: [false; 2], cas: 1 };
+
+    fn id(number: u64) -> RecordId {
+        RecordId(u128::from(number).to_be_bytes())
+    }
+
+    #[test]
+    fn measures_from_response_to_next_request() {
+        let observed = Observations::default();
+        let first = clock::now();
+        assert_eq!(observed.unchanged(id(1), ONE, first), 0);
+        // A request sent before the first response arrived proves no elapsed time.
+        assert_eq!(observed.unchanged(id(1), ONE, first), 0);
+        let later = clock::now() + 1000;
+        let unchanged = observed.unchanged(id(1), ONE, later);
+        assert!((1000..=later - first).contains(&unchanged));
+    }
+
+    #[test]
+    fn any_change_restarts_measurement() {
+        let observed = Observations::default();
+        let later = || clock::now() + 1000;
+        let next = Version { epoch: 2, beat: 2, ..ONE };
+        for version in [ONE, Version { beat: 2, ..ONE }, next, Version { cas: 2, ..next }] {
+            assert_eq!(observed.unchanged(id(1), version, later()), 0);
+            assert!(observed.unchanged(id(1), version, later()) > 0);
+        }
+        observed.forget(id(1));
+        assert_eq!(observed.unchanged(id(1), ONE, later()), 0);
+    }
+
+    #[test]
+    fn flags_are_not_heartbeats() {
+        let observed = Observations::default();
+        let later = || clock::now() + 1000;
+        observed.unchanged(id(1), ONE, later());
+        let marked = Version { marks: [true, false], cas: 2, ..ONE };
+        assert!(observed.unchanged(id(1), marked, later()) > 0);
+        assert_eq!(observed.unchanged(id(1), Version { cas: 3, ..marked }, later()), 0);
+    }
+
+    #[test]
+    fn is_bounded() {
+        let observed = Observations::default();
+        for number in 0..2 * MAX_ENTRIES as u64 {
+            observed.unchanged(id(number), ONE, 0);
+        }
+        assert_eq!(observed.0.lock().len(), MAX_ENTRIES);
+    }
+}
