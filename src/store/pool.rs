@@ -1,32 +1,47 @@
-//! Connections that threads take turns with: opened when first needed, at most so many, handed out in
-//! the order of asking.
+//! A bounded, fair connection pool. Connections are opened on demand and handed out in FIFO order.
 //!
-//! | a place is | by |
+//! The pool has `max` slots, each in one of these states:
+//!
+//! | State | Entered |
 //! |-|-|
-//! | free | the start; the return of one while nobody waits |
-//! | taken, with a connection that lay idle or a new one | `get` |
-//! | handed on to whoever has waited longest | the return of one while somebody waits |
-//! | shut, until the first in line tries it again | a server that is full; the end of a turn |
+//! | Free | Initially, or when returned while no caller waits |
+//! | Taken, with an idle or a new connection | By `get` |
+//! | Handed to the longest-waiting caller | When returned while a caller waits |
+//! | Suspended until the first waiter retries it | When the server is full or a time slice ends |
 //!
-//! Invariants: there are `max` places, free, taken or shut, and a connection lies idle only if its place is
-//! free or was handed on a moment ago. While somebody waits no place is free, so nobody overtakes.
-//! Whoever isn't in line any more has been handed a place. Nothing is opened or closed under the lock.
+//! # Invariants
 //!
-//! Lock order: the pool's is taken before the timer's.
+//! - Free, taken and suspended slots add up to `max`.
+//! - A connection is idle only if its slot is free or has just been handed to a waiter.
+//! - No slot is free while a caller waits, so new callers cannot overtake waiters.
+//! - A waiter that another thread removed from the queue has been handed a slot.
+//! - Connections are never opened or closed under the lock.
 //!
-//! A firewall or a NAT may forget a connection without a word to either end. What is sent over it then gets no
-//! answer, as if the server were slow. So a connection that was used before is doubted: it has a second to say
-//! something, and the rest of the time is a new one's.
+//! Lock order: the pool's lock is taken before the timer's.
 //!
-//! A full server is no failure: callers share the connections that there are. And other processes need one, too. So a connection that
-//! took one of the server's last places has a *turn*, and is closed after it. These places go round among all processes. While the
-//! line of a full server moves, the time that a caller stands in it doesn't count.
+//! # Dropped connections
 //!
-//! A table's purges use a connection about as often as an idle one is closed. So they count as no use: else an idle process would
-//! keep one for ever.
+//! A firewall or NAT may silently drop an idle connection, which then looks like a slow server. A
+//! reused connection therefore times out after one second without data, which leaves the rest of
+//! the deadline for a retry on a new connection.
 //!
-//! In the child of a fork nothing here is used, closed or freed: the connections are the parent's, and
-//! another thread may have held the lock.
+//! # Full servers
+//!
+//! A server at its connection limit is not an error, because callers share the existing
+//! connections. Other processes need connections too, so one that took one of the server's last
+//! slots gets a *time slice* and is closed afterwards. These slots thus rotate among all processes.
+//! While the queue for a full server advances, time spent in it does not count against a caller's
+//! deadline.
+//!
+//! # Background use
+//!
+//! A table purges about as often as idle connections time out. Purges therefore do not reset the
+//! idle timeout, or an idle process would keep a connection open indefinitely.
+//!
+//! # Forks
+//!
+//! The child of a fork never uses, closes or frees anything in the pool. The connections belong to
+//! the parent, and another thread may have held the lock at the time of the fork.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
@@ -43,45 +58,48 @@ use crate::platform::clock::{self, Moment, NEVER, from_now};
 use crate::platform::sync::{Condvar, Mutex, MutexGuard};
 use crate::platform::timer::{Alarm, AlarmKind, Alarmed, Timer};
 
-/// How many connections a store has at most, if nothing else is said.
+/// Default maximum number of connections of a store.
 pub(crate) const MAX_CONNECTIONS: usize = 16;
 
-/// How long a connection is kept at least after a use that doesn't count: the next purge may come at once.
-const BRIEFLY: Duration = Duration::from_secs(1);
+/// Minimum idle time after a background use, since the next purge may follow immediately.
+const MIN_BACKGROUND_IDLE: Duration = Duration::from_secs(1);
 
-/// A turn lasts so long, or four times as long as its connection took to open.
-const TURN: Duration = Duration::from_millis(250);
+/// Minimum length of a time slice. A slice lasts at least four times as long as connecting took.
+const MIN_TIME_SLICE: Duration = Duration::from_millis(250);
 
-/// How long a full server is left alone by a pool that has connections; and by one that has none, up to three times as long.
-const SELDOM: Duration = Duration::from_secs(1);
-const SOON: Duration = Duration::from_millis(20);
+/// Delay before a pool that has connections retries a full server. A pool without connections waits
+/// for one to three times `SHORT_RETRY_DELAY`.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+const SHORT_RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// What is lent.
+/// A connection that can be pooled.
 pub(crate) trait Lent: Send + 'static {
-    /// How long one may lie idle before it is closed; `None`: for ever.
+    /// How long a connection may be idle before it is closed. `None` keeps it open.
     const IDLE: Option<Duration> = Some(Duration::from_secs(60));
 
-    /// It has served before, so it may have been forgotten meanwhile: a call fails once it has been silent for a second. (A
-    /// [`Stream`](super::stream) knows that by itself.)
+    /// Called when an idle connection is reused. A firewall or NAT may have dropped it, so the next
+    /// call should time out after one second without data. A [`Stream`](super::stream) detects
+    /// reuse by itself.
     fn doubt(&mut self) {}
 
-    /// Whether it can be lent again.
+    /// Returns whether the connection can be returned to the pool.
     fn lasts(&self) -> bool {
         true
     }
 
-    /// How many more connections the server had room for when this one was opened. `None`: it doesn't tell.
+    /// Returns how many more connections the server accepted when this one was opened, if known.
     fn room(&self) -> Option<i64> {
         None
     }
 }
 
-/// Whether it took one of the server's last eight places.
+/// Returns whether the connection took one of the server's last eight slots.
 fn is_scarce(connection: &impl Lent) -> bool {
     connection.room().is_some_and(|room| room < 8)
 }
 
-/// A connection that is kept for news, if the server can spare it. Without one, callers look for themselves.
+/// Accepts a connection for notifications only if the server can spare it. Without a listener,
+/// callers poll.
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
 pub(crate) fn spare<C: Lent>(connection: C) -> Result<C, Error> {
     if is_scarce(&connection) {
@@ -90,10 +108,10 @@ pub(crate) fn spare<C: Lent>(connection: C) -> Result<C, Error> {
     Ok(connection)
 }
 
-/// Opens a connection until a deadline.
+/// Opens a connection within a deadline.
 type Open<C> = dyn Fn(Instant) -> Result<C, Error> + Send + Sync;
 
-/// Lends connections `C`, one thread each.
+/// A pool of connections `C`, each used by one thread at a time.
 pub(crate) struct Pool<C: Lent> {
     state: Owned<Arc<Mutex<State<C>>>>,
     open: Box<Open<C>>,
@@ -102,37 +120,38 @@ pub(crate) struct Pool<C: Lent> {
 struct State<C> {
     max: usize,
     free: usize,
-    shut: usize,
-    /// When the first in line may try a place that is shut.
-    try_at: Moment,
-    /// What the server said when it was full, and until when it counts as full.
-    refusal: Option<(Error, Moment)>,
-    /// When a caller in line last got a connection while places were shut.
+    suspended: usize,
+    /// When the first waiter may retry a suspended slot.
+    retry_at: Moment,
+    /// The error of a full server, and the time until which the server is considered full.
+    full_error: Option<(Error, Moment)>,
+    /// When a waiter last got a connection while slots were suspended.
     moved_at: Moment,
-    /// The one used last is used next, so what a burst needed grows old in front.
+    /// Idle connections, ordered by expiry. The last one is reused first, so connections that only
+    /// a burst needed expire at the front.
     idle: Vec<Idle<C>>,
-    /// Those who wait, the first in front.
-    line: VecDeque<Arc<Condvar>>,
+    /// Waiting callers in FIFO order.
+    waiters: VecDeque<Arc<Condvar>>,
     timer: Arc<Timer>,
-    /// For alarms: this state, with its lock.
+    /// This state and its lock, as the target of timer callbacks.
     this: Weak<dyn Alarmed>,
-    /// When the next one rings: for the first that is idle, or for one that was.
-    alarm_at: Moment,
+    /// When the timer fires next: the expiry of the first idle connection, or of an earlier one.
+    timer_at: Moment,
 }
 
 struct Idle<C> {
     connection: C,
-    /// When it is closed.
+    /// When the connection is closed.
     until: Moment,
-    /// When its turn ends, if it has one.
-    turn_ends: Moment,
+    /// The end of the connection's time slice, or `NEVER`.
+    slice_ends: Moment,
 }
 
-/// Why a call over a connection has no result.
+/// The reason why a call on a connection failed.
 pub(crate) enum ConnectionFailure {
-    /// The connection is of no use any more: lost, or cut off in the middle of an answer.
+    /// The connection is unusable, because it was lost or a response was cut short.
     Broken(Error),
-    /// The server said no, and its connection is as good as before.
+    /// The server rejected the request, and the connection remains usable.
     Refused(Error),
 }
 
@@ -144,7 +163,7 @@ impl From<ConnectionFailure> for Error {
 }
 
 impl<C: Lent> Pool<C> {
-    /// An empty one of at most `max` connections (at least one).
+    /// Creates an empty pool of at most `max` connections. A `max` of zero is treated as one.
     pub(crate) fn new(
         max: usize,
         open: impl Fn(Instant) -> Result<C, Error> + Send + Sync + 'static,
@@ -153,48 +172,50 @@ impl<C: Lent> Pool<C> {
             Mutex::new(State {
                 max: max.max(1),
                 free: max.max(1),
-                shut: 0,
-                try_at: 0,
-                refusal: None,
+                suspended: 0,
+                retry_at: 0,
+                full_error: None,
                 moved_at: 0,
                 idle: Vec::new(),
-                line: VecDeque::new(),
+                waiters: VecDeque::new(),
                 timer: Timer::shared(AlarmKind::Reaping),
                 this: Weak::<Mutex<State<C>>>::clone(this),
-                alarm_at: NEVER,
+                timer_at: NEVER,
             })
         });
         Self { state: Owned::new(state), open: Box::new(open) }
     }
 
-    /// Changes how many there may be. Nobody has one now, or there would be another borrow.
+    /// Sets the maximum number of connections. `&mut self` guarantees that none is in use.
     pub(crate) fn set_max(&mut self, max: usize) {
         let mut state = self.state.lock();
-        (state.max, state.free, state.shut) = (max.max(1), max.max(1), 0);
+        (state.max, state.free, state.suspended) = (max.max(1), max.max(1), 0);
     }
 
-    /// A connection for this thread alone, as soon as there is one.
+    /// Takes a connection for exclusive use, and waits for one if necessary.
     ///
     /// # Errors
-    /// [`Store`](crate::ErrorKind::Store): all were in use, or the server was full, until `deadline`; or a new one can't be opened.
-    /// [`Forked`](crate::ErrorKind::Forked).
+    /// - [`Store`](crate::ErrorKind::Store) if connecting fails, or if all connections were in use
+    ///   or the server was full until `deadline`.
+    /// - [`Forked`](crate::ErrorKind::Forked) in the child of a fork.
     pub(crate) fn get(&self, deadline: Instant) -> Result<Pooled<'_, C>, Error> {
         self.check_fork()?;
-        let idle = Self::take_place(self.state.lock(), deadline, false)?;
-        // From here on the place is given back whatever happens.
+        let idle = Self::acquire_slot(self.state.lock(), deadline, false)?;
+        // From here on, dropping `pooled` returns the slot, even after a panic.
         let mut pooled = Pooled::new(self);
         pooled.fill(idle, deadline)?;
         Ok(pooled)
     }
 
-    /// Opens a connection that the pool doesn't know. So it starts no thread, as the process may fork yet.
+    /// Opens a connection outside the pool. This starts no timer thread, so the process can still
+    /// fork.
     pub(crate) fn open_aside(&self, deadline: Instant) -> Result<C, Error> {
         (self.open)(deadline)
     }
 
-    /// Has `act` talk to the server. A connection that breaks is replaced, and `act` called once more
-    /// if there is time: connections die while they lie idle (the server was restarted, or a firewall forgot them), and
-    /// that shows only in use. So what `act` does must bear being done twice.
+    /// Calls `act` with a connection. If the connection is broken and time remains, `act` is called
+    /// once more with a new one, so it must be idempotent. The retry is needed because the loss of
+    /// an idle connection, to a server restart or a firewall, only shows on use.
     pub(crate) fn with<T>(
         &self,
         deadline: Instant,
@@ -203,14 +224,14 @@ impl<C: Lent> Pool<C> {
         Self::with_this(self.get(deadline)?, deadline, act)
     }
 
-    /// The same, for what a table does by itself: the connection is closed as if it hadn't been used.
+    /// Like [`with`](Self::with), but for background work, which does not reset the idle timeout.
     pub(crate) fn with_uncounted<T>(
         &self,
         deadline: Instant,
         act: impl FnMut(&mut C) -> Result<T, ConnectionFailure>,
     ) -> Result<T, Error> {
         let mut connection = self.get(deadline)?;
-        connection.counts = false;
+        connection.resets_idle = false;
         Self::with_this(connection, deadline, act)
     }
 
@@ -239,8 +260,9 @@ impl<C: Lent> Pool<C> {
         })
     }
 
-    /// Waits for a place, and takes an idle connection with it if there is one. `has_waited`: it had a place, which was shut.
-    fn take_place(
+    /// Waits for a slot, and takes an idle connection if there is one. A caller whose slot was just
+    /// suspended sets `has_waited` to rejoin the queue at the front.
+    fn acquire_slot(
         mut state: MutexGuard<'_, State<C>>,
         deadline: Instant,
         has_waited: bool,
@@ -250,206 +272,222 @@ impl<C: Lent> Pool<C> {
             return Ok(state.idle.pop());
         }
         let deadline = put_off(deadline);
-        let (begun, patience) = (clock::now(), deadline.saturating_duration_since(Instant::now()));
-        let bell = Arc::new(Condvar::default());
-        let place = if has_waited { 0 } else { state.line.len() };
-        state.line.insert(place, Arc::clone(&bell));
-        while let Some(place) = state.line.iter().position(|other| Arc::ptr_eq(other, &bell)) {
-            let until = begun.max(state.moved_at).saturating_add(clock::span(patience));
-            let try_at = if place == 0 && state.shut > 0 { state.try_at } else { NEVER };
+        let (start, timeout) = (clock::now(), deadline.saturating_duration_since(Instant::now()));
+        let condvar = Arc::new(Condvar::default());
+        let index = if has_waited { 0 } else { state.waiters.len() };
+        state.waiters.insert(index, Arc::clone(&condvar));
+        while let Some(index) = state.waiters.iter().position(|other| Arc::ptr_eq(other, &condvar))
+        {
+            let until = start.max(state.moved_at).saturating_add(clock::span(timeout));
+            let retry_at = if index == 0 && state.suspended > 0 { state.retry_at } else { NEVER };
             if clock::passed(until) {
-                state.line.remove(place);
+                state.waiters.remove(index);
                 state.wake_first();
-                return Err(match &state.refusal {
-                    Some((error, _)) if state.shut > 0 => error.clone(),
+                return Err(match &state.full_error {
+                    Some((error, _)) if state.suspended > 0 => error.clone(),
                     _ => Error::store(
                         "all connections to the store were in use until the deadline; allow more with ?max_connections= in its URL, or allow more time",
                     ),
                 });
-            } else if clock::passed(try_at) {
-                (state.shut, state.try_at) = (state.shut - 1, from_now(SELDOM));
-                state.line.pop_front();
+            } else if clock::passed(retry_at) {
+                (state.suspended, state.retry_at) = (state.suspended - 1, from_now(RETRY_DELAY));
+                state.waiters.pop_front();
             } else {
-                state = bell.wait(state, until.min(try_at));
+                state = condvar.wait(state, until.min(retry_at));
             }
         }
         state.wake_first();
         #[cfg(feature = "servers")]
-        if state.moved_at > begun {
-            super::stream::put_off_until(deadline, Instant::now() + patience);
+        if state.moved_at > start {
+            super::stream::put_off_until(deadline, Instant::now() + timeout);
         }
         Ok(state.idle.pop())
     }
 
-    /// Closes those that nobody uses. The next to come opens another.
+    /// Closes all idle connections.
     pub(crate) fn close_idle(&self) {
         let idle = mem::take(&mut self.state.lock().idle);
         drop(idle);
     }
 
-    /// One that is open already, to be lent first. Its minute begins with the next that comes back: a process that has only
-    /// opened a store may fork yet, and had better have no threads.
+    /// Adds an open connection to the pool. The idle timer starts only when a connection is next
+    /// returned, so a process that has merely opened a store has no threads and can still fork.
     pub(crate) fn keep(&self, connection: C) {
-        // No thread would end its turn.
+        // A scarce connection is dropped, because no timer would end its time slice.
         if !is_scarce(&connection) {
-            self.state.lock().keep(Idle { connection, until: idle_until::<C>(), turn_ends: NEVER });
+            self.state.lock().keep(Idle {
+                connection,
+                until: idle_until::<C>(),
+                slice_ends: NEVER,
+            });
         }
     }
 
-    fn give_back(&self, idle: Option<Idle<C>>) {
+    fn release(&self, idle: Option<Idle<C>>) {
         let mut state = self.state.lock();
         if let Some(mut idle) = idle {
-            // A server that doesn't tell its room, such as a pooler, is known to be full only by its refusal.
-            let is_full = state.refusal.as_ref().is_some_and(|(_, until)| !clock::passed(*until));
+            // If the server does not report its capacity, as with a pooler, only a rejected
+            // connection shows that it is full.
+            let is_full =
+                state.full_error.as_ref().is_some_and(|(_, until)| !clock::passed(*until));
             if is_full && idle.connection.room().is_none() {
-                idle.turn_ends = idle.turn_ends.min(from_now(TURN));
+                idle.slice_ends = idle.slice_ends.min(from_now(MIN_TIME_SLICE));
             }
-            idle.until = idle.until.min(idle.turn_ends);
+            idle.until = idle.until.min(idle.slice_ends);
             state.keep(idle);
-            state.set_alarm();
-            if state.shut > 0 && !state.line.is_empty() {
+            state.schedule_expiry();
+            if state.suspended > 0 && !state.waiters.is_empty() {
                 state.moved_at = clock::now();
             }
         }
-        match state.line.pop_front() {
+        match state.waiters.pop_front() {
             Some(next) => next.notify_one(),
             None => state.free += 1,
         }
     }
 
-    /// For what its owner does without a connection.
+    /// Checks for a fork, on behalf of calls that use no connection.
     ///
     /// # Errors
-    /// [`Forked`](crate::ErrorKind::Forked): a parent process made this.
+    /// [`Forked`](crate::ErrorKind::Forked) if the pool was created by a parent process.
     pub(crate) fn check_fork(&self) -> Result<(), Error> {
         self.state.check_fork()
     }
 }
 
 impl<C> State<C> {
-    /// So that the first is closed in time.
-    fn set_alarm(&mut self) {
-        if let Some(first) = self.idle.first().filter(|first| first.until < self.alarm_at) {
+    /// Schedules the timer for the expiry of the first idle connection.
+    fn schedule_expiry(&mut self) {
+        if let Some(first) = self.idle.first().filter(|first| first.until < self.timer_at) {
             self.timer.set(first.until, Weak::clone(&self.this), Alarm::Expiry);
-            self.alarm_at = first.until;
+            self.timer_at = first.until;
         }
     }
 
     fn keep(&mut self, idle: Idle<C>) {
-        let place = self.idle.partition_point(|other| other.until <= idle.until);
-        self.idle.insert(place, idle);
+        let index = self.idle.partition_point(|other| other.until <= idle.until);
+        self.idle.insert(index, idle);
     }
 
-    /// Shuts a place that was taken, and the free ones that have no connection.
-    fn shut(&mut self) {
+    /// Suspends one taken slot, and all free slots that have no idle connection.
+    fn suspend(&mut self) {
         let empty = self.free.saturating_sub(self.idle.len());
         self.free -= empty;
-        self.shut += empty + 1;
-        // At random, or the same process would always be the first to find room.
-        let soon = SOON + SOON * u32::from(RandomState::new().hash_one(()).to_le_bytes()[0]) / 128;
-        self.try_at = from_now(if self.shut == self.max { soon } else { SELDOM });
+        self.suspended += empty + 1;
+        // Without jitter, the same process would always be the first to find a free slot.
+        let soon = SHORT_RETRY_DELAY
+            + SHORT_RETRY_DELAY * u32::from(RandomState::new().hash_one(()).to_le_bytes()[0]) / 128;
+        self.retry_at = from_now(if self.suspended == self.max { soon } else { RETRY_DELAY });
         self.wake_first();
     }
 
-    /// The first in line watches the time for the places that are shut.
+    /// Wakes the first waiter, which is responsible for retrying suspended slots.
     fn wake_first(&self) {
-        if let Some(first) = self.line.front().filter(|_| self.shut > 0) {
+        if let Some(first) = self.waiters.front().filter(|_| self.suspended > 0) {
             first.notify_one();
         }
     }
 }
 
-/// A file has no line to a server.
+/// Without a network store, no transfer can extend a deadline.
 #[cfg(not(feature = "servers"))]
 fn put_off(deadline: Instant) -> Instant {
     deadline
 }
 
-/// For one that is idle from now on.
+/// Returns the expiry of a connection that becomes idle now.
 fn idle_until<C: Lent>() -> Moment {
     C::IDLE.map_or(NEVER, |idle| clock::after(clock::span(idle)))
 }
 
 impl<C: Lent> Alarmed for Mutex<State<C>> {
-    /// Closes what has been idle for too long.
+    /// Closes the idle connections that have expired.
     fn ring(&self, _: Alarm) {
         let mut state = self.lock();
         let now = clock::now();
         let old = state.idle.partition_point(|idle| idle.until <= now);
         let old: Vec<_> = state.idle.drain(..old).collect();
-        if state.alarm_at <= now {
-            state.alarm_at = NEVER;
+        if state.timer_at <= now {
+            state.timer_at = NEVER;
         }
-        state.set_alarm();
+        state.schedule_expiry();
         drop(state);
         drop(old);
     }
 }
 
-/// A connection on loan; dropping it gives it back.
+/// A connection in use. Dropping it returns it to the pool.
 pub(crate) struct Pooled<'a, C: Lent> {
     pool: &'a Pool<C>,
-    /// `None` only while it is being opened or given back.
+    /// `None` only while the connection is being opened or returned.
     connection: Option<C>,
-    /// Until when it might have been idle, had it not been lent. 0: it is new.
+    /// The idle expiry that the connection had when it was taken, or 0 if it is new.
     until: Moment,
-    turn_ends: Moment,
-    /// Whether this is a use that keeps it open.
-    counts: bool,
-    /// False while it waits for another place, since the server was full.
-    has_place: bool,
+    slice_ends: Moment,
+    /// Whether this use resets the idle timeout.
+    resets_idle: bool,
+    /// `false` while waiting for another slot because the server was full.
+    has_slot: bool,
 }
 
 impl<'a, C: Lent> Pooled<'a, C> {
-    /// A place that was taken, without a connection yet.
+    /// Wraps a slot that was just taken and has no connection yet.
     fn new(pool: &'a Pool<C>) -> Self {
-        Self { pool, connection: None, until: 0, turn_ends: NEVER, counts: true, has_place: true }
+        Self {
+            pool,
+            connection: None,
+            until: 0,
+            slice_ends: NEVER,
+            resets_idle: true,
+            has_slot: true,
+        }
     }
 
-    /// Gives back the place alone: the connection is closed.
+    /// Closes the connection and returns its slot.
     pub(crate) fn broken(mut self) {
         drop(self.connection.take());
     }
 
     fn idle_until(&self) -> Moment {
-        if self.counts {
+        if self.resets_idle {
             idle_until::<C>()
         } else {
-            clock::after(clock::span(BRIEFLY)).max(self.until)
+            clock::after(clock::span(MIN_BACKGROUND_IDLE)).max(self.until)
         }
     }
 
-    /// Takes the connection that lay idle, or opens one. While the server is full, it waits for either.
+    /// Takes the idle connection or opens a new one. While the server is full, waits until either
+    /// is possible.
     fn fill(&mut self, mut idle: Option<Idle<C>>, deadline: Instant) -> Result<(), Error> {
         loop {
-            if let Some(Idle { connection, until, turn_ends }) = idle {
-                (self.until, self.turn_ends) = (until, turn_ends);
+            if let Some(Idle { connection, until, slice_ends }) = idle {
+                (self.until, self.slice_ends) = (until, slice_ends);
                 self.connection.insert(connection).doubt();
                 return Ok(());
             }
-            let begun = Instant::now();
+            let start = Instant::now();
             match (self.pool.open)(put_off(deadline)) {
                 Ok(new) => {
-                    let has_turn = is_scarce(&new);
-                    let turn = TURN.max(4 * begun.elapsed());
-                    (self.until, self.turn_ends) =
-                        (0, if has_turn { from_now(turn) } else { NEVER });
+                    let has_slice = is_scarce(&new);
+                    let slice = MIN_TIME_SLICE.max(4 * start.elapsed());
+                    (self.until, self.slice_ends) =
+                        (0, if has_slice { from_now(slice) } else { NEVER });
                     self.connection = Some(new);
-                    if !has_turn {
-                        // The server may have room for one more.
+                    if !has_slice {
+                        // The server may accept another connection, so let a waiter retry now.
                         let mut state = self.pool.state.lock();
-                        state.try_at = 0;
+                        state.retry_at = 0;
                         state.wake_first();
                     }
                     return Ok(());
                 }
                 Err(error) if error.is_full() => {
                     let mut state = self.pool.state.lock();
-                    state.refusal = Some((error, from_now(SELDOM)));
-                    state.shut();
-                    self.has_place = false;
-                    idle = Pool::take_place(state, deadline, true)?;
-                    self.has_place = true;
+                    state.full_error = Some((error, from_now(RETRY_DELAY)));
+                    state.suspend();
+                    self.has_slot = false;
+                    idle = Pool::acquire_slot(state, deadline, true)?;
+                    self.has_slot = true;
                 }
                 Err(error) => return Err(error),
             }
@@ -461,13 +499,13 @@ impl<C: Lent> Deref for Pooled<'_, C> {
     type Target = C;
 
     fn deref(&self) -> &C {
-        self.connection.as_ref().expect("a loan has its connection until it ends")
+        self.connection.as_ref().expect("the connection is present until it is returned")
     }
 }
 
 impl<C: Lent> DerefMut for Pooled<'_, C> {
     fn deref_mut(&mut self) -> &mut C {
-        self.connection.as_mut().expect("a loan has its connection until it ends")
+        self.connection.as_mut().expect("the connection is present until it is returned")
     }
 }
 
@@ -477,19 +515,19 @@ impl<C: Lent> Drop for Pooled<'_, C> {
             mem::forget(self.connection.take());
             return;
         }
-        // After a panic nobody knows in the middle of what it is.
+        // After a panic, the connection may be in the middle of a request.
         if std::thread::panicking() || self.connection.as_ref().is_some_and(|it| !it.lasts()) {
             drop(self.connection.take());
         }
-        if self.connection.is_some() && clock::passed(self.turn_ends) {
-            // The pause that follows is the other processes' chance.
+        if self.connection.is_some() && clock::passed(self.slice_ends) {
+            // Suspending the slot gives other processes a chance to connect.
             drop(self.connection.take());
-            self.pool.state.lock().shut();
-        } else if self.has_place {
-            let (until, turn_ends) = (self.idle_until(), self.turn_ends);
+            self.pool.state.lock().suspend();
+        } else if self.has_slot {
+            let (until, slice_ends) = (self.idle_until(), self.slice_ends);
             let idle =
-                self.connection.take().map(|connection| Idle { connection, until, turn_ends });
-            self.pool.give_back(idle);
+                self.connection.take().map(|connection| Idle { connection, until, slice_ends });
+            self.pool.release(idle);
         }
     }
 }

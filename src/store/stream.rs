@@ -1,10 +1,13 @@
-//! A connection whose calls end at a deadline, unless a transfer goes on (`flow.rs`); under TLS, if that is wanted.
+//! A TCP connection, optionally with TLS, whose calls end at a deadline. Progress extends the
+//! deadline (see `progress.rs`).
 //!
-//! The system bounds each read and each write by itself, and to tell it by how much is a system call more.
-//! So it is told a moment, once, and asked again until the deadline; only when less is left it is told that.
+//! Socket timeouts apply to each read and write, and changing them costs a system call. The timeout
+//! is therefore set once to a short interval, and the operation is retried until the deadline. It
+//! is shortened only when less than that interval remains.
 //!
-//! Firewalls forget connections without a word. So one that has served before and is silent for a second is given up
-//! while there is time to ask again over a new one, and idle ones show the firewall now and then that they live.
+//! Firewalls drop idle connections silently. A reused connection that receives nothing for a second
+//! is abandoned while there is still time to retry on a new one, and idle connections send
+//! keepalive probes.
 
 mod dial;
 mod flow;
@@ -22,12 +25,12 @@ pub(super) use self::flow::{Flow, LOOK, put_off, put_off_until};
 pub(super) use self::secure::{Parameters, Tls};
 use super::owned::Owned;
 
-/// How long a connection that served before may be silent, unless its store says more.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// Default time for which a reused connection may receive nothing before it is abandoned.
+const REUSED_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Stream(Layer);
 
-/// Who reads and writes.
+/// The socket, with or without TLS.
 enum Layer {
     Plain(Socket),
     #[cfg(feature = "tls")]
@@ -36,28 +39,28 @@ enum Layer {
 
 struct Socket {
     tcp: Owned<TcpStream>,
-    /// The deadline of the call that it was opened for.
+    /// The deadline of the call for which the connection was opened. Any other call is a reuse.
     first: Instant,
     flow: Flow,
-    /// Whether silence is usual.
-    listens: bool,
-    /// How long one that served before may be silent.
-    silence: Duration,
-    /// Whether anything has come yet.
-    heard: bool,
-    /// Whether TLS has failed in a read. A server refuses a client's certificate only then.
+    /// Whether the connection waits for notifications, so that inactivity is normal.
+    is_listening: bool,
+    /// How long the connection may receive nothing when it is reused.
+    reused_timeout: Duration,
+    /// Whether any data has been received.
+    has_received: bool,
+    /// Whether a read failed with a TLS error, which is when a rejected client certificate shows.
     #[cfg_attr(
         not(feature = "redis"),
         allow(dead_code, reason = "only its parser hides the error")
     )]
     is_refused: bool,
-    /// What the system was told last, of reads and of writes.
-    told: [Option<Duration>; 2],
+    /// The read and write timeouts currently set on the socket.
+    timeouts: [Option<Duration>; 2],
 }
 
 impl Stream {
-    /// Connects to `host`, by the first of its addresses that takes it. (A name's look-up is the system's,
-    /// and takes as long as that allows.)
+    /// Connects to the first address of `host` that accepts. Name resolution is subject to the
+    /// system resolver's timeout, not to `deadline`.
     pub fn connect(
         host: &str,
         addresses: impl ToSocketAddrs,
@@ -68,60 +71,66 @@ impl Stream {
             tcp: Owned::new(dial::connect(addresses, deadline)?),
             first: deadline,
             flow: Flow::new(deadline),
-            listens: false,
-            silence: PATIENCE,
-            heard: false,
+            is_listening: false,
+            reused_timeout: REUSED_READ_TIMEOUT,
+            has_received: false,
             is_refused: false,
-            told: [None; 2],
+            timeouts: [None; 2],
         };
         match tls {
             None => Ok(Self(Layer::Plain(socket))),
-            Some(tls) => tls.shake_hands(socket, host).map(Self),
+            Some(tls) => tls.handshake(socket, host).map(Self),
         }
     }
 
-    /// From now on, until when every call must have ended.
+    /// Sets the deadline for subsequent reads and writes.
     pub fn end_by(&mut self, deadline: Instant) {
         self.socket().flow.end_by(deadline);
     }
 
-    /// The call that it was opened for has until then.
+    /// Sets the deadline that identifies the call for which the connection was opened.
     pub fn serves_until(&mut self, deadline: Instant) {
         self.socket().first = deadline;
     }
 
-    /// When this call is over for its caller if the server stays silent from now on.
+    /// Returns when the current call times out if the server sends nothing more.
     pub fn given_up_at(&mut self) -> Instant {
         let socket = self.socket();
         let until = socket.flow.until();
-        if socket.is_doubted() { until.min(Instant::now() + socket.silence) } else { until }
+        if socket.may_be_dropped() {
+            until.min(Instant::now() + socket.reused_timeout)
+        } else {
+            until
+        }
     }
 
-    /// Lets the server be silent for longer than a second, since it may wait for something itself.
-    pub fn may_be_silent_for(&mut self, silence: Duration) {
-        self.socket().silence = silence;
+    /// Sets how long a reused connection may receive nothing, for requests that block on the
+    /// server.
+    pub fn may_be_silent_for(&mut self, reused_timeout: Duration) {
+        self.socket().reused_timeout = reused_timeout;
     }
 
-    /// The same connection, under TLS from now on.
+    /// Upgrades the connection to TLS.
     pub fn secured(self, tls: &Tls, host: &str) -> io::Result<Self> {
         match self.0 {
-            Layer::Plain(socket) => tls.shake_hands(socket, host).map(Self),
+            Layer::Plain(socket) => tls.handshake(socket, host).map(Self),
             #[cfg(feature = "tls")]
             secure @ Layer::Secure(_) => Ok(Self(secure)),
         }
     }
 
-    /// Whether the server may be silent for as long as it likes, since the next answer comes when something happens.
+    /// Sets whether the connection waits for notifications, which disables the timeout for reuse.
     pub fn may_be_silent(&mut self, may: bool) {
-        self.socket().listens = may;
+        self.socket().is_listening = may;
     }
 
-    /// Whether nothing has come yet, and it isn't under TLS. If it ends like that, the port may speak TLS.
+    /// Returns whether this is a plain-text connection that has received nothing. If it is closed
+    /// in this state, the port may require TLS.
     pub fn may_want_tls(&self) -> bool {
-        matches!(&self.0, Layer::Plain(socket) if !socket.heard)
+        matches!(&self.0, Layer::Plain(socket) if !socket.has_received)
     }
 
-    /// Whether the last read has failed because of TLS, for parsers that don't pass the error on.
+    /// Returns whether the last failed read was a TLS error, for parsers that discard the error.
     #[cfg(feature = "redis")]
     pub fn is_refused(&mut self) -> bool {
         self.socket().is_refused
@@ -169,33 +178,37 @@ impl Write for Stream {
 }
 
 impl Socket {
-    /// Whether a firewall may have forgotten it.
-    fn is_doubted(&self) -> bool {
+    /// Returns whether the connection is reused and has not yet proved to be alive.
+    fn may_be_dropped(&self) -> bool {
         self.first != self.flow.deadline() && !self.flow.has_flowed()
     }
 
     fn until_deadline(
         &mut self,
-        what: usize,
-        tell: fn(&TcpStream, Option<Duration>) -> io::Result<()>,
+        direction: usize,
+        set_timeout: fn(&TcpStream, Option<Duration>) -> io::Result<()>,
         mut act: impl FnMut(&TcpStream) -> io::Result<usize>,
     ) -> io::Result<usize> {
         let begun = Instant::now();
         loop {
-            let patience = Some(left(self.flow.until())?.min(LOOK));
-            if self.told[what] != patience {
-                tell(&self.tcp, patience)?;
-                self.told[what] = patience;
+            let timeout = Some(left(self.flow.until())?.min(LOOK));
+            if self.timeouts[direction] != timeout {
+                set_timeout(&self.tcp, timeout)?;
+                self.timeouts[direction] = timeout;
             }
             match act(&self.tcp) {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) if is_short(error.kind()) => {
+                Err(error) if is_timeout(error.kind()) => {
                     self.flow.look(&*self.tcp);
                     left(self.flow.until())?;
-                    if begun.elapsed() >= self.silence && self.is_doubted() && !self.listens {
-                        // What the system still holds isn't sent any more: the call will be made anew.
+                    if begun.elapsed() >= self.reused_timeout
+                        && self.may_be_dropped()
+                        && !self.is_listening
+                    {
+                        // Discard unsent data, because the call will be retried on another
+                        // connection.
                         let _ = SockRef::from(&*self.tcp).set_linger(Some(Duration::ZERO));
-                        let why = "it has been silent for too long";
+                        let why = "the reused connection received no data in time";
                         return Err(io::Error::new(ErrorKind::ConnectionAborted, why));
                     }
                 }
@@ -205,8 +218,8 @@ impl Socket {
     }
 }
 
-/// Whether what the system was told has passed.
-fn is_short(kind: ErrorKind) -> bool {
+/// Returns whether the error is the expiry of the socket timeout.
+fn is_timeout(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::WouldBlock | ErrorKind::TimedOut)
 }
 
@@ -214,9 +227,9 @@ impl Read for Socket {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read =
             self.until_deadline(0, TcpStream::set_read_timeout, |mut socket| socket.read(buffer))?;
-        self.heard |= read > 0;
+        self.has_received |= read > 0;
         self.flow.arrived(read);
-        // Short replies may keep a read from ever timing out, while a long request is still leaving.
+        // While a long request is still being sent, short replies may keep reads from timing out.
         self.flow.look(&*self.tcp);
         Ok(read)
     }
@@ -236,7 +249,8 @@ impl Write for Socket {
     }
 }
 
-/// What is left until the deadline: never nothing, which a socket would take for no limit.
+/// Returns the time left until the deadline. Fails instead of returning zero, which is not a valid
+/// socket timeout.
 fn left(deadline: Instant) -> io::Result<Duration> {
     match deadline.saturating_duration_since(Instant::now()) {
         Duration::ZERO => Err(ErrorKind::TimedOut.into()),

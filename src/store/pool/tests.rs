@@ -11,7 +11,7 @@ impl Lent for usize {}
 
 impl Lent for Arc<()> {}
 
-/// Connections numbered in the order of their opening.
+/// Creates a pool whose connections are numbered in the order in which they are opened.
 fn numbered(max: usize) -> Pool<usize> {
     let opened = AtomicUsize::new(0);
     Pool::new(max, move |_| Ok(opened.fetch_add(1, Ordering::Relaxed)))
@@ -21,14 +21,14 @@ fn soon() -> Instant {
     Instant::now() + Duration::from_secs(60)
 }
 
-fn wait_for_line<C: Lent>(pool: &Pool<C>, len: usize) {
-    while pool.state.lock().line.len() != len {
+fn wait_for_waiters<C: Lent>(pool: &Pool<C>, len: usize) {
+    while pool.state.lock().waiters.len() != len {
         thread::yield_now();
     }
 }
 
 #[test]
-fn opens_only_what_is_needed_at_once() {
+fn opens_connections_on_demand() {
     let pool = numbered(2);
     for _ in 0..3 {
         assert_eq!(*pool.get(soon()).unwrap(), 0);
@@ -39,7 +39,7 @@ fn opens_only_what_is_needed_at_once() {
 }
 
 #[test]
-fn serves_in_the_order_of_asking() {
+fn serves_waiters_in_fifo_order() {
     let pool = numbered(1);
     let held = pool.get(soon()).unwrap();
     let (served, order) = mpsc::channel();
@@ -50,7 +50,7 @@ fn serves_in_the_order_of_asking() {
                 let _connection = pool.get(soon()).unwrap();
                 served.send(number).unwrap();
             });
-            wait_for_line(pool, number + 1);
+            wait_for_waiters(pool, number + 1);
         }
         drop(held);
     });
@@ -58,23 +58,23 @@ fn serves_in_the_order_of_asking() {
 }
 
 #[test]
-fn who_gives_up_waiting_loses_no_place() {
+fn timed_out_waiter_leaks_no_slot() {
     let pool = numbered(1);
     let held = pool.get(soon()).unwrap();
     let error = pool.get(Instant::now()).err().unwrap();
     assert_eq!(error.kind(), ErrorKind::Store);
-    assert!(pool.state.lock().line.is_empty());
+    assert!(pool.state.lock().waiters.is_empty());
     drop(held);
     assert_eq!(*pool.get(Instant::now()).unwrap(), 0);
 }
 
 #[test]
-fn a_broken_one_is_replaced_and_asked_once_more() {
+fn retries_once_on_broken_connection() {
     let pool = numbered(1);
-    let mut asked = Vec::new();
-    let mut ask = |fails: usize| {
+    let mut used = Vec::new();
+    let mut call = |fails: usize| {
         pool.with(soon(), |connection| {
-            asked.push(*connection);
+            used.push(*connection);
             if *connection < fails {
                 Err(ConnectionFailure::Broken(Error::store("lost")))
             } else {
@@ -82,14 +82,14 @@ fn a_broken_one_is_replaced_and_asked_once_more() {
             }
         })
     };
-    assert_eq!(ask(1), Ok(1));
-    assert_eq!(ask(9), Err(Error::store("lost")));
-    assert_eq!(ask(0), Ok(3));
-    assert_eq!(asked, [0, 1, 1, 2, 3]);
+    assert_eq!(call(1), Ok(1));
+    assert_eq!(call(9), Err(Error::store("lost")));
+    assert_eq!(call(0), Ok(3));
+    assert_eq!(used, [0, 1, 1, 2, 3]);
 }
 
 #[test]
-fn what_a_burst_needed_is_closed_once_it_is_old() {
+fn closes_expired_idle_connections() {
     let pool = numbered(3);
     let burst = [(); 3].map(|()| pool.get(soon()).unwrap());
     drop(burst);
@@ -97,7 +97,7 @@ fn what_a_burst_needed_is_closed_once_it_is_old() {
     assert_eq!(idle(), [0, 1, 2]);
     let age = |count: usize| {
         let mut state = pool.state.lock();
-        state.alarm_at = clock::now();
+        state.timer_at = clock::now();
         for idle in &mut state.idle[..count] {
             idle.until = clock::now();
         }
@@ -105,16 +105,16 @@ fn what_a_burst_needed_is_closed_once_it_is_old() {
     age(2);
     pool.state.ring(Alarm::Expiry);
     assert_eq!(idle(), [2]);
-    assert_ne!(pool.state.lock().alarm_at, NEVER, "the last has its time, too");
+    assert_ne!(pool.state.lock().timer_at, NEVER, "the last has its time, too");
     age(1);
     pool.state.ring(Alarm::Expiry);
-    assert!(idle().is_empty() && pool.state.lock().alarm_at == NEVER);
+    assert!(idle().is_empty() && pool.state.lock().timer_at == NEVER);
     assert_eq!(*pool.get(soon()).unwrap(), 3);
 }
 
-/// Catches an idle process that keeps a connection because its purges use it again and again.
+/// Periodic purges must not keep a connection of an idle process open.
 #[test]
-fn a_use_that_does_not_count_keeps_no_connection_open() {
+fn background_use_does_not_reset_idle_timeout() {
     let pool = numbered(1);
     let until = || pool.state.lock().idle[0].until;
     assert_eq!(pool.with(soon(), |number| Ok(*number)), Ok(0));
@@ -124,11 +124,11 @@ fn a_use_that_does_not_count_keeps_no_connection_open() {
     assert_eq!(until(), later);
     pool.close_idle();
     assert_eq!(pool.with_uncounted(soon(), |number| Ok(*number)), Ok(1));
-    assert!(until() <= clock::after(clock::span(BRIEFLY)));
+    assert!(until() <= clock::after(clock::span(MIN_BACKGROUND_IDLE)));
 }
 
 #[test]
-fn a_refusal_keeps_the_connection() {
+fn rejected_request_keeps_connection() {
     let pool = numbered(1);
     let refused: Result<(), _> =
         pool.with(soon(), |_| Err(ConnectionFailure::Refused(Error::store("no"))));
@@ -137,7 +137,7 @@ fn a_refusal_keeps_the_connection() {
 }
 
 #[test]
-fn failures_to_open_and_panics_give_their_place_back() {
+fn connect_errors_and_panics_release_slot() {
     let failing = AtomicUsize::new(0);
     let pool = Pool::new(1, move |_| match failing.fetch_add(1, Ordering::Relaxed) {
         0 => Err(Error::store("refused")),
@@ -160,7 +160,7 @@ fn a_child_of_a_fork_neither_uses_nor_closes() {
     let watched = Arc::downgrade(&connection);
     let mut pool = Pool::new(2, move |_| Ok(Arc::clone(&connection)));
     drop(pool.get(soon()).unwrap());
-    pool.state.generation += 1; // as it looks from a child
+    pool.state.generation += 1; // Simulate a fork.
     assert_eq!(pool.get(soon()).err().unwrap().kind(), ErrorKind::Forked);
     let mut held = Pooled::new(&pool);
     held.connection = watched.upgrade();
@@ -169,39 +169,40 @@ fn a_child_of_a_fork_neither_uses_nor_closes() {
     assert_eq!(watched.strong_count(), 2, "one lay idle, one was on loan");
 }
 
-/// A server that has `places` places left, and tells so.
-struct Place(Arc<AtomicUsize>, i64);
+/// A connection to a server with a connection limit: the shared count of free slots, and its value
+/// after connecting.
+struct Limited(Arc<AtomicUsize>, i64);
 
-impl Lent for Place {
+impl Lent for Limited {
     fn room(&self) -> Option<i64> {
         Some(self.1)
     }
 }
 
-impl Drop for Place {
+impl Drop for Limited {
     fn drop(&mut self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-fn limited(places: &Arc<AtomicUsize>) -> Pool<Place> {
-    let places = Arc::clone(places);
+fn limited(slots: &Arc<AtomicUsize>) -> Pool<Limited> {
+    let slots = Arc::clone(slots);
     Pool::new(16, move |_| {
         let taken =
-            places.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1));
+            slots.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1));
         let before = taken.map_err(|_| Error::full("it is full"))?;
-        Ok(Place(Arc::clone(&places), i64::try_from(before).unwrap() - 1))
+        Ok(Limited(Arc::clone(&slots), i64::try_from(before).unwrap() - 1))
     })
 }
 
 #[test]
-fn a_caller_that_the_server_refuses_gets_the_next_connection_that_comes_back() {
+fn full_server_makes_callers_share_connections() {
     let pool = limited(&Arc::new(AtomicUsize::new(1)));
     let held = pool.get(soon()).unwrap();
     assert_eq!(pool.get(Instant::now()).err(), Some(Error::full("it is full")));
     thread::scope(|scope| {
         let waiting = [(); 3].map(|()| scope.spawn(|| pool.get(soon()).map(drop)));
-        while pool.state.lock().line.is_empty() {
+        while pool.state.lock().waiters.is_empty() {
             thread::yield_now();
         }
         drop(held);
@@ -210,14 +211,14 @@ fn a_caller_that_the_server_refuses_gets_the_next_connection_that_comes_back() {
         }
     });
     let state = pool.state.lock();
-    assert_eq!(state.free + state.shut, 16, "no place is lost");
+    assert_eq!(state.free + state.suspended, 16, "no place is lost");
 }
 
-/// Catches a process that gets no connection while another one, idle or busy, keeps the last one.
+/// A process must get a connection even if another process, idle or busy, has the last one.
 #[test]
-fn the_last_place_of_a_server_goes_round() {
-    let places = Arc::new(AtomicUsize::new(1));
-    let (first, second) = (limited(&places), limited(&places));
+fn last_server_slot_rotates_between_pools() {
+    let slots = Arc::new(AtomicUsize::new(1));
+    let (first, second) = (limited(&slots), limited(&slots));
     drop(first.get(soon()).unwrap());
     drop(second.get(soon()).unwrap());
     thread::scope(|scope| {
@@ -230,11 +231,11 @@ fn the_last_place_of_a_server_goes_round() {
 }
 
 #[test]
-fn all_places_open_again_once_the_server_has_room() {
-    let places = Arc::new(AtomicUsize::new(0));
-    let pool = limited(&places);
+fn slots_resume_when_server_has_capacity() {
+    let slots = Arc::new(AtomicUsize::new(0));
+    let pool = limited(&slots);
     assert!(pool.get(Instant::now()).is_err());
-    places.store(100, Ordering::Relaxed);
+    slots.store(100, Ordering::Relaxed);
     let all = [(); 16].map(|()| pool.get(soon()).unwrap());
-    assert!(all.iter().all(|it| it.turn_ends == NEVER));
+    assert!(all.iter().all(|it| it.slice_ends == NEVER));
 }

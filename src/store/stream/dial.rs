@@ -1,4 +1,5 @@
-//! A connection to the first of a name's addresses that takes it. One that is dead costs a moment, not the deadline.
+//! Connects to the first address of a host that accepts. An unresponsive address causes a short
+//! delay instead of using up the deadline.
 
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -8,10 +9,10 @@ use socket2::{SockRef, TcpKeepalive};
 
 use super::left;
 
-/// So long the first one has before the next is tried; in each further round twice as long.
-const MOMENT: Duration = Duration::from_millis(250);
-/// After so long without a word the other side is asked whether it is there: firewalls forget a connection after
-/// minutes, four in one that is in wide use.
+/// Connect timeout for each address in the first round. It doubles with every round.
+const INITIAL_CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
+/// Idle time before TCP keepalive probes start. Firewalls drop idle connections after minutes, as
+/// few as four in one widely used product.
 const KEEPALIVE: Duration = Duration::from_secs(60);
 
 pub(super) fn connect(addresses: impl ToSocketAddrs, deadline: Instant) -> io::Result<TcpStream> {
@@ -24,25 +25,25 @@ pub(super) fn connect(addresses: impl ToSocketAddrs, deadline: Instant) -> io::R
 
 fn connect_any(mut addresses: Vec<SocketAddr>, deadline: Instant) -> io::Result<TcpStream> {
     let mut error = io::Error::new(ErrorKind::NotFound, "the name has no address");
-    let mut patience = MOMENT;
+    let mut timeout = INITIAL_CONNECT_TIMEOUT;
     while !addresses.is_empty() {
-        let mut silent = Vec::new();
+        let mut timed_out = Vec::new();
         let count = addresses.len();
         for address in addresses {
             let left = left(deadline)?;
-            let wait = if count == 1 { left } else { left.min(patience) };
+            let wait = if count == 1 { left } else { left.min(timeout) };
             match TcpStream::connect_timeout(&address, wait) {
                 Ok(socket) => return Ok(socket),
                 Err(other) => {
                     if other.kind() == ErrorKind::TimedOut {
-                        silent.push(address);
+                        timed_out.push(address);
                     }
                     error = other;
                 }
             }
         }
-        addresses = silent;
-        patience *= 2;
+        addresses = timed_out;
+        timeout *= 2;
     }
     Err(error)
 }
@@ -55,21 +56,21 @@ mod tests {
 
     use super::*;
 
-    /// It takes no connection and refuses none, as a host that is gone.
+    /// Creates a listener with a full backlog, which neither accepts nor refuses connections.
     fn dead() -> (Socket, Vec<TcpStream>, SocketAddr) {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into()).unwrap();
         socket.listen(0).unwrap();
         let address = socket.local_addr().unwrap().as_socket().unwrap();
         let mut full = Vec::new();
-        while let Ok(stream) = TcpStream::connect_timeout(&address, MOMENT) {
+        while let Ok(stream) = TcpStream::connect_timeout(&address, INITIAL_CONNECT_TIMEOUT) {
             full.push(stream);
         }
         (socket, full, address)
     }
 
     #[test]
-    fn a_dead_address_costs_a_moment() {
+    fn skips_unresponsive_address() {
         let alive = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let (_socket, _full, dead) = dead();
         let deadline = Instant::now() + Duration::from_secs(60);
@@ -80,10 +81,11 @@ mod tests {
     }
 
     #[test]
-    fn the_deadline_holds_where_all_are_dead() {
+    fn times_out_if_all_addresses_are_unresponsive() {
         let (_socket, _full, dead) = dead();
         for addresses in [vec![dead], vec![dead, dead]] {
-            let error = connect_any(addresses, Instant::now() + MOMENT * 2).unwrap_err();
+            let error =
+                connect_any(addresses, Instant::now() + INITIAL_CONNECT_TIMEOUT * 2).unwrap_err();
             assert_eq!(error.kind(), ErrorKind::TimedOut);
         }
     }

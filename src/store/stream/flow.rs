@@ -1,46 +1,50 @@
-//! A time limit measures silence. Each time that some kilobytes of a call have arrived, at either end, the call has its time anew.
+//! Deadlines that are extended by progress. A timeout measures inactivity: whenever a few kilobytes
+//! of a call have been transferred in either direction, the call's timeout restarts.
 //!
-//! Smaller amounts don't count. So a server that trickles, or that answers "try again" for ever, doesn't keep a call alive.
+//! Smaller amounts don't count, so a server cannot keep a call alive by trickling bytes or by
+//! replying "try again" forever.
 //!
-//! A call may go on over another connection after a long transfer. It stays on its thread, so the thread remembers the new deadline.
+//! After a long transfer, a call may continue on another connection. It stays on the same thread,
+//! so the extended deadline is stored in a thread-local.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 pub(in crate::store) use self::system::SystemSocket;
 
-/// So many bytes show that a transfer goes on.
-const PIECE: usize = 4 << 10;
+/// Number of transferred bytes that count as progress.
+const MIN_PROGRESS: usize = 4 << 10;
 
-/// How often a call that waits looks whether its bytes arrive: the system wakes nobody for that.
+/// How often a waiting call checks whether its writes were acknowledged, as the OS has no event for
+/// that.
 pub(in crate::store) const LOOK: Duration = Duration::from_millis(200);
 
 thread_local! {
-    /// The last deadline that a transfer of this thread has put off, and until when.
-    static PUT_OFF: Cell<Option<(Instant, Instant)>> = const { Cell::new(None) };
+    /// The last deadline that was extended on this thread, and its new value.
+    static EXTENDED: Cell<Option<(Instant, Instant)>> = const { Cell::new(None) };
 }
 
-/// When the call with this deadline ends, after the transfers that it has made so far.
+/// Returns `deadline` with the extensions that the call's transfers have earned so far.
 pub(in crate::store) fn put_off(deadline: Instant) -> Instant {
-    PUT_OFF.get().filter(|(given, _)| *given == deadline).map_or(deadline, |(_, until)| until)
+    EXTENDED.get().filter(|(given, _)| *given == deadline).map_or(deadline, |(_, until)| until)
 }
 
-/// The call that would have ended at `end` has `until` then. `end` may have been put off before.
+/// Extends the deadline `end`, which may itself be an extension, to `until`.
 pub(in crate::store) fn put_off_until(end: Instant, until: Instant) {
-    let earlier = PUT_OFF.get().filter(|(_, before)| *before == end);
-    PUT_OFF.set(Some((earlier.map_or(end, |(given, _)| given), until)));
+    let earlier = EXTENDED.get().filter(|(_, before)| *before == end);
+    EXTENDED.set(Some((earlier.map_or(end, |(given, _)| given), until)));
 }
 
-/// The bytes of one call over one connection.
+/// Tracks the progress of one call on one connection.
 pub(in crate::store) struct Flow {
-    /// As the caller gave it. It tells one call from the next.
+    /// The caller's original deadline, which also identifies the call.
     deadline: Instant,
     until: Instant,
-    /// How long the server may be silent.
-    patience: Duration,
-    /// Bytes that the system has taken, and that the other end may not have yet.
-    on_their_way: usize,
-    /// Bytes that have arrived since the last whole piece.
+    /// How long the call may go without progress.
+    timeout: Duration,
+    /// Bytes written to the socket that the peer may not have received yet.
+    unacknowledged: usize,
+    /// Bytes transferred since the deadline was last extended.
     arrived: usize,
     has_flowed: bool,
 }
@@ -48,11 +52,11 @@ pub(in crate::store) struct Flow {
 impl Flow {
     pub fn new(deadline: Instant) -> Self {
         let until = put_off(deadline);
-        let patience = until.saturating_duration_since(Instant::now());
-        Self { deadline, until, patience, on_their_way: 0, arrived: 0, has_flowed: false }
+        let timeout = until.saturating_duration_since(Instant::now());
+        Self { deadline, until, timeout, unacknowledged: 0, arrived: 0, has_flowed: false }
     }
 
-    /// The next bytes are those of the call with this deadline.
+    /// Attributes subsequent transfers to the call with this deadline.
     pub fn end_by(&mut self, deadline: Instant) {
         if deadline == self.deadline {
             self.until = self.until.max(put_off(deadline));
@@ -65,35 +69,36 @@ impl Flow {
         self.deadline
     }
 
-    /// When the call ends if nothing more arrives.
+    /// Returns when the call times out unless it makes further progress.
     pub fn until(&self) -> Instant {
         self.until
     }
 
-    /// Whether a piece of this call has arrived. Then no firewall has forgotten the connection.
+    /// Returns whether this call has made progress, which proves that the connection is alive.
     pub fn has_flowed(&self) -> bool {
         self.has_flowed
     }
 
     pub fn wrote(&mut self, bytes: usize) {
-        self.on_their_way += bytes;
+        self.unacknowledged += bytes;
     }
 
-    /// Asks the system how much the other end has acknowledged. A send buffer holds megabytes, which a slow line needs a minute for.
+    /// Counts the written bytes that the peer has acknowledged. A completed write is not enough,
+    /// because the send buffer holds megabytes, which can take a minute on a slow link.
     pub fn look(&mut self, socket: &(impl SystemSocket + ?Sized)) {
-        if self.on_their_way > 0 && self.on_their_way + self.arrived >= PIECE {
-            let acknowledged = self.on_their_way.saturating_sub(system::unacknowledged(socket));
-            self.on_their_way -= acknowledged;
+        if self.unacknowledged > 0 && self.unacknowledged + self.arrived >= MIN_PROGRESS {
+            let acknowledged = self.unacknowledged.saturating_sub(system::unacknowledged(socket));
+            self.unacknowledged -= acknowledged;
             self.arrived(acknowledged);
         }
     }
 
     pub fn arrived(&mut self, bytes: usize) {
         self.arrived += bytes;
-        if self.arrived < PIECE {
+        if self.arrived < MIN_PROGRESS {
             return;
         }
-        let until = self.until.max(Instant::now() + self.patience);
+        let until = self.until.max(Instant::now() + self.timeout);
         put_off_until(self.until, until);
         (self.until, self.arrived, self.has_flowed) = (until, 0, true);
     }
@@ -106,13 +111,14 @@ mod system {
     #[allow(unsafe_code)] // neither the standard library nor socket2 has this call
     pub(super) fn unacknowledged(socket: &(impl SystemSocket + ?Sized)) -> usize {
         let mut bytes: libc::c_int = 0;
-        // SAFETY: the socket is open while it is borrowed, and this request writes one int, or fails and writes nothing.
+        // SAFETY: The socket is open while it is borrowed, and this request either writes one `int`
+        // or fails and writes nothing.
         unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
         usize::try_from(bytes).unwrap_or(0)
     }
 }
 
-/// What the system has taken counts as arrived.
+/// On other platforms, bytes count as transferred once they are written to the socket.
 #[cfg(not(target_os = "linux"))]
 mod system {
     pub(in crate::store) trait SystemSocket {}
@@ -128,32 +134,32 @@ mod system {
 mod tests {
     use super::*;
 
-    /// A call that has an hour, of which all but a minute has passed.
+    /// Creates a call with a timeout of one hour, of which one minute remains.
     fn late_in_a_call() -> (Flow, Instant) {
         let deadline = Instant::now() + Duration::from_secs(60);
-        (Flow { patience: Duration::from_secs(3600), ..Flow::new(deadline) }, deadline)
+        (Flow { timeout: Duration::from_secs(3600), ..Flow::new(deadline) }, deadline)
     }
 
     #[test]
-    fn only_a_whole_piece_of_one_call_gives_time() {
+    fn only_min_progress_within_one_call_extends_deadline() {
         let (mut flow, deadline) = late_in_a_call();
-        flow.arrived(PIECE - 1);
+        flow.arrived(MIN_PROGRESS - 1);
         assert_eq!(flow.until(), deadline);
         let next = deadline + Duration::from_secs(1);
         flow.end_by(next);
-        flow.arrived(PIECE - 1);
+        flow.arrived(MIN_PROGRESS - 1);
         assert_eq!((flow.until(), flow.has_flowed()), (next, false));
         flow.arrived(1);
         assert!(flow.has_flowed());
     }
 
     #[test]
-    fn the_rest_of_a_call_has_the_new_time_on_any_connection() {
+    fn extension_applies_across_connections() {
         let (mut flow, deadline) = late_in_a_call();
-        flow.arrived(PIECE);
+        flow.arrived(MIN_PROGRESS);
         assert!(flow.until() > deadline + Duration::from_secs(3000));
         let mut opened = Flow::new(put_off(deadline));
-        opened.arrived(PIECE);
+        opened.arrived(MIN_PROGRESS);
         assert_eq!(Flow::new(deadline).until(), opened.until());
         let other = deadline + Duration::from_secs(1);
         assert_eq!(put_off(other), other);

@@ -1,4 +1,4 @@
-//! What a URL says about TLS, and a connection under it. A build without the feature `tls` has neither.
+//! The TLS parameters of a URL, and the TLS handshake. Both need the `tls` feature.
 
 use std::fmt;
 use std::io;
@@ -15,15 +15,15 @@ type Config = std::sync::Arc<rustls::ClientConfig>;
 #[cfg(not(feature = "tls"))]
 type Config = std::convert::Infallible;
 
-/// How connections are secured.
+/// The TLS configuration for new connections.
 #[derive(Clone)]
 pub(in crate::store) struct Tls(Config);
 
-// Nothing of it changes but the sessions that it remembers, and those are under a lock that a panic poisons.
+// The only mutable state is the session cache, whose lock is poisoned by a panic.
 impl UnwindSafe for Tls {}
 impl RefUnwindSafe for Tls {}
 
-/// The parameters of a URL that speak of TLS: `sslmode`, `sslrootcert`, `sslcert`, `sslkey`, as in libpq.
+/// The TLS parameters of a URL, as in libpq: `sslmode`, `sslrootcert`, `sslcert` and `sslkey`.
 #[derive(Default)]
 pub(in crate::store) struct Parameters {
     mode: Option<String>,
@@ -33,7 +33,7 @@ pub(in crate::store) struct Parameters {
 }
 
 impl Parameters {
-    /// Takes one, if it is one of them.
+    /// Stores a parameter. Returns `false` if it is not a TLS parameter.
     pub fn take(&mut self, name: &str, value: &str) -> bool {
         match name {
             "sslmode" => self.mode = Some(value.into()),
@@ -45,11 +45,11 @@ impl Parameters {
         true
     }
 
-    /// What they come to, for a URL whose scheme asks for TLS, or doesn't.
+    /// Builds the TLS configuration. `secure` is whether the URL's scheme requires TLS.
     ///
     /// # Errors
-    /// [`Invalid`](ErrorKind::Invalid): they contradict each other, or name files that can't be used.
-    /// [`Unsupported`](ErrorKind::Unsupported): there is no TLS in this build.
+    /// - [`Invalid`](ErrorKind::Invalid) if the parameters conflict or name unusable files.
+    /// - [`Unsupported`](ErrorKind::Unsupported) if this build has no TLS.
     pub fn config(self, secure: bool) -> Result<Option<Tls>, Error> {
         let Self { mode, roots, certificate, key } = &self;
         if secure {
@@ -78,14 +78,14 @@ impl Parameters {
         let invalid = |detail| Err(Error::new(ErrorKind::Invalid, detail));
         let verify = match (self.mode.as_deref(), &self.roots) {
             (None | Some("verify-full"), _) => Verify::Name,
-            // With an authority, libpq takes one for the other.
+            // As in libpq, `require` with a root certificate means `verify-ca`.
             (Some("verify-ca"), _) | (Some("require"), Some(_)) => Verify::Authority,
             (Some("require"), None) => Verify::Nothing,
             _ => return invalid("sslmode must be verify-full, verify-ca or require"),
         };
         let client = match (self.certificate, self.key) {
             (None, None) => None,
-            // One file may have both.
+            // One file may contain both the certificate and the key.
             (Some(certificate), key) => Some((certificate.clone(), key.unwrap_or(certificate))),
             (None, Some(_)) => return invalid("there is an sslkey, but no sslcert; name both"),
         };
@@ -101,19 +101,19 @@ impl Parameters {
 
 impl Tls {
     #[cfg(not(feature = "tls"))]
-    pub(super) fn shake_hands(&self, _: Socket, _: &str) -> io::Result<Layer> {
+    pub(super) fn handshake(&self, _: Socket, _: &str) -> io::Result<Layer> {
         match self.0 {}
     }
 
-    /// Returns once both sides know each other.
+    /// Performs the TLS handshake, and returns once it is complete.
     #[cfg(feature = "tls")]
-    pub(super) fn shake_hands(&self, mut socket: Socket, host: &str) -> io::Result<Layer> {
+    pub(super) fn handshake(&self, mut socket: Socket, host: &str) -> io::Result<Layer> {
         let name = host.to_owned().try_into().map_err(io::Error::other)?;
         let config = std::sync::Arc::clone(&self.0);
         let mut session = rustls::ClientConnection::new(config, name).map_err(io::Error::other)?;
         while session.is_handshaking() {
             session.complete_io(&mut socket).map_err(|error| {
-                if error.kind() == io::ErrorKind::TimedOut && !socket.heard {
+                if error.kind() == io::ErrorKind::TimedOut && !socket.has_received {
                     let why = "it doesn't answer in TLS; it may not support TLS on this port";
                     return io::Error::new(error.kind(), why);
                 }
@@ -130,8 +130,8 @@ impl fmt::Debug for Tls {
     }
 }
 
-/// The same error, with the cause and the way out for its text. Its kind is `Unsupported` if TLS has failed: then a server is there, and
-/// waiting for it doesn't help.
+/// Replaces a TLS error with one that states the cause and the remedy. Its kind is `Unsupported`,
+/// because the server is reachable and retrying will not help. Other errors are unchanged.
 #[cfg(feature = "tls")]
 pub(super) fn explained(error: io::Error) -> io::Error {
     match tls::explain(&error) {
