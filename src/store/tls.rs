@@ -1,7 +1,7 @@
-//! TLS to servers: which certificates are taken, and what to do about one that isn't.
+//! TLS client configuration: certificate verification, and advice for handshake failures.
 //!
-//! The parameters of a store's URL are libpq's: `sslrootcert`, `sslcert`, `sslkey`. The provider of cryptography is
-//! this module's own: a process may have another one, or none.
+//! Store URLs use libpq's parameters: `sslrootcert`, `sslcert` and `sslkey`. This module has its
+//! own crypto provider, because the process may have installed a different one or none.
 
 mod keys;
 #[cfg(feature = "postgres")]
@@ -30,46 +30,46 @@ use rustls::{
 
 use crate::error::{Error, ErrorKind};
 
-/// What a URL says about TLS.
+/// The TLS options of a URL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TlsOptions {
     pub verify: Verify,
-    /// `sslrootcert`: the authorities that are trusted. None, or `system`: the system's.
+    /// `sslrootcert`: the trusted CAs. `None` or `system` selects the system's CAs.
     pub roots: Option<PathBuf>,
-    /// `sslcert` and `sslkey`: who the client is.
+    /// `sslcert` and `sslkey`: the client certificate and its key.
     pub client: Option<(PathBuf, PathBuf)>,
     pub versions: Versions,
 }
 
-/// Of TLS.
+/// The allowed TLS versions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Versions {
     #[default]
-    Usual,
+    Default,
     Only(&'static SupportedProtocolVersion),
 }
 
-/// What of a server's certificate is looked at.
+/// How much of the server's certificate is verified.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Verify {
-    /// Whether a trusted authority signed it, for the name that the server was called by.
+    /// It must be signed by a trusted CA and be valid for the server's name.
     #[default]
     Name,
-    /// Whether a trusted authority signed it.
+    /// It must be signed by a trusted CA.
     Authority,
-    /// Nothing: whoever is in between may read and answer.
+    /// No verification, so an attacker on the network can impersonate the server.
     Nothing,
 }
 
-/// What connections are made with.
+/// Builds the client configuration.
 ///
 /// # Errors
-/// [`Invalid`](ErrorKind::Invalid): a file can't be used.
+/// [`Invalid`](ErrorKind::Invalid) if a certificate or key file is unusable.
 pub(crate) fn config(options: &TlsOptions) -> Result<Arc<ClientConfig>, Error> {
     let provider = provider();
     let verifier = Arc::new(Verifier::new(options, &provider)?);
     let versions = match &options.versions {
-        Versions::Usual => DEFAULT_VERSIONS,
+        Versions::Default => DEFAULT_VERSIONS,
         Versions::Only(version) => std::slice::from_ref(version),
     };
     let builder = ClientConfig::builder_with_provider(provider)
@@ -85,7 +85,8 @@ pub(crate) fn config(options: &TlsOptions) -> Result<Arc<ClientConfig>, Error> {
     let key = text.map_err(|error| unusable("sslkey", key, &error))?;
     let config = builder.with_client_auth_cert(chain, key);
     let mut config = config.map_err(|error| invalid(&format!("sslcert and sslkey: {error}")))?;
-    // Memcached refuses to resume the session of a client that has a certificate: its second connection would fail.
+    // Memcached rejects session resumption with a client certificate, so the second connection
+    // would fail.
     config.resumption = Resumption::disabled();
     Ok(Arc::new(config))
 }
@@ -94,14 +95,14 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(provider::provider())
 }
 
-/// What went wrong with TLS, and the way out. `None`: something else did.
+/// Describes a TLS failure and its remedy. Returns `None` if the error is not about TLS.
 pub(crate) fn explain(error: &(dyn StdError + 'static)) -> Option<String> {
     let mut next = Some(error);
     while let Some(error) = next {
         if let Some(error) = error.downcast_ref() {
             return Some(explain_tls(error));
         }
-        // An `io::Error` has what it was made of, but doesn't name it as its source.
+        // `io::Error::source` skips the wrapped error, so unwrap it explicitly.
         let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
         next = inner.map_or_else(|| error.source(), |inner| Some(inner));
     }
@@ -116,7 +117,7 @@ fn explain_tls(error: &rustls::Error) -> String {
             AlertDescription::CertificateRequired | AlertDescription::NoCertificate => {
                 "it demands a client certificate; name its files with sslcert and sslkey".into()
             }
-            // Before TLS 1.3 nothing else is said for want of a certificate.
+            // Before TLS 1.3, a missing client certificate also causes this generic alert.
             AlertDescription::HandshakeFailure => {
                 "it refused the TLS handshake; it may demand a client certificate \
                  (name its files with sslcert and sslkey), have an unsupported key such as P-521 \
@@ -163,11 +164,11 @@ fn explain_certificate(error: &CertificateError) -> String {
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
             "its certificate isn't valid yet; correct this machine's clock, or the server's certificate".into()
         }
-        // The second: by another one of the same name.
+        // A bad signature means that a different CA with the same name issued the certificate.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => "its certificate is signed by an authority that this system doesn't trust; \
              name the file with that authority's certificate with sslrootcert"
             .into(),
-        // rustls has no name for this one, only the text of its parser.
+        // rustls has no variant for this error, only the message of its parser.
         CertificateError::Other(error) if error.to_string() == "UnsupportedCertVersion" => {
             "its certificate has the old format X.509 version 1, which can't name a server; \
              reissue it with a subjectAltName"
@@ -177,12 +178,12 @@ fn explain_certificate(error: &CertificateError) -> String {
     }
 }
 
-/// Looks at a server's certificate, as far as it was told to.
+/// Verifies a server's certificate to the configured level.
 #[derive(Debug)]
 struct Verifier {
     verify: Verify,
     roots: RootCertStore,
-    /// What was named as an authority may also be the server's own certificate, signed by itself.
+    /// The certificates in `sslrootcert`, which may include the server's own self-signed one.
     known: Vec<CertificateDer<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -198,7 +199,7 @@ impl Verifier {
                 added.map_err(|error| unusable("sslrootcert", path, &error))?;
             }
         } else if options.verify != Verify::Nothing {
-            // One that can't be read is no reason to refuse all others.
+            // One unparsable certificate must not disable all the others.
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
             if roots.is_empty() {
                 return Err(invalid(
@@ -227,7 +228,8 @@ impl ServerCertVerifier for Verifier {
         let parsed = ParsedCertificate::try_from(certificate)?;
         let (roots, algorithms) = (&self.roots, self.algorithms.all);
         match verify_server_cert_signed_by_trust_anchor(&parsed, roots, between, now, algorithms) {
-            // The dates are looked at first. What else there is to say of an authority's certificate doesn't matter here.
+            // A certificate that is listed in `sslrootcert` is trusted unless it is outside its
+            // validity period, which is checked before anything else.
             Err(error) if is_out_of_date(&error) || !self.known.contains(certificate) => {
                 return Err(error);
             }
@@ -239,8 +241,9 @@ impl ServerCertVerifier for Verifier {
         Ok(ServerCertVerified::assertion())
     }
 
-    // A signature proves only that the server has the key of its certificate. Where that may be anybody's, it proves nothing,
-    // and the check would refuse certificates that libpq takes.
+    // A handshake signature only proves that the server has the key of its certificate. That means
+    // nothing if the certificate is not verified, and the check would reject certificates that
+    // libpq accepts.
     fn verify_tls12_signature(
         &self,
         message: &[u8],
@@ -276,7 +279,7 @@ fn is_out_of_date(error: &rustls::Error) -> bool {
     matches!(error, Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. })
 }
 
-/// All certificates of a file; at least one.
+/// Reads all certificates in a file, and fails if there are none.
 fn certificates(parameter: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     let all = read(path).and_then(|text| CertificateDer::pem_slice_iter(&text).collect());
     let all = all.and_then(
@@ -285,7 +288,7 @@ fn certificates(parameter: &str, path: &Path) -> Result<Vec<CertificateDer<'stat
     all.map_err(|error| unusable(parameter, path, &error))
 }
 
-/// A PEM file as editors save it: some put a byte-order mark before the text, which would hide its first item.
+/// Reads a PEM file and strips a UTF-8 byte order mark, which would hide its first item.
 fn read(path: &Path) -> Result<Vec<u8>, pem::Error> {
     let mut text = fs::read(path).map_err(pem::Error::Io)?;
     if text.starts_with(b"\xff\xfe") || text.starts_with(b"\xfe\xff") {
@@ -336,7 +339,8 @@ mod tests {
         TlsOptions { verify, roots: Some(authority.certificate()), ..TlsOptions::default() }
     }
 
-    /// A server with that certificate, which demands one of its clients if it is told whose.
+    /// Creates a server with this certificate. It requires a client certificate if `demands` is
+    /// set.
     fn server((certificate, key): &Files, demands: Option<&Authority>) -> ServerConnection {
         let provider = provider();
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
@@ -357,8 +361,9 @@ mod tests {
         ServerConnection::new(Arc::new(builder.with_single_cert(chain, key).unwrap())).unwrap()
     }
 
-    /// A client's handshake with a server that it calls `localhost`: what it says of a failure.
-    fn shake(options: &TlsOptions, mut server: ServerConnection) -> Result<(), String> {
+    /// Runs a handshake with a server named `localhost`, and returns the explanation of any
+    /// failure.
+    fn handshake(options: &TlsOptions, mut server: ServerConnection) -> Result<(), String> {
         let config = config(options).expect("options");
         let mut client = ClientConnection::new(config, "localhost".try_into().unwrap()).unwrap();
         while client.wants_write() || server.wants_write() {
@@ -369,7 +374,7 @@ mod tests {
             let mut sent = &bytes[..];
             while !sent.is_empty() {
                 server.read_tls(&mut sent).unwrap();
-                let _refused = server.process_new_packets(); // which it tells the client
+                let _refused = server.process_new_packets(); // Errors reach the client as alerts.
             }
             bytes = Vec::new();
             while server.wants_write() {
@@ -387,9 +392,10 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_counts_if_name_date_and_authority_do() {
+    fn verifies_name_validity_and_issuer() {
         let (ours, other) = (Authority::new(), Authority::new());
-        let fails = |verify, files: &Files| shake(&trusting(&ours, verify), server(files, None));
+        let fails =
+            |verify, files: &Files| handshake(&trusting(&ours, verify), server(files, None));
         let good = ours.issue("DNS:localhost");
         assert_eq!(fails(Verify::Name, &good), Ok(()));
         let wrong = [
@@ -403,32 +409,33 @@ mod tests {
             assert_eq!(fails(Verify::Authority, files).is_ok(), at == 0, "{why}");
             assert_eq!(fails(Verify::Nothing, files), Ok(()));
         }
-        // The system's certificates don't have ours.
-        let error = shake(&TlsOptions::default(), server(&good, None)).expect_err("unknown");
+        // The system does not trust the test CA.
+        let error = handshake(&TlsOptions::default(), server(&good, None)).expect_err("unknown");
         assert!(error.contains("sslrootcert"), "{error}");
     }
 
     #[test]
-    fn a_server_may_sign_for_itself_if_its_certificate_is_named() {
+    fn accepts_self_signed_certificate_listed_in_roots() {
         let (ours, other) = (Authority::new(), Authority::new());
         let own = (ours.certificate(), ours.certificate().with_extension("key"));
-        assert_eq!(shake(&trusting(&ours, Verify::Authority), server(&own, None)), Ok(()));
-        assert!(shake(&trusting(&other, Verify::Authority), server(&own, None)).is_err());
-        let error = shake(&trusting(&ours, Verify::Name), server(&own, None)).expect_err("no name");
+        assert_eq!(handshake(&trusting(&ours, Verify::Authority), server(&own, None)), Ok(()));
+        assert!(handshake(&trusting(&other, Verify::Authority), server(&own, None)).is_err());
+        let error =
+            handshake(&trusting(&ours, Verify::Name), server(&own, None)).expect_err("no name");
         assert!(error.ends_with("reissue it with subjectAltName=DNS:localhost"), "{error}");
-        // Nor does its time end later for that.
+        // Listing a certificate in `sslrootcert` does not extend its validity.
         let old = ours.issue_expired("DNS:localhost");
         let options = TlsOptions { roots: Some(old.0.clone()), ..TlsOptions::default() };
-        let error = shake(&options, server(&old, None)).expect_err("expired");
+        let error = handshake(&options, server(&old, None)).expect_err("expired");
         assert!(error.contains("has expired"), "{error}");
     }
 
-    /// A certificate of X.509 version 1, and its key: what old instructions make.
+    /// Creates an X.509 version 1 certificate and its key, as outdated tutorials do.
     fn version_1(authority: &Authority) -> Files {
         let certificate = authority.certificate().with_file_name("version-1.crt");
         let (key, plain) = (certificate.with_extension("key"), certificate.with_extension("cnf"));
         fs::write(&plain, "[req]\ndistinguished_name = name\n[name]\n").unwrap();
-        // OpenSSL makes one without extensions if it is older than 3.2, and newer ones if they are told to.
+        // OpenSSL before 3.2 produces version 1 by default, and later versions need `-x509v1`.
         let made = ["-x509v1", "-sha256"].into_iter().any(|version| {
             let mut command = Command::new("openssl");
             command.args("req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256".split(' '));
@@ -440,9 +447,9 @@ mod tests {
         (certificate, key)
     }
 
-    /// Catches `sslmode=require` that refuses such a server, and `prefer` that talks to it without TLS.
+    /// `sslmode=require` must accept such a server, and `prefer` must not fall back to plain text.
     #[test]
-    fn a_certificate_of_version_1_will_do_where_none_is_checked() {
+    fn accepts_v1_certificate_without_verification() {
         let authority = Authority::new();
         let (certificate, key) = version_1(&authority);
         for version in [&TLS12, &TLS13] {
@@ -458,28 +465,30 @@ mod tests {
                     .with_cert_resolver(Arc::new(shown));
                 ServerConnection::new(Arc::new(config)).unwrap()
             };
-            assert_eq!(shake(&trusting(&authority, Verify::Nothing), server()), Ok(()));
+            assert_eq!(handshake(&trusting(&authority, Verify::Nothing), server()), Ok(()));
             for verify in [Verify::Authority, Verify::Name] {
-                let error = shake(&trusting(&authority, verify), server()).expect_err("version 1");
+                let error =
+                    handshake(&trusting(&authority, verify), server()).expect_err("version 1");
                 assert!(error.contains("reissue it with a subjectAltName"), "{error}");
             }
         }
     }
 
     #[test]
-    fn a_client_shows_its_certificate_to_a_server_that_demands_one() {
+    fn sends_client_certificate_when_required() {
         let (ours, other) = (Authority::new(), Authority::new());
         let server = || server(&ours.issue("DNS:localhost"), Some(&ours));
         let with = |client| TlsOptions { client, ..trusting(&ours, Verify::Name) };
-        assert_eq!(shake(&with(Some(ours.issue("DNS:client"))), server()), Ok(()));
-        let error = shake(&with(None), server()).expect_err("no certificate");
+        assert_eq!(handshake(&with(Some(ours.issue("DNS:client"))), server()), Ok(()));
+        let error = handshake(&with(None), server()).expect_err("no certificate");
         assert!(error.contains("name its files with sslcert and sslkey"), "{error}");
-        let error = shake(&with(Some(other.issue("DNS:client"))), server()).expect_err("another's");
+        let error =
+            handshake(&with(Some(other.issue("DNS:client"))), server()).expect_err("another's");
         assert!(error.contains("doesn't accept"), "{error}");
     }
 
     #[test]
-    fn files_are_read_as_editors_save_them() {
+    fn accepts_bom_and_crlf_in_pem_files() {
         type Edit = fn(&str) -> Vec<u8>;
         let authority = Authority::new();
         let edited = |edit: Edit| {
@@ -508,7 +517,7 @@ mod tests {
     }
 
     #[test]
-    fn files_that_are_of_no_use_are_named() {
+    fn errors_name_the_unusable_file() {
         let authority = Authority::new();
         let (certificate, key) = authority.issue("DNS:client");
         let fails = |options: TlsOptions, why: &str| {
@@ -529,7 +538,7 @@ mod tests {
         let torn = key.with_extension("torn");
         fs::write(&torn, "-----BEGIN PRIVATE KEY-----\n").unwrap();
         fails(client(&certificate, &torn), "sslkey");
-        // The system's may be asked for by name, as in libpq.
+        // As in libpq, `system` selects the system's CAs.
         assert!(config(&roots(Path::new("system"))).is_ok());
     }
 }

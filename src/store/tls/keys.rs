@@ -1,4 +1,4 @@
-//! The private key of a client's certificate: its formats, and what it signs with.
+//! Loads the private key of a client certificate, and signs handshakes with it.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ impl KeyProvider for Keys {
     }
 }
 
-/// (`ring` shows only the public part of a pair.)
+/// A key pair. The derived `Debug` is safe because `ring` prints only the public part.
 #[derive(Debug)]
 enum Pair {
     Rsa(RsaKeyPair),
@@ -35,7 +35,7 @@ enum Pair {
     Ed(Ed25519KeyPair),
 }
 
-/// The best comes first.
+/// RSA signature schemes in order of preference.
 static PADDINGS: [(Scheme, &dyn by::RsaEncoding); 6] = [
     (Scheme::RSA_PSS_SHA512, &by::RSA_PSS_SHA512),
     (Scheme::RSA_PSS_SHA384, &by::RSA_PSS_SHA384),
@@ -59,7 +59,8 @@ impl Curve {
         Some(Pair::Curve(pair, self))
     }
 
-    /// `ring` doesn't read an "EC PRIVATE KEY". PKCS #8 is the same behind a version and the name of the curve (RFC 5208).
+    /// Wraps a SEC1 key ("EC PRIVATE KEY"), which `ring` cannot read, in PKCS #8 by prepending a
+    /// version and the curve's name (RFC 5208).
     fn as_pkcs8(&self, sec1: &[u8]) -> Vec<u8> {
         const INTEGER: u8 = 0x02;
         const BYTES: u8 = 0x04;
@@ -68,7 +69,8 @@ impl Curve {
     }
 }
 
-/// One value in DER. No key on these curves has 256 bytes: a longer one becomes a value that `ring` refuses.
+/// Encodes one DER value. Keys on the supported curves are under 256 bytes, so longer content
+/// yields an empty value, which `ring` rejects.
 fn der(tag: u8, content: &[u8]) -> Vec<u8> {
     match u8::try_from(content.len()) {
         Ok(len @ ..0x80) => [&[tag, len], content].concat(),
@@ -91,7 +93,7 @@ impl SigningKey for Key {
         Some(Box::new(Signing(Arc::clone(&self.0), scheme?)))
     }
 
-    /// By this, rustls notices a key that doesn't belong to its certificate.
+    /// rustls uses the public key to detect a key that does not match its certificate.
     fn public_key(&self) -> Option<SubjectPublicKeyInfoDer<'_>> {
         Some(match &*self.0 {
             Pair::Rsa(pair) => public_key_to_spki(&alg_id::RSA_ENCRYPTION, pair.public_key()),

@@ -1,7 +1,9 @@
-//! The algorithms of `ring`, behind the traits of rustls. There is no cryptography in these files, only names and formats.
+//! A rustls crypto provider that delegates to `ring`. These files contain only identifiers and
+//! formats, no cryptographic algorithms.
 //!
-//! rustls has such a provider itself, behind its feature `ring`. But Cargo turns a feature on for the whole program, and rustls
-//! panics in a program that has two providers and chooses none. From rustls 0.24 on, the crate `rustls-ring` can replace these files.
+//! rustls has an equivalent provider behind its `ring` feature. However, Cargo enables features for
+//! the whole program, and rustls panics if a program has two providers and selects neither. With
+//! rustls 0.24, the `rustls-ring` crate can replace these files.
 
 use ring::rand::{SecureRandom as _, SystemRandom};
 use ring::{aead, agreement, digest, hmac};
@@ -36,7 +38,7 @@ pub(super) fn provider() -> CryptoProvider {
 static SHA256: Sha = Sha(HashAlgorithm::SHA256, &hmac::HMAC_SHA256);
 static SHA384: Sha = Sha(HashAlgorithm::SHA384, &hmac::HMAC_SHA384);
 
-/// What rustls asks for AES-GCM: it renews a key after so many records.
+/// The confidentiality limit for AES-GCM: rustls updates a key after this many records.
 const GCM_RECORDS: u64 = 1 << 24;
 
 static AES_128: Cipher = Cipher { algorithm: &aead::AES_128_GCM, records: GCM_RECORDS };
@@ -98,9 +100,10 @@ const RSA: &[Scheme] = &[
 ];
 
 static SIGNATURES: WebPkiSupportedAlgorithms = WebPkiSupportedAlgorithms {
-    // Of certificates.
+    // Algorithms for certificate signatures.
     all: webpki::ALL_VERIFICATION_ALGS,
-    // Of handshakes. In TLS 1.2 a scheme doesn't name its curve; TLS 1.3 uses only the first check of each.
+    // Algorithms for handshake signatures. In TLS 1.2 a scheme does not determine its curve; TLS
+    // 1.3 uses only the first algorithm of each scheme.
     mapping: &[
         (Scheme::ECDSA_NISTP384_SHA384, &[checks::ECDSA_P384_SHA384, checks::ECDSA_P256_SHA384]),
         (Scheme::ECDSA_NISTP256_SHA256, &[checks::ECDSA_P256_SHA256, checks::ECDSA_P384_SHA256]),
@@ -129,7 +132,7 @@ impl SecureRandom for Random {
     }
 }
 
-/// A hash, and the HMAC over it.
+/// A hash function and its HMAC.
 struct Sha(HashAlgorithm, &'static hmac::Algorithm);
 
 impl hash::Hash for Sha {
@@ -197,7 +200,7 @@ impl crypto::hmac::Key for HmacKey {
     }
 }
 
-/// A curve on which two sides agree on a secret.
+/// An elliptic-curve group for key exchange.
 #[derive(Clone, Copy, Debug)]
 struct Group(NamedGroup, &'static agreement::Algorithm);
 
@@ -221,7 +224,7 @@ struct Exchange {
 }
 
 impl ActiveKeyExchange for Exchange {
-    /// `ring` refuses a point that is compressed, isn't on the curve, or has a small order.
+    /// `ring` rejects a point that is compressed, is not on the curve or has a small order.
     fn complete(self: Box<Self>, theirs: &[u8]) -> Result<SharedSecret, Error> {
         let theirs = agreement::UnparsedPublicKey::new(self.group.1, theirs);
         agreement::agree_ephemeral(self.private, &theirs, |secret| SharedSecret::from(secret))
@@ -237,6 +240,6 @@ impl ActiveKeyExchange for Exchange {
     }
 }
 
-// The other side is rustls's own provider, which the program has.
+// The tests use rustls's own provider as the peer, which only the `cli` feature enables.
 #[cfg(all(test, feature = "cli"))]
 mod tests;

@@ -1,10 +1,10 @@
-//! Where a record of TLS has its nonce and its tag.
+//! Encryption and decryption of TLS records.
 //!
-//! | | an encrypted record |
+//! | Protocol | Layout of an encrypted record |
 //! |-|-|
-//! | TLS 1.3 (RFC 8446, 5.2) | the content and its type, sealed; the tag |
-//! | TLS 1.2 with AES-GCM (RFC 5288) | the last 8 bytes of the nonce; the content, sealed; the tag |
-//! | TLS 1.2 with ChaCha20 (RFC 7905) | the content, sealed; the tag |
+//! | TLS 1.3 (RFC 8446, 5.2) | Encrypted content and content type; tag |
+//! | TLS 1.2 with AES-GCM (RFC 5288) | Last 8 bytes of the nonce; encrypted content; tag |
+//! | TLS 1.2 with ChaCha20 (RFC 7905) | Encrypted content; tag |
 
 use ring::aead::{self, Aad, LessSafeKey, UnboundKey};
 use rustls::crypto::cipher::{
@@ -15,24 +15,24 @@ use rustls::crypto::cipher::{
 };
 use rustls::{ConnectionTrafficSecrets, ContentType, Error, ProtocolVersion};
 
-/// The most content that a record may have.
+/// The maximum plaintext length of a record.
 const MAX_CONTENT: usize = 1 << 14;
 
 const TAG_LEN: usize = aead::MAX_TAG_LEN;
 
 pub(super) struct Cipher {
     pub algorithm: &'static aead::Algorithm,
-    /// How many records one key may seal.
+    /// The number of records that one key may encrypt.
     pub records: u64,
 }
 
 impl Cipher {
-    /// `ring` calls a key less safe whose user counts the nonces. rustls counts them.
+    /// `LessSafeKey` leaves nonce uniqueness to the caller, and rustls guarantees it.
     fn key(&self, key: &AeadKey) -> LessSafeKey {
         LessSafeKey::new(UnboundKey::new(self.algorithm, key.as_ref()).expect("it has `key_len`"))
     }
 
-    /// How many bytes of its nonce a record of TLS 1.2 begins with.
+    /// Returns the length of the explicit nonce at the start of a TLS 1.2 record.
     fn sent_len(&self) -> usize {
         if self.algorithm == &aead::CHACHA20_POLY1305 { 0 } else { 8 }
     }
@@ -56,7 +56,7 @@ impl Tls13AeadAlgorithm for Cipher {
         self.algorithm.key_len()
     }
 
-    /// Only for TLS in the kernel, which no store uses.
+    /// Key extraction is only needed for kernel TLS, which no store uses.
     fn extract_keys(
         &self,
         _: AeadKey,
@@ -110,7 +110,8 @@ impl MessageEncrypter for Tls13 {
         record.extend_from_chunks(&plain.payload);
         record.extend_from_slice(&[plain.typ.into()]);
         seal(&self.key, &Nonce::new(&self.iv, number), &make_tls13_aad(len), &mut record, 0)?;
-        // From outside, each record of TLS 1.3 looks like data of TLS 1.2.
+        // Every encrypted TLS 1.3 record has the outer type and version of TLS 1.2 application
+        // data.
         let (typ, version) = (ContentType::ApplicationData, ProtocolVersion::TLSv1_2);
         Ok(OutboundOpaqueMessage::new(typ, version, record))
     }
@@ -178,7 +179,7 @@ impl MessageDecrypter for Tls12 {
     }
 }
 
-/// Seals a record from `start` on, and adds the tag.
+/// Encrypts a record in place from offset `start`, and appends the tag.
 fn seal(
     key: &LessSafeKey,
     nonce: &Nonce,

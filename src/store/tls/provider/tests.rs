@@ -1,4 +1,4 @@
-//! This provider beside rustls's own.
+//! Interoperability tests against rustls's own provider.
 
 use std::io::{Read, Write};
 use std::process::{Command, Stdio};
@@ -19,10 +19,10 @@ fn theirs() -> CryptoProvider {
     crypto::ring::default_provider()
 }
 
-/// A certificate for `localhost` that is signed by itself, and its key.
+/// A self-signed certificate for `localhost`, and its key.
 struct Identity(CertificateDer<'static>, PrivateKeyDer<'static>);
 
-/// `kind`: what follows `-newkey`. The key has the format PKCS #8.
+/// Generates an identity with a PKCS #8 key. `kind` is the argument of `openssl -newkey`.
 fn identity(kind: &str) -> Identity {
     let new = "req -x509 -nodes -keyout /dev/stdout -subj /CN=test -addext subjectAltName=DNS:localhost \
         -addext basicConstraints=CA:FALSE -newkey";
@@ -47,7 +47,7 @@ fn openssl(words: &str, input: &[u8]) -> Vec<u8> {
 const P256: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
 const P384: &str = "ec -pkeyopt ec_paramgen_curve:P-384";
 
-/// A client with our provider, after its handshake with a server that has `provider`.
+/// Completes a handshake between a client with our provider and a server with `provider`.
 fn connected(provider: CryptoProvider, Identity(certificate, key): &Identity) -> [Connection; 2] {
     let version = provider.cipher_suites[0].version();
     let server = ServerConfig::builder_with_provider(provider.into());
@@ -77,7 +77,7 @@ fn sent(from: &mut Connection) -> Vec<u8> {
     bytes
 }
 
-/// Returns the content of the records.
+/// Feeds records to a connection and returns their plaintext.
 fn receive(to: &mut Connection, mut bytes: &[u8]) -> Result<Vec<u8>, Error> {
     let mut content = Vec::new();
     while !bytes.is_empty() {
@@ -113,7 +113,7 @@ fn every_suite_and_curve_carries_data_and_refuses_a_changed_record() {
     }
 }
 
-/// A peer can't notice a nonce of TLS 1.2 that is used twice, since the record brings it along.
+/// TLS 1.2 records carry their nonce explicitly, so the peer would not notice a repeated one.
 #[test]
 fn no_two_records_have_the_same_nonce() {
     let gcm = crypto::ring::cipher_suite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256;
