@@ -1,11 +1,11 @@
-//! Finds the dialect of the database that a caller names.
+//! Maps a database name to its SQL dialect.
 
 use super::sql::caller::{Dialect, Steps};
 use crate::error::{Error, ErrorKind};
 
 impl Steps {
-    pub fn new(database: &str, verb: &str) -> Result<Self, Error> {
-        Self::of(dialect(database)?, verb)
+    pub fn new(database: &str, operation: &str) -> Result<Self, Error> {
+        Self::of(dialect(database)?, operation)
     }
 }
 

@@ -1,30 +1,29 @@
-//! How long an expired record can still be read.
+//! The grace period: how long an expired record remains readable for its followers.
 
 use std::time::Duration;
 
-/// For the records of a file that nobody in another process waited for. Followers here ask at once.
+/// Returns the shorter grace period for SQLite records that no other process waited for. Followers
+/// in the same process read the result immediately.
 pub(super) fn brief() -> Duration {
     grace() / 5
 }
 
-const USUAL: Duration = Duration::from_secs(10);
+const DEFAULT_GRACE: Duration = Duration::from_secs(10);
 
-/// An expired record stays readable that long for those who followed its flight, before it is
-/// physically dropped.
+/// Returns how long an expired record remains readable for its followers before it is deleted.
 #[cfg(not(debug_assertions))]
 pub(super) fn grace() -> Duration {
-    USUAL
+    DEFAULT_GRACE
 }
 
-/// The same. Where debug assertions are on, tests that wait until records are dropped can set it, by
-/// `ONCEFLIGHT_TEST_GRACE` in seconds. Release builds don't read that variable: all processes that share
-/// a store need the same time.
+/// Returns the grace period, which tests can shorten by setting `ONCEFLIGHT_TEST_GRACE` in seconds.
+/// Release builds ignore the variable, because all processes that share a store must agree.
 #[cfg(debug_assertions)]
 pub(super) fn grace() -> Duration {
-    // ThreadSanitizer can't see into std's.
+    // `ThreadSanitizer` cannot see the synchronization inside std's `LazyLock`.
     static GRACE: once_cell::sync::Lazy<Duration> = once_cell::sync::Lazy::new(|| {
         let set = std::env::var("ONCEFLIGHT_TEST_GRACE").ok();
-        set.and_then(|seconds| seconds.parse().ok()).map_or(USUAL, Duration::from_secs)
+        set.and_then(|seconds| seconds.parse().ok()).map_or(DEFAULT_GRACE, Duration::from_secs)
     });
     *GRACE
 }

@@ -1,11 +1,11 @@
-//! Several servers in one URL: the first that will do is used.
+//! Failover between the hosts of a URL.
 
 use std::fmt;
 use std::time::{Duration, Instant};
 
 use crate::error::Error;
 
-/// Where a server is.
+/// The host and port of a server.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Address {
     pub host: String,
@@ -19,7 +19,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// `HOST:PORT`, `[ADDRESS]:PORT`, or without a port.
+/// Splits `HOST:PORT` or `[ADDRESS]:PORT`. The port is empty if it is missing.
 pub(super) fn split_port(host: &str) -> Option<(&str, &str)> {
     match host.strip_prefix('[') {
         Some(address) => {
@@ -31,7 +31,8 @@ pub(super) fn split_port(host: &str) -> Option<(&str, &str)> {
     }
 }
 
-/// Each with an equal part of the time until `deadline`: so a dead one leaves some to the next.
+/// Pairs each item with a deadline that gives it an equal share of the remaining time, so that an
+/// unresponsive host leaves time for the next.
 pub(super) fn shares<T>(all: &[T], deadline: Instant) -> impl Iterator<Item = (&T, Instant)> {
     all.iter().zip((1..=all.len()).rev()).map(move |(one, left)| {
         let now = Instant::now();
@@ -40,7 +41,7 @@ pub(super) fn shares<T>(all: &[T], deadline: Instant) -> impl Iterator<Item = (&
     })
 }
 
-/// Opens a connection to the first host that will do.
+/// Calls `open` for each host in order, and returns the first success.
 pub(super) fn first_of<T, C>(
     hosts: &[T],
     deadline: Instant,
@@ -50,29 +51,33 @@ pub(super) fn first_of<T, C>(
     for (host, until) in shares(hosts, deadline) {
         match open(host, until) {
             Ok(connection) => return Ok(connection),
-            Err(error) => failed = Some(none_of(failed, error)),
+            Err(error) => failed = Some(combine_errors(failed, error)),
         }
     }
     Err(failed.expect("a URL names a host"))
 }
 
-/// [`first_of`] for a question that any host can answer. Each but the last one has a second at most.
+/// Like [`first_of`], for a request that any host can serve. Each host but the last gets at most
+/// one second.
 pub(super) fn any_of<T, A>(
     hosts: &[T],
     deadline: Instant,
-    mut ask: impl FnMut(&T, Instant) -> Result<A, Error>,
+    mut request: impl FnMut(&T, Instant) -> Result<A, Error>,
 ) -> Result<A, Error> {
     first_of(hosts, deadline, |host, until| {
         let is_last = hosts.last().is_some_and(|last| std::ptr::eq(last, host));
-        ask(host, if is_last { until } else { until.min(Instant::now() + Duration::from_secs(1)) })
+        request(
+            host,
+            if is_last { until } else { until.min(Instant::now() + Duration::from_secs(1)) },
+        )
     })
 }
 
-/// Why no host will do, after the last one. If one of them is away, it may be the one that will, such as a primary that is starting beside
-/// its standby. So there is no server yet.
-pub(super) fn none_of(earlier: Option<Error>, last: Error) -> Error {
+/// Combines the errors of several hosts. If any host is unavailable, so is the result, because that
+/// host may be the suitable one, such as a primary that is starting next to its standby.
+pub(super) fn combine_errors(earlier: Option<Error>, last: Error) -> Error {
     match earlier {
-        // That one is there, and may have room in a moment.
+        // Prefer the error of a full server, which may soon accept a connection.
         Some(earlier) if earlier.is_full() => earlier,
         Some(_) if last.is_full() => last,
         Some(earlier) if earlier.is_away() != last.is_away() => {

@@ -1,4 +1,4 @@
-//! A store that no server answered for yet: the first call that can reach it opens it.
+//! A store that is opened lazily, by the first call that can reach its server.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -15,9 +15,9 @@ pub(crate) struct LateStore {
     opened: OnceLock<Arc<dyn Store>>,
 }
 
-/// The store of a URL whose server is `away`.
-pub(crate) fn open(url: &str, away: &Error) -> Arc<dyn Store> {
-    log::warn!(target: "onceflight", "the store isn't there yet, and is opened when it answers: {away}");
+/// Returns a lazily opened store for a URL whose server is unavailable, and logs the cause.
+pub(crate) fn open(url: &str, cause: &Error) -> Arc<dyn Store> {
+    log::warn!(target: "onceflight", "the store is unavailable, and will be opened when it responds: {cause}");
     Arc::new(LateStore { url: url.into(), opened: OnceLock::new() })
 }
 
@@ -25,7 +25,7 @@ impl LateStore {
     fn get(&self, deadline: Instant) -> Result<&dyn Store, Error> {
         if self.opened.get().is_none() {
             let left = deadline.saturating_duration_since(Instant::now());
-            // Others may do the same. All but one are closed again.
+            // Several threads may open the store concurrently. All but one result are dropped.
             let opened = url::open_within(&self.url, Some(left), Duration::ZERO, || None)?;
             let _ = self.opened.set(opened);
         }
@@ -33,17 +33,17 @@ impl LateStore {
     }
 }
 
-/// Methods of [`Store`] that open the store, and pass their arguments and their deadline on.
-macro_rules! passes_on {
-    ($(fn $method:ident($($name:ident: $type:ty),*) -> $answer:ty;)*) => {$(
-        fn $method(&self, $($name: $type,)* deadline: Instant) -> Result<$answer, Error> {
+/// Implements [`Store`] methods that open the store if necessary and forward the call.
+macro_rules! forward {
+    ($(fn $method:ident($($name:ident: $type:ty),*) -> $output:ty;)*) => {$(
+        fn $method(&self, $($name: $type,)* deadline: Instant) -> Result<$output, Error> {
             self.get(deadline)?.$method($($name,)* deadline)
         }
     )*};
 }
 
 impl Store for LateStore {
-    passes_on! {
+    forward! {
         fn claim(key: &RecordKey, claim: &Claim<'_>) -> Claimed;
         fn renew(key: &RecordKey, held: Held, lease: Option<Duration>) -> Settled;
         fn checkpoint(key: &RecordKey, held: Held, data: &[u8]) -> Settled;
@@ -69,7 +69,7 @@ impl Store for LateStore {
 }
 
 impl fmt::Debug for LateStore {
-    /// Without the URL, which may have a password.
+    /// Omits the URL, which may contain a password.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("LateStore").field("opened", &self.opened.get()).finish_non_exhaustive()
     }

@@ -72,7 +72,7 @@ impl ReusedKeyWarning {
         {
             log::warn!(
                 target: "onceflight",
-                "a call wasn't executed, because its key was used more than a day ago, and at_most_once keeps keys for good. If keys are meant \
+                "a call wasn't executed, because its key was used more than a day ago, and at_most_once keeps keys without expiry. If keys are meant \
                  to come again, put the date into them, or set completed_ttl (in Rust ttl, in the proxy --ttl) and forget the old ones"
             );
         }

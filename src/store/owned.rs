@@ -1,5 +1,7 @@
-//! What belongs to the process that made it. The child of a fork may not use it, and doesn't drop it: a connection is still the parent's,
-//! and another thread may have held a lock.
+//! A wrapper for values that belong to the process that created them.
+//!
+//! The child of a fork must not use such a value, and leaks it instead of dropping it: a connection
+//! still belongs to the parent, and another thread may have held a lock at the time of the fork.
 
 use std::mem;
 use std::ops::{Deref, DerefMut};
@@ -8,7 +10,7 @@ use crate::error::{Error, ErrorKind};
 use crate::platform::fork;
 
 pub(super) struct Owned<T> {
-    /// `None` only while it is dropped.
+    /// `None` only during `drop`.
     value: Option<T>,
     pub generation: u64,
 }
@@ -19,7 +21,7 @@ impl<T> Owned<T> {
     }
 
     /// # Errors
-    /// [`Forked`](ErrorKind::Forked): a parent process made this.
+    /// [`Forked`](ErrorKind::Forked) if the value was created by a parent process.
     pub fn check_fork(&self) -> Result<(), Error> {
         if self.is_forked() { Err(ErrorKind::Forked.into()) } else { Ok(()) }
     }
@@ -33,13 +35,13 @@ impl<T> Deref for Owned<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
-        self.value.as_ref().expect("it is taken away only by drop")
+        self.value.as_ref().expect("the value is only taken in drop")
     }
 }
 
 impl<T> DerefMut for Owned<T> {
     fn deref_mut(&mut self) -> &mut T {
-        self.value.as_mut().expect("it is taken away only by drop")
+        self.value.as_mut().expect("the value is only taken in drop")
     }
 }
 

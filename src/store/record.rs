@@ -1,4 +1,4 @@
-//! What a store keeps: its names, and what operators see of it.
+//! Record keys and IDs, lead tokens, and the view of a record that operators get.
 
 use std::array;
 use std::fmt;
@@ -8,9 +8,10 @@ use crate::error::Error;
 use crate::fingerprint::Fingerprint;
 use crate::response::Response;
 
-/// Names a record by its scope and its key.
+/// The scope and key that identify a record.
 ///
-/// Stores find a record by the [`id`](Self::id), a hash, and then compare scope and key.
+/// Stores look up a record by its [`id`](Self::id), which is a hash, and then compare the scope and
+/// key.
 ///
 /// ```
 /// use onceflight::store::RecordKey;
@@ -27,13 +28,14 @@ pub struct RecordKey {
 }
 
 impl RecordKey {
-    /// How many bytes a scope can have.
+    /// The maximum length of a scope in bytes.
     pub const MAX_SCOPE: usize = 1024;
 
-    /// The record of `key` in `scope`. Both may have any bytes.
+    /// Identifies the record of `key` in `scope`. Both may contain arbitrary bytes.
     ///
     /// # Errors
-    /// [`TooLarge`](crate::ErrorKind::TooLarge): the scope has more than [`MAX_SCOPE`](Self::MAX_SCOPE) bytes.
+    /// [`TooLarge`](crate::ErrorKind::TooLarge) if the scope is longer than
+    /// [`MAX_SCOPE`](Self::MAX_SCOPE) bytes.
     pub fn new(scope: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> Result<Self, Error> {
         let (scope, key) = (scope.as_ref(), key.as_ref());
         if scope.len() > Self::MAX_SCOPE {
@@ -48,25 +50,26 @@ impl RecordKey {
         Ok(Self { id, scope: scope.into(), key: key.into() })
     }
 
-    /// The hash of scope and key: their [`Fingerprint`] with the public secret.
+    /// Returns the hash of the scope and key: their [`Fingerprint`] with the public secret.
     pub const fn id(&self) -> RecordId {
         self.id
     }
 
-    /// The scope.
+    /// Returns the scope.
     pub fn scope(&self) -> &[u8] {
         &self.scope
     }
 
-    /// The key.
+    /// Returns the key.
     pub fn key(&self) -> &[u8] {
         &self.key
     }
 
-    /// Checks that a record with this id has this scope and key, because two keys could have the same hash.
+    /// Checks that the record stored under this ID has this scope and key, to detect hash
+    /// collisions.
     ///
     /// # Errors
-    /// [`Store`](crate::ErrorKind::Store): it has others.
+    /// [`Store`](crate::ErrorKind::Store) if the scope or key differs.
     pub fn check(&self, scope: &[u8], key: &[u8]) -> Result<(), Error> {
         if *self.scope == *scope && *self.key == *key {
             return Ok(());
@@ -84,7 +87,7 @@ impl fmt::Debug for RecordKey {
     }
 }
 
-/// 16 bytes by which a store finds a record. As text they are 32 hexadecimal digits.
+/// The 16-byte ID under which a store finds a record. It is displayed as 32 hexadecimal digits.
 ///
 /// ```
 /// use onceflight::store::{RecordId, RecordKey};
@@ -103,7 +106,7 @@ impl fmt::Display for RecordId {
 }
 
 impl RecordId {
-    /// The text, as bytes.
+    /// Returns the ID as lowercase hexadecimal digits.
     pub(crate) fn digits(self) -> [u8; 32] {
         let digit = |half: u8| b"0123456789abcdef"[usize::from(half)];
         array::from_fn(|at| {
@@ -148,15 +151,15 @@ impl Token {
     /// The token of a record whose leader has abandoned it. No claim has this token.
     pub const NOBODY: Self = Self([0; 16]);
 
-    /// Draws a new token from the system's random numbers.
+    /// Generates a token from the operating system's random number generator.
     ///
     /// # Errors
-    /// [`Store`](crate::ErrorKind::Store): the system gives none.
+    /// [`Store`](crate::ErrorKind::Store) if the generator fails.
     pub fn draw() -> Result<Self, Error> {
         let mut bytes = [0; 16];
-        // Not a generator of ours: two processes must never draw the same, forks included.
+        // A userspace generator could produce the same token in a parent and its forked child.
         getrandom::fill(&mut bytes).map_err(|error| {
-            Error::store(format!("the system gives no random numbers: {error}"))
+            Error::store(format!("the system's random number generator failed: {error}"))
         })?;
         Ok(Self(bytes))
     }
@@ -168,12 +171,13 @@ impl fmt::Debug for Token {
     }
 }
 
-/// What a leader needs to settle its key: the token of its claim, and the epoch that the store gave it.
+/// Proof of a lead, needed to settle its key: the token of the claim and the epoch that the store
+/// granted.
 ///
 /// ```
 /// use onceflight::store::{Held, Token};
 ///
-/// // `epoch` is from the `Grant` that the store answered.
+/// // `epoch` is from the `Grant` that the store returned.
 /// let (token, epoch) = (Token::draw()?, 41);
 /// let held = Held { token, epoch };
 /// assert_ne!(held, Held { token: Token::NOBODY, epoch }); // it was abandoned
@@ -205,15 +209,15 @@ pub struct Held {
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RecordState {
-    /// A caller leads, or was lost while it led.
+    /// A caller leads, or its lead was lost.
     InProgress,
-    /// There is a response.
+    /// The record holds a response.
     Completed,
-    /// A leader has cancelled, and left something for the next one.
+    /// The leader cancelled, and the record is kept for its successor.
     Released,
 }
 
-/// A record, for operators.
+/// A snapshot of a record, for operators.
 ///
 /// ```
 /// use onceflight::idempotency::Begin;
@@ -231,9 +235,9 @@ pub enum RecordState {
 /// ```
 #[derive(Clone, Debug)]
 pub struct Record {
-    /// Its scope and key.
+    /// The record's scope and key.
     pub key: RecordKey,
-    /// Its state.
+    /// The record's state.
     pub state: RecordState,
     /// The bytes that identify the payload.
     pub fingerprint: Option<Box<[u8]>>,
@@ -241,34 +245,35 @@ pub struct Record {
     pub epoch: u64,
     /// The attempt of the last leader.
     pub attempt: u32,
-    /// In progress: what is left of the lease. Zero: it has ended. `None`: there is no lease.
+    /// The remaining lease of an in-progress record: zero if it has expired, `None` if there is
+    /// none.
     pub lease_left: Option<Duration>,
-    /// When the record expires. `None`: never.
+    /// The time until the record expires, or `None` if it never does.
     pub expires_in: Option<Duration>,
-    /// The response, if there is one. Lists leave it out.
+    /// The response, if there is one. Omitted in listings.
     pub response: Option<Response>,
-    /// The bytes that a leader left for the next one. Lists leave them out.
+    /// The data that a leader stored for its successor. Omitted in listings.
     pub checkpoint: Option<Box<[u8]>>,
 }
 
-/// A record that waits for a decision, for operators: see [`Store::undecided`](super::Store::undecided).
+/// A record that awaits an operator's decision. See [`Store::undecided`](super::Store::undecided).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Undecided {
-    /// Its scope and key.
+    /// The record's scope and key.
     pub key: RecordKey,
     /// The attempt that may have taken effect.
     pub attempt: u32,
-    /// For how long nobody has led it. `None`: the store doesn't know.
+    /// How long the record has been without a leader, if the store knows.
     pub since: Option<Duration>,
-    /// Why that attempt failed, if its leader stored a text. A store leaves it out.
+    /// The failure message of that attempt, if its leader stored one. Stores leave this `None`.
     pub last_failure: Option<String>,
-    /// Which request it was, and whose, if a view with `@once` has led it.
+    /// A description of the request and its user, if the leader was a Python view with `@once`.
     pub note: Option<String>,
 }
 
 impl Undecided {
-    /// As a store tells of it.
+    /// Creates an entry without a failure message or note, as a store reports it.
     pub const fn new(key: RecordKey, attempt: u32, since: Option<Duration>) -> Self {
         Self { key, attempt, since, last_failure: None, note: None }
     }

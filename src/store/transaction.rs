@@ -1,11 +1,12 @@
-//! Records inside the caller's own transaction: both are there after the commit, or neither.
+//! Records inside the caller's own transaction, committed atomically with the caller's data.
 
 use std::time::Duration;
 
 use super::{Claim, Claimed, Held, RecordKey, Release, Response, Settled, Store};
 use crate::error::{Error, ErrorKind};
 
-/// A transaction on the database that has a store's records. The caller begins it, on a connection of its own.
+/// A transaction on the database that holds a store's records. The caller starts it on its own
+/// connection.
 ///
 /// ```
 /// use onceflight::idempotency::BeginIn;
@@ -25,7 +26,7 @@ pub trait Transaction: Sized {
     /// The store that the transaction belongs to.
     type Store: Store;
 
-    /// Does what [`Store::claim`] does. Others see it after the commit.
+    /// Runs [`Store::claim`] in this transaction. It becomes visible on commit.
     fn claim(
         &mut self,
         store: &Self::Store,
@@ -33,7 +34,7 @@ pub trait Transaction: Sized {
         claim: &Claim<'_>,
     ) -> Result<Claimed, Error>;
 
-    /// Does what [`Store::complete`] does. Others see it after the commit.
+    /// Runs [`Store::complete`] in this transaction. It becomes visible on commit.
     fn complete(
         &mut self,
         store: &Self::Store,
@@ -43,11 +44,11 @@ pub trait Transaction: Sized {
         ttl: Duration,
     ) -> Result<Settled, Error>;
 
-    /// Does what [`Store::release`] does. Others see it after the commit.
+    /// Runs [`Store::release`] in this transaction. It becomes visible on commit.
     ///
     /// # Errors
-    /// [`Invalid`](crate::ErrorKind::Invalid), unless the transaction implements this: then a response that would free its
-    /// key is kept.
+    /// The default implementation returns [`Invalid`](crate::ErrorKind::Invalid). A response that
+    /// would release its key is then stored instead.
     fn release(
         &mut self,
         _store: &Self::Store,
@@ -58,16 +59,18 @@ pub trait Transaction: Sized {
         Err(ErrorKind::Invalid.into())
     }
 
-    /// Returns an error if the transaction can't commit any more, and the driver's commit wouldn't report that.
+    /// Returns an error if the transaction can't commit any more, and the driver's commit wouldn't
+    /// report that.
     fn check(&mut self) -> Result<(), Error> {
         Ok(())
     }
 
-    /// Commits. After an error it is unknown whether the transaction was committed.
+    /// Commits the transaction. After an error, it is unknown whether the commit took effect.
     fn commit(self) -> Result<(), Error>;
 }
 
-/// [`Transaction::complete`] and [`Transaction::release`], for a store that has `complete_in` and `release_in`.
+/// Implements [`Transaction::complete`] and [`Transaction::release`] through the store's
+/// `complete_in` and `release_in`.
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "sqlite"))]
 macro_rules! settles_in {
     () => {

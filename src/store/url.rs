@@ -1,4 +1,4 @@
-//! A store by its URL.
+//! Opens a store from its URL.
 
 #[cfg(feature = "memcached")]
 use std::any::Any;
@@ -12,11 +12,10 @@ use super::{MemoryStore, Store};
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock;
 
-/// What opens a store by its whole URL, and how long the store may take to answer meanwhile; `None`: as long as
-/// that store's `open` says.
+/// Opens a store from its full URL within a timeout. `None` selects the store's default timeout.
 type Open = fn(&str, Option<Duration>) -> Result<Arc<dyn Store>, Error>;
 
-/// `None`: this build has no such store.
+/// Expands to the store's `Open` function, or to `None` if its feature is disabled.
 macro_rules! opener {
     ($feature:literal, $open:expr) => {{
         #[cfg(feature = $feature)]
@@ -27,7 +26,7 @@ macro_rules! opener {
     }};
 }
 
-/// What the URLs of each store begin with, its feature, and what opens it.
+/// The URL prefixes, Cargo feature and `Open` function of each store.
 #[rustfmt::skip] // a line a store
 const STORES: &[(&[&str], &str, Option<Open>)] = &[
     (&["sqlite:"], "sqlite", opener!("sqlite", super::SqliteStore::open_within)),
@@ -37,13 +36,16 @@ const STORES: &[(&[&str], &str, Option<Open>)] = &[
     (&["memcached:", "memcacheds:"], "memcached", opener!("memcached", super::MemcachedStore::open_within)),
 ];
 
-/// Opens a store: `sqlite:PATH`, `postgres://…`, `mysql://…`, `redis://…`, `redis-cluster://H:P,H:P`, `redis+sentinel://H:P,H:P?service=NAME`,
-/// `memcached://H:P,H:P`; with TLS `rediss://…`, `rediss-cluster://…`, `memcacheds://…`.
+/// Opens the store that `url` names.
+///
+/// The forms are `sqlite:PATH`, `postgres://…`, `mysql://…`, `redis://…`,
+/// `redis-cluster://H:P,H:P`, `redis+sentinel://H:P,H:P?service=NAME` and `memcached://H:P,H:P`.
+/// For TLS, use `rediss://…`, `rediss-cluster://…` or `memcacheds://…`.
 ///
 /// # Errors
-/// [`Unsupported`](ErrorKind::Unsupported): the build lacks that store's feature.
-/// [`Invalid`](ErrorKind::Invalid): no such URL. [`Store`](ErrorKind::Store): it can't be reached, or
-/// its schema can't be used.
+/// - [`Unsupported`](ErrorKind::Unsupported) if the store's feature is disabled.
+/// - [`Invalid`](ErrorKind::Invalid) if the URL is invalid.
+/// - [`Store`](ErrorKind::Store) if the store is unreachable or its schema is unusable.
 ///
 /// ```no_run
 /// use onceflight::IdempotencyTable;
@@ -56,8 +58,8 @@ pub fn open(url: &str) -> Result<Arc<dyn Store>, Error> {
     open_within(url, None, Duration::ZERO, || None)
 }
 
-/// [`open`] for a table that has a `store_timeout`. A store that is still starting is waited for, and so is a server that is full,
-/// unless there is one `already`.
+/// Like [`open`], with the table's `store_timeout`. Retries an unavailable store for up to `wait`.
+/// Also retries a server at its connection limit, unless `already` returns an open store.
 pub(crate) fn open_within(
     url: &str,
     timeout: Option<Duration>,
@@ -81,7 +83,7 @@ pub(crate) fn open_within(
                 if let Ok(store) = &opened
                     && let Some(store) = (&**store as &dyn Any).downcast_ref::<MemcachedStore>()
                 {
-                    // It can be opened before its servers are there.
+                    // This store opens successfully even before its servers are up.
                     store.wait_for_servers(until, timeout.unwrap_or(wait));
                 }
                 return opened;
