@@ -52,7 +52,7 @@ use std::time::{Duration, Instant};
 
 use super::owned::Owned;
 #[cfg(feature = "servers")]
-use super::stream::put_off;
+use super::stream::extended;
 use crate::error::Error;
 use crate::platform::clock::{self, Moment, NEVER, from_now};
 use crate::platform::sync::{Condvar, Mutex, MutexGuard};
@@ -73,35 +73,35 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const SHORT_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// A connection that can be pooled.
-pub(crate) trait Lent: Send + 'static {
+pub(crate) trait Poolable: Send + 'static {
     /// How long a connection may be idle before it is closed. `None` keeps it open.
     const IDLE: Option<Duration> = Some(Duration::from_secs(60));
 
     /// Called when an idle connection is reused. A firewall or NAT may have dropped it, so the next
     /// call should time out after one second without data. A [`Stream`](super::stream) detects
     /// reuse by itself.
-    fn doubt(&mut self) {}
+    fn mark_reused(&mut self) {}
 
     /// Returns whether the connection can be returned to the pool.
-    fn lasts(&self) -> bool {
+    fn is_reusable(&self) -> bool {
         true
     }
 
     /// Returns how many more connections the server accepted when this one was opened, if known.
-    fn room(&self) -> Option<i64> {
+    fn spare_capacity(&self) -> Option<i64> {
         None
     }
 }
 
 /// Returns whether the connection took one of the server's last eight slots.
-fn is_scarce(connection: &impl Lent) -> bool {
-    connection.room().is_some_and(|room| room < 8)
+fn is_scarce(connection: &impl Poolable) -> bool {
+    connection.spare_capacity().is_some_and(|spare_capacity| spare_capacity < 8)
 }
 
 /// Accepts a connection for notifications only if the server can spare it. Without a listener,
 /// callers poll.
 #[cfg(any(feature = "mysql", feature = "postgres", feature = "redis"))]
-pub(crate) fn spare<C: Lent>(connection: C) -> Result<C, Error> {
+pub(crate) fn spare<C: Poolable>(connection: C) -> Result<C, Error> {
     if is_scarce(&connection) {
         return Err(Error::full("the server has no connection to spare for notifications"));
     }
@@ -112,7 +112,7 @@ pub(crate) fn spare<C: Lent>(connection: C) -> Result<C, Error> {
 type Open<C> = dyn Fn(Instant) -> Result<C, Error> + Send + Sync;
 
 /// A pool of connections `C`, each used by one thread at a time.
-pub(crate) struct Pool<C: Lent> {
+pub(crate) struct Pool<C: Poolable> {
     state: Owned<Arc<Mutex<State<C>>>>,
     open: Box<Open<C>>,
 }
@@ -152,17 +152,17 @@ pub(crate) enum ConnectionFailure {
     /// The connection is unusable, because it was lost or a response was cut short.
     Broken(Error),
     /// The server rejected the request, and the connection remains usable.
-    Refused(Error),
+    Rejected(Error),
 }
 
 impl From<ConnectionFailure> for Error {
     fn from(failure: ConnectionFailure) -> Self {
-        let (ConnectionFailure::Broken(error) | ConnectionFailure::Refused(error)) = failure;
+        let (ConnectionFailure::Broken(error) | ConnectionFailure::Rejected(error)) = failure;
         error
     }
 }
 
-impl<C: Lent> Pool<C> {
+impl<C: Poolable> Pool<C> {
     /// Creates an empty pool of at most `max` connections. A `max` of zero is treated as one.
     pub(crate) fn new(
         max: usize,
@@ -209,7 +209,7 @@ impl<C: Lent> Pool<C> {
 
     /// Opens a connection outside the pool. This starts no timer thread, so the process can still
     /// fork.
-    pub(crate) fn open_aside(&self, deadline: Instant) -> Result<C, Error> {
+    pub(crate) fn open_unpooled(&self, deadline: Instant) -> Result<C, Error> {
         (self.open)(deadline)
     }
 
@@ -225,7 +225,7 @@ impl<C: Lent> Pool<C> {
     }
 
     /// Like [`with`](Self::with), but for background work, which does not reset the idle timeout.
-    pub(crate) fn with_uncounted<T>(
+    pub(crate) fn with_background<T>(
         &self,
         deadline: Instant,
         act: impl FnMut(&mut C) -> Result<T, ConnectionFailure>,
@@ -242,8 +242,8 @@ impl<C: Lent> Pool<C> {
     ) -> Result<T, Error> {
         match act(&mut connection) {
             Ok(done) => return Ok(done),
-            Err(ConnectionFailure::Refused(error)) => return Err(error),
-            Err(ConnectionFailure::Broken(error)) if Instant::now() >= put_off(deadline) => {
+            Err(ConnectionFailure::Rejected(error)) => return Err(error),
+            Err(ConnectionFailure::Broken(error)) if Instant::now() >= extended(deadline) => {
                 connection.broken();
                 return Err(error);
             }
@@ -271,7 +271,7 @@ impl<C: Lent> Pool<C> {
             state.free -= 1;
             return Ok(state.idle.pop());
         }
-        let deadline = put_off(deadline);
+        let deadline = extended(deadline);
         let (start, timeout) = (clock::now(), deadline.saturating_duration_since(Instant::now()));
         let condvar = Arc::new(Condvar::default());
         let index = if has_waited { 0 } else { state.waiters.len() };
@@ -299,7 +299,7 @@ impl<C: Lent> Pool<C> {
         state.wake_first();
         #[cfg(feature = "servers")]
         if state.moved_at > start {
-            super::stream::put_off_until(deadline, Instant::now() + timeout);
+            super::stream::extend(deadline, Instant::now() + timeout);
         }
         Ok(state.idle.pop())
     }
@@ -330,7 +330,7 @@ impl<C: Lent> Pool<C> {
             // connection shows that it is full.
             let is_full =
                 state.full_error.as_ref().is_some_and(|(_, until)| !clock::passed(*until));
-            if is_full && idle.connection.room().is_none() {
+            if is_full && idle.connection.spare_capacity().is_none() {
                 idle.slice_ends = idle.slice_ends.min(from_now(MIN_TIME_SLICE));
             }
             idle.until = idle.until.min(idle.slice_ends);
@@ -391,16 +391,16 @@ impl<C> State<C> {
 
 /// Without a network store, no transfer can extend a deadline.
 #[cfg(not(feature = "servers"))]
-fn put_off(deadline: Instant) -> Instant {
+fn extended(deadline: Instant) -> Instant {
     deadline
 }
 
 /// Returns the expiry of a connection that becomes idle now.
-fn idle_until<C: Lent>() -> Moment {
+fn idle_until<C: Poolable>() -> Moment {
     C::IDLE.map_or(NEVER, |idle| clock::after(clock::span(idle)))
 }
 
-impl<C: Lent> Alarmed for Mutex<State<C>> {
+impl<C: Poolable> Alarmed for Mutex<State<C>> {
     /// Closes the idle connections that have expired.
     fn ring(&self, _: Alarm) {
         let mut state = self.lock();
@@ -417,7 +417,7 @@ impl<C: Lent> Alarmed for Mutex<State<C>> {
 }
 
 /// A connection in use. Dropping it returns it to the pool.
-pub(crate) struct Pooled<'a, C: Lent> {
+pub(crate) struct Pooled<'a, C: Poolable> {
     pool: &'a Pool<C>,
     /// `None` only while the connection is being opened or returned.
     connection: Option<C>,
@@ -430,7 +430,7 @@ pub(crate) struct Pooled<'a, C: Lent> {
     has_slot: bool,
 }
 
-impl<'a, C: Lent> Pooled<'a, C> {
+impl<'a, C: Poolable> Pooled<'a, C> {
     /// Wraps a slot that was just taken and has no connection yet.
     fn new(pool: &'a Pool<C>) -> Self {
         Self {
@@ -462,11 +462,11 @@ impl<'a, C: Lent> Pooled<'a, C> {
         loop {
             if let Some(Idle { connection, until, slice_ends }) = idle {
                 (self.until, self.slice_ends) = (until, slice_ends);
-                self.connection.insert(connection).doubt();
+                self.connection.insert(connection).mark_reused();
                 return Ok(());
             }
             let start = Instant::now();
-            match (self.pool.open)(put_off(deadline)) {
+            match (self.pool.open)(extended(deadline)) {
                 Ok(new) => {
                     let has_slice = is_scarce(&new);
                     let slice = MIN_TIME_SLICE.max(4 * start.elapsed());
@@ -495,7 +495,7 @@ impl<'a, C: Lent> Pooled<'a, C> {
     }
 }
 
-impl<C: Lent> Deref for Pooled<'_, C> {
+impl<C: Poolable> Deref for Pooled<'_, C> {
     type Target = C;
 
     fn deref(&self) -> &C {
@@ -503,20 +503,21 @@ impl<C: Lent> Deref for Pooled<'_, C> {
     }
 }
 
-impl<C: Lent> DerefMut for Pooled<'_, C> {
+impl<C: Poolable> DerefMut for Pooled<'_, C> {
     fn deref_mut(&mut self) -> &mut C {
         self.connection.as_mut().expect("the connection is present until it is returned")
     }
 }
 
-impl<C: Lent> Drop for Pooled<'_, C> {
+impl<C: Poolable> Drop for Pooled<'_, C> {
     fn drop(&mut self) {
         if self.pool.state.is_forked() {
             mem::forget(self.connection.take());
             return;
         }
         // After a panic, the connection may be in the middle of a request.
-        if std::thread::panicking() || self.connection.as_ref().is_some_and(|it| !it.lasts()) {
+        if std::thread::panicking() || self.connection.as_ref().is_some_and(|it| !it.is_reusable())
+        {
             drop(self.connection.take());
         }
         if self.connection.is_some() && clock::passed(self.slice_ends) {

@@ -10,7 +10,7 @@
 //! keepalive probes.
 
 mod dial;
-mod flow;
+mod progress;
 mod secure;
 
 use std::io::{self, ErrorKind, Read, Write};
@@ -20,8 +20,8 @@ use std::time::{Duration, Instant};
 use socket2::SockRef;
 
 #[cfg(feature = "postgres")]
-pub(super) use self::flow::SystemSocket;
-pub(super) use self::flow::{Flow, LOOK, put_off, put_off_until};
+pub(super) use self::progress::SystemSocket;
+pub(super) use self::progress::{PROGRESS_INTERVAL, Progress, extend, extended};
 pub(super) use self::secure::{Parameters, Tls};
 use super::owned::Owned;
 
@@ -41,7 +41,7 @@ struct Socket {
     tcp: Owned<TcpStream>,
     /// The deadline of the call for which the connection was opened. Any other call is a reuse.
     first: Instant,
-    flow: Flow,
+    progress: Progress,
     /// Whether the connection waits for notifications, so that inactivity is normal.
     is_listening: bool,
     /// How long the connection may receive nothing when it is reused.
@@ -70,7 +70,7 @@ impl Stream {
         let socket = Socket {
             tcp: Owned::new(dial::connect(addresses, deadline)?),
             first: deadline,
-            flow: Flow::new(deadline),
+            progress: Progress::new(deadline),
             is_listening: false,
             reused_timeout: REUSED_READ_TIMEOUT,
             has_received: false,
@@ -85,7 +85,7 @@ impl Stream {
 
     /// Sets the deadline for subsequent reads and writes.
     pub fn end_by(&mut self, deadline: Instant) {
-        self.socket().flow.end_by(deadline);
+        self.socket().progress.end_by(deadline);
     }
 
     /// Sets the deadline that identifies the call for which the connection was opened.
@@ -94,9 +94,9 @@ impl Stream {
     }
 
     /// Returns when the current call times out if the server sends nothing more.
-    pub fn given_up_at(&mut self) -> Instant {
+    pub fn timeout_at(&mut self) -> Instant {
         let socket = self.socket();
-        let until = socket.flow.until();
+        let until = socket.progress.until();
         if socket.may_be_dropped() {
             until.min(Instant::now() + socket.reused_timeout)
         } else {
@@ -106,7 +106,7 @@ impl Stream {
 
     /// Sets how long a reused connection may receive nothing, for requests that block on the
     /// server.
-    pub fn may_be_silent_for(&mut self, reused_timeout: Duration) {
+    pub fn set_reused_timeout(&mut self, reused_timeout: Duration) {
         self.socket().reused_timeout = reused_timeout;
     }
 
@@ -120,7 +120,7 @@ impl Stream {
     }
 
     /// Sets whether the connection waits for notifications, which disables the timeout for reuse.
-    pub fn may_be_silent(&mut self, may: bool) {
+    pub fn set_listening(&mut self, may: bool) {
         self.socket().is_listening = may;
     }
 
@@ -180,7 +180,7 @@ impl Write for Stream {
 impl Socket {
     /// Returns whether the connection is reused and has not yet proved to be alive.
     fn may_be_dropped(&self) -> bool {
-        self.first != self.flow.deadline() && !self.flow.has_flowed()
+        self.first != self.progress.deadline() && !self.progress.has_progressed()
     }
 
     fn until_deadline(
@@ -191,7 +191,7 @@ impl Socket {
     ) -> io::Result<usize> {
         let begun = Instant::now();
         loop {
-            let timeout = Some(left(self.flow.until())?.min(LOOK));
+            let timeout = Some(left(self.progress.until())?.min(PROGRESS_INTERVAL));
             if self.timeouts[direction] != timeout {
                 set_timeout(&self.tcp, timeout)?;
                 self.timeouts[direction] = timeout;
@@ -199,8 +199,8 @@ impl Socket {
             match act(&self.tcp) {
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if is_timeout(error.kind()) => {
-                    self.flow.look(&*self.tcp);
-                    left(self.flow.until())?;
+                    self.progress.count_acknowledged(&*self.tcp);
+                    left(self.progress.until())?;
                     if begun.elapsed() >= self.reused_timeout
                         && self.may_be_dropped()
                         && !self.is_listening
@@ -228,9 +228,9 @@ impl Read for Socket {
         let read =
             self.until_deadline(0, TcpStream::set_read_timeout, |mut socket| socket.read(buffer))?;
         self.has_received |= read > 0;
-        self.flow.arrived(read);
+        self.progress.arrived(read);
         // While a long request is still being sent, short replies may keep reads from timing out.
-        self.flow.look(&*self.tcp);
+        self.progress.count_acknowledged(&*self.tcp);
         Ok(read)
     }
 }
@@ -239,8 +239,8 @@ impl Write for Socket {
     fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
         let written = self
             .until_deadline(1, TcpStream::set_write_timeout, |mut socket| socket.write(buffer))?;
-        self.flow.wrote(written);
-        self.flow.look(&*self.tcp);
+        self.progress.wrote(written);
+        self.progress.count_acknowledged(&*self.tcp);
         Ok(written)
     }
 

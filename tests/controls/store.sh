@@ -36,12 +36,12 @@ for verb in complete renew checkpoint release abandon; do
 done
 
 rule claim-looks-and-then-leads claims::%::of_many_claims_one_leads
-at sqlite mod.rs 's/Look::Mark\(_\) \| Look::Vacant\(_\) => (\{\s*let \(key, claim\)[^\n]*\s*self\.write\(deadline, move \|verbs\|) verbs\.claim\(&key, &claim\.borrow\(\)\)\)/Look::Mark(claimed) => Ok(claimed),\nLook::Vacant(from) => $1 verbs.lead(&key, &claim.borrow(), from.clone()))/' \
-    verbs.rs 's/pub\(super\) struct Succession/#[derive(Clone)]\npub(super) struct Succession/; s/    fn lead\(/    pub(super) fn lead(/'
+at sqlite mod.rs 's/Decision::Mark\(_\) \| Decision::Vacant\(_\) => (\{\s*let \(key, claim\)[^\n]*\s*self\.write\(deadline, move \|ops\|) ops\.claim\(&key, &claim\.borrow\(\)\)\)/Decision::Mark(claimed) => Ok(claimed),\nDecision::Vacant(from) => $1 ops.lead(&key, &claim.borrow(), from.clone()))/' \
+    ops.rs 's/pub\(super\) struct Succession/#[derive(Clone)]\npub(super) struct Succession/; s/    fn lead\(/    pub(super) fn lead(/'
 at memory mod.rs \
     's/(fn claim\(&self.*?\{\n)/$1let vacant = self.with(|state| !state.rows.contains_key(&RowId::of(key)))?;\nstd::thread::sleep(Duration::from_millis(1));\nif vacant {\nreturn self.with(|state| state.grant(key, claim, false));\n}\n/s'
 at redis lua/fresh.lua 's/asks = unpack\(ARGV\)/asks, vacant = unpack(ARGV)/; s/if not found/if string.sub(vacant, 1, 1) == "1"/' \
-    mod.rs 's/(fn claim\(.*?\{\n)/$1let vacant = self.read_id(key.id(), false, deadline)?.is_none();\nstd::thread::sleep(Duration::from_millis(1));\n/s; s/lasts\.as_bytes\(\), &asks/$&, &[flag(vacant), TILL].concat()/'
+    mod.rs 's/(fn claim\(.*?\{\n)/$1let vacant = self.read_id(key.id(), false, deadline)?.is_none();\nstd::thread::sleep(Duration::from_millis(1));\n/s; s/ttl_millis\.as_bytes\(\), &options/$&, &[flag(vacant), TILL].concat()/'
 
 rule claim-writes-over-another claims::%::of_many_claims_one_leads
 at postgres sql/insert.sql 's/ON CONFLICT \(id\) DO NOTHING/ON CONFLICT (id) DO UPDATE SET token = excluded.token, epoch = excluded.epoch/'
@@ -100,10 +100,10 @@ broken retention-by-the-wall-clock store sqlite_clock::a_clock_that_is_set_ahead
 broken lease-by-the-wall-clock-redis crash clocks::redis::no_lease_ends_by_the_wall_clock $redis/lua/fresh.lua \
     's/local now = .*/local now = tonumber(string.sub(ARGV[4], 1, 16))/' \
     $redis/lua/claim.lua 's/local now = .*/local now = tonumber(string.sub(ARGV[4], 1, 16))/' $redis/mod.rs \
-    's/(fn claim\(.*?\{\n)/$1let wall = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap().as_micros().to_string();\n/s; s/lasts\.as_bytes\(\), &asks/$&, &[wall.as_bytes(), TILL].concat()/'
+    's/(fn claim\(.*?\{\n)/$1let wall = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap().as_micros().to_string();\n/s; s/ttl_millis\.as_bytes\(\), &options/$&, &[wall.as_bytes(), TILL].concat()/'
 broken lease-by-the-wall-clock-memcached crash clocks::memcached::a_lead_of_another_year_keeps_others_out \
-    $memcached/item.rs 's/const RELATIVE: i32 = .*;/const RELATIVE: i32 = 0;/; s/RELATIVE\.\. => 0,//' \
-    $memcached/wall.rs 's/> APART/> NEVER - APART/'
+    $memcached/item.rs 's/const MAX_RELATIVE_EXPTIME: i32 = .*;/const MAX_RELATIVE_EXPTIME: i32 = 0;/; s/MAX_RELATIVE_EXPTIME\.\. => 0,//' \
+    $memcached/wall.rs 's/> MAX_SKEW/> NEVER - MAX_SKEW/'
 broken fence-drawn-side-by-side-postgres store claims::postgres::leads_that_come_and_go_are_never_two \
     $postgres/sql/insert.sql \
     's/ELSE \{lock\}/ELSE true/; s/nextval\(\{epochs\}\)/(SELECT drawn FROM (SELECT $& AS drawn, pg_sleep(random() * 0.005)) AS early)/'
@@ -125,15 +125,15 @@ broken attempt-forgotten crash attempts::sqlite::a_lost_attempt_stays_known src/
     's/if env\.taken_over/if false/'
 broken attempt-forgotten-after-a-lost-answer store idempotent::redis::a_takeover_sent_again_gets_its_lead \
     $redis/lua/claim.lua 's/attempt > 1 and 1 or 0/0/'
-broken checkpoint-forgotten store settles::sqlite::a_checkpoint_reaches_the_successor $sqlite/verbs.rs \
+broken checkpoint-forgotten store settles::sqlite::a_checkpoint_reaches_the_successor $sqlite/ops.rs \
     's/":checkpoint": from\.checkpoint,/":checkpoint": None::<\&[u8]>,/; s/Succession \{ attempt, checkpoint, lost \} = from/Succession { attempt, checkpoint: _, lost } = from;\nlet checkpoint = None/'
 
 broken settle-undone-by-its-news-postgres store postgres_server::a_notification_that_fails_undoes_nothing \
-    $postgres/connection.rs 's/texts\.untold\(statement\)/$&.filter(|_| false)/'
+    $postgres/connection.rs 's/texts\.without_notify\(statement\)/$&.filter(|_| false)/'
 broken settle-lost-on-a-forgotten-connection store deadlines::postgres::a_connection_that_a_firewall_forgot_costs_a_moment \
-    src/store/pool.rs 's/(self\.connection\.insert\(connection\))\.doubt\(\)/let _ = $1/'
+    src/store/pool.rs 's/(self\.connection\.insert\(connection\))\.mark_reused\(\)/let _ = $1/'
 broken fence-begins-anew-on-a-replica-postgres store postgres_epochs::epochs_outlive_a_switch_to_a_replica \
-    $postgres/fences.rs 's/if known <= drawn && !is_new/if true/'
+    $postgres/fences.rs 's/if known <= generated && !is_new/if true/'
 
 leads='s/(let claimed = shared\.store\.claim\(.*?);/$1.or_else(|_: Error| {\nOk::<_, Error>(Claimed::Lead(crate::store::Grant { epoch: 1, attempt: 1, checkpoint: None, taken_over: false }))\n});/'
 broken fail-closed-leads crash files::sqlite::another_process_has_the_write_lock src/idempotency/claim/attempt.rs "$leads"
@@ -158,13 +158,13 @@ broken corrupt-state-is-in-progress crash corrupt::sqlite::spoiled_records_are_n
 broken corrupt-key-unchecked crash corrupt::sqlite::spoiled_records_are_noticed src/store/sql/claim.rs \
     's/if !cells\.flag\(column::IS_SAME_KEY\)\? \{/if !cells.flag(column::IS_SAME_KEY)? \&\& false {/'
 broken file-replaced-unnoticed crash files::sqlite::the_file_is_replaced $sqlite/connection.rs \
-    's/self\.place\.check\(\)\.map_err\(.*?\)\?;//; s/\bplace\.check\(\)\?;//'
+    's/self\.info\.check\(\)\.map_err\(.*?\)\?;//; s/\binfo\.check\(\)\?;//'
 broken file-open-after-its-table store sqlite_processes::a_dropped_table_has_closed_its_file src/idempotency/pool.rs \
     's/state\.live_threads > 0/state.live_threads > 99/' src/idempotency/table.rs 's/\{ 20 \} else/{ 2000 } else/'
 broken purge-of-what-is-in-progress crash clocks::sqlite::no_lease_ends_by_the_wall_clock $sqlite/statements.rs \
     's/( <= :before) AND NOT ",\s*live!\(\),\s*"/$1 AND :now IS NOT NULL AND :wall IS NOT NULL/g' $sqlite/times.rs "$by_the_wall"
 broken transaction-in-two-parts crash transactions::sqlite::killed_anywhere $sqlite/mod.rs \
-    's/self\.within\(transaction, \|verbs\| verbs\.complete/transaction.execute_batch("COMMIT; BEGIN IMMEDIATE").map_err(|error| Error::store(error.to_string()))?;\n$&/'
+    's/self\.within\(transaction, \|ops\| ops\.complete/transaction.execute_batch("COMMIT; BEGIN IMMEDIATE").map_err(|error| Error::store(error.to_string()))?;\n$&/'
 broken answer-believed crash transactions::sqlite::lost_answers src/idempotency/transaction.rs \
     's/if again == Settled::Stale \{/if true || again == Settled::Stale {/'
 broken full-refuses-what-it-has store memcached_servers::a_full_server_leads_nobody_and_still_has_what_it_has \
@@ -172,7 +172,7 @@ broken full-refuses-what-it-has store memcached_servers::a_full_server_leads_nob
 broken full-refuses-heartbeats-redis store redis_records::a_full_server_takes_heartbeats $redis/lua/renew.lua \
     's/local ends, keep/redis.call("SETRANGE", KEYS[1], 0, FORMAT)\n$&/'
 broken full-refuses-heartbeats-memcached store memcached_servers::a_full_server_takes_heartbeats $memcached/mod.rs \
-    's/only_lives, \.\.write/only_lives: false, ..write/'
+    's/is_heartbeat, \.\.write/is_heartbeat: false, ..write/'
 broken unheard-undoes-a-completion store redis_records::who_may_not_publish_completes_and_others_learn_of_it \
     $redis/lua/complete.lua 's/redis\.pcall/redis.call/'
 broken full-refuses-texts idempotency texts::a_store_without_room_for_a_text_takes_the_rest src/idempotency/leases/driver.rs \
@@ -184,9 +184,9 @@ broken waits-for-others-tasks layers asynchronous::a_completion_waits_for_no_cal
 broken settle-out-of-order layers asynchronous::what_is_called_for_a_lead_is_done_in_order src/idempotency/pool.rs \
     's/lead\.and_then/lead.filter(|_| false).and_then/'
 broken waits-with-the-connection store postgres_transaction::who_waits_for_a_transaction_leaves_the_connection_to_others \
-    src/store/sql/retry.rs 's/_ if statement\.is_of_a_claim\(\)/$& \&\& false/'
+    src/store/sql/retry.rs 's/_ if statement\.is_claim_step\(\)/$& \&\& false/'
 broken lease-taken-after-a-lock store sqlite_file::who_has_waited_for_the_file_leaves_the_leader_time_to_renew \
-    $sqlite/times.rs 's/if self\.waited > MOMENT/if false/'
+    $sqlite/times.rs 's/if self\.waited > LONG_WAIT/if false/'
 broken silence-is-a-leader layers asynchronous::a_short_wait_for_others_leaves_the_store_its_time src/idempotency/claim/pending.rs \
     's/let error = if others_lead/let error = if true/'
 broken told-too-late layers asynchronous::a_response_that_came_in_time_is_replayed_however_busy_the_threads_are \
@@ -204,10 +204,10 @@ broken slept-response-replayed crash slept::sqlite::no_response_outlives_its_tim
 
 broken slept-leader-replaced crash slept::sqlite::a_leader_that_has_slept_too_keeps_its_lead src/idempotency/pool.rs \
     's/lease \/ 4/lease * 4/'
-broken transfer-is-silence store slow_lines::redis::a_transfer_may_take_longer_than_its_call_has src/store/stream/flow.rs \
-    's/PIECE: usize = 4 << 10/PIECE: usize = 4 << 20/'
+broken transfer-is-silence store slow_lines::redis::a_transfer_may_take_longer_than_its_call_has src/store/stream/progress.rs \
+    's/MIN_PROGRESS: usize = 4 << 10/MIN_PROGRESS: usize = 4 << 20/'
 broken released-before-the-replica store redis_replicas::a_key_is_given_back_only_once_the_replica_knows $redis/script.rs \
-    's/release: vital\(record, /release: verb(/'
+    's/release: needs_replicas\(record, /release: operation(/'
 broken given-back-behind-a-retry store redis_replicas::a_retry_that_hangs_keeps_no_other_claim_from_being_given_back_at_the_end \
     src/idempotency/leases/housekeeper.rs 's/if state\.in_flight == Some\(Attempt::Retry\)/$& \&\& false/'
 broken given-back-once-at-the-end idempotency close::a_claim_whose_first_try_fails_at_the_end_is_given_back_later \

@@ -10,7 +10,7 @@ A framework's adapter takes a request through four steps:
 
 The claim and the settling have short transactions of their own, since the view may call a bank. The mark commits with
 the view's rows. A lead is *silent* once its lease has ended, as after a crash, or once its leader has left the key
-held. The next request then looks for the mark (``recover`` in ``src/store/sql/caller/staff.rs``):
+held. The next request then looks for the mark (``recover`` in ``src/store/sql/caller/recovery.rs``):
 
 | a silent lead has | the next request |
 |-|-|

@@ -174,7 +174,7 @@ impl MemcachedStore {
                     Some(found) => self.observe(key, found, requested_at, now).map(Some),
                     None => Ok(None),
                 };
-                let write = match decide(current, now).map_err(ConnectionFailure::Refused)? {
+                let write = match decide(current, now).map_err(ConnectionFailure::Rejected)? {
                     Decision::Return(result) => return Ok(result),
                     Decision::Write(write) => write,
                 };
@@ -182,7 +182,7 @@ impl MemcachedStore {
                 let exptime = Item::decode_trusted(&value).map_or(0, |item| item.exptime(now));
                 let since = clock::now();
                 let put = connection.put(&name, &value, exptime, found.as_ref());
-                if let (true, Err(ConnectionFailure::Refused(error)), Some(found)) =
+                if let (true, Err(ConnectionFailure::Rejected(error)), Some(found)) =
                     (is_heartbeat, &put, &found)
                 {
                     // The server is full, but a plain heartbeat needs no memory.
@@ -190,7 +190,7 @@ impl MemcachedStore {
                     return if renewed {
                         Ok(result)
                     } else {
-                        Err(ConnectionFailure::Refused(error.clone()))
+                        Err(ConnectionFailure::Rejected(error.clone()))
                     };
                 }
                 let (written, there) = put?;
@@ -204,7 +204,7 @@ impl MemcachedStore {
                 (requested_at, found) = (Some(since), there);
             }
             let why = "the record changed each time that it was sent to memcached; on a slow network, use a longer lease";
-            Err(ConnectionFailure::Refused(Error::store(why)))
+            Err(ConnectionFailure::Rejected(Error::store(why)))
         })
     }
 

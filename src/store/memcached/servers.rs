@@ -33,7 +33,7 @@ impl MemcachedServers {
                     connection.end_by(deadline);
                     match connection.check(several) {
                         Ok(()) => is_checked.store(true, Ordering::Relaxed),
-                        Err(ConnectionFailure::Refused(error)) => return Err(error),
+                        Err(ConnectionFailure::Rejected(error)) => return Err(error),
                         Err(ConnectionFailure::Broken(error)) if error.is_away() => {
                             return Err(error);
                         }
@@ -59,7 +59,7 @@ impl MemcachedServers {
     pub fn check(&self, deadline: Instant) -> Result<bool, Error> {
         let mut all_respond = true;
         for server in &self.0 {
-            match server.pool.open_aside(deadline) {
+            match server.pool.open_unpooled(deadline) {
                 Err(error) if error.is_away() => all_respond = false,
                 result => drop(result?),
             }

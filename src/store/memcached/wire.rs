@@ -18,7 +18,7 @@ use std::time::Instant;
 use super::wall::{ServerClock, Time};
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock::{self, Moment};
-use crate::store::pool::{ConnectionFailure, Lent};
+use crate::store::pool::{ConnectionFailure, Poolable};
 use crate::store::stream::{Stream, Tls};
 
 /// The largest item size that memcached can be configured to accept.
@@ -40,7 +40,7 @@ pub(super) struct MemcachedConnection {
     /// When the connection was established. The server has not restarted since.
     pub opened: Moment,
     clock: ServerClock,
-    room: Option<i64>,
+    spare_capacity: Option<i64>,
 }
 
 /// A stored value and its CAS value.
@@ -49,9 +49,9 @@ pub(super) struct FoundItem {
     pub cas: u64,
 }
 
-impl Lent for MemcachedConnection {
-    fn room(&self) -> Option<i64> {
-        self.room
+impl Poolable for MemcachedConnection {
+    fn spare_capacity(&self) -> Option<i64> {
+        self.spare_capacity
     }
 }
 
@@ -85,8 +85,15 @@ impl MemcachedConnection {
         let (line, opened) = (BufReader::new(stream), clock::now());
         let (command, response) = Default::default();
         let clock = ServerClock::new(None);
-        let mut this =
-            Self { server: server.into(), line, command, response, opened, clock, room: None };
+        let mut this = Self {
+            server: server.into(),
+            line,
+            command,
+            response,
+            opened,
+            clock,
+            spare_capacity: None,
+        };
         this.read_stats()?;
         Ok(this)
     }
@@ -111,7 +118,7 @@ impl MemcachedConnection {
         // The limit counts file descriptors, and the server uses more of them than it reports.
         let own = count("reserved_fds").unwrap_or(0) + 16;
         let clients = count("max_connections").zip(count("curr_connections"));
-        self.room = clients.map(|(max, used)| max - used - own);
+        self.spare_capacity = clients.map(|(max, used)| max - used - own);
         Ok(())
     }
 
@@ -173,7 +180,7 @@ impl MemcachedConnection {
             return Ok(());
         }
         let all: Vec<_> = members.iter().map(|[by_host, _]| by_host.as_str()).collect();
-        Err(ConnectionFailure::Refused(Error::store(format!(
+        Err(ConnectionFailure::Rejected(Error::store(format!(
             "{name} is none of the names of these {} servers. If it leads to any of them, two callers could lead one key: name the \
              servers in the URL, memcached://{}. If it always leads to the same one, as a tunnel does, add ?several-addresses=allow",
             members.len(),
@@ -202,7 +209,7 @@ impl MemcachedConnection {
     ) -> Result<(bool, Option<FoundItem>), ConnectionFailure> {
         let len = value.len();
         if len > MAX_VALUE_SIZE {
-            return Err(ConnectionFailure::Refused(self.too_large(len)));
+            return Err(ConnectionFailure::Rejected(self.too_large(len)));
         }
         if let Some(FoundItem { cas, .. }) = over {
             let command = format_args!("cas {key} 0 {exptime} {len} {cas}\r\n");
@@ -268,14 +275,14 @@ impl MemcachedConnection {
 
     fn too_old(&self, version: &str, and: &str, min: [u32; 3]) -> ConnectionFailure {
         let min = min.map(|number| number.to_string()).join(".");
-        ConnectionFailure::Refused(Error::store(format!(
+        ConnectionFailure::Rejected(Error::store(format!(
             "memcached at {} has version {version}{and}; use {min} or newer",
             self.server
         )))
     }
 
     fn cas_disabled(&self) -> ConnectionFailure {
-        ConnectionFailure::Refused(Error::store(format!(
+        ConnectionFailure::Rejected(Error::store(format!(
             "memcached at {} was started with -C, so two callers could lead one key; start it without -C",
             self.server
         )))
@@ -307,7 +314,7 @@ impl MemcachedConnection {
             "STORED" => Ok(true),
             "NOT_STORED" | "EXISTS" | "NOT_FOUND" => Ok(false),
             error if error.starts_with("SERVER_ERROR object too large") => {
-                Err(ConnectionFailure::Refused(self.too_large(len)))
+                Err(ConnectionFailure::Rejected(self.too_large(len)))
             }
             _ => Err(self.rejection()),
         }
@@ -356,7 +363,7 @@ impl MemcachedConnection {
         let line = String::from_utf8_lossy(&self.response);
         let error = Error::store(format!("memcached at {} answered: {line}", self.server));
         if line.starts_with("SERVER_ERROR ") {
-            ConnectionFailure::Refused(error)
+            ConnectionFailure::Rejected(error)
         } else {
             ConnectionFailure::Broken(error)
         }

@@ -12,9 +12,9 @@ use super::wire::{MysqlReply, MysqlWire, WireError, value};
 use crate::error::Error;
 use crate::store::MysqlStatement;
 use crate::store::hosts::{Address, first_of};
-use crate::store::pool::{ConnectionFailure, Lent};
+use crate::store::pool::{ConnectionFailure, Poolable};
 use crate::store::sql::SqlParams;
-use crate::store::sql::retry::{Patience, send_until};
+use crate::store::sql::retry::{RetryPolicy, send_until};
 use crate::store::stream::Stream;
 
 /// How long a reading of the server's clock is used before drift requires a new one.
@@ -69,12 +69,12 @@ pub(super) struct MysqlConnection {
     prepared: [Option<u32>; MysqlStatement::COUNT],
     /// When the server's clock was last read, and its value in microseconds.
     clock: (Instant, i64),
-    room: Option<i64>,
+    spare_capacity: Option<i64>,
 }
 
-impl Lent for MysqlConnection {
-    fn room(&self) -> Option<i64> {
-        self.room
+impl Poolable for MysqlConnection {
+    fn spare_capacity(&self) -> Option<i64> {
+        self.spare_capacity
     }
 }
 
@@ -96,7 +96,7 @@ impl MysqlServer {
     }
 
     /// Returns the maximum size of a key or response in bytes.
-    pub fn most(&self) -> usize {
+    pub fn max_value_size(&self) -> usize {
         self.max_packet.load(Ordering::Relaxed).saturating_sub(PACKET_OVERHEAD)
     }
 }
@@ -123,7 +123,7 @@ impl MysqlConnection {
         deadline: Instant,
     ) -> Result<Self, Error> {
         let lost = |wire_error| {
-            let is_full = matches!(&wire_error, WireError::Refused(error) if TOO_MANY_CONNECTIONS.contains(&error.error_code()));
+            let is_full = matches!(&wire_error, WireError::Rejected(error) if TOO_MANY_CONNECTIONS.contains(&error.error_code()));
             let error = Error::from(fault::explain(&server.name, wire_error));
             if is_full { Error::full(error.to_string()).with_source_of(&error) } else { error }
         };
@@ -133,7 +133,7 @@ impl MysqlConnection {
         let (wire, greeting) = authenticate(stream, &server.settings, address).map_err(lost)?;
         let (server, clock) = (Arc::clone(server), (Instant::now(), 0));
         let prepared = [None; MysqlStatement::COUNT];
-        let mut connection = Self { server, wire, prepared, clock, room: None };
+        let mut connection = Self { server, wire, prepared, clock, spare_capacity: None };
         connection.set_up(&greeting, deadline)?;
         Ok(connection)
     }
@@ -196,7 +196,7 @@ impl MysqlConnection {
             Some(max) => Some((max, self.own_connections(deadline)?.unwrap_or(max))),
             None => None,
         };
-        self.room = in_all.into_iter().chain(own).map(|(max, used)| max - used).min();
+        self.spare_capacity = in_all.into_iter().chain(own).map(|(max, used)| max - used).min();
         Ok(())
     }
 
@@ -204,7 +204,7 @@ impl MysqlConnection {
     fn own_connections(&mut self, deadline: Instant) -> Result<Option<i64>, ConnectionFailure> {
         match self.query(OWN_CONNECTIONS, deadline) {
             Ok(reply) => Ok(reply.value(0, 0)),
-            Err(ConnectionFailure::Refused(_)) => Ok(None),
+            Err(ConnectionFailure::Rejected(_)) => Ok(None),
             Err(broken) => Err(broken),
         }
     }
@@ -223,23 +223,23 @@ impl MysqlConnection {
         texts: &MysqlTexts,
         statement: MysqlStatement,
         params: &SqlParams<'_>,
-        patience: Patience,
+        policy: RetryPolicy,
     ) -> Result<MysqlReply, ConnectionFailure> {
         if !statement.is_timed() {
-            return self.perform(texts, statement, params, patience);
+            return self.perform(texts, statement, params, policy);
         }
         let in_time = |this: &mut Self| {
             let params =
-                [params, &[("till", this.server_deadline(patience.deadline)?.into())]].concat();
-            this.perform(texts, statement, &params, patience)
+                [params, &[("till", this.server_deadline(policy.deadline)?.into())]].concat();
+            this.perform(texts, statement, &params, policy)
         };
         let reply = in_time(self)?;
         // A late claim fails with an error instead, and the next connection rereads the clock.
-        if reply.changed > 0 || statement.is_of_a_claim() {
+        if reply.changed > 0 || statement.is_claim_step() {
             return Ok(reply);
         }
         // The statement may have been ignored because the server's clock was adjusted.
-        self.read_clock(patience.deadline)?;
+        self.read_clock(policy.deadline)?;
         in_time(self)
     }
 
@@ -250,7 +250,7 @@ impl MysqlConnection {
         }
         self.wire.end_by(deadline);
         let (read, clock) = self.clock;
-        let left = self.wire.stream().given_up_at().saturating_duration_since(read);
+        let left = self.wire.stream().timeout_at().saturating_duration_since(read);
         Ok(clock.saturating_add(i64::try_from(left.as_micros()).unwrap_or(i64::MAX)))
     }
 
@@ -266,13 +266,13 @@ impl MysqlConnection {
         texts: &MysqlTexts,
         statement: MysqlStatement,
         params: &SqlParams<'_>,
-        patience: Patience,
+        policy: RetryPolicy,
     ) -> Result<MysqlReply, ConnectionFailure> {
         let Self { server, wire, prepared, .. } = self;
         let lost = |wire_error| fault::explain(&server.name, wire_error);
         let params = texts.in_order(statement, params);
-        Ok(patience.send(statement, || {
-            wire.end_by(patience.deadline);
+        Ok(policy.send(statement, || {
+            wire.end_by(policy.deadline);
             let number = match &mut prepared[statement as usize] {
                 Some(number) => *number,
                 none => *none.insert(wire.prepare(texts.own(statement)).map_err(lost)?),
@@ -315,14 +315,14 @@ impl MysqlConnection {
         let reply = self.wire.query(&format!("{begin} {changes}; {guard} COMMIT; {select}"));
         let explain =
             |wire_error| ConnectionFailure::from(fault::explain(&self.server.name, wire_error));
-        if matches!(reply, Err(WireError::Refused(_))) {
+        if matches!(reply, Err(WireError::Rejected(_))) {
             let ended = self.wire.query("ROLLBACK");
             ended.map_err(|wire_error| ConnectionFailure::Broken(explain(wire_error).into()))?;
         }
         match reply {
             // The guard aborted the batch, for example after a slow upload. The single calls that
             // follow have their own timeouts, and report any other cause.
-            Err(WireError::Refused(error)) if error.error_code() == TWO_ROWS => {
+            Err(WireError::Rejected(error)) if error.error_code() == TWO_ROWS => {
                 Ok(MysqlReply::default())
             }
             reply => reply.map_err(explain),

@@ -12,7 +12,7 @@ use crate::store::sql::retry::SqlFault;
 /// Classifies a failed request to `server`.
 pub(super) fn explain(server: &str, wire_error: WireError) -> SqlFault {
     let error = match wire_error {
-        WireError::Refused(error) => return refused(server, &error),
+        WireError::Rejected(error) => return refused(server, &error),
         WireError::Lost(error) => error,
     };
     let fault = match error.kind() {
@@ -36,7 +36,7 @@ pub(super) fn refused(server: &str, error: &ServerError<'_>) -> SqlFault {
     };
     let fault = match code {
         // A deadlock, or a certification conflict in Galera or Group Replication.
-        1213 | 3101 => SqlFault::Yielded(Error::store(text)),
+        1213 | 3101 => SqlFault::Conflict(Error::store(text)),
         1205 | 1317 | 1969 | 3024 | 3572 => SqlFault::Locked(Error::new(ErrorKind::Timeout, text)),
         // The node has not joined its cluster yet.
         1047 => SqlFault::broken(Error::away(text)),
@@ -44,7 +44,7 @@ pub(super) fn refused(server: &str, error: &ServerError<'_>) -> SqlFault {
         1040 | 1053 | 1226 | 1152..=1161 | 1203 | 1290 | 1690 | 1792 | 1836 | 1927 | 4031 => {
             SqlFault::broken(Error::store(text))
         }
-        _ => SqlFault::Failed(ConnectionFailure::Refused(Error::store(text))),
+        _ => SqlFault::Failed(ConnectionFailure::Rejected(Error::store(text))),
     };
     fault.with_source(mysql::Error::MySqlError(error.clone().into()))
 }

@@ -11,7 +11,7 @@ use super::connection::MysqlConnection;
 use super::statements::fill;
 use crate::error::Error;
 use crate::store::pool::ConnectionFailure;
-use crate::store::sql::verbs::HighestEpoch;
+use crate::store::sql::ops::HighestEpoch;
 use crate::store::{RecordId, Token};
 
 /// How far the counter is advanced past all known epochs, since records with higher ones may have
@@ -72,7 +72,7 @@ fn draw(
     epoch: &str,
     deadline: Instant,
 ) -> Result<u64, ConnectionFailure> {
-    let id = RecordId(Token::draw().map_err(ConnectionFailure::Refused)?.0).to_string();
+    let id = RecordId(Token::draw().map_err(ConnectionFailure::Rejected)?.0).to_string();
     query(
         connection,
         &fill(&INSERT_TOMBSTONE.replace("{id}", &id).replace("{epoch}", epoch)),
@@ -86,6 +86,6 @@ fn query(
     text: &str,
     deadline: Instant,
 ) -> Result<u64, ConnectionFailure> {
-    let garbled = || ConnectionFailure::Refused(Error::store("the server gave no epoch"));
+    let garbled = || ConnectionFailure::Rejected(Error::store("the server gave no epoch"));
     connection.query(text, deadline)?.value(0, 0).ok_or_else(garbled)
 }

@@ -15,7 +15,7 @@ use super::statements::fill;
 use super::wire::MysqlReply;
 use crate::error::Error;
 use crate::store::sql::rows::{self, Cells};
-use crate::store::sql::{self, SqlParam, SqlParams, verbs};
+use crate::store::sql::{self, SqlParam, SqlParams, ops};
 use crate::store::{
     Claim, Claimed, Completion, Held, MysqlStatement, RecordId, RecordKey, RecordState,
 };
@@ -58,13 +58,13 @@ pub(super) fn claim(
         let read = fill(READ) + &ids(new.iter().map(|(key, _)| *key));
         rows.extend(change(store, &insert, &read, true, deadline)?);
     }
-    let answer = |(key, claim): &(&RecordKey, Claim<'_>)| {
+    let outcome = |(key, claim): &(&RecordKey, Claim<'_>)| {
         let (id, row) = (key.id(), rows.get(&key.id())?);
         let cells = Cells { row, id };
         key.check(cells.bytes(15).ok()?, cells.bytes(16).ok()?).ok()?;
-        verbs::answer(row, id, claim)
+        ops::outcome(row, id, claim)
     };
-    let mut results: Vec<_> = claims.iter().map(answer).collect();
+    let mut results: Vec<_> = claims.iter().map(outcome).collect();
     store.highest.check(known, &mut results);
     Ok(results)
 }
@@ -118,7 +118,7 @@ fn settle<'a>(
     let look = LOOK.to_owned() + &ids(leads.iter().map(|(key, _)| *key));
     let rows = change(store, &changes, &look, statement.is_timed(), deadline)?;
     let is_done = |(key, held): &(&RecordKey, Held)| {
-        let found = rows.get(&key.id()).and_then(|row| rows::looked(row, key.id()).ok());
+        let found = rows.get(&key.id()).and_then(|row| rows::owner(row, key.id()).ok());
         found.is_some_and(|found| (found.held, found.state) == (*held, goal))
     };
     Ok(leads.iter().map(is_done).collect())
@@ -132,7 +132,7 @@ fn change(
     is_timed: bool,
     deadline: Instant,
 ) -> Result<HashMap<RecordId, Row>, Error> {
-    if changes.len() + select.len() > store.server.most() {
+    if changes.len() + select.len() > store.server.max_value_size() {
         return Ok(HashMap::new());
     }
     let reply = store.pool.with(deadline, |it| it.change_many(changes, select, is_timed, deadline));

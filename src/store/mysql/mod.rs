@@ -57,11 +57,11 @@ use self::statements::MysqlTexts;
 use self::wire::MysqlReply;
 use super::pool::Pool;
 use super::sql::claim::ClaimOrder;
-use super::sql::retry::Patience;
+use super::sql::ops::{self, HighestEpoch};
+use super::sql::retry::RetryPolicy;
 use super::sql::rows::{self, Cells};
-use super::sql::search::PlaceSearch;
+use super::sql::scan::ResumableScan;
 use super::sql::steps::SqlReply;
-use super::sql::verbs::{self, HighestEpoch};
 use super::sql::{self, SqlParams, SqlRun};
 use super::{
     Claim, Claimed, Held, MysqlStatement, News, Record, RecordId, RecordKey, RecordState, Release,
@@ -74,7 +74,7 @@ use crate::platform::clock;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Advice for a value that exceeds the server's size limit.
-const MORE: &str = ", or raise max_allowed_packet there";
+const SIZE_LIMIT_HINT: &str = ", or raise max_allowed_packet there";
 
 /// The width of the smallest ID range that one step of a scan reads.
 const MIN_SCAN_WIDTH: u128 = u128::MAX >> 16;
@@ -105,7 +105,7 @@ pub struct MysqlStore {
     highest: HighestEpoch,
     pool: Pool<MysqlConnection>,
     /// The scan for undecided records. Its cursor is the next record ID.
-    search: PlaceSearch<u128>,
+    scan: ResumableScan<u128>,
 }
 
 impl MysqlStore {
@@ -136,8 +136,8 @@ impl MysqlStore {
             })
         };
         pool.keep(connection);
-        let (texts, waits, search) = (MysqlTexts::new(), Arc::default(), PlaceSearch::default());
-        Ok(Self { server, texts, waits, highest, pool, search })
+        let (texts, waits, scan) = (MysqlTexts::new(), Arc::default(), ResumableScan::default());
+        Ok(Self { server, texts, waits, highest, pool, scan })
     }
 
     /// Sets the maximum number of connections (16 by default, at least one). Connections are opened
@@ -169,7 +169,7 @@ impl MysqlStore {
         order: ClaimOrder,
         deadline: Instant,
     ) -> Result<Claimed, Error> {
-        verbs::claim(run, key, claim, order, &self.highest, |run, held, known| {
+        ops::claim(run, key, claim, order, &self.highest, |run, held, known| {
             let higher =
                 |it: &mut _| fences::higher(&self.highest, it, held.epoch, known, deadline);
             let Some(higher) = self.pool.with(deadline, higher)? else {
@@ -183,22 +183,22 @@ impl MysqlStore {
 
     /// Returns a statement runner that uses the pool until `deadline`.
     fn until(&self, deadline: Instant) -> PoolRunner<'_> {
-        PoolRunner { store: self, patience: Patience::until(deadline) }
+        PoolRunner { store: self, policy: RetryPolicy::until(deadline) }
     }
 }
 
 /// Runs each statement on a connection from the pool.
 struct PoolRunner<'a> {
     store: &'a MysqlStore,
-    patience: Patience,
+    policy: RetryPolicy,
 }
 
 impl SqlRun for PoolRunner<'_> {
     type Row = Row;
-    const MORE: &'static str = MORE;
+    const SIZE_LIMIT_HINT: &'static str = SIZE_LIMIT_HINT;
 
-    fn most(&self) -> usize {
-        self.store.server.most()
+    fn max_value_size(&self) -> usize {
+        self.store.server.max_value_size()
     }
 
     fn reply(
@@ -206,11 +206,11 @@ impl SqlRun for PoolRunner<'_> {
         statement: MysqlStatement,
         params: &SqlParams<'_>,
     ) -> Result<SqlReply<Row>, Error> {
-        let Self { store, patience } = *self;
-        let run = |it: &mut MysqlConnection| it.reply(&store.texts, statement, params, patience);
-        let MysqlReply { results, changed, drawn } = store.pool.with(patience.deadline, run)?;
+        let Self { store, policy } = *self;
+        let run = |it: &mut MysqlConnection| it.reply(&store.texts, statement, params, policy);
+        let MysqlReply { results, changed, generated } = store.pool.with(policy.deadline, run)?;
         let rows = results.into_iter().next();
-        Ok(rows.map_or(SqlReply { rows: Vec::new(), count: changed, drawn }, Into::into))
+        Ok(rows.map_or(SqlReply { rows: Vec::new(), count: changed, generated }, Into::into))
     }
 }
 
@@ -223,7 +223,7 @@ impl fmt::Debug for MysqlStore {
 
 impl Store for MysqlStore {
     super::many::takes_many!();
-    verbs::runs_verbs!();
+    ops::delegate_to_ops!();
 
     fn claim(
         &self,
@@ -232,7 +232,7 @@ impl Store for MysqlStore {
         deadline: Instant,
     ) -> Result<Claimed, Error> {
         let mut run =
-            PoolRunner { store: self, patience: Patience { deadline, looks_once: !claim.watch } };
+            PoolRunner { store: self, policy: RetryPolicy { deadline, no_wait: !claim.watch } };
         let claimed = self.claim_by(&mut run, key, claim, ClaimOrder::of(claim), deadline)?;
         if let Claimed::InProgress { epoch, .. } = claimed
             && claim.watch
@@ -247,9 +247,9 @@ impl Store for MysqlStore {
         // This statement also waits for a claim that has not committed yet.
         let params = [("id", (&id.0).into()), ("token", (&token.0).into())];
         if run.count(MysqlStatement::Withdraw, &params)? == 0
-            && let Some(found) = verbs::look(&mut run, id)?.filter(|it| it.held.token == token)
+            && let Some(found) = ops::read_owner(&mut run, id)?.filter(|it| it.held.token == token)
         {
-            let _ = verbs::release(run, key, found.held, Release::of_withdrawn(1))?;
+            let _ = ops::release(run, key, found.held, Release::of_withdrawn(1))?;
         }
         Ok(())
     }
@@ -258,7 +258,7 @@ impl Store for MysqlStore {
         let (mut run, id) = (self.until(deadline), key.id());
         let mut first = None;
         while let Some(row) = run.rows(MysqlStatement::Look, &[("id", (&id.0).into())])?.first() {
-            let (found, cells) = (rows::looked(row, id)?, Cells { row, id });
+            let (found, cells) = (rows::owner(row, id)?, Cells { row, id });
             let epoch = found.held.epoch;
             if *first.get_or_insert(epoch) != epoch {
                 break;
@@ -268,7 +268,7 @@ impl Store for MysqlStore {
                 ("scope", key.scope().into()),
                 ("key", key.key().into()),
                 ("epoch", epoch.into()),
-                ("state", cells.some_number(2)?.into()),
+                ("state", cells.optional_number(2)?.into()),
             ];
             if run.count(MysqlStatement::Forget, &params)? > 0 {
                 let is_live = cells.flag(4)?;
@@ -281,7 +281,7 @@ impl Store for MysqlStore {
 
     fn undecided(&self, max: usize, deadline: Instant) -> Result<Vec<Undecided>, Error> {
         let mut width = MIN_SCAN_WIDTH;
-        self.search.run(max, deadline, |from, max| {
+        self.scan.run(max, deadline, |from, max| {
             // IDs are hashes, so ranges of equal width hold about equally many records.
             let (begun, to) = (Instant::now(), from.saturating_add(width));
             let ids = [from, to].map(u128::to_be_bytes);
@@ -302,9 +302,9 @@ impl Store for MysqlStore {
     fn purge(&self, max: usize, deadline: Instant) -> Result<usize, Error> {
         let (purge, params) = (MysqlStatement::Purge, [("max", max.into())]);
         let run = |it: &mut MysqlConnection| {
-            it.reply(&self.texts, purge, &params, Patience::until(deadline))
+            it.reply(&self.texts, purge, &params, RetryPolicy::until(deadline))
         };
-        Ok(usize::try_from(self.pool.with_uncounted(deadline, run)?.changed).unwrap_or(usize::MAX))
+        Ok(usize::try_from(self.pool.with_background(deadline, run)?.changed).unwrap_or(usize::MAX))
     }
 
     fn listen(&self, deadline: Instant) -> Result<Box<dyn News>, Error> {

@@ -77,7 +77,7 @@ pub(super) fn prepare(connection: &mut MysqlConnection, deadline: Instant) -> Re
     }
     let drop = if is_old { "DROP PROCEDURE IF EXISTS onceflight_claim; " } else { "" };
     match connection.query(&format!("{drop}{procedure}"), deadline) {
-        Err(ConnectionFailure::Refused(error)) if fault::is_access_denied(&error) => {
+        Err(ConnectionFailure::Rejected(error)) if fault::is_access_denied(&error) => {
             if !has_records {
                 log::warn!(
                     "without its procedure, the store won't notice if a migration drops its table: {error}"
@@ -85,7 +85,7 @@ pub(super) fn prepare(connection: &mut MysqlConnection, deadline: Instant) -> Re
             }
             Ok(())
         }
-        Err(ConnectionFailure::Refused(error)) => {
+        Err(ConnectionFailure::Rejected(error)) => {
             // Another process may have created the procedure first.
             if parts(connection, deadline)?.procedure >= Some(REVISION) {
                 return Ok(());

@@ -16,12 +16,12 @@ use std::time::Duration;
 use mysql::prelude::Queryable;
 use mysql::{Params, Row, Transaction, Value};
 
-use super::{MORE, MysqlStore, OPEN_TIMEOUT, fault};
+use super::{MysqlStore, OPEN_TIMEOUT, SIZE_LIMIT_HINT, fault};
 use crate::error::{Error, ErrorKind};
 use crate::platform::clock;
 use crate::store::sql::claim::ClaimOrder;
 use crate::store::sql::steps::SqlReply;
-use crate::store::sql::{SqlParam, SqlParams, SqlRun, verbs};
+use crate::store::sql::{SqlParam, SqlParams, SqlRun, ops};
 use crate::store::{Claim, Claimed, Held, MysqlStatement, RecordKey, Release, Response, Settled};
 
 /// Same-transaction mode. The transaction may use any isolation level, on any connection to the
@@ -51,7 +51,7 @@ impl MysqlStore {
     ) -> Result<Claimed, Error> {
         let claim = Claim { watch: false, ..*claim };
         let deadline = clock::instant_after(OPEN_TIMEOUT);
-        self.claim_by(&mut self.within(tx), key, &claim, ClaimOrder::InLine, deadline)
+        self.claim_by(&mut self.within(tx), key, &claim, ClaimOrder::Queued, deadline)
     }
 
     /// Completes a lead inside a transaction.
@@ -67,7 +67,7 @@ impl MysqlStore {
         response: &Response,
         ttl: Duration,
     ) -> Result<Settled, Error> {
-        verbs::complete(self.within(tx), key, held, response, ttl)
+        ops::complete(self.within(tx), key, held, response, ttl)
     }
 
     /// Ends a lead without a response, inside a transaction. A rollback also ends the lead, and
@@ -82,7 +82,7 @@ impl MysqlStore {
         held: Held,
         release: Release,
     ) -> Result<Settled, Error> {
-        verbs::release(self.within(tx), key, held, release)
+        ops::release(self.within(tx), key, held, release)
     }
 
     fn within<'a, 'b, 'c>(&'a self, tx: &'b mut Transaction<'c>) -> TransactionRunner<'a, 'b, 'c> {
@@ -97,10 +97,10 @@ struct TransactionRunner<'a, 'b, 'c> {
 
 impl SqlRun for TransactionRunner<'_, '_, '_> {
     type Row = Row;
-    const MORE: &'static str = MORE;
+    const SIZE_LIMIT_HINT: &'static str = SIZE_LIMIT_HINT;
 
-    fn most(&self) -> usize {
-        self.store.server.most()
+    fn max_value_size(&self) -> usize {
+        self.store.server.max_value_size()
     }
 
     fn reply(
@@ -119,12 +119,12 @@ impl SqlRun for TransactionRunner<'_, '_, '_> {
         let params = if params.is_empty() { Params::Empty } else { Params::Positional(params) };
         let failed = |error| explain(&self.store.server.name, error);
         let mut result = self.tx.exec_iter(texts.own(statement), params).map_err(failed)?;
-        let (count, drawn) = (result.affected_rows(), result.last_insert_id());
+        let (count, generated) = (result.affected_rows(), result.last_insert_id());
         let rows = match result.iter() {
             Some(rows) => rows.collect::<Result<Vec<_>, _>>().map_err(failed)?,
             None => Vec::new(),
         };
-        Ok(if rows.is_empty() { SqlReply { rows, count, drawn } } else { rows.into() })
+        Ok(if rows.is_empty() { SqlReply { rows, count, generated } } else { rows.into() })
     }
 }
 

@@ -27,7 +27,7 @@ pub(super) enum WireError {
     /// An I/O or protocol error. The connection is unusable.
     Lost(io::Error),
     /// The server sent an error packet.
-    Refused(ServerError<'static>),
+    Rejected(ServerError<'static>),
 }
 
 impl From<io::Error> for WireError {
@@ -44,7 +44,7 @@ pub(super) struct MysqlReply {
     pub results: Vec<Vec<Row>>,
     pub changed: u64,
     /// The `AUTO_INCREMENT` value of the first inserted row.
-    pub drawn: Option<u64>,
+    pub generated: Option<u64>,
 }
 
 impl MysqlReply {
@@ -168,7 +168,7 @@ impl MysqlWire {
             flags.set(CapabilityFlags::CLIENT_PROTOCOL_41, self.packet.get(3) == Some(&b'#'));
             let error = ParseBuf(&self.packet).parse::<ErrPacket<'_>>(flags)?;
             self.awaits_response = false;
-            return Err(WireError::Refused(error.server_error().clone().into_owned()));
+            return Err(WireError::Rejected(error.server_error().clone().into_owned()));
         }
         Ok(&self.packet)
     }
@@ -211,7 +211,7 @@ impl MysqlWire {
     pub fn execute(&mut self, statement: u32, params: &[SqlParam<'_>]) -> WireResult<MysqlReply> {
         let packet = execution(statement, params);
         self.stream()
-            .may_be_silent_for(REUSED_READ_TIMEOUT + Duration::from_micros(packet.len() as u64));
+            .set_reused_timeout(REUSED_READ_TIMEOUT + Duration::from_micros(packet.len() as u64));
         self.command(&packet)?;
         self.reply(binary_row)
     }
@@ -226,7 +226,7 @@ impl MysqlWire {
                     ParseBuf(packet).parse::<OkPacketDeserializer<'_, CommonOkPacket>>(flags)?;
                 let ok = ok.into_inner();
                 reply.changed = ok.affected_rows();
-                reply.drawn = ok.last_insert_id();
+                reply.generated = ok.last_insert_id();
                 ok.status_flags()
             } else {
                 let count = packet.first().map_or(0, |count| usize::from(*count)); // Our results have under 251 columns.
@@ -261,7 +261,7 @@ impl MysqlWire {
     /// Sets the deadline for subsequent commands.
     pub fn end_by(&mut self, deadline: Instant) {
         self.stream().end_by(deadline);
-        self.stream().may_be_silent_for(REUSED_READ_TIMEOUT);
+        self.stream().set_reused_timeout(REUSED_READ_TIMEOUT);
         // Release the buffer of a large response instead of keeping it for the next call.
         if self.packet.capacity() > 64 << 10 {
             drop(mem::take(&mut self.packet));

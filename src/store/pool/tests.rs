@@ -7,9 +7,9 @@ use std::time::Duration;
 use super::*;
 use crate::ErrorKind;
 
-impl Lent for usize {}
+impl Poolable for usize {}
 
-impl Lent for Arc<()> {}
+impl Poolable for Arc<()> {}
 
 /// Creates a pool whose connections are numbered in the order in which they are opened.
 fn numbered(max: usize) -> Pool<usize> {
@@ -21,7 +21,7 @@ fn soon() -> Instant {
     Instant::now() + Duration::from_secs(60)
 }
 
-fn wait_for_waiters<C: Lent>(pool: &Pool<C>, len: usize) {
+fn wait_for_waiters<C: Poolable>(pool: &Pool<C>, len: usize) {
     while pool.state.lock().waiters.len() != len {
         thread::yield_now();
     }
@@ -120,10 +120,10 @@ fn background_use_does_not_reset_idle_timeout() {
     assert_eq!(pool.with(soon(), |number| Ok(*number)), Ok(0));
     let later = until() + clock::span(Duration::from_secs(3600));
     pool.state.lock().idle[0].until = later;
-    assert_eq!(pool.with_uncounted(soon(), |number| Ok(*number)), Ok(0));
+    assert_eq!(pool.with_background(soon(), |number| Ok(*number)), Ok(0));
     assert_eq!(until(), later);
     pool.close_idle();
-    assert_eq!(pool.with_uncounted(soon(), |number| Ok(*number)), Ok(1));
+    assert_eq!(pool.with_background(soon(), |number| Ok(*number)), Ok(1));
     assert!(until() <= clock::after(clock::span(MIN_BACKGROUND_IDLE)));
 }
 
@@ -131,7 +131,7 @@ fn background_use_does_not_reset_idle_timeout() {
 fn rejected_request_keeps_connection() {
     let pool = numbered(1);
     let refused: Result<(), _> =
-        pool.with(soon(), |_| Err(ConnectionFailure::Refused(Error::store("no"))));
+        pool.with(soon(), |_| Err(ConnectionFailure::Rejected(Error::store("no"))));
     assert_eq!(refused, Err(Error::store("no")));
     assert_eq!(*pool.get(soon()).unwrap(), 0);
 }
@@ -173,8 +173,8 @@ fn a_child_of_a_fork_neither_uses_nor_closes() {
 /// after connecting.
 struct Limited(Arc<AtomicUsize>, i64);
 
-impl Lent for Limited {
-    fn room(&self) -> Option<i64> {
+impl Poolable for Limited {
+    fn spare_capacity(&self) -> Option<i64> {
         Some(self.1)
     }
 }

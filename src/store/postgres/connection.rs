@@ -20,9 +20,9 @@ use super::values::{Params, in_order, typed};
 use crate::error::Error;
 use crate::store::PostgresStatement;
 use crate::store::hosts::{first_of, shares};
-use crate::store::pool::{ConnectionFailure, Lent};
+use crate::store::pool::{ConnectionFailure, Poolable};
 use crate::store::sql::SqlParams;
-use crate::store::sql::retry::{A_LOOK, Patience, SqlFault, send_until};
+use crate::store::sql::retry::{NO_WAIT_LOCK_TIMEOUT, RetryPolicy, SqlFault, send_until};
 use crate::store::sql::steps::SqlReply;
 
 /// Session settings that the statements rely on. Each statement must see all earlier commits. Plans
@@ -61,19 +61,19 @@ pub(super) struct Connection {
     driver: ConnectionDriver,
     /// When the server's clock was last read, and its value at that time.
     clock: (Instant, SystemTime),
-    room: Option<i64>,
+    spare_capacity: Option<i64>,
 }
 
 /// How long a reading of the server's clock is used before drift requires a new one.
 const CLOCK_MAX_AGE: Duration = Duration::from_secs(600);
 
-impl Lent for Connection {
-    fn doubt(&mut self) {
+impl Poolable for Connection {
+    fn mark_reused(&mut self) {
         self.driver.is_reused = true;
     }
 
-    fn room(&self) -> Option<i64> {
-        self.room
+    fn spare_capacity(&self) -> Option<i64> {
+        self.spare_capacity
     }
 }
 
@@ -120,7 +120,8 @@ impl Connection {
         let (client, driver) = ConnectionDriver::open(server, host, address, deadline)?;
         let server = Arc::clone(server);
         let clock = (Instant::now(), SystemTime::now());
-        let mut connection = Self { server, client, prepared: None, driver, clock, room: None };
+        let mut connection =
+            Self { server, client, prepared: None, driver, clock, spare_capacity: None };
         let has_session = connection.probe_session(deadline)?;
         connection.server.pooled.store(!has_session, Ordering::Relaxed);
         if has_session {
@@ -138,8 +139,9 @@ impl Connection {
             client.batch_execute(SETUP),
             client.batch_execute(OPTIONAL_SETUP),
         );
-        let all = all.map(|(room, set_up, _)| set_up.map(|()| room.unwrap_or_default()));
-        self.room =
+        let all = all
+            .map(|(spare_capacity, set_up, _)| set_up.map(|()| spare_capacity.unwrap_or_default()));
+        self.spare_capacity =
             driver.drive(&server.name, all, deadline)?.iter().find_map(|message| match message {
                 SimpleQueryMessage::Row(row) => row.get(0)?.parse().ok(),
                 _ => None,
@@ -188,19 +190,19 @@ impl Connection {
         texts: &Texts,
         statement: PostgresStatement,
         params: &SqlParams<'_>,
-        patience: Patience,
+        policy: RetryPolicy,
     ) -> Result<SqlReply<Row>, ConnectionFailure> {
         let params = in_order(params);
         if !statement.is_timed() {
-            return Ok(self.perform(texts, statement, &params, patience)?);
+            return Ok(self.perform(texts, statement, &params, policy)?);
         }
         let in_time = |this: &mut Self| {
-            let server_deadline = this.server_deadline(patience.deadline)?;
+            let server_deadline = this.server_deadline(policy.deadline)?;
             Ok(this.perform(
                 texts,
                 statement,
                 &[&params[..], &[&server_deadline]].concat(),
-                patience,
+                policy,
             )?)
         };
         let reply = in_time(self)?;
@@ -208,7 +210,7 @@ impl Connection {
             return Ok(reply);
         }
         // The statement may have been ignored because the server's clock was adjusted.
-        self.read_clock(patience.deadline)?;
+        self.read_clock(policy.deadline)?;
         in_time(self)
     }
 
@@ -218,7 +220,7 @@ impl Connection {
             self.read_clock(deadline)?;
         }
         let (read, clock) = self.clock;
-        Ok(clock + self.driver.given_up_at(deadline).saturating_duration_since(read))
+        Ok(clock + self.driver.timeout_at(deadline).saturating_duration_since(read))
     }
 
     fn read_clock(&mut self, deadline: Instant) -> Result<(), ConnectionFailure> {
@@ -236,15 +238,14 @@ impl Connection {
         texts: &Texts,
         statement: PostgresStatement,
         params: &Params<'_>,
-        patience: Patience,
+        policy: RetryPolicy,
     ) -> Result<SqlReply<Row>, SqlFault> {
         let mut send = |text, prepare| {
-            patience.send(statement, || {
-                self.attempt(text, statement, prepare, params, patience.deadline)
-            })
+            policy
+                .send(statement, || self.attempt(text, statement, prepare, params, policy.deadline))
         };
         match (send(texts.of(statement), true), texts.without_notify(statement)) {
-            (Err(SqlFault::Failed(ConnectionFailure::Refused(_))), Some(without_notify)) => {
+            (Err(SqlFault::Failed(ConnectionFailure::Rejected(_))), Some(without_notify)) => {
                 send(without_notify, false)
             }
             (done, _) => done,
@@ -305,11 +306,14 @@ impl Connection {
     ) -> Result<Vec<Row>, ConnectionFailure> {
         // One locked key blocks the whole batch, so half of the time is reserved for single calls.
         let now = Instant::now();
-        send_until(now + A_LOOK.min(deadline.saturating_duration_since(now) / 2), || {
-            let server_deadline = self.server_deadline(deadline).map_err(SqlFault::Failed)?;
-            let params = [params, &[(&server_deadline, Type::TIMESTAMPTZ)]].concat();
-            Ok(self.send_unprepared(text, &params, deadline)?.rows)
-        })
+        send_until(
+            now + NO_WAIT_LOCK_TIMEOUT.min(deadline.saturating_duration_since(now) / 2),
+            || {
+                let server_deadline = self.server_deadline(deadline).map_err(SqlFault::Failed)?;
+                let params = [params, &[(&server_deadline, Type::TIMESTAMPTZ)]].concat();
+                Ok(self.send_unprepared(text, &params, deadline)?.rows)
+            },
+        )
     }
 
     /// Runs an infrequent query without preparing it, and returns its rows.
@@ -338,5 +342,5 @@ async fn collect(
 ) -> Result<SqlReply<Row>, tokio_postgres::Error> {
     let mut stream = pin!(sent.await?);
     let rows = stream.as_mut().try_collect().await?;
-    Ok(SqlReply { rows, count: stream.rows_affected().unwrap_or(0), drawn: None })
+    Ok(SqlReply { rows, count: stream.rows_affected().unwrap_or(0), generated: None })
 }

@@ -26,7 +26,7 @@ use super::{fault, passfile};
 use crate::error::Error;
 use crate::platform::sync::Mutex;
 use crate::store::sql::retry::SqlFault;
-use crate::store::stream::{LOOK, put_off};
+use crate::store::stream::{PROGRESS_INTERVAL, extended};
 
 /// A reused connection that receives nothing for this long is assumed to have been dropped by a
 /// firewall.
@@ -96,8 +96,8 @@ impl ConnectionDriver {
     }
 
     /// Returns when a request sent now times out if the server sends nothing.
-    pub(super) fn given_up_at(&self, deadline: Instant) -> Instant {
-        let until = put_off(deadline);
+    pub(super) fn timeout_at(&self, deadline: Instant) -> Instant {
+        let until = extended(deadline);
         if self.is_reused { until.min(Instant::now() + REUSED_READ_TIMEOUT) } else { until }
     }
 
@@ -119,19 +119,20 @@ impl ConnectionDriver {
                 Poll::Pending => ended.map_or_else(|end| Poll::Ready(Err(end)), |()| Poll::Pending),
             }
         }));
-        activity.lock().flow.end_by(deadline);
+        activity.lock().progress.end_by(deadline);
         let begun = Instant::now();
-        let given_up_at = || {
-            let Activity { flow, last_read } = &*activity.lock();
-            if *is_reused && !flow.has_flowed() {
-                flow.until().min(begun.max(*last_read) + REUSED_READ_TIMEOUT)
+        let timeout_at = || {
+            let Activity { progress, last_read } = &*activity.lock();
+            if *is_reused && !progress.has_progressed() {
+                progress.until().min(begun.max(*last_read) + REUSED_READ_TIMEOUT)
             } else {
-                flow.until()
+                progress.until()
             }
         };
         let done = loop {
-            let done = executor.run(both.as_mut(), given_up_at().min(Instant::now() + LOOK));
-            if done.is_some() || Instant::now() >= given_up_at() {
+            let done =
+                executor.run(both.as_mut(), timeout_at().min(Instant::now() + PROGRESS_INTERVAL));
+            if done.is_some() || Instant::now() >= timeout_at() {
                 break done;
             }
         };

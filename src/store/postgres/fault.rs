@@ -29,14 +29,14 @@ fn classify(server: &str, error: &tokio_postgres::Error) -> SqlFault {
     let text = format!("{server}: {}{}", db_error.message(), advice(db_error.code()));
     match *db_error.code() {
         SqlState::T_R_SERIALIZATION_FAILURE | SqlState::T_R_DEADLOCK_DETECTED => {
-            SqlFault::Yielded(Error::store(text))
+            SqlFault::Conflict(Error::store(text))
         }
         SqlState::LOCK_NOT_AVAILABLE | SqlState::QUERY_CANCELED => {
             SqlFault::Locked(Error::new(ErrorKind::Timeout, text))
         }
         SqlState::CANNOT_CONNECT_NOW => SqlFault::broken(Error::away(text)), // The server is starting up.
         _ if breaks_connection(db_error) => SqlFault::broken(Error::store(text)),
-        _ => SqlFault::Failed(ConnectionFailure::Refused(Error::store(text))),
+        _ => SqlFault::Failed(ConnectionFailure::Rejected(Error::store(text))),
     }
 }
 

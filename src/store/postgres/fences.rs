@@ -17,7 +17,7 @@ use super::connection::Connection;
 use super::schema::begin_exclusive;
 use super::template::Schema;
 use crate::store::pool::ConnectionFailure;
-use crate::store::sql::verbs::HighestEpoch;
+use crate::store::sql::ops::HighestEpoch;
 
 /// How far the sequence is advanced past all known epochs, since records with higher ones may have
 /// been deleted. Far fewer epochs than this are generated between two claims.
@@ -68,12 +68,12 @@ impl Fences {
             let rows = connection.query(&self.inspect, deadline)?;
             let Some(row) = rows.first() else { return Ok(known) };
             let epoch = |column| u64::try_from(row.get::<_, i64>(column)).unwrap_or(0);
-            let (drawn, stored) = (epoch(0), epoch(1));
-            self.highest.note(drawn.max(stored));
+            let (generated, stored) = (epoch(0), epoch(1));
+            self.highest.note(generated.max(stored));
             let known = known.max(stored);
-            let is_new = drawn == 0 && row.get(2);
-            if known <= drawn && !is_new {
-                return Ok(drawn);
+            let is_new = generated == 0 && row.get(2);
+            if known <= generated && !is_new {
+                return Ok(generated);
             }
             let catch_up = self.catch_up.replace("{known}", &known.to_string());
             let done = connection.run(&begin_exclusive(), deadline);

@@ -13,7 +13,7 @@ use tokio_postgres::types::{FromSql, ToSql, Type};
 use super::PostgresStore;
 use super::template::Schema;
 use crate::error::Error;
-use crate::store::sql::{SqlParam, verbs};
+use crate::store::sql::{SqlParam, ops};
 use crate::store::{Claim, Claimed, Completion, Grant, Held, RecordKey};
 
 /// Batches with more keys than this are split in two.
@@ -73,14 +73,14 @@ fn claim_half(
     let mut results = vec![None; claims.len()];
     for row in query(store, &store.many.claim, &arrays, None, deadline)? {
         if let Some(at) = column(&row, "place").and_then(index).filter(|at| *at < claims.len()) {
-            results[at] = verbs::answer(&row, claims[at].0.id(), &claims[at].1);
+            results[at] = ops::outcome(&row, claims[at].0.id(), &claims[at].1);
             continue;
         }
         let inserted = column::<&[u8]>(&row, "body").unwrap_or_default().chunks_exact(24);
         let epochs: HashMap<_, _> = inserted.map(|inserted| inserted.split_at(16)).collect();
-        for (answer, id) in results.iter_mut().zip(&ids) {
+        for (outcome, id) in results.iter_mut().zip(&ids) {
             if let Some(epoch) = epochs.get(&id[..]).and_then(|epoch| epoch.first_chunk()) {
-                *answer = Some(Claimed::Lead(Grant::again(u64::from_be_bytes(*epoch), 1, None)));
+                *outcome = Some(Claimed::Lead(Grant::again(u64::from_be_bytes(*epoch), 1, None)));
             }
         }
     }

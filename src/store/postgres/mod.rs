@@ -75,11 +75,11 @@ pub(crate) use self::statements::unqualified;
 use self::template::Schema;
 use super::pool::Pool;
 use super::sql::claim::ClaimOrder;
-use super::sql::retry::Patience;
-use super::sql::rows::{Cells, SqlFound};
-use super::sql::search::PlaceSearch;
+use super::sql::retry::RetryPolicy;
+use super::sql::rows::{Cells, RecordOwner};
+use super::sql::scan::ResumableScan;
 use super::sql::steps::SqlReply;
-use super::sql::{self, SqlParams, SqlRun, verbs};
+use super::sql::{self, SqlParams, SqlRun, ops};
 use super::{
     Claim, Claimed, Held, News, PostgresStatement, Record, RecordId, RecordKey, RecordState,
     Release, Response, Settled, Store, Token, Undecided,
@@ -120,7 +120,7 @@ pub struct PostgresStore {
     channel: String,
     pool: Pool<Connection>,
     /// The scan for undecided records. Its cursor is the next page number.
-    search: PlaceSearch<i64>,
+    scan: ResumableScan<i64>,
     /// The query for the number of pages in the table.
     size: String,
     /// Set if the server is read-only. It then rejects `Insert` even for an existing key, so claims
@@ -166,9 +166,9 @@ impl PostgresStore {
         };
         pool.keep(connection);
         let (texts, channel) = (Texts::new(&schema), schema.channel());
-        let (search, size) = (PlaceSearch::default(), schema.fill(undecided::SIZE));
+        let (scan, size) = (ResumableScan::default(), schema.fill(undecided::SIZE));
         let (many, is_read_only) = (many::BatchTexts::new(&schema), AtomicBool::new(false));
-        Ok(Self { server, texts, many, fences, channel, pool, search, size, is_read_only })
+        Ok(Self { server, texts, many, fences, channel, pool, scan, size, is_read_only })
     }
 
     /// Sets the maximum number of connections (16 by default, at least one). Connections are opened
@@ -201,9 +201,9 @@ impl PostgresStore {
         order: ClaimOrder,
         deadline: Instant,
     ) -> Result<Claimed, Error> {
-        verbs::claim(run, key, claim, order, &self.fences.highest, |run, held, known| {
-            let drawn = self.pool.with(deadline, |it| self.fences.keep(it, deadline))?;
-            if drawn <= known + fences::EPOCH_GAP / 2 {
+        ops::claim(run, key, claim, order, &self.fences.highest, |run, held, known| {
+            let generated = self.pool.with(deadline, |it| self.fences.keep(it, deadline))?;
+            if generated <= known + fences::EPOCH_GAP / 2 {
                 return Ok(Some(held.epoch)); // A retried claim keeps its original epoch.
             }
             let rows = run.rows(PostgresStatement::Fence, &sql::lead(&key.id(), &held))?;
@@ -213,20 +213,20 @@ impl PostgresStore {
 
     /// Returns a statement runner that uses the pool until `deadline`.
     fn until(&self, deadline: Instant) -> PoolRunner<'_> {
-        PoolRunner { store: self, patience: Patience::until(deadline) }
+        PoolRunner { store: self, policy: RetryPolicy::until(deadline) }
     }
 }
 
 /// Runs each statement on a connection from the pool.
 struct PoolRunner<'a> {
     store: &'a PostgresStore,
-    patience: Patience,
+    policy: RetryPolicy,
 }
 
 impl SqlRun for PoolRunner<'_> {
     type Row = Row;
 
-    fn most(&self) -> usize {
+    fn max_value_size(&self) -> usize {
         MAX_BYTES
     }
 
@@ -235,8 +235,8 @@ impl SqlRun for PoolRunner<'_> {
         statement: PostgresStatement,
         params: &SqlParams<'_>,
     ) -> Result<SqlReply<Row>, Error> {
-        let Self { store, patience } = *self;
-        store.pool.with(patience.deadline, |it| it.reply(&store.texts, statement, params, patience))
+        let Self { store, policy } = *self;
+        store.pool.with(policy.deadline, |it| it.reply(&store.texts, statement, params, policy))
     }
 }
 
@@ -249,7 +249,7 @@ impl fmt::Debug for PostgresStore {
 
 impl Store for PostgresStore {
     super::many::takes_many!();
-    verbs::runs_verbs!();
+    ops::delegate_to_ops!();
 
     fn claim(
         &self,
@@ -258,7 +258,7 @@ impl Store for PostgresStore {
         deadline: Instant,
     ) -> Result<Claimed, Error> {
         let mut run =
-            PoolRunner { store: self, patience: Patience { deadline, looks_once: !claim.watch } };
+            PoolRunner { store: self, policy: RetryPolicy { deadline, no_wait: !claim.watch } };
         if !self.is_read_only.load(Ordering::Relaxed) {
             match self.claim_by(&mut run, key, claim, ClaimOrder::of(claim), deadline) {
                 Err(error) if fault::is_read_only(&error) => {
@@ -274,27 +274,27 @@ impl Store for PostgresStore {
 
     fn withdraw(&self, key: &RecordKey, token: Token, deadline: Instant) -> Result<(), Error> {
         let (mut run, id) = (self.until(deadline), key.id());
-        let is_it = |found: &SqlFound| found.held.token == token;
-        let mut found = verbs::look(&mut run, id)?.filter(is_it);
+        let is_it = |found: &RecordOwner| found.held.token == token;
+        let mut found = ops::read_owner(&mut run, id)?.filter(is_it);
         if found.is_none() {
             // This statement changes nothing, but waits for a claim that has not committed yet.
             let none = Held { token, epoch: 0 };
             run.count(PostgresStatement::Withdraw, &sql::lead(&id, &none))?;
-            found = verbs::look(&mut run, id)?.filter(is_it);
+            found = ops::read_owner(&mut run, id)?.filter(is_it);
         }
         let Some(found) = found else { return Ok(()) };
         let _ = if found.attempt <= 1 {
-            verbs::release(run, key, found.held, Release::of_withdrawn(1))?
+            ops::release(run, key, found.held, Release::of_withdrawn(1))?
         } else {
             let (goal, statement) = (RecordState::Released, PostgresStatement::Withdraw);
-            verbs::settle(run, key, found.held, goal, statement, &[])?
+            ops::settle(run, key, found.held, goal, statement, &[])?
         };
         Ok(())
     }
 
     fn forget(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error> {
         let (mut run, id) = (self.until(deadline), key.id());
-        let Some(epoch) = verbs::epoch(&mut run, id)? else { return Ok(false) };
+        let Some(epoch) = ops::epoch(&mut run, id)? else { return Ok(false) };
         let params = [
             ("id", (&id.0).into()),
             ("scope", key.scope().into()),
@@ -306,7 +306,7 @@ impl Store for PostgresStore {
                 return Ok(row.get("live"));
             }
             self.read(key, deadline)?; // Fails if the record belongs to another key.
-            if verbs::epoch(&mut run, id)? != Some(epoch) {
+            if ops::epoch(&mut run, id)? != Some(epoch) {
                 return Ok(false);
             }
         }
@@ -318,9 +318,10 @@ impl Store for PostgresStore {
 
     fn purge(&self, max: usize, deadline: Instant) -> Result<usize, Error> {
         let (purge, params) = (PostgresStatement::Purge, [("max", max.into())]);
-        let run =
-            |it: &mut Connection| it.reply(&self.texts, purge, &params, Patience::until(deadline));
-        Ok(self.pool.with_uncounted(deadline, run)?.rows.len())
+        let run = |it: &mut Connection| {
+            it.reply(&self.texts, purge, &params, RetryPolicy::until(deadline))
+        };
+        Ok(self.pool.with_background(deadline, run)?.rows.len())
     }
 
     fn listen(&self, deadline: Instant) -> Result<Box<dyn News>, Error> {

@@ -77,7 +77,7 @@ impl Schema {
             FROM pg_namespace WHERE nspname = current_schema()";
         let rows = connection.query(FIND, deadline)?;
         let Some(row) = rows.first() else {
-            return Err(ConnectionFailure::Refused(Error::store(format!(
+            return Err(ConnectionFailure::Rejected(Error::store(format!(
                 "{}: there is no schema in the search_path; create one, or name one in the URL's options",
                 connection.server()
             ))));
@@ -104,7 +104,7 @@ impl Schema {
         if !has_records && has_type && !is_unused {
             // Migration tools drop tables that they don't know, but leave types. Silently
             // recreating the table would let completed work run again.
-            return Err(ConnectionFailure::Refused(Error::store(format!(
+            return Err(ConnectionFailure::Rejected(Error::store(format!(
                 "{}: the table onceflight_records was dropped from schema {schema}, perhaps by a migration, and with it all keys: an \
                  order could be paid again. Restore it from a backup, as by pg_restore -t onceflight_records; missing objects are then recreated automatically. To begin without the keys, run DROP TYPE {schema}.onceflight_claimed CASCADE",
                 connection.server(),
@@ -124,7 +124,7 @@ impl Schema {
         let version = version.and_then(|version: i32| usize::try_from(version).ok());
         let version = version.unwrap_or(MIGRATIONS.len());
         if version > MIGRATIONS.len() {
-            return Err(ConnectionFailure::Refused(Error::store(format!(
+            return Err(ConnectionFailure::Rejected(Error::store(format!(
                 "{}: the tables in schema {} are from a newer onceflight (version {version}, and this program knows {}); upgrade this program",
                 connection.server(),
                 self.name,

@@ -22,7 +22,7 @@ use crate::error::Error;
 use crate::platform::clock;
 use crate::store::sql::claim::ClaimOrder;
 use crate::store::sql::steps::SqlReply;
-use crate::store::sql::{SqlParams, SqlRun, verbs};
+use crate::store::sql::{SqlParams, SqlRun, ops};
 use crate::store::{
     Claim, Claimed, Held, PostgresStatement, RecordKey, Release, Response, Settled,
 };
@@ -67,7 +67,7 @@ impl PostgresStore {
         response: &Response,
         ttl: Duration,
     ) -> Result<Settled, Error> {
-        verbs::complete(self.within(tx), key, held, response, ttl)
+        ops::complete(self.within(tx), key, held, response, ttl)
     }
 
     /// Ends a lead without a response, inside a transaction. A rollback also ends the lead, and
@@ -82,7 +82,7 @@ impl PostgresStore {
         held: Held,
         release: Release,
     ) -> Result<Settled, Error> {
-        verbs::release(self.within(tx), key, held, release)
+        ops::release(self.within(tx), key, held, release)
     }
 
     fn within<'a, 'b, 'c>(&'a self, tx: &'b mut Transaction<'c>) -> TransactionRunner<'a, 'b, 'c> {
@@ -99,7 +99,7 @@ struct TransactionRunner<'a, 'b, 'c> {
 impl SqlRun for TransactionRunner<'_, '_, '_> {
     type Row = Row;
 
-    fn most(&self) -> usize {
+    fn max_value_size(&self) -> usize {
         MAX_BYTES
     }
 
@@ -114,7 +114,7 @@ impl SqlRun for TransactionRunner<'_, '_, '_> {
         let params = typed(&in_order(params), types(statement));
         let mut sent = tx.query_typed_raw(store.texts.public(statement), params).map_err(failed)?;
         let rows = sent.by_ref().collect().map_err(failed)?;
-        Ok(SqlReply { rows, count: sent.rows_affected().unwrap_or(0), drawn: None })
+        Ok(SqlReply { rows, count: sent.rows_affected().unwrap_or(0), generated: None })
     }
 }
 

@@ -28,7 +28,7 @@ impl PostgresStore {
         let Some(size) = size.first() else { return Ok(Vec::new()) };
         let (pages, has_steps): (i64, bool) = (size.get(0), size.get(1));
         let step = if has_steps { STEP } else { pages };
-        self.search.run(max, deadline, |page, max| {
+        self.scan.run(max, deadline, |page, max| {
             let tid = |page: i64| format!("({page},0)");
             let (from, to) = (tid(page), tid(page + step));
             let params = [

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::AsyncMessage;
 
 use crate::platform::sync::Mutex;
-use crate::store::stream::{Flow, SystemSocket};
+use crate::store::stream::{Progress, SystemSocket};
 
 /// Maximum size of one read, which bounds the cost of zeroing the buffer beforehand.
 const MAX_READ: usize = 64 << 10;
@@ -30,7 +30,7 @@ pub(super) struct Wire {
 
 /// Transfer progress, shared between the socket, which the driver owns, and the waiting caller.
 pub(super) struct Activity {
-    pub(super) flow: Flow,
+    pub(super) progress: Progress,
     /// When data was last received.
     pub(super) last_read: Instant,
 }
@@ -38,7 +38,7 @@ pub(super) struct Activity {
 impl Wire {
     pub(super) fn new(socket: impl AsyncSocket + 'static) -> Self {
         let now = Instant::now();
-        let activity = Activity { flow: Flow::new(now), last_read: now };
+        let activity = Activity { progress: Progress::new(now), last_read: now };
         Self { socket: Box::new(socket), activity: Arc::new(Mutex::new(activity)) }
     }
 
@@ -67,12 +67,12 @@ impl AsyncRead for Wire {
         let unfilled = buffer.initialize_unfilled_to(buffer.remaining().min(MAX_READ));
         let Poll::Ready(read) = ready(|| self.socket.read(unfilled))? else {
             // The driver tries to read on every poll, so this also tracks the progress of writes.
-            self.activity.lock().flow.look(&*self.socket);
+            self.activity.lock().progress.count_acknowledged(&*self.socket);
             return Poll::Pending;
         };
         buffer.advance(read);
         let mut activity = self.activity.lock();
-        activity.flow.arrived(read);
+        activity.progress.arrived(read);
         activity.last_read = Instant::now();
         Poll::Ready(Ok(()))
     }
@@ -85,7 +85,7 @@ impl AsyncWrite for Wire {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = std::task::ready!(ready(|| self.socket.write(bytes)))?;
-        self.activity.lock().flow.wrote(written);
+        self.activity.lock().progress.wrote(written);
         Poll::Ready(Ok(written))
     }
 

@@ -14,7 +14,7 @@ use super::url::{RedisSettings, Topology};
 use super::wire;
 use crate::error::Error;
 use crate::store::hosts::Address;
-use crate::store::pool::Lent;
+use crate::store::pool::Poolable;
 use crate::store::stream::Stream;
 
 /// A value, or an error reply from the server.
@@ -26,7 +26,7 @@ pub(super) struct RedisConnection {
     parser: Parser,
     /// When the server's clock was last read, and its value in microseconds since the Unix epoch.
     clock: Option<(Instant, u64)>,
-    room: Option<i64>,
+    spare_capacity: Option<i64>,
 }
 
 /// Placeholder at the end of a timed command for its deadline on the server's clock.
@@ -35,9 +35,9 @@ pub(super) const TILL: &[u8; 16] = b"9999999999999999";
 /// How long a reading of the server's clock is used before drift requires a new one.
 const CLOCK_MAX_AGE: Duration = Duration::from_secs(600);
 
-impl Lent for RedisConnection {
-    fn room(&self) -> Option<i64> {
-        self.room
+impl Poolable for RedisConnection {
+    fn spare_capacity(&self) -> Option<i64> {
+        self.spare_capacity
     }
 }
 
@@ -56,7 +56,7 @@ impl RedisConnection {
                 .map_err(|server_error| no_database(address, settings, &server_error))?;
         }
         match this.request(address, &redis::cmd("INFO"), deadline)? {
-            Ok(info) => this.room = check(address, settings, &info)?,
+            Ok(info) => this.spare_capacity = check(address, settings, &info)?,
             // Some hosted services forbid INFO, in which case the checks are skipped.
             Err(server_error) if server_error.code() == "NOPERM" || is_unknown(&server_error) => {}
             Err(server_error) => return Err(rejected(address, &server_error)),
@@ -80,7 +80,12 @@ impl RedisConnection {
             _ => Error::away(format!("Redis at {address} can't be reached: {error}"))
                 .with_source(error),
         })?;
-        Ok(Self { stream: BufReader::new(stream), parser: Parser::new(), clock: None, room: None })
+        Ok(Self {
+            stream: BufReader::new(stream),
+            parser: Parser::new(),
+            clock: None,
+            spare_capacity: None,
+        })
     }
 
     /// Authenticates if the URL has a password.
@@ -142,7 +147,7 @@ impl RedisConnection {
 
     /// Marks the connection as a subscriber, for which inactivity is normal.
     pub(super) fn listen(&mut self) {
-        self.stream.get_mut().may_be_silent(true);
+        self.stream.get_mut().set_listening(true);
     }
 
     /// Returns the command with its deadline placeholder set to the time at which the client gives
@@ -155,7 +160,7 @@ impl RedisConnection {
         };
         let stream = self.stream.get_mut();
         stream.end_by(deadline);
-        let ahead = stream.given_up_at().saturating_duration_since(read).as_micros();
+        let ahead = stream.timeout_at().saturating_duration_since(read).as_micros();
         let till = u128::from(micros).saturating_add(ahead).min(9_999_999_999_999_999);
         let mut stamped = command.to_vec();
         let end = stamped.len() - 2; // Skip the final CRLF.
@@ -196,9 +201,9 @@ impl RedisConnection {
 
     /// Waits for the reply to a blocking command, without the timeout for reused connections.
     pub(super) fn receive_blocking(&mut self, deadline: Instant) -> RedisResult<RedisReply> {
-        self.stream.get_mut().may_be_silent(true);
+        self.stream.get_mut().set_listening(true);
         let reply = self.receive(deadline);
-        self.stream.get_mut().may_be_silent(false);
+        self.stream.get_mut().set_listening(false);
         reply
     }
 
@@ -246,11 +251,11 @@ fn check(address: &Address, settings: &RedisSettings, info: &Value) -> Result<Op
         _ => {}
     }
     let clients = info.get::<i64>("maxclients").zip(info.get::<i64>("connected_clients"));
-    let room = clients.map(|(max, used)| max.saturating_sub(used));
+    let spare_capacity = clients.map(|(max, used)| max.saturating_sub(used));
     let policy = text("maxmemory_policy");
     let unlimited = info.get::<u64>("maxmemory") == Some(0);
     if unlimited || policy == "noeviction" || settings.allow_eviction {
-        return Ok(room);
+        return Ok(spare_capacity);
     }
     if !policy.is_empty() {
         return no(format!(
@@ -264,7 +269,7 @@ fn check(address: &Address, settings: &RedisSettings, info: &Value) -> Result<Op
                    database's eviction policy is `noeviction`. Check that policy, then add ?eviction=allow"
             .into());
     }
-    Ok(room)
+    Ok(spare_capacity)
 }
 
 /// Creates the error for a lost connection, a timeout or an unparsable reply.

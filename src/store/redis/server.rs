@@ -129,7 +129,7 @@ impl RedisServer {
                     Err(ConnectionFailure::Broken(rejected(&self.address, &server_error)))
                 }
                 (Ok(_), Some(have)) if have < i64::from(request.replicas) => {
-                    Err(ConnectionFailure::Refused(Error::store(format!(
+                    Err(ConnectionFailure::Rejected(Error::store(format!(
                         "Redis at {} has stored the change, but only {have} replicas had it at the deadline, and \
                          {} are required (replicas={}); check the replicas",
                         self.address, request.replicas, request.replicas

@@ -37,7 +37,7 @@ pub(in crate::store) enum ClaimOrder {
     #[cfg_attr(not(feature = "capi-core"), allow(dead_code))]
     FindThenLock,
     /// For a MySQL transaction that continues after the claim. See [`claim_queued`].
-    InLine,
+    Queued,
 }
 
 impl ClaimOrder {
@@ -68,7 +68,7 @@ pub(in crate::store) async fn claim<D: Database>(
         ClaimOrder::InsertFirst => claim_by(db, sql_claim, [Insert, Find]).await,
         ClaimOrder::FindFirst => claim_by(db, sql_claim, [Find, Find]).await,
         ClaimOrder::FindThenLock => claim_by(db, sql_claim, [Find, FindLocked]).await,
-        ClaimOrder::InLine => claim_queued(db, sql_claim).await,
+        ClaimOrder::Queued => claim_queued(db, sql_claim).await,
     }
 }
 
@@ -123,7 +123,7 @@ async fn claim_by<D: Database>(
             return Err(Error::store(NO_PRIMARY_KEY));
         }
         let Some(row) = reply.rows.pop() else {
-            if let (Insert, 1, Some(epoch)) = (statement, reply.count, reply.drawn) {
+            if let (Insert, 1, Some(epoch)) = (statement, reply.count, reply.generated) {
                 return Ok((Claimed::Lead(Grant::again(epoch, 1, None)), None));
             }
             statement = if finds { Insert } else { find };
@@ -227,7 +227,7 @@ impl<'a, R: SqlRow> Found<'a, R> {
         let standing = Standing {
             state: cells.state(column::STATE)?,
             held: Held { token: cells.token(column::TOKEN)?, epoch: cells.number(column::EPOCH)? },
-            fingerprint: cells.some_bytes(column::FINGERPRINT)?,
+            fingerprint: cells.optional_bytes(column::FINGERPRINT)?,
             has_checkpoint: cells.flag(column::HAS_CHECKPOINT)?,
             is_expired: cells.flag(column::IS_EXPIRED)?,
             is_live: state == 1 && lease_left != Some(Duration::ZERO),
@@ -280,6 +280,6 @@ impl<'a, R: SqlRow> Found<'a, R> {
     }
 
     pub fn checkpoint(&self) -> Result<Option<Box<[u8]>>, Error> {
-        Ok(self.cells.some_bytes(column::CHECKPOINT)?.map(Into::into))
+        Ok(self.cells.optional_bytes(column::CHECKPOINT)?.map(Into::into))
     }
 }

@@ -14,13 +14,13 @@
 pub(super) mod caller;
 pub(super) mod claim;
 #[cfg(feature = "servers")]
+pub(super) mod ops;
+#[cfg(feature = "servers")]
 pub(super) mod retry;
 pub(super) mod rows;
 #[cfg(feature = "servers")]
-pub(super) mod search;
+pub(super) mod scan;
 pub(super) mod steps;
-#[cfg(feature = "servers")]
-pub(super) mod verbs;
 
 use std::time::Duration;
 
@@ -104,7 +104,7 @@ impl SqlStatement {
     }
 
     /// Returns whether the statement is a step of a claim.
-    pub(super) const fn is_of_a_claim(self) -> bool {
+    pub(super) const fn is_claim_step(self) -> bool {
         matches!(self, Find | Insert | Replace | Watch)
     }
 }
@@ -144,10 +144,10 @@ pub(super) trait SqlRun {
     type Row: SqlRow;
 
     /// Advice on raising the size limit, appended to the error for an oversized value.
-    const MORE: &'static str = "";
+    const SIZE_LIMIT_HINT: &'static str = "";
 
     /// Returns the maximum size of a stored value in bytes.
-    fn most(&self) -> usize;
+    fn max_value_size(&self) -> usize;
 
     /// Executes a statement and returns its rows, row count and generated ID.
     fn reply(

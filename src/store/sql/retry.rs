@@ -17,7 +17,7 @@ use crate::store::pool::ConnectionFailure;
 
 /// How long a non-waiting claim retries while another transaction holds the row lock. This is not
 /// zero because concurrent claims block each other briefly.
-pub(in crate::store) const A_LOOK: Duration = Duration::from_secs(2);
+pub(in crate::store) const NO_WAIT_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a waiting claim, which the table retries later, may occupy a connection. Heartbeats and
 /// completions need the pool's connections too.
@@ -26,7 +26,7 @@ const CLAIM_LOCK_TIMEOUT: Duration = Duration::from_millis(200);
 /// The reason why a statement failed.
 pub(in crate::store) enum SqlFault {
     /// The server aborted the statement in favour of another transaction. It can simply be retried.
-    Yielded(Error),
+    Conflict(Error),
     /// Another transaction holds the row lock, and may still commit or roll back.
     Locked(Error),
     Failed(ConnectionFailure),
@@ -47,13 +47,13 @@ impl SqlFault {
     /// Attaches the driver's error as the source of the error inside.
     pub fn with_source(self, source: impl std::error::Error + Send + Sync + 'static) -> Self {
         match self {
-            Self::Yielded(error) => Self::Yielded(error.with_source(source)),
+            Self::Conflict(error) => Self::Conflict(error.with_source(source)),
             Self::Locked(error) => Self::Locked(error.with_source(source)),
             Self::Failed(ConnectionFailure::Broken(error)) => {
                 Self::broken(error.with_source(source))
             }
-            Self::Failed(ConnectionFailure::Refused(error)) => {
-                Self::Failed(ConnectionFailure::Refused(error.with_source(source)))
+            Self::Failed(ConnectionFailure::Rejected(error)) => {
+                Self::Failed(ConnectionFailure::Rejected(error.with_source(source)))
             }
         }
     }
@@ -69,7 +69,7 @@ impl SqlFault {
 impl From<SqlFault> for ConnectionFailure {
     fn from(fault: SqlFault) -> Self {
         match fault {
-            SqlFault::Yielded(error) | SqlFault::Locked(error) => Self::Refused(error),
+            SqlFault::Conflict(error) | SqlFault::Locked(error) => Self::Rejected(error),
             SqlFault::Failed(failure) => failure,
         }
     }
@@ -83,15 +83,15 @@ impl From<SqlFault> for Error {
 
 /// Limits how long a statement is retried.
 #[derive(Clone, Copy)]
-pub(in crate::store) struct Patience {
+pub(in crate::store) struct RetryPolicy {
     pub deadline: Instant,
     /// Set for a claim whose caller does not wait for other leaders.
-    pub looks_once: bool,
+    pub no_wait: bool,
 }
 
-impl Patience {
+impl RetryPolicy {
     pub fn until(deadline: Instant) -> Self {
-        Self { deadline, looks_once: false }
+        Self { deadline, no_wait: false }
     }
 
     /// Runs `attempt`, and retries it while other transactions block the statement.
@@ -101,8 +101,8 @@ impl Patience {
         mut attempt: impl FnMut() -> Result<T, SqlFault>,
     ) -> Result<T, SqlFault> {
         let until = match statement {
-            _ if self.looks_once => self.deadline.min(Instant::now() + A_LOOK),
-            _ if statement.is_of_a_claim() => {
+            _ if self.no_wait => self.deadline.min(Instant::now() + NO_WAIT_LOCK_TIMEOUT),
+            _ if statement.is_claim_step() => {
                 self.deadline.min(Instant::now() + CLAIM_LOCK_TIMEOUT)
             }
             _ => self.deadline,
@@ -110,7 +110,7 @@ impl Patience {
         let mut locked = None;
         loop {
             match attempt() {
-                Err(SqlFault::Yielded(_)) if Instant::now() < self.deadline => thread::yield_now(),
+                Err(SqlFault::Conflict(_)) if Instant::now() < self.deadline => thread::yield_now(),
                 Err(SqlFault::Locked(error)) if Instant::now() < until => locked = Some(error),
                 // If the deadline expired during another wait for the lock, report the lock.
                 Err(SqlFault::Failed(ConnectionFailure::Broken(error))) => {
@@ -129,7 +129,7 @@ pub(in crate::store) fn send_until<T>(
 ) -> Result<T, ConnectionFailure> {
     loop {
         match attempt() {
-            Err(SqlFault::Locked(_) | SqlFault::Yielded(_)) if Instant::now() < until => {}
+            Err(SqlFault::Locked(_) | SqlFault::Conflict(_)) if Instant::now() < until => {}
             done => return Ok(done?),
         }
     }

@@ -16,17 +16,17 @@ pub(in crate::store) trait SqlRow {
 }
 
 /// The lead that owns a record.
-pub(in crate::store) struct SqlFound {
+pub(in crate::store) struct RecordOwner {
     pub held: Held,
     pub attempt: u32,
     pub state: RecordState,
 }
 
 /// Decodes a row of `Look`: token, epoch, state, attempt.
-pub(in crate::store) fn looked(row: &impl SqlRow, id: RecordId) -> Result<SqlFound, Error> {
+pub(in crate::store) fn owner(row: &impl SqlRow, id: RecordId) -> Result<RecordOwner, Error> {
     let cells = Cells { row, id };
     let held = Held { token: cells.token(0)?, epoch: cells.number(1)? };
-    Ok(SqlFound { held, state: cells.state(2)?, attempt: cells.number(3)? })
+    Ok(RecordOwner { held, state: cells.state(2)?, attempt: cells.number(3)? })
 }
 
 /// Decodes a row of `List`: ID, scope, key, state, fingerprint, epoch, attempt, remaining lease,
@@ -40,13 +40,13 @@ pub(in crate::store) fn listed(row: &impl SqlRow) -> Result<Record, Error> {
     Ok(Record {
         key,
         state,
-        fingerprint: cells.some_bytes(4)?.map(Into::into),
+        fingerprint: cells.optional_bytes(4)?.map(Into::into),
         epoch: cells.number(5)?,
         attempt: cells.number(6)?,
         lease_left: cells.span(7)?.filter(|_| state == RecordState::InProgress),
         expires_in: cells.span(8)?,
         response: None,
-        checkpoint: cells.some_bytes(11)?.map(Into::into),
+        checkpoint: cells.optional_bytes(11)?.map(Into::into),
     })
 }
 
@@ -63,7 +63,7 @@ pub(in crate::store) fn read(row: &impl SqlRow, key: &RecordKey) -> Result<Recor
 /// Decodes a row of `Undecided`: ID, scope, key, attempt, time without a leader, checkpoint.
 pub(in crate::store) fn undecided(row: &impl SqlRow) -> Result<Undecided, Error> {
     let (cells, key) = keyed(row)?;
-    let note = note(&key, cells.some_bytes(5)?);
+    let note = note(&key, cells.optional_bytes(5)?);
     Ok(Undecided { note, ..Undecided::new(key, cells.number(3)?, cells.span(4)?) })
 }
 
@@ -101,7 +101,7 @@ pub(in crate::store) struct Cells<'a, R> {
 }
 
 impl<'a, R: SqlRow> Cells<'a, R> {
-    pub fn some_bytes(&self, at: usize) -> Result<Option<&'a [u8]>, Error> {
+    pub fn optional_bytes(&self, at: usize) -> Result<Option<&'a [u8]>, Error> {
         match self.row.cell(at) {
             Some(SqlParam::Null) => Ok(None),
             Some(SqlParam::Bytes(bytes)) => Ok(Some(bytes)),
@@ -110,14 +110,14 @@ impl<'a, R: SqlRow> Cells<'a, R> {
     }
 
     pub fn bytes(&self, at: usize) -> Result<&'a [u8], Error> {
-        self.some_bytes(at)?.ok_or_else(|| corrupt(self.id))
+        self.optional_bytes(at)?.ok_or_else(|| corrupt(self.id))
     }
 
     pub fn token(&self, at: usize) -> Result<Token, Error> {
         self.bytes(at)?.try_into().map(Token).map_err(|_| corrupt(self.id))
     }
 
-    pub fn some_number(&self, at: usize) -> Result<Option<i64>, Error> {
+    pub fn optional_number(&self, at: usize) -> Result<Option<i64>, Error> {
         let number = match self.row.cell(at) {
             Some(SqlParam::Null) => return Ok(None),
             Some(SqlParam::Int(number)) => Some(number),
@@ -133,7 +133,7 @@ impl<'a, R: SqlRow> Cells<'a, R> {
     }
 
     pub fn number<T: TryFrom<i64>>(&self, at: usize) -> Result<T, Error> {
-        let number = self.some_number(at)?.and_then(|number| T::try_from(number).ok());
+        let number = self.optional_number(at)?.and_then(|number| T::try_from(number).ok());
         number.ok_or_else(|| corrupt(self.id))
     }
 
@@ -152,7 +152,7 @@ impl<'a, R: SqlRow> Cells<'a, R> {
 
     /// Decodes a duration in microseconds. Negative values become zero.
     pub fn span(&self, at: usize) -> Result<Option<Duration>, Error> {
-        let micros = self.some_number(at)?;
+        let micros = self.optional_number(at)?;
         Ok(micros.map(|micros| Duration::from_micros(micros.try_into().unwrap_or(0))))
     }
 }

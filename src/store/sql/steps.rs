@@ -28,12 +28,12 @@ pub(in crate::store) struct SqlReply<Row> {
     /// The number of rows changed or returned.
     pub count: u64,
     /// The auto-increment value generated for a new row, if the driver reports it.
-    pub drawn: Option<u64>,
+    pub generated: Option<u64>,
 }
 
 impl<Row> From<Vec<Row>> for SqlReply<Row> {
     fn from(rows: Vec<Row>) -> Self {
-        Self { count: rows.len() as u64, rows, drawn: None }
+        Self { count: rows.len() as u64, rows, generated: None }
     }
 }
 

@@ -24,7 +24,7 @@ use crate::platform::clock::{self, Moment};
 use crate::platform::fork;
 use crate::platform::sync::AtomicU64;
 use crate::store::owned::Owned;
-use crate::store::pool::{ConnectionFailure, Lent};
+use crate::store::pool::{ConnectionFailure, Poolable};
 
 /// Checkpoints the WAL earlier than SQLite's default, so that other programs rarely do. With SQLite
 /// before 3.51.3, their checkpoints can corrupt the file (see
@@ -147,7 +147,7 @@ impl Db {
     ) -> Result<T, ConnectionFailure> {
         let _inside = InsideSqlite::enter();
         self.set_busy_deadline(deadline);
-        self.info.check().map_err(ConnectionFailure::Refused)?;
+        self.info.check().map_err(ConnectionFailure::Rejected)?;
         self.transact("BEGIN IMMEDIATE", queued_at, act)
             .map_err(|fault| fault.failure(&self.info.path))
     }
@@ -192,12 +192,12 @@ impl Db {
     }
 }
 
-impl Lent for Db {
+impl Poolable for Db {
     /// Connections stay open, because reopening has to parse the schema again.
     const IDLE: Option<Duration> = None;
 
     /// An immutable connection is not reused, because it would serve outdated cached pages.
-    fn lasts(&self) -> bool {
+    fn is_reusable(&self) -> bool {
         !self.is_immutable
     }
 }

@@ -68,7 +68,7 @@ impl SqliteFault {
             }
         };
         let error = self.at(path);
-        if refused { ConnectionFailure::Refused(error) } else { ConnectionFailure::Broken(error) }
+        if refused { ConnectionFailure::Rejected(error) } else { ConnectionFailure::Broken(error) }
     }
 
     /// Converts the fault to an error that names the file and a remedy.

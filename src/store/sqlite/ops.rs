@@ -233,13 +233,13 @@ impl RecordOps<'_> {
         }
         let id = key.id();
         let found =
-            self.first(sql::HOLDER, named_params! {":id": id.0}, |row| rows::looked(row, id))?;
+            self.first(sql::HOLDER, named_params! {":id": id.0}, |row| rows::owner(row, id))?;
         Ok(judge_settle(held, goal, found.map(|it| (it.held, it.state))).unwrap_or(Settled::Stale))
     }
 
     pub(super) fn withdraw(&self, key: &RecordKey, token: Token) -> Result<(), SqliteFault> {
         let params = named_params! {":id": key.id().0, ":token": token.0};
-        match self.first(sql::CLAIMED, params, |row| rows::looked(row, key.id()))? {
+        match self.first(sql::CLAIMED, params, |row| rows::owner(row, key.id()))? {
             Some(it) if it.attempt > 1 => {
                 self.change_lead(sql::WITHDRAW, key, it.held, &[]).map(drop)
             }

@@ -251,7 +251,7 @@ impl Caller {
         let mut db = Claiming { db: self, alias_row };
         let order = match self.dialect.kind {
             Postgres => ClaimOrder::InsertFirst,
-            Mysql if in_transaction => ClaimOrder::InLine,
+            Mysql if in_transaction => ClaimOrder::Queued,
             Mysql => ClaimOrder::FindThenLock,
             Sqlite => {
                 // A replay needs no lock. This shortcut is skipped inside the work's transaction,
@@ -454,12 +454,12 @@ impl Caller {
         Ok(Some(Stored {
             state: cells.number(0)?,
             held: Held { token: cells.token(1)?, epoch: cells.number(2)? },
-            is_live: cells.some_number(3)? == Some(1),
+            is_live: cells.optional_number(3)? == Some(1),
             is_expired: cells.flag(4)?,
             is_dispensable: cells.flag(5)?,
-            status: cells.some_number(6)?.map_or(Ok(0), |_| cells.number(6))?,
-            body: cells.some_bytes(7)?.unwrap_or_default().into(),
-            checkpoint: cells.some_bytes(8)?.unwrap_or_default().into(),
+            status: cells.optional_number(6)?.map_or(Ok(0), |_| cells.number(6))?,
+            body: cells.optional_bytes(7)?.unwrap_or_default().into(),
+            checkpoint: cells.optional_bytes(8)?.unwrap_or_default().into(),
         }))
     }
 }

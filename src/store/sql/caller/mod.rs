@@ -119,7 +119,7 @@ fn reply(values: NamedValues, count: Option<u64>) -> Result<SqlReply<Row>, Error
     let count =
         count.ok_or_else(|| Error::store("a query has failed; roll back, and try again"))?;
     if values.is_empty() {
-        return Ok(SqlReply { rows: Vec::new(), count, drawn: None });
+        return Ok(SqlReply { rows: Vec::new(), count, generated: None });
     }
     let rows = usize::try_from(count).unwrap_or(usize::MAX);
     if values.len().checked_rem(rows) != Some(0) {

@@ -165,7 +165,7 @@ fn release(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
 
 /// Has no results if the row doesn't exist.
 fn get_row(db: Caller, args: &mut Arguments) -> Result<Running, Error> {
-    let (name, schema) = (args.key()?, args.some_bytes("place")?.unwrap_or_default());
+    let (name, schema) = (args.key()?, args.optional_bytes("place")?.unwrap_or_default());
     steps(async move {
         Ok(db.body_of(&name, &schema).await?.iter().map(|body| named("body", &**body)).collect())
     })
@@ -229,7 +229,7 @@ impl Arguments {
         at.map_or(SqlValue::Null, |at| self.0.remove(at).1)
     }
 
-    fn some_bytes(&mut self, name: &str) -> Result<Option<Vec<u8>>, Error> {
+    fn optional_bytes(&mut self, name: &str) -> Result<Option<Vec<u8>>, Error> {
         match self.take(name) {
             SqlValue::Null => Ok(None),
             SqlValue::Bytes(bytes) => Ok(Some(bytes)),
@@ -237,7 +237,7 @@ impl Arguments {
         }
     }
 
-    fn some_number<T: TryFrom<i64>>(&mut self, name: &str) -> Result<Option<T>, Error> {
+    fn optional_number<T: TryFrom<i64>>(&mut self, name: &str) -> Result<Option<T>, Error> {
         let number = match self.take(name) {
             SqlValue::Null => return Ok(None),
             SqlValue::Int(number) => T::try_from(number).ok(),
@@ -249,19 +249,19 @@ impl Arguments {
     }
 
     fn bytes(&mut self, name: &str) -> Result<Vec<u8>, Error> {
-        self.some_bytes(name)?.ok_or_else(|| missing(name))
+        self.optional_bytes(name)?.ok_or_else(|| missing(name))
     }
 
     fn number(&mut self, name: &str) -> Result<u64, Error> {
-        self.some_number(name)?.ok_or_else(|| missing(name))
+        self.optional_number(name)?.ok_or_else(|| missing(name))
     }
 
     fn flag(&mut self, name: &str) -> Result<bool, Error> {
-        Ok(self.some_number::<i64>(name)?.is_some_and(|number| number != 0))
+        Ok(self.optional_number::<i64>(name)?.is_some_and(|number| number != 0))
     }
 
     fn optional_duration(&mut self, name: &str) -> Result<Option<Duration>, Error> {
-        Ok(self.some_number(name)?.map(Duration::from_millis))
+        Ok(self.optional_number(name)?.map(Duration::from_millis))
     }
 
     fn bytes16(&mut self, name: &str) -> Result<[u8; 16], Error> {
@@ -270,19 +270,19 @@ impl Arguments {
     }
 
     fn key(&mut self) -> Result<RecordKey, Error> {
-        RecordKey::new(self.some_bytes("scope")?.unwrap_or_default(), self.bytes("key")?)
+        RecordKey::new(self.optional_bytes("scope")?.unwrap_or_default(), self.bytes("key")?)
     }
 
     fn request(&mut self) -> Result<ClaimRequest, Error> {
         let (user, ttl) =
-            (self.some_bytes("signpost_user")?, self.optional_duration("signpost_ttl")?);
-        let alias = self.some_bytes("signpost")?;
+            (self.optional_bytes("signpost_user")?, self.optional_duration("signpost_ttl")?);
+        let alias = self.optional_bytes("signpost")?;
         Ok(ClaimRequest {
             key: self.key()?,
-            fingerprint: self.some_bytes("fingerprint")?,
+            fingerprint: self.optional_bytes("fingerprint")?,
             token: if self.has("token") { Token(self.bytes16("token")?) } else { Token::draw()? },
             lease: self.optional_duration("lease")?,
-            note: self.some_bytes("note")?.unwrap_or_default(),
+            note: self.optional_bytes("note")?.unwrap_or_default(),
             is_repeatable: self.flag("is_repeatable")?,
             alias: alias.map(|key| Alias { key, user: user.unwrap_or_default(), ttl }),
         })
@@ -290,14 +290,14 @@ impl Arguments {
 
     fn lead(&mut self) -> Result<Lead, Error> {
         let held = Held { token: Token(self.bytes16("token")?), epoch: self.number("epoch")? };
-        let schema = self.some_bytes("place")?.unwrap_or_default();
+        let schema = self.optional_bytes("place")?.unwrap_or_default();
         Ok(Lead { id: RecordId(self.bytes16("id")?), held, schema })
     }
 
     fn end(&mut self) -> Result<End, Error> {
         match &*self.bytes("outcome")? {
             b"completed" => {
-                let status = self.some_number("status")?.unwrap_or(200);
+                let status = self.optional_number("status")?.unwrap_or(200);
                 Ok(End::Completed(
                     Response::new(status, &self.bytes("body")?),
                     self.optional_duration("ttl")?,

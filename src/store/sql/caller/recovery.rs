@@ -76,7 +76,8 @@ impl Caller {
         for row in self.query(EXPIRED, b"", &params).await?.rows {
             let id = id_at(&row, 0)?;
             let cells = Cells { row: &row, id };
-            let (epoch, checkpoint) = (cells.number(1)?, cells.some_bytes(3)?.unwrap_or_default());
+            let (epoch, checkpoint) =
+                (cells.number(1)?, cells.optional_bytes(3)?.unwrap_or_default());
             let lead = Lead { id, held: Held { token: Token::NOBODY, epoch }, schema: Vec::new() };
             let mark = self.mark_of(&lead).await?.filter(|mark| mark.held.token != Token::NOBODY);
             // The next claim recovers all other leads automatically.

@@ -9,7 +9,7 @@ use super::SqlStatement::{
     Renew,
 };
 use super::claim::{ClaimOrder, Found, Next, SqlClaim};
-use super::rows::{self, Cells, SqlFound, SqlRow};
+use super::rows::{self, Cells, RecordOwner, SqlRow};
 use super::steps::{Blocking, finish};
 use super::{SqlParam, SqlParams, SqlRun, lead};
 use crate::error::{Error, ErrorKind};
@@ -23,38 +23,38 @@ use crate::store::{
 /// Implements the `Store` methods that delegate directly to this module. The store's `until` method
 /// must return a [`SqlRun`].
 #[rustfmt::skip]
-macro_rules! runs_verbs {
+macro_rules! delegate_to_ops {
     () => {
         fn renew(&self, key: &RecordKey, held: Held, lease: Option<Duration>, deadline: Instant) -> Result<Settled, Error> {
-            verbs::renew(self.until(deadline), key, held, lease)
+            ops::renew(self.until(deadline), key, held, lease)
         }
 
         fn checkpoint(&self, key: &RecordKey, held: Held, data: &[u8], deadline: Instant) -> Result<Settled, Error> {
-            verbs::checkpoint(self.until(deadline), key, held, data)
+            ops::checkpoint(self.until(deadline), key, held, data)
         }
 
         fn complete(&self, key: &RecordKey, held: Held, response: &Response, ttl: Duration, deadline: Instant) -> Result<Settled, Error> {
-            verbs::complete(self.until(deadline), key, held, response, ttl)
+            ops::complete(self.until(deadline), key, held, response, ttl)
         }
 
         fn release(&self, key: &RecordKey, held: Held, release: Release, deadline: Instant) -> Result<Settled, Error> {
-            verbs::release(self.until(deadline), key, held, release)
+            ops::release(self.until(deadline), key, held, release)
         }
 
         fn read(&self, key: &RecordKey, deadline: Instant) -> Result<Option<Record>, Error> {
-            verbs::read(&mut self.until(deadline), key)
+            ops::read(&mut self.until(deadline), key)
         }
 
         fn list(&self, scope: &[u8], after: Option<RecordId>, max: usize, deadline: Instant) -> Result<Vec<Record>, Error> {
-            verbs::list(&mut self.until(deadline), scope, after, max)
+            ops::list(&mut self.until(deadline), scope, after, max)
         }
 
         fn evict(&self, key: &RecordKey, deadline: Instant) -> Result<bool, Error> {
-            verbs::evict(&mut self.until(deadline), key.id())
+            ops::evict(&mut self.until(deadline), key.id())
         }
     };
 }
-pub(in crate::store) use runs_verbs;
+pub(in crate::store) use delegate_to_ops;
 
 /// Claims a key, and ensures that a new lead's epoch is not below any epoch that this process has
 /// seen, even if the server's counter has gone backwards.
@@ -90,7 +90,7 @@ pub(in crate::store) fn claim<R: SqlRun>(
 
 /// Derives the outcome of a batched claim from a row with the columns of `Find`. Returns `None` if
 /// a single claim is needed: the row must change or is corrupt, or the caller waits.
-pub(in crate::store) fn answer(
+pub(in crate::store) fn outcome(
     row: &impl SqlRow,
     id: RecordId,
     claim: &Claim<'_>,
@@ -118,9 +118,9 @@ impl HighestEpoch {
     /// Records the epochs of a batch of claims. The outcome of a lead below `known` is cleared, so
     /// that it is retried as a single claim, which raises its epoch.
     pub fn check(&self, known: u64, outcomes: &mut [Option<Claimed>]) {
-        for answer in outcomes {
-            match answer {
-                Some(Claimed::Lead(grant)) if grant.epoch < known => *answer = None,
+        for outcome in outcomes {
+            match outcome {
+                Some(Claimed::Lead(grant)) if grant.epoch < known => *outcome = None,
                 Some(Claimed::Lead(grant)) => self.note(grant.epoch),
                 _ => {}
             }
@@ -192,7 +192,7 @@ pub(in crate::store) fn settle(
         if run.count(statement, &params)? > 0 {
             return Ok(Settled::Done);
         }
-        let found = look(&mut run, id)?.map(|found| (found.held, found.state));
+        let found = read_owner(&mut run, id)?.map(|found| (found.held, found.state));
         if let Some(settled) = judge_settle(held, goal, found) {
             return Ok(settled);
         }
@@ -201,18 +201,18 @@ pub(in crate::store) fn settle(
 }
 
 /// Reads the lead that owns a record.
-pub(in crate::store) fn look(
+pub(in crate::store) fn read_owner(
     run: &mut impl SqlRun,
     id: RecordId,
-) -> Result<Option<SqlFound>, Error> {
+) -> Result<Option<RecordOwner>, Error> {
     let rows = run.rows(Look, &[("id", (&id.0).into())])?;
-    rows.first().map(|row| rows::looked(row, id)).transpose()
+    rows.first().map(|row| rows::owner(row, id)).transpose()
 }
 
 /// Reads only the epoch of a record, so that it also works if other columns are corrupt.
 pub(in crate::store) fn epoch(run: &mut impl SqlRun, id: RecordId) -> Result<Option<i64>, Error> {
     let rows = run.rows(Look, &[("id", (&id.0).into())])?;
-    rows.first().map_or(Ok(None), |row| Cells { row, id }.some_number(1))
+    rows.first().map_or(Ok(None), |row| Cells { row, id }.optional_number(1))
 }
 
 pub(in crate::store) fn read(
@@ -251,13 +251,13 @@ pub(in crate::store) fn evict(run: &mut impl SqlRun, id: RecordId) -> Result<boo
 }
 
 fn check_size<T: SqlRun>(run: &T, what: &str, size: usize) -> Result<(), Error> {
-    let most = run.most();
-    if size <= most {
+    let max_value_size = run.max_value_size();
+    if size <= max_value_size {
         return Ok(());
     }
     let detail = format!(
-        "the {what} has {size} bytes, and this server takes at most {most}; make it smaller{}",
-        T::MORE
+        "the {what} has {size} bytes, and this server takes at most {max_value_size}; make it smaller{}",
+        T::SIZE_LIMIT_HINT
     );
     Err(Error::new(ErrorKind::TooLarge, detail))
 }

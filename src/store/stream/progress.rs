@@ -17,7 +17,7 @@ const MIN_PROGRESS: usize = 4 << 10;
 
 /// How often a waiting call checks whether its writes were acknowledged, as the OS has no event for
 /// that.
-pub(in crate::store) const LOOK: Duration = Duration::from_millis(200);
+pub(in crate::store) const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 thread_local! {
     /// The last deadline that was extended on this thread, and its new value.
@@ -25,18 +25,18 @@ thread_local! {
 }
 
 /// Returns `deadline` with the extensions that the call's transfers have earned so far.
-pub(in crate::store) fn put_off(deadline: Instant) -> Instant {
+pub(in crate::store) fn extended(deadline: Instant) -> Instant {
     EXTENDED.get().filter(|(given, _)| *given == deadline).map_or(deadline, |(_, until)| until)
 }
 
 /// Extends the deadline `end`, which may itself be an extension, to `until`.
-pub(in crate::store) fn put_off_until(end: Instant, until: Instant) {
+pub(in crate::store) fn extend(end: Instant, until: Instant) {
     let earlier = EXTENDED.get().filter(|(_, before)| *before == end);
     EXTENDED.set(Some((earlier.map_or(end, |(given, _)| given), until)));
 }
 
 /// Tracks the progress of one call on one connection.
-pub(in crate::store) struct Flow {
+pub(in crate::store) struct Progress {
     /// The caller's original deadline, which also identifies the call.
     deadline: Instant,
     until: Instant,
@@ -46,20 +46,20 @@ pub(in crate::store) struct Flow {
     unacknowledged: usize,
     /// Bytes transferred since the deadline was last extended.
     arrived: usize,
-    has_flowed: bool,
+    has_progressed: bool,
 }
 
-impl Flow {
+impl Progress {
     pub fn new(deadline: Instant) -> Self {
-        let until = put_off(deadline);
+        let until = extended(deadline);
         let timeout = until.saturating_duration_since(Instant::now());
-        Self { deadline, until, timeout, unacknowledged: 0, arrived: 0, has_flowed: false }
+        Self { deadline, until, timeout, unacknowledged: 0, arrived: 0, has_progressed: false }
     }
 
     /// Attributes subsequent transfers to the call with this deadline.
     pub fn end_by(&mut self, deadline: Instant) {
         if deadline == self.deadline {
-            self.until = self.until.max(put_off(deadline));
+            self.until = self.until.max(extended(deadline));
         } else {
             *self = Self::new(deadline);
         }
@@ -75,8 +75,8 @@ impl Flow {
     }
 
     /// Returns whether this call has made progress, which proves that the connection is alive.
-    pub fn has_flowed(&self) -> bool {
-        self.has_flowed
+    pub fn has_progressed(&self) -> bool {
+        self.has_progressed
     }
 
     pub fn wrote(&mut self, bytes: usize) {
@@ -85,7 +85,7 @@ impl Flow {
 
     /// Counts the written bytes that the peer has acknowledged. A completed write is not enough,
     /// because the send buffer holds megabytes, which can take a minute on a slow link.
-    pub fn look(&mut self, socket: &(impl SystemSocket + ?Sized)) {
+    pub fn count_acknowledged(&mut self, socket: &(impl SystemSocket + ?Sized)) {
         if self.unacknowledged > 0 && self.unacknowledged + self.arrived >= MIN_PROGRESS {
             let acknowledged = self.unacknowledged.saturating_sub(system::unacknowledged(socket));
             self.unacknowledged -= acknowledged;
@@ -99,8 +99,8 @@ impl Flow {
             return;
         }
         let until = self.until.max(Instant::now() + self.timeout);
-        put_off_until(self.until, until);
-        (self.until, self.arrived, self.has_flowed) = (until, 0, true);
+        extend(self.until, until);
+        (self.until, self.arrived, self.has_progressed) = (until, 0, true);
     }
 }
 
@@ -135,33 +135,33 @@ mod tests {
     use super::*;
 
     /// Creates a call with a timeout of one hour, of which one minute remains.
-    fn late_in_a_call() -> (Flow, Instant) {
+    fn late_in_a_call() -> (Progress, Instant) {
         let deadline = Instant::now() + Duration::from_secs(60);
-        (Flow { timeout: Duration::from_secs(3600), ..Flow::new(deadline) }, deadline)
+        (Progress { timeout: Duration::from_secs(3600), ..Progress::new(deadline) }, deadline)
     }
 
     #[test]
     fn only_min_progress_within_one_call_extends_deadline() {
-        let (mut flow, deadline) = late_in_a_call();
-        flow.arrived(MIN_PROGRESS - 1);
-        assert_eq!(flow.until(), deadline);
+        let (mut progress, deadline) = late_in_a_call();
+        progress.arrived(MIN_PROGRESS - 1);
+        assert_eq!(progress.until(), deadline);
         let next = deadline + Duration::from_secs(1);
-        flow.end_by(next);
-        flow.arrived(MIN_PROGRESS - 1);
-        assert_eq!((flow.until(), flow.has_flowed()), (next, false));
-        flow.arrived(1);
-        assert!(flow.has_flowed());
+        progress.end_by(next);
+        progress.arrived(MIN_PROGRESS - 1);
+        assert_eq!((progress.until(), progress.has_progressed()), (next, false));
+        progress.arrived(1);
+        assert!(progress.has_progressed());
     }
 
     #[test]
     fn extension_applies_across_connections() {
-        let (mut flow, deadline) = late_in_a_call();
-        flow.arrived(MIN_PROGRESS);
-        assert!(flow.until() > deadline + Duration::from_secs(3000));
-        let mut opened = Flow::new(put_off(deadline));
+        let (mut progress, deadline) = late_in_a_call();
+        progress.arrived(MIN_PROGRESS);
+        assert!(progress.until() > deadline + Duration::from_secs(3000));
+        let mut opened = Progress::new(extended(deadline));
         opened.arrived(MIN_PROGRESS);
-        assert_eq!(Flow::new(deadline).until(), opened.until());
+        assert_eq!(Progress::new(deadline).until(), opened.until());
         let other = deadline + Duration::from_secs(1);
-        assert_eq!(put_off(other), other);
+        assert_eq!(extended(other), other);
     }
 }

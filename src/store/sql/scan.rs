@@ -15,12 +15,12 @@ const RESUME_WINDOW: Duration = Duration::from_secs(60);
 
 /// A table scan whose cursor has the type `P`.
 #[derive(Default)]
-pub(in crate::store) struct PlaceSearch<P> {
+pub(in crate::store) struct ResumableScan<P> {
     /// The results so far, the cursor, and the time of the interruption.
     interrupted: Mutex<Option<(Vec<Undecided>, P, Instant)>>,
 }
 
-impl<P: Copy + Default> PlaceSearch<P> {
+impl<P: Copy + Default> ResumableScan<P> {
     /// Runs or resumes the scan. `read_range` takes a cursor and a record limit. It returns the
     /// records found and the next cursor, or `None` after the last range.
     pub fn run(
@@ -69,12 +69,12 @@ mod tests {
 
     #[test]
     fn interrupted_scan_resumes_at_cursor() {
-        let search = PlaceSearch::default();
+        let scan = ResumableScan::default();
         let key = |cursor: u8| RecordKey::new("scope", [cursor]).expect("a short scope");
         let mut cursors = Vec::new();
         let found = loop {
             let deadline = Instant::now() + Duration::from_millis(1);
-            let result = search.run(9, deadline, |cursor: u8, _| {
+            let result = scan.run(9, deadline, |cursor: u8, _| {
                 while Instant::now() <= deadline {}
                 cursors.push(cursor);
                 if cursors.len() == 2 {
