@@ -35,7 +35,7 @@ for verb in complete renew checkpoint release abandon; do
     [[ $verb == abandon ]] || at redis lua/$verb.lua 's/held ~= lead/sub(held, 9) ~= sub(lead, 9)/'
 done
 
-rule claim-looks-and-then-leads claims::%::of_many_claims_one_leads
+rule claim-looks-and-then-leads claims::%::one_concurrent_claim_leads
 at sqlite mod.rs 's/Decision::Mark\(_\) \| Decision::Vacant\(_\) => (\{\s*let \(key, claim\)[^\n]*\s*self\.write\(deadline, move \|ops\|) ops\.claim\(&key, &claim\.borrow\(\)\)\)/Decision::Mark(claimed) => Ok(claimed),\nDecision::Vacant(from) => $1 ops.lead(&key, &claim.borrow(), from.clone()))/' \
     ops.rs 's/pub\(super\) struct Succession/#[derive(Clone)]\npub(super) struct Succession/; s/    fn lead\(/    pub(super) fn lead(/'
 at memory mod.rs \
@@ -43,24 +43,24 @@ at memory mod.rs \
 at redis lua/fresh.lua 's/asks = unpack\(ARGV\)/asks, vacant = unpack(ARGV)/; s/if not found/if string.sub(vacant, 1, 1) == "1"/' \
     mod.rs 's/(fn claim\(.*?\{\n)/$1let vacant = self.read_id(key.id(), false, deadline)?.is_none();\nstd::thread::sleep(Duration::from_millis(1));\n/s; s/ttl_millis\.as_bytes\(\), &options/$&, &[flag(vacant), TILL].concat()/'
 
-rule claim-writes-over-another claims::%::of_many_claims_one_leads
+rule claim-writes-over-another claims::%::one_concurrent_claim_leads
 at postgres sql/insert.sql 's/ON CONFLICT \(id\) DO NOTHING/ON CONFLICT (id) DO UPDATE SET token = excluded.token, epoch = excluded.epoch/'
 at memcached wire.rs 's/"add \{key\}/"set {key}/'
 
-rule claim-takes-what-it-did-not-judge claims::%::of_many_claims_on_an_expired_record_one_leads
+rule claim-takes-what-it-did-not-judge claims::%::one_concurrent_claim_leads_an_expired_record
 at postgres sql/replace.sql 's/AND epoch = \$10::bigint.*?= \$13::boolean//s'
 at mysql sql/replace.sql 's/IF\(epoch = :epoch.*?:is_expired,/IF(true,/s'
 at memcached wire.rs \
     's/"cas \{key\} 0 \{exptime\} \{len\} \{cas\}/"set {key} 0 {exptime} {len}/; s/Some\(FoundItem \{ cas, \.\. \}\)/Some(FoundItem { cas: _, .. })/'
 
-rule lease-ignored claims::%::a_live_lead_keeps_others_out
+rule lease-ignored claims::%::live_lead_blocks_other_claims
 at sqlite ../rules.rs 's/if found\.is_live/if false/'
 at memory ../rules.rs 's/if found\.is_live/if false/'
 at postgres ../rules.rs 's/if found\.is_live/if false/'
 at redis lua/claim.lua 's/ends < 0 or ends > now/ends < 0/'
 at memcached item.rs 's/unchanged < self\.lease/false/'
 
-rule resend-leads-anew idempotent::%::a_claim_sent_again_gets_its_lead
+rule resend-leads-anew idempotent::%::retried_claim_gets_its_lead
 at sqlite ../rules.rs 's/held\.token == claim\.token/false/'
 at memory ../rules.rs 's/held\.token == claim\.token/false/'
 at postgres ../rules.rs 's/held\.token == claim\.token/false/'
@@ -74,7 +74,7 @@ at postgres sql/insert.sql 's/nextval\(\{epochs\}\), 1, false/1, 1, false/' sql/
 at redis lua/fresh.lua 's/epoch = now/epoch = 1/; s/if last >= epoch then/if false then/' \
     lua/claim.lua 's/math\.max\(now, epoch \+ 1\)/epoch + 1/; s/if last >= epoch then/if false then/'
 
-rule payload-unchecked fingerprints::%::another_payload_is_refused_once_completed
+rule payload-unchecked fingerprints::%::mismatch_is_rejected_after_completion
 at sqlite ../rules.rs 's/found\.fingerprint == claim\.fingerprint/true/'
 at memory ../rules.rs 's/found\.fingerprint == claim\.fingerprint/true/'
 at postgres ../rules.rs 's/found\.fingerprint == claim\.fingerprint/true/'
@@ -104,33 +104,33 @@ broken lease-by-the-wall-clock-redis crash clocks::redis::no_lease_ends_by_the_w
 broken lease-by-the-wall-clock-memcached crash clocks::memcached::a_lead_of_another_year_keeps_others_out \
     $memcached/item.rs 's/const MAX_RELATIVE_EXPTIME: i32 = .*;/const MAX_RELATIVE_EXPTIME: i32 = 0;/; s/MAX_RELATIVE_EXPTIME\.\. => 0,//' \
     $memcached/wall.rs 's/> MAX_SKEW/> NEVER - MAX_SKEW/'
-broken fence-drawn-side-by-side-postgres store claims::postgres::leads_that_come_and_go_are_never_two \
+broken fence-drawn-side-by-side-postgres store claims::postgres::leads_never_overlap_under_churn \
     $postgres/sql/insert.sql \
     's/ELSE \{lock\}/ELSE true/; s/nextval\(\{epochs\}\)/(SELECT drawn FROM (SELECT $& AS drawn, pg_sleep(random() * 0.005)) AS early)/'
 broken fence-without-the-counter-redis store redis_records::epochs_grow_whatever_became_of_their_counter \
     $redis/lua/claim.lua 's/if last >= epoch then/if false then/'
 broken fence-without-the-counter-redis-fresh store redis_records::epochs_of_a_fresh_record_go_by_the_counter_too \
     $redis/lua/fresh.lua 's/if last >= epoch then/if false then/'
-broken fence-without-the-clock-redis store redis_records::epochs_grow_though_nothing_is_remembered \
+broken fence-without-the-clock-redis store redis_records::epochs_grow_without_counter_or_record \
     $redis/lua/fresh.lua 's/epoch = now/epoch = 1/; s/time\[1\] \.\. .*\)\)/1))/'
 broken fence-of-the-clock-alone-redis crash server_clocks::redis::set_back_it_ends_nothing $redis/lua/claim.lua \
     's/if last >= epoch then/if false then/' $redis/lua/fresh.lua 's/if last >= epoch then/if false then/'
 broken fence-of-the-clock-alone-memcached crash clocks::memcached::a_lease_ends_whatever_the_wall_clock_says \
     $memcached/claim.rs 's/last_epoch\.saturating_add\(1\)\.max\(wall::now\(\)\)/wall::now()/'
-broken fence-without-the-clock-memcached store memcached_servers::a_restarted_server_is_asked_again \
+broken fence-without-the-clock-memcached store memcached_servers::reconnects_to_restarted_server \
     $memcached/claim.rs 's/\.max\(wall::now\(\)\)//'
 broken completed-is-led-again crash leaders::sqlite::killed_leaders_are_succeeded $sqlite/statements.rs \
     's/" AS is_expired/" OR state = 2 AND abs(random() % 4) = 0 AS is_expired/'
 broken attempt-forgotten crash attempts::sqlite::a_lost_attempt_stays_known src/idempotency/leases/state.rs \
     's/if env\.taken_over/if false/'
-broken attempt-forgotten-after-a-lost-answer store idempotent::redis::a_takeover_sent_again_gets_its_lead \
+broken attempt-forgotten-after-a-lost-answer store idempotent::redis::retried_takeover_gets_its_lead \
     $redis/lua/claim.lua 's/attempt > 1 and 1 or 0/0/'
 broken checkpoint-forgotten store settles::sqlite::a_checkpoint_reaches_the_successor $sqlite/ops.rs \
     's/":checkpoint": from\.checkpoint,/":checkpoint": None::<\&[u8]>,/; s/Succession \{ attempt, checkpoint, lost \} = from/Succession { attempt, checkpoint: _, lost } = from;\nlet checkpoint = None/'
 
 broken settle-undone-by-its-news-postgres store postgres_server::a_notification_that_fails_undoes_nothing \
     $postgres/connection.rs 's/texts\.without_notify\(statement\)/$&.filter(|_| false)/'
-broken settle-lost-on-a-forgotten-connection store deadlines::postgres::a_connection_that_a_firewall_forgot_costs_a_moment \
+broken settle-lost-on-a-forgotten-connection store deadlines::postgres::dropped_connection_is_replaced_before_the_deadline \
     src/store/pool.rs 's/(self\.connection\.insert\(connection\))\.mark_reused\(\)/let _ = $1/'
 broken fence-begins-anew-on-a-replica-postgres store postgres_epochs::epochs_outlive_a_switch_to_a_replica \
     $postgres/fences.rs 's/if known <= generated && !is_new/if true/'
@@ -167,13 +167,13 @@ broken transaction-in-two-parts crash transactions::sqlite::killed_anywhere $sql
     's/self\.within\(transaction, \|ops\| ops\.complete/transaction.execute_batch("COMMIT; BEGIN IMMEDIATE").map_err(|error| Error::store(error.to_string()))?;\n$&/'
 broken answer-believed crash transactions::sqlite::lost_answers src/idempotency/transaction.rs \
     's/if again == Settled::Stale \{/if true || again == Settled::Stale {/'
-broken full-refuses-what-it-has store memcached_servers::a_full_server_leads_nobody_and_still_has_what_it_has \
+broken full-refuses-what-it-has store memcached_servers::full_server_rejects_new_keys_but_serves_existing_ones \
     $memcached/wire.rs 's/added\.unwrap_or\(false\)/added?/'
 broken full-refuses-heartbeats-redis store redis_records::a_full_server_takes_heartbeats $redis/lua/renew.lua \
     's/local ends, keep/redis.call("SETRANGE", KEYS[1], 0, FORMAT)\n$&/'
 broken full-refuses-heartbeats-memcached store memcached_servers::a_full_server_takes_heartbeats $memcached/mod.rs \
     's/is_heartbeat, \.\.write/is_heartbeat: false, ..write/'
-broken unheard-undoes-a-completion store redis_records::who_may_not_publish_completes_and_others_learn_of_it \
+broken unheard-undoes-a-completion store redis_records::completes_without_publish_permission \
     $redis/lua/complete.lua 's/redis\.pcall/redis.call/'
 broken full-refuses-texts idempotency texts::a_store_without_room_for_a_text_takes_the_rest src/idempotency/leases/driver.rs \
     's/&& error\.kind\(\) == ErrorKind::Store\n//'
@@ -183,9 +183,9 @@ broken waits-for-others-tasks layers asynchronous::a_completion_waits_for_no_cal
     's/state\.push\(Lane::Settle, Job\(lead/state.push(Lane::Claim, Job(lead/'
 broken settle-out-of-order layers asynchronous::what_is_called_for_a_lead_is_done_in_order src/idempotency/pool.rs \
     's/lead\.and_then/lead.filter(|_| false).and_then/'
-broken waits-with-the-connection store postgres_transaction::who_waits_for_a_transaction_leaves_the_connection_to_others \
+broken waits-with-the-connection store postgres_transaction::transaction_waiter_releases_its_connection \
     src/store/sql/retry.rs 's/_ if statement\.is_claim_step\(\)/$& \&\& false/'
-broken lease-taken-after-a-lock store sqlite_file::who_has_waited_for_the_file_leaves_the_leader_time_to_renew \
+broken lease-taken-after-a-lock store sqlite_file::blocked_claim_gives_the_leader_time_to_renew \
     $sqlite/times.rs 's/if self\.waited > LONG_WAIT/if false/'
 broken silence-is-a-leader layers asynchronous::a_short_wait_for_others_leaves_the_store_its_time src/idempotency/claim/pending.rs \
     's/let error = if others_lead/let error = if true/'
@@ -204,11 +204,11 @@ broken slept-response-replayed crash slept::sqlite::no_response_outlives_its_tim
 
 broken slept-leader-replaced crash slept::sqlite::a_leader_that_has_slept_too_keeps_its_lead src/idempotency/pool.rs \
     's/lease \/ 4/lease * 4/'
-broken transfer-is-silence store slow_lines::redis::a_transfer_may_take_longer_than_its_call_has src/store/stream/progress.rs \
+broken transfer-is-silence store slow_network::redis::progress_extends_the_deadline src/store/stream/progress.rs \
     's/MIN_PROGRESS: usize = 4 << 10/MIN_PROGRESS: usize = 4 << 20/'
-broken released-before-the-replica store redis_replicas::a_key_is_given_back_only_once_the_replica_knows $redis/script.rs \
+broken released-before-the-replica store redis_replicas::release_waits_for_the_replica $redis/script.rs \
     's/release: needs_replicas\(record, /release: operation(/'
-broken given-back-behind-a-retry store redis_replicas::a_retry_that_hangs_keeps_no_other_claim_from_being_given_back_at_the_end \
+broken given-back-behind-a-retry store redis_replicas::hanging_retry_does_not_block_withdrawals_at_shutdown \
     src/idempotency/leases/housekeeper.rs 's/if state\.in_flight == Some\(Attempt::Retry\)/$& \&\& false/'
 broken given-back-once-at-the-end idempotency close::a_claim_whose_first_try_fails_at_the_end_is_given_back_later \
     src/idempotency/leases/housekeeper.rs 's/if !matches!\(result, Some\(Ok\(\(\)\)\)\)/$& \&\& false/'
@@ -221,18 +221,18 @@ broken note-waited-for idempotency notes::a_lead_is_cared_for_while_its_note_is_
 broken note-stays idempotency notes::a_note_goes_although_a_call_has_failed src/http/hook/note.rs \
     's/delete\)\.is_none\(\)/$& \&\& false/'
 
-rule late-checkpoint late::%::a_late_checkpoint_replaces_no_later_one
+rule late-checkpoint delayed_requests::%::a_late_checkpoint_replaces_no_later_one
 at redis lua/checkpoint.lua 's/if number < /if false and number < /'
 at postgres sql/checkpoint.sql 's/CASE WHEN greatest\(status, ~status\) > \$5::integer/CASE WHEN false/'
 
-rule late-claim late::%::a_late_claim_leads_for_nobody
+rule late-claim delayed_requests::%::a_late_claim_does_not_lead
 at redis lua/fresh.lua 's/if now >= /if false and now >= /'
 at postgres sql/insert.sql 's/statement_timestamp\(\) >= \$10::timestamptz/\$10::timestamptz IS NULL/'
 
 broken late-after-a-lock-mysql store mysql_transaction::a_claim_that_gets_its_lock_after_its_caller_has_gone_leaves_nothing \
     src/store/mysql/sql/may_lead.sql 's/sysdate\(6\)/now(6)/'
 
-rule forgotten-on-its-way forgets::%::a_response_that_was_forgotten_on_its_way_is_not_kept
+rule forgotten-on-its-way forgets::%::response_of_forgotten_lead_is_not_cached
 at sqlite statements.rs 's/iif\(watched > 1/iif(watched > 9/g'
 at memory mod.rs 's/if row\.forgotten/if false/'
 at postgres sql/complete.sql 's/WHEN status < 0/WHEN false/'

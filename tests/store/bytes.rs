@@ -1,4 +1,4 @@
-//! All bytes are kept as they are.
+//! Stores preserve arbitrary bytes in keys, fingerprints, responses and checkpoints.
 
 use onceflight::ErrorKind;
 use onceflight::store::{Claim, RecordKey, Release, Response, Settled};
@@ -6,15 +6,15 @@ use onceflight::store::{Claim, RecordKey, Release, Response, Settled};
 use crate::harness::*;
 
 suite!(
-    every_byte_is_kept,
-    empty_is_something,
+    preserves_all_byte_values,
+    empty_values_are_not_absent,
     keys_may_be_empty_or_long,
     a_status_is_any_number,
-    large_responses_are_kept_or_refused,
+    large_responses_are_stored_or_rejected,
 );
 
-/// Not text, not a line, not a string that ends at a zero.
-fn every_byte_is_kept(world: &World) {
+/// Values are not treated as text, as lines or as NUL-terminated strings.
+fn preserves_all_byte_values(world: &World) {
     let all: Vec<u8> =
         (0..=255).chain((0..=255).rev()).chain(*b"\r\n\0\r\nEND\r\n'\"\\$1{}%s").collect();
     let store = world.store();
@@ -33,8 +33,8 @@ fn every_byte_is_kept(world: &World) {
     assert_eq!(completed(world.another().claim(&key, &claim())).data(), all);
 }
 
-/// An empty body is a response (#31), and an empty checkpoint one.
-fn empty_is_something(world: &World) {
+/// An empty body is a response, and an empty checkpoint is a checkpoint.
+fn empty_values_are_not_absent(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &claim());
     assert_eq!(store.record(&key).checkpoint, None);
@@ -63,7 +63,7 @@ fn keys_may_be_empty_or_long(world: &World) {
         assert_eq!(response.data(), number.to_string().as_bytes());
         assert_eq!(store.record(key).key, *key);
     }
-    // Every test's key has a scope; this one hasn't, so its name must be its own.
+    // This key has no scope to isolate it from other tests, so it must be unique.
     let bare = RecordKey::new("", unique()).expect("no scope");
     let led = store.lead(&bare, &claim());
     assert_eq!(store.record(&bare).key, bare);
@@ -80,12 +80,12 @@ fn a_status_is_any_number(world: &World) {
     }
 }
 
-/// What is refused as too large (#45) leaves the lead live; nothing is cut off.
-fn large_responses_are_kept_or_refused(world: &World) {
+/// A response that is too large is never truncated, and rejecting it leaves the lead live.
+fn large_responses_are_stored_or_rejected(world: &World) {
     let store = world.store();
     for size in [1 << 16, 1 << 19, 1 << 20, 1 << 24] {
         let key = world.key(&size.to_string());
-        // No server's buffer is a multiple of this length, so a piece in the wrong place shows.
+        // No buffer size is a multiple of this length, so a misplaced chunk is detected.
         let piece: Vec<u8> = (0_u32..).flat_map(u32::to_le_bytes).take(10_007).collect();
         let mut data = piece.repeat(size / piece.len() + 1);
         data.truncate(size);

@@ -1,4 +1,4 @@
-//! Who leads: of any number of claims, one.
+//! Leader election: of any number of claims, exactly one leads.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
@@ -8,15 +8,15 @@ use crate::harness::*;
 
 suite!(
     a_vacant_key_leads,
-    a_refused_claim_changes_nothing,
-    of_many_claims_on_a_released_record_one_leads,
+    rejected_claim_changes_nothing,
+    one_concurrent_claim_leads_a_released_record,
     all_losers_get_the_winners_response,
     scopes_and_keys_do_not_mix;
     alone:
-    a_live_lead_keeps_others_out,
-    of_many_claims_one_leads,
-    of_many_claims_on_an_expired_record_one_leads,
-    leads_that_come_and_go_are_never_two,
+    live_lead_blocks_other_claims,
+    one_concurrent_claim_leads,
+    one_concurrent_claim_leads_an_expired_record,
+    leads_never_overlap_under_churn,
 );
 
 fn a_vacant_key_leads(world: &World) {
@@ -26,7 +26,7 @@ fn a_vacant_key_leads(world: &World) {
     assert!(!led.grant.taken_over);
 }
 
-fn a_live_lead_keeps_others_out(world: &World) {
+fn live_lead_blocks_other_claims(world: &World) {
     let key = world.key("k");
     let led = world.store().lead(&key, &claim());
     for other in [world.store().clone(), world.another()] {
@@ -37,8 +37,7 @@ fn a_live_lead_keeps_others_out(world: &World) {
     }
 }
 
-/// A rejected duplicate leaves the record alone (#11).
-fn a_refused_claim_changes_nothing(world: &World) {
+fn rejected_claim_changes_nothing(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &claim());
     assert_eq!(store.checkpoint(&key, led.held, b"half"), Settled::Done);
@@ -51,16 +50,15 @@ fn a_refused_claim_changes_nothing(world: &World) {
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);
 }
 
-/// Exactly one of 16 threads leads, through whatever handle (#18); the others are told its epoch.
-fn of_many_claims_one_leads(world: &World) {
+/// Exactly one of 16 threads leads, whichever handle it uses, and the others get its epoch.
+fn one_concurrent_claim_leads(world: &World) {
     let stores = world.others(4);
     for round in 0..10 {
         one_of_many(&stores, &world.key(&format!("round {round}")), 1);
     }
 }
 
-/// The same where a record is in the way that may be taken (#25, #41).
-fn of_many_claims_on_an_expired_record_one_leads(world: &World) {
+fn one_concurrent_claim_leads_an_expired_record(world: &World) {
     let stores = world.others(4);
     for round in 0..5 {
         let key = world.key(&format!("round {round}"));
@@ -73,7 +71,7 @@ fn of_many_claims_on_an_expired_record_one_leads(world: &World) {
     }
 }
 
-fn of_many_claims_on_a_released_record_one_leads(world: &World) {
+fn one_concurrent_claim_leads_a_released_record(world: &World) {
     let stores = world.others(4);
     for round in 0..5 {
         let key = world.key(&format!("round {round}"));
@@ -97,7 +95,6 @@ fn one_of_many(stores: &[Client], key: &RecordKey, attempt: u32) {
     }
 }
 
-/// Who loses reads what the winner says (#20).
 fn all_losers_get_the_winners_response(world: &World) {
     let (key, stores) = (world.key("k"), world.others(4));
     let led_by = AtomicUsize::new(0);
@@ -121,9 +118,9 @@ fn all_losers_get_the_winners_response(world: &World) {
     assert!(responses.windows(2).all(|pair| pair[0] == pair[1]), "{responses:?}");
 }
 
-/// Records that vanish and come back under the claims of others (#21): never two leads, each with a higher
-/// epoch than the one before, and no error.
-fn leads_that_come_and_go_are_never_two(world: &World) {
+/// While records are deleted and recreated concurrently, leads never overlap, epochs increase and
+/// no call fails.
+fn leads_never_overlap_under_churn(world: &World) {
     let (key, stores) = (world.key("k"), world.others(4));
     let (leading, leads) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let last = AtomicU64::new(0);
@@ -146,7 +143,7 @@ fn leads_that_come_and_go_are_never_two(world: &World) {
     });
 }
 
-/// A key is its own in each scope (#7, #9), and no byte passes from one to the other (#14).
+/// Equal keys in different scopes are independent, and the boundary between scope and key matters.
 fn scopes_and_keys_do_not_mix(world: &World) {
     let key = |scope: &str, key: &str| {
         RecordKey::new([&*world.scope, scope.as_bytes()].concat(), key).expect("a short scope")

@@ -1,4 +1,4 @@
-//! A server that doesn't answer, or is gone: every call ends, and says so (#44).
+//! Every call to an unresponsive or dead server ends with an error by its deadline.
 
 use std::sync::Arc;
 use std::thread;
@@ -14,23 +14,23 @@ use crate::proxy::Proxy;
 
 suite!(proxied:
     every_call_to_a_frozen_server_ends,
-    all_who_wait_for_a_connection_are_let_go,
-    late_answers_are_nobodys,
-    what_happened_unheard_is_told_when_asked_again,
-    a_call_that_is_cut_off_is_made_again,
+    pool_waiters_time_out,
+    late_reply_does_not_reach_the_next_call,
+    retry_returns_the_lost_reply,
+    interrupted_call_is_retried,
     a_cut_connection_is_replaced,
     a_server_that_is_gone_is_an_error_at_once,
-    news_that_may_have_been_lost_are_an_error,
-    a_wait_for_news_of_a_frozen_server_ends;
+    lost_notifications_are_an_error,
+    listener_wait_ends_on_a_frozen_server;
     alone:
     a_server_that_is_frozen_from_the_start_is_an_error,
-    a_connection_that_a_firewall_forgot_costs_a_moment,
+    dropped_connection_is_replaced_before_the_deadline,
 );
 
-/// Much more than a call may be late by on a slow machine, and less than if it went on.
+/// Far more than a call can overrun on a slow machine, but less than a hanging call would take.
 const MARGIN: Duration = Duration::from_secs(30);
 
-/// A server of this test's own, as it looks.
+/// A shared server behind proxies that this test controls.
 pub struct Line {
     pub proxies: Vec<Proxy>,
     url: String,
@@ -48,7 +48,8 @@ impl Line {
         Client(store::open(url).unwrap_or_else(|error| panic!("{url}: {error}")))
     }
 
-    /// Over the same line: a server's name may decide what is kept there.
+    /// Opens another store through the same proxies, since server names can determine record
+    /// placement.
     pub fn another(&self) -> Client {
         Self::store(&self.url)
     }
@@ -58,7 +59,7 @@ impl Line {
     }
 }
 
-/// Calls with a deadline near by; the call must end then, with an error.
+/// Makes a call with a short deadline, and asserts that it fails in time.
 #[track_caller]
 fn ends<T: std::fmt::Debug>(call: impl FnOnce(Instant) -> Result<T, Error>) {
     let deadline = Instant::now() + SHORT;
@@ -88,8 +89,8 @@ fn every_call_to_a_frozen_server_ends(world: &World) {
     assert!(line.store.read(&world.key("other")).is_none());
 }
 
-/// And not all the time that the call has.
-fn a_connection_that_a_firewall_forgot_costs_a_moment(world: &World) {
+/// The retry happens after a short timeout, not at the call's deadline.
+fn dropped_connection_is_replaced_before_the_deadline(world: &World) {
     let (key, line) = (world.key("k"), Line::to(world));
     let led = line.store.lead(&key, &claim());
     line.all(Proxy::forget);
@@ -100,7 +101,7 @@ fn a_connection_that_a_firewall_forgot_costs_a_moment(world: &World) {
     assert!(begun.elapsed() < MARGIN, "{:?}", begun.elapsed());
 }
 
-/// However it is told: by who opens it, or by the first call.
+/// The error may come from opening the store or from its first call.
 fn a_server_that_is_frozen_from_the_start_is_an_error(world: &World) {
     let (proxies, url) = Proxy::before_all(&world.url);
     proxies.iter().for_each(Proxy::freeze);
@@ -112,8 +113,8 @@ fn a_server_that_is_frozen_from_the_start_is_an_error(world: &World) {
     assert!(start.elapsed() < PATIENCE / 2 + MARGIN, "{:?}", start.elapsed());
 }
 
-/// More of them than there are connections.
-fn all_who_wait_for_a_connection_are_let_go(world: &World) {
+/// There are more callers than connections.
+fn pool_waiters_time_out(world: &World) {
     let (key, line) = (world.key("k"), Line::to(world));
     assert!(line.store.read(&key).is_none());
     line.all(Proxy::freeze);
@@ -122,14 +123,14 @@ fn all_who_wait_for_a_connection_are_let_go(world: &World) {
     assert!(line.store.read(&key).is_none());
 }
 
-/// Who comes next never gets the answer to the call before, which came too late.
-fn late_answers_are_nobodys(world: &World) {
+/// A call never receives the late reply to the previous call.
+fn late_reply_does_not_reach_the_next_call(world: &World) {
     let line = Line::to(world);
     let respond = |key: &RecordKey, data: &[u8]| {
         let led = line.store.lead(key, &claim());
         assert_eq!(line.store.complete(key, led.held, data, LONG), Settled::Done);
     };
-    // Keys enough that each of several servers has some of either kind.
+    // Use enough keys that each server gets some of both kinds.
     let keys: Vec<_> = (0..8).map(|number| world.key(&number.to_string())).collect();
     for (number, key) in keys.iter().enumerate() {
         respond(key, number.to_string().as_bytes());
@@ -143,8 +144,8 @@ fn late_answers_are_nobodys(world: &World) {
     }
 }
 
-/// The server did what it was told, and its answer was lost: whoever asks again gets that answer.
-fn what_happened_unheard_is_told_when_asked_again(world: &World) {
+/// If the server applied a request but its reply was lost, a retry gets the same result.
+fn retry_returns_the_lost_reply(world: &World) {
     let (key, line) = (world.key("k"), Line::to(world));
     let (store, at_last) = (&line.store.0, &line.store);
     let unheard = |call: &dyn Fn(Instant) -> Result<(), Error>| {
@@ -173,8 +174,8 @@ fn what_happened_unheard_is_told_when_asked_again(world: &World) {
     assert_eq!(completed(at_last.claim(&key, &claim())), done);
 }
 
-/// The same if the connection ends instead, in the middle of a call that has time left.
-fn a_call_that_is_cut_off_is_made_again(world: &World) {
+/// The connection closes during a call that still has time left.
+fn interrupted_call_is_retried(world: &World) {
     let (key, line) = (world.key("k"), Line::to(world));
     let claim = claim();
     let cut_off = |call: &(dyn Fn() + Sync)| {
@@ -199,7 +200,7 @@ fn a_call_that_is_cut_off_is_made_again(world: &World) {
     cut_off(&|| assert_eq!(completed(line.store.claim(&key, &claim)).data(), b"done"));
 }
 
-/// A connection that died while it was idle is no reason to fail: what was asked is asked again.
+/// A request on a connection that died while idle is retried.
 fn a_cut_connection_is_replaced(world: &World) {
     let (key, line) = (world.key("k"), Line::to(world));
     let claim = claim();
@@ -215,7 +216,7 @@ fn a_cut_connection_is_replaced(world: &World) {
         &|| assert!(line.store.evict(&key)),
     ];
     for call in calls {
-        // Several at a time, so that several have died: each is replaced.
+        // Concurrent calls open several connections, each of which must be replaced.
         at_once(4, |_| drop(line.store.read(&key)));
         line.all(Proxy::cut);
         call();
@@ -233,8 +234,8 @@ fn a_server_that_is_gone_is_an_error_at_once(world: &World) {
     }
 }
 
-/// Or they come all the same: but there is no silence.
-fn news_that_may_have_been_lost_are_an_error(world: &World) {
+/// The listener either reports an error or still delivers the notification.
+fn lost_notifications_are_an_error(world: &World) {
     let (key, line) = (world.key("k"), Line::to(world));
     let leader = line.another();
     let led = leader.lead(&key, &claim());
@@ -250,13 +251,13 @@ fn news_that_may_have_been_lost_are_an_error(world: &World) {
         let lost = news.wait(until, &mut listen).is_err();
         told |= lost;
     }
-    // Who was told so listens anew.
+    // After an error, the caller listens again.
     let mut news = line.store.listen();
     news.wait(Instant::now(), &mut |_| ()).expect("a new connection");
     assert!(matches!(line.store.claim(&key, &claim()), Claimed::Completed(_)));
 }
 
-fn a_wait_for_news_of_a_frozen_server_ends(world: &World) {
+fn listener_wait_ends_on_a_frozen_server(world: &World) {
     let line = Line::to(world);
     let mut news = line.store.listen();
     line.all(Proxy::freeze);

@@ -1,4 +1,4 @@
-//! The same key with another payload.
+//! Claims of the same key with a different fingerprint.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use onceflight::store::{Claim, Release, Settled};
 use crate::harness::*;
 
 suite!(
-    another_payload_is_refused_while_in_progress,
+    mismatch_is_rejected_while_in_progress,
     another_payload_never_takes_over,
     an_absent_fingerprint_is_not_an_empty_one,
     a_fingerprint_is_compared_to_its_last_byte,
@@ -16,16 +16,16 @@ suite!(
     an_expired_record_frees_the_payload,
     another_key_takes_the_same_payload;
     alone:
-    another_payload_is_refused_once_completed,
+    mismatch_is_rejected_after_completion,
 );
 
-/// Every claim that isn't this payload's.
+/// Returns claims whose fingerprints differ from this payload's.
 fn others() -> [Claim<'static>; 3] {
     [Some(&b"other"[..]), Some(b""), None].map(|fingerprint| Claim { fingerprint, ..claim() })
 }
 
-/// Told before it is told to wait (#10).
-fn another_payload_is_refused_while_in_progress(world: &World) {
+/// The mismatch is reported instead of `InProgress`.
+fn mismatch_is_rejected_while_in_progress(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &claim());
     let before = essence(store.read(&key));
@@ -39,8 +39,8 @@ fn another_payload_is_refused_while_in_progress(world: &World) {
     in_progress(store.claim(&key, &claim()));
 }
 
-/// The fingerprint survives completion (#16), and a refused claim changes nothing (#11).
-fn another_payload_is_refused_once_completed(world: &World) {
+/// The fingerprint survives completion, and a rejected claim changes nothing.
+fn mismatch_is_rejected_after_completion(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &claim());
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);
@@ -63,7 +63,6 @@ fn another_payload_never_takes_over(world: &World) {
     assert_eq!(store.lead(&key, &claim()).grant.attempt, 2);
 }
 
-/// Empty payloads aren't missing ones (#17).
 fn an_absent_fingerprint_is_not_an_empty_one(world: &World) {
     let (absent, empty) = (world.key("absent"), world.key("empty"));
     let without = || Claim { fingerprint: None, ..claim() };
@@ -95,7 +94,7 @@ fn a_fingerprint_is_compared_to_its_last_byte(world: &World) {
     mismatch(&store.claim(&key, &Claim { fingerprint: Some(&long[..4095]), ..claim() }));
 }
 
-/// What is half done can't be gone on with by another payload.
+/// Partial work must not be resumed with a different payload.
 fn a_checkpoint_binds_the_payload(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &claim());
@@ -107,7 +106,7 @@ fn a_checkpoint_binds_the_payload(world: &World) {
     assert_eq!(store.lead(&key, &claim()).grant.attempt, 2);
 }
 
-/// Nothing happened, so nothing is the same flight's.
+/// Work that had no effect does not bind the key to its payload.
 fn without_a_checkpoint_a_cancel_frees_the_payload(world: &World) {
     for (number, other) in others().into_iter().enumerate() {
         let (key, store) = (world.key(&number.to_string()), world.store());
@@ -129,7 +128,6 @@ fn an_expired_record_frees_the_payload(world: &World) {
     }
 }
 
-/// (#12)
 fn another_key_takes_the_same_payload(world: &World) {
     let _ = world.store().lead(&world.key("one"), &claim());
     let _ = world.store().lead(&world.key("two"), &claim());

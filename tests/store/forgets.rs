@@ -1,4 +1,4 @@
-//! What `forget` does to a key, in whatever state it is.
+//! The effect of `forget` on a key in each state.
 
 use std::sync::Arc;
 use std::thread;
@@ -12,18 +12,18 @@ use crate::flaky::{Flaky, Verb};
 use crate::harness::*;
 
 suite!(
-    what_is_settled_is_dropped,
-    who_waited_before_a_forget_gets_the_response,
+    settled_record_is_deleted,
+    earlier_follower_gets_forgotten_response,
     a_successor_of_a_forgotten_lead_is_not_forgotten,
     a_forgotten_lead_is_live,
-    who_joins_after_another_process_forgot_gets_the_new_response;
+    later_follower_gets_new_response_after_remote_forget;
     alone:
-    a_response_that_was_forgotten_on_its_way_is_not_kept,
+    response_of_forgotten_lead_is_not_cached,
 );
 
 const WATCH: fn() -> Claim<'static> = || Claim { watch: true, ..claim() };
 
-fn what_is_settled_is_dropped(world: &World) {
+fn settled_record_is_deleted(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     assert!(!store.forget(&key));
     let led = store.lead(&key, &claim());
@@ -33,9 +33,9 @@ fn what_is_settled_is_dropped(world: &World) {
     assert_eq!(store.lead(&key, &claim()).grant.attempt, 1);
 }
 
-/// An old price that is loaded while the new one is written: whoever asks after that must get the new one, also if it has
-/// waited for who loads.
-fn a_response_that_was_forgotten_on_its_way_is_not_kept(world: &World) {
+/// A leader loads an old value while a new one is written. Callers that arrive after the `forget`
+/// must get the new value, even if they waited for that leader.
+fn response_of_forgotten_lead_is_not_cached(world: &World) {
     let (key, store, other) = (world.key("k"), world.store(), world.another());
     let led = store.lead(&key, &claim());
     assert!(!other.forget(&key));
@@ -53,7 +53,7 @@ fn a_response_that_was_forgotten_on_its_way_is_not_kept(world: &World) {
     assert_eq!(completed(store.claim(&key, &claim())).data(), b"new");
 }
 
-fn who_waited_before_a_forget_gets_the_response(world: &World) {
+fn earlier_follower_gets_forgotten_response(world: &World) {
     let (key, store, other) = (world.key("k"), world.store(), world.another());
     let led = store.lead(&key, &claim());
     let (epoch, _) = in_progress(other.claim(&key, &WATCH()));
@@ -75,7 +75,7 @@ fn a_successor_of_a_forgotten_lead_is_not_forgotten(world: &World) {
     assert_eq!(completed(store.claim(&key, &claim())).data(), b"new");
 }
 
-/// Nobody else may do its work meanwhile.
+/// No other caller may take over its work.
 fn a_forgotten_lead_is_live(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &claim());
@@ -87,10 +87,10 @@ fn a_forgotten_lead_is_live(world: &World) {
     assert!(store.read(&key).is_none());
 }
 
-/// An old price that is loaded while the new one is written, in three processes: one loads it, one forgets it, and two callers of the
-/// third wait for it. The one that came after its
-/// process has heard of the `forget` must get the new one, though that process has waited since before.
-fn who_joins_after_another_process_forgot_gets_the_new_response(world: &World) {
+/// One process loads an old value, a second forgets the key, and two callers in a third wait. The
+/// caller that arrived after its process learned of the `forget` must get the new value, although
+/// the process was already waiting.
+fn later_follower_gets_new_response_after_remote_forget(world: &World) {
     let table = |store| {
         let table = IdempotencyTable::builder().scope(&world.scope);
         table.over(store).expect("a table")

@@ -1,4 +1,4 @@
-//! The stores under test, and how a test calls them.
+//! The stores under test, and helpers for calling them.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -17,27 +17,27 @@ use onceflight::store::{
 mod patience;
 pub use patience::{PATIENCE, eventually, within};
 
-/// A lease or a ttl that never passes during a test.
+/// A lease or TTL that never expires during a test.
 pub const LONG: Duration = Duration::from_secs(3600);
-/// One that a test waits for.
+/// A lease or TTL whose expiry a test waits for.
 pub const SHORT: Duration = Duration::from_millis(50);
-/// How long a store remembers those who followed a flight, and some more.
+/// The stores' grace period for followers, plus a margin.
 pub const GRACE: Duration = Duration::from_secs(12);
 
-/// A store: where it is, and in what it documents that it is less than others.
+/// A store under test, with its location and its documented limits.
 pub struct Backend {
     pub name: &'static str,
     at: At,
     /// Whether `list` works.
     pub lists: bool,
-    /// The largest response that it must take.
+    /// The largest response that the store must accept.
     pub largest: usize,
 }
 
 enum At {
     Memory,
     TemporaryFile,
-    /// The variable that has its URL.
+    /// The environment variable that holds the URL.
     Server(&'static str),
 }
 
@@ -47,14 +47,14 @@ pub const MEMORY: Backend = Backend { name: "memory", ..WHOLE };
 pub const SQLITE: Backend = Backend { name: "sqlite", at: At::TemporaryFile, ..WHOLE };
 pub const POSTGRES: Backend =
     Backend { name: "postgres", at: At::Server("ONCEFLIGHT_TEST_POSTGRES"), ..WHOLE };
-/// The server takes a packet of 64 MiB, as MySQL's do by default.
+/// The server accepts packets of 64 MiB, which is MySQL's default.
 pub const MYSQL: Backend =
     Backend { name: "mysql", at: At::Server("ONCEFLIGHT_TEST_MYSQL"), ..WHOLE };
 pub const REDIS: Backend =
     Backend { name: "redis", at: At::Server("ONCEFLIGHT_TEST_REDIS"), ..WHOLE };
 pub const REDIS_CLUSTER: Backend =
     Backend { name: "redis_cluster", at: At::Server("ONCEFLIGHT_TEST_REDIS_CLUSTER"), ..WHOLE };
-/// Keeps no index, and an item of 1 MiB at most as it is set up by default.
+/// Memcached has no index, and limits items to 1 MiB by default.
 pub const MEMCACHED: Backend = Backend {
     name: "memcached",
     at: At::Server("ONCEFLIGHT_TEST_MEMCACHED"),
@@ -62,12 +62,15 @@ pub const MEMCACHED: Backend = Backend {
     largest: 512 << 10,
 };
 
-/// Tests of these cases on each store: `suite!(case, …; alone: case, …)`. Either list may be left out.
+/// Generates tests that run cases on each store: `suite!(case, …; alone: case, …)`. Either list may
+/// be omitted.
 ///
-/// The cases of the first list are one test, `cases`, and take turns with the same connections: to open those takes longer than most
-/// cases do. A case that is slow, starts this program again, or is named by a control has a test of its own.
+/// The cases of the first list form one test, `cases`, and reuse connections, because opening them
+/// takes longer than most cases. A case gets its own test if it is slow, re-executes this program,
+/// or is named by a mutation test.
 ///
-/// With `proxied:` before all names, they are for those stores only that can be reached through a [`Proxy`](crate::proxy::Proxy).
+/// The prefix `proxied:` restricts the cases to stores that can be reached through a
+/// [`Proxy`](crate::proxy::Proxy).
 macro_rules! suite {
     (proxied: $($cases:tt)+) => {
         suite!(@postgres, POSTGRES, "postgres": $($cases)+);
@@ -132,14 +135,14 @@ pub fn run_all(backend: &'static Backend, cases: &[(&str, Case)]) {
     assert!(failed.is_empty(), "these cases have failed: {failed:?}");
 }
 
-/// A store with a scope in it that only this case knows.
+/// A store, and a scope that only the current case uses.
 pub struct World {
     pub backend: &'static Backend,
     pub url: String,
     pub scope: Vec<u8>,
     memory: MemoryStore,
     client: OnceLock<Client>,
-    /// The handles that earlier cases have left, and how many of them this one has taken.
+    /// Handles that earlier cases opened. `taken` counts those that this case has reused.
     kept: Option<Arc<Mutex<Vec<Client>>>>,
     taken: AtomicUsize,
     files: Option<Directory>,
@@ -163,7 +166,7 @@ impl World {
         }
     }
 
-    /// The world of another process.
+    /// Creates the world of a child process.
     pub fn of(backend: &'static Backend, url: String, scope: Vec<u8>) -> Self {
         let (memory, client, taken) = Default::default();
         Self { backend, url, scope, memory, client, kept: None, taken, files: None }
@@ -173,7 +176,7 @@ impl World {
         self.client.get_or_init(|| self.another())
     }
 
-    /// A handle that shares nothing with the others but the records, as another process would have.
+    /// Returns a handle that shares only the records with other handles, like another process.
     pub fn another(&self) -> Client {
         let Some(kept) = &self.kept else { return self.open() };
         let mut kept = kept.lock().expect("no store has failed to open");
@@ -184,7 +187,7 @@ impl World {
         kept[number].clone()
     }
 
-    /// `count` of them.
+    /// Returns `count` independent handles.
     pub fn others(&self, count: usize) -> Vec<Client> {
         (0..count).map(|_| self.another()).collect()
     }
@@ -202,9 +205,10 @@ impl World {
     }
 }
 
-/// [`eventually`] for a question that is dear, or whose answer is long in coming. It may miss a state that doesn't last.
+/// Like [`eventually`], but polls less often, for expensive or slow conditions. It may miss a
+/// transient state.
 #[track_caller]
-pub fn now_and_then<T>(what: &str, mut there: impl FnMut() -> Option<T>) -> T {
+pub fn eventually_slow<T>(what: &str, mut there: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     eventually(what, || {
         thread::sleep((start.elapsed() / 4).min(SHORT));
@@ -212,14 +216,14 @@ pub fn now_and_then<T>(what: &str, mut there: impl FnMut() -> Option<T>) -> T {
     })
 }
 
-/// A text that no other test, process or run has.
+/// Returns a string that is unique across tests, processes and runs.
 pub fn unique() -> String {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     let since = SystemTime::UNIX_EPOCH.elapsed().expect("after 1970").as_nanos();
     format!("test-{}-{since}-{}", process::id(), COUNT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// Removed in the end.
+/// A temporary directory that is deleted on drop.
 struct Directory(PathBuf);
 
 impl Directory {
@@ -236,11 +240,11 @@ impl Drop for Directory {
     }
 }
 
-/// A store as most tests call it: with time enough, and without errors.
+/// A store wrapper that uses generous deadlines and panics on errors.
 #[derive(Clone)]
 pub struct Client(pub Arc<dyn Store>);
 
-/// A lead, and how it came about.
+/// A lead and its grant.
 #[derive(Clone, Debug)]
 pub struct Led {
     pub held: Held,
@@ -253,14 +257,15 @@ impl Client {
         let until = soon();
         loop {
             match self.0.claim(key, claim, until) {
-                // On a busy machine, another transaction may hold the key for a while. Tables ask again, too.
+                // On a busy machine, another transaction may hold the key for a while. Tables retry
+                // too.
                 Err(error) if error.kind() == ErrorKind::Timeout && Instant::now() < until => {}
                 answer => return answer.expect("a claim"),
             }
         }
     }
 
-    /// Claims what must be free.
+    /// Claims a key that must be free.
     #[track_caller]
     pub fn lead(&self, key: &RecordKey, claim: &Claim<'_>) -> Led {
         led(claim, self.claim(key, claim))
@@ -311,7 +316,7 @@ impl Client {
         self.0.read(key, soon()).expect("an answer")
     }
 
-    /// What there must be.
+    /// Reads a record that must exist.
     #[track_caller]
     pub fn record(&self, key: &RecordKey) -> Record {
         self.read(key).expect("a record")
@@ -327,7 +332,7 @@ impl Client {
         self.0.listen(soon()).expect("news")
     }
 
-    /// Claims until the answer isn't that somebody leads.
+    /// Repeats a claim until its outcome is not `InProgress`.
     #[track_caller]
     pub fn outwait(&self, key: &RecordKey, claim: &Claim<'_>) -> Claimed {
         eventually("the end of the lease", || match self.claim(key, claim) {
@@ -337,12 +342,12 @@ impl Client {
     }
 }
 
-/// The deadline of a call that has time enough.
+/// Returns a generous deadline.
 pub fn soon() -> Instant {
     Instant::now() + PATIENCE / 2
 }
 
-/// A claim that leads whatever it may, safe for long.
+/// Returns a claim with a long lease that may take over.
 pub fn claim() -> Claim<'static> {
     Claim {
         token: Token::draw().expect("randomness"),
@@ -355,7 +360,7 @@ pub fn claim() -> Claim<'static> {
     }
 }
 
-/// One whose lease passes soon.
+/// Returns a claim with a short lease.
 pub fn brief() -> Claim<'static> {
     Claim { lease: Some(SHORT), ..claim() }
 }
@@ -381,7 +386,7 @@ pub fn completed(claimed: Claimed) -> Response {
     }
 }
 
-/// The epoch, and what is left of the lease.
+/// Asserts `InProgress`, and returns the epoch and the remaining lease.
 #[track_caller]
 pub fn in_progress(claimed: Claimed) -> (u64, Option<Duration>) {
     match claimed {
@@ -400,14 +405,14 @@ pub fn unknown(claimed: &Claimed) {
     assert!(matches!(claimed, Claimed::Unknown), "an unknown outcome was due: {claimed:?}");
 }
 
-/// That a store failed.
+/// Asserts that a call failed with a store error.
 #[track_caller]
 pub fn failed<T: std::fmt::Debug>(result: Result<T, onceflight::Error>) {
     let error = result.expect_err("an error was due");
     assert_eq!(error.kind(), ErrorKind::Store, "{error}");
 }
 
-/// All that a record says which time doesn't change, to compare.
+/// Returns the time-independent fields of a record, for comparison.
 pub fn essence(record: Option<Record>) -> impl PartialEq + std::fmt::Debug {
     record.map(|it| {
         let leased = it.lease_left.map(|left| !left.is_zero());
@@ -415,7 +420,7 @@ pub fn essence(record: Option<Record>) -> impl PartialEq + std::fmt::Debug {
     })
 }
 
-/// Runs `work` on so many threads at once, with their numbers.
+/// Runs `work` concurrently on several threads, passing each its index.
 pub fn at_once<T: Send>(threads: usize, work: impl Fn(usize) -> T + Sync) -> Vec<T> {
     let results: Vec<_> = (0..threads).map(|_| Mutex::new(None)).collect();
     on_threads(threads, &|number| {
@@ -425,7 +430,7 @@ pub fn at_once<T: Send>(threads: usize, work: impl Fn(usize) -> T + Sync) -> Vec
     results.into_iter().filter_map(|result| result.into_inner().expect("no panic")).collect()
 }
 
-/// Not generic, since each copy of a spawn takes the compiler long.
+/// Not generic, because each instantiation of a spawn is slow to compile.
 fn on_threads(threads: usize, work: &(dyn Fn(usize) + Sync)) {
     let barrier = &Barrier::new(threads);
     thread::scope(|scope| {

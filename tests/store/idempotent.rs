@@ -1,4 +1,4 @@
-//! Everything may be sent again: its first result is returned.
+//! Every operation can be retried, and returns its first result.
 
 use std::time::{Duration, Instant};
 
@@ -9,25 +9,25 @@ use crate::harness::*;
 
 suite!(
     a_claim_sent_by_many_at_once_is_one_lead,
-    a_claim_sent_again_after_its_lease_still_leads,
-    a_claim_sent_again_after_it_was_taken_over_does_not_lead,
-    a_claim_sent_again_after_its_completion_gets_that,
-    a_claim_that_had_no_time_can_be_sent_again,
-    a_completion_sent_again_is_done,
-    a_completion_that_is_not_kept_sent_again_is_done,
-    a_release_sent_again_is_done,
-    a_renewal_and_a_checkpoint_sent_again_are_done,
+    retried_claim_leads_after_lease_expiry,
+    retried_claim_does_not_lead_after_takeover,
+    retried_claim_gets_its_own_response,
+    timed_out_claim_can_be_retried,
+    retried_completion_succeeds,
+    retried_completion_with_zero_ttl_succeeds,
+    retried_release_succeeds,
+    retried_renewal_and_checkpoint_succeed,
     a_withdrawn_claim_is_vacant,
     a_withdrawn_claim_takes_its_checkpoint_with_it,
     a_withdrawn_takeover_leaves_the_outcome_unknown,
     a_withdrawal_that_finds_nothing_changes_nothing,
     a_withdrawal_keeps_a_response;
     alone:
-    a_claim_sent_again_gets_its_lead,
-    a_takeover_sent_again_gets_its_lead,
+    retried_claim_gets_its_lead,
+    retried_takeover_gets_its_lead,
 );
 
-fn a_claim_sent_again_gets_its_lead(world: &World) {
+fn retried_claim_gets_its_lead(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let claim = claim();
     let first = store.lead(&key, &claim);
@@ -51,7 +51,7 @@ fn a_claim_sent_by_many_at_once_is_one_lead(world: &World) {
     }
 }
 
-fn a_takeover_sent_again_gets_its_lead(world: &World) {
+fn retried_takeover_gets_its_lead(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let first = store.lead(&key, &claim());
     assert_eq!(store.checkpoint(&key, first.held, b"half"), Settled::Done);
@@ -67,7 +67,7 @@ fn a_takeover_sent_again_gets_its_lead(world: &World) {
     );
 }
 
-fn a_claim_sent_again_after_its_lease_still_leads(world: &World) {
+fn retried_claim_leads_after_lease_expiry(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let brief = brief();
     let first = store.lead(&key, &brief);
@@ -76,7 +76,7 @@ fn a_claim_sent_again_after_its_lease_still_leads(world: &World) {
     assert_eq!((again.held, again.grant.attempt), (first.held, 1));
 }
 
-fn a_claim_sent_again_after_it_was_taken_over_does_not_lead(world: &World) {
+fn retried_claim_does_not_lead_after_takeover(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let old = claim();
     let first = store.lead(&key, &old);
@@ -85,7 +85,7 @@ fn a_claim_sent_again_after_it_was_taken_over_does_not_lead(world: &World) {
     assert_eq!(in_progress(store.claim(&key, &old)).0, second.held.epoch);
 }
 
-fn a_claim_sent_again_after_its_completion_gets_that(world: &World) {
+fn retried_claim_gets_its_own_response(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let claim = claim();
     let led = store.lead(&key, &claim);
@@ -93,8 +93,8 @@ fn a_claim_sent_again_after_its_completion_gets_that(world: &World) {
     assert_eq!(completed(world.another().claim(&key, &claim)).data(), b"done");
 }
 
-/// It was made or not, nobody knows; and it doesn't hang.
-fn a_claim_that_had_no_time_can_be_sent_again(world: &World) {
+/// A claim that timed out may or may not have been applied. Its retry must not hang.
+fn timed_out_claim_can_be_retried(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     for _ in 0..3 {
         let claim = claim();
@@ -107,7 +107,7 @@ fn a_claim_that_had_no_time_can_be_sent_again(world: &World) {
     }
 }
 
-fn a_completion_sent_again_is_done(world: &World) {
+fn retried_completion_succeeds(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &claim());
     for again in [store.clone(), world.another(), store.clone()] {
@@ -116,7 +116,7 @@ fn a_completion_sent_again_is_done(world: &World) {
     assert_eq!(completed(store.claim(&key, &claim())).data(), b"done");
 }
 
-fn a_completion_that_is_not_kept_sent_again_is_done(world: &World) {
+fn retried_completion_with_zero_ttl_succeeds(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     for watch in [false, true] {
         let led = store.lead(&key, &claim());
@@ -130,7 +130,7 @@ fn a_completion_that_is_not_kept_sent_again_is_done(world: &World) {
     }
 }
 
-fn a_release_sent_again_is_done(world: &World) {
+fn retried_release_succeeds(world: &World) {
     for release in [CANCEL, SUCCEED, Release::Abandon] {
         let (key, store) = (world.key(&format!("{release:?}")), world.store());
         let led = store.lead(&key, &claim());
@@ -143,7 +143,7 @@ fn a_release_sent_again_is_done(world: &World) {
     }
 }
 
-fn a_renewal_and_a_checkpoint_sent_again_are_done(world: &World) {
+fn retried_renewal_and_checkpoint_succeed(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &claim());
     for again in [store.clone(), world.another(), store.clone()] {
@@ -173,7 +173,8 @@ fn a_withdrawn_claim_takes_its_checkpoint_with_it(world: &World) {
     assert_eq!((next.grant.attempt, next.grant.checkpoint), (1, None));
 }
 
-/// What it took over may have happened, so that isn't forgotten with it. No caller led by it, so it isn't counted.
+/// The attempt that was taken over may have taken effect, so it stays unknown. The withdrawn
+/// attempt never ran, so it is not counted.
 fn a_withdrawn_takeover_leaves_the_outcome_unknown(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let first = store.lead(&key, &claim());

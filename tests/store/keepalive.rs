@@ -1,4 +1,4 @@
-//! TCP keepalive: without it a firewall forgets an idle connection, and nobody notices.
+//! TCP keepalive, without which a firewall silently drops idle connections.
 
 use std::fs;
 
@@ -7,13 +7,13 @@ use onceflight::store::RecordKey;
 use crate::harness::*;
 use crate::{memcached_servers, redis_servers};
 
-/// Waits until all connections to that port are idle, each with the timer of keepalive.
+/// Waits until all connections to the port are idle and have a keepalive timer.
 #[track_caller]
 fn is_kept_alive(port: u16) {
     const ESTABLISHED: &str = "01";
     const KEEPALIVE: &str = "02:";
     let server = format!(":{port:04X}");
-    now_and_then("keepalive", || {
+    eventually_slow("keepalive", || {
         let all = fs::read_to_string("/proc/net/tcp").expect("Linux has it");
         let all = all.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
         let ours = |line: &Vec<&str>| line[2].ends_with(&server) && line[3] == ESTABLISHED;

@@ -1,4 +1,4 @@
-//! When a lead may be taken over, and when not.
+//! Lease expiry, renewal and takeover.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -10,28 +10,27 @@ use crate::harness::*;
 
 suite!(
     a_lead_without_a_lease_is_never_taken_over,
-    a_passed_lease_permits_a_takeover,
+    expired_lease_permits_takeover,
     a_lease_of_zero_is_not_none,
-    without_leave_to_take_over_the_outcome_is_unknown,
+    outcome_is_unknown_without_take_over,
     an_abandoned_lead_can_be_taken_over_at_once,
     an_abandoned_lead_without_a_lease_can_be_taken_over,
     an_abandoned_lead_without_keep_is_remembered_with_its_payload,
-    of_many_takeovers_one_succeeds,
+    one_concurrent_takeover_succeeds,
     takeovers_that_race_with_renewals_never_make_two_leads,
-    a_renewed_lease_does_not_pass,
-    a_renewed_lease_passes_at_its_new_end,
+    renewed_lease_does_not_expire,
+    renewed_lease_expires_at_its_new_end,
     a_renewal_can_end_the_lease_and_take_it_away,
-    a_late_lead_that_nobody_took_over_renews,
-    a_late_lead_that_nobody_took_over_completes,
-    who_waits_does_not_make_a_lease_last,
+    expired_lead_renews_without_takeover,
+    expired_lead_completes_without_takeover,
+    watching_does_not_extend_the_lease,
     a_lost_lead_is_forgotten_in_time,
     a_lost_lead_without_keep_is_remembered,
-    a_lease_lasts_though_nothing_is_remembered_past_it,
+    lease_lasts_with_zero_retention,
     a_takeover_has_a_lease_of_its_own,
-    endless_times_do_not_end,
+    huge_durations_do_not_overflow,
 );
 
-/// A live record without a lease's end isn't an orphan (#24).
 fn a_lead_without_a_lease_is_never_taken_over(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &Claim { lease: None, keep: Some(Duration::ZERO), ..claim() });
@@ -45,7 +44,7 @@ fn a_lead_without_a_lease_is_never_taken_over(world: &World) {
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);
 }
 
-fn a_passed_lease_permits_a_takeover(world: &World) {
+fn expired_lease_permits_takeover(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let first = store.lead(&key, &brief());
     let claim = claim();
@@ -56,8 +55,8 @@ fn a_passed_lease_permits_a_takeover(world: &World) {
     assert_eq!(in_progress(store.claim(&key, &brief())).0, second.held.epoch);
 }
 
-/// Nobody leads before the moment that an earlier answer promised, to a fraction of a millisecond.
-fn a_lease_lasts_though_nothing_is_remembered_past_it(world: &World) {
+/// No caller leads before the reported end of the lease, to a fraction of a millisecond.
+fn lease_lasts_with_zero_retention(world: &World) {
     let (store, lease) = (world.store(), Some(Duration::from_micros(5_900)));
     let brief = || Claim { lease, keep: Some(Duration::ZERO), ..claim() };
     for number in 0..20 {
@@ -80,7 +79,7 @@ fn a_lease_lasts_though_nothing_is_remembered_past_it(world: &World) {
     }
 }
 
-/// No time left isn't time without end (#23).
+/// A zero lease has expired, whereas no lease never does.
 fn a_lease_of_zero_is_not_none(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let _ = store.lead(&key, &Claim { lease: Some(Duration::ZERO), ..claim() });
@@ -89,8 +88,8 @@ fn a_lease_of_zero_is_not_none(world: &World) {
     assert_eq!(second.grant.attempt, 2);
 }
 
-/// The policy to hold what may have happened (#28): every claim is told so, until one has leave.
-fn without_leave_to_take_over_the_outcome_is_unknown(world: &World) {
+/// Every claim gets `Unknown` until one is allowed to take over.
+fn outcome_is_unknown_without_take_over(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let first = store.lead(&key, &brief());
     let hold = || Claim { take_over: false, ..claim() };
@@ -122,7 +121,7 @@ fn an_abandoned_lead_without_a_lease_can_be_taken_over(world: &World) {
     assert_eq!(world.another().lead(&key, &claim()).grant.attempt, 2);
 }
 
-/// Else a payment that may have happened is made again some day, or by another card.
+/// Otherwise a payment that may have happened could be repeated later, even with another payload.
 fn an_abandoned_lead_without_keep_is_remembered_with_its_payload(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let first = store.lead(&key, &Claim { keep: None, lease: Some(SHORT), ..claim() });
@@ -132,12 +131,12 @@ fn an_abandoned_lead_without_keep_is_remembered_with_its_payload(world: &World) 
     let hold = Claim { take_over: false, ..claim() };
     unknown(&world.another().claim(&key, &hold));
     mismatch(&world.another().claim(&key, &Claim { fingerprint: Some(b"card B"), ..hold }));
-    // Nobody who was refused has made it end.
+    // Rejected claims have not given the record an expiry.
     assert_eq!(store.record(&key).expires_in, None);
 }
 
-/// A takeover compares with what it saw, and swaps (#25).
-fn of_many_takeovers_one_succeeds(world: &World) {
+/// A takeover is a compare-and-swap.
+fn one_concurrent_takeover_succeeds(world: &World) {
     let stores = world.others(4);
     for round in 0..3 {
         let key = world.key(&format!("round {round}"));
@@ -160,7 +159,7 @@ fn of_many_takeovers_one_succeeds(world: &World) {
     }
 }
 
-/// The old lead renews as its lease passes, and another takes over: one of them has it then.
+/// A renewal races with a takeover as the lease expires. Exactly one of them wins.
 fn takeovers_that_race_with_renewals_never_make_two_leads(world: &World) {
     let (old, new) = (world.another(), world.another());
     for round in 0..10 {
@@ -188,10 +187,10 @@ fn takeovers_that_race_with_renewals_never_make_two_leads(world: &World) {
     }
 }
 
-fn a_renewed_lease_does_not_pass(world: &World) {
+fn renewed_lease_does_not_expire(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &brief());
-    // Whether or not it has passed meanwhile: nobody has taken over.
+    // The renewal succeeds even if the lease has expired, because there was no takeover.
     assert_eq!(store.renew(&key, led.held, Some(LONG)), Settled::Done);
     thread::sleep(2 * SHORT);
     let (epoch, left) = in_progress(world.another().claim(&key, &claim()));
@@ -200,7 +199,7 @@ fn a_renewed_lease_does_not_pass(world: &World) {
     in_progress(store.claim(&key, &claim()));
 }
 
-fn a_renewed_lease_passes_at_its_new_end(world: &World) {
+fn renewed_lease_expires_at_its_new_end(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &claim());
     in_progress(world.another().claim(&key, &claim()));
@@ -218,7 +217,7 @@ fn a_renewal_can_end_the_lease_and_take_it_away(world: &World) {
     unknown(&world.another().outwait(&key, &Claim { take_over: false, ..claim() }));
 }
 
-fn a_late_lead_that_nobody_took_over_renews(world: &World) {
+fn expired_lead_renews_without_takeover(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &brief());
     unknown(&store.outwait(&key, &Claim { take_over: false, ..claim() }));
@@ -227,7 +226,7 @@ fn a_late_lead_that_nobody_took_over_renews(world: &World) {
     assert_eq!(in_progress(store.claim(&key, &claim())).0, led.held.epoch);
 }
 
-fn a_late_lead_that_nobody_took_over_completes(world: &World) {
+fn expired_lead_completes_without_takeover(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &brief());
     unknown(&store.outwait(&key, &Claim { take_over: false, ..claim() }));
@@ -236,8 +235,8 @@ fn a_late_lead_that_nobody_took_over_completes(world: &World) {
     assert_eq!(completed(world.another().claim(&key, &claim())).data(), b"late");
 }
 
-/// The mark that somebody waits is no sign of the lead's.
-fn who_waits_does_not_make_a_lease_last(world: &World) {
+/// Setting the watched flag is not a heartbeat.
+fn watching_does_not_extend_the_lease(world: &World) {
     let (key, stores) = (world.key("k"), world.others(2));
     let _ = stores[0].lead(&key, &brief());
     at_once(4, |number| {
@@ -246,7 +245,7 @@ fn who_waits_does_not_make_a_lease_last(world: &World) {
     });
 }
 
-/// As if it had never been, but for the epoch.
+/// Only the epoch survives.
 fn a_lost_lead_is_forgotten_in_time(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let first = store.lead(&key, &Claim { keep: Some(SHORT), ..brief() });
@@ -272,7 +271,7 @@ fn a_lost_lead_without_keep_is_remembered(world: &World) {
     unknown(&store.claim(&key, &Claim { take_over: false, ..claim() }));
 }
 
-/// And a time of its own that it is remembered.
+/// The takeover also has its own retention.
 fn a_takeover_has_a_lease_of_its_own(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let first = store.lead(&key, &Claim { lease: None, keep: None, ..claim() });
@@ -288,8 +287,8 @@ fn a_takeover_has_a_lease_of_its_own(world: &World) {
     assert_eq!(store.record(&key).expires_in, None);
 }
 
-/// However long: nothing overflows, and nothing is over before it began.
-fn endless_times_do_not_end(world: &World) {
+/// Very long durations must not overflow into the past.
+fn huge_durations_do_not_overflow(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     for endless in [Duration::MAX, Duration::from_secs(100 * 365 * 86_400)] {
         let led = store.lead(&key, &Claim { lease: Some(endless), keep: Some(endless), ..claim() });

@@ -1,23 +1,21 @@
-//! What every store does: one suite, run on all of them by the same code.
+//! The conformance suite that runs on every store, and tests of individual stores.
 //!
-//! `cargo test --features stores --test store` runs each case on each store that the features name;
-//! `claims::redis::` picks those of one file and store (see `suite!` in `harness.rs`). The servers' addresses come from
-//! `scripts/servers.sh run`.
+//! `cargo test --features stores --test store` runs each case on each enabled store. A filter such
+//! as `claims::redis::` selects one file and store (see `suite!` in `harness.rs`).
+//! `scripts/servers.sh run` provides the servers.
 //!
-//! Each case has a scope of its own, so that tests can run side by side on one server. Numbers such
-//! as (#25) are those of the list of what goes wrong with idempotency keys in practice; they name
-//! the wound that a case stands for. Nothing is asserted that a slow machine could make false: what
-//! takes time is waited for.
+//! Each case has its own scope, so tests can run in parallel on one server. Tests wait for events
+//! instead of asserting on timing, so they also pass on a slow machine.
 
+mod at_most_once_ttl;
 mod bytes;
 mod claims;
 mod fingerprints;
-mod for_good;
 mod forgets;
 mod idempotent;
 mod leases;
 mod many;
-mod news;
+mod notifications;
 mod operators;
 mod retention;
 mod settles;
@@ -26,11 +24,13 @@ mod sources;
 mod stale;
 mod tenants;
 
-// Some of it is for stores that a build of few features hasn't got.
+// Some helpers are only used by stores that may be disabled.
 #[cfg(feature = "stores")]
-mod crowded;
+mod connection_limits;
 #[cfg_attr(not(feature = "stores"), allow(dead_code))]
 mod deadlines;
+#[cfg_attr(not(feature = "stores"), allow(dead_code))]
+mod delayed_requests;
 #[path = "../idempotency/flaky.rs"]
 #[allow(dead_code, reason = "shared")]
 mod flaky;
@@ -38,16 +38,14 @@ mod flaky;
 mod grace;
 #[cfg_attr(not(feature = "stores"), allow(dead_code))]
 mod harness;
-#[cfg_attr(not(feature = "stores"), allow(dead_code))]
-mod late;
 #[cfg(feature = "sqlite")]
 mod processes;
 #[cfg_attr(not(feature = "stores"), allow(dead_code))]
 mod proxy;
 #[cfg(feature = "stores")]
-mod slow_lines;
+mod slow_network;
 
-/// What `flaky` takes from its own tests.
+/// The items that `flaky` imports from its own test crate.
 mod support {
     pub use crate::harness::PATIENCE;
 }
@@ -61,7 +59,7 @@ mod authority;
 mod servers;
 
 #[cfg(all(feature = "memcached", feature = "redis"))]
-mod full;
+mod full_servers;
 #[cfg(all(feature = "memcached", feature = "redis", target_os = "linux"))]
 mod keepalive;
 #[cfg(feature = "memcached")]
@@ -73,7 +71,7 @@ mod mysql_tls;
 #[cfg(feature = "mysql")]
 mod mysql_transaction;
 #[cfg(feature = "postgres")]
-mod postgres_company;
+mod postgres_enterprise;
 #[cfg(feature = "postgres")]
 mod postgres_epochs;
 #[cfg(feature = "postgres")]

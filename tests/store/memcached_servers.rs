@@ -1,4 +1,4 @@
-//! Servers of memcached's that are a test's own: to restart, freeze and write to by hand.
+//! Tests with dedicated memcached servers, which they restart, freeze and write to directly.
 
 use std::fmt::Write as _;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -13,7 +13,7 @@ use onceflight::store::{self, Claim, Claimed, RecordKey, Release, Response, Sett
 use crate::harness::*;
 use crate::proxy::listen;
 
-/// Ends with the test.
+/// A memcached process that is killed on drop.
 pub struct Server {
     child: Child,
     pub port: u16,
@@ -27,7 +27,7 @@ impl Server {
 
     pub fn start_with(options: &[&str]) -> Self {
         let options: Vec<String> = options.iter().map(ToString::to_string).collect();
-        // Somebody else may be quicker to take the port.
+        // Another process may take the port first.
         eventually("a server", || {
             let port = listen().local_addr().expect("its address").port();
             let child = launch(port, &options);
@@ -56,7 +56,7 @@ impl Server {
         assert!(kill.expect("kill").success());
     }
 
-    /// Waits until it does, or has ended.
+    /// Waits until the server responds or exits.
     fn answers(&mut self) -> bool {
         eventually("an answer", || match self.child.try_wait().expect("a child") {
             Some(_) => Some(false),
@@ -64,7 +64,7 @@ impl Server {
         })
     }
 
-    /// Sends a command, and gives the first line of the answer and what else there is of it.
+    /// Sends a command, and returns the first line of the response and the remaining bytes.
     pub fn ask(&self, command: &[u8]) -> (String, Vec<u8>) {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port)).expect("a connection");
         stream.write_all(&[command, b"\r\nquit\r\n"].concat()).expect("it listens");
@@ -75,7 +75,7 @@ impl Server {
         (line, rest)
     }
 
-    /// The item of a record.
+    /// Reads the raw item of a record.
     fn item(&self, key: &RecordKey) -> Vec<u8> {
         let (line, mut rest) = self.ask(format!("get onceflight:{}", key.id()).as_bytes());
         let len = line.trim_end().rsplit(' ').next().expect("a word");
@@ -108,9 +108,9 @@ fn key(name: &str) -> RecordKey {
     RecordKey::new("scope", name).expect("a short scope")
 }
 
-/// Its records are lost, and that is all: the next call has a new connection, and epochs grow.
+/// The records are lost, but the next call reconnects and epochs still increase.
 #[test]
-fn a_restarted_server_is_asked_again() {
+fn reconnects_to_restarted_server() {
     let mut server = Server::start();
     let (store, key) = (server.store(), key("k"));
     let mut last = 0;
@@ -124,9 +124,9 @@ fn a_restarted_server_is_asked_again() {
     }
 }
 
-/// A server that restarts counts versions from the beginning: one seen before isn't that one again.
+/// A restarted server reuses CAS values, so an equal value does not prove an unchanged record.
 #[test]
-fn a_lease_of_before_a_restart_is_not_taken_for_a_later_one() {
+fn lease_observation_resets_after_restart() {
     let mut server = Server::start();
     let (store, key) = (server.store(), key("k"));
     let seen_for_the_first_time = |server: &Server| {
@@ -138,10 +138,9 @@ fn a_lease_of_before_a_restart_is_not_taken_for_a_later_one() {
     seen_for_the_first_time(&server);
 }
 
-/// So a lead's settle, which begins from what its claim wrote, must not: the number of that version may
-/// be another lead's by now.
+/// A settlement must not trust its cached item, whose CAS value may now belong to another lead.
 #[test]
-fn what_was_written_before_a_restart_is_looked_at_again() {
+fn cached_lead_is_reread_after_restart() {
     let mut server = Server::start();
     let (early, key) = (server.store(), key("k"));
     let lost = early.lead(&key, &claim());
@@ -153,10 +152,9 @@ fn what_was_written_before_a_restart_is_looked_at_again() {
     assert_eq!(late.complete(&key, led.held, b"done", LONG), Settled::Done);
 }
 
-/// A claim looks and writes at once, and a settle knows what its claim wrote; but for what others have
-/// written since.
+/// A claim pipelines its read and write, and a settlement rereads only after another client wrote.
 #[test]
-fn a_lead_is_looked_at_once() {
+fn lead_is_read_only_once() {
     let server = Server::start();
     let (store, other) = (server.store(), server.store());
     let looks = || {
@@ -179,7 +177,7 @@ fn a_lead_is_looked_at_once() {
     }
 }
 
-/// A frozen server takes a claim that was given up once it thaws, and perhaps after the withdrawal.
+/// A frozen server may process a timed-out claim after its withdrawal.
 #[test]
 fn a_claim_that_comes_after_its_withdrawal_fails() {
     let server = Server::start();
@@ -190,7 +188,7 @@ fn a_claim_that_comes_after_its_withdrawal_fails() {
     assert_eq!(store.lead(&key, &claim()).grant.attempt, 1);
 }
 
-/// The same over what an earlier attempt has left.
+/// The delayed claim would replace the record of an earlier attempt.
 #[test]
 fn a_later_attempt_that_comes_after_its_withdrawal_fails() {
     let server = Server::start();
@@ -205,9 +203,9 @@ fn a_later_attempt_that_comes_after_its_withdrawal_fails() {
     assert_eq!(store.lead(&key, &claim()).grant.attempt, 2);
 }
 
-/// A token may be granted anew, where what it led is gone: what its first lead wrote says nothing of that.
+/// A token may lead again after its record is gone, so the first lead's cached item is outdated.
 #[test]
-fn what_an_earlier_lead_of_a_token_wrote_is_not_this_ones() {
+fn reused_token_ignores_earlier_cached_lead() {
     let server = Server::start();
     let (store, other, key, claim) = (server.store(), server.store(), key("k"), claim());
     store.lead(&key, &claim);
@@ -216,9 +214,9 @@ fn what_an_earlier_lead_of_a_token_wrote_is_not_this_ones() {
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);
 }
 
-/// Nor does it say anything of its successor, whom others of this process may be watching for long.
+/// A superseded lead's cached item must not restart the observation of its successor's lease.
 #[test]
-fn a_late_settle_begins_no_lease_anew() {
+fn late_settle_does_not_restart_the_lease() {
     let server = Server::start();
     let (store, other, key) = (server.store(), server.store(), key("k"));
     let late = store.lead(&key, &brief());
@@ -248,9 +246,9 @@ fn a_frozen_server_is_an_error_at_the_deadline() {
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);
 }
 
-/// A lease passes for who has seen it stand for so long, and for nobody else.
+/// A lease expires only for observers that have seen it unchanged for its whole duration.
 #[test]
-fn a_lease_passes_by_each_observers_own_clock() {
+fn lease_expires_by_each_observers_clock() {
     let server = Server::start();
     let (early, key) = (server.store(), key("k"));
     let hold = || Claim { take_over: false, ..claim() };
@@ -259,14 +257,14 @@ fn a_lease_passes_by_each_observers_own_clock() {
     let late = server.store();
     assert_eq!(in_progress(late.claim(&key, &hold())), (led.held.epoch, Some(SHORT)));
     unknown(&late.outwait(&key, &hold()));
-    // A renewal, though the lease had passed, begins it anew for all.
+    // A renewal restarts the lease for all observers, even after it had expired.
     assert_eq!(late.renew(&key, led.held, Some(LONG)), Settled::Done);
     assert_eq!(in_progress(early.claim(&key, &hold())), (led.held.epoch, Some(LONG)));
 }
 
-/// What can't be read is an error that names the record (#39); an operator may evict it.
+/// The error names the record, and an operator can evict it.
 #[test]
-fn an_item_that_is_no_record_is_an_error() {
+fn invalid_item_is_an_error() {
     let server = Server::start();
     let (store, key) = (server.store(), key("k"));
     let led = store.lead(&key, &claim());
@@ -307,7 +305,7 @@ fn an_item_that_is_no_record_is_an_error() {
     assert!(store.lead(&key, &claim()).held.epoch > led.held.epoch);
 }
 
-/// Keys are compared whole, and not by their hash alone.
+/// Keys are compared in full, not only by their hash.
 #[test]
 fn a_record_of_another_key_is_an_error() {
     let server = Server::start();
@@ -319,7 +317,7 @@ fn a_record_of_another_key_is_an_error() {
     assert_eq!(store.complete(&one, led.held, b"done", LONG), Settled::Done);
 }
 
-/// What a server has no room for is refused, and what was there stays.
+/// An oversized write is rejected and leaves the existing item intact.
 #[test]
 fn a_record_that_grows_too_large_stays_as_it_was() {
     let server = Server::start();
@@ -336,10 +334,10 @@ fn a_record_that_grows_too_large_stays_as_it_was() {
     assert_eq!(refused.kind(), ErrorKind::TooLarge, "{refused}");
 }
 
-/// One that may evict nothing (`-M`) refuses an `add` before it looks whether there is an item: what is new
-/// isn't led, and what it has is answered all the same.
+/// With `-M`, the server rejects an `add` before checking for an existing item. New keys fail, but
+/// existing records are still served.
 #[test]
-fn a_full_server_leads_nobody_and_still_has_what_it_has() {
+fn full_server_rejects_new_keys_but_serves_existing_ones() {
     let server = Server::start_with(&["-M", "-m", "2"]);
     let (store, other) = (server.store(), server.store());
     let large = |number: u8| RecordKey::new("scope", vec![number; 300 << 10]).expect("short");
@@ -365,7 +363,7 @@ fn a_full_server_leads_nobody_and_still_has_what_it_has() {
     assert_eq!(completed(other.claim(&held, &claim())).data(), b"held");
 }
 
-/// A heartbeat needs no room, and who looks elsewhere sees it.
+/// A heartbeat needs no memory, and other observers see it.
 #[test]
 fn a_full_server_takes_heartbeats() {
     let server = Server::start_with(&["-M", "-m", "2"]);
@@ -387,7 +385,7 @@ fn a_full_server_takes_heartbeats() {
     assert_eq!(store.complete(&key, led.held, b"done", LONG), Settled::Done);
 }
 
-/// Answers each line of a client by `answer`; gives its address.
+/// Starts a fake server that replies to each line with `answer`, and returns its address.
 fn pretend(answer: fn(&str) -> &'static str) -> String {
     let listener = listen();
     let address = listener.local_addr().expect("its address").to_string();
@@ -405,7 +403,7 @@ fn pretend(answer: fn(&str) -> &'static str) -> String {
     address
 }
 
-/// Catches an order that is executed twice: Amazon's configuration endpoint is a name for any server of a cluster.
+/// Amazon's configuration endpoint resolves to any node of a cluster, so work could run twice.
 #[test]
 fn a_name_for_any_of_several_servers_is_refused() {
     let address = pretend(|line| match line {
@@ -419,7 +417,7 @@ fn a_name_for_any_of_several_servers_is_refused() {
         store::open(&format!("memcached://{address}")).expect_err("any of them").to_string();
     assert!(error.contains("memcached://one.shop:11211,two.shop:11211"), "{error}");
     assert!(error.contains("?several-addresses=allow"), "{error}");
-    // A tunnel always leads to the same one.
+    // A tunnel always leads to the same node.
     store::open(&format!("memcached://{address}?several-addresses=allow")).expect("a store");
 }
 
@@ -432,7 +430,7 @@ fn servers_before_1_4_15_are_refused() {
     assert!(store::open(&format!("memcached://{new}")).is_ok());
 }
 
-/// Catches leases that end while their leaders work: older servers don't renew them when they are full and may evict nothing.
+/// Older servers cannot renew a lease while they are full and may not evict.
 #[test]
 fn an_old_server_is_refused_if_it_may_evict_nothing() {
     fn answer(line: &str, version: &'static str) -> &'static str {
@@ -450,7 +448,7 @@ fn an_old_server_is_refused_if_it_may_evict_nothing() {
 }
 
 #[test]
-fn a_server_that_counts_no_versions_is_refused() {
+fn server_without_cas_is_rejected() {
     let mut server = Server::start();
     let store = server.store();
     server.options = vec!["-C".into()];

@@ -1,4 +1,4 @@
-//! What is peculiar to MySQL and MariaDB: their tables, what operators may set, and what is refused.
+//! MySQL and MariaDB specifics: the schema, server settings and rejected configurations.
 
 use std::collections::HashSet;
 use std::env;
@@ -20,7 +20,7 @@ use crate::harness::*;
 use crate::proxy::listen;
 use crate::servers::Servers;
 
-/// A database of a test's own, dropped with what is in it.
+/// A dedicated database that is dropped with the test.
 pub struct Database {
     pub name: String,
 }
@@ -50,7 +50,7 @@ impl Database {
         MysqlStore::open(&format!("{}{parameters}", url(&self.name)))
     }
 
-    /// Of all stores in it.
+    /// Kills the sessions of all stores in the database.
     fn end_sessions(&self) {
         let mut sql = connect(&url(""));
         let all = "SELECT id FROM information_schema.processlist WHERE db = ?";
@@ -66,7 +66,7 @@ impl Drop for Database {
     }
 }
 
-/// The server's, for another database.
+/// Returns the test server's URL with another database.
 fn url(database: &str) -> String {
     let url = env::var("ONCEFLIGHT_TEST_MYSQL").expect("run this under `scripts/servers.sh run`");
     let (server, _) = url.rsplit_once('/').expect("a database");
@@ -106,7 +106,7 @@ fn newer_tables_are_refused() {
     assert!(error.to_string().contains("newer"), "{error}");
 }
 
-/// Catches an order that is paid again after a migration has dropped the keys.
+/// Recreating the tables after a migration dropped them would let completed work run again.
 #[test]
 fn a_database_whose_tables_were_dropped_is_refused() {
     let database = Database::new();
@@ -121,9 +121,9 @@ fn a_database_whose_tables_were_dropped_is_refused() {
     assert!(lead(&database.open(), &key()) > before);
 }
 
-/// As a dump without routines leaves it.
+/// A dump without routines omits the procedure.
 #[test]
-fn a_procedure_that_is_missing_is_made() {
+fn missing_procedure_is_created() {
     let database = Database::new();
     let before = lead(&database.open(), &key());
     database.run("DROP PROCEDURE onceflight_claim");
@@ -141,7 +141,7 @@ fn an_older_procedure_is_replaced() {
     assert_eq!(claim_by_procedure(&database), "in progress");
 }
 
-/// The verdict of the statement that programs run themselves.
+/// Returns the outcome of the public `Claim` statement.
 fn claim_by_procedure(database: &Database) -> String {
     let (key, claim) = (key(), claim());
     let params = params! {
@@ -160,7 +160,7 @@ fn a_lead_of_the_procedure_keeps_the_store_out() {
     in_progress(store.claim(&key(), &claim(), soon()).expect("a claim"));
 }
 
-/// Catches a server that takes a sum with NULL for a floating-point number, which has no room for "never".
+/// The server must not evaluate a sum with NULL as floating point, which cannot represent "never".
 #[test]
 fn a_lead_without_an_end_takes_over() {
     let database = Database::new();
@@ -174,7 +174,7 @@ fn a_lead_without_an_end_takes_over() {
     }
 }
 
-/// Catches a table in which every claim leads: each of its inserts succeeds.
+/// Without the primary key, every insert would succeed and every claim would lead.
 #[test]
 fn a_table_without_its_primary_key_is_an_error() {
     let database = Database::new();
@@ -185,7 +185,7 @@ fn a_table_without_its_primary_key_is_an_error() {
     assert!(error.to_string().contains("lacks its primary key"), "{error}");
 }
 
-/// Such a server is of another make, and nobody knows whether its epochs grow.
+/// Such a server is another product, whose epochs are not known to increase.
 #[test]
 fn a_server_without_stored_procedures_is_refused_with_that_reason() {
     let database = Database::new();
@@ -193,7 +193,7 @@ fn a_server_without_stored_procedures_is_refused_with_that_reason() {
     let listener = listen();
     let url = url(&database.name)
         .replace(&address, &listener.local_addr().expect("its address").to_string());
-    // What passes here has a word that the server doesn't know.
+    // This proxy inserts a keyword that the server does not know.
     thread::spawn(move || {
         let (mut client, _) = listener.accept().expect("a client");
         let mut server = TcpStream::connect(&address).expect("the server");
@@ -222,14 +222,14 @@ fn fences_outlive_truncation() {
     let mut before = lead(&store, &key());
     for round in 0..2 {
         database.run("TRUNCATE onceflight_records");
-        // Nobody may know the last one.
+        // A new store does not know the last epoch.
         let after = lead(&database.open(), &key());
         assert!(after > before, "{before} {after}");
         before = after;
         database.run("TRUNCATE onceflight_records");
         let after = at_once(8, |number| {
             let key = RecordKey::new("scope", format!("{round} {number}")).expect("a short scope");
-            // Some know the last fence, and some have just begun.
+            // Half of the threads use a store that knows the last fence, and half use a new one.
             if number < 4 { lead(&store, &key) } else { lead(&database.open(), &key) }
         });
         assert!(after.iter().all(|epoch| *epoch > before), "{before} {after:?}");
@@ -239,7 +239,7 @@ fn fences_outlive_truncation() {
 }
 
 #[test]
-fn a_record_that_makes_no_sense_is_an_error() {
+fn invalid_record_is_an_error() {
     let (id, database) = (key().id().to_string(), Database::new());
     let store = database.open();
     for damage in [
@@ -274,12 +274,13 @@ fn a_killed_session_is_replaced() {
     }
 }
 
-/// What needs servers of its own, on the same two. Each part leaves them so that only the later ones can use them.
+/// Runs all cases that need dedicated servers on one pair. The order matters, because each case
+/// reconfigures them.
 #[test]
 fn a_primary_and_its_replica() {
     let start = |options: &str| Servers::start("mysql", &[("MARIADB_OPTIONS", options.as_ref())]);
     let (primary, replica) = (start("--server-id=1 --log-bin"), start("--server-id=2"));
-    a_store_takes_its_leave(&primary);
+    store_sends_quit_on_close(&primary);
     a_replica_that_takes_writes_is_refused(&primary, &replica);
     let anew = "STOP SLAVE; DROP DATABASE onceflight; CREATE DATABASE onceflight";
     connect(&replica.url).query_drop(anew).expect("a server without a primary or records");
@@ -287,7 +288,7 @@ fn a_primary_and_its_replica() {
     a_replica_is_refused(&replica);
 }
 
-/// Neither the time zone, nor the syntax, nor the isolation that the server has by default counts.
+/// The server's default time zone, SQL mode and isolation level have no effect.
 fn the_settings_of_the_server_do_not_matter(server: &Servers) {
     connect(&server.url)
         .query_drop(
@@ -308,7 +309,7 @@ fn the_settings_of_the_server_do_not_matter(server: &Servers) {
     assert_eq!(completed(other.claim(&key(), &claim(), soon()).expect("a claim")), response);
 }
 
-/// Catches two leads of one key while the primary is restarted.
+/// Otherwise a key could have two leads while the primary restarts.
 fn a_replica_that_takes_writes_is_refused(primary: &Servers, replica: &Servers) {
     let port = Opts::from_url(&primary.url).expect("a URL").get_tcp_port();
     connect(&replica.url)
@@ -331,67 +332,67 @@ fn a_replica_that_takes_writes_is_refused(primary: &Servers, replica: &Servers) 
     MysqlStore::open(&format!("{}?replica=allow", replica.url)).expect("a store");
 }
 
-/// Work would run twice: a replica lags behind.
+/// A replica lags, so work would run twice.
 fn a_replica_is_refused(server: &Servers) {
     let store = MysqlStore::open(&server.url).expect("a store");
     lead(&store, &RecordKey::new("scope", "before").expect("a short scope"));
     connect(&server.url).query_drop("SET GLOBAL read_only = 1").expect("a setting");
-    // It stops no user with SUPER, such as this one.
+    // `read_only` does not stop a user with SUPER, such as this one.
     let after = RecordKey::new("scope", "after").expect("a short scope");
     store.claim(&after, &claim(), soon()).expect_err("another server is the primary now");
     let error = MysqlStore::open(&server.url).expect_err("it takes no writes");
     assert!(error.to_string().contains("is a replica"), "{error}");
-    // With both, the primary is found.
+    // If the URL lists both servers, the primary is selected.
     let (_, primary) = url("onceflight")
         .split_once('@')
         .map(|(a, b)| (a.to_owned(), b.to_owned()))
         .expect("a user");
     let (replica, _) = server.url.rsplit_once('/').expect("a database");
     MysqlStore::open(&format!("{replica},{primary}")).expect("the primary");
-    // While that is restarted, nobody listens there.
+    // While the primary restarts, its port refuses connections.
     let starting = listen().local_addr().expect("its address");
     let url = server.url.replacen('@', &format!("@{starting},"), 1);
     IdempotencyTable::builder().open_late(&url).expect("a table for later");
 }
 
-/// Catches a warning in the server's log for each connection that is closed.
-fn a_store_takes_its_leave(server: &Servers) {
+/// Without `COM_QUIT`, the server logs a warning for each closed connection.
+fn store_sends_quit_on_close(server: &Servers) {
     let store = MysqlStore::open(&server.url).expect("a store");
     lead(&store, &RecordKey::new("scope", "brief").expect("a short scope"));
     drop(store);
     let mut sql = connect(&server.url);
     let others = "SELECT count(*) FROM information_schema.processlist WHERE id <> connection_id() AND user = 'root'";
-    now_and_then("the end of its sessions", || {
+    eventually_slow("the end of its sessions", || {
         sql.query_first::<u64, _>(others).expect("a row").filter(|count| *count == 0)
     });
     let aborted = sql.query_first::<(String, u64), _>("SHOW GLOBAL STATUS LIKE 'Aborted_clients'");
     assert_eq!(aborted.expect("a row").expect("a row").1, 0);
 }
 
-/// Catches a call that is given up after twice 2.5 s, whatever time it has.
+/// The call must wait until its deadline, not just for two read timeouts of 2.5 s.
 #[test]
 fn a_locked_table_is_waited_for() {
     let database = Database::new();
     let url = url(&database.name);
-    // With several hosts, the first one has its part of the time to let a store in, and all of it for its answers.
+    // The first of several hosts gets a share of the time to connect, but all of it for queries.
     let host = url.split(['@', '/']).nth(3).expect("a user and a host");
     let store = MysqlStore::open(&url.replace(host, &format!("{host},{host}"))).expect("a store");
     let (mut sql, mut watcher) = (database.connect(), database.connect());
     sql.query_drop("LOCK TABLES onceflight_records WRITE").expect("a lock");
     thread::scope(|scope| {
         let waiting = scope.spawn(|| store.read(&key(), soon()));
-        // One that may have been forgotten isn't waited for: so this is a new connection.
+        // A reused connection would time out early, so this must be a new one.
         let long = "SELECT id FROM information_schema.processlist
             WHERE db = database() AND state LIKE 'Waiting for table%' AND time > 4";
-        now_and_then("a long wait", || watcher.query_first::<u64, _>(long).expect("an answer"));
+        eventually_slow("a long wait", || watcher.query_first::<u64, _>(long).expect("an answer"));
         sql.query_drop("UNLOCK TABLES").expect("no lock");
         assert!(waiting.join().expect("no panic").expect("an answer").is_none());
     });
 }
 
-/// Catches an operator who never gets an answer, since each record of a large table is looked at.
+/// The scan must finish even if reading the whole table takes longer than one call.
 #[test]
-fn a_table_of_any_size_is_searched_for_what_waits() {
+fn large_table_is_scanned_for_undecided_records() {
     let database = Database::new();
     let store = database.open();
     let lost = Claim { keep: None, take_over: false, ..claim() };
@@ -400,19 +401,19 @@ fn a_table_of_any_size_is_searched_for_what_waits() {
     for number in 0..200 {
         lead(&store, &RecordKey::new("scope", number.to_string()).expect("a short scope"));
     }
-    // It takes some seconds, as if there were millions.
+    // This view takes a few seconds to read, as if it had millions of rows.
     database.run(
         "RENAME TABLE onceflight_records TO many;
         CREATE VIEW onceflight_records AS SELECT id, scope, `key`, attempt, sleep(0.005) + state AS state, keep, lease_until, status, body,
             checkpoint, expires_at FROM many",
     );
-    let found = now_and_then("an answer", || {
+    let found = eventually_slow("an answer", || {
         store.undecided(9, Instant::now() + Duration::from_millis(500)).ok()
     });
     assert_eq!(found.into_iter().map(|it| it.key).collect::<Vec<_>>(), [key()]);
 }
 
-/// As the head of the text says.
+/// The comment at the top of the script promises this.
 #[cfg(feature = "capi")]
 #[test]
 fn the_schema_can_be_run_by_the_servers_own_program() {
@@ -454,7 +455,8 @@ fn urls_of_other_programs_are_read() {
     }
 }
 
-/// The URL of the server behind one that changes its greetings. It is told where the server's version ends in them.
+/// Returns the URL of a proxy that edits the server's greeting. The callback gets the offset at
+/// which the version ends.
 fn that_greets(change: impl Fn(&mut Vec<u8>, usize) + Send + 'static) -> String {
     let address = url("").split_once('@').expect("a user").1.trim_end_matches('/').to_owned();
     let listener = listen();
@@ -489,7 +491,7 @@ fn that_greets(change: impl Fn(&mut Vec<u8>, usize) + Send + 'static) -> String 
 
 #[test]
 fn a_proxy_is_refused_by_name_unless_it_is_allowed() {
-    // A server's greeting names the connection. One between has numbers of its own.
+    // The greeting contains the connection ID, and a proxy assigns its own.
     let url = that_greets(|greeting, version_end| greeting[version_end + 1] ^= 0x55);
     let error = MysqlStore::open(&url).expect_err("it may ask replicas");
     assert!(
@@ -510,7 +512,7 @@ fn servers_before_mysql_8_and_mariadb_10_6_are_refused() {
         let url = that_greets(move |greeting, version_end| {
             greeting.splice(1..version_end, version.bytes());
         });
-        // The one that really answers may be of the other make.
+        // The real server may be the other product.
         let error = MysqlStore::open(&url).err().map(|error| error.to_string());
         let is_refused = error.as_ref().is_some_and(|it| it.contains("needs MySQL 8.0 or MariaDB"));
         assert_eq!(is_refused, is_old, "{version}: {error:?}");
@@ -536,7 +538,7 @@ fn errors_say_what_to_do_and_no_password() {
         database.name
     ));
     fails(&format!("{user}:s3cret"), &database.name, "CREATE ROUTINE");
-    // These are enough once the tables are there.
+    // These privileges suffice once the tables exist.
     drop(database.open());
     let store = MysqlStore::open(&format!("mysql://{user}:s3cret@{server}{}", database.name));
     lead(&store.expect("a store"), &key());

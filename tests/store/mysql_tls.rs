@@ -1,4 +1,4 @@
-//! TLS to MySQL: what each mode makes of a server's certificate, and of a server without one.
+//! TLS to MySQL: how each mode treats the server's certificate, and a server without TLS.
 
 use mysql::prelude::Queryable;
 use mysql::{Conn, Opts};
@@ -16,7 +16,7 @@ fn refuses(url: &str, why: &str) {
 }
 
 #[test]
-fn a_certificate_counts_as_the_mode_says() {
+fn certificate_is_verified_according_to_mode() {
     let (ours, theirs) = (Authority::new(), Authority::new());
     let (certificate, key) = ours.issue("IP:127.0.0.1");
     let options = format!("--ssl-cert={} --ssl-key={}", certificate.display(), key.display());

@@ -1,4 +1,4 @@
-//! Same-transaction mode of MySQL: the record and the caller's rows, together or not at all (#47).
+//! Same-transaction mode on MySQL: the record and the caller's rows commit atomically.
 
 #[path = "sql_transaction.rs"]
 #[allow(clippy::duplicate_mod, reason = "once for each database")]
@@ -16,7 +16,7 @@ use self::alike::key;
 use crate::harness::*;
 use crate::mysql_server::Database;
 
-/// A table of the caller's beside those of the store.
+/// A database with the store's tables and an application table.
 struct Shop {
     database: Database,
     store: MysqlStore,
@@ -48,17 +48,18 @@ impl Shop {
         self.database.connect()
     }
 
-    /// Waits until one session is held up by another. The store sends its statement again each second, so none gets older.
-    fn until_somebody_waits(&self) {
+    /// Waits until a session is blocked by another. The store retries every second, so no wait gets
+    /// older than that.
+    fn until_session_blocks(&self) {
         self.until_some_run(5 * SHORT, 1);
     }
 
-    /// Waits until no session does anything.
-    fn until_all_rest(&self) {
+    /// Waits until all sessions are idle.
+    fn until_all_idle(&self) {
         self.until_some_run(Duration::ZERO, 0);
     }
 
-    /// Waits until so many sessions have run at each look for that long.
+    /// Waits until the given number of sessions were running in every poll for the given time.
     fn until_some_run(&self, time: Duration, sessions: usize) {
         let mut sql = self.database.connect();
         let me = u64::from(sql.connection_id());
@@ -70,7 +71,7 @@ impl Shop {
                 && text("Command") != "Sleep"
         };
         let mut since = None;
-        now_and_then("so many sessions that run", || {
+        eventually_slow("so many sessions that run", || {
             let rows: Vec<Row> = sql.query("SHOW PROCESSLIST").expect("rows");
             let do_run = rows.into_iter().filter(runs).count() == sessions;
             since = do_run.then(|| since.unwrap_or_else(Instant::now));
@@ -87,9 +88,9 @@ fn begin(sql: &mut Conn) -> Transaction<'_> {
     sql.start_transaction(TxOpts::default()).expect("a transaction")
 }
 
-/// Catches a slow page that holds up all others with its key.
+/// A slow replay must not block other replays of the same key.
 #[test]
-fn who_replays_a_response_does_not_wait_for_others_who_do() {
+fn replays_do_not_block_each_other() {
     let shop = Shop::new();
     let (mut one, mut two) = (shop.connect(), shop.connect());
     two.query_drop("SET innodb_lock_wait_timeout = 1").expect("a setting");
@@ -103,9 +104,9 @@ fn who_replays_a_response_does_not_wait_for_others_who_do() {
     }
 }
 
-/// Catches a leader whose lease ends because somebody was told of it.
+/// A claim that returns `InProgress` must not block the leader's renewals.
 #[test]
-fn who_is_told_that_another_leads_does_not_hold_it_up() {
+fn follower_does_not_block_the_leader() {
     let shop = Shop::new();
     let first = claim();
     let held = led(&first, shop.store.claim(&key(), &first, soon()).expect("a claim")).held;
@@ -116,19 +117,19 @@ fn who_is_told_that_another_leads_does_not_hold_it_up() {
     assert_eq!(shop.store.renew(&key(), held, Some(LONG), soon()), Ok(Settled::Done));
 }
 
-/// Catches waiters that the server ends as a deadlock, all but one.
+/// The server must not abort the waiting transactions as deadlock victims.
 #[test]
 fn after_each_rollback_the_next_of_many_leads() {
     let shop = Shop::new();
     each_of_many_leads(&shop);
-    // The same over a record that is there, and counts as gone.
+    // Repeat with an existing tombstone.
     let first = claim();
     let held = led(&first, shop.store.claim(&key(), &first, soon()).expect("a claim")).held;
     assert_eq!(shop.store.release(&key(), held, CANCEL, soon()), Ok(Settled::Done));
     each_of_many_leads(&shop);
 }
 
-/// The first one works for some seconds, as if it called a bank.
+/// The first leader works for a few seconds, as if it called another service.
 fn each_of_many_leads(shop: &Shop) {
     let mut first = shop.connect();
     let mut tx = begin(&mut first);
@@ -154,7 +155,7 @@ fn each_of_many_leads(shop: &Shop) {
     });
 }
 
-/// Catches a web server whose workers are all held for ten seconds, though it has said that one is enough.
+/// Each waiter's own lock timeout applies, however long the queue is.
 #[test]
 fn each_of_many_waits_only_as_long_as_it_allows() {
     let shop = Shop::new();
@@ -170,7 +171,7 @@ fn each_of_many_waits_only_as_long_as_it_allows() {
     };
     thread::scope(|scope| {
         let next = scope.spawn(|| wait(50));
-        shop.until_somebody_waits();
+        shop.until_session_blocks();
         let (claimed, took) = wait(1);
         tx.rollback().expect("a rollback");
         assert_eq!(claimed.expect_err("it is held").kind(), ErrorKind::Timeout);
@@ -179,9 +180,9 @@ fn each_of_many_waits_only_as_long_as_it_allows() {
     });
 }
 
-/// Catches a response that speaks of rows which its transaction can't see, and MariaDB's error 1020.
+/// The waiter's snapshot must include the leader's commit. This also covers MariaDB's error 1020.
 #[test]
-fn who_waited_sees_the_rows_that_the_response_speaks_of() {
+fn follower_sees_the_leaders_rows() {
     for is_strict in [false, true] {
         let shop = Shop::new();
         let mut first = shop.connect();
@@ -198,25 +199,25 @@ fn who_waited_sees_the_rows_that_the_response_speaks_of() {
                 assert_eq!(completed(claimed).data(), b"ordered");
                 tx.query_first::<u64, _>("SELECT count(*) FROM orders").expect("a row")
             });
-            shop.until_somebody_waits();
+            shop.until_session_blocks();
             tx.commit().expect("a commit");
             assert_eq!(second.join().expect("no panic"), Some(1));
         });
     }
 }
 
-/// Catches an order that is locked for ever, since its record has a leader that nobody knows of.
+/// Otherwise the key would stay blocked by a lead that no caller knows about.
 #[test]
 fn a_claim_that_gets_its_lock_after_its_caller_has_gone_leaves_nothing() {
     let shop = Shop::new();
     late_claim_leaves_nothing(&shop);
-    // The same over a record that is there, and counts as gone.
+    // Repeat with an existing tombstone.
     let first = claim();
     let held = led(&first, shop.store.claim(&key(), &first, soon()).expect("a claim")).held;
     assert_eq!(shop.store.release(&key(), held, CANCEL, soon()), Ok(Settled::Done));
     let mut sql = shop.connect();
     let mut tx = begin(&mut sql);
-    // This lock lets the claim read, and holds up its write.
+    // This lock lets the claim read, but blocks its write.
     tx.query_drop("SELECT * FROM onceflight_records LOCK IN SHARE MODE").expect("a lock");
     gives_up_before_the_end_of(&shop, tx);
 }
@@ -235,12 +236,12 @@ fn gives_up_before_the_end_of(shop: &Shop, tx: Transaction<'_>) {
         late.join().expect("no panic").expect_err("it is held");
         tx.rollback().expect("a rollback");
     });
-    shop.until_all_rest();
+    shop.until_all_idle();
     assert!(shop.store.read(&key(), soon()).expect("an answer").is_none());
 }
 
 #[test]
-fn a_claim_without_a_transaction_is_told_that_another_holds_the_key() {
+fn claim_outside_transaction_reports_locked_key() {
     let shop = Shop::new();
     let mut sql = shop.connect();
     let mut tx = begin(&mut sql);
@@ -252,9 +253,9 @@ fn a_claim_without_a_transaction_is_told_that_another_holds_the_key() {
     assert_eq!(completed(claimed).data(), b"ordered");
 }
 
-/// Catches a replay of what is rolled back afterwards.
+/// A response that is later rolled back must never be replayed.
 #[test]
-fn what_isnt_committed_is_no_response_at_any_isolation_level() {
+fn uncommitted_response_is_never_replayed() {
     let shop = Shop::new();
     let first = claim();
     let led = led(&first, shop.store.claim(&key(), &first, soon()).expect("a claim"));
@@ -280,14 +281,14 @@ fn two_at_every_isolation_level_order_once() {
                 .expect("a level");
             loop {
                 let mut tx = begin(&mut sql);
-                // At some levels, what it sees is decided here.
+                // At some isolation levels, this read fixes the snapshot.
                 tx.query_drop("SELECT * FROM orders").expect("rows");
                 let claim = claim();
                 let leads = match shop.store.claim_in(&mut tx, &key(), &claim) {
                     Ok(Claimed::Completed(_)) => return false,
                     Ok(claimed) => led(&claim, claimed),
                     Err(error) => {
-                        // The server chose it to end a deadlock: it is to begin anew.
+                        // The transaction was a deadlock victim and must be retried.
                         assert_eq!(error.kind(), ErrorKind::Store, "{level}: {error}");
                         continue;
                     }
@@ -307,7 +308,7 @@ fn two_at_every_isolation_level_order_once() {
     }
 }
 
-/// Catches an answer that says "ordered" after the server has ended a deadlock, and the order with it.
+/// A commit must not report success after the server rolled back a deadlock victim.
 #[test]
 fn a_transaction_that_the_server_has_rolled_back_is_not_committed() {
     let shop = Shop::new();
@@ -321,12 +322,12 @@ fn a_transaction_that_the_server_has_rolled_back_is_not_committed() {
     shop.order(&mut first, &claim());
     take(&mut first, 1).expect("the first item");
     let mut second = begin(&mut two);
-    // The server gives up the transaction that has changed less.
+    // The server aborts the transaction that has changed fewer rows.
     second.query_drop("INSERT INTO stock WITH RECURSIVE more (item) AS (SELECT 10 UNION ALL SELECT item + 1 FROM more WHERE item < 200) SELECT item, 9 FROM more").expect("rows");
     take(&mut second, 2).expect("the second item");
     thread::scope(|scope| {
         let waits = scope.spawn(|| take(&mut second, 1));
-        // Whichever of the two waits first.
+        // The order in which the two start to wait does not matter.
         take(&mut first, 2).expect_err("a deadlock");
         waits.join().expect("no panic").expect("it goes on");
     });

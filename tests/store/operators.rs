@@ -1,4 +1,4 @@
-//! What operators see and do (#46).
+//! Operator calls: reading, listing, forgetting and evicting records.
 
 use std::time::{Duration, Instant};
 
@@ -19,8 +19,8 @@ suite!(
     an_evicted_lead_is_stale,
     an_evicted_response_is_gone,
     a_scope_is_listed_page_by_page,
-    lists_leave_out_what_expired,
-    what_waits_for_a_decision_is_told_apart,
+    lists_omit_expired_records,
+    undecided_lists_only_undecided_records,
 );
 
 fn a_key_without_a_record_reads_as_none(world: &World) {
@@ -87,7 +87,7 @@ fn a_forgotten_response_is_gone(world: &World) {
     assert!(store.read(&key).is_none());
     let anew = store.lead(&key, &Claim { fingerprint: None, ..claim() });
     assert_eq!(anew.grant.attempt, 1);
-    // What is only kept for a successor is forgotten as well; what has expired wasn't there.
+    // A released record is forgotten too, and an expired one counts as absent.
     assert_eq!(store.release(&key, anew.held, SUCCEED), Settled::Done);
     assert!(store.forget(&key));
     let anew = store.lead(&key, &claim());
@@ -137,7 +137,7 @@ fn an_evicted_response_is_gone(world: &World) {
     assert_eq!(store.lead(&key, &claim()).grant.attempt, 1);
 }
 
-/// Those of a scope, `max` a page; or says that this store can't.
+/// Lists a scope in pages of `max`, or checks that the store reports listing as unsupported.
 fn list(world: &World, scope: &[u8], max: usize) -> Option<Vec<Record>> {
     let (mut all, mut after) = (Vec::<Record>::new(), None::<RecordId>);
     loop {
@@ -188,7 +188,7 @@ fn a_scope_is_listed_page_by_page(world: &World) {
     assert_eq!([both(100), both(4)].map(|some| some.len()), [11, 4]);
 }
 
-fn lists_leave_out_what_expired(world: &World) {
+fn lists_omit_expired_records(world: &World) {
     let store = world.store();
     for (name, ttl) in [("kept", LONG), ("gone", Duration::ZERO)] {
         let key = world.key(name);
@@ -200,7 +200,7 @@ fn lists_leave_out_what_expired(world: &World) {
     assert_eq!(names, [b"kept"]);
 }
 
-fn what_waits_for_a_decision_is_told_apart(world: &World) {
+fn undecided_lists_only_undecided_records(world: &World) {
     let store = world.store();
     let hold = || Claim { keep: None, take_over: false, ..claim() };
     let [live, lost, late, done, taken_over] =
@@ -216,7 +216,7 @@ fn what_waits_for_a_decision_is_told_apart(world: &World) {
     let led = store.lead(&taken_over, &claim());
     assert_eq!(store.release(&taken_over, led.held, Release::Abandon), Settled::Done);
 
-    // Other tests have some, too.
+    // Other tests create undecided records too.
     let lost_for = lost_at.elapsed();
     let found = store.0.undecided(usize::MAX, soon());
     if !world.backend.lists {

@@ -1,4 +1,4 @@
-//! Epochs in Postgres grow, whatever becomes of the table and of the sequence.
+//! Postgres epochs increase regardless of what happens to the table or the sequence.
 
 use std::collections::HashSet;
 
@@ -43,7 +43,7 @@ fn epochs_outlive_a_switch_to_a_replica() {
     assert_eq!(after.iter().collect::<HashSet<_>>().len(), 8);
 }
 
-/// A pooler keeps connections open over the switch, and then no new one finds the sequence behind.
+/// A pooler keeps connections open across the failover, so no new connection checks the sequence.
 #[test]
 fn epochs_outlive_a_switch_that_connections_survive() {
     let schema = Schema::new();
@@ -61,7 +61,7 @@ fn epochs_outlive_a_switch_that_connections_survive() {
     let mut before = lead(&store, "before".into());
     for round in 0..2 {
         schema.run("ALTER SEQUENCE onceflight_epochs RESTART");
-        // The idle one has led nothing yet.
+        // The idle store has not led any key yet.
         let after = at_once(8, |number| {
             lead(if number < 4 { &store } else { &idle }, format!("{round}, {number}"))
         });
@@ -71,7 +71,7 @@ fn epochs_outlive_a_switch_that_connections_survive() {
     }
 }
 
-/// The replica has no record to tell how far the fences had come.
+/// The replica has no record from which to infer the last epoch.
 #[test]
 fn epochs_outlive_a_switch_without_records() {
     let schema = Schema::new();

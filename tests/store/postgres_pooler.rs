@@ -1,4 +1,4 @@
-//! `PgBouncer` between the store and its server.
+//! The Postgres store behind `PgBouncer`.
 
 use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt;
@@ -16,10 +16,10 @@ use crate::harness::*;
 use crate::postgres_server::Schema;
 use crate::proxy::listen;
 
-/// How many sessions it has for all its clients.
+/// The number of server sessions that all clients share.
 const SESSIONS: usize = 2;
 
-/// Ends with the test.
+/// A `PgBouncer` process that is killed on drop.
 struct Pooler {
     child: Child,
     settings: PathBuf,
@@ -32,14 +32,14 @@ impl Pooler {
     fn start(mode: &str) -> Self {
         let schema = Schema::new();
         let role = unique();
-        // It refuses the options by which other tests' URLs name their schema.
+        // `PgBouncer` rejects the `options` parameter by which other tests select their schema.
         schema.run(&format!(
             "CREATE ROLE \"{role}\" SUPERUSER LOGIN; ALTER ROLE \"{role}\" SET search_path TO {}",
             schema.quoted()
         ));
         let server: Config = schema.url().parse().expect("a URL");
         let settings = env::temp_dir().join(format!("onceflight-{role}.ini"));
-        let (child, port) = now_and_then("a free port", || {
+        let (child, port) = eventually_slow("a free port", || {
             let port = listen().local_addr().expect("its address").port();
             let text = format!(
                 "[databases]\npostgres = host=127.0.0.1 port={} user={role}\n\
@@ -49,7 +49,7 @@ impl Pooler {
             );
             fs::write(&settings, text).expect("a temporary file");
             let mut child = launch(&settings);
-            now_and_then("its port", || {
+            eventually_slow("its port", || {
                 let ended = child.try_wait().expect("a child").is_some();
                 let there = TcpStream::connect(("127.0.0.1", port)).is_ok();
                 (ended || there).then_some(!ended)
@@ -65,7 +65,7 @@ impl Pooler {
     }
 }
 
-/// As root it wants to be told who to be instead.
+/// Starts the process. If run as root, it needs another user to switch to.
 fn launch(settings: &Path) -> Child {
     let mut command = Command::new("pgbouncer");
     let path = env::var("PATH").expect("a path");
@@ -86,7 +86,7 @@ impl Drop for Pooler {
     }
 }
 
-/// What a session keeps of its clients, but for their names.
+/// Returns the state that clients have left in a session, except for their names.
 fn left_in(session: &mut Sql) -> Vec<String> {
     let left = "SELECT name || ' = ' || setting FROM pg_settings
             WHERE source = 'session' AND name NOT IN ('application_name', 'client_encoding')
@@ -98,9 +98,9 @@ fn left_in(session: &mut Sql) -> Vec<String> {
     rows.iter().map(|row| row.get(0)).collect()
 }
 
-/// Forty callers of two processes share two sessions, whose other clients find them as they were.
+/// Forty callers in two processes share two sessions, and leave no state for other clients.
 #[test]
-fn sessions_that_change_between_transactions_will_do() {
+fn works_with_transaction_pooling() {
     let pooler = Pooler::start("transaction");
     let tables = [(); 2].map(|()| IdempotencyTable::open(&pooler.url).expect("a table"));
     let executed = AtomicUsize::new(0);
@@ -117,7 +117,7 @@ fn sessions_that_change_between_transactions_will_do() {
     assert_eq!(executed.into_inner(), 12);
 
     let mut clients = [(); SESSIONS].map(|()| pooler.connect());
-    // All at once, so that each has another one.
+    // Open the transactions concurrently, so that each gets a different session.
     let sessions = clients.each_mut().map(|client| {
         client.batch_execute("BEGIN").expect("a transaction");
         left_in(client)
@@ -125,7 +125,7 @@ fn sessions_that_change_between_transactions_will_do() {
     assert_eq!(sessions, [(); SESSIONS].map(|()| Vec::<String>::new()));
 }
 
-/// A pooler that is paused may go on with another server, and its clients keep their connections.
+/// A paused pooler may resume with another server while its clients stay connected.
 #[test]
 fn fences_grow_over_a_switch_behind_the_pooler() {
     let pooler = Pooler::start("transaction");
@@ -135,7 +135,7 @@ fn fences_grow_over_a_switch_behind_the_pooler() {
         other => panic!("{other:?}"),
     };
     let before = fence("before");
-    // As it is on a logical replica.
+    // Reset the sequence, as on a logical replica.
     pooler.schema.run("ALTER SEQUENCE onceflight_epochs RESTART");
     let after = fence("after");
     assert!(after > before, "{before} {after}");

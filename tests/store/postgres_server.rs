@@ -1,4 +1,4 @@
-//! What is peculiar to Postgres: its schema, what operators may set, and what it is told of.
+//! Postgres specifics: the schema, server settings and notifications.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -17,14 +17,14 @@ use tokio::runtime::Builder;
 use crate::harness::*;
 use crate::proxy::listen;
 
-/// A schema of a test's own, dropped with what is in it.
+/// A dedicated schema that is dropped with the test.
 pub struct Schema {
     pub name: String,
 }
 
 impl Schema {
     pub fn new() -> Self {
-        // With a name that must be quoted.
+        // The name needs quoting.
         let schema = Self { name: format!("Once '{}", unique()) };
         connect("").batch_execute(&format!("CREATE SCHEMA {}", schema.quoted())).expect("a schema");
         schema
@@ -34,7 +34,7 @@ impl Schema {
         format!("\"{}\"", self.name)
     }
 
-    /// What stands behind the server's URL; `more`: further options of the session.
+    /// Returns the URL parameters that select this schema. `more` adds session options.
     fn options(&self, more: &str) -> String {
         let path = self.quoted().replace('"', "%22").replace(' ', "%5C%20").replace('\'', "%27");
         let name = self.name.replace(' ', "%20").replace('\'', "%27");
@@ -49,7 +49,7 @@ impl Schema {
         self.connect().batch_execute(text).expect("no error");
     }
 
-    /// Of all stores in it.
+    /// Kills the sessions of all stores in the schema.
     pub fn end_sessions(&self) {
         let end = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity
             WHERE application_name = $1 AND pid <> pg_backend_pid()";
@@ -108,7 +108,7 @@ fn a_newer_schema_is_refused() {
     assert_eq!(error.kind(), ErrorKind::Store);
 }
 
-/// Catches a test database that can't be used: `pg_dump --schema-only` copies no version.
+/// `pg_dump --schema-only`, as used for test databases, omits the version row.
 #[test]
 fn tables_without_any_rows_are_used_as_they_are() {
     let schema = Schema::new();
@@ -118,7 +118,7 @@ fn tables_without_any_rows_are_used_as_they_are() {
     led(&claim, schema.open().claim(&key(), &claim, soon()).expect("a claim"));
 }
 
-/// And whoever has them open goes on meanwhile: by the function that version 1 had.
+/// Programs that use the function of version 1 keep working during the migration.
 #[test]
 fn tables_of_version_1_are_brought_up_to_date() {
     let schema = Schema::new();
@@ -153,7 +153,7 @@ fn tables_of_version_1_are_brought_up_to_date() {
 }
 
 #[test]
-fn a_role_that_may_not_create_can_use_what_is_there() {
+fn role_without_create_can_use_existing_tables() {
     let schema = Schema::new();
     let role = format!("\"{}\"", unique());
     let quoted = schema.quoted();
@@ -184,7 +184,7 @@ fn a_dead_host_leaves_time_for_the_next() {
     assert!(matches!(table.begin("key"), Ok(Begin::Lead(_))));
 }
 
-/// Catches a program that ends because a standby answers while the primary is restarted.
+/// Opening must not fail just because a standby responds while the primary restarts.
 #[test]
 fn a_primary_that_starts_beside_its_standby_is_waited_for() {
     let schema = Schema::new();
@@ -196,7 +196,7 @@ fn a_primary_that_starts_beside_its_standby_is_waited_for() {
     IdempotencyTable::builder().open_late(&url).expect("a table for later");
 }
 
-/// Catches a store that panics in `#[tokio::main]`, or in a server's task: some runtimes let nobody run another one there.
+/// Some runtimes forbid a nested runtime, so the store must not start one.
 #[test]
 fn a_store_is_opened_used_and_dropped_on_the_threads_of_a_runtime() {
     let schema = Schema::new();
@@ -219,14 +219,14 @@ fn a_store_is_opened_used_and_dropped_on_the_threads_of_a_runtime() {
 }
 
 #[test]
-fn without_a_schema_it_says_so() {
+fn missing_schema_is_reported() {
     let path = format!("{}?options=-csearch_path%3Dnowhere", url());
     let error = PostgresStore::open(&path).expect_err("nowhere to be");
     assert!(error.to_string().contains("search_path"), "{error}");
 }
 
 #[test]
-fn a_read_only_server_replays_and_leads_nobody() {
+fn read_only_server_replays_but_grants_no_lead() {
     let schema = Schema::new();
     let store = schema.open();
     let first = claim();
@@ -243,7 +243,7 @@ fn a_read_only_server_replays_and_leads_nobody() {
 }
 
 #[test]
-fn what_a_role_prefers_changes_nothing() {
+fn role_settings_have_no_effect() {
     let schema = Schema::new();
     let strict = "%20-cdefault_transaction_isolation%3Dserializable";
     let store = schema.try_open(strict).expect("a store");
@@ -255,7 +255,7 @@ fn what_a_role_prefers_changes_nothing() {
 }
 
 #[test]
-fn neither_do_the_checks_that_a_role_adds_to_functions() {
+fn role_function_checks_have_no_effect() {
     let schema = Schema::new();
     let checked = "%20-cplpgsql.extra_errors%3Dall";
     let store = schema.try_open(checked).expect("a store"); // its tables are made under them too
@@ -288,9 +288,9 @@ fn dropped_tables_are_an_error_that_says_so() {
     assert!(error.to_string().contains("open the store again"), "{error}");
 }
 
-/// Catches a store that stays dead after somebody has followed that advice: the version was there, so nothing was made.
+/// The error advises reopening the store, which must work although the version row still exists.
 #[test]
-fn what_was_dropped_is_made_when_the_store_is_opened_again() {
+fn reopening_recreates_dropped_objects() {
     let schema = Schema::new();
     let lead = || {
         let claim = claim();
@@ -308,7 +308,7 @@ fn what_was_dropped_is_made_when_the_store_is_opened_again() {
     }
 }
 
-/// Catches an order that is paid again after a migration has dropped the keys.
+/// Recreating the tables after a migration dropped them would let completed work run again.
 #[test]
 fn a_schema_whose_tables_were_dropped_is_refused() {
     let schema = Schema::new();
@@ -330,9 +330,9 @@ fn a_schema_whose_tables_were_dropped_is_refused() {
     }
 }
 
-/// Catches orders that are paid twice after the restore that the error asks for: `pg_restore -t` brings the table alone.
+/// The error advises `pg_restore -t`, which restores the table without its primary key.
 #[test]
-fn a_table_that_was_restored_alone_gets_what_it_lacks() {
+fn restored_table_gets_its_missing_objects() {
     let schema = Schema::new();
     let lead = |store: &PostgresStore, name: &str| {
         let (key, claim) = (RecordKey::new("scope", name).expect("short"), claim());
@@ -365,9 +365,9 @@ fn a_table_that_was_restored_alone_gets_what_it_lacks() {
     }
 }
 
-/// Two callers have led a key while there was no primary key: somebody has to look at what they did.
+/// Two callers led a key while there was no primary key, which an operator has to investigate.
 #[test]
-fn a_key_that_is_there_twice_is_told() {
+fn duplicate_key_is_reported() {
     let schema = Schema::new();
     let claim = claim();
     led(&claim, schema.open().claim(&key(), &claim, soon()).expect("a claim"));
@@ -379,7 +379,7 @@ fn a_key_that_is_there_twice_is_told() {
     assert!(error.contains("two callers have led this key"), "{error}");
 }
 
-/// Rails and others leave our tables out of the structure that they keep, and nothing else of ours.
+/// Rails and other frameworks dump the schema without our tables, but with our other objects.
 #[test]
 fn a_structure_without_our_tables_works_at_once() {
     let schema = Schema::new();
@@ -412,7 +412,7 @@ fn a_purge_keeps_no_connection_open() {
 }
 
 #[test]
-fn a_record_that_makes_no_sense_is_an_error() {
+fn invalid_record_is_an_error() {
     let (id, schema) = (key().id().to_string(), Schema::new());
     let (store, mut sql) = (schema.open(), schema.connect());
     let mut run = |text: &str| sql.batch_execute(text).expect("no error");
@@ -424,7 +424,7 @@ fn a_record_that_makes_no_sense_is_an_error() {
         let first = claim();
         led(&first, store.claim(&key(), &first, soon()).expect("a claim"));
         run(&format!("UPDATE onceflight_records SET {damage}"));
-        // Sent again: what its lead was granted is read from the record.
+        // A retried claim reads its grant from the record.
         let error = store.claim(&key(), &first, soon()).expect_err(damage);
         assert_eq!(error.kind(), ErrorKind::Store, "{damage}: {error}");
         assert!(error.to_string().contains(&id), "{damage}: {error}");
@@ -434,13 +434,13 @@ fn a_record_that_makes_no_sense_is_an_error() {
     }
 }
 
-/// What a lead would show that was granted nothing.
+/// Returns a lead that was never granted.
 fn led_by(claim: &Claim<'_>) -> Held {
     Held { token: claim.token, epoch: 0 }
 }
 
 #[test]
-fn only_what_somebody_waits_for_is_told() {
+fn only_watched_records_notify() {
     let schema = Schema::new();
     let other = Schema::new();
     let (store, elsewhere) = (schema.open(), other.open());
@@ -467,7 +467,7 @@ fn only_what_somebody_waits_for_is_told() {
     assert_eq!(heard, [Heard::Record(watched)]);
 }
 
-/// As with a full queue of notifications, which is found out at the commit.
+/// A full notification queue causes such a failure at commit.
 #[test]
 fn a_notification_that_fails_undoes_nothing() {
     type Settle<'a> = &'a dyn Fn(&RecordKey, Held) -> Result<Settled, Error>;
@@ -499,7 +499,7 @@ fn a_notification_that_fails_undoes_nothing() {
     }
 }
 
-/// Such as a table that is rewritten: `lock_timeout` ends each wait for it, and not the caller's.
+/// While a table is rewritten, `lock_timeout` ends each attempt but not the caller's wait.
 #[test]
 fn a_locked_table_is_waited_for() {
     let schema = Schema::new();
@@ -538,7 +538,7 @@ fn a_killed_session_is_replaced() {
 }
 
 #[test]
-fn a_claim_that_was_given_up_ends_on_the_server_too() {
+fn timed_out_claim_ends_on_the_server() {
     let schema = Schema::new();
     let store = schema.open();
     let mut sql = schema.connect();
@@ -565,7 +565,7 @@ fn a_claim_that_was_given_up_ends_on_the_server_too() {
 }
 
 #[test]
-fn no_text_tells_the_password() {
+fn no_message_leaks_the_password() {
     let server = listen();
     let address = server.local_addr().expect("its address");
     thread::spawn(move || server.incoming().for_each(drop)); // hangs up

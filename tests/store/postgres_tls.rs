@@ -1,4 +1,4 @@
-//! TLS to Postgres: `sslmode`, and what each mode makes of a server's certificate.
+//! TLS to Postgres: how each `sslmode` treats the server's certificate.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -13,7 +13,7 @@ use crate::harness::*;
 use crate::proxy::listen;
 use crate::servers::Servers;
 
-/// A Postgres of a test's own.
+/// A dedicated Postgres server.
 struct Server(Servers);
 
 impl Server {
@@ -21,14 +21,14 @@ impl Server {
         Self(Servers::start("postgres", &[]))
     }
 
-    /// Without TLS, from the same machine.
+    /// Runs SQL over a local connection without TLS.
     fn run(&self, text: &str) {
         let mut sql = Sql::connect(&self.0.url, NoTls).expect("a connection");
-        // Not as one transaction, which ALTER SYSTEM refuses.
+        // ALTER SYSTEM cannot run inside a transaction, so send each statement separately.
         text.split(";;").for_each(|text| sql.batch_execute(text).expect("no error"));
     }
 
-    /// Puts a file into its directory, that only it may read.
+    /// Writes a file, readable only by the server, into its data directory.
     fn keep(&self, name: &str, content: &Path) {
         let text = fs::read_to_string(content).expect("a file");
         let program = format!("umask 077; cat >{name}");
@@ -38,7 +38,7 @@ impl Server {
         ));
     }
 
-    /// Has it show that certificate to whoever comes from now on, and believe clients with one of `authority`.
+    /// Makes the server present this certificate and trust client certificates from `authority`.
     fn show(&self, (certificate, key): &(PathBuf, PathBuf), authority: &Authority) {
         self.keep("server.crt", certificate);
         self.keep("server.key", key);
@@ -48,19 +48,19 @@ impl Server {
         );
     }
 
-    /// With `sslmode` and what else there is to say, once the server has read its settings.
+    /// Opens a store with these parameters, once the server has reloaded its settings.
     fn open(&self, mode: &str) -> Result<PostgresStore, Error> {
         PostgresStore::open(&format!("{}?sslmode={mode}", self.0.url))
     }
 
     #[track_caller]
     fn takes(&self, mode: &str) {
-        now_and_then(mode, || self.open(mode).ok());
+        eventually_slow(mode, || self.open(mode).ok());
     }
 
     #[track_caller]
     fn refuses(&self, mode: &str, why: &str) {
-        let error = now_and_then(mode, || {
+        let error = eventually_slow(mode, || {
             self.open(mode).err().filter(|error| error.to_string().contains(why))
         });
         assert_eq!(error.kind(), ErrorKind::Store, "{error}");
@@ -71,12 +71,12 @@ fn trusting(mode: &str, authority: &Authority) -> String {
     format!("{mode}&sslrootcert={}", authority.certificate().display())
 }
 
-/// One server for all steps, in this order: each leaves it more demanding.
+/// All steps share one server. The order matters, because each makes it stricter.
 #[test]
 fn a_server_is_reached_as_by_libpq() {
     let (server, ours) = (Server::start(), Authority::new());
-    a_password_file_opens_what_its_url_has_no_password_for(&server);
-    each_mode_looks_at_as_much_as_in_libpq(&server, &ours);
+    password_file_supplies_missing_password(&server);
+    each_mode_verifies_as_in_libpq(&server, &ours);
     scram_is_bound_to_the_server_certificate(&server, &ours);
     a_server_may_want_tls_and_a_certificate(&server, &ours);
 }
@@ -89,7 +89,7 @@ fn scram_is_bound_to_the_server_certificate(server: &Server, ours: &Authority) {
     assert!(server.open(&format!("disable&{login}")).is_err());
 }
 
-fn each_mode_looks_at_as_much_as_in_libpq(server: &Server, ours: &Authority) {
+fn each_mode_verifies_as_in_libpq(server: &Server, ours: &Authority) {
     let theirs = Authority::new();
     server.refuses("require", "has no TLS");
     server.takes("prefer");
@@ -134,7 +134,7 @@ fn a_server_may_want_tls_and_a_certificate(server: &Server, ours: &Authority) {
     }
 }
 
-fn a_password_file_opens_what_its_url_has_no_password_for(server: &Server) {
+fn password_file_supplies_missing_password(server: &Server) {
     let rules = "local all all trust\nhost all postgres all trust\nhost all all all scram-sha-256";
     server.run(&format!(
         "CREATE ROLE ada SUPERUSER LOGIN PASSWORD 'a:b';;
@@ -151,7 +151,7 @@ fn a_password_file_opens_what_its_url_has_no_password_for(server: &Server) {
 }
 
 #[test]
-fn what_a_url_says_of_tls_must_make_sense() {
+fn invalid_tls_parameters_are_rejected() {
     let server = listen();
     let address = server.local_addr().expect("its address");
     for (wrong, why) in [

@@ -1,4 +1,4 @@
-//! Same-transaction mode of Postgres: the record and the caller's rows, together or not at all (#47).
+//! Same-transaction mode on Postgres: the record and the caller's rows commit atomically.
 
 #[path = "sql_transaction.rs"]
 #[allow(clippy::duplicate_mod, reason = "once for each database")]
@@ -22,7 +22,7 @@ use self::alike::{key, meanwhile};
 use crate::harness::*;
 use crate::postgres_server::Schema;
 
-/// A table of the caller's beside those of the store.
+/// A schema with the store's tables and an application table.
 struct Shop {
     schema: Schema,
     store: PostgresStore,
@@ -53,8 +53,8 @@ impl Shop {
         self.schema.connect()
     }
 
-    /// Waits until some session of this schema's is held up by another.
-    fn until_somebody_waits(&self) {
+    /// Waits until a session of this schema is blocked by another.
+    fn until_session_blocks(&self) {
         let mut sql = self.connect();
         eventually("a session that waits", || {
             (sessions_that_wait(&mut sql, &self.schema) > 0).then_some(())
@@ -96,7 +96,7 @@ fn a_claim_without_a_transaction_waits_too() {
     shop.order(&mut tx, &claim());
     let claimed = thread::scope(|scope| {
         let second = scope.spawn(|| shop.store.claim(&key(), &claim(), soon()).expect("a claim"));
-        shop.until_somebody_waits();
+        shop.until_session_blocks();
         tx.commit().expect("a commit");
         second.join().expect("no panic")
     });
@@ -130,7 +130,7 @@ fn two_at_every_isolation_level_order_once() {
                     Ok(Claimed::Completed(_)) => return false,
                     Ok(claimed) => led(&claim, claimed),
                     Err(error) => {
-                        // It came too late, and is to begin anew.
+                        // The transaction had a serialization failure and must be retried.
                         assert_eq!(error.kind(), ErrorKind::Store, "{level}: {error}");
                         continue;
                     }
@@ -149,7 +149,7 @@ fn two_at_every_isolation_level_order_once() {
 }
 
 #[test]
-fn a_completion_is_told_once_it_is_committed() {
+fn completion_notifies_on_commit() {
     let shop = Shop::new();
     let first = claim();
     let led = led(&first, shop.store.claim(&key(), &first, soon()).expect("a claim"));
@@ -227,7 +227,7 @@ fn the_texts_are_enough_for_other_languages() {
     assert_eq!((response.status(), response.data()), (7, b"x".as_slice()));
 }
 
-/// Longer than the store's timeout: the store is up, and the key is in progress.
+/// The wait may exceed the store timeout, because the store is up and the key is in progress.
 #[test]
 fn callers_outside_wait_for_a_transaction_until_their_own_deadline() {
     let shop = Shop::new();
@@ -250,7 +250,7 @@ fn callers_outside_wait_for_a_transaction_until_their_own_deadline() {
     assert!(matches!(ask(LONG), Ok(Begin::Replayed(_) | Begin::Shared(_))));
 }
 
-/// Catches a table whose threads all wait for transactions of others, and have no time for any other task.
+/// Waiting for other transactions must not occupy all of a table's threads.
 #[test]
 fn tasks_that_wait_for_a_transaction_hold_up_no_other() {
     let shop = Shop::new();
@@ -269,7 +269,7 @@ fn tasks_that_wait_for_a_transaction_hold_up_no_other() {
     for task in &mut waiting {
         assert!(task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
     }
-    shop.until_somebody_waits();
+    shop.until_session_blocks();
     assert!(matches!(pollster::block_on(begin("free")), Ok(StoreBegin::Lead(_))));
     tx.rollback().expect("a rollback");
     for task in waiting {
@@ -277,7 +277,7 @@ fn tasks_that_wait_for_a_transaction_hold_up_no_other() {
     }
 }
 
-/// Catches callers that all keep a connection to wait for locked keys, so that nobody else's begin or completion finds one.
+/// Callers that wait for locked keys must leave connections for other claims and completions.
 #[test]
 fn few_wait_for_transactions_at_once() {
     let shop = Shop::new();
@@ -293,7 +293,7 @@ fn few_wait_for_transactions_at_once() {
     thread::scope(|scope| {
         let begin = |name| table.request(name).timeout(PATIENCE).begin().map(drop);
         let waiting: Vec<_> = names.iter().map(|name| scope.spawn(move || begin(name))).collect();
-        shop.until_somebody_waits();
+        shop.until_session_blocks();
         let mut sql = shop.connect();
         let mut few = 0;
         eventually("few that wait", || {
@@ -309,9 +309,9 @@ fn few_wait_for_transactions_at_once() {
     });
 }
 
-/// Catches a leader that loses its lease, because all connections are taken by callers that wait for another's transaction.
+/// A leader must not lose its lease because waiting callers hold all connections.
 #[test]
-fn who_waits_for_a_transaction_leaves_the_connection_to_others() {
+fn transaction_waiter_releases_its_connection() {
     let shop = Shop::new();
     let mut sql = shop.connect();
     let mut tx = begin(&mut sql);
@@ -324,7 +324,7 @@ fn who_waits_for_a_transaction_leaves_the_connection_to_others() {
         // The timeout ends the test if it fails.
         let waits = scope
             .spawn(|| table.request("order 1").timeout(Duration::from_secs(20)).begin().map(drop));
-        shop.until_somebody_waits();
+        shop.until_session_blocks();
         let within = Instant::now() + Duration::from_secs(10);
         assert_eq!(Ok(Settled::Done), store.renew(&other, held, Some(LONG), within));
         tx.rollback().expect("a rollback");
@@ -332,9 +332,9 @@ fn who_waits_for_a_transaction_leaves_the_connection_to_others() {
     });
 }
 
-/// Catches a caller that asks for a locked key for ever, though its table is closed.
+/// A caller must stop retrying a locked key once its table is closed.
 #[test]
-fn who_waits_for_a_transaction_hears_that_the_table_closes() {
+fn transaction_waiter_stops_when_table_closes() {
     let shop = Shop::new();
     let mut sql = shop.connect();
     let mut tx = begin(&mut sql);
@@ -345,7 +345,7 @@ fn who_waits_for_a_transaction_hears_that_the_table_closes() {
         // The timeout ends the test if it fails.
         let waits = scope
             .spawn(|| table.request("order 1").timeout(Duration::from_secs(20)).begin().map(drop));
-        shop.until_somebody_waits();
+        shop.until_session_blocks();
         table.close();
         assert_eq!(
             Err(ErrorKind::Closed),

@@ -1,6 +1,7 @@
-//! The same over processes: this test's own program, started again, is another one.
+//! Leader election across processes, which are created by re-executing this test program.
 //!
-//! Only a file needs that. The stores of one process share its connections, while a server can't tell a handle from a process.
+//! Only SQLite needs this, because the stores of one process share its connections. A server cannot
+//! distinguish a handle from a process.
 
 use std::env;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -10,11 +11,11 @@ use onceflight::store::{Claimed, Settled};
 
 use crate::harness::*;
 
-suite!(@sqlite, SQLITE, "sqlite": alone: of_many_processes_one_leads, a_killed_leader_is_taken_over);
+suite!(@sqlite, SQLITE, "sqlite": alone: one_of_many_processes_leads, a_killed_leader_is_taken_over);
 
 const KEYS: usize = 40;
 
-/// This case again, in a process that does `part`. What it prints after `says:` is its answer.
+/// Runs this case in a child process with the role `part`. The child reports after `says:`.
 fn start(world: &World, case: &str, part: &str) -> Child {
     let case = format!("processes::{}::{case}", world.backend.name);
     Command::new(env::current_exe().expect("this program"))
@@ -28,7 +29,7 @@ fn start(world: &World, case: &str, part: &str) -> Child {
         .expect("a process")
 }
 
-/// Whether this is such a process: its part, and the records of the one that started it.
+/// In a child process, returns its role and the parent's store.
 fn part(world: &World) -> Option<(String, World)> {
     let variable = |name: &str| env::var(name).ok();
     let url = variable("ONCEFLIGHT_TEST_PART_URL")?;
@@ -37,20 +38,20 @@ fn part(world: &World) -> Option<(String, World)> {
 }
 
 fn say(what: &str) {
-    // Not by `println`, which the test harness may hold back.
+    // The test harness captures `println`.
     writeln!(std::io::stdout(), "\nsays: {what}").expect("a pipe");
 }
 
-/// The next thing that a process says.
+/// Reads the next report of a child process.
 fn hear(from: &mut impl BufRead) -> String {
     let mut lines = from.lines().map(|line| line.expect("text"));
     let line = lines.find_map(|line| line.strip_prefix("says: ").map(String::from));
     line.expect("the process says something")
 }
 
-/// Four processes of four threads each claim the same keys in the same order (#18).
-fn of_many_processes_one_leads(world: &World) {
-    const CASE: &str = "of_many_processes_one_leads";
+/// Four processes with four threads each claim the same keys in the same order.
+fn one_of_many_processes_leads(world: &World) {
+    const CASE: &str = "one_of_many_processes_leads";
     if let Some((_, world)) = part(world) {
         let stores = world.others(2);
         say("ready");
@@ -86,7 +87,7 @@ fn of_many_processes_one_leads(world: &World) {
     assert_eq!(leads, vec![1; KEYS]);
 }
 
-/// A leader that is killed leaves a lease that passes, and a key that isn't stuck.
+/// The lease of a killed leader expires, so its key does not stay blocked.
 fn a_killed_leader_is_taken_over(world: &World) {
     const CASE: &str = "a_killed_leader_is_taken_over";
     let lease = onceflight::store::Claim { lease: Some(4 * SHORT), ..claim() };

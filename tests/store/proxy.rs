@@ -1,4 +1,4 @@
-//! A server that can be frozen or cut off while the others' goes on: what stands in between.
+//! A fault-injecting TCP proxy, which lets one test freeze or cut off a server that others share.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
@@ -8,13 +8,13 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
 use std::time::Duration;
 
-/// Passes connections on to one server.
+/// Forwards connections to one server.
 pub struct Proxy {
     address: SocketAddr,
     state: Arc<State>,
 }
 
-/// What MySQL's clients say as they close a connection. It has no answer, so it isn't passed on, and doesn't count.
+/// MySQL's `COM_QUIT` packet. It has no reply, so it is neither forwarded nor counted.
 const FAREWELL: [u8; 5] = [1, 0, 0, 0, 1];
 
 #[derive(Default)]
@@ -25,36 +25,36 @@ struct State {
 
 #[derive(Default)]
 struct Inner {
-    /// No question passes.
+    /// Whether requests are held back.
     frozen: bool,
-    /// No answer passes.
+    /// Whether replies are held back.
     mute: bool,
-    /// How many times something went to the server.
+    /// The number of messages sent to the server.
     asked: u64,
-    /// So many of the oldest streams carry nothing any more.
+    /// The number of oldest streams that no longer forward anything.
     forgotten: usize,
-    /// When so many times something has been sent, all streams that there are carry nothing any more.
+    /// The message count at which all existing streams stop forwarding.
     forget_at: Option<u64>,
-    /// The connections that hold a message for their server, which has neither answered nor closed them since.
+    /// The connections that hold a message which the server has neither answered nor closed.
     owed: HashSet<usize>,
-    /// Refuses what is new, too.
+    /// Whether new connections are refused too.
     closed: bool,
     streams: Vec<TcpStream>,
-    /// Where new connections go.
+    /// The target of new connections.
     server: String,
-    /// How many clients are connected.
+    /// The number of connected clients.
     connections: usize,
-    /// `Some`: bytes pass slowly, and so many more of them are taken meanwhile.
+    /// If set, the link is throttled and buffers this many bytes.
     slow: Option<usize>,
 }
 
 impl Proxy {
-    /// How many bytes of a slow line pass in a second.
+    /// The rate of a throttled link in bytes per second.
     pub const SLOW: usize = 160 << 10;
 
     fn before(server: String) -> Self {
         let listener = listen();
-        // A network holds little. Loopback would take megabytes at once.
+        // A real network buffers little, whereas loopback would accept megabytes at once.
         #[cfg(feature = "servers")]
         socket2::SockRef::from(&listener).set_recv_buffer_size(32 << 10).expect("a socket");
         let address = listener.local_addr().expect("its address");
@@ -62,7 +62,7 @@ impl Proxy {
         state.inner.lock().expect("the state").server = server;
         let shared = Arc::clone(&state);
         thread::spawn(move || {
-            // Ends with the process, or with the proxy: `drop` calls once more.
+            // The loop ends with the process, or when `drop` connects one last time.
             for client in listener.incoming().flatten() {
                 if shared.inner.lock().expect("the state").closed {
                     return;
@@ -76,7 +76,7 @@ impl Proxy {
         Self { address, state }
     }
 
-    /// Proxies before all servers of a URL, and the URL that leads through them.
+    /// Starts a proxy for each server of a URL, and returns them with the rewritten URL.
     pub fn before_all(url: &str) -> (Vec<Self>, String) {
         let (scheme, rest) = url.split_once("://").expect("a URL");
         let (servers, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
@@ -90,23 +90,24 @@ impl Proxy {
         (proxies, url)
     }
 
-    /// Nothing passes in either direction; connections stay open, and new ones are taken.
+    /// Stops forwarding in both directions. Connections stay open, and new ones are accepted.
     pub fn freeze(&self) {
         let mut inner = self.state.inner.lock().expect("the state");
         (inner.frozen, inner.mute) = (true, true);
     }
 
-    /// Bytes pass slowly from now on. The sender can tell how many have: little room for them is on the way.
+    /// Throttles the link with a small buffer, so that the sender can observe the progress.
     pub fn slow_down(&self) {
         self.state.inner.lock().expect("the state").slow = Some(0);
     }
 
-    /// The same, but all that is sent is taken at once.
+    /// Throttles the link but accepts all data immediately, which hides the progress from the
+    /// sender.
     pub fn slow_down_as_a_tunnel(&self) {
         self.state.inner.lock().expect("the state").slow = Some(4 << 20);
     }
 
-    /// New connections go to another server.
+    /// Sends new connections to another server.
     #[allow(dead_code, reason = "for tests/crash")]
     pub fn lead_to(&self, server: &str) {
         self.state.inner.lock().expect("the state").server = server.into();
@@ -116,25 +117,26 @@ impl Proxy {
         self.state.inner.lock().expect("the state").connections
     }
 
-    /// The server gets what it is sent, and nobody gets its answers.
+    /// Forwards requests but holds back replies.
     pub fn mute(&self) {
         self.state.inner.lock().expect("the state").mute = true;
     }
 
-    /// As firewalls do: what is open stays open and carries nothing, and new connections work.
+    /// Silently drops existing connections, as a firewall does. New connections work.
     pub fn forget(&self) {
         let mut inner = self.state.inner.lock().expect("the state");
         inner.forgotten = inner.streams.len();
     }
 
-    /// The same after so many messages more.
+    /// Like `forget`, after the given number of further messages.
     pub fn forget_after(&self, messages: u64) {
         let mut inner = self.state.inner.lock().expect("the state");
         inner.forget_at = Some(inner.asked + messages);
     }
 
-    /// What streams hold that were forgotten arrives, however late. Returns how many there were, once the server has answered or closed
-    /// each. A farewell over TLS looks like any other message, and gets no answer.
+    /// Delivers the messages that dropped streams held back, waits until the server has answered or
+    /// closed each, and returns their number. Over TLS, `COM_QUIT` is counted too and gets no
+    /// reply.
     pub fn deliver(&self) -> usize {
         let mut inner = self.state.inner.lock().expect("the state");
         let held_up = inner.owed.len();
@@ -144,39 +146,39 @@ impl Proxy {
         held_up
     }
 
-    /// What was held up passes.
+    /// Resumes forwarding, including data that was held back.
     pub fn thaw(&self) {
         let mut inner = self.state.inner.lock().expect("the state");
         (inner.frozen, inner.mute) = (false, false);
         self.state.thawed.notify_all();
     }
 
-    /// How many times something was sent to the server.
+    /// Returns the number of messages sent to the server.
     pub fn asked(&self) -> u64 {
         self.state.inner.lock().expect("the state").asked
     }
 
-    /// Ends all connections. New ones are taken.
+    /// Closes all connections, but accepts new ones.
     pub fn cut(&self) {
         for stream in self.state.inner.lock().expect("the state").streams.drain(..) {
             let _ = stream.shutdown(Shutdown::Both);
         }
     }
 
-    /// Ends all connections, and refuses new ones.
+    /// Closes all connections and refuses new ones.
     pub fn close(&self) {
         self.state.inner.lock().expect("the state").closed = true;
         self.cut();
         self.thaw();
-        // The listener ends once it has taken one more. Then nobody listens.
+        // The listener exits after accepting one more connection.
         while TcpStream::connect(self.address).is_ok() {
             thread::yield_now();
         }
     }
 }
 
-/// Listens on a free port below those that the kernel gives to clients: who calls a server that is gone
-/// could else be given that server's own port, and reach itself.
+/// Listens on a free port below the ephemeral range. Otherwise a client of a stopped server could
+/// be assigned that server's port and connect to itself.
 pub fn listen() -> TcpListener {
     let port = 23_000 + RandomState::new().hash_one(0) % 6_000;
     let address = (Ipv4Addr::LOCALHOST, u16::try_from(port).expect("a small number"));
@@ -196,13 +198,13 @@ enum Way {
 }
 
 impl State {
-    /// The server has answered on a connection, or closed it.
+    /// Records that the server has replied on a connection or closed it.
     fn pay(&self, inner: &mut Inner, connection: usize) {
         inner.owed.remove(&connection);
         self.thawed.notify_all();
     }
 
-    /// Carries what comes from one side to the other, in a thread that ends with the connection.
+    /// Forwards one direction of a connection, on a thread that ends with the connection.
     fn carry(self: &Arc<Self>, from: &TcpStream, to: &TcpStream, way: Way) {
         let clone = |stream: &TcpStream| stream.try_clone().expect("a file descriptor");
         let (mut from, mut to) = (clone(from), clone(to));
@@ -255,7 +257,7 @@ impl State {
                 Way::Back => state.pay(&mut inner, connection),
             }
             drop(inner);
-            // What was delivered late is answered, though nobody listens any more.
+            // The server still replies to a delayed request, although the client is gone.
             let _ = to.shutdown(match way {
                 Way::There => Shutdown::Write,
                 Way::Back => Shutdown::Both,
@@ -264,7 +266,8 @@ impl State {
     }
 }
 
-/// Passes on these bytes, and what follows them at once. It takes up to `room` of them ahead.
+/// Forwards these bytes, and any that follow immediately, at the throttled rate with limited
+/// read-ahead.
 fn pass_slowly(first: &[u8], room: usize, from: &TcpStream, mut to: &TcpStream) -> io::Result<()> {
     let mut taken = first.to_vec();
     if first.len() > 8 << 10 && room > first.len() {

@@ -1,4 +1,4 @@
-//! Redis: records as they stand there, whole and damaged; and servers that won't do.
+//! Redis specifics: stored records, corrupt records and unsuitable servers.
 
 use std::time::{Duration, Instant};
 
@@ -19,12 +19,13 @@ fn name(key: &RecordKey) -> String {
     format!("onceflight:{{{}}}:{id}", &id[..2])
 }
 
-/// Other keys share it, so a test that changes it needs a server of its own.
+/// Returns the key of the epoch counter. Records share it, so a test that changes it needs a
+/// dedicated server.
 fn counter(key: &RecordKey) -> String {
     format!("onceflight:{{{}}}:epoch", &key.id().to_string()[..2])
 }
 
-/// Every call but `evict` says that the record can't be read, and leaves it as it is.
+/// Asserts that every call except `evict` reports the record as unreadable and leaves it unchanged.
 fn is_unreadable(world: &World, key: &RecordKey, held: store::Held, why: &str) {
     let store = &world.store().0;
     let check = |what: &str, error: Option<onceflight::Error>| {
@@ -43,7 +44,6 @@ fn is_unreadable(world: &World, key: &RecordKey, held: store::Held, why: &str) {
     check("read", store.read(key, soon()).err());
 }
 
-/// #39
 #[test]
 fn a_corrupt_record_is_an_error_and_can_be_evicted() {
     let world = World::new(&REDIS);
@@ -71,7 +71,7 @@ fn a_corrupt_record_is_an_error_and_can_be_evicted() {
 }
 
 #[test]
-fn a_record_that_lost_a_part_or_has_one_more_is_never_taken_for_whole() {
+fn truncated_or_extended_record_is_rejected() {
     let world = World::new(&REDIS);
     let mut redis = operator(&world);
     let key = world.key("k");
@@ -88,7 +88,7 @@ fn a_record_that_lost_a_part_or_has_one_more_is_never_taken_for_whole() {
 }
 
 #[test]
-fn what_is_no_record_at_all_is_an_error_and_can_be_evicted() {
+fn foreign_value_is_an_error_and_can_be_evicted() {
     let world = World::new(&REDIS);
     let mut redis = operator(&world);
     let key = world.key("k");
@@ -98,7 +98,7 @@ fn what_is_no_record_at_all_is_an_error_and_can_be_evicted() {
     let () = redis.del(name(&key)).expect("a change");
     let () = redis.hset(name(&key), "v", 1).expect("a change");
     is_unreadable(&world, &key, held, "the type of a hash");
-    // It has no scope either: nobody's list fails for it.
+    // The key belongs to no scope, so it does not break listings.
     assert!(world.store().0.list(&world.scope, None, 10, soon()).expect("a list").is_empty());
     assert!(world.store().evict(&key));
 }
@@ -117,12 +117,12 @@ fn another_format_is_not_touched() {
     }
 }
 
-/// #8: keys are compared whole, not by hash alone.
+/// Keys are compared in full, not only by their hash.
 #[test]
 fn a_record_of_another_key_with_the_same_hash_is_an_error() {
     let world = World::new(&REDIS);
     let scope = isize::try_from(world.scope.len()).expect("short");
-    // The length of the scope, the scope, the key.
+    // These are the offsets of the scope length, the scope and the key.
     for offset in [63, 67, 67 + scope] {
         let key = world.key("k");
         world.store().lead(&key, &claim());
@@ -133,9 +133,8 @@ fn a_record_of_another_key_with_the_same_hash_is_an_error() {
     }
 }
 
-/// #42
 #[test]
-fn only_what_expires_is_dropped_by_the_server_and_only_some_time_after() {
+fn server_drops_only_expired_records_after_grace() {
     let world = World::new(&REDIS);
     let mut redis = operator(&world);
     let never = -1;
@@ -152,13 +151,12 @@ fn only_what_expires_is_dropped_by_the_server_and_only_some_time_after() {
     assert_eq!(world.store().complete(&key, led.held, b"", Duration::ZERO), Settled::Done);
     let left = lives(&key);
     assert!((1..=millis(GRACE)).contains(&left), "{left}");
-    // And what comes next is not dropped with it.
+    // The next lead does not inherit the expiry.
     world.store().lead(&key, &endless);
     assert_eq!(lives(&key), never);
     assert!(world.store().evict(&key));
 }
 
-/// #29
 #[test]
 fn epochs_grow_whatever_became_of_their_counter() {
     let server = Server::start(&[]);
@@ -168,22 +166,22 @@ fn epochs_grow_whatever_became_of_their_counter() {
     assert_eq!(store.release(&key, first.held, Release::Abandon), Settled::Done);
     let second = store.lead(&key, &claim());
     assert!(second.held.epoch > first.held.epoch);
-    // A clock that was set back.
+    // Simulate a clock that was set back.
     let ahead = second.held.epoch + 1_000_000_000;
     let () = server.operator().set(counter(&key), ahead).expect("a change");
     assert_eq!(store.release(&key, second.held, Release::Abandon), Settled::Done);
     let third = store.lead(&key, &claim());
     assert_eq!(third.held.epoch, ahead + 1);
-    // And then the counter was lost: the record has it still.
+    // If the counter is lost too, the record still has the epoch.
     let () = server.operator().del(counter(&key)).expect("a change");
     assert_eq!(store.release(&key, third.held, Release::Abandon), Settled::Done);
     assert_eq!(store.lead(&key, &claim()).held.epoch, ahead + 2);
     assert!(store.evict(&key));
 }
 
-/// #29: neither counter nor record is left, and so the clock must do.
+/// Without the counter and the record, the clock keeps epochs increasing.
 #[test]
-fn epochs_grow_though_nothing_is_remembered() {
+fn epochs_grow_without_counter_or_record() {
     let server = Server::start(&[]);
     let (store, key) = (server.store(), RecordKey::new("s", "k").expect("short"));
     let first = store.lead(&key, &claim());
@@ -193,7 +191,7 @@ fn epochs_grow_though_nothing_is_remembered() {
     assert!(store.evict(&key));
 }
 
-/// #29: the record is gone, and the clock was set back since it was led.
+/// The record is gone, and the clock was set back after it was led.
 #[test]
 fn epochs_of_a_fresh_record_go_by_the_counter_too() {
     let server = Server::start(&[]);
@@ -222,7 +220,7 @@ fn a_claim_that_gets_no_epoch_leaves_no_record() {
 }
 
 #[test]
-fn a_server_that_forgot_the_scripts_is_told_them_again() {
+fn scripts_are_resent_after_flush() {
     let server = Server::start(&[]);
     let (store, key) = (server.store(), RecordKey::new("s", "k").expect("short"));
     let led = store.lead(&key, &claim());
@@ -231,9 +229,9 @@ fn a_server_that_forgot_the_scripts_is_told_them_again() {
     assert_eq!(completed(store.claim(&key, &claim())).data(), b"done");
 }
 
-/// What it costs: a round trip each, and nothing is published unless somebody waits.
+/// Each operation takes one round trip, and publishes nothing unless a caller waits.
 #[test]
-fn every_verb_is_one_command() {
+fn every_operation_is_one_command() {
     let server = Server::start(&[]);
     let store = server.store();
     let round = |key: &RecordKey| {
@@ -291,7 +289,7 @@ fn a_full_server_refuses_and_the_lead_stays_live() {
     assert_eq!(store.respond(&key, led.held, &response, LONG), Settled::Done);
 }
 
-/// Catches finished work that runs again because its process ended before a full server had room.
+/// Otherwise finished work would run again if its process exited while the server was full.
 #[test]
 fn a_full_server_takes_short_responses() {
     let server = Server::start(&["--maxmemory-policy", "noeviction"]);
@@ -304,10 +302,10 @@ fn a_full_server_takes_short_responses() {
     assert!(expires <= LONG && expires > LONG / 2, "{expires:?}");
 }
 
-/// However many other names there are: each call goes on where the last one stopped. Also catches two lists that each begin anew where the
-/// other one stopped, and so never come to their ends.
+/// Each call resumes the previous scan, however many keys exist. Two interleaved listings must not
+/// restart each other.
 #[test]
-fn lists_that_take_longer_than_a_call_come_to_their_ends() {
+fn long_listings_resume_and_finish() {
     let server = Server::start(&["--enable-debug-command", "yes"]);
     let (store, scopes) = (server.store(), ["one", "two"]);
     let keys = scopes.map(|scope| {
@@ -348,8 +346,8 @@ fn lists_that_take_longer_than_a_call_come_to_their_ends() {
     );
 }
 
-/// What the documentation says that a user needs. Redis 6.2 has some commands in other categories than 7.0: they are taken
-/// away from those here.
+/// Returns the documented ACL rules, without the commands that Redis 6.2 and 7.0 categorize
+/// differently.
 fn rights() -> String {
     let text = include_str!("../../docs/stores.md");
     let rights =
@@ -357,9 +355,9 @@ fn rights() -> String {
     rights.replace("+@connection", "+@connection -select -asking -readonly -readwrite -wait")
 }
 
-/// By default a new user of Redis 7 has no right to any channel.
+/// By default, a new user in Redis 7 may not use any channel.
 #[test]
-fn who_may_not_publish_completes_and_others_learn_of_it() {
+fn completes_without_publish_permission() {
     let server = Server::start(&[]);
     let () = server.ask("ACL SETUSER new on >s3cret ~onceflight:* +@all");
     let url = format!("redis://new:s3cret@127.0.0.1:{}", server.port);
@@ -369,7 +367,7 @@ fn who_may_not_publish_completes_and_others_learn_of_it() {
     std::thread::scope(|scope| {
         let follower = scope.spawn(|| elsewhere.request("k").timeout(PATIENCE / 4).begin());
         eventually("a follower", || {
-            // Its record is marked by who waits.
+            // The waiting caller flags the record.
             let names: Vec<String> = server.ask("KEYS onceflight:*");
             let name = names.iter().find(|name| !name.ends_with(":epoch"))?;
             let mark: String = server.ask(&format!("GETRANGE {name} 2 2"));
@@ -393,13 +391,13 @@ fn a_full_server_takes_heartbeats() {
     let () = server.ask("CONFIG SET maxmemory 1");
     let renewed = store.0.renew(&key, led.held, Some(LONG), soon());
     assert!(matches!(renewed, Ok(Settled::Done)), "{renewed:?}");
-    // Nor are those refused who wait for it.
+    // Followers are not rejected either.
     let (_, left) = in_progress(store.claim(&key, &Claim { watch: true, ..claim() }));
     assert!(left > Some(LONG / 2), "{left:?}");
 }
 
 #[test]
-fn replicas_that_are_asked_for_must_have_it() {
+fn required_replicas_must_acknowledge() {
     let server = Server::start(&["--repl-diskless-sync-delay", "0"]);
     let store = Client(store::open(&(server.url() + "?replicas=1")).expect("a store"));
     let key = RecordKey::new("s", "k").expect("short");
@@ -417,14 +415,14 @@ fn replicas_that_are_asked_for_must_have_it() {
     assert!(names.iter().any(|name| name.ends_with(&key.id().to_string())), "{names:?}");
 }
 
-/// Catches a server that is taken for dead while it waits for its replica: then the change is sent twice.
+/// A server that waits for its replica must not be considered dead, which would resend the write.
 #[test]
 fn a_replica_that_takes_its_time_is_waited_for() {
     let server = Server::start(&["--repl-diskless-sync-delay", "0"]);
     let replica = Server::start(&["--replicaof", &format!("127.0.0.1 {}", server.port)]);
     let store = Client(store::open(&(server.url() + "?replicas=1")).expect("a store"));
     let (first, key) = ["j", "k"].map(|key| RecordKey::new("s", key).expect("short")).into();
-    now_and_then("the replica", || store.0.claim(&first, &claim(), soon()).ok());
+    eventually_slow("the replica", || store.0.claim(&first, &claim(), soon()).ok());
     let held = store.lead(&key, &claim()).held;
     let calls = || -> u32 {
         let stats: String = server.ask("INFO commandstats");
@@ -435,7 +433,7 @@ fn a_replica_that_takes_its_time_is_waited_for() {
     replica.freeze();
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            // A connection that is silent for a second is usually given up.
+            // A reused connection normally times out after one second without data.
             std::thread::sleep(Duration::from_millis(1300));
             replica.thaw();
         });
@@ -448,7 +446,7 @@ fn a_replica_that_takes_its_time_is_waited_for() {
 }
 
 #[test]
-fn a_password_is_needed_and_never_told() {
+fn password_is_required_and_never_leaked() {
     let server = Server::start(&[]);
     let () = server.ask(&format!("ACL SETUSER me on >s3cret {}", rights()));
     let at = |user: &str| format!("redis://{user}@127.0.0.1:{}", server.port);
@@ -479,7 +477,8 @@ fn a_replica_is_refused() {
     let replica = Server::start(&["--replicaof", &format!("127.0.0.1 {}", server.port)]);
     let error = store::open(&replica.url()).expect_err("a refusal");
     assert!(error.to_string().contains("primary"), "{error}");
-    // One that becomes a replica is left for whoever has its address then; here, nobody.
+    // A demoted primary is abandoned for the next server at its address, of which there is none
+    // here.
     let (store, key) = (server.store(), RecordKey::new("s", "k").expect("short"));
     store.lead(&key, &claim());
     let () = server.ask("REPLICAOF 127.0.0.1 1");
@@ -488,8 +487,7 @@ fn a_replica_is_refused() {
     store.lead(&RecordKey::new("s", "m").expect("short"), &claim());
 }
 
-/// What stops answering costs its callers their deadlines and no more; and when it is back, so are
-/// they.
+/// Calls to a frozen server fail at their deadlines, and succeed again once it is back.
 #[test]
 fn a_server_may_freeze_and_be_restarted() {
     let mut server = Server::start(&["--appendonly", "yes"]);
@@ -516,7 +514,7 @@ fn a_server_may_freeze_and_be_restarted() {
 }
 
 #[test]
-fn a_listener_notices_that_its_server_is_silent() {
+fn listener_detects_unresponsive_server() {
     let server = Server::start(&[]);
     let store = server.store();
     let mut news = store.listen();
@@ -531,9 +529,9 @@ fn a_listener_notices_that_its_server_is_silent() {
     ));
 }
 
-/// Silence is no loss: the server is asked, and answers.
+/// The listener pings an idle server instead of failing.
 #[test]
-fn a_listener_outlives_silence() {
+fn listener_survives_idle_periods() {
     let server = Server::start(&[]);
     let (store, key) = (server.store(), RecordKey::new("s", "k").expect("short"));
     let mut news = store.listen();
@@ -551,9 +549,9 @@ fn a_listener_outlives_silence() {
     assert_eq!(heard, Some(store::Heard::Record(key.id())));
 }
 
-/// Catches orders that nobody decides about, because so many other responses have the same status.
+/// Many ordinary responses with the same status must not hide the undecided ones.
 #[test]
-fn what_waits_for_a_decision_is_found_among_many_conflicts() {
+fn undecided_record_is_found_among_many_conflicts() {
     let world = World::new(&REDIS);
     let store = store::open(&format!("{}?prefix={}", world.url, unique())).expect("a store");
     let lead = |name: &str| {

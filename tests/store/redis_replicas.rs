@@ -1,4 +1,4 @@
-//! With `?replicas=1`, nothing counts as done that a failover could undo.
+//! With `?replicas=1`, no write is acknowledged that a failover could undo.
 
 use std::time::{Duration, Instant};
 
@@ -19,16 +19,16 @@ const VERBS: [(&str, Verb); 6] = [
     ("evict", |store, key, _, at| store.evict(key, at).map(drop)),
 ];
 
-/// Catches a declined card whose key is locked after a failover.
+/// Otherwise a released key could be blocked again after a failover.
 #[test]
-fn a_key_is_given_back_only_once_the_replica_knows() {
+fn release_waits_for_the_replica() {
     let primary = Server::start(&["--repl-diskless-sync-delay", "0"]);
     let replica = Server::start(&["--replicaof", &format!("127.0.0.1 {}", primary.port)]);
-    now_and_then("a replica", || says(primary.port, "state=online", &["INFO"]).then_some(()));
+    eventually_slow("a replica", || says(primary.port, "state=online", &["INFO"]).then_some(()));
     let open = || Client(store::open(&format!("{}?replicas=1", primary.url())).expect("a store"));
     for (name, verb) in VERBS {
         let key = RecordKey::new("shop", name).expect("short");
-        // Each store has a connection of its own, and the replica has all that those have written.
+        // Each store has its own connection, and the replica has received all their writes.
         let (first, again, direct) = (open(), open(), primary.store());
         let held = first.lead(&key, &claim()).held;
         replica.freeze();
@@ -40,13 +40,13 @@ fn a_key_is_given_back_only_once_the_replica_knows() {
     }
 }
 
-/// Catches orders that stay locked after their process has ended, because each claim that it gave back waited for the replica.
+/// If each withdrawal waited for the replica, keys would stay blocked after the process exits.
 #[test]
-fn claims_that_no_replica_confirms_are_given_back_without_a_pause() {
+fn unconfirmed_claims_are_withdrawn_without_delay() {
     const ORDERS: usize = 100;
     let primary = Server::start(&[]);
     let table = IdempotencyTable::builder().at_most_once().store_timeout(Duration::from_secs(1));
-    let table = now_and_then("a table", || {
+    let table = eventually_slow("a table", || {
         table.clone().open(&format!("{}?replicas=1&max_connections={ORDERS}", primary.url())).ok()
     });
     at_once(ORDERS, |order| failed(table.begin(order.to_string())));
@@ -54,15 +54,15 @@ fn claims_that_no_replica_confirms_are_given_back_without_a_pause() {
     let is_free =
         |order: usize| store.read(&RecordKey::new("", order.to_string()).expect("short")).is_none();
     let mut locked: Vec<_> = (0..ORDERS).collect();
-    now_and_then("free keys", || {
+    eventually_slow("free keys", || {
         while locked.pop_if(|order| is_free(*order)).is_some() {}
         locked.is_empty().then_some(())
     });
 }
 
-/// Catches an order that stays locked, because its process ended while an earlier one was still waiting for the replica.
+/// A withdrawal that waits for the replica must not block the others at shutdown.
 #[test]
-fn a_retry_that_hangs_keeps_no_other_claim_from_being_given_back_at_the_end() {
+fn hanging_retry_does_not_block_withdrawals_at_shutdown() {
     use crate::flaky::{
         Fault, Flaky,
         Verb::{Claim, Release},
@@ -76,7 +76,7 @@ fn a_retry_that_hangs_keeps_no_other_claim_from_being_given_back_at_the_end() {
     flaky.next(Release, Fault::Fail);
     let _hangs = flaky.hold_next(Release);
     failed(table.begin_timeout("first", Duration::ZERO));
-    now_and_then("its retry", || (flaky.begun(Release) == 2).then_some(()));
+    eventually_slow("its retry", || (flaky.begun(Release) == 2).then_some(()));
     failed(table.begin_timeout("second", Duration::ZERO));
     drop(table);
     let second = RecordKey::new("", "second").expect("short");

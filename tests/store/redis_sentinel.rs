@@ -1,4 +1,4 @@
-//! Redis Sentinel: three of them, a primary that is killed, and what is known of it afterwards.
+//! Redis Sentinel: failover after the primary is killed, and sentinel credentials.
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use onceflight::store::{self, Claimed, RecordKey, Settled};
 use crate::harness::*;
 use crate::redis_servers::{Server, free_port, says};
 
-/// Ends with the test.
+/// A sentinel process that is killed on drop.
 struct Sentinel {
     child: Child,
     port: u16,
@@ -21,7 +21,7 @@ impl Sentinel {
         Self::with(primary, 2, "")
     }
 
-    /// `quorum` of them have to agree on a failover; `more`: further lines of the configuration.
+    /// Starts a sentinel with the given failover `quorum`. `more` adds configuration lines.
     fn with(primary: &Server, quorum: u8, more: &str) -> Self {
         let (port, directory) = (free_port(), std::env::temp_dir().join(unique()));
         fs::create_dir(&directory).expect("a temporary directory");
@@ -50,13 +50,13 @@ impl Drop for Sentinel {
 }
 
 #[test]
-fn what_a_replica_has_outlives_the_primary() {
+fn replicated_records_survive_failover() {
     let mut primary = Server::start(&[]);
     let replica_of = format!("127.0.0.1 {}", primary.port);
     let _replicas = [0, 1].map(|_| Server::start(&["--replicaof", &replica_of]));
     let sentinels = [0, 1, 2].map(|_| Sentinel::of(&primary));
     for sentinel in &sentinels {
-        now_and_then("sentinels that know all", || {
+        eventually_slow("sentinels that know all", || {
             let all = "status=ok,address=127.0.0.1:";
             let known = says(sentinel.port, all, &["INFO", "sentinel"])
                 && says(sentinel.port, "slaves=2,sentinels=3", &["INFO", "sentinel"]);
@@ -64,7 +64,7 @@ fn what_a_replica_has_outlives_the_primary() {
         });
     }
     let [a, b, c] = sentinels.each_ref().map(|sentinel| sentinel.port);
-    // The first one is dead.
+    // The first address has no server.
     let at = format!("127.0.0.1:1,127.0.0.1:{a},127.0.0.1:{b},127.0.0.1:{c}");
     let error = store::open(&format!("redis+sentinel://{at}?service=other")).expect_err("unknown");
     assert!(error.to_string().contains("knows no service other"), "{error}");
@@ -79,7 +79,8 @@ fn what_a_replica_has_outlives_the_primary() {
 
     primary.kill();
     assert!(news.wait(soon(), &mut |_| ()).is_err(), "news may be lost");
-    let replayed = now_and_then("the new primary", || store.0.claim(&done, &claim(), soon()).ok());
+    let replayed =
+        eventually_slow("the new primary", || store.0.claim(&done, &claim(), soon()).ok());
     assert_eq!(completed(replayed).data(), b"done");
     assert!(matches!(store.claim(&held, &claim()), Claimed::InProgress { .. }));
     assert_eq!(store.complete(&held, led.held, b"held", LONG), Settled::Done);
@@ -89,7 +90,7 @@ fn what_a_replica_has_outlives_the_primary() {
     );
 }
 
-/// Catches a URL that has a place for the primary's password alone.
+/// The sentinels' password may differ from the primary's.
 #[test]
 fn sentinels_may_have_a_login_of_their_own() {
     let primary = Server::start(&[]);
@@ -104,7 +105,7 @@ fn sentinels_may_have_a_login_of_their_own() {
         ("&sentinel_username=me&sentinel_password=milk", "by name"),
         ("&sentinel_password=water", "by password"),
     ] {
-        let store = Client(now_and_then("a sentinel that answers", || open(login).ok()));
+        let store = Client(eventually_slow("a sentinel that answers", || open(login).ok()));
         store.lead(&RecordKey::new("s", key).expect("short"), &claim());
     }
     let error = open("&sentinel_password=tea").expect_err("a wrong password").to_string();

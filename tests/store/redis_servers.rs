@@ -1,4 +1,4 @@
-//! Redis servers of a test's own: to stop, freeze and set up as no other test could bear.
+//! Dedicated Redis servers, which a test can stop, freeze and reconfigure.
 
 use std::hash::{BuildHasher, RandomState};
 use std::net::TcpListener;
@@ -7,9 +7,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use std::{env, fs};
 
-use crate::harness::{now_and_then, unique};
+use crate::harness::{eventually_slow, unique};
 
-/// Ends with the test.
+/// A Redis process that is killed on drop.
 pub struct Server {
     child: Child,
     pub port: u16,
@@ -18,14 +18,14 @@ pub struct Server {
 }
 
 impl Server {
-    /// One that is set up as Redis is, and keeps nothing on disk.
+    /// Starts a server with default settings and no persistence.
     pub fn start(options: &[&str]) -> Self {
         let options: Vec<String> = options.iter().map(ToString::to_string).collect();
-        // Somebody else may be quicker to take the port.
-        now_and_then("a free port", || Self::start_at(free_port(), options.clone()))
+        // Another process may take the port first.
+        eventually_slow("a free port", || Self::start_at(free_port(), options.clone()))
     }
 
-    /// `None`: the port is somebody else's.
+    /// Returns `None` if the port is taken.
     pub fn start_at(port: u16, options: Vec<String>) -> Option<Self> {
         let directory = env::temp_dir().join(format!("onceflight-redis-{}", unique()));
         fs::create_dir(&directory).expect("a temporary directory");
@@ -43,7 +43,7 @@ impl Server {
         crate::harness::Client(store)
     }
 
-    /// An operator's connection.
+    /// Opens a direct connection to the server.
     pub fn operator(&self) -> redis::Connection {
         let client = redis::Client::open(self.url()).expect("a URL");
         client.get_connection().expect("a connection")
@@ -56,7 +56,7 @@ impl Server {
         command.query(&mut self.operator()).expect("an answer")
     }
 
-    /// It keeps its connections, and answers nothing.
+    /// Stops the process, which keeps its connections open but does not reply.
     pub fn freeze(&self) {
         self.signal("-STOP");
     }
@@ -81,10 +81,10 @@ impl Server {
         assert!(status.expect("kill").success());
     }
 
-    /// Waits until it does, or has ended.
+    /// Waits until the server responds or exits.
     fn answers(&mut self) -> bool {
         let process = format!("process_id:{}\r", self.child.id());
-        now_and_then("an answer", || {
+        eventually_slow("an answer", || {
             let ended = self.child.try_wait().expect("a child").is_some();
             (ended || says(self.port, &process, &["info", "server"])).then_some(!ended)
         })
@@ -109,15 +109,15 @@ fn launch(port: u16, directory: &PathBuf, options: &[String]) -> Child {
         .expect("redis-server")
 }
 
-/// Below the ports that the kernel gives to clients: a stopped server's own might be taken. A member
-/// of a cluster also needs the one that is 10000 higher.
+/// Returns a port below the ephemeral range, so that clients cannot take it while the server is
+/// stopped. A cluster node also needs the port that is 10000 higher.
 pub fn free_port() -> u16 {
     let port = 20_000 + u16::try_from(RandomState::new().hash_one(0) % 2_000).expect("small");
     let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
     if is_free(port) && is_free(port + 10_000) { port } else { free_port() }
 }
 
-/// Whether the answer to a command has that text.
+/// Returns whether the reply to a command contains the text.
 pub fn says(port: u16, text: &str, command: &[&str]) -> bool {
     let patience = Duration::from_secs(2);
     let answer = || -> redis::RedisResult<String> {
@@ -129,7 +129,7 @@ pub fn says(port: u16, text: &str, command: &[&str]) -> bool {
     answer().is_ok_and(|answer| answer.contains(text))
 }
 
-/// Members of one cluster, the slots divided among the first `primaries` of them.
+/// Starts a cluster whose slots are divided among the first `primaries` nodes.
 pub fn cluster(primaries: usize, replicas: usize) -> (Vec<Server>, String) {
     let options = "--cluster-enabled yes --cluster-node-timeout 1000 --cluster-require-full-coverage no --repl-diskless-sync-delay 0";
     let options: Vec<_> = options.split(' ').collect();
@@ -142,7 +142,7 @@ pub fn cluster(primaries: usize, replicas: usize) -> (Vec<Server>, String) {
     let created = create.output().expect("redis-cli");
     assert!(created.status.success(), "{}", String::from_utf8_lossy(&created.stdout));
     for member in &members {
-        now_and_then("a cluster", || {
+        eventually_slow("a cluster", || {
             says(member.port, "cluster_state:ok", &["cluster", "info"]).then_some(())
         });
     }

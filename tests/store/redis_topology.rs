@@ -1,4 +1,4 @@
-//! Redis Cluster: partitions that move, servers that go.
+//! Redis Cluster: slot migration and failover.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ fn key(number: usize) -> RecordKey {
     RecordKey::new("scope", number.to_string()).expect("short")
 }
 
-/// The names of a key's record and of its counter of epochs, and their slot.
+/// Returns the keys of a record and of its epoch counter, and their slot.
 fn names(members: &[Server], key: &RecordKey) -> (String, String, u16) {
     let id = key.id().to_string();
     let names = |last: &str| format!("onceflight:{{{}}}:{last}", &id[..2]);
@@ -27,7 +27,7 @@ fn names(members: &[Server], key: &RecordKey) -> (String, String, u16) {
     (names(&id), names("epoch"), slot)
 }
 
-/// The port of the primary that has a slot, as one of the members sees it.
+/// Returns the port of a slot's primary, according to one node.
 fn owner(seen_by: &Server, slot: u16) -> u16 {
     let ranges: Vec<(u16, u16, (String, u16))> = seen_by
         .ask::<Vec<Vec<redis::Value>>>("CLUSTER SLOTS")
@@ -44,7 +44,7 @@ fn owner(seen_by: &Server, slot: u16) -> u16 {
     range.expect("all slots have an owner").2.1
 }
 
-/// A slot on its way from one primary to another.
+/// The migration of a slot from one primary to another.
 struct Move<'a> {
     slot: u16,
     from: &'a Server,
@@ -65,7 +65,7 @@ impl<'a> Move<'a> {
         Self { slot, from, to }
     }
 
-    /// Fails if the other server has a key of that name.
+    /// Migrates one key. Fails if the target already has it.
     fn carry(&self, name: &str) {
         let () = self.from.ask(&format!("MIGRATE 127.0.0.1 {} {name} 0 5000", self.to.port));
     }
@@ -78,7 +78,7 @@ impl<'a> Move<'a> {
     }
 }
 
-/// Catches a record that no list has, and a set on both servers, which would stop the move.
+/// No record may be missing from listings, and a set on both servers would block the migration.
 #[test]
 fn an_index_moves_with_its_partition() {
     let (members, url) = cluster(3, 0);
@@ -97,7 +97,7 @@ fn an_index_moves_with_its_partition() {
     assert_eq!(store.0.list(b"scope", None, 10, soon()).expect("a list").len(), 2);
 }
 
-/// Catches work that runs twice, because its heartbeats and its completion wait for a move that outlasts the lease.
+/// Heartbeats and completions must not wait for a migration that outlasts the lease.
 #[test]
 fn a_leader_does_not_wait_for_an_index_that_moves() {
     let (members, url) = cluster(3, 0);
@@ -125,7 +125,7 @@ fn a_partition_may_move_while_it_is_used() {
     let moving = Move::begin(&members, slot);
     assert_eq!(store.renew(&key, led.held, Some(LONG)), Settled::Done);
 
-    // Half of it is there: what needs only that goes on, and what needs both waits.
+    // With only the record migrated, single-key scripts proceed and two-key scripts wait.
     moving.carry(&record);
     assert_eq!(store.checkpoint(&key, led.held, b"half"), Settled::Done);
     assert_eq!(store.release(&key, led.held, Release::Abandon), Settled::Done);
@@ -144,9 +144,9 @@ fn a_partition_may_move_while_it_is_used() {
     });
 }
 
-/// Nobody waits for the last key of a partition: with a million records, a cluster takes long to move one.
+/// Calls must not wait for the whole migration, which takes long with a million records.
 #[test]
-fn keys_of_a_partition_on_its_way_are_claimed_and_replayed() {
+fn keys_of_migrating_partition_are_claimed_and_replayed() {
     let (members, url) = cluster(3, 0);
     let (store, old) = (open(&url), key(0));
     let led = store.lead(&old, &claim());
@@ -188,8 +188,8 @@ fn a_frozen_server_holds_up_its_own_partitions_only() {
         failed(store.0.read(key, deadline));
         assert!(deadline.elapsed() < PATIENCE / 2, "{:?} late", deadline.elapsed());
     }
-    // A new store learns from the others which server has which keys. It may ask the frozen one first, and gives
-    // it a third of the call's time.
+    // A new store gets the slot map from the other nodes. It may ask the frozen one first, for a
+    // third of the call's time.
     let late = open(&url);
     for key in others {
         store.record(key);
@@ -198,14 +198,14 @@ fn a_frozen_server_holds_up_its_own_partitions_only() {
     }
     frozen.thaw();
     for key in its {
-        // It was thought dead, and is believed again in a while.
-        now_and_then("its return", || late.0.read(key, soon()).ok().flatten());
-        now_and_then("its return", || store.0.read(key, soon()).ok().flatten());
+        // The cluster had marked the node as failed, and readmits it after a while.
+        eventually_slow("its return", || late.0.read(key, soon()).ok().flatten());
+        eventually_slow("its return", || store.0.read(key, soon()).ok().flatten());
     }
 }
 
 #[test]
-fn a_replica_takes_over_with_all_it_was_told() {
+fn promoted_replica_keeps_replicated_records() {
     let (mut members, url) = cluster(3, 3);
     let (store, key) = (open(&url), key(0));
     let led = store.lead(&key, &claim());
@@ -215,7 +215,7 @@ fn a_replica_takes_over_with_all_it_was_told() {
     let (.., slot) = names(&members, &key);
     let port = owner(&members[0], slot);
     let primary = members.iter().position(|member| member.port == port).expect("one of them");
-    now_and_then("its replica", || {
+    eventually_slow("its replica", || {
         let info: String = members[primary].ask("INFO replication");
         let offset = info.split("master_repl_offset:").nth(1)?.split('\r').next()?.to_owned();
         info.contains(&format!("state=online,offset={offset},")).then_some(())
@@ -224,18 +224,18 @@ fn a_replica_takes_over_with_all_it_was_told() {
     let unaware = open(&url);
     unaware.record(&key);
     members[primary].kill();
-    let next = now_and_then("its successor", || {
-        // Not yet: an error. And then the lead is as it was.
+    let next = eventually_slow("its successor", || {
+        // Calls fail until the failover is complete, after which the lead is unchanged.
         let _ = store.0.release(&key, led.held, Release::Abandon, soon()).ok()?;
         Some(store.lead(&key, &claim()))
     });
     assert_eq!((next.grant.attempt, next.grant.checkpoint.as_deref()), (2, Some(&b"half"[..])));
     assert!(next.held.epoch > led.held.epoch);
-    // Who goes to the old one is told by the others, once they all know; and its call is as good as any.
-    let record = now_and_then("word of it", || unaware.0.read(&key, soon()).ok().flatten());
+    // A store with the old slot map is redirected once all nodes know of the failover.
+    let record = eventually_slow("word of it", || unaware.0.read(&key, soon()).ok().flatten());
     assert_eq!(record.epoch, next.held.epoch);
 
-    // Who listened to a server that is left has heard it, and the others know that they haven't.
+    // Listeners on surviving nodes get the notification, and the others get an error.
     for news in &mut listeners {
         let mut heard = None;
         let lost = news.wait(soon(), &mut |it| heard = Some(it)).is_err();
@@ -256,7 +256,7 @@ fn a_cluster_without_that_database_says_so() {
     assert!(error.to_string().contains("has no database 1"), "{error}");
 }
 
-/// Catches an application that ends because its container is up before that of Redis.
+/// An application's container may start before the Redis container.
 #[test]
 fn a_store_that_is_still_starting_is_waited_for() {
     let port = free_port();
@@ -274,7 +274,7 @@ fn a_store_that_is_still_starting_is_waited_for() {
     assert!(matches!(late.begin("k"), Ok(Begin::Lead(_))));
 }
 
-/// Catches an application that ends because its container's port is open before Redis is there.
+/// A container's port may accept connections before Redis has started.
 #[test]
 fn a_port_that_is_open_too_early_is_waited_for() {
     let listener = listen();
@@ -291,9 +291,9 @@ fn a_port_that_is_open_too_early_is_waited_for() {
     table.join().expect("no panic").expect("a table");
 }
 
-/// The same while whoever has the port says nothing.
+/// The port accepts connections but never replies.
 #[test]
-fn a_server_that_is_silent_is_asked_again() {
+fn unresponsive_server_is_retried() {
     let all = [
         ("redis://", ""),
         ("postgres://shop@", ""),
@@ -306,7 +306,7 @@ fn a_server_that_is_silent_is_asked_again() {
         let url = format!("{scheme}{}{database}", listener.local_addr().expect("its address"));
         let builder = IdempotencyTable::builder().store_timeout(Duration::from_millis(50));
         let table = builder.open_timeout(Duration::from_secs(3)).open(&url);
-        // Memcached's servers may be away as long as nobody asks for their keys.
+        // A Memcached store opens even if its servers are unavailable.
         assert_eq!(table.is_ok(), scheme == "memcached://", "{table:?}");
         listener.set_nonblocking(true).expect("a setting");
         let tries = listener.incoming().take_while(Result::is_ok).count();

@@ -1,4 +1,5 @@
-//! Redis, byte by byte: servers that say what no test could make a real one say at the right moment.
+//! Tests against fake Redis servers, for replies and timings that a real one cannot be made to
+//! produce.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
@@ -10,12 +11,12 @@ use onceflight::store::{self, Heard, RecordKey};
 
 use crate::harness::*;
 
-/// A server that answers each command by `answer`, until that says no more, on each connection.
+/// Starts a server that handles each command with `answer`, until that ends the connection.
 fn server(answer: impl Fn(&str, &mut TcpStream) -> bool + Send + Sync + 'static) -> Client {
     Client(store::open(&serve("redis_version:7.0.0", answer)).expect("a store"))
 }
 
-/// The URL of one that says this of itself.
+/// Starts a server with this INFO reply, and returns its URL.
 fn serve(
     info: &'static str,
     answer: impl Fn(&str, &mut TcpStream) -> bool + Send + Sync + 'static,
@@ -45,7 +46,7 @@ fn serve(
     url
 }
 
-/// The first word of the next command.
+/// Reads the next command and returns its name.
 fn command(from: &mut impl BufRead) -> Option<String> {
     let number = |from: &mut dyn BufRead| -> Option<usize> {
         let mut line = String::new();
@@ -65,14 +66,14 @@ fn key() -> RecordKey {
     RecordKey::new("s", "k").expect("short")
 }
 
-/// What isn't said isn't taken for the best; and there is a way to use such a server all the same.
+/// An unreported eviction policy is not assumed to be safe, but the URL can accept it.
 #[test]
 fn a_server_that_may_lose_records_is_refused_unless_that_is_accepted() {
     let refused = [
-        // As Redis Enterprise answers, whatever the policy is.
+        // Redis Enterprise sends this reply for every policy.
         ("redis_version:7.0.0\r\nused_memory:1000", "eviction=allow"),
         ("redis_version:7.0.0\r\nused_memory:1\r\nmaxmemory_policy:volatile-lru", "eviction=allow"),
-        // As KeyDB does, one of two that take claims.
+        // A KeyDB active replica sends this reply.
         ("redis_version:6.3.4\r\nrole:active-replica\r\nmaxmemory:0", "active-replica=allow"),
     ];
     for (info, accepted) in refused {
@@ -87,9 +88,9 @@ fn a_server_that_may_lose_records_is_refused_unless_that_is_accepted() {
     }
 }
 
-/// A time-out for each read would begin anew with each byte.
+/// A per-read timeout would restart with each byte.
 #[test]
-fn an_answer_that_trickles_ends_at_the_deadline() {
+fn trickling_reply_ends_at_the_deadline() {
     let store = server(|_, out| {
         let mut fine = out.write_all(b"$40000\r\n").is_ok();
         while fine {
@@ -104,7 +105,7 @@ fn an_answer_that_trickles_ends_at_the_deadline() {
 }
 
 #[test]
-fn what_does_not_speak_as_redis_does_is_an_error() {
+fn invalid_protocol_is_an_error() {
     let garbage: [&[u8]; 6] = [
         b"HTTP/1.1 400 Bad Request\r\n\r\n",
         b"_7",
@@ -120,9 +121,10 @@ fn what_does_not_speak_as_redis_does_is_an_error() {
     }
 }
 
-/// After a failover its old connections are to one that only reads, and its address is another's.
+/// After a failover, existing connections lead to a replica, while the address leads to the new
+/// primary.
 #[test]
-fn a_server_that_became_a_replica_is_looked_for_anew() {
+fn reconnects_after_demotion_to_replica() {
     let first = OnceLock::new();
     let store = server(move |_, out| {
         let peer = out.peer_addr().expect("its address");
@@ -133,9 +135,9 @@ fn a_server_that_became_a_replica_is_looked_for_anew() {
     assert!(store.read(&key()).is_none());
 }
 
-/// Catches orders that wait for a decision and aren't listed, because the operator's clock is behind the server's.
+/// Undecided records must be listed even if the operator's clock is behind the server's.
 #[test]
-fn what_waits_for_a_decision_is_told_by_the_servers_clock() {
+fn undecided_uses_the_servers_clock() {
     const AGO: Duration = Duration::from_secs(60);
     let here = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
     let ended = here + Duration::from_secs(3600);
@@ -153,12 +155,12 @@ fn what_waits_for_a_decision_is_told_by_the_servers_clock() {
                 let seconds = there.as_secs().to_string();
                 [b"*2\r\n".to_vec(), bytes(seconds.as_bytes()), bytes(b"0")].concat()
             }
-            // As a record begins that is remembered for ever.
+            // The header of a record that never expires.
             "GETRANGE" => {
                 let lease = [ended.to_le_bytes(), (-1_i64).to_le_bytes()].concat();
                 bytes(&[&b"2P0"[..], &[0; 44], &lease].concat())
             }
-            // The record as a whole.
+            // The complete record.
             _ => {
                 let name = bytes(b"\x01\0\0\0sk");
                 let rest = b"$0\r\n\r\n$1\r\nP\r\n:1\r\n:1\r\n:0\r\n$-1\r\n:0\r\n$-1\r\n";
@@ -173,9 +175,9 @@ fn what_waits_for_a_decision_is_told_by_the_servers_clock() {
     assert!(since + Duration::from_secs(1) >= AGO && since < AGO + PATIENCE, "{since:?}");
 }
 
-/// Nothing of it is lost or taken for something else.
+/// A fragmented notification is neither lost nor misparsed.
 #[test]
-fn news_may_come_in_pieces() {
+fn fragmented_notification_is_reassembled() {
     let (go_on, wait) = mpsc::channel::<()>();
     let wait = Mutex::new(wait);
     let id = key().id().to_string();

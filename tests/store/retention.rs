@@ -1,4 +1,4 @@
-//! How long what is settled is kept.
+//! Retention and purging of settled records.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -10,18 +10,18 @@ use crate::harness::*;
 
 suite!(
     a_response_is_replayed_until_its_ttl_passes,
-    an_expired_key_executes_anew,
+    expired_key_executes_again,
     a_ttl_of_zero_is_not_replayed,
     followers_get_a_response_that_is_not_kept,
     followers_get_no_response_of_an_earlier_flight,
-    what_a_cancelled_lead_left_is_kept_in_time,
+    released_record_expires_after_keep,
     the_lease_is_not_the_retention;
     alone:
-    a_purge_drops_what_expired_and_nothing_else,
+    purge_deletes_only_expired_records,
     epochs_never_go_back,
 );
 
-/// Completes with a ttl while another caller waits, and lets that pass.
+/// Completes a watched record with a TTL, and waits until it expires.
 fn expire(store: &Client, key: &RecordKey, data: &[u8]) -> u64 {
     let led = store.lead(key, &claim());
     in_progress(store.claim(key, &Claim { watch: true, ..claim() }));
@@ -48,12 +48,12 @@ fn a_response_is_replayed_until_its_ttl_passes(world: &World) {
     assert_eq!(second.grant.attempt, 1);
 }
 
-/// By its time, not by when somebody drops it (#40, #41).
-fn an_expired_key_executes_anew(world: &World) {
+/// Expiry depends on the TTL, not on when the record is physically deleted.
+fn expired_key_executes_again(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let epoch = expire(store, &key, b"old");
     assert!(world.another().read(&key).is_none());
-    // Nothing binds any more, the fingerprint included.
+    // An expired record no longer binds the key to its fingerprint.
     let anew = Claim { fingerprint: Some(b"other"), take_over: false, ..claim() };
     let led = world.another().lead(&key, &anew);
     assert_eq!((led.grant.attempt, led.grant.taken_over), (1, false));
@@ -82,7 +82,7 @@ fn followers_get_a_response_that_is_not_kept(world: &World) {
             let following = Claim { following: Some(epoch), ..claim() };
             assert_eq!(completed(other.claim(&key, &following)).data(), b"done");
         }
-        // Another payload's follower is nobody's: it begins its own.
+        // A follower with another payload does not get the response, and leads instead.
         let other_payload = Claim { fingerprint: None, following: Some(epoch), ..claim() };
         let led = other.lead(&key, &other_payload);
         assert_eq!(other.release(&key, led.held, CANCEL), Settled::Done);
@@ -94,14 +94,14 @@ fn followers_get_no_response_of_an_earlier_flight(world: &World) {
     let first = store.lead(&key, &claim());
     in_progress(store.claim(&key, &Claim { watch: true, ..claim() }));
     assert_eq!(store.complete(&key, first.held, b"done", Duration::ZERO), Settled::Done);
-    // A later response than the one followed is as good.
+    // A follower also accepts the response of a later lead.
     let earlier = Claim { following: Some(first.held.epoch - 1), ..claim() };
     assert_eq!(completed(store.claim(&key, &earlier)).data(), b"done");
     let later = Claim { following: Some(first.held.epoch + 1), ..claim() };
     assert_eq!(store.lead(&key, &later).grant.attempt, 1);
 }
 
-fn what_a_cancelled_lead_left_is_kept_in_time(world: &World) {
+fn released_record_expires_after_keep(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let first = store.lead(&key, &claim());
     assert_eq!(store.checkpoint(&key, first.held, b"half"), Settled::Done);
@@ -114,7 +114,6 @@ fn what_a_cancelled_lead_left_is_kept_in_time(world: &World) {
     assert!(second.held.epoch > first.held.epoch);
 }
 
-/// (#22)
 fn the_lease_is_not_the_retention(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &Claim { keep: Some(Duration::ZERO), ..brief() });
@@ -125,14 +124,14 @@ fn the_lease_is_not_the_retention(world: &World) {
     assert!(expires <= LONG && expires > LONG / 2, "{expires:?}");
 }
 
-/// In batches; what is live, or may still be wanted, is spared (#42).
-fn a_purge_drops_what_expired_and_nothing_else(world: &World) {
-    const CASE: &str = "a_purge_drops_what_expired_and_nothing_else";
+/// Purging works in batches, and spares live records and those within the grace period.
+fn purge_deletes_only_expired_records(world: &World) {
+    const CASE: &str = "purge_deletes_only_expired_records";
     let test = format!("retention::{}::{CASE}", world.backend.name);
     grace::in_short(&test, || {
         #[cfg(feature = "postgres")]
         if world.backend.name == "postgres" {
-            // A purge drops the records of all scopes, and other tests want theirs for longer.
+            // A purge covers all scopes, so use a separate schema to protect other tests' records.
             let schema = crate::postgres_server::Schema::new();
             return purge_in_batches(&World::of(world.backend, schema.url(), b"ours".into()));
         }
@@ -142,7 +141,7 @@ fn a_purge_drops_what_expired_and_nothing_else(world: &World) {
 
 fn purge_in_batches(world: &World) {
     let (store, other) = (world.store(), world.another());
-    // Its followers may still ask, however often is purged.
+    // Followers can still read the record, however often a purge runs.
     eventually("an answer in time", || {
         let (key, began) = (world.key(&unique()), Instant::now());
         let epoch = expire(store, &key, b"old");
@@ -179,7 +178,7 @@ fn purge_in_batches(world: &World) {
     assert_eq!(store.complete(&leased, lost.held, b"late", LONG), Settled::Done);
 }
 
-/// Whatever became of the record (#29).
+/// Epochs increase regardless of how the previous record ended.
 fn epochs_never_go_back(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let mut last = 0;

@@ -1,4 +1,4 @@
-//! What a lead may say, and that nobody else may.
+//! Only the current lead can change its record.
 
 use std::time::Duration;
 
@@ -10,14 +10,14 @@ use crate::harness::*;
 
 suite!(
     a_completion_is_replayed_to_all,
-    the_first_completion_stands,
+    first_completion_wins,
     a_taken_over_lead_changes_nothing,
     a_completed_record_is_not_released,
     a_released_record_is_not_completed,
     a_completion_and_a_takeover_are_never_both,
     an_abandoned_lead_settles_nothing,
     a_cancelled_key_is_vacant,
-    a_cancel_that_somebody_waits_for_keeps_the_attempt,
+    watched_cancel_keeps_the_attempt,
     a_cancel_for_a_successor_keeps_the_attempt,
     a_checkpoint_outlives_a_cancel,
     the_last_checkpoint_counts,
@@ -38,8 +38,8 @@ fn a_completion_is_replayed_to_all(world: &World) {
     assert_eq!(completed(world.another().claim(&key, &claim())), response);
 }
 
-/// Two threads settle one lead: both are told that it is done, and the response never changes.
-fn the_first_completion_stands(world: &World) {
+/// Two threads complete one lead. Both get `Done`, and the response never changes.
+fn first_completion_wins(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let led = store.lead(&key, &claim());
     assert_eq!(store.complete(&key, led.held, b"first", LONG), Settled::Done);
@@ -47,9 +47,9 @@ fn the_first_completion_stands(world: &World) {
     assert_eq!(completed(store.claim(&key, &claim())).data(), b"first");
 }
 
-/// Sends everything that a lead can say, and expects that all of it is stale.
+/// Sends every operation of a lead, and asserts that each returns `Stale`.
 #[track_caller]
-fn refuses_all(store: &Client, key: &RecordKey, held: Held) {
+fn assert_all_stale(store: &Client, key: &RecordKey, held: Held) {
     let before = essence(store.read(key));
     assert_eq!(store.renew(key, held, Some(LONG)), Settled::Stale);
     assert_eq!(store.renew(key, held, None), Settled::Stale);
@@ -64,25 +64,25 @@ fn refuses_all(store: &Client, key: &RecordKey, held: Held) {
 fn only_token_and_epoch_together_settle(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let held = store.lead(&key, &claim()).held;
-    refuses_all(store, &key, Held { token: Token::draw().expect("randomness"), ..held });
+    assert_all_stale(store, &key, Held { token: Token::draw().expect("randomness"), ..held });
     for epoch in [held.epoch - 1, held.epoch + 1, 0, i64::MAX.unsigned_abs(), u64::MAX] {
-        refuses_all(store, &key, Held { epoch, ..held });
+        assert_all_stale(store, &key, Held { epoch, ..held });
     }
     assert_eq!(store.complete(&key, held, b"done", LONG), Settled::Done);
 }
 
-/// A late leader never overwrites its successor (#26).
+/// A superseded leader never overwrites its successor's record.
 fn a_taken_over_lead_changes_nothing(world: &World) {
     let (key, old, new) = (world.key("k"), world.store(), world.another());
     let first = old.lead(&key, &brief());
     assert_eq!(old.checkpoint(&key, first.held, b"first"), Settled::Done);
     let claim = claim();
     let second = led(&claim, new.outwait(&key, &claim));
-    refuses_all(old, &key, first.held);
+    assert_all_stale(old, &key, first.held);
     assert_eq!(new.checkpoint(&key, second.held, b"second"), Settled::Done);
-    refuses_all(old, &key, first.held);
+    assert_all_stale(old, &key, first.held);
     assert_eq!(new.complete(&key, second.held, b"second", LONG), Settled::Done);
-    refuses_all(old, &key, first.held);
+    assert_all_stale(old, &key, first.held);
     assert_eq!(completed(old.claim(&key, &claim)).data(), b"second");
 }
 
@@ -111,7 +111,7 @@ fn a_released_record_is_not_completed(world: &World) {
     }
 }
 
-/// Two threads end one lead in two ways at once: one of them has done it.
+/// Two threads end one lead in different ways concurrently, and exactly one succeeds.
 fn a_completion_and_a_cancel_are_never_both(world: &World) {
     let stores = world.others(2);
     for round in 0..50 {
@@ -130,7 +130,6 @@ fn a_completion_and_a_cancel_are_never_both(world: &World) {
     }
 }
 
-/// (#25, #26)
 fn a_completion_and_a_takeover_are_never_both(world: &World) {
     let stores = world.others(2);
     for round in 0..50 {
@@ -158,7 +157,7 @@ enum Did {
     Claim(Claimed),
 }
 
-/// A heartbeat's renewal, under way while its lead was abandoned, doesn't revive it.
+/// A renewal that was in flight when the lead was abandoned does not revive it.
 fn an_abandoned_lead_settles_nothing(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let old = claim();
@@ -171,7 +170,7 @@ fn an_abandoned_lead_settles_nothing(world: &World) {
         assert_eq!(store.renew(&key, held, None), Settled::Stale);
         assert_eq!(store.checkpoint(&key, held, b"late"), Settled::Stale);
         assert_eq!(store.complete(&key, held, b"late", LONG), Settled::Stale);
-        // It is released, as it was told.
+        // The record is already released, so the call succeeds.
         assert_eq!(store.release(&key, held, CANCEL), Settled::Done);
         assert!(matches!(store.claim(&key, &Claim { take_over: false, ..old }), Claimed::Unknown));
         assert_eq!(essence(store.read(&key)), before);
@@ -195,7 +194,7 @@ fn a_cancel_for_a_successor_keeps_the_attempt(world: &World) {
     let mut before = store.lead(&key, &claim());
     for attempt in 2..5 {
         assert_eq!(store.release(&key, before.held, SUCCEED), Settled::Done);
-        // Nothing happened, so nobody needs leave to lead, and nothing is taken over.
+        // The work had no effect, so the next claim leads without a takeover.
         let claim = Claim { take_over: false, ..claim() };
         let next = world.another().lead(&key, &claim);
         assert_eq!(next.grant.attempt, attempt);
@@ -205,8 +204,8 @@ fn a_cancel_for_a_successor_keeps_the_attempt(world: &World) {
     }
 }
 
-/// Wherever that is, it is the next in line; once it leads, nobody else waits.
-fn a_cancel_that_somebody_waits_for_keeps_the_attempt(world: &World) {
+/// A waiter in any process becomes the successor. Once it leads, the record is no longer watched.
+fn watched_cancel_keeps_the_attempt(world: &World) {
     let (key, store, other) = (world.key("k"), world.store(), world.another());
     let first = store.lead(&key, &claim());
     in_progress(other.claim(&key, &Claim { watch: true, ..claim() }));
@@ -225,14 +224,14 @@ fn a_checkpoint_reaches_the_successor(world: &World) {
     assert_eq!(store.release(&key, first.held, Release::Abandon), Settled::Done);
     let second = world.another().lead(&key, &claim());
     assert_eq!(second.grant.checkpoint.as_deref(), Some(&b"half"[..]));
-    // And the one after, though this one said nothing.
+    // The checkpoint also reaches the next successor, although this one stored none.
     assert_eq!(store.release(&key, second.held, SUCCEED), Settled::Done);
     let third = world.another().lead(&key, &claim());
     assert_eq!(third.grant.checkpoint.as_deref(), Some(&b"half"[..]));
     assert_eq!(third.grant.attempt, 3);
 }
 
-/// Even if nobody waits: what was done up to it was done.
+/// The checkpoint is kept even without a waiter, because it describes finished work.
 fn a_checkpoint_outlives_a_cancel(world: &World) {
     let (key, store) = (world.key("k"), world.store());
     let first = store.lead(&key, &claim());
@@ -274,7 +273,7 @@ fn a_lead_of_a_key_without_a_record_is_stale(world: &World) {
     assert_eq!(store.renew(&key, held, None), Settled::Stale);
     assert_eq!(store.checkpoint(&key, held, b"x"), Settled::Stale);
     assert_eq!(store.complete(&key, held, b"x", LONG), Settled::Stale);
-    // As it wants to have it.
+    // A release succeeds because its goal is already met.
     assert_eq!(store.release(&key, held, CANCEL), Settled::Done);
     assert_eq!(store.release(&key, held, Release::Abandon), Settled::Done);
     assert!(store.read(&key).is_none());

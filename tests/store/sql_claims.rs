@@ -1,4 +1,4 @@
-//! Claims in SQL: how many round trips they take, and what lists show of them.
+//! SQL claims: their round trips, and the notes that listings show.
 
 use onceflight::store::{Claim, RecordKey, Release, Settled};
 
@@ -6,7 +6,7 @@ use crate::deadlines::Line;
 use crate::harness::*;
 use crate::proxy::Proxy;
 
-/// How many round trips a new key and a replay take.
+/// Returns the number of round trips for a new key and for a replay.
 fn round_trips(world: &World) -> [u64; 2] {
     let line = Line::to(world);
     let asked = || line.proxies.iter().map(Proxy::asked).sum::<u64>();
@@ -35,7 +35,7 @@ fn mysql_takes_one_round_trip_for_a_new_key_and_two_for_a_replay() {
     assert_eq!(round_trips(&World::new(&MYSQL)), [1, 2]);
 }
 
-/// Staff need to know whose order it was. Other scopes have checkpoints that are no texts.
+/// Operators need to know whose request it was. Checkpoints in other scopes are not notes.
 fn notes_are_listed(world: &World) {
     let keys =
         [RecordKey::new("onceflight: routes", unique()).expect("a short scope"), world.key("k")];

@@ -1,4 +1,5 @@
-//! What same-transaction mode does alike in Postgres and MySQL. The file of each has this one as a module, and gives it its shop.
+//! Same-transaction cases shared by Postgres and MySQL. Each includes this module and supplies
+//! `Shop`.
 
 use std::thread;
 
@@ -11,8 +12,8 @@ pub fn key() -> RecordKey {
     RecordKey::new("shop", "order 1").expect("a short scope")
 }
 
-/// Orders and holds the transaction open, until `end` has been called with it while a second caller waits for it in its own
-/// transaction. Answers what the second was told.
+/// Places an order in an open transaction, lets a second caller wait for it, and ends the
+/// transaction with `end`. Returns the second caller's outcome.
 pub(super) fn meanwhile(shop: &Shop, end: impl FnOnce(Transaction<'_>) + Send) -> Claimed {
     let mut first = shop.connect();
     let mut tx = begin(&mut first);
@@ -25,7 +26,7 @@ pub(super) fn meanwhile(shop: &Shop, end: impl FnOnce(Transaction<'_>) + Send) -
             tx.commit().expect("a commit");
             claimed
         });
-        shop.until_somebody_waits();
+        shop.until_session_blocks();
         end(tx);
         second.join().expect("no panic")
     })
@@ -49,7 +50,7 @@ fn after_a_rollback_nothing_is_left_and_the_second_leads() {
     assert_eq!(shop.orders(), 0);
 }
 
-/// As a commit that waits for a replica: no plain read shows the row.
+/// Simulates a commit that waits for a replica, during which plain reads don't see the row.
 #[test]
 fn a_withdrawal_waits_for_the_commit_of_its_claim() {
     let shop = Shop::new();
@@ -59,14 +60,14 @@ fn a_withdrawal_waits_for_the_commit_of_its_claim() {
     led(&first, shop.store.claim_in(&mut tx, &key(), &first).expect("a claim"));
     thread::scope(|scope| {
         let withdrawn = scope.spawn(|| shop.store.withdraw(&key(), first.token, soon()));
-        shop.until_somebody_waits();
+        shop.until_session_blocks();
         tx.commit().expect("a commit");
         withdrawn.join().expect("no panic").expect("an answer");
     });
     assert!(shop.store.read(&key(), soon()).expect("an answer").is_none());
 }
 
-/// The same where an earlier attempt has left its record, and whoever's the withdrawn token is.
+/// An earlier attempt has left a record. The withdrawal waits whichever token it has.
 #[test]
 fn a_withdrawal_waits_for_the_commit_of_a_later_attempt() {
     let shop = Shop::new();
@@ -78,7 +79,7 @@ fn a_withdrawal_waits_for_the_commit_of_a_later_attempt() {
     shop.store.claim_in(&mut tx, &key(), &claim()).expect("a claim");
     thread::scope(|scope| {
         let withdrawn = scope.spawn(|| shop.store.withdraw(&key(), claim().token, soon()));
-        shop.until_somebody_waits();
+        shop.until_session_blocks();
         tx.commit().expect("a commit");
         withdrawn.join().expect("no panic").expect("an answer");
     });

@@ -1,4 +1,5 @@
-//! Somebody sets the clock of a device that has a SQLite file. Here the dates in the file are moved instead.
+//! Wall clock adjustments on a machine with a SQLite store, simulated by shifting the stored
+//! timestamps.
 
 use std::time::Duration;
 
@@ -7,7 +8,8 @@ use onceflight::store::{Claim, RecordKey, Release, Settled};
 use crate::harness::*;
 use crate::sqlite_file::connect;
 
-/// A response, a lost lead and what a cancelled one has left, each remembered for so long. Then the clock is set so many days ahead.
+/// Writes a response, a lost lead and a released record with the given retention, then advances the
+/// clock by the given number of days.
 fn written_before_the_clock_is_set(world: &World, keep: Duration, days: i64) -> [RecordKey; 3] {
     let (store, keys) =
         (world.store(), ["completed", "abandoned", "cancelled"].map(|it| world.key(it)));
@@ -24,7 +26,7 @@ fn written_before_the_clock_is_set(world: &World, keep: Duration, days: i64) -> 
     keys
 }
 
-/// Catches a valve that opens twice because the network has set the clock between two deliveries.
+/// A clock synchronization between two deliveries must not let the work run twice.
 #[test]
 fn a_clock_that_is_set_ahead_forgets_nothing() {
     let world = World::new(&SQLITE);
@@ -36,7 +38,7 @@ fn a_clock_that_is_set_ahead_forgets_nothing() {
     };
     are_there();
     assert_eq!(world.store().purge(100), 0);
-    // The purge has corrected their dates, and after a boot there are no others.
+    // The purge has corrected the wall-clock timestamps, which are all that remains after a reboot.
     connect(&world)
         .execute("UPDATE onceflight_records SET boot = zeroblob(16)", [])
         .expect("a boot");

@@ -1,4 +1,4 @@
-//! What a SQLite file may be, and what happens to it.
+//! SQLite specifics: file paths, permissions, schema versions, corruption and locking.
 
 use std::fs;
 use std::thread;
@@ -10,7 +10,7 @@ use rusqlite::Connection;
 
 use crate::harness::*;
 
-/// Records in a temporary file, and another program's connection to it.
+/// Creates a store in a temporary file.
 fn world() -> (World, Connection) {
     let world = World::new(&SQLITE);
     let other = connect(&world);
@@ -44,7 +44,7 @@ fn urls_without_a_file_are_invalid() {
     assert!(hint.contains("use memory:"), "{hint}");
 }
 
-/// Other libraries write paths in URLs in other ways. What exists by such a name is opened.
+/// Other libraries use different URL syntax. An existing file with such a name is still opened.
 #[test]
 fn a_file_is_not_made_by_a_misread_url() {
     let directory = World::new(&SQLITE);
@@ -60,7 +60,7 @@ fn a_file_is_not_made_by_a_misread_url() {
 }
 
 #[test]
-fn what_cannot_be_opened_is_told() {
+fn unopenable_file_is_reported() {
     let directory = std::env::temp_dir();
     for path in [directory.join("no/such/directory.db"), directory] {
         let error = SqliteStore::open(&format!("sqlite:{}", path.display())).expect_err("an error");
@@ -70,7 +70,7 @@ fn what_cannot_be_opened_is_told() {
 }
 
 #[test]
-fn what_is_no_database_is_told_and_left_alone() {
+fn non_database_file_is_reported_and_unchanged() {
     let path = std::env::temp_dir().join(unique());
     let text = "no database\n".repeat(1000);
     fs::write(&path, &text).expect("a file");
@@ -80,7 +80,7 @@ fn what_is_no_database_is_told_and_left_alone() {
     fs::remove_file(path).expect("it is there");
 }
 
-/// Each name has a write-ahead log of its own, so both would lead the same keys.
+/// Each name has its own WAL, so both would lead the same keys.
 #[cfg(unix)]
 #[test]
 fn a_file_with_two_names_is_refused() {
@@ -98,7 +98,7 @@ fn a_file_with_two_names_is_refused() {
     fs::remove_file(&other).expect("it is there");
 }
 
-/// Catches backups that can't be looked at, because an unchanged file is the same as the day before's.
+/// Incremental backups hard-link unchanged files, which must still be readable.
 #[cfg(unix)]
 #[test]
 fn a_backup_with_two_names_can_be_read() {
@@ -118,10 +118,10 @@ fn a_backup_with_two_names_can_be_read() {
     read().expect_err("the log may be another name's");
 }
 
-/// Catches a file that root's nightly job has made, and the web server can't use.
+/// A web server must be able to use a file that a root job created.
 #[cfg(unix)]
 #[test]
-fn a_new_file_is_for_all_who_may_replace_it() {
+fn new_file_permissions_follow_the_directory() {
     use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
     const NOBODY: u32 = 65534;
     let folder = std::env::temp_dir().join(unique());
@@ -145,7 +145,7 @@ fn a_new_file_is_for_all_who_may_replace_it() {
     }
 }
 
-/// Looking makes no log and no tables, and needs no right to make them.
+/// Reading creates no WAL and no tables, and needs no write permission.
 #[test]
 fn a_file_can_be_read_without_writing() {
     let (world, other) = world();
@@ -169,14 +169,14 @@ fn a_file_can_be_read_without_writing() {
     drop(store);
     assert_eq!(fs::read(&copy).expect("it is there"), before);
     for file in ["-wal", "-shm"] {
-        // The service couldn't write to them if the operator is another user.
+        // If the operator is another user, the service could not write to these files.
         assert!(!fs::exists(format!("{copy}{file}")).expect("an answer"), "{file} is left");
     }
 }
 
-/// Who looks while nobody uses the file sees what is written from then on, too.
+/// A reader that opened an idle file also sees later writes.
 #[test]
-fn a_reader_notices_that_somebody_begins_to_write() {
+fn reader_notices_a_new_writer() {
     let (world, other) = world();
     let copy = format!("{}.copy", path(&world));
     other.execute("VACUUM INTO ?1", [&copy]).expect("a copy");
@@ -193,9 +193,9 @@ fn a_reader_notices_that_somebody_begins_to_write() {
     assert!(read().is_some());
 }
 
-/// Catches an order that is paid again by hand: a monitor doesn't see that a job, which has ended since, paid it.
+/// A monitor must see the writes of a job that started and exited between two of its reads.
 #[test]
-fn a_reader_sees_what_was_written_between_its_looks() {
+fn reader_sees_writes_between_its_reads() {
     let (world, other) = world();
     let copy = format!("{}.copy", path(&world));
     other.execute("VACUUM INTO ?1", [&copy]).expect("a copy");
@@ -210,15 +210,15 @@ fn a_reader_sees_what_was_written_between_its_looks() {
     assert!(read().is_some());
 }
 
-/// Catches a log that grows without end beside programs whose old SQLite must not copy it back.
+/// The WAL must not grow without bound next to programs that disable checkpoints.
 #[test]
-fn a_store_copies_back_what_others_have_written() {
+fn store_checkpoints_other_connections_writes() {
     let (world, other) = world();
     other.execute_batch(SqliteStore::sql().connection).expect("a setting");
     other.execute_batch("CREATE TABLE payments (receipt)").expect("a table");
     let len = || fs::metadata(path(&world)).expect("it is there").len();
     let before = len();
-    // More than the 1000 pages from which SQLite does it by itself.
+    // Write more than the 1000 pages at which SQLite checkpoints by default.
     for _ in 0..6 {
         other.execute("INSERT INTO payments VALUES (randomblob(1000000))", []).expect("a row");
     }
@@ -231,9 +231,9 @@ fn store_error<T: std::fmt::Debug>(result: Result<T, onceflight::Error>) -> Stri
     result.expect_err("an error was due").to_string()
 }
 
-/// A name means the file of that name, whatever SQLite makes of such names.
+/// Names that are special to SQLite are treated as ordinary file names.
 #[test]
-fn a_path_is_taken_as_it_stands() {
+fn path_is_used_literally() {
     let path = std::env::temp_dir().join(format!("file:{}?mode=memory", unique()));
     fs::File::create(&path).expect("a file of that name");
     let store = SqliteStore::open(&format!("sqlite:{}", path.display())).expect("a store");
@@ -247,7 +247,7 @@ fn tables_of_a_later_version_are_refused() {
     let (world, other) = world();
     other.execute("UPDATE onceflight_meta SET value = 3 WHERE name = 'schema'", []).expect("done");
     let url = world.url.clone();
-    // A file that is open isn't looked at again.
+    // The schema of an open file is not checked again.
     let path = path(&world).to_owned();
     let copy = format!("{path}.copy");
     other.execute("VACUUM INTO ?1", [&copy]).expect("a copy");
@@ -257,7 +257,7 @@ fn tables_of_a_later_version_are_refused() {
     assert!(SqliteStore::open(&url).is_ok());
 }
 
-/// Catches an order that is paid again after `alembic upgrade` has dropped the keys.
+/// Recreating the tables after `alembic upgrade` dropped them would let completed work run again.
 #[test]
 fn a_file_whose_tables_were_dropped_is_refused() {
     let (world, other) = world();
@@ -278,7 +278,7 @@ fn a_file_whose_tables_were_dropped_is_refused() {
     assert!(SqliteStore::open(&url).is_ok());
 }
 
-/// Catches a test database that can't be used: tools copy the structure alone, and no version.
+/// Tools that create test databases copy the schema without the version row.
 #[test]
 fn tables_without_any_rows_are_used_as_they_are() {
     let (world, other) = world();
@@ -302,7 +302,7 @@ fn tables_without_any_rows_are_used_as_they_are() {
     assert!(error.to_string().contains("something is missing"), "{error}");
 }
 
-/// Version 1 had an index over what is in progress, too.
+/// The expiry index of version 1 included in-progress records.
 #[test]
 fn tables_of_version_1_are_brought_up_to_date() {
     let (world, other) = world();
@@ -325,7 +325,7 @@ fn tables_of_version_1_are_brought_up_to_date() {
         let tables = "SELECT sql FROM sqlite_schema WHERE sql IS NOT NULL ORDER BY name";
         let mut tables = db.prepare(tables).expect("a statement");
         let rows = tables.query_map([], |row| row.get(0)).expect("rows");
-        // But for how it is set.
+        // Ignore differences in whitespace.
         let words = |sql: String| sql.split_whitespace().collect::<Vec<_>>().join(" ");
         (version, rows.map(|row| words(row.expect("text"))).collect())
     };
@@ -335,9 +335,9 @@ fn tables_of_version_1_are_brought_up_to_date() {
     fs::remove_file(copy).expect("it is there");
 }
 
-/// They stand in no index: a purge looks at some thousand records in a transaction.
+/// Lost leads have no index, so a purge scans a few thousand records at a time.
 #[test]
-fn lost_leads_are_purged_wherever_they_stand() {
+fn lost_leads_are_purged_across_the_whole_table() {
     let (world, other) = world();
     let lost = |name: &str| {
         let key = world.key(name);
@@ -381,19 +381,19 @@ fn an_applications_file_keeps_what_it_has() {
     fs::remove_file(path).expect("it is there");
 }
 
-/// Whoever writes to a file that is no longer there leads for nobody.
+/// A lead in a deleted file would be invisible to other processes.
 #[test]
-fn a_file_that_was_deleted_leads_nobody() {
+fn deleted_file_grants_no_lead() {
     let (world, _other) = world();
     world.store().lead(&world.key("k"), &claim());
     fs::remove_file(path(&world)).expect("it is there");
     failed(world.store().0.claim(&world.key("l"), &claim(), soon()));
-    // Opened anew, it is a new file.
+    // Reopening creates a new file.
     world.another().lead(&world.key("l"), &claim());
     failed(world.store().0.claim(&world.key("m"), &claim(), soon()));
 }
 
-/// Each way in which a row can be wrong, as far as our own constraints let it be.
+/// Covers each kind of corruption that the table's constraints allow.
 #[test]
 fn a_record_that_cannot_be_read_is_an_error_with_its_name() {
     let (world, other) = world();
@@ -428,7 +428,7 @@ fn a_record_that_cannot_be_read_is_an_error_with_its_name() {
         assert_eq!(before, after, "{wrong}");
         assert!(world.store().evict(&key), "{wrong}");
     }
-    // A list that leaves out what it can't read would say that it isn't there.
+    // Skipping an unreadable record would make a listing report it as absent.
     let key = world.key("listed");
     world.store().lead(&key, &claim());
     other.execute("UPDATE onceflight_records SET state = 9", []).expect("done");
@@ -439,7 +439,7 @@ fn dump(row: &rusqlite::Row<'_>) -> rusqlite::Result<Vec<rusqlite::types::Value>
     (0..16).map(|column| row.get(column)).collect()
 }
 
-/// Containers of one machine may each have an id of its boot.
+/// Containers on one machine may see different boot IDs.
 #[test]
 fn a_lease_of_the_same_boot_by_another_id_lasts() {
     let (world, other) = world();
@@ -456,15 +456,15 @@ fn a_lease_of_the_same_boot_by_another_id_lasts() {
     }
 }
 
-/// A lease of another boot has passed, whatever its number says; and it is no reason to run again
-/// where that isn't allowed.
+/// A lease from an earlier boot has expired whatever its value, but a takeover still needs
+/// permission.
 #[test]
 fn no_lease_outlives_a_boot() {
     let (world, other) = world();
     let key = world.key("k");
     let before = world.store().lead(&key, &claim()).held;
     in_progress(world.store().claim(&key, &claim()));
-    // The machine had been up for 50 years then.
+    // Pretend that the machine had been up for 50 years.
     let reboot = "UPDATE onceflight_records SET boot = zeroblob(16), lease_until = lease_until + 50 * 365 * 86400 * 1000000000";
     other.execute(reboot, []).expect("a reboot");
     assert_eq!(world.store().record(&key).lease_left, Some(Duration::ZERO));
@@ -473,7 +473,7 @@ fn no_lease_outlives_a_boot() {
     assert!(after.grant.taken_over && after.held.epoch > before.epoch);
 }
 
-/// The wall clock is for retention alone: set forward by years, it ends no lease.
+/// The wall clock only affects retention, so advancing it by years ends no lease.
 #[test]
 fn no_step_of_the_wall_clock_ends_a_lease() {
     let (world, other) = world();
@@ -486,9 +486,9 @@ fn no_step_of_the_wall_clock_ends_a_lease() {
     completed(world.store().claim(&key, &claim()));
 }
 
-/// News are kept for so long; whoever was away for longer is told to look at everything.
+/// A listener that has missed deleted notifications gets `Heard::Any`.
 #[test]
-fn news_that_were_dropped_are_told() {
+fn missed_notifications_are_reported() {
     let (world, other) = world();
     let mut news = world.store().listen();
     let key = world.key("k");
@@ -507,7 +507,7 @@ fn news_that_were_dropped_are_told() {
     assert_eq!(heard[1..], vec![Heard::Record(key.id()); 1024]);
 }
 
-/// What one record costs doesn't grow with those that nobody asks for.
+/// The cost per record must not grow with the number of unrelated records.
 #[test]
 fn purges_and_lists_use_their_indexes() {
     let (_world, other) = world();
@@ -532,9 +532,9 @@ fn purges_and_lists_use_their_indexes() {
     assert!(look.contains("SEARCH") && !look.contains("SCAN"), "{look}");
 }
 
-/// Catches a job that runs twice because of a `VACUUM` or a long transaction: its leader couldn't renew its lease.
+/// A `VACUUM` or long transaction blocks renewals, which must not cause a takeover.
 #[test]
-fn who_has_waited_for_the_file_leaves_the_leader_time_to_renew() {
+fn blocked_claim_gives_the_leader_time_to_renew() {
     let (world, other) = world();
     let key = world.key("k");
     let lease = Some(SHORT * 4);
@@ -553,9 +553,9 @@ fn who_has_waited_for_the_file_leaves_the_leader_time_to_renew() {
     assert_eq!(Settled::Done, world.store().renew(&key, held, Some(LONG)));
 }
 
-/// Another program's transaction holds the write lock: writers end at their deadlines, replays go on.
+/// While another program holds the write lock, writes time out and replays still succeed.
 #[test]
-fn a_long_transaction_elsewhere_holds_nobody_past_the_deadline() {
+fn foreign_transaction_blocks_no_call_past_its_deadline() {
     let (world, other) = world();
     let (key, replayed) = (world.key("k"), world.key("r"));
     let held = world.store().lead(&replayed, &claim()).held;
@@ -574,7 +574,7 @@ fn a_long_transaction_elsewhere_holds_nobody_past_the_deadline() {
     failed(store.purge(1, at()));
     completed(world.store().claim(&replayed, &claim()));
     in_progress(world.store().claim(&key, &claim()));
-    // Who waits gets it.
+    // A waiting writer gets the lock once it is released.
     thread::scope(|scope| {
         let waiter = scope.spawn(|| world.store().lead(&world.key("waited for"), &claim()));
         thread::sleep(SHORT);

@@ -1,5 +1,5 @@
-//! What SQLite does to processes that are forked or killed. Each case forks or starts a process of
-//! its own, started by this same program, so that no other test's thread is inside SQLite meanwhile.
+//! SQLite with forked and killed processes. Each case runs in its own child process, so that no
+//! thread of another test is inside SQLite at the fork.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;
@@ -16,7 +16,7 @@ use crate::sqlite_file::{connect, path};
 
 const PART: &str = "ONCEFLIGHT_TEST_SQLITE_PART";
 
-/// This case again in another process, on that file.
+/// Runs this case in a child process, on the given file.
 fn start(path: &Path, case: &str) -> Child {
     Command::new(env::current_exe().expect("this program"))
         .args([&*format!("sqlite_processes::{case}"), "--exact", "--nocapture", "--test-threads=1"])
@@ -27,7 +27,7 @@ fn start(path: &Path, case: &str) -> Child {
         .expect("a process")
 }
 
-/// In that process: the records of the one that started it.
+/// In the child process, returns the parent's store.
 fn part() -> Option<World> {
     let path = env::var(PART).ok()?;
     Some(World::of(&SQLITE, format!("sqlite:{path}"), b"scope".to_vec()))
@@ -43,11 +43,11 @@ fn succeed(case: &str) {
 }
 
 fn say(what: &str) {
-    // Not by `println`, which the test harness may hold back.
+    // The test harness captures `println`.
     writeln!(std::io::stdout(), "\nsays: {what}").expect("a pipe");
 }
 
-/// The one thing that a process says, and what it may still print to.
+/// Reads the report of a child process, and returns it with the child's output stream.
 fn hear(child: &mut Child) -> (String, impl BufRead + use<>) {
     let mut output = BufReader::new(child.stdout.take().expect("a pipe"));
     let mut lines = output.by_ref().lines().map(|line| line.expect("text"));
@@ -55,13 +55,14 @@ fn hear(child: &mut Child) -> (String, impl BufRead + use<>) {
     (said.expect("the process says something"), output)
 }
 
-/// Forks; the child ends without running anything of the parent's, and it must have been well.
+/// Forks and asserts that the child succeeds. The child exits without running the parent's
+/// destructors.
 fn fork(child: impl FnOnce() -> bool) {
-    assert!(fork_and_ask(child), "not as it should be in the child");
+    assert!(run_in_fork(child), "not as it should be in the child");
 }
 
-/// What `child` says, or false if it panics.
-fn fork_and_ask(child: impl FnOnce() -> bool) -> bool {
+/// Runs `child` in a forked process and returns its result, or `false` if it panics.
+fn run_in_fork(child: impl FnOnce() -> bool) -> bool {
     // SAFETY: the child makes calls of the library, which are what is tested, and `_exit`.
     let pid = unsafe { libc::fork() };
     if pid == 0 {
@@ -77,9 +78,9 @@ fn fork_and_ask(child: impl FnOnce() -> bool) -> bool {
     libc::WEXITSTATUS(status) == 42
 }
 
-/// How many this process has: none of what a child inherits may be closed.
+/// Counts this process's open files, since a child must not close inherited ones.
 fn open_files() -> usize {
-    // Where it can't be told, nothing is.
+    // Without /proc, the count is always zero.
     fs::read_dir("/proc/self/fd").map_or(0, Iterator::count)
 }
 
@@ -109,7 +110,7 @@ fn a_child_can_use_no_file_that_was_open() {
             forked(SqliteStore::open(&world.url)),
             tells.contains("was open when the parent process forked"),
         ];
-        // Another file is the child's own, and its child's neither.
+        // The child can open another file, which its own child then cannot use.
         let own = SqliteStore::open(&elsewhere).expect("another file");
         let leads = own.claim(&key, &claim(), soon()).is_ok();
         fork(|| forked(SqliteStore::open(&elsewhere)) && forked(SqliteStore::open(&world.url)));
@@ -117,7 +118,7 @@ fn a_child_can_use_no_file_that_was_open() {
         let again = SqliteStore::open(&elsewhere).is_ok();
         refused == [true; 9] && leads && again
     });
-    // What a child inherits is dropped without a trace, and the parent loses nothing by it.
+    // Dropping an inherited store in the child does not affect the parent.
     let second = SqliteStore::open(&elsewhere).expect("another file");
     let mut inherited = Some((second.listen(soon()).expect("news"), second));
     fork(|| {
@@ -130,7 +131,7 @@ fn a_child_can_use_no_file_that_was_open() {
     completed(world.store().claim(&key, &claim()));
 }
 
-/// Catches keys that everybody on the machine may change, because a daemon has no umask.
+/// A daemon with a zero umask must not create a world-writable file.
 #[test]
 fn a_new_file_is_its_owners_whatever_the_umask() {
     use std::os::unix::fs::PermissionsExt;
@@ -152,7 +153,7 @@ fn a_new_file_is_its_owners_whatever_the_umask() {
     fs::remove_dir_all(&folder).expect("it is there");
 }
 
-/// Closing is over when the table is dropped: a child that comes right after it may open the file, and no log is left.
+/// Dropping the table closes the file synchronously, so a child can open it and no WAL remains.
 #[test]
 fn a_dropped_table_has_closed_its_file() {
     let Ok(path) = env::var(PART) else { return succeed("a_dropped_table_has_closed_its_file") };
@@ -164,7 +165,7 @@ fn a_dropped_table_has_closed_its_file() {
     drop(elsewhere);
     let table = IdempotencyTable::open(&url).expect("a table");
     drop(table.request("k").begin().expect("a lead"));
-    // So it has a thread that listens, too.
+    // Waiting starts the listener thread too.
     let late = table.request("led elsewhere").timeout(SHORT).begin().expect_err("it is led");
     assert_eq!(late.kind(), ErrorKind::Timeout);
     drop(table);
@@ -172,7 +173,7 @@ fn a_dropped_table_has_closed_its_file() {
     fork(|| SqliteStore::open(&url).is_ok());
 }
 
-/// The fork that nobody can repair: it comes while another thread is inside SQLite.
+/// A fork while another thread is inside SQLite cannot be recovered from.
 #[test]
 fn a_child_of_a_process_inside_sqlite_opens_nothing() {
     let Some(world) = part() else {
@@ -184,8 +185,8 @@ fn a_child_of_a_process_inside_sqlite_opens_nothing() {
     thread::scope(|scope| {
         let waits = scope.spawn(|| world.store().lead(&world.key("k"), &claim()));
         eventually("a child that is refused", || {
-            // Before the thread has come so far, a child may open it.
-            fork_and_ask(|| forked(SqliteStore::open(&elsewhere))).then_some(())
+            // A child can still open the file until the thread has entered SQLite.
+            run_in_fork(|| forked(SqliteStore::open(&elsewhere))).then_some(())
         });
         other.execute_batch("COMMIT").expect("done");
         waits.join().expect("a lead");
@@ -193,10 +194,10 @@ fn a_child_of_a_process_inside_sqlite_opens_nothing() {
     fork(|| SqliteStore::open(&elsewhere).is_ok());
 }
 
-/// Processes start at once on a file that isn't there: all can use it, and one leads.
+/// Processes open a missing file concurrently. All can use it, and one leads.
 #[test]
-fn many_may_make_the_tables_at_once() {
-    const CASE: &str = "many_may_make_the_tables_at_once";
+fn concurrent_processes_create_the_tables() {
+    const CASE: &str = "concurrent_processes_create_the_tables";
     if let Ok(path) = env::var(PART) {
         let _ = std::io::stdin().read_exact(&mut [0]); // until all have started
         let store = SqliteStore::open(&format!("sqlite:{path}")).expect("a store");
@@ -218,7 +219,7 @@ fn many_may_make_the_tables_at_once() {
     }
 }
 
-/// LXC and systemd-nspawn mount a file of each container's own over the id of the boot.
+/// LXC and systemd-nspawn give each container its own boot ID.
 #[cfg(target_os = "linux")]
 #[test]
 fn a_container_respects_the_leases_of_another() {
@@ -240,7 +241,7 @@ fn a_container_respects_the_leases_of_another() {
         command
     };
     if !in_container("true".as_ref()).status().is_ok_and(|status| status.success()) {
-        // The harness keeps `eprintln` to itself.
+        // The test harness captures `eprintln`.
         return writeln!(std::io::stderr(), "{CASE} SKIPPED: nothing can be mounted here")
             .expect("somebody reads");
     }
@@ -255,7 +256,7 @@ fn a_container_respects_the_leases_of_another() {
     assert!(said.contains("says: waits 00000000-1111"), "{said}");
 }
 
-/// `docker run -v keys.db:/data/keys.db`: the write-ahead log isn't mounted, and each container has another.
+/// With `docker run -v keys.db:/data/keys.db`, each container would have its own WAL.
 #[cfg(target_os = "linux")]
 #[test]
 fn a_file_that_is_mounted_alone_is_refused() {
@@ -293,7 +294,7 @@ fn a_file_that_is_mounted_alone_is_refused() {
     fs::remove_dir_all(folder).expect("it is there");
 }
 
-/// A process is killed in the middle of a transaction: nothing of it stays, nobody waits for it.
+/// A process that is killed during a transaction leaves no changes and no lock.
 #[test]
 fn a_writer_that_is_killed_leaves_no_trace() {
     const CASE: &str = "a_writer_that_is_killed_leaves_no_trace";

@@ -1,4 +1,4 @@
-//! Claims and completions as a part of the caller's own transaction.
+//! Same-transaction mode on SQLite: claims and completions in the caller's transaction.
 
 use std::thread;
 
@@ -9,7 +9,7 @@ use rusqlite::{Connection, TransactionBehavior, named_params};
 use crate::harness::*;
 use crate::sqlite_file::connect;
 
-/// The store of a temporary file, and an application's connection to it, with a table of its own.
+/// Creates a store in a temporary file, and an application connection with its own table.
 fn application(world: &World) -> (SqliteStore, Connection) {
     let application = connect(world);
     application.execute_batch("CREATE TABLE IF NOT EXISTS orders (what TEXT)").expect("a table");
@@ -38,7 +38,6 @@ fn a_commit_publishes_record_and_rows_together() {
     assert_eq!(orders(&application), 1);
 }
 
-/// (#47)
 #[test]
 fn a_rollback_leaves_neither_record_nor_rows() {
     let world = World::new(&SQLITE);
@@ -64,9 +63,9 @@ fn a_rollback_leaves_neither_record_nor_rows() {
     assert_eq!(world.store().lead(&key, &claim()).grant.attempt, 1);
 }
 
-/// Threads with connections of their own, all with the same key: one makes the order.
+/// Threads with their own connections claim the same key, and one of them places the order.
 #[test]
-fn whoever_comes_second_waits_and_reads() {
+fn second_caller_waits_and_replays() {
     let world = World::new(&SQLITE);
     let (store, application) = application(&world);
     for round in 0..5 {
@@ -108,9 +107,10 @@ fn a_transaction_on_another_file_is_invalid() {
     assert_eq!(error.kind(), ErrorKind::Invalid);
 }
 
-/// What began as a reader can't write any more once somebody else has; it is told how to begin.
+/// A read transaction cannot upgrade after another connection has written. The error says how to
+/// begin it.
 #[test]
-fn a_transaction_that_began_by_reading_is_told_why_it_fails() {
+fn failed_read_upgrade_is_explained() {
     let world = World::new(&SQLITE);
     let (store, mut application) = application(&world);
     let transaction = application.transaction().expect("a transaction");
@@ -121,9 +121,9 @@ fn a_transaction_that_began_by_reading_is_told_why_it_fails() {
     assert!(error.to_string().contains("BEGIN IMMEDIATE"), "{error}");
 }
 
-/// Those who wait elsewhere hear of a commit made by an application, and of no rollback.
+/// Followers in other processes are notified of an application's commit, but not of a rollback.
 #[test]
-fn a_completion_in_a_transaction_is_heard() {
+fn completion_in_transaction_notifies() {
     let world = World::new(&SQLITE);
     let ((store, mut application), key) = (application(&world), world.key("k"));
     let held = world.store().lead(&key, &claim()).held;
@@ -151,7 +151,7 @@ fn a_completion_in_a_transaction_is_heard() {
     });
 }
 
-/// As a program in another language would: by the statements, and its own clocks.
+/// Uses the public statements and its own clocks, like a program in another language.
 #[test]
 fn the_statements_serve_other_programs() {
     let world = World::new(&SQLITE);

@@ -1,4 +1,4 @@
-//! All records of one scope.
+//! Listing and deleting all records of one scope.
 
 use onceflight::idempotency::Begin;
 use onceflight::{ErrorKind, IdempotencyTable, Response};
@@ -31,7 +31,7 @@ fn a_scope_is_listed_and_dropped_and_no_other(world: &World) {
         assert_eq!(table.list_scope(own, 1).unwrap_err().kind(), ErrorKind::Unsupported);
         return assert_eq!(table.evict_scope(own).unwrap_err().kind(), ErrorKind::Unsupported);
     }
-    // More than a page, where a commit for each is cheap.
+    // Use more than one page where commits are cheap.
     let count = if world.backend.name == "memory" { 1100 } else { 30 };
     fill(&table, own, count);
     fill(&table, &other, 3);
@@ -80,11 +80,11 @@ fn with_an_index_a_scope_is_listed_by_that_alone(world: &World) {
     let store = open("&scopes=index");
     let table =
         IdempotencyTable::builder().store_timeout(PATIENCE / 2).over(store.0.clone()).unwrap();
-    // More than one step through a set. A cluster divides them among 256 sets.
+    // Use more than one ZSCAN step. A cluster divides the records among 256 sets.
     let count = if world.backend.name == "redis" { 1100 } else { 30 };
     fill(&table, &world.scope, count);
     fill(&table, b"", 2);
-    // A search of all names would find this one.
+    // A scan of all keys would find this record.
     open("").lead(&world.key("without the index"), &claim());
     assert_eq!(store.0.some(&[b"none", &world.scope, b""], 2000, soon()).unwrap().len(), count + 2);
     assert_eq!(table.evict_scope(&world.scope).unwrap(), count);

@@ -1,4 +1,4 @@
-//! Redis and memcached under TLS: servers with certificates that are right and wrong, and what a user is told.
+//! Redis and memcached over TLS: valid and invalid certificates, and the resulting errors.
 
 use std::any::Any;
 use std::path::PathBuf;
@@ -15,14 +15,14 @@ use crate::{memcached_servers, redis_servers};
 /// A certificate and its key.
 type Files = (PathBuf, PathBuf);
 
-/// A server, and its port with TLS and without, as URLs without their schemes' ends.
+/// A server, with the URLs of its TLS and plain-text ports.
 struct Server {
     secure: String,
     plain: String,
     _runs: Box<dyn Any>,
 }
 
-/// Starts one that demands clients' certificates if it is told whose.
+/// Starts a server, which requires client certificates if a CA is given.
 type Start = fn(&Files, Option<&Authority>) -> Server;
 
 fn redis(files: &Files, demands: Option<&Authority>) -> Server {
@@ -32,7 +32,7 @@ fn redis(files: &Files, demands: Option<&Authority>) -> Server {
     Server { secure, plain, _runs: Box::new(server) }
 }
 
-/// And its port with TLS.
+/// Also returns the TLS port.
 fn redis_with(
     (certificate, key): &Files,
     demands: Option<&Authority>,
@@ -62,7 +62,7 @@ fn memcached((certificate, key): &Files, demands: Option<&Authority>) -> Server 
     Server { secure, plain, _runs: Box::new(server) }
 }
 
-/// Leads and completes a key there, or says why that can't be.
+/// Leads and completes a key at the URL, or returns the error.
 fn use_once(url: &str) -> Result<(), String> {
     let store = store::open(url).map_err(|error| error.to_string())?;
     let (key, claim) = (RecordKey::new("s", unique()).expect("short"), claim());
@@ -78,8 +78,8 @@ fn fails(url: &str, why: &str) {
     assert!(error.contains(why), "{url}: {error}");
 }
 
-/// Which certificates count is decided in `src/store/tls.rs`, and tested there.
-fn certificates_count(start: Start) {
+/// The verification rules themselves are tested in `src/store/tls.rs`.
+fn server_certificates_are_verified(start: Start) {
     let (ours, other) = (Authority::new(), Authority::new());
     let trusting =
         |url: &str, whom: &Authority| format!("{url}?sslrootcert={}", whom.certificate().display());
@@ -118,14 +118,14 @@ fn a_call_is_one_round_trip(start: Start) {
     };
     round(0);
     let asked = || proxies.iter().map(Proxy::asked).sum::<u64>();
-    now_and_then("quiet", || {
+    eventually_slow("quiet", || {
         let before = asked();
         std::thread::sleep(Duration::from_millis(10));
         (asked() == before).then_some(())
     });
     let before = asked();
     (1..=50).for_each(round);
-    now_and_then("the last one's count", || (asked() - before >= 100).then_some(()));
+    eventually_slow("the last one's count", || (asked() - before >= 100).then_some(()));
     assert_eq!(asked() - before, 100);
 }
 
@@ -136,9 +136,13 @@ macro_rules! both {
     };
 }
 
-both!(certificates_count, clients_are_known_by_their_certificates, a_call_is_one_round_trip);
+both!(
+    server_certificates_are_verified,
+    clients_are_known_by_their_certificates,
+    a_call_is_one_round_trip
+);
 
-/// Any server with TLS will do for a sentinel: the question doesn't reach it.
+/// Any TLS server can stand in for a sentinel, because the request never gets through.
 #[test]
 fn a_sentinels_port_with_tls_is_named() {
     let ours = Authority::new();
@@ -146,7 +150,7 @@ fn a_sentinels_port_with_tls_is_named() {
     fails(&format!("redis+sentinel://127.0.0.1:{port}?service=shop"), "rediss+sentinel://");
 }
 
-/// A cluster tells whoever asks by TLS the ports that speak it.
+/// A cluster reports its TLS ports to clients that connect with TLS.
 #[test]
 fn a_cluster_is_followed_to_its_ports_with_tls() {
     let ours = Authority::new();
@@ -155,7 +159,7 @@ fn a_cluster_is_followed_to_its_ports_with_tls() {
     let options = ["--cluster-enabled", "yes", "--tls-cluster", "yes", "--tls-ca-cert-file", &ca];
     let (server, port) = redis_with(&files, None, &options);
     let () = server.ask("CLUSTER ADDSLOTSRANGE 0 16383");
-    now_and_then("a cluster", || {
+    eventually_slow("a cluster", || {
         let state: String = server.ask("CLUSTER INFO");
         state.contains("cluster_state:ok").then_some(())
     });
@@ -163,7 +167,7 @@ fn a_cluster_is_followed_to_its_ports_with_tls() {
     assert_eq!(use_once(&url), Ok(()));
 }
 
-/// Most often it waits for the end of what seems a line, and only the deadline ends that.
+/// The server usually waits for the end of a line, so only the deadline ends the handshake.
 #[test]
 fn a_port_without_tls_is_named() {
     let redis = redis_servers::Server::start(&[]);

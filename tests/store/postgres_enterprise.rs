@@ -1,4 +1,5 @@
-//! Postgres as companies set it up: with publications, few rights, a schema for each tenant, and programs of an earlier release.
+//! Postgres in enterprise setups: publications, minimal privileges, a schema per tenant, and
+//! programs of an older release.
 
 use std::env;
 
@@ -10,7 +11,7 @@ use postgres::{Client as Sql, NoTls, Transaction};
 use crate::harness::*;
 use crate::postgres_server::Schema;
 
-/// A database of a test's own: publications and default rights count for a whole one.
+/// A dedicated database, because publications and default privileges are database-wide.
 struct Database {
     name: String,
     url: String,
@@ -58,18 +59,18 @@ fn use_all_rights(url: &str) {
     assert_eq!((done, store.forget(&key(), soon())), (Ok(Settled::Done), Ok(true)));
 }
 
-/// Catches a program that can't start where Debezium copies all changes.
+/// Change data capture tools such as Debezium create such a publication.
 #[test]
 fn a_publication_for_all_tables_stops_nothing() {
     let database = Database::new("CREATE PUBLICATION everything FOR ALL TABLES");
     use_all_rights(&database.url);
-    // As after a restore of the table alone.
+    // Restoring only the table omits its primary key.
     run(&database.url, "ALTER TABLE onceflight_records DROP CONSTRAINT onceflight_records_pkey");
     use_all_rights(&database.url);
 }
 
 #[test]
-fn the_rights_of_the_manual_are_enough_where_nobody_may_call_new_functions() {
+fn documented_privileges_suffice_without_default_execute() {
     let database =
         Database::new("ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC");
     drop(PostgresStore::open(&database.url).expect("the migration"));
@@ -82,14 +83,13 @@ fn the_rights_of_the_manual_are_enough_where_nobody_may_call_new_functions() {
     use_all_rights(&database.url.replace("postgres@", &format!("{role}@")));
 }
 
-/// A transaction that gives up at once where it would wait.
+/// Starts a transaction that fails instead of waiting for a lock.
 fn hasty(sql: &mut Sql) -> Transaction<'_> {
     let mut tx = sql.transaction().expect("a transaction");
     tx.batch_execute("SET LOCAL lock_timeout = '1ms'").expect("a setting");
     tx
 }
 
-/// Catches a shop whose order 7 waits for the transaction of another shop's order 7.
 #[test]
 fn tenants_with_equal_keys_do_not_wait_for_each_other() {
     let (one, other) = (Schema::new(), Schema::new());
@@ -105,7 +105,7 @@ fn tenants_with_equal_keys_do_not_wait_for_each_other() {
     }
 }
 
-/// Epochs could go back if the function of an earlier release drew one beside a claim of this one.
+/// Epochs could decrease if an older release's function generated one concurrently with a claim.
 #[test]
 fn a_claim_and_the_released_function_keep_each_other_out() {
     let schema = Schema::new();
@@ -133,7 +133,7 @@ fn a_claim_and_the_released_function_keep_each_other_out() {
     let (mut one, mut other) = (schema.connect(), schema.connect());
     let mut first = one.transaction().expect("a transaction");
     by_function(&mut first).expect("a lead");
-    // The lock stays, and no row is in the way.
+    // The advisory lock remains, but no row conflicts.
     first.batch_execute("DELETE FROM onceflight_records").expect("no row");
     let refused = store.claim_in(&mut hasty(&mut other), &key(), &claim()).expect_err("it waits");
     assert_eq!(refused.kind(), ErrorKind::Timeout, "{refused}");

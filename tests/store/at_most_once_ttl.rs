@@ -1,4 +1,4 @@
-//! `at_most_once` keeps a response for good, unless somebody has set a ttl.
+//! `at_most_once` retains a response without expiry unless a TTL is set explicitly.
 
 use std::time::Duration;
 
@@ -7,13 +7,14 @@ use onceflight::store::Response;
 
 use crate::harness::*;
 
-suite!(alone: only_a_ttl_that_was_set_ends_a_payment);
+suite!(alone: at_most_once_expires_only_with_explicit_ttl);
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-fn only_a_ttl_that_was_set_ends_a_payment(world: &World) {
+fn at_most_once_expires_only_with_explicit_ttl(world: &World) {
     let usual = || IdempotencyTable::builder().scope(&world.scope);
-    // The table; whether the request says `at_most_once`; its ttl; for how many days the response is kept.
+    // Each case: the table, whether the request sets `at_most_once`, its TTL, and the expected
+    // retention in days.
     let cases = [
         (usual(), false, None, 1),
         (usual().at_most_once(), false, None, 500 * 365),

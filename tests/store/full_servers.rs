@@ -1,4 +1,5 @@
-//! Servers that are full and may drop nothing: who leads goes on leading, and what it made is recorded once there is room.
+//! On a full server that may not evict, a leader keeps its lease, and its response is stored once
+//! there is capacity.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,10 +11,10 @@ use onceflight::{ErrorKind, IdempotencyTable};
 use crate::harness::*;
 use crate::{memcached_servers, redis_servers};
 
-/// One that a heartbeat keeps up though the machine is slow.
+/// Long enough for heartbeats to renew it on a slow machine.
 const LEASE: Duration = Duration::from_secs(2);
 
-/// Catches a leader whose lease ends because its server has no room for its response, and a response that is lost so.
+/// Neither the lease nor the response may be lost while the server cannot store the response.
 fn a_leader_loses_nothing(
     open: impl Fn() -> Arc<dyn Store>,
     fill: impl FnOnce(),
@@ -34,7 +35,7 @@ fn a_leader_loses_nothing(
         || elsewhere.look_up("k").expect("a look").expect("a record").lease_left.expect("a lease");
     for _ in 0..2 {
         let mut last = left();
-        now_and_then("a renewal", || {
+        eventually_slow("a renewal", || {
             let before = std::mem::replace(&mut last, left());
             (last > before).then_some(())
         });

@@ -1,4 +1,4 @@
-//! Servers that take few connections: callers, tables and applications share them.
+//! Callers, tables and applications share a server that accepts few connections.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -16,9 +16,9 @@ fn patient() -> Builder {
     IdempotencyTable::builder().store_timeout(PATIENCE / 4)
 }
 
-/// A table that shares nothing with others.
+/// Creates a table that shares no connections with others.
 fn application(url: &str) -> IdempotencyTable {
-    let store = now_and_then("a store", || store::open(url).ok());
+    let store = eventually_slow("a store", || store::open(url).ok());
     patient().over(store).expect("a table")
 }
 
@@ -33,7 +33,7 @@ fn follow(leader: &IdempotencyTable, follower: &IdempotencyTable) {
     let Ok(Begin::Lead(lead)) = leader.begin(&key) else { panic!("the key is new") };
     thread::scope(|scope| {
         let waiting = scope.spawn(|| follower.run(&key, || panic!("another leads")));
-        // Some looks later, a listener has had its chance to take a connection.
+        // Give the listener time to take a connection.
         for _ in 0..5 {
             order(follower);
         }
@@ -138,7 +138,8 @@ fn tables_of_one_url_share_their_connections(world: &World) {
     let leader = application(&url);
     let mut tenants: Vec<_> = (0..8).map(|_| patient().open(&url).expect("a table")).collect();
     at_once(tenants.len(), |tenant| follow(&leader, &tenants[tenant]));
-    // Two of the leader's, two of the tenants', and their listener. Otherwise idle ones would stay for a minute.
+    // Two of the leader's, two of the tenants', and their listener. Otherwise idle ones would stay
+    // for a minute.
     let few = std::time::Instant::now() + PATIENCE / 4;
     while proxies.iter().any(|proxy| proxy.connections() > 5) {
         assert!(std::time::Instant::now() < few, "each table has its own");

@@ -1,4 +1,4 @@
-//! Who waits for another's lead hears that it ended.
+//! Followers are notified when the lead that they wait for ends.
 
 use std::sync::Barrier;
 use std::thread;
@@ -9,21 +9,21 @@ use onceflight::store::{Claim, Claimed, Heard, News, RecordKey, Release, Settled
 use crate::harness::*;
 
 suite!(
-    a_completion_is_heard,
-    a_release_is_heard,
-    a_withdrawal_is_heard,
-    an_eviction_is_heard,
-    every_listener_hears,
+    completion_notifies,
+    release_notifies,
+    withdrawal_notifies,
+    eviction_notifies,
+    every_listener_is_notified,
     a_handover_is_never_missed,
-    news_of_many_records_are_all_heard,
-    a_wait_without_news_ends,
+    all_of_many_records_notify,
+    wait_without_notification_times_out,
 );
 
 fn watch() -> Claim<'static> {
     Claim { watch: true, ..claim() }
 }
 
-/// Waits until news come that may be this record's. A store may tell more than there is.
+/// Waits for a notification that may concern this record. Spurious ones are allowed.
 #[track_caller]
 fn hear(news: &mut dyn News, key: &RecordKey) {
     let until = Instant::now() + PATIENCE;
@@ -35,7 +35,7 @@ fn hear(news: &mut dyn News, key: &RecordKey) {
     }
 }
 
-/// Listens, then claims, as followers do: so what is settled after the claim is heard.
+/// Listens and then claims, as followers do, so that no later settlement is missed.
 #[track_caller]
 fn follow(store: &Client, key: &RecordKey) -> Box<dyn News> {
     let news = store.listen();
@@ -43,7 +43,7 @@ fn follow(store: &Client, key: &RecordKey) -> Box<dyn News> {
     news
 }
 
-fn a_completion_is_heard(world: &World) {
+fn completion_notifies(world: &World) {
     let (leader, follower) = (world.store(), world.another());
     for (number, ttl) in [LONG, Duration::ZERO].into_iter().enumerate() {
         let key = world.key(&number.to_string());
@@ -56,7 +56,7 @@ fn a_completion_is_heard(world: &World) {
     }
 }
 
-fn a_release_is_heard(world: &World) {
+fn release_notifies(world: &World) {
     let (leader, follower) = (world.store(), world.another());
     for release in [CANCEL, SUCCEED, Release::Abandon] {
         let key = world.key(&format!("{release:?}"));
@@ -68,8 +68,8 @@ fn a_release_is_heard(world: &World) {
     }
 }
 
-/// Of a first attempt, which goes, and of a second, which is left as if abandoned.
-fn a_withdrawal_is_heard(world: &World) {
+/// Covers a first attempt, which is deleted, and a second one, which is abandoned.
+fn withdrawal_notifies(world: &World) {
     let (key, leader, follower) = (world.key("k"), world.store(), world.another());
     for attempt in [1, 2] {
         let led = leader.lead(&key, &claim());
@@ -83,7 +83,7 @@ fn a_withdrawal_is_heard(world: &World) {
     }
 }
 
-fn an_eviction_is_heard(world: &World) {
+fn eviction_notifies(world: &World) {
     let (key, follower) = (world.key("k"), world.another());
     let _ = world.store().lead(&key, &claim());
     let mut news = follow(&follower, &key);
@@ -92,8 +92,8 @@ fn an_eviction_is_heard(world: &World) {
     let _ = follower.lead(&key, &watch());
 }
 
-/// Through the leader's own handle too, and through one that two listen by.
-fn every_listener_hears(world: &World) {
+/// Includes a listener on the leader's own handle, and two listeners on one handle.
+fn every_listener_is_notified(world: &World) {
     let (key, leader, other) = (world.key("k"), world.store(), world.another());
     let led = leader.lead(&key, &claim());
     let mut all = [leader, &other, &other].map(|store| follow(store, &key));
@@ -103,7 +103,7 @@ fn every_listener_hears(world: &World) {
     }
 }
 
-/// One thread leads and settles while the other claims and waits, as close together as can be.
+/// One thread leads and settles while another claims and waits, with the tightest possible race.
 fn a_handover_is_never_missed(world: &World) {
     const ROUNDS: u64 = 60;
     let (key, leader, follower) = (world.key("k"), world.store(), world.another());
@@ -136,7 +136,7 @@ fn a_handover_is_never_missed(world: &World) {
                         assert_eq!(response.data(), b"done");
                         break;
                     }
-                    // It came when all was over, or was told to succeed.
+                    // The claim arrived after the lead had ended, or became its successor.
                     Claimed::Lead(grant) => {
                         assert!(round % 2 == 1 || following.is_none(), "the response was lost");
                         let held = led(&claim, Claimed::Lead(grant)).held;
@@ -151,7 +151,7 @@ fn a_handover_is_never_missed(world: &World) {
     });
 }
 
-fn news_of_many_records_are_all_heard(world: &World) {
+fn all_of_many_records_notify(world: &World) {
     let (leader, follower) = (world.store(), world.another());
     let keys: Vec<_> = (0..50).map(|number| world.key(&number.to_string())).collect();
     let leads: Vec<_> = keys.iter().map(|key| leader.lead(key, &claim())).collect();
@@ -173,14 +173,15 @@ fn news_of_many_records_are_all_heard(world: &World) {
             news.wait(until, &mut |heard| told.push(heard)).expect("news");
             open.retain(|key| {
                 let named = told.contains(&Heard::Any) || told.contains(&Heard::Record(key.id()));
-                // What is told before this one's end is another's: then there is more to come.
+                // A notification before this record's end belongs to another record, so keep
+                // waiting.
                 !(named && matches!(follower.claim(key, &watch()), Claimed::Completed(_)))
             });
         }
     });
 }
 
-fn a_wait_without_news_ends(world: &World) {
+fn wait_without_notification_times_out(world: &World) {
     let key = world.key("k");
     let _ = world.store().lead(&key, &claim());
     let mut news = follow(&world.another(), &key);
@@ -190,6 +191,6 @@ fn a_wait_without_news_ends(world: &World) {
         news.wait(until, &mut |heard| own |= heard == Heard::Record(key.id())).expect("no news");
     }
     assert!(!own, "nothing was settled");
-    // One that is over already looks, and doesn't block.
+    // A wait whose deadline has passed polls once and does not block.
     news.wait(until, &mut |_| ()).expect("no news");
 }

@@ -1,5 +1,5 @@
-//! What was sent, and given up, may still arrive: from a network, a pooler, or a server that was stopped. It changes nothing
-//! newer.
+//! A request that timed out may still arrive from a network, a pooler or a paused server. It must
+//! not overwrite newer state.
 
 use std::time::Duration;
 
@@ -10,15 +10,15 @@ use crate::harness::*;
 use crate::proxy::Proxy;
 
 suite!(proxied: alone:
-    a_late_claim_leads_for_nobody,
+    a_late_claim_does_not_lead,
     a_late_checkpoint_replaces_no_later_one,
     a_late_renewal_undoes_no_later_one,
     a_late_forget_drops_nothing_newer,
     a_late_evict_drops_nothing_newer,
 );
 
-/// Does `call`, of which the network holds up what is sent after `skip` other messages, so that it is sent again over another
-/// connection; then what is `newer`. Then what was held up arrives, and is answered.
+/// Runs `call` while the proxy holds back its request after `skip` messages, which forces a retry
+/// on another connection. Then runs `newer`, and finally delivers the delayed request.
 fn late(line: &Line, skip: u64, call: impl FnOnce(), newer: impl FnOnce()) {
     line.proxies.iter().for_each(|proxy| proxy.forget_after(skip));
     call();
@@ -27,7 +27,7 @@ fn late(line: &Line, skip: u64, call: impl FnOnce(), newer: impl FnOnce()) {
     assert!(skip > 0 || held_up > 0, "nothing was held up");
 }
 
-/// Every kind of call once, so that there is a connection, and its server knows the statements.
+/// Makes each kind of call once, so that a connection is open and its statements are prepared.
 fn warm_up(world: &World, line: &Line) {
     let key = world.key("k");
     let led = line.store.lead(&key, &claim());
@@ -37,7 +37,7 @@ fn warm_up(world: &World, line: &Line) {
     line.store.evict(&key);
 }
 
-fn a_late_claim_leads_for_nobody(world: &World) {
+fn a_late_claim_does_not_lead(world: &World) {
     let (key, line) = (world.key("k"), Line::to(world));
     warm_up(world, &line);
     late(
@@ -79,7 +79,7 @@ fn a_late_evict_drops_nothing_newer(world: &World) {
     drops_nothing_newer(world, |store, key| store.evict(key));
 }
 
-/// Whichever of its messages comes late.
+/// Delays each message of the call in turn.
 fn drops_nothing_newer(world: &World, drop: fn(&Client, &onceflight::store::RecordKey) -> bool) {
     let line = Line::to(world);
     warm_up(world, &line);
