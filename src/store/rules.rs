@@ -1,29 +1,31 @@
-//! Who leads, and what a settle comes to: the rules that all stores keep.
+//! The rules that decide claims and settlements in every store.
 //!
-//! Every store calls them, except Redis: `redis/lua/claim.lua` decides on the server, in the order of [`judge_claim`].
+//! Redis is the only store that does not call them: `redis/lua/claim.lua` decides on the server, in
+//! the same order as [`judge_claim`].
 
 use super::{Claim, Held, Record, RecordState, Settled, Token};
 
-/// A record, as far as a claim is judged by it.
+/// The fields of a record that decide a claim.
 pub(super) struct Standing<'a> {
     pub state: RecordState,
     pub held: Held,
     pub fingerprint: Option<&'a [u8]>,
     pub has_checkpoint: bool,
     pub is_expired: bool,
-    /// It is in progress, and its lease lasts.
+    /// Whether the record is in progress with an unexpired lease.
     pub is_live: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ClaimVerdict {
-    /// This claim leads already: its first answer was lost.
+    /// This claim already leads, and is a retry after a lost reply.
     LeadsAlready,
     Completed,
     InProgress,
     Mismatch,
     Unknown,
-    /// It leads. `succeeds`: with the next attempt, and the checkpoint.
+    /// The claim leads. If `succeeds` is set, it continues with the next attempt number and
+    /// inherits the checkpoint.
     Leads {
         succeeds: bool,
     },
@@ -42,7 +44,7 @@ pub(super) fn judge_claim(claim: &Claim<'_>, found: &Standing<'_>) -> ClaimVerdi
     if is_expired {
         return ClaimVerdict::Leads { succeeds: false };
     }
-    // What a cancelled lead has left binds nobody, unless there is a checkpoint.
+    // A released record binds the key to its fingerprint only if it has a checkpoint.
     if !same && (state != RecordState::Released || found.has_checkpoint) {
         return ClaimVerdict::Mismatch;
     }
@@ -55,8 +57,9 @@ pub(super) fn judge_claim(claim: &Claim<'_>, found: &Standing<'_>) -> ClaimVerdi
     ClaimVerdict::Leads { succeeds: same }
 }
 
-/// What becomes of a lead that wants its record to reach `goal`. `None`: the record is still the lead's, and in progress, so it changes.
-/// What has reached its goal by an earlier call is done.
+/// Decides whether `lead` may move its record to the `goal` state. Returns `None` if the record is
+/// in progress and still belongs to the lead, so that the change should be applied. Returns `Done`
+/// if an earlier call has already reached the goal, and `Stale` otherwise.
 pub(super) fn judge_settle(
     lead: Held,
     goal: RecordState,

@@ -1,5 +1,6 @@
--- Bytes for a successor. :number grows with each checkpoint of a process, so that one that was held up on its way, and was sent
--- again meanwhile, doesn't take the place of a later one. Below zero it stands for a key that was forgotten.
+-- Stores a checkpoint for the next leader. :number increases with each checkpoint of a process, so
+-- that a delayed duplicate cannot overwrite a later one. It is kept in the status, which is
+-- negative if the key was forgotten.
 UPDATE onceflight_records
 SET checkpoint = IF(greatest(coalesce(status, 0), -1 - coalesce(status, 0)) > :number, checkpoint, :data),
     status = IF(status < 0, -1 - greatest(-1 - status, :number), greatest(coalesce(status, 0), :number))

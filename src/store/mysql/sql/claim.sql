@@ -1,13 +1,18 @@
--- Who leads? One row; which columns of it count, the verdict tells:
+-- Claims a key. Returns one row, whose verdict determines the relevant columns.
 --
---   granted      epoch, attempt, taken_over, checkpoint
---   completed    status, body
---   in progress  epoch, lease_left (microseconds; NULL: no lease), status (below zero: it was forgotten meanwhile)
---   mismatch, unknown
---   foreign      scope, key: whose record has this id
---   corrupt      the record isn't what it must be
+-- - granted (epoch, attempt, taken_over, checkpoint)
+-- - completed (status, body)
+-- - in progress (epoch; lease_left in microseconds, NULL without a lease; status, negative if the
+--   key was forgotten)
+-- - mismatch, unknown
+-- - foreign (scope and key of the record that has this id)
+-- - corrupt
 --
--- :lease :keep  microseconds, or NULL (none; for ever)   :take_over  where a lead was lost?   :following  an epoch, or NULL
--- :till  until when its caller waits: a copy that was held up on its way would lead for nobody, and has no row; NULL: always.
---     0: the claim is a part of its caller's transaction, and waits for others that have the key
+-- - :lease is in microseconds, or NULL for no lease.
+-- - :keep is in microseconds, or NULL for no expiry.
+-- - :take_over is whether the claim may take over a lost lead.
+-- - :following is the epoch that the caller waits for, or NULL.
+-- - :till is the deadline, after which a delayed copy has no effect and returns no row. NULL means
+--   no deadline. 0 means that the claim is part of a transaction of the caller, and waits for
+--   others that hold the key.
 CALL onceflight_claim(:id, :scope, :key, :fingerprint, :token, :lease, :keep, :take_over, :watch, :following, :till)

@@ -1,2 +1,2 @@
--- A lead whose epoch is lower than an earlier one's gets another.
+-- Assigns a new epoch to a lead whose epoch is below an earlier one.
 UPDATE onceflight_records SET epoch = :higher WHERE id = :id AND token = :token AND epoch = :epoch AND state = 1

@@ -1,5 +1,6 @@
--- Drops a record that nobody leads. If somebody leads, the response will be for those alone who wait: the status is below zero
--- until then. It names the epoch and the state that were seen, so that a copy that was held up on its way drops nothing newer.
+-- Deletes a record that is not in progress. An in-progress record gets a negative status instead,
+-- so that only existing followers get its response. The statement matches the epoch and state that
+-- were read, so that a delayed copy deletes nothing newer.
 UPDATE onceflight_records
 SET status = IF(state = 1, least(coalesce(status, 0), -1 - coalesce(status, 0)), status),
     expires_at = IF(state = 1, expires_at, {now}), state = IF(state = 1, 1, 4)

@@ -1,7 +1,7 @@
--- Inserts a record unless the key has one. The epoch that the server draws is the lead's.
+-- Inserts a record unless the key has one. The generated AUTO_INCREMENT value is the epoch.
 --
--- The second row has the same id, so it is never inserted. The server computes it after the first row has waited for its locks, and
--- that is when a claim may have become late.
+-- The second row has the same id, so it is never inserted. The server evaluates it after the first
+-- row has waited for its locks, which is when the deadline has to be checked.
 INSERT IGNORE INTO onceflight_records
     (id, scope, `key`, fingerprint, state, token, attempt, taken_over, lease_until, keep, expires_at, watched, created_at, checkpoint)
 VALUES (:id, :scope, :key, :fingerprint, 1, :token, 1, false, coalesce({now} + :lease, {never}), :keep,

@@ -1,4 +1,4 @@
--- The records of a scope that haven't expired, by id, without their responses and checkpoints.
+-- Lists the unexpired records of a scope in id order, without responses and checkpoints.
 SELECT id, scope, `key`, state, fingerprint, epoch, attempt, nullif(lease_until, {never}) - {now} AS lease_left,
     nullif(expires_at, {never}) - {now} AS expires_in, NULL AS status, NULL AS body, NULL AS checkpoint
 FROM onceflight_records

@@ -1,5 +1,6 @@
--- If several transactions waited for the same row, its rollback would end all but one as a deadlock. So one waits for the row, and the
--- others for that one. Only for a while, since the server finds no deadlock that such a lock is a part of.
--- Each server knows one of the two names of the isolation level.
+-- If several transactions waited for the same row, its rollback would abort all but one as deadlock
+-- victims. One therefore waits for the row, and the others wait for this named lock. The wait is
+-- limited because the server cannot detect deadlocks that involve named locks. MySQL and MariaDB
+-- use different variables for the isolation level.
 SELECT GET_LOCK({queue}, least(10, @@innodb_lock_wait_timeout)) AS is_next,
     coalesce(/*!80000 @@transaction_isolation, */ /*M!100000 @@tx_isolation, */ '') = 'READ-COMMITTED' AS reads_committed

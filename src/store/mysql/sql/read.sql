@@ -1,4 +1,4 @@
--- A record, expired or not.
+-- Selects a record, even if it has expired.
 SELECT id, scope, `key`, state, fingerprint, epoch, attempt, nullif(lease_until, {never}) - {now} AS lease_left,
     nullif(expires_at, {never}) - {now} AS expires_in, status, body, checkpoint
 FROM onceflight_records WHERE id = :id AND state <> 4

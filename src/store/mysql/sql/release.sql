@@ -1,8 +1,9 @@
--- A lead ends without a response, and nothing happened: its record goes, or stays for a successor if there is a checkpoint, or
--- somebody waits. One row changed: done; none: `look` tells why. For a lead that took over from a lost one, run `abandon`
--- instead: that one may have taken effect.
+-- Releases a lead whose work had no effect. The record is deleted, unless it has a checkpoint or a
+-- caller waits for it. Changes one row on success. Otherwise `look` shows why. After a takeover,
+-- run `abandon` instead, because the lost attempt may have taken effect.
 --
--- :successor  is it about to claim?   :keep  for how long what stays is kept: microseconds, or NULL (for ever)
+-- :successor is whether the next attempt is about to claim. :keep is the retention of a released
+-- record in microseconds, or NULL for no expiry.
 UPDATE onceflight_records
 SET expires_at = IF(:successor OR watched OR checkpoint IS NOT NULL, coalesce({now} + :keep, {never}), {now}),
     state = IF(:successor OR watched OR checkpoint IS NOT NULL, 3, 4)

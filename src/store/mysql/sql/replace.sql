@@ -1,12 +1,13 @@
--- A claim takes a record that is still as it was judged: by :epoch, :state, :is_live and :is_expired. `find` tells whether it did.
--- :succeeds  whether the claim goes on with what the lead before it has left
+-- Takes a record for a claim if :epoch, :state, :is_live and :is_expired still match. `find` shows
+-- whether it did. :succeeds is whether the claim continues the previous attempt.
 --
--- It is an INSERT, because only that draws an epoch. If a purge has dropped the record, the new row counts as gone.
+-- This is an INSERT because only that generates an epoch. If a purge has deleted the record, the
+-- new row is a tombstone.
 INSERT INTO onceflight_records
     (id, scope, `key`, fingerprint, state, token, attempt, taken_over, lease_until, expires_at, watched, created_at, checkpoint)
 VALUES (:id, :scope, :key, :fingerprint, 4, :token, 1, false, {now}, {now}, false, utc_timestamp(6), :checkpoint)
 ON DUPLICATE KEY UPDATE
-    -- The columns are set in this order, and 2 stands for the rest of it: this claim leads.
+    -- Columns are assigned in order. The value 2 signals to the later ones that this claim leads.
     watched = IF(epoch = :epoch AND state = :state AND (state = 1 AND lease_until > {now}) = :is_live
         AND (state = 4 OR expires_at <= {now}) = :is_expired, 1 + {may_lead}, watched),
     epoch = IF(watched = 2, VALUES(epoch), epoch),

@@ -1,5 +1,5 @@
--- The records of all scopes that wait for a decision, and whose ids are from :from to :to: leads that were lost and are remembered for
--- ever, and responses of onceflight::http that say so.
+-- Selects the undecided records with ids from :from to :to, which are lost leads that never expire
+-- and responses that onceflight::http marked as undecided.
 SELECT id, scope, `key`, attempt, IF(state = 1, {now} - lease_until, NULL) AS since, substr(checkpoint, 1, 2000) AS checkpoint
 FROM onceflight_records
 WHERE id BETWEEN :from AND :to

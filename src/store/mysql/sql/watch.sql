@@ -1,2 +1,2 @@
--- Marks that somebody waits for a lead. No row changed: it has ended meanwhile.
+-- Flags a lead as watched. Changes no row if the lead has ended.
 UPDATE onceflight_records SET watched = true WHERE id = :id AND epoch = :epoch AND state = 1

@@ -1,5 +1,5 @@
--- A lead ends without a response, and it may have happened: its lease passes now, and the lead is nobody's.
--- A row: done; none: `look` tells why.
+-- Abandons a lead whose work may have taken effect, by ending its lease and clearing its token.
+-- Returns a row on success. Otherwise `look` shows why.
 --
 -- $1 id  $2 token: bytea  $3 epoch: bigint
 UPDATE {schema}.onceflight_records 

@@ -1,11 +1,12 @@
--- A lead completes. One row changed: done; none: `look` tells why. Here as elsewhere, it is told only if
--- somebody waits, since NOTIFY makes commits go one by one. By SET and not by RETURNING: a row to give
--- back would be a twelfth of what the statement costs the server.
+-- Completes a lead. Changes one row on success. Otherwise `look` shows why. It notifies only if a
+-- caller waits, because NOTIFY serializes commits. The notification is in SET instead of RETURNING,
+-- since returning a row would be a twelfth of the cost of the statement.
+--
+-- If the key was forgotten while in progress (negative status), only existing followers get the
+-- response.
 --
 -- $1 id  $2 token: bytea  $3 epoch: bigint
--- If the key was forgotten while it was in progress (its status is below zero), the response is for those alone who wait.
---
--- $4 status: integer  $5 body: bytea  $6 ttl: bigint, microseconds, or NULL (for ever)
+-- $4 status: integer  $5 body: bytea  $6 ttl: bigint, microseconds, or NULL (no expiry)
 UPDATE {schema}.onceflight_records
 SET state = 2, status = $4::integer, body = $5::bytea, checkpoint = NULL,
     expires_at = coalesce(clock_timestamp()

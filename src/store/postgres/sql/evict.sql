@@ -1,8 +1,9 @@
--- Drops a record whatever it is. A row: there was one. Of that id alone: the way out for one that is corrupt.
+-- Deletes a record in any state, and returns a row if it existed. It ignores scope and key, so it
+-- also removes a corrupt record.
 --
 -- $1 id: bytea
 DELETE FROM {schema}.onceflight_records
 WHERE id = $1::bytea{own}
-    -- $2 the epoch that it has: bigint. So a copy that was held up on its way drops nothing newer.
+    -- $2 expected epoch: bigint. It stops a delayed copy from deleting a newer record.
     AND epoch = $2::bigint{/own}
 RETURNING {tell} AS told

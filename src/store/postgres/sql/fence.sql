@@ -1,4 +1,4 @@
--- A lead whose epoch is lower than an earlier one's draws another.
+-- Generates a new epoch for a lead whose epoch is below an earlier one.
 --
 -- $1 id  $2 token: bytea  $3 epoch: bigint
 UPDATE {schema}.onceflight_records

@@ -1,5 +1,6 @@
--- Drops a record that nobody leads. A row: there was one; `live`: it hadn't expired. If somebody leads, `live` is false, and the
--- response will be for those alone who wait: the status is below zero until then.
+-- Deletes a record that is not in progress. Returns a row if it existed, with `live` set if it had
+-- not expired. An in-progress record returns `live` false and gets a negative status instead, so
+-- that only existing followers get its response.
 --
 -- $1 id  $2 scope  $3 key: bytea
 WITH marked AS (
@@ -9,7 +10,7 @@ WITH marked AS (
 ), dropped AS (
     DELETE FROM {schema}.onceflight_records
     WHERE id = $1::bytea AND scope = $2::bytea AND key = $3::bytea AND state <> 1{own}
-        -- $4 the epoch that it has: bigint. So a copy that was held up on its way drops nothing newer.
+        -- $4 expected epoch: bigint. It stops a delayed copy from deleting a newer record.
         AND epoch = $4::bigint{/own}
     RETURNING expires_at > clock_timestamp() AS live
 )

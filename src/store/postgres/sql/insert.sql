@@ -1,7 +1,9 @@
--- Returns the record that is there, or inserts one and returns that. No row: another claim was quicker.
+-- Returns the existing record, or inserts and returns a new one. Returns no row if a concurrent
+-- claim inserted first.
 --
--- $1 to $5 as in `find`  $6 fingerprint or NULL: bytea  $7 lease or NULL (none)  $8 keep or NULL (for ever): bigint, microseconds
--- $9 the lead's first checkpoint, or NULL: bytea
+-- $1 to $5 as in `find`  $6 fingerprint or NULL: bytea
+-- $7 lease or NULL (none)  $8 keep or NULL (no expiry): bigint, microseconds
+-- $9 initial checkpoint or NULL: bytea
 WITH found AS (
     SELECT {found} FROM {schema}.onceflight_records WHERE id = $1::bytea
 ), inserted AS (
@@ -10,10 +12,10 @@ WITH found AS (
         coalesce(clock_timestamp() + $7::bigint * interval '1 us', 'infinity'), $8::bigint * interval '1 us',
         coalesce(clock_timestamp() + ($7::bigint + $8::bigint) * interval '1 us', 'infinity'), NULL, NULL, $9::bytea, false, clock_timestamp()
     WHERE CASE WHEN EXISTS (SELECT FROM found) THEN false{own}
-        -- $10 until when its caller waits: timestamptz. A copy that was held up on its way would lead for nobody.
+        -- $10 deadline: timestamptz. It stops a delayed copy from creating a lead without a caller.
         WHEN statement_timestamp() >= $10::timestamptz THEN false{/own}
         ELSE {lock} END
-    -- An error where no index keeps a key from being there twice.
+    -- Naming the column makes the statement fail if the unique index is missing.
     ON CONFLICT (id) DO NOTHING
     RETURNING epoch
 ){signpost}

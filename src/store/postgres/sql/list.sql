@@ -1,6 +1,6 @@
--- The records of a scope that haven't expired, by id, without their responses.
+-- Lists the unexpired records of a scope in id order, without responses.
 --
--- $1 scope: bytea  $2 the id after which to begin, or NULL: bytea  $3 how many at most: bigint
+-- $1 scope: bytea  $2 id to start after, or NULL: bytea  $3 limit: bigint
 SELECT id, scope, key, state, fingerprint, epoch, attempt,
     (extract(epoch FROM lease_until) - extract(epoch FROM clock_timestamp()))::double precision AS lease_left,
     (extract(epoch FROM expires_at) - extract(epoch FROM clock_timestamp()))::double precision AS expires_in,

@@ -1,4 +1,4 @@
--- Whose a record is, and its state. After a settle without a row, they say why.
+-- Selects the owner and state of a record, which explain a settlement that changed nothing.
 --
 -- $1 id: bytea
 SELECT token, epoch, state, attempt FROM {schema}.onceflight_records WHERE id = $1::bytea

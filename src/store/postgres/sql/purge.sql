@@ -1,10 +1,10 @@
--- Drops records that expired {grace} ago or before: who followed their flights may read them until
--- then. A row each. Records that another purge, or a claim, is about to change are left to it.
+-- Deletes records that expired at least {grace} ago, and returns a row for each. Followers may read
+-- them until then. Rows that another purge or a claim has locked are skipped.
 --
--- $1 how many at most: bigint
+-- $1 limit: bigint
 DELETE FROM {schema}.onceflight_records
 WHERE id = ANY (ARRAY(
-    -- statement_timestamp(), since an index can't be searched for a time that moves
+    -- An index scan needs a stable time, so this uses statement_timestamp().
     SELECT id FROM {schema}.onceflight_records
     WHERE expires_at <= statement_timestamp() - interval '{grace}'
     ORDER BY expires_at LIMIT $1::bigint

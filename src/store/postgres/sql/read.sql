@@ -1,4 +1,4 @@
--- A record, expired or not.
+-- Selects a record, even if it has expired.
 --
 -- $1 id: bytea
 SELECT id, scope, key, state, fingerprint, epoch, attempt,

@@ -1,10 +1,10 @@
--- A lead ends without a response, and nothing happened: its record goes, or stays for a successor if there
--- is a checkpoint, or somebody waits.
--- A row: done; none: `look` tells why. For a lead that took over from a lost one, run `abandon` instead: that one may
--- have taken effect.
+-- Releases a lead whose work had no effect. The record is deleted, unless it has a checkpoint or a
+-- caller waits for it. Returns a row on success. Otherwise `look` shows why. After a takeover, run
+-- `abandon` instead, because the lost attempt may have taken effect.
 --
 -- $1 id  $2 token: bytea  $3 epoch: bigint
--- $4 its successor is about to claim: boolean  $5 how long what stays is kept: bigint, microseconds, or NULL (for ever)
+-- $4 a successor is about to claim: boolean
+-- $5 retention of a released record: bigint, microseconds, or NULL (no expiry)
 WITH kept AS (
     UPDATE {schema}.onceflight_records
     SET state = 3, expires_at = coalesce(clock_timestamp() + $5::bigint * interval '1 us', 'infinity')

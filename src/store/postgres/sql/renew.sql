@@ -1,10 +1,10 @@
--- The lease begins anew. A row: done; none: stale.
+-- Restarts the lease. Returns a row unless the lead was superseded.
 --
 -- $1 id  $2 token: bytea  $3 epoch: bigint  $4 lease: bigint, microseconds, or NULL (none)
 UPDATE {schema}.onceflight_records
 SET lease_until = coalesce(clock_timestamp() + $4::bigint * interval '1 us', 'infinity'),
     expires_at = coalesce(clock_timestamp() + $4::bigint * interval '1 us' + keep, 'infinity')
 WHERE id = $1::bytea AND token = $2::bytea AND epoch = $3::bigint AND state = 1{own}
-    -- $5 until when its caller waits: timestamptz. A copy that was held up on its way could undo a later renewal.
+    -- $5 deadline: timestamptz. It stops a delayed copy from undoing a later renewal.
     AND statement_timestamp() < $5::timestamptz{/own}
 RETURNING id

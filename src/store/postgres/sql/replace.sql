@@ -1,7 +1,9 @@
--- A claim takes a record that is still as it was judged, and returns it. No row: somebody has settled, renewed or taken it.
+-- Takes a record for a claim if it is unchanged, and returns it. Returns no row if it was settled,
+-- renewed or taken in the meantime.
 --
--- $1 to $9 as in `insert`  $10 epoch  $11 state: bigint  $12 whether its lease lasted  $13 whether it had expired: boolean
--- $14 whether the claim succeeds the lead before it, and goes on with what that has left: boolean
+-- $1 to $9 as in `insert`  $10 epoch  $11 state: bigint
+-- $12 its lease was valid  $13 it had expired  $14 the claim continues the previous attempt:
+-- boolean
 UPDATE {schema}.onceflight_records SET
     fingerprint = $6::bytea, state = 1, token = $4::bytea, epoch = nextval({epochs}),
     attempt = CASE WHEN $14::boolean THEN least(attempt, 2147483646) + 1 ELSE 1 END,
@@ -15,6 +17,6 @@ UPDATE {schema}.onceflight_records SET
 WHERE id = (SELECT $1::bytea WHERE {lock})
     AND epoch = $10::bigint AND state = $11::bigint
     AND (state = 1 AND lease_until > clock_timestamp()) = $12::boolean AND (expires_at <= clock_timestamp()) = $13::boolean{own}
-    -- $15 until when its caller waits: timestamptz.
+    -- $15 deadline: timestamptz.
     AND statement_timestamp() < $15::timestamptz{/own}
 RETURNING {found}

@@ -1,7 +1,7 @@
--- The records of all scopes that wait for a decision, and stand in some pages of the table: leads that were lost and are remembered for
--- ever, and responses of onceflight::http that say so.
+-- Selects the undecided records in a range of pages, which are lost leads that never expire and
+-- responses that onceflight::http marked as undecided.
 --
--- $1 from which place: text, as '(0,0)' for the first page  $2 up to which  $3 how many at most: bigint
+-- $1 first tid, such as '(0,0)'  $2 end tid: text  $3 limit: bigint
 SELECT id, scope, key, attempt,
     (CASE WHEN state = 1 THEN extract(epoch FROM clock_timestamp() - lease_until) END)::double precision AS since,
     substr(checkpoint, 1, 2000) AS checkpoint

@@ -1,6 +1,6 @@
--- A claim that no caller knows of, and that isn't a first attempt, is given back: as `abandon`, and the next lead has its
--- attempt.
--- It takes the lock of a claim: so it waits for a claim whose commit is still under way, which no plain read shows.
+-- Abandons a later attempt whose claim reply was lost, so that the next lead reuses its attempt
+-- number. It takes the claim lock in order to wait for an uncommitted claim, which no plain read
+-- would show.
 --
 -- $1 id  $2 token: bytea  $3 epoch: bigint
 UPDATE {schema}.onceflight_records
