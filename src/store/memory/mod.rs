@@ -1,6 +1,7 @@
-//! Records in memory: for one process, for tests, and the shortest statement of what every store does.
+//! An in-memory store for single processes and tests. It is also the reference implementation of
+//! [`Store`].
 
-mod news;
+mod listener;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -9,7 +10,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use self::news::MemoryListener;
+use self::listener::MemoryListener;
 use self::state::{MemoryRecords, MemoryRow, RowId, after, left};
 use super::rules::{ClaimVerdict, judge_claim, judge_settle};
 use super::{
@@ -20,7 +21,8 @@ use crate::error::{Error, ErrorKind};
 use crate::platform::fork;
 use crate::platform::sync::{Condvar, Mutex};
 
-/// A store in the memory of one process, for tests, and for tables that share records. Clones share their records.
+/// A store in the memory of one process, for tests and for tables that share records. Clones share
+/// the same records.
 ///
 /// ```
 /// use onceflight::store::MemoryStore;
@@ -47,21 +49,22 @@ struct Shared {
 }
 
 impl MemoryStore {
-    /// An empty store without a limit.
+    /// Creates an empty store without a size limit.
     pub fn new() -> Self {
         Self::with_state(MemoryRecords::default())
     }
 
-    /// An empty store with a limit. If its records take `max_bytes` (each counts 512 bytes more than its data), new keys get
-    /// [`Overloaded`](ErrorKind::Overloaded) until others have expired or were evicted. It never drops a response early,
-    /// because its key would be executed again.
+    /// Creates an empty store with a size limit. Each record counts as its data plus 512 bytes. At
+    /// `max_bytes`, claims of new keys fail with [`Overloaded`](ErrorKind::Overloaded) until other
+    /// records expire or are evicted. Responses are never dropped early, because their work would
+    /// run again.
     pub fn bounded(max_bytes: usize) -> Self {
         Self::with_state(MemoryRecords::bounded(max_bytes))
     }
 
-    /// Whether there is no room for a new key.
+    /// Returns whether the store has no capacity for a new key.
     pub fn is_full(&self) -> bool {
-        self.with(|state| state.check_room().is_err()).unwrap_or(false)
+        self.with(|state| state.check_capacity().is_err()).unwrap_or(false)
     }
 
     fn with_state(state: MemoryRecords) -> Self {
@@ -80,8 +83,8 @@ impl MemoryStore {
         Ok(act(&mut self.shared.state.lock()))
     }
 
-    /// Changes the record of a lead that is still that key's, and tells those who wait for it. What
-    /// has reached its goal by an earlier call is done. `len` is how much room the change takes.
+    /// Updates the record if `held` still owns it, and notifies its watchers. Also succeeds if an
+    /// earlier call has already reached the `goal` state. `len` is the size that the change adds.
     fn settle(
         &self,
         key: &RecordKey,
@@ -96,13 +99,13 @@ impl MemoryStore {
             if let Some(settled) = judge_settle(held, goal, found) {
                 return Ok(settled);
             }
-            state.make_room(len)?;
-            // An expired one may have made room.
+            state.reserve(len)?;
+            // Reserving capacity may have purged this record, if it had expired.
             let Some(row) = state.rows.get_mut(&id) else { return Ok(Settled::Stale) };
             let watched = std::mem::take(&mut row.watched);
             change(state, id, watched);
             if watched {
-                state.tell(id);
+                state.notify(id);
                 self.shared.settled.notify_all();
             }
             Ok(Settled::Done)
@@ -124,7 +127,7 @@ impl Store for MemoryStore {
     fn claim(&self, key: &RecordKey, claim: &Claim<'_>, _: Instant) -> Result<Claimed, Error> {
         self.with(|state| {
             let Some(row) = state.rows.get_mut(&RowId::of(key)) else {
-                state.check_room()?;
+                state.check_capacity()?;
                 return Ok(state.grant(key, claim, false));
             };
             key.check(row.key.scope(), row.key.key())?;
@@ -276,7 +279,7 @@ impl Store for MemoryStore {
         self.with(|state| {
             let Some(row) = state.remove(RowId::of(key)) else { return false };
             if row.watched {
-                state.tell(RowId::of(key));
+                state.notify(RowId::of(key));
                 self.shared.settled.notify_all();
             }
             true
@@ -288,7 +291,8 @@ impl Store for MemoryStore {
     }
 
     fn listen(&self, _: Instant) -> Result<Box<dyn News>, Error> {
-        let read = self.with(|state| state.news_from + state.news.len() as u64)?;
+        let read =
+            self.with(|state| state.first_notification + state.notifications.len() as u64)?;
         Ok(Box::new(MemoryListener { store: self.clone(), read }))
     }
 }

@@ -1,4 +1,4 @@
-//! The records, what they take in memory, and when they expire. Under the store's lock.
+//! The records of a memory store, with size accounting and expiry. Guarded by the store's lock.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
@@ -17,24 +17,24 @@ use crate::store::{
 #[derive(Debug, Default)]
 pub(super) struct MemoryRecords {
     pub rows: BTreeMap<RowId, MemoryRow>,
-    /// When records expire. An entry may be out of date, and then its record expires later.
+    /// The expiry times of records. An entry is outdated if its record now expires later.
     pub expiries: BinaryHeap<Reverse<(Moment, RowId)>>,
-    /// What all records take, and what they may take.
+    /// The total size of all records, which `max_bytes` limits.
     pub bytes: usize,
     max_bytes: Option<usize>,
-    /// How much room there must be before new keys are led. See [`make_room`](Self::make_room).
+    /// Capacity that must be free before new keys are admitted. See [`reserve`](Self::reserve).
     spare: usize,
     last_epoch: u64,
-    /// What was settled while somebody waited, and the number of the first of it: each listener
-    /// remembers how far it has read.
-    pub news: VecDeque<RecordId>,
-    pub news_from: u64,
+    /// The IDs of recently settled, watched records. `first_notification` is the sequence number of the
+    /// first, and each listener tracks its own position.
+    pub notifications: VecDeque<RecordId>,
+    pub first_notification: u64,
 }
 
-/// Where a row stands. The rows of a scope stand side by side, so a list of them reads no others.
+/// The map key of a row. Rows are sorted by scope first, so listing a scope reads no others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RowId {
-    /// A hash. Scopes that have the same one only make each other's lists slower.
+    /// A hash of the scope. A collision only slows down listings.
     scope: u64,
     record: RecordId,
 }
@@ -50,17 +50,18 @@ impl RowId {
     }
 }
 
-/// What a record takes besides its data.
-const ROW: usize = 512;
+/// The fixed overhead of a record in bytes.
+const ROW_OVERHEAD: usize = 512;
 
-/// A response that isn't longer finds room in a full store, too. So it can always be recorded that the work was done.
+/// A response up to this size is accepted even by a full store, so that it can always record that
+/// the work was done.
 const SMALL: usize = 1024;
 
-/// So many entries of `expiries` may be out of date, and as many more as there are records.
+/// Number of outdated entries allowed in `expiries`, in addition to one per record.
 pub(super) const SPARE: usize = 1024;
 
-/// Listeners that are further behind are told to look at everything.
-const NEWS_KEPT: usize = 1024;
+/// Number of retained notifications. A listener that falls further behind gets `Heard::Any`.
+const MAX_NOTIFICATIONS: usize = 1024;
 
 #[derive(Debug)]
 pub(super) struct MemoryRow {
@@ -69,30 +70,34 @@ pub(super) struct MemoryRow {
     pub fingerprint: Option<Box<[u8]>>,
     pub held: Held,
     pub attempt: u32,
-    /// In progress: until when no other may lead.
+    /// The end of the lease, while in progress.
     pub lease_until: Moment,
-    /// When it counts as gone; while in progress, not before its lease has passed.
+    /// When the record expires. While in progress, this is never before the end of its lease.
     pub expires: Moment,
-    /// How long past its lease.
+    /// How long the record is retained after its lease.
     keep: Option<Duration>,
     pub response: Option<Response>,
     pub checkpoint: Option<Box<[u8]>>,
-    /// Whether somebody waits elsewhere.
+    /// Whether a caller of another table waits for the record.
     pub watched: bool,
-    /// Whether it was forgotten while in progress: its response is for those alone who waited before.
+    /// Whether the key was forgotten while in progress. Only existing followers get its response.
     pub forgotten: bool,
 }
 
 impl MemoryRow {
-    /// About how many bytes it takes in memory.
+    /// Returns the approximate size in bytes.
     fn size(&self) -> usize {
         let response = self.response.as_ref().map_or(0, |it| it.data().len());
         let boxes =
             [&self.fingerprint, &self.checkpoint].map(|it| it.as_ref().map_or(0, |it| it.len()));
-        ROW + self.key.scope().len() + self.key.key().len() + response + boxes.iter().sum::<usize>()
+        ROW_OVERHEAD
+            + self.key.scope().len()
+            + self.key.key().len()
+            + response
+            + boxes.iter().sum::<usize>()
     }
 
-    /// What those follow who come now: a forgotten lead's successor.
+    /// Returns the epoch that new followers wait for. For a forgotten lead, it is the successor's.
     pub fn followed_epoch(&self) -> u64 {
         self.held.epoch + u64::from(self.forgotten)
     }
@@ -101,7 +106,7 @@ impl MemoryRow {
         clock::passed(self.expires)
     }
 
-    /// As a claim is judged by it.
+    /// Returns the fields that decide a claim.
     pub fn standing(&self) -> Standing<'_> {
         Standing {
             state: self.state,
@@ -117,23 +122,23 @@ impl MemoryRow {
         self.state == RecordState::InProgress && !clock::passed(self.lease_until)
     }
 
-    /// As operators see it, if it waits for them.
+    /// Returns the operator's view of the record if it awaits a decision.
     pub fn undecided(&self) -> Option<Undecided> {
         let is_lost =
             self.state == RecordState::InProgress && !self.is_live() && self.keep.is_none();
         let since = Duration::from_nanos(clock::now().saturating_sub(self.lease_until));
-        let says_so = !self.is_expired() && self.response.as_ref().is_some_and(is_undecided);
+        let is_marked = !self.is_expired() && self.response.as_ref().is_some_and(is_undecided);
         let since = is_lost.then_some(since);
-        (is_lost || says_so).then(|| Undecided::new(self.key.clone(), self.attempt, since))
+        (is_lost || is_marked).then(|| Undecided::new(self.key.clone(), self.attempt, since))
     }
 
-    /// Not its lead's any more: a renewal that was under way must not revive it.
+    /// Ends the lease. Clearing the token stops an in-flight renewal from reviving the lead.
     pub fn abandon(&mut self) {
         self.held.token = Token::NOBODY;
         self.lease_until = clock::now();
     }
 
-    /// The lease that begins now, and what follows from it.
+    /// Starts a new lease now, and updates the expiry accordingly.
     pub fn lease(&mut self, lease: Option<Duration>) {
         self.lease_until = after(lease);
         self.expires = match (lease, self.keep) {
@@ -156,11 +161,11 @@ impl MemoryRecords {
         Self { max_bytes: Some(max_bytes), ..Self::default() }
     }
 
-    pub fn tell(&mut self, id: RowId) {
-        self.news.push_back(id.record);
-        if self.news.len() > NEWS_KEPT {
-            self.news.pop_front();
-            self.news_from += 1;
+    pub fn notify(&mut self, id: RowId) {
+        self.notifications.push_back(id.record);
+        if self.notifications.len() > MAX_NOTIFICATIONS {
+            self.notifications.pop_front();
+            self.first_notification += 1;
         }
     }
 
@@ -181,7 +186,7 @@ impl MemoryRecords {
         }
     }
 
-    /// Changes the record of a lead that is still that key's.
+    /// Updates the record if it is in progress and `held` still owns it.
     pub fn change_of(
         &mut self,
         key: &RecordKey,
@@ -210,7 +215,7 @@ impl MemoryRecords {
         }
     }
 
-    /// Removes records that expired some seconds ago, `max` at most. Returns how many.
+    /// Removes up to `max` records whose grace period has ended, and returns their number.
     pub fn purge(&mut self, max: usize) -> usize {
         let long_ago = clock::now().saturating_sub(clock::span(grace()));
         let mut gone = 0;
@@ -227,49 +232,51 @@ impl MemoryRecords {
         gone
     }
 
-    /// Whether there is room for a new key, and for what its leader may complete with.
-    pub fn check_room(&mut self) -> Result<(), Error> {
-        if self.lacks(self.spare) {
+    /// Fails unless there is capacity for a new key and its eventual response.
+    pub fn check_capacity(&mut self) -> Result<(), Error> {
+        if self.exceeds_limit(self.spare) {
             self.purge(usize::MAX);
         }
-        if !self.lacks(self.spare) {
+        if !self.exceeds_limit(self.spare) {
             self.spare = 0;
             return Ok(());
         }
-        Err(self.lack(ErrorKind::Overloaded, "there is no room for a new key"))
+        Err(self.capacity_error(ErrorKind::Overloaded, "there is no room for a new key"))
     }
 
-    /// Makes room for the response of a lead. If there is none, new keys are refused until there is, as far as that takes an
-    /// eighth of the limit at most: one response that is very large doesn't keep all others out.
-    pub fn make_room(&mut self, len: usize) -> Result<(), Error> {
+    /// Ensures capacity for a response of `len` bytes. On failure, new keys are rejected until that
+    /// much is free. This reserve is capped at an eighth of the limit, so that one huge response
+    /// cannot block all other keys.
+    pub fn reserve(&mut self, len: usize) -> Result<(), Error> {
         if len <= SMALL {
             return Ok(());
         }
-        if self.lacks(len) {
+        if self.exceeds_limit(len) {
             self.purge(usize::MAX);
         }
-        if !self.lacks(len) {
+        if !self.exceeds_limit(len) {
             return Ok(());
         }
         self.spare = len.min(self.max_bytes.unwrap_or(usize::MAX) / 8);
         let what = format!("there is no room for a response of {len} bytes");
-        Err(self.lack(ErrorKind::TooLarge, &what))
+        Err(self.capacity_error(ErrorKind::TooLarge, &what))
     }
 
-    /// Whether there is no room for so many bytes more.
-    fn lacks(&self, len: usize) -> bool {
-        self.max_bytes.is_some_and(|most| self.bytes.saturating_add(len.max(1)) > most)
+    /// Returns whether `len` more bytes would exceed the limit.
+    fn exceeds_limit(&self, len: usize) -> bool {
+        self.max_bytes.is_some_and(|limit| self.bytes.saturating_add(len.max(1)) > limit)
     }
 
-    fn lack(&self, kind: ErrorKind, what: &str) -> Error {
-        let (bytes, most) = (self.bytes, self.max_bytes.unwrap_or(usize::MAX));
+    fn capacity_error(&self, kind: ErrorKind, what: &str) -> Error {
+        let (bytes, limit) = (self.bytes, self.max_bytes.unwrap_or(usize::MAX));
         let detail = format!(
-            "{what}: the records in memory take {bytes} bytes, and may take {most} (the proxy's --max-kept); allow more, or keep responses for a shorter time"
+            "{what}: the records in memory take {bytes} bytes, and may take {limit} (the proxy's --max-kept); allow more, or keep responses for a shorter time"
         );
         Error::new(kind, detail)
     }
 
-    /// Makes a claim lead. `succeeds`: it goes on with what the flight before has left. Anything else is forgotten.
+    /// Grants a lead. If `succeeds` is set, it continues the previous attempt and inherits its
+    /// checkpoint. Otherwise the previous record is discarded.
     pub fn grant(&mut self, key: &RecordKey, claim: &Claim<'_>, succeeds: bool) -> Claimed {
         let id = RowId::of(key);
         self.last_epoch += 1;

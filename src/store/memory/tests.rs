@@ -1,4 +1,4 @@
-//! What memory the records take, and that none of it is left behind.
+//! Tests of size accounting and of the cleanup of removed records.
 
 use super::state::SPARE;
 use super::*;
@@ -19,7 +19,7 @@ fn key(name: u32) -> RecordKey {
 }
 
 #[test]
-fn the_bytes_are_those_of_the_records() {
+fn eviction_frees_all_accounted_bytes() {
     let store = MemoryStore::bounded(1 << 20);
     for name in 0..100 {
         claim(&store, name).unwrap();
@@ -29,11 +29,11 @@ fn the_bytes_are_those_of_the_records() {
     assert_eq!((0, 0), bytes);
 }
 
-/// However many were begun while there was room.
+/// The limit holds however many leads started while there was capacity.
 #[test]
-fn responses_never_take_more_than_they_may() {
-    let most = 100_000;
-    let store = MemoryStore::bounded(most);
+fn responses_never_exceed_the_limit() {
+    let limit = 100_000;
+    let store = MemoryStore::bounded(limit);
     let begun: Vec<_> = (0..10).map(|name| (name, lead(&store, name))).collect();
     let response = Response::new(200, &vec![b'x'; 30_000]);
     let complete = |(name, held): (u32, Held), response: &Response| {
@@ -41,9 +41,9 @@ fn responses_never_take_more_than_they_may() {
     };
     let done: Vec<_> = begun.iter().map(|it| complete(*it, &response).is_ok()).collect();
     assert_eq!([true, true, true, false], done[..4]);
-    assert!(store.with(|state| state.bytes).unwrap() <= most);
+    assert!(store.with(|state| state.bytes).unwrap() <= limit);
     assert_eq!(ErrorKind::Overloaded, claim(&store, 10).unwrap_err().kind());
-    // That it was executed is always kept.
+    // A marker that the work was done always fits.
     assert!(matches!(complete(begun[5], &Response::unkept(200)), Ok(Settled::Done)));
     store.evict(&key(0), Instant::now()).unwrap();
     claim(&store, 10).unwrap();
@@ -59,10 +59,10 @@ fn expiries_of_records_that_are_gone_are_dropped() {
     assert!(store.with(|state| state.expiries.len()).unwrap() <= SPARE + 2);
 }
 
-/// Catches a response larger than the limit that has all new keys refused, though the memory is empty: also one whose leader was
-/// replaced, which nothing could make room for.
+/// A response above the limit must not block new keys in an empty store, even if its leader was
+/// superseded.
 #[test]
-fn one_large_response_keeps_no_others_out() {
+fn oversized_response_does_not_block_new_keys() {
     let store = MemoryStore::bounded(100_000);
     let large = Response::new(200, &vec![b'x'; 200_000]);
     let complete = |held| store.complete(&key(0), held, &large, LONG, Instant::now());

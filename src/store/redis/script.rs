@@ -65,7 +65,7 @@ impl Scripts {
         );
         let record = include_str!("lua/record.lua");
         let (fresh, claim) = (include_str!("lua/fresh.lua"), include_str!("lua/claim.lua"));
-        let apart = include_str!("lua/apart.lua");
+        let migrating = include_str!("lua/apart.lua");
         let operation = |operation: &str| Script::new([&*constants, record, operation].concat(), 1);
         let again = include_str!("lua/again.lua");
         let needs_replicas = |record: &str, operation: &str| Script {
@@ -88,7 +88,7 @@ impl Scripts {
             take: Script::new(include_str!("lua/take.lua").to_owned(), 1),
             claim_migrating: Script {
                 needs_replicas: true,
-                ..Script::new([&*constants, record, apart, fresh, claim].concat(), 1)
+                ..Script::new([&*constants, record, migrating, fresh, claim].concat(), 1)
             },
             renew: Script { timed: true, ..operation(include_str!("lua/renew.lua")) },
             checkpoint: needs_replicas(record, include_str!("lua/checkpoint.lua")),

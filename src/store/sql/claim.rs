@@ -130,7 +130,7 @@ async fn claim_by<D: Database>(
             continue;
         };
         let found = Found::of(&row, id)?;
-        statement = match found.judge(claim)? {
+        statement = match found.decide(claim)? {
             Next::Answer(claimed) => return Ok((claimed, Some(row))),
             Next::Watch(claimed) => {
                 let lead = [("id", (&id.0).into()), ("epoch", found.standing.held.epoch.into())];
@@ -251,7 +251,7 @@ impl<'a, R: SqlRow> Found<'a, R> {
         Ok(Self { cells, state: GONE, standing, attempt: 0, lease_left: None })
     }
 
-    pub fn judge(&self, claim: &Claim<'_>) -> Result<Next, Error> {
+    pub fn decide(&self, claim: &Claim<'_>) -> Result<Next, Error> {
         let (cells, epoch) = (&self.cells, self.standing.held.epoch);
         Ok(Next::Answer(match judge_claim(claim, &self.standing) {
             ClaimVerdict::Leads { succeeds } => return Ok(Next::Replace { succeeds }),

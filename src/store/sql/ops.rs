@@ -95,7 +95,7 @@ pub(in crate::store) fn outcome(
     id: RecordId,
     claim: &Claim<'_>,
 ) -> Option<Claimed> {
-    match Found::of(row, id).and_then(|found| found.judge(claim)) {
+    match Found::of(row, id).and_then(|found| found.decide(claim)) {
         Ok(Next::Answer(Claimed::InProgress { .. })) if claim.watch => None,
         Ok(Next::Answer(claimed)) => Some(claimed),
         Ok(Next::Watch(_) | Next::Replace { .. }) | Err(_) => None,

@@ -60,7 +60,7 @@ impl Decision {
             }
             claimed => claimed,
         };
-        Ok(match found.judge(claim)? {
+        Ok(match found.decide(claim)? {
             Next::Answer(claimed) => Self::Return(patient(claimed)),
             Next::Watch(claimed) => Self::Mark(patient(claimed)),
             Next::Replace { succeeds: false } => Self::Vacant(Succession::NONE),

@@ -282,7 +282,7 @@ impl Caller {
         let Some(row) = self.statement(SqlStatement::Find, &params).await?.rows.pop() else {
             return Ok(None);
         };
-        Ok(match Found::of(&row, id)?.judge(claim)? {
+        Ok(match Found::of(&row, id)?.decide(claim)? {
             Next::Answer(claimed) => Some((claimed, Some(row))),
             Next::Watch(_) | Next::Replace { .. } => None,
         })

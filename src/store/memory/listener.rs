@@ -1,4 +1,4 @@
-//! Who waits for records that others settle.
+//! Notifications of settled records in a memory store.
 
 use std::time::Instant;
 
@@ -11,31 +11,33 @@ use crate::store::{Heard, News, RecordId};
 
 pub(super) struct MemoryListener {
     pub store: MemoryStore,
-    /// The number of the next news.
+    /// The sequence number of the next notification to read.
     pub read: u64,
 }
 
 impl News for MemoryListener {
-    fn wait(&mut self, until: Instant, heard: &mut dyn FnMut(Heard)) -> Result<(), Error> {
+    fn wait(&mut self, until: Instant, notify: &mut dyn FnMut(Heard)) -> Result<(), Error> {
         let shared = &self.store.shared;
         if fork::generation() != shared.generation {
             return Err(ErrorKind::Forked.into());
         }
         let until = after(Some(until.saturating_duration_since(Instant::now())));
         let mut state = shared.state.lock();
-        let end = |state: &MemoryRecords| state.news_from + state.news.len() as u64;
+        let end =
+            |state: &MemoryRecords| state.first_notification + state.notifications.len() as u64;
         while self.read == end(&state) && !clock::passed(until) {
             state = shared.settled.wait(state, until);
         }
-        let from = usize::try_from(self.read.saturating_sub(state.news_from)).unwrap_or(usize::MAX);
-        let news: Vec<RecordId> = state.news.iter().skip(from).copied().collect();
-        let missed = self.read < state.news_from;
+        let from = usize::try_from(self.read.saturating_sub(state.first_notification))
+            .unwrap_or(usize::MAX);
+        let notifications: Vec<RecordId> = state.notifications.iter().skip(from).copied().collect();
+        let missed = self.read < state.first_notification;
         self.read = end(&state);
         drop(state);
         if missed {
-            heard(Heard::Any);
+            notify(Heard::Any);
         }
-        news.into_iter().map(Heard::Record).for_each(heard);
+        notifications.into_iter().map(Heard::Record).for_each(notify);
         Ok(())
     }
 }
