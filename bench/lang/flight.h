@@ -9,7 +9,7 @@
 #include <string.h>
 #include <time.h>
 
-enum { KEY = 16, RESPONSE = 64, MOST = 64 };
+enum { KEY = 16, RESPONSE = 64, MAX_THREADS = 64 };
 
 struct worker {
     pthread_t thread;
@@ -36,12 +36,12 @@ static void *worker_main(void *argument) {
 
 /* Nanoseconds an operation of n on each thread. */
 static double timed(unsigned threads, long n, void (*work)(struct worker *)) {
-    struct worker workers[MOST];
+    struct worker workers[MAX_THREADS];
     double start;
     unsigned i;
     long k;
-    if (threads < 1 || threads > MOST || n < 1) {
-        fprintf(stderr, "1 to %d threads, and at least one operation\n", MOST);
+    if (threads < 1 || threads > MAX_THREADS || n < 1) {
+        fprintf(stderr, "1 to %d threads, and at least one operation\n", MAX_THREADS);
         exit(2);
     }
     pthread_barrier_init(&together, NULL, threads + 1);

@@ -1,4 +1,4 @@
-"""What the HTTP clients send, share and say: the rules of ``onceflight.client``."""
+"""The rules of ``onceflight.client`` for sending, sharing and reporting errors."""
 
 import contextvars
 import gzip
@@ -29,8 +29,8 @@ from http_clients import PATIENCE, AsyncHttpx, Case, Httpx, Requests, Server
 
 import onceflight.httpx
 import onceflight.requests
-from onceflight._client.ahead import Ahead
-from onceflight._client.policy import MOST, Writes
+from onceflight._client.policy import MAX_SCOPES, Writes
+from onceflight._client.read_ahead import ReadAhead
 from onceflight._client.responses import Plain
 from onceflight._client_options import ForVisitors
 from onceflight.client import Coalesce, alone, caller, known, wish
@@ -106,14 +106,14 @@ class Adapters(Case):
         self.assertEqual([each.result().content for each in (*clicks, other)], [b"done"] * 3)
         self.assertEqual(len(self.server.asked), 2)
 
-    def test_forms_are_alike_though_their_boundaries_differ(self):
+    def test_multipart_boundary_does_not_affect_identity(self):
         client = self.client(mutation_ttl=LONG)
         self.server.answer(201, b"kept")
         for _ in range(2):
             response = client.send("POST", self.server.url, files={"photo": ("cat.png", b"meow")})
             self.assertEqual(response.content, b"kept")
 
-    def test_files_are_sent_again_from_where_they_were(self):
+    def test_retry_rewinds_files(self):
         client = self.client()
         with tempfile.TemporaryFile() as file:
             file.write(b"head" + b"x" * 3_000_000)
@@ -130,7 +130,7 @@ class Adapters(Case):
                 self.assertEqual(bodies, [bodies[0]] * 3)
                 self.assertGreaterEqual(len(bodies[0]), 3_000_000)
 
-    def test_a_second_click_waits_no_longer_than_somebody_has_set(self):
+    def test_explicit_wait_limits_a_duplicate_post(self):
         client = self.client(wait=0.1)
         clicks = [self.pool.submit(client.send, "POST", self.server.url, content=b"100") for _ in range(2)]
         with self.assertRaises(client.timeout_errors):
@@ -138,7 +138,7 @@ class Adapters(Case):
         self.server.answer(201, b"paid")
         futures.wait(clicks)  # before the client is closed
 
-    def test_one_number_limits_a_silent_server(self, *answers):
+    def test_within_limits_an_unresponsive_server(self, *answers):
         client = self.client(within=0.5)
         for status in answers:
             self.server.answer(status, retry_after="0")
@@ -158,7 +158,7 @@ class Adapters(Case):
         self.assertEqual(client.send("POST", self.server.url, headers=NAMED).status_code, 503)
         self.assertEqual(len(self.server.asked), 2)
 
-    def test_errors_say_what_is_known(self):
+    def test_errors_report_the_known_state(self):
         client = self.client(retry_for=0)
         broken = {"content_length": "100", "connection": "close"}
         cases = [
@@ -185,11 +185,11 @@ class Adapters(Case):
 class Rules(Adapters):
     """What the same code decides for all clients."""
 
-    def test_vectors_of_answers_to_a_request_that_is_sent_in_any_case(self):
+    def test_status_vectors_without_coalescing(self):
         with alone():
-            self.test_vectors_of_answers()
+            self.test_status_vectors()
 
-    def test_vectors_of_answers(self):
+    def test_status_vectors(self):
         client = self.client()
         for kind, status, after, *body in vectors("again", "final"):
             headers = {"content_type": "application/json", **({} if after == "-" else {"retry_after": after})}
@@ -203,7 +203,7 @@ class Rules(Adapters):
                 self.assertEqual(response.status_code, 201 if kind == "again" else int(status))
                 self.assertEqual(len(self.server.asked) - count, 2 if kind == "again" else 1)
 
-    def test_vectors_of_headers(self):
+    def test_header_vectors(self):
         client = self.client(mutation_ttl=LONG)
         for (kind, name), named in product(vectors("one", "two"), ({}, NAMED)):
             url = f"{self.server.url}/{name}/{len(named)}"
@@ -214,7 +214,7 @@ class Rules(Adapters):
             second = client.send("POST", url, content=b"100", headers={name: "2", **named})
             self.assertEqual(second.content, b"1" if kind == "one" else b"2", (name, named))
 
-    def test_vectors_of_changes(self):
+    def test_write_vectors(self):
         for _, *sent in vectors("requests"):
             client, had = self.client(ttl=LONG, mutation_ttl=LONG), {}
             for number, request in enumerate(sent):
@@ -226,7 +226,7 @@ class Rules(Adapters):
                 response = client.send(method, self.server.url + path, content=body.encode())
                 self.assertEqual(response.content, had[request], (sent, number))
 
-    def test_a_read_joins_none_from_before_a_change(self):
+    def test_read_does_not_join_one_from_before_a_write(self):
         query = {"json": {"query": "{things}"}}
         for method, path, options, arguments in (
             ("GET", "/things", {}, {}),
@@ -250,7 +250,7 @@ class Rules(Adapters):
             for request in requests:
                 request.result()
 
-    def test_equal_writes_in_turn_are_one_only_for_a_known_visitor(self):
+    def test_consecutive_equal_writes_merge_only_for_a_known_visitor(self):
         with mock.patch("onceflight.client.DOUBLE_CLICK", ForVisitors(LONG)):
             client = self.client()
         tap = partial(client.send, "POST", self.server.url, content=b"+1")
@@ -272,17 +272,17 @@ class Rules(Adapters):
                 self.assertEqual(contextvars.copy_context().run(add_to_cart, user), user.encode())
         self.assertEqual(len(self.server.asked), 2)
 
-    def test_a_second_click_finds_its_answer_though_others_have_written(self):
+    def test_duplicate_is_replayed_after_other_users_write(self):
         """Catches a second payment, whether others are known by name or by what they send."""
         for headers, people in (({}, ("ada", "bob", "ada")), ({"Authorization": "%s"}, (None,) * 3)):
             client, count = self.client(mutation_ttl=LONG), len(self.server.asked)
             for number in range(2):
                 self.server.answer(201, b"%d" % number)
             had = []
-            for user, who in zip(("ada", "bob", "ada"), people):
+            for user, principal in zip(("ada", "bob", "ada"), people):
                 sent = {name: value % user for name, value in headers.items()}
                 pay = partial(client.send, "POST", self.server.url, content=user.encode(), headers=sent)
-                had.append(self.as_user(who, pay).content)
+                had.append(self.as_user(principal, pay).content)
             self.assertEqual(had, [b"0", b"1", b"0"])
             self.assertEqual(len(self.server.asked) - count, 2)
 
@@ -293,7 +293,7 @@ class Rules(Adapters):
 
         return contextvars.copy_context().run(run)
 
-    def test_a_report_under_a_key_of_ones_own_is_new_after_a_change(self):
+    def test_write_invalidates_a_read_with_an_explicit_key(self):
         client = self.client()
         for report in (b"1 order", b"2 orders"):
             self.server.answer(200, report)
@@ -305,7 +305,10 @@ class Rules(Adapters):
 
     def test_the_log_has_no_credentials(self):
         client = self.client()
-        with mock.patch("onceflight._table.waits.FIRST", 0.01), mock.patch("onceflight._table.waits.LONG", 0.02):
+        with (
+            mock.patch("onceflight._table.waits.CHECK_INTERVAL", 0.01),
+            mock.patch("onceflight._table.waits.LONG", 0.02),
+        ):
             pay = partial(client.send, "POST", self.server.url, headers={"Authorization": "secret"})
             with self.assertLogs("onceflight") as logs:
                 clicks = [self.pool.submit(self.as_user, "secret", pay) for _ in range(2)]
@@ -316,7 +319,7 @@ class Rules(Adapters):
         self.assertIn("POST 127.0.0.1", logs.output[0])
         self.assertNotIn("secret", logs.output[0])
 
-    def test_a_reader_that_has_waited_asks_too(self):
+    def test_follower_of_a_read_sends_its_own_after_wait(self):
         client = self.client(wait=0.1)
         slow = self.pool.submit(client.send, "GET", self.server.url)
         self.server.wait_for(1)
@@ -338,7 +341,7 @@ class Rules(Adapters):
             self.assertEqual([click.result().content for click in clicks], [b"paid"] * 2)
         self.assertEqual(len(self.server.asked), 1)
 
-    def test_a_long_response_on_its_way_is_no_timeout(self):
+    def test_follower_does_not_time_out_while_data_arrives(self):
         client = self.client()
         pieces = queue.Queue()
         self.server.answer(200, pieces)
@@ -352,8 +355,8 @@ class Rules(Adapters):
         self.assertEqual([first.result().content, second.result().content], [b"page " * 8] * 2)
         self.assertEqual(len(self.server.asked), 1)
 
-    def test_one_number_limits_all_attempts(self):
-        self.test_one_number_limits_a_silent_server(503, 503)
+    def test_within_limits_all_attempts(self):
+        self.test_within_limits_an_unresponsive_server(503, 503)
 
 
 class OverHttpx(Rules, unittest.TestCase):
@@ -378,7 +381,7 @@ class Settings(unittest.TestCase):
             self.addCleanup(each.shutdown)
             each.answer(200, b"straight" if each is self.server else b"by the proxy")
 
-    def test_proxies_of_the_environment(self):
+    def test_environment_proxies_are_used(self):
         with mock.patch.dict(os.environ, {"http_proxy": self.proxy.url, "no_proxy": "", "NO_PROXY": ""}):
             clients = [
                 httpx.Client(transport=onceflight.httpx.Transport()),
@@ -392,7 +395,7 @@ class Settings(unittest.TestCase):
             direct = onceflight.httpx.Client(trust_env=False)
             self.assertEqual(direct.get(self.server.url).content, b"straight")
 
-    def test_proxies_and_mounts_of_arguments(self):
+    def test_proxy_and_mount_arguments_are_used(self):
         mounted = httpx.MockTransport(lambda request: httpx.Response(200, text="mounted"))
         with onceflight.httpx.Client(proxy=self.proxy.url, mounts={"all://shop.example": mounted}) as client:
             self.assertEqual(client.get(self.server.url).content, b"by the proxy")
@@ -402,7 +405,7 @@ class Settings(unittest.TestCase):
         with self.assertRaisesRegex(TypeError, "verify"):
             onceflight.httpx.Transport(transport=mounted, verify=False)
 
-    def test_a_proxy_may_have_passed_a_request_on(self):
+    def test_proxy_error_counts_as_possibly_sent(self):
         """Catches a second payment through a proxy whose connection broke."""
         session = onceflight.requests.Session(Coalesce(at_most_once=True))
         session.trust_env = False
@@ -416,7 +419,7 @@ class Settings(unittest.TestCase):
                 self.assertEqual(known(caught.exception).sent, was_sent)
         self.assertEqual(len(self.proxy.asked), 1)
 
-    def test_time_limits_of_urllib3(self):
+    def test_urllib3_timeouts_apply(self):
         sessions = [onceflight.requests.Session(Coalesce(within=within)) for within in (None, PATIENCE)]
         self.server.answer()
         for total in (PATIENCE, 0.1):
@@ -480,7 +483,7 @@ class Streams(unittest.TestCase):
         yield session, response.iter_content(None)
         response.close()
 
-    def test_the_first_bytes_come_before_the_last(self):
+    def test_body_is_streamed_before_it_is_complete(self):
         for method in ("GET", "POST"):
             for _ in range(3):
                 self.server.answer(200, self.pieces)
@@ -491,7 +494,7 @@ class Streams(unittest.TestCase):
                 self.pieces.put(b"")
                 self.assertEqual(list(body), [])
 
-    def test_another_click_gets_all_of_it(self):
+    def test_follower_gets_the_complete_body(self):
         for _ in range(3):
             self.server.answer(200, self.pieces)
         for client, body in self.streams("POST"):
@@ -505,7 +508,7 @@ class Streams(unittest.TestCase):
             self.assertEqual(second.result().content, b"Tea is ready")
         self.assertEqual(len(self.server.asked), 3)
 
-    def test_one_that_was_left_halfway_is_whole_for_the_other(self):
+    def test_follower_gets_the_complete_body_after_the_leader_leaves(self):
         for transport in (None, Wrapper()):
             client = onceflight.httpx.Client(timeout=PATIENCE, transport=transport)
             self.addCleanup(client.close)
@@ -603,8 +606,8 @@ class Streams(unittest.TestCase):
             with self.subTest(lead=lead, ask=ask), wish(key=number):
                 self.assertEqual(lead(ask), [body] * 2)
 
-    def test_a_response_may_be_closed_as_it_begins_to_be_read_for_others(self):
-        client, start = onceflight.httpx.Client(timeout=PATIENCE, transport=Wrapper()), Ahead.start
+    def test_response_can_be_closed_as_read_ahead_starts(self):
+        client, start = onceflight.httpx.Client(timeout=PATIENCE, transport=Wrapper()), ReadAhead.start
         self.addCleanup(client.close)
         self.server.answer(201, b"paid" * 100_000)
         request = client.build_request("POST", self.server.url)
@@ -615,10 +618,10 @@ class Streams(unittest.TestCase):
             start(ahead)
 
         self.server.answer(201, b"sent anew")  # nobody waited yet
-        with mock.patch.object(Ahead, "start", close_first):
+        with mock.patch.object(ReadAhead, "start", close_first):
             self.assertEqual(client.post(self.server.url).content, b"sent anew")
 
-    def test_what_is_too_long_for_others_is_whole_for_its_caller(self):
+    def test_oversized_response_is_complete_for_its_caller(self):
         """Also if ``on_event`` waits for that caller."""
         had = queue.Queue()
 
@@ -639,14 +642,14 @@ class Streams(unittest.TestCase):
             first = had.get(timeout=PATIENCE)
         self.assertEqual(first + b"".join(body), b"x" * 150_000 + b"y" * 150_000)
 
-    def test_a_second_click_finds_an_answer_that_was_read_here(self):
+    def test_streamed_response_is_replayed_to_a_duplicate(self):
         client = onceflight.httpx.Client(timeout=PATIENCE, coalesce=Coalesce(mutation_ttl=LONG))
         self.addCleanup(client.close)
         self.server.answer(201, b"paid" * 100_000)
         with client.stream("POST", self.server.url) as response:
             self.assertEqual(response.read(), client.post(self.server.url).content)
 
-    def test_the_file_of_a_response_is_as_it_was_sent(self):
+    def test_raw_body_is_not_decoded(self):
         """As ``shutil.copyfileobj(response.raw, file)`` saves it."""
         session, zipped = onceflight.requests.Session(), gzip.compress(b"a page")
         self.addCleanup(session.close)
@@ -667,7 +670,7 @@ class Streams(unittest.TestCase):
             tracemalloc.stop()
             self.assertLess(peak, 2.5 * size, each)
 
-    def test_the_same_again_within_a_stream_is_sent(self):
+    def test_identical_request_inside_a_stream_is_sent(self):
         client = onceflight.httpx.Client(timeout=PATIENCE)
         self.addCleanup(client.close)
         self.server.answer(200, self.pieces)
@@ -712,13 +715,13 @@ class Races(unittest.TestCase):
                 server.answer(201, body)
             self.assertEqual([click.result().content for click in clicks], [b"new"] * 2)
 
-    def test_what_is_written_elsewhere_changes_nothing(self):
+    def test_write_to_another_host_invalidates_nothing(self):
         writes = Writes()
         turns = writes.generation((b"shop", b"ada")), writes.generation((b"shop", b"ada"), b"pay")
-        for number in range(MOST // 2 - 2):
+        for number in range(MAX_SCOPES // 2 - 2):
             writes.written((b"%d" % number, b"ada"), b"pay")
         self.assertEqual((writes.generation((b"shop", b"ada")), writes.generation((b"shop", b"ada"), b"pay")), turns)
-        for number in range(MOST):
+        for number in range(MAX_SCOPES):
             writes.written((b"%d" % number, b"ada"), b"pay")
         self.assertNotIn(writes.generation((b"shop", b"ada"), b"pay"), turns)
 

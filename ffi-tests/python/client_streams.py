@@ -1,4 +1,4 @@
-"""The HTTP clients: several readers of one stream, and old responses while new ones are fetched."""
+"""The HTTP clients: stream fan-out, and outdated responses during a refresh."""
 
 import queue
 import socket
@@ -59,7 +59,7 @@ class Threads(Case, unittest.TestCase):
         self.server.asked.clear()
         return pieces
 
-    def test_a_second_caller_gets_what_is_there_and_reads_along(self):
+    def test_late_caller_reads_the_stream_from_its_start(self):
         for method, kind in product(("GET", "POST"), (EVENTS, LINES)):
             for ask in self.openers():
                 with self.subTest(method=method, kind=kind, ask=ask):
@@ -87,7 +87,7 @@ class Threads(Case, unittest.TestCase):
                 pieces.put(b"")
                 response.close()
 
-    def test_callers_that_wait_for_the_head_read_along(self):
+    def test_followers_waiting_for_the_head_share_the_stream(self):
         for ask in self.openers():
             with ThreadPoolExecutor(3) as pool:
                 asked = [pool.submit(ask, "POST") for _ in range(3)]
@@ -97,7 +97,7 @@ class Threads(Case, unittest.TestCase):
                 self.assertEqual([next(each.result()[1]) for each in asked], [b"Tea"] * 3)
                 pieces.put(b"")
 
-    def test_with_a_key_it_is_finished_and_kept(self):
+    def test_keyed_stream_is_finished_and_cached(self):
         for ask in self.openers(ttl=LONG):
             pieces, named = self.stream(), {"Idempotency-Key": "7"}
             ask("POST", headers=named)[0].close()
@@ -151,7 +151,7 @@ class Threads(Case, unittest.TestCase):
                 self.assertEqual([next(second), next(second)], [b"MainThread", b"onceflight-stream"])
             self.assertEqual(next(first), b"onceflight-stream")
 
-    def test_a_download_is_each_callers_own(self):
+    def test_downloads_are_not_shared(self):
         for ask in self.openers():
             both = [self.stream("application/zip") for _ in range(2)]
             bodies = [ask("GET")[1] for _ in both]
@@ -161,7 +161,7 @@ class Threads(Case, unittest.TestCase):
 
 
 class Tasks(Case, unittest.TestCase):
-    def test_tasks_read_along_though_the_first_is_cancelled(self):
+    def test_stream_continues_after_the_first_task_is_cancelled(self):
         async def main(pieces):
             async with onceflight.httpx.AsyncClient(trust_env=False, timeout=PATIENCE) as client:
                 async with client.stream("POST", self.server.url) as one:

@@ -1,4 +1,4 @@
-"""A web server has one client for all of its visitors: who clicks twice, and who is somebody else."""
+"""A web server shares one client among its visitors, and distinguishes a double click from another visitor."""
 
 import asyncio
 import contextvars
@@ -36,7 +36,7 @@ class Sites(unittest.TestCase):
 
         self.check(lambda headers: asyncio.run(get(headers)))
 
-    def test_flask(self):
+    def test_flask_identifies_visitors(self):
         import flask
 
         app = flask.Flask("shop")
@@ -44,7 +44,7 @@ class Sites(unittest.TestCase):
         browser = app.test_client(use_cookies=False)
         self.check(lambda headers: browser.get("/", headers=headers).text)
 
-    def test_a_second_try_within_one_request_is_no_second_click(self):
+    def test_retry_within_one_view_is_sent(self):
         import flask
 
         with mock.patch("onceflight.client.DOUBLE_CLICK", ForVisitors(3600)):
@@ -55,7 +55,7 @@ class Sites(unittest.TestCase):
         visits = [browser.get("/", headers=headers).text for headers in ({}, {"Cookie": "id=1"}, {"Cookie": "id=1"})]
         self.assertEqual(visits, ["01", "23", "33"])
 
-    def test_django(self):
+    def test_django_identifies_visitors(self):
         import django
         from django.conf import settings
         from django.core.asgi import get_asgi_application
@@ -74,7 +74,7 @@ class Sites(unittest.TestCase):
         self.setUp()
         self.visit_by_asgi(Visitors(get_asgi_application()))
 
-    def test_starlette(self):
+    def test_starlette_identifies_visitors(self):
         from starlette.applications import Starlette
         from starlette.responses import PlainTextResponse
         from starlette.routing import Route
@@ -86,7 +86,7 @@ class Sites(unittest.TestCase):
         app.add_middleware(Visitors)
         self.visit_by_asgi(app)
 
-    def test_cookies_in_headers_of_their_own(self):
+    def test_separate_cookie_headers_are_joined(self):
         """As HTTP/2 sends them."""
         seen = []
 
@@ -96,7 +96,7 @@ class Sites(unittest.TestCase):
         for cookies in (b"id=1", b"theme=dark"), (b"id=2", b"theme=dark"), (b"theme=dark", b"id=2"):
             headers = [(b"cookie", cookie) for cookie in cookies]
             asyncio.run(Visitors(app)({"type": "http", "headers": headers}, None, None))
-        self.assertEqual([seen.index(who) for who in seen], [0, 1, 1])
+        self.assertEqual([seen.index(principal) for principal in seen], [0, 1, 1])
 
 
 if __name__ == "__main__":

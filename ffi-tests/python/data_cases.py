@@ -1,4 +1,4 @@
-"""Arrays and dataframes as keys and as results. test_sizes.py runs this where numpy, pandas and pyarrow are."""
+"""Arrays and dataframes as keys and results. test_sizes.py runs this with numpy, pandas and pyarrow."""
 
 import gc
 import unittest
@@ -21,7 +21,7 @@ def frame(text):
 
 
 class Sizes(Limits):
-    def test_the_limit_holds(self):
+    def test_byte_limit_is_enforced(self):
         rows = (row for _ in iter(int, 1) for row in numpy.ones((4, LENGTH // 32)))
         works = {
             "an array": lambda: numpy.ones(LENGTH // 8),
@@ -53,7 +53,7 @@ class Keys(unittest.TestCase):
         values += [each.to_frame() for each in values] + [pandas.Series([1], index=each) for each in values]
         self.assertEqual(len(set(map(encode_argument, values))), 9)
 
-    def test_each_is_a_key_of_its_own(self):
+    def test_distinct_data_has_distinct_keys(self):
         def keys():
             row = numpy.arange(4)
             return [
@@ -71,7 +71,7 @@ class Keys(unittest.TestCase):
 
 
 class Results(Sqlite, unittest.TestCase):
-    def test_others_get_numpys_numbers(self):
+    def test_followers_get_numpy_numbers(self):
         counts = numpy.array([3, 4])
         result = {"rows": counts.sum(), "complete": counts.any(), "mean": numpy.float32(3.5), "by": {counts[0]: 1}}
         with warnings.catch_warnings():

@@ -1,4 +1,4 @@
-"""The tests of ``onceflight.httpx`` and ``onceflight.requests``: one list, which each client passes."""
+"""The shared test suite of ``onceflight.httpx`` and ``onceflight.requests``."""
 
 import asyncio
 import contextlib
@@ -226,7 +226,7 @@ class Clients(Case):
         with wish(profile="fast"), self.assertRaisesRegex(ValueError, "fast"):
             client.send("GET", self.server.url)
 
-    def test_a_redirect_is_followed_under_a_key_of_ones_own(self):
+    def test_redirect_is_followed_under_an_explicit_key(self):
         client = self.client(mutation_ttl=3600)
         follow = {} if isinstance(client, Requests) else {"follow_redirects": True}
         self.server.answer(303, location="/receipt")
@@ -235,7 +235,7 @@ class Clients(Case):
             response = client.send("POST", self.server.url + "/orders", content=b"100", **follow)
         self.assertEqual(response.content, b"a receipt")
 
-    def test_an_observer_that_fails_costs_no_response(self):
+    def test_failing_on_event_does_not_lose_the_response(self):
         def fail(event):
             raise client.errors("the metrics are away")
 
@@ -246,7 +246,7 @@ class Clients(Case):
             self.assertEqual(client.send("POST", self.server.url, headers=named).content, b"paid")
         self.assertEqual(len(self.server.asked), 1)
 
-    def test_each_request_is_told_of_once_it_is_over(self):
+    def test_each_finished_request_emits_an_event(self):
         events = []
         client = self.client(mutation_ttl=3600, max_response=100, on_event=events.append)
         for body in (b"100", b"100", b"200"):
@@ -260,7 +260,7 @@ class Clients(Case):
         self.assertEqual([event.kind for event in events], ["led", "replayed", "declined", "failed"])
         self.assertEqual([events[0].key == event.key for event in events], [True, True, False, False])
 
-    def test_a_named_operation_is_repeated_until_there_is_an_answer(self):
+    def test_keyed_request_is_retried_until_it_gets_a_response(self):
         client = self.client()
         self.server.answer(0)
         self.server.answer(503, retry_after="0")
@@ -270,7 +270,7 @@ class Clients(Case):
         keys = [headers["idempotency-key"] for _, _, headers, _ in self.server.asked]
         self.assertEqual(keys, ["order-7/payment"] * 3)
 
-    def test_a_refusal_that_cant_pass_is_told_at_once(self):
+    def test_permanent_rejection_is_not_retried(self):
         client = self.client()
         for problem in "outcome-unknown", "response-not-kept":
             body = b'{"type": "urn:onceflight:problem:%s", "status": 409}' % problem.encode()
@@ -284,7 +284,7 @@ class Clients(Case):
             response = client.send("POST", self.server.url, content=body, headers={"Idempotency-Key": "in progress"})
             self.assertEqual(response.status_code, 201)
 
-    def test_the_attempts_end_with_the_time_for_them(self):
+    def test_retries_end_after_retry_for(self):
         client = self.client(retry_for=1)
         self.server.answer(503, retry_after="0")  # and then it is silent
         start = time.monotonic()
@@ -293,7 +293,7 @@ class Clients(Case):
         self.assertLess(time.monotonic() - start, PATIENCE / 2)
         self.server.answer()
 
-    def test_an_operation_is_known_by_its_name(self):
+    def test_idempotency_key_identifies_the_operation(self):
         """Catches a second click that is sent, since its request id is another, and a receipt for another order."""
         client = self.client(mutation_ttl=PATIENCE)
         for order, receipt in ("order-7", b"first"), ("order-8", b"second"):
@@ -304,14 +304,14 @@ class Clients(Case):
                 self.assertEqual(had.content, receipt)
         self.assertEqual(len(self.server.asked), 2)
 
-    def test_what_has_no_name_is_sent_once(self):
+    def test_request_without_a_key_is_sent_once(self):
         client = self.client()
         self.server.answer(0)
         with self.assertRaises(client.errors):
             client.send("POST", self.server.url, content=b"100")
         self.assertEqual(len(self.server.asked), 1)
 
-    def test_a_generator_is_never_sent_half(self):
+    def test_generator_body_is_never_resent_partially(self):
         client = self.client()
         self.server.answer(0)
         self.server.answer(201)
@@ -354,14 +354,14 @@ class Clients(Case):
             response = client.send("POST", self.server.url, headers=named, content=b"x" * size)
             self.assertEqual(response.content, b"paid")
 
-    def test_the_server_says_how_long_to_wait(self):
+    def test_retry_after_is_respected(self):
         client = self.client()
         named = {"Idempotency-Key": "order-7/payment"}
         for after in ("3600", "Tue, 31 Dec 2199 23:59:59 GMT"):
             self.server.answer(429, retry_after=after)
             self.assertEqual(client.send("POST", self.server.url, headers=named).status_code, 429)
 
-    def test_a_failure_is_everybodys_where_it_may_have_been_executed(self):
+    def test_followers_share_the_error_of_a_possibly_executed_request(self):
         client = self.client()
         callers = self.crowd(client, 4, "POST", self.server.url, content=b"100")
         self.server.answer(0)
@@ -380,7 +380,7 @@ class Clients(Case):
         self.assertEqual(first.result().content, b"a page")
         self.assertEqual(len(self.server.asked), 1)
 
-    def test_one_without_time_leaves_it_to_another(self):
+    def test_follower_resends_after_the_leader_times_out(self):
         client = self.client()
         pool = ThreadPoolExecutor(2)
         self.addCleanup(pool.shutdown)

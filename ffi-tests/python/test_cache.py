@@ -9,6 +9,7 @@ from unittest import mock
 
 from onceflight import Closed, InvalidArgument, NotKept, Table, Timeout, TooLarge, Unknown, Unsupported, dedupe
 from onceflight._objects import Objects
+from onceflight._table import run
 
 from stores import Sqlite
 from support import PATIENCE, Thread, in_child, python, until, until_waiting
@@ -54,9 +55,10 @@ class DirectAccess(Sqlite, unittest.TestCase):
             self.assertEqual((table.get("k"), table.run("k", lambda: None)), (cached, cached))
 
     def test_insert_survives_a_leader_at_any_step(self):
-        for step in ("attach", "settled"):
-            table, original = Table(completed_ttl=LONG), getattr(Objects, step)
-            with mock.patch.object(Objects, step, lambda *args: (table.insert("k", "inserted"), original(*args))):
+        # The leader reads the clock after it has taken the lead, and before it registers that lead in `Objects`.
+        for owner, step in ((run, "monotonic"), (Objects, "settled")):
+            table, original = Table(completed_ttl=LONG), getattr(owner, step)
+            with mock.patch.object(owner, step, lambda *args: (table.insert("k", "inserted"), original(*args))[1]):
                 self.assertEqual(table.run("k", lambda: "computed"), "computed")
             self.assertEqual((table.run("k", self.fail), table.get("k")), ("inserted", "inserted"), step)
 

@@ -1,4 +1,4 @@
-"""Whose object is it? What a caller may change is copied for the others."""
+"""Results that a caller may mutate are copied for the other callers."""
 
 import threading
 import unittest
@@ -44,7 +44,7 @@ def shared(table, make, callers=3, **options):
 
 
 class Copies(unittest.TestCase):
-    def test_a_caller_has_its_copy_though_the_leader_asked_for_none(self):
+    def test_follower_gets_a_copy_even_if_the_leader_requested_none(self):
         table = Table(completed_ttl=60)
         shared = table.run("k", lambda: {"cart": []})
         table.run("k", lambda: 0, copy=True)["cart"].append("mine")
@@ -62,14 +62,14 @@ class Copies(unittest.TestCase):
                 self.assertEqual({response.body for response in got}, {b"page"})
                 self.assertEqual(sum(response.background is print for response in got), 1, "it is done once")
 
-    def test_a_streamed_response_is_its_callers_alone(self):
+    def test_streamed_response_is_not_shared(self):
         with Table(completed_ttl=60) as table:
             first = table.run("k", StreamingResponse)
             self.assertEqual(list(first.body_iterator), [b"piece"])
             with self.assertRaisesRegex(NotKept, "streamed response; share what it is made from"):
                 table.run("k", self.fail)
 
-    def test_copy(self):
+    def test_copy_gives_each_caller_its_own_object(self):
         with Table(completed_ttl=60) as table:
             make = dedupe(table, key=lambda: "", copy=True)(lambda: {"items": []})
             for _ in range(3):
@@ -79,7 +79,7 @@ class Copies(unittest.TestCase):
             with self.assertRaisesRegex(NotKept, "can't be copied"):
                 table.run("lock", self.fail)
 
-    def test_what_nobody_changes_is_shared(self):
+    def test_ordinary_results_are_shared_without_copying(self):
         for value in (b"", "", 1, None, [], {}, (1, 2), object()):
             self.assertIsNone(copies.copier_of(value, False))
 

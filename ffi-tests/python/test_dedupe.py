@@ -1,4 +1,4 @@
-"""@dedupe: one function never gets another's results, and one call never another's."""
+"""``@dedupe`` never returns the result of another function or another call."""
 
 import asyncio
 import functools
@@ -127,7 +127,7 @@ unambiguous = {
 
 
 class Functions(unittest.TestCase):
-    def test_in_memory_each_has_its_own_results(self):
+    def test_ambiguous_functions_have_separate_results_in_memory(self):
         for kind, functions in ambiguous.items():
             with self.subTest(kind), Table(completed_ttl=60) as table:
                 decorated = [once(table)(function) for function in functions]
@@ -136,17 +136,17 @@ class Functions(unittest.TestCase):
                     self.assertEqual(function(7), original(7))
                 self.assertEqual((table.stats().leads, table.stats().replayed), (2, 2))
 
-    def test_two_inner_functions_of_one_name(self):
+    def test_inner_functions_with_one_name_are_separate(self):
         with Table(completed_ttl=60) as table:
             first, second = (once(table)(one_of_two(which)) for which in (True, False))
             self.assertEqual((first(7), second(7)), ("first 7", "second 7"))
 
-    def test_two_wrappers_of_one_function(self):
+    def test_wrappers_of_one_function_are_separate(self):
         with Table(completed_ttl=60) as table:
             euros, dollars = priced("EUR"), priced("USD")
             self.assertEqual([once(table)(price)(7) for price in (euros, dollars)], [euros(7), dollars(7)])
 
-    def test_a_function_that_is_decorated_anew_is_the_same(self):
+    def test_redecorated_function_keeps_its_results(self):
         with Table(completed_ttl=60) as table:
             for make in (inner, lambda: plain, lambda: wrapper):
                 leads = table.stats().leads
@@ -154,14 +154,14 @@ class Functions(unittest.TestCase):
                 self.assertLessEqual(table.stats().leads, leads + 1)
             self.assertEqual(table.stats().leads, 2)
 
-    def test_names_that_are_clear_stay(self):
+    def test_unambiguous_scopes_are_stable(self):
         for name, function in unambiguous.items():
             with self.subTest(name), Table(completed_ttl=60) as table:
                 decorated = dedupe(table, key=lambda *arguments: "k")(function)
                 arguments = (Shop(), 4) if function is Shop.order else (4,)
                 self.assertIs(decorated(*arguments), table.run(f"{name}\0k", self.fail))
 
-    def test_a_call_that_nothing_identifies_is_refused(self):
+    def test_empty_key_is_rejected(self):
         with Table(completed_ttl=60) as table:
             handle = dedupe(table, key=lambda event: event.get("id"))(lambda event: event)
             nested = dedupe(table, key=lambda *ids: ids)(lambda *ids: ids)
@@ -236,11 +236,11 @@ class Methods(unittest.TestCase):
         self.assertIs(ada.read("inbox"), ada.read("inbox"))
         self.assertEqual((Mail.kind("all"), Postbox.kind("all")), ("all of Mail", "all of Postbox"))
 
-    def test_a_key_may_look_at_the_object(self):
+    def test_key_can_use_the_instance(self):
         self.assertIs(Mail("ada").count("inbox"), Mail("ada").count("inbox"))
         self.assertIsNot(Mail("ada").count("inbox"), Mail("bob").count("inbox"))
 
-    def test_an_object_that_cannot_be_told_apart_later_is_refused(self):
+    def test_instance_without_weak_references_is_rejected(self):
         class Point(tuple):
             __slots__ = ()
 
@@ -248,10 +248,10 @@ class Methods(unittest.TestCase):
             def scaled(self, scale):
                 return [scale * part for part in self]
 
-        with self.assertRaisesRegex(TypeError, r"key doesn't look at it \(self\)"):
+        with self.assertRaisesRegex(TypeError, r"key does not use the instance \(self\)"):
             Point((1, 2)).scaled(2)
 
-    def test_threads_that_come_at_once_know_one_object(self):
+    def test_concurrent_threads_agree_on_an_instance_id(self):
         interval = sys.getswitchinterval()
         sys.setswitchinterval(1e-6)  # each step has its turn, as without the GIL
         self.addCleanup(sys.setswitchinterval, interval)
@@ -267,7 +267,7 @@ class Methods(unittest.TestCase):
 
 
 class Terms(unittest.TestCase):
-    def test_another_payload_is_refused(self):
+    def test_other_fingerprint_is_rejected(self):
         with Table(completed_ttl=60) as table:
             refund = dedupe(table, key=lambda name, cents: name, fingerprint=lambda name, cents: cents)(
                 lambda *_: "done"
@@ -294,7 +294,7 @@ class Corrections(Sqlite, unittest.TestCase):
     def tables(self):
         return Table(completed_ttl=60), self.table()
 
-    def test_a_day_is_forgotten_or_renewed(self):
+    def test_forget_and_renew_affect_one_key(self):
         for table in self.tables():
             rows = {"May": 1, "June": 1}
             load = dedupe(table, key=lambda day, verbose=False: day, scope="load")(lambda day, verbose=False: rows[day])
@@ -305,7 +305,7 @@ class Corrections(Sqlite, unittest.TestCase):
             self.assertEqual([load("May"), load("June"), other("May")], [2, 1, 1])
             self.assertEqual([load.renew("June", verbose=True), load("June")], [2, 2])
 
-    def test_tasks(self):
+    def test_forget_and_renew_work_for_coroutines(self):
         async def main(table):
             @once(table, scope="load")
             async def load(day):
@@ -337,7 +337,7 @@ class Corrections(Sqlite, unittest.TestCase):
         Mail.read.forget(ada, "inbox")
         self.assertEqual([ada.read("inbox") is before[0], bob.read("inbox") is before[1]], [False, True])
 
-    def test_the_tables_forget_says_what_to_write(self):
+    def test_table_forget_warns_about_function_keys(self):
         for table in self.tables():
             decorated = once(table)(plain)
             decorated(7)
@@ -352,7 +352,7 @@ class Corrections(Sqlite, unittest.TestCase):
 
 
 class OverAStore(Sqlite, unittest.TestCase):
-    def test_a_module_with_a_name_that_was_made_up_is_a_warning(self):
+    def test_generated_module_name_warns(self):
         table = self.table()
         for module, file, count in (
             ("prefix_3f2a_sales", "dags/sales.py", 1),
@@ -399,7 +399,7 @@ class OverAStore(Sqlite, unittest.TestCase):
                 go.set()
         self.assertEqual(([check.daemon for check in checks], hook.called), ([True], False))
 
-    def test_objects_that_share_results_are_a_warning(self):
+    def test_instances_sharing_results_warn(self):
         class Shop:
             @dedupe(self.table(), key=lambda self, order: order, scope=None)
             def pay(self, order):
@@ -411,7 +411,7 @@ class OverAStore(Sqlite, unittest.TestCase):
             Shop().pay("7")
         self.assertEqual(caught.filename, __file__)
 
-    def test_a_function_that_others_may_be_taken_for_needs_a_scope(self):
+    def test_ambiguous_function_requires_a_scope(self):
         table = self.table()
         for kind, functions in ambiguous.items():
             for function in functions:
@@ -447,7 +447,7 @@ class OverAStore(Sqlite, unittest.TestCase):
             self.assertEqual(once(table)(pay)(7), "7 is paid")
         self.assertEqual(table.stats().leads, 1)
 
-    def test_clear_names_need_none(self):
+    def test_unambiguous_function_needs_no_scope(self):
         table = self.table()
         for function in unambiguous.values():
             once(table)(function)

@@ -83,7 +83,7 @@ class Logger(Sqlite, unittest.TestCase):
         self.assertNotIn(key, str(logs.output))
         return logs.output[0]
 
-    def test_a_takeover_is_told(self):
+    def test_takeover_is_logged(self):
         self.assertIn(TOOK_OVER, self.taken_over())
 
     def test_a_child_has_a_listener_of_its_own(self):
@@ -91,7 +91,7 @@ class Logger(Sqlite, unittest.TestCase):
         self.setUp()
         self.assertIn(TOOK_OVER, in_child(self.taken_over))
 
-    def test_a_store_that_goes_away_and_comes_back_is_told(self):
+    def test_store_outage_and_recovery_are_logged(self):
         with self.assertLogs("onceflight") as logs:
             lead = self.table(lease=0.4, store_timeout=0.2).begin(self.key())
             locker = self.locked()
@@ -109,7 +109,7 @@ class Logger(Sqlite, unittest.TestCase):
         with python("-c", EXIT_WHILE_CHECKING, self.url) as process:
             self.assertEqual(process.communicate(timeout=PATIENCE), ("checked\n", ""))
 
-    def test_nobody_listens_where_nothing_is_logged(self):
+    def test_no_listener_starts_without_log_handlers(self):
         for arguments, names in (([], "['MainThread']\n"), (["logs"], "['MainThread', 'onceflight-log']\n")):
             with python("-c", THREADS, self.url, *arguments) as process:
                 self.assertEqual(process.communicate(timeout=PATIENCE), (names, ""))

@@ -1,4 +1,4 @@
-"""``@dedupe`` on generators: several readers of one stream."""
+"""``@dedupe`` on generators: several readers share one stream."""
 
 import asyncio
 import itertools
@@ -41,7 +41,7 @@ def chat(table, model, **terms):
 
 
 class Threads(Sqlite, unittest.TestCase):
-    def test_a_second_caller_gets_what_is_there_and_reads_along(self):
+    def test_late_caller_reads_the_stream_from_its_start(self):
         for table in (Table(), self.table()):
             ask = chat(table, model := Model("Tea"))
             first, second, slow = ask("tea?"), ask("tea?"), ask("tea?")
@@ -50,7 +50,7 @@ class Threads(Sqlite, unittest.TestCase):
             model.say("is", "ready", None)
             self.assertEqual((list(second), list(slow), model.calls), (["is", "ready"], ["is", "ready"], 1))
 
-    def test_work_that_is_not_kept_ends_with_its_last_reader(self):
+    def test_uncached_stream_ends_with_its_last_reader(self):
         ask = chat(Table(), model := Model("Tea"))
         self.assertEqual(next(ask("tea?")), "Tea")
         self.assertTrue(model.has_ended.wait(PATIENCE))
@@ -61,7 +61,7 @@ class Threads(Sqlite, unittest.TestCase):
         model.say("is ready")
         self.assertTrue(model.has_ended.wait(PATIENCE))
 
-    def test_work_that_is_kept_is_finished(self):
+    def test_cached_stream_runs_to_its_end(self):
         memory = Table(completed_ttl=LONG)
         for one, other in ((memory, memory), (self.table(), self.table())):
             model = Model("Tea")
@@ -72,7 +72,7 @@ class Threads(Sqlite, unittest.TestCase):
             model.say("Anew", None)
             self.assertEqual(list(ask.renew("tea?")), ["Anew"])
 
-    def test_all_readers_get_the_error_after_the_items_and_it_is_not_kept(self):
+    def test_error_follows_the_items_and_is_not_cached(self):
         ask = chat(Table(completed_ttl=LONG), model := Model("Tea"))
         readers = [ask("tea?"), ask("tea?")]
         self.assertEqual([next(each) for each in readers], ["Tea"] * 2)
@@ -90,14 +90,14 @@ class Threads(Sqlite, unittest.TestCase):
         self.assertEqual(list(itertools.islice(fast, 500)), list(range(500)))
         self.assertEqual((next(count("k")), next(fast)), (0, 500))
 
-    def test_a_reader_that_is_too_far_behind_is_told(self):
+    def test_lagging_reader_gets_an_error(self):
         ask = chat(Table(max_response_len=1000), Model(*["word"] * 100, None))
         fast, slow = ask("k"), ask("k")
         next(fast), next(slow)
         self.assertEqual(len(list(fast)), 99)
         self.assertRaisesRegex(onceflight.TooLarge, "behind", next, slow)
 
-    def test_a_stale_list_comes_at_once(self):
+    def test_outdated_list_is_returned_immediately(self):
         table = Table(completed_ttl=LONG, renew_before=LONG)
         ask = chat(table, model := Model("old", None))
         self.assertEqual([list(ask("k")) for _ in range(3)], [["old"]] * 3)
@@ -105,7 +105,7 @@ class Threads(Sqlite, unittest.TestCase):
         until(lambda: table.stats().in_flight == 0 and model.calls == 2, "the renewal")
         self.assertEqual(list(ask("k")), ["new"])
 
-    def test_terms_of_a_call_count(self):
+    def test_call_options_apply(self):
         model = Model([1])
         ask = dedupe(Table(), key=lambda _: "k", fingerprint=str, timeout=0.01, copy=True, scope="chat")(model)
         first, second = ask("tea"), ask("tea")
@@ -126,7 +126,7 @@ class Threads(Sqlite, unittest.TestCase):
         self.assertEqual(len(list(itertools.islice(first, 60))), 60)
         self.assertEqual(next(ask("tea")), "x" * 100)
 
-    def test_a_program_that_ends_finishes_what_is_kept(self):
+    def test_exit_waits_for_a_stored_stream(self):
         program = (
             "import atexit, sys, threading, onceflight; ends = threading.Event()\n"
             "@onceflight.dedupe(onceflight.Table(sys.argv[1]), key=str, scope='chat')\n"
@@ -137,7 +137,7 @@ class Threads(Sqlite, unittest.TestCase):
             self.assertEqual(child.wait(), 0)
         self.assertEqual(list(chat(self.table(), Model("c", None))("tea")), ["a", "b"])
 
-    def test_a_generator_that_reads_itself_is_refused(self):
+    def test_recursive_generator_is_rejected(self):
         @dedupe(Table(), key=str)
         def again(name):
             yield from again(name)
@@ -161,7 +161,7 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
 
         return ask
 
-    async def test_readers_of_any_loop_read_along_though_the_first_is_cancelled(self):
+    async def test_stream_continues_after_the_first_reader_is_cancelled(self):
         ask, has_begun = self.chat(Table()), threading.Event()
 
         async def read():
@@ -179,7 +179,7 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
                 self.words.put_nowait(word)
             self.assertEqual((await other, self.calls), (["Tea", "is ready"], 1))
 
-    async def test_silent_work_is_cancelled_with_its_last_reader(self):
+    async def test_idle_producer_is_cancelled_with_its_last_reader(self):
         table = Table()
         reading = asyncio.ensure_future(self.chat(table)("tea?").__anext__())
         while not self.calls:
@@ -187,7 +187,7 @@ class Tasks(unittest.IsolatedAsyncioTestCase):
         reading.cancel()
         await asyncio.wait_for(self.has_ended.wait(), PATIENCE)
 
-    async def test_work_that_is_kept_is_finished(self):
+    async def test_cached_stream_runs_to_its_end(self):
         ask = self.chat(Table(completed_ttl=LONG))
         first = ask("tea?")
         self.words.put_nowait("Tea")

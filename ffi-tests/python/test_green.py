@@ -1,4 +1,4 @@
-"""Green threads, as of gevent: who waits lets the others of its thread go on."""
+"""A waiting green thread, as in gevent, does not block the others."""
 
 import select
 import unittest
@@ -51,7 +51,7 @@ print("done")
 
 
 class Green(Sqlite, unittest.TestCase):
-    def test_a_wait_lets_the_others_of_its_thread_go_on(self):
+    def test_wait_yields_to_other_green_threads(self):
         for url in ("memory:", self.url):
             with self.subTest(url), Table(url) as table:
                 lead = table.begin("k")
@@ -64,12 +64,12 @@ class Green(Sqlite, unittest.TestCase):
                 with mock.patch.object(select, "select", switch):
                     self.assertEqual(table.begin("k").data, b"paid")
 
-    def test_gevent(self):
+    def test_gevent_threads_share_a_call(self):
         for url in ("memory:", self.url):
             with self.subTest(url), self.gevent(GEVENT, url) as process:
                 self.assertEqual(process.communicate(timeout=PATIENCE), ("{'done'} 1\n", ""))
 
-    def test_others_go_on_while_the_store_is_slow(self):
+    def test_slow_store_does_not_block_other_green_threads(self):
         """The lock is let go by another green thread. If that stood still, each call would fail in the end."""
         with self.gevent(SLOW, self.path, LOCKER) as process:
             self.assertEqual(process.communicate(timeout=PATIENCE), ("done\n", ""))

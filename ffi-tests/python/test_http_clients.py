@@ -1,4 +1,4 @@
-"""``onceflight.httpx`` and ``onceflight.requests``, in an environment that has both libraries."""
+"""Runs the tests of ``onceflight.httpx`` and ``onceflight.requests`` in an environment with both libraries."""
 
 import os
 import subprocess
@@ -20,8 +20,8 @@ class Clients(unittest.TestCase):
     def test_rules_of_settings_and_streams(self):
         self.run_tests("client_rules", "client_streams", "-k", "client_rules.[!O]*", "-k", "client_streams.*")
 
-    def test_patience_and_visitors(self):
-        self.run_tests("client_patience", "client_visitors", "dashboard_example")
+    def test_timeouts_and_visitors(self):
+        self.run_tests("client_timeouts", "client_visitors", "dashboard_example")
 
     def test_the_gateway(self):
         self.run_tests("gateway_example")
@@ -31,7 +31,7 @@ class Clients(unittest.TestCase):
             install = [python() or "false", "-m", "pip", "install", "-q", "--target", folder, "urllib3==1.26.20"]
             if subprocess.run(install, capture_output=True, timeout=5 * PATIENCE).returncode:
                 self.skipTest("it can't be installed")
-            self.run_tests("http_clients.OverRequests", "client_patience.Threads", before=[folder])
+            self.run_tests("http_clients.OverRequests", "client_timeouts.Threads", before=[folder])
 
     def run_tests(self, *names, before=()):
         if python() is None:

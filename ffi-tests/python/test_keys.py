@@ -1,4 +1,4 @@
-"""What a key, a principal, a payload and a response may be, and which bytes they are."""
+"""The accepted types and the encodings of keys, principals, payloads and responses."""
 
 import enum
 import os
@@ -96,22 +96,22 @@ NO_KEYS = [True, 1.5, None, Plain.ONE, {1: 2}, [1], {1}, object(), int, ("a", No
 
 
 class Keys(TestCase):
-    def test_their_bytes(self):
+    def test_plain_key_encoding_is_stable(self):
         for key, expected in KEYS:
             with self.subTest(key=key):
                 self.assertEqual(to_key(key), expected)
 
-    def test_what_differs_has_another_key(self):
+    def test_distinct_values_have_distinct_keys(self):
         keys = ["7", 7, ("7",), (7,), ("7", ""), ("", "7"), (("7",),), "12", ("1", "2"), ID, str(ID), ID.hex, ID.int]
         self.assertEqual(len({to_key(key) for key in keys}), len(keys))
 
-    def test_a_principal_or_a_field_is_nothing_else(self):
+    def test_principals_and_fields_accept_only_plain_keys(self):
         for key in NO_KEYS:
             for call in (lambda: fingerprint(key), lambda: request_key("GET", "/", [("Accept", key)])):
                 with self.subTest(key=key), self.assertRaisesRegex(TypeError, "[Pp]ass .*text"):
                     call()
 
-    def test_what_is_no_value_is_refused_wherever_it_may_come(self):
+    def test_non_values_are_rejected_everywhere(self):
         itself = []
         itself.append(itself)
         with Table() as table:
@@ -129,7 +129,7 @@ class Keys(TestCase):
                         call()
             self.assertEqual(table.stats().leads, 0)
 
-    def test_the_bytes_of_values(self):
+    def test_value_encoding_is_stable(self):
         for key, expected in KEYS + VALUES:
             with self.subTest(key=key):
                 self.assertEqual(to_name(key), expected)
@@ -160,7 +160,7 @@ class Keys(TestCase):
                 self.assertEqual(find(what), f"rows of {what}")
                 self.assertEqual(table.run(what, lambda: "elsewhere"), "elsewhere")
 
-    def test_a_function_may_be_known_by_a_dict(self):
+    def test_function_key_can_be_a_dict(self):
         with Table(completed_ttl=60) as table:
             search = dedupe(table, key=lambda **terms: terms)(lambda **terms: terms)
             red = {"colour": "red", "size": 1}
@@ -177,7 +177,7 @@ class Keys(TestCase):
                 self.assertEqual(search(option=option), {"option": option})
             self.assertEqual(table.stats().leads, 5 + len(options))
 
-    def test_integers_tell_payloads_apart(self):
+    def test_integers_are_distinct_fingerprints(self):
         with Table(completed_ttl=60) as table:
             table.begin("k", fingerprint=7).complete(b"paid")
             self.assertEqual(table.begin("k", fingerprint=7).data, b"paid")
@@ -236,7 +236,7 @@ def having(value, **attributes):
 
 
 class Likeness(TestCase):
-    def test_classes_of_one_name_in_two_modules(self):
+    def test_same_class_name_in_two_modules_is_distinct(self):
         names = set()
         for module in (ModuleType("users"), ModuleType("orders")):
             module.Id = having(make_dataclass("Id", ["number"]), __module__=module.__name__)
@@ -245,7 +245,7 @@ class Likeness(TestCase):
                 names |= {to_name(module.Id(1)), to_name(module.Kind.NEW)}
         self.assertEqual(len(names), 4)
 
-    def test_all_state_counts(self):
+    def test_key_includes_all_state(self):
         for make in (
             lambda it: Dated("a", it),
             lambda it: having(Question("a"), token=it),
@@ -260,7 +260,7 @@ class Likeness(TestCase):
                 self.assertEqual(to_name(make(1)), to_name(make(1)))
                 self.assertNotEqual(to_name(make(1)), to_name(make(2)))
 
-    def test_what_cannot_be_told_apart_is_refused(self):
+    def test_indistinguishable_values_are_rejected(self):
         for key in (Connection("a"), make_dataclass("Id", ["number"])(1), enum.Enum("Kind", "NEW").NEW):
             with self.subTest(key), self.assertRaisesRegex(TypeError, "pass .*text"):
                 to_name(key)
@@ -277,7 +277,7 @@ class Likeness(TestCase):
             with self.subTest(one):
                 self.assertEqual(to_name(one), to_name(other))
 
-    def test_values_of_frameworks(self):
+    def test_framework_values_are_keys(self):
         if python() is None:
             self.skipTest("no environment for them")
         environment = dict(os.environ, ONCEFLIGHT_LIBRARY=LIBRARY, PYTHONPATH=str(ROOT / "python"))
@@ -304,7 +304,7 @@ class Lengths(Sqlite, TestCase):
                 table.begin(text).complete(b"read")
                 self.assertEqual(table.begin(text).data, b"read")
 
-    def test_a_limit_that_was_set_stays_one(self):
+    def test_explicit_max_key_len_is_enforced(self):
         table, key = self.table(max_key_len=100_000), self.key() * 3000
         table.run(key, lambda: 1)
         self.assertEqual(table.look_up(key).key, key.encode())
@@ -313,7 +313,7 @@ class Lengths(Sqlite, TestCase):
 
 
 class Contents(TestCase):
-    def test_a_response_is_bytes(self):
+    def test_response_accepts_bytes(self):
         with Table(completed_ttl=60) as table:
             for number, data in enumerate([b"paid", bytearray(b"paid"), memoryview(b"paid")]):
                 table.begin(number).complete(data)
@@ -321,7 +321,7 @@ class Contents(TestCase):
             table.begin("copy").complete(table.begin(0))  # a Response of another table, say
             self.assertEqual(table.begin("copy").data, b"paid")
 
-    def test_nothing_else_is(self):
+    def test_response_rejects_other_types(self):
         with Table() as table, table.begin("k") as lead:
             for data in (7, "paid", [1, 2], {1: 2}, None, 1.5):
                 for settle in (lead.complete, lead.cancel_with, lead.abandon_with, lead.checkpoint):

@@ -1,4 +1,4 @@
-"""Many keys in one call, and all keys of one scope, in Python."""
+"""``run_many``, and the operations on all keys of a scope."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ class Cases:
         self.assertIsNot(one, other)
         self.assertEqual((table.stats().in_flight, table.stats().stale), (0, 0))
 
-    def test_wrong_results_are_refused_and_not_kept(self: Any) -> None:
+    def test_wrong_results_are_rejected_and_not_cached(self: Any) -> None:
         table = self.open(completed_ttl=3600)
         wrong: list[tuple[Any, type[Exception], str]] = [
             ([1], ValueError, "1 results for 2 keys"),
@@ -98,7 +98,7 @@ class Cases:
         self.assertRaisesRegex(TypeError, "list of keys", table.run_many, "ab", doubled)
         self.assertRaisesRegex(ValueError, "1 fingerprints", table.run_many, ["a", "b"], doubled, fingerprints=["x"])
 
-    def test_at_most_once_holds_keys_whose_work_may_have_happened(self: Any) -> None:
+    def test_at_most_once_blocks_keys_whose_work_may_have_happened(self: Any) -> None:
         table = self.open(at_most_once=True)
 
         def raises(kind: type[BaseException]) -> Callable[[list[str]], list[str]]:
@@ -139,7 +139,7 @@ class Cases:
         self.assertEqual(table.run_many(["b", "c", "d", "a"], work), ["bb", "cc", "dd", "aa"])
         self.assertEqual(calls, [["d"], ["c"]])
 
-    def test_a_wait_ends(self: Any) -> None:
+    def test_wait_times_out(self: Any) -> None:
         table = self.open()
         with table.begin("busy"):
             for timeout in (0, 0.12):
@@ -216,14 +216,14 @@ class OverAStore(Cases, Sqlite, unittest.TestCase):
         table: onceflight.Table = self.table(**{"scope": uuid.uuid4().hex, "store_timeout": PATIENCE, **options})
         return table
 
-    def test_a_result_that_is_too_large_is_its_leaders_alone(self) -> None:
+    def test_oversized_result_reaches_only_its_leader(self) -> None:
         table = self.open(max_response_len=300)
         with self.assertWarnsRegex(Warning, "max_response_len"):
             self.assertEqual(table.run_many(["a", "b" * 200], doubled), ["aa", "b" * 400])
         small, large = table.run_many(["a", "b" * 200], never, return_exceptions=True)
         self.assertEqual((small, type(large)), ("aa", onceflight.NotKept))
 
-    def test_outdated_results_are_made_anew_together(self) -> None:
+    def test_outdated_results_are_recomputed_together(self) -> None:
         table, calls = self.open(), []
 
         class Newer:
@@ -267,7 +267,7 @@ class OverAStore(Cases, Sqlite, unittest.TestCase):
 
 
 class WhileTheStoreIsAway(Sqlite, unittest.TestCase):
-    def test_results_are_saved_once_it_is_back(self) -> None:
+    def test_results_are_saved_once_the_store_recovers(self) -> None:
         table, lockers = self.table(store_timeout=0.5, at_most_once=True), []
         keys = [str(number) for number in range(200)]
 

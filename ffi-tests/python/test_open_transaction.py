@@ -1,4 +1,4 @@
-"""``Table.run`` in an open transaction of Django's: its rows could be rolled back, and the result would stay."""
+"""``Table.run`` in an open Django transaction, whose rollback must not leave a cached result."""
 
 import unittest
 
@@ -53,11 +53,11 @@ class OpenTransactions(Sqlite, unittest.TestCase):
         # When that is logged can't be told.
         return [line for line in out.splitlines() if not line.startswith("a caller took over")]
 
-    def test_in_the_tables_own_file_the_result_isnt_kept(self):
+    def test_result_is_not_stored_if_the_transaction_locks_the_store(self):
         refused = "Unrecorded [(7,)] True"
         self.assertEqual(self.said(self.url), [refused, refused, "[(0,)]", "[(8,)]"])
 
-    def test_elsewhere_there_is_a_warning_and_a_rollback_drops_the_result(self):
+    def test_other_database_warns_and_rollback_forgets_the_result(self):
         warning = "the work of a run has written to the dat"
         self.assertEqual(self.said(f"{self.url}.keys"), [warning, "[(7,)]", "[(7,)]", "[(1,)]", "[(8,)]", "[(1,)]"])
 

@@ -1,4 +1,4 @@
-"""A function in memory with a ``ttl`` of its own."""
+"""The in-memory fast path of a function with its own ``ttl``."""
 
 import math
 import unittest
@@ -11,7 +11,7 @@ from support import until_waiting
 
 
 class OwnTtl(unittest.TestCase):
-    def test_it_counts_in_place_of_the_tables_and_needs_no_steps(self):
+    def test_function_ttl_overrides_the_table_ttl_on_the_fast_path(self):
         for usual, own, leads in ((0, 3600, 1), (3600, 0, 2), (3600, math.inf, 1), (3600, 3600, 1)):
             with self.subTest(usual=usual, own=own), Table(completed_ttl=usual) as table:
                 rows = dedupe(table, key=str, ttl=own)(lambda day: [day])
@@ -19,7 +19,7 @@ class OwnTtl(unittest.TestCase):
                     self.assertEqual([rows(1), rows(1)], [[1], [1]])
                 self.assertEqual((table.stats().leads, table.stats().completed), (leads, 2 - leads))
 
-    def test_it_counts_for_a_follower_that_comes_to_lead(self):
+    def test_function_ttl_applies_to_a_promoted_follower(self):
         class Leaves(BaseException):
             pass
 

@@ -1,4 +1,4 @@
-"""Results that others can't have: their caller gets them, all others are told why, and the work is done once."""
+"""Unshareable results: the leader gets the result, the others get the reason, and the work runs once."""
 
 import asyncio
 import dataclasses
@@ -62,7 +62,7 @@ def done_with(value):
 
 
 class InMemory(unittest.TestCase):
-    def test_what_can_be_used_once_is_its_callers_alone(self):
+    def test_single_use_result_reaches_only_its_leader(self):
         for kind, (make, advice) in ONCE.items():
             with self.subTest(kind), Table(completed_ttl=60) as table:
                 made = []
@@ -96,7 +96,7 @@ class InMemory(unittest.TestCase):
                 self.assertIs(table.run("k", self.fail), value)
                 done_with(value)
 
-    def test_tasks(self):
+    def test_tasks_follow_the_same_rules(self):
         async def main(table):
             for key, make in (("generator", rows), ("file", io.BytesIO)):
 
@@ -113,7 +113,7 @@ class InMemory(unittest.TestCase):
 
 
 class Functions(unittest.TestCase):
-    def test_a_function_that_shows_it_is_not_called(self):
+    def test_single_use_function_is_rejected_without_a_call(self):
         with Table() as table:
             for fn in (fetch, Client(), functools.partial(fetch), Client().__call__):
                 with self.assertRaisesRegex(TypeError, r"await table\.aio\.run"):
@@ -133,7 +133,7 @@ class Functions(unittest.TestCase):
                 decorated = dedupe(table, key=lambda: "k")(fn)
                 self.assertEqual(asyncio.run(decorated()), "page")
 
-    def test_a_plain_function_that_is_awaited_has_done_its_work(self):
+    def test_plain_function_is_accepted_by_aio_run(self):
         calls = []
         with Table(completed_ttl=60) as table:
             for _ in range(2):
@@ -171,21 +171,21 @@ class OverAStore(Sqlite, unittest.TestCase):
         self.assertEqual([warning.filename for warning in ours], [__file__])
         return told
 
-    def test_what_cannot_be_written(self):
+    def test_unserializable_result_is_not_kept(self):
         for kind, (make, advice) in {**ONCE, "an object": (object, "another serializer")}.items():
             with self.subTest(kind):
                 for told in self.outcomes(self.table(), make):
                     self.assertRegex(told, "mustn't be done again.*" + advice)
 
-    def test_what_is_too_large(self):
+    def test_oversized_result_is_not_kept(self):
         for told in self.outcomes(self.table(max_response_len=1000), lambda: "large" * 1000):
             self.assertRegex(told, "mustn't be done again.*max_response_len")
 
-    def test_where_not_even_the_reason_fits(self):
+    def test_work_is_not_repeated_if_even_the_reason_is_too_large(self):
         for told in self.outcomes(self.table(max_response_len=4), lambda: "too large"):
             self.assertRegex(told, "executed|done")
 
-    def test_tasks(self):
+    def test_tasks_follow_the_same_rules(self):
         calls = []
 
         async def work():
@@ -204,7 +204,7 @@ class OverAStore(Sqlite, unittest.TestCase):
         asyncio.run(main())
         self.assertEqual(len(calls), 1)
 
-    def test_a_release_that_knows_no_such_record_runs_nothing_either(self):
+    def test_older_release_does_not_repeat_unkept_work(self):
         """It takes the record for an exception of fn."""
         table, key = self.table(), self.key()
         with self.assertWarns(RuntimeWarning):
@@ -231,13 +231,13 @@ def report(*fields):
 
 @on_every_store
 class ForOthers(Sqlite, unittest.TestCase):
-    def test_a_finished_process(self):
+    def test_completed_process_is_stored(self):
         key, command = self.key(), [sys.executable, "-c", "print(7); exit(3)"]
         for work in (lambda: subprocess.run(command, capture_output=True), self.fail):
             done = self.table().run(key, work)
             self.assertEqual((done.args, done.returncode, done.stdout, done.stderr), (command, 3, b"7\n", b""))
 
-    def test_what_needs_no_serializer(self):
+    def test_simple_values_bypass_a_failing_serializer(self):
         for value in (None, 7, True):
             key = self.key()
             with self.assertWarnsRegex(RuntimeWarning, "others get the result as typed_json"):
@@ -261,7 +261,7 @@ class OfEarlierCode(Sqlite, unittest.TestCase):
             table.run(key, lambda: old(1))
         return table, key
 
-    def test_what_cannot_be_read_is_made_anew_once(self):
+    def test_unreadable_result_is_recomputed_once(self):
         changes = [
             (typed_json, report("rows"), [1], report("rows", "day"), [2, 3]),
             (typed_json, namedtuple("Row", "a"), [1], namedtuple("Row", "a b"), [2, 3]),
@@ -276,7 +276,7 @@ class OfEarlierCode(Sqlite, unittest.TestCase):
                     self.assertEqual(run(table, key, lambda: new(*after)), new(*after))
                     self.assertEqual(run(table, key, self.fail), new(*after))
 
-    def test_it_is_made_anew_each_time(self):
+    def test_unreadable_result_is_recomputed_after_each_change(self):
         table, key, old, new = self.table(), self.key(), report("rows"), report("rows", "day")
         for day in range(3):
             with define(old):
@@ -339,7 +339,7 @@ class OfEarlierCode(Sqlite, unittest.TestCase):
 
 
 class UsedUp(unittest.TestCase):
-    def test_a_closed_file(self):
+    def test_closed_file_is_not_shared(self):
         with open(__file__) as file:
             pass
         self.assertIsNotNone(callee.used_up(file))

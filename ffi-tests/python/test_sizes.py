@@ -1,4 +1,4 @@
-"""``max_completed_bytes`` holds for what results keep alive."""
+"""``max_completed_bytes`` limits the memory that results keep alive."""
 
 import gc
 import logging
@@ -72,7 +72,7 @@ class Limits(unittest.TestCase):
 
 
 class Objects(Limits):
-    def test_the_limit_holds(self):
+    def test_byte_limit_is_enforced(self):
         model = Node(bytes(2 * LIMIT))
         works = {
             "bytes": lambda: bytes(LENGTH),
@@ -95,7 +95,7 @@ class Objects(Limits):
             with self.subTest(name):
                 self.assert_limit_holds(work)
 
-    def test_what_results_share_counts_once_and_until_the_last(self):
+    def test_shared_block_counts_once_until_its_last_result_is_removed(self):
         batch = bytes(LIMIT // 2)
         with Table(completed_ttl=3600, max_completed_bytes=LIMIT) as table:
             for key in range(10):
@@ -115,24 +115,24 @@ class Objects(Limits):
             self.assertEqual((table.stats().leads, len(logged.output)), (3, 1))
             table.run("small", self.fail)
 
-    def test_a_model_stays_loaded_under_a_limit_that_nobody_has_set(self):
+    def test_model_stays_cached_under_the_default_limit(self):
         with Table(completed_ttl=3600) as table:
             model = table.run("model", lambda: Node([Node(bytes(300 << 20))]))
             self.assertIs(table.run("model", self.fail), model)
 
-    def test_two_models_stay_loaded_under_that_limit(self):
+    def test_two_models_stay_cached_under_the_default_limit(self):
         with Table(completed_ttl=3600) as table:
             models = [table.run(key, lambda: Node(Node(bytes(160 << 20)))) for key in range(2)]
             self.assertEqual([table.run(key, self.fail) for key in range(2)], models)
 
-    def test_that_limit_says_once_that_it_drops_results(self):
+    def test_default_limit_warns_once_about_evictions(self):
         with Table(completed_ttl=3600) as table, self.assertLogs("onceflight") as logged:
             for key in range(3):
                 table.run(key, lambda: Item(Item(bytes(160 << 20))))
         self.assertEqual(len(logged.output), 1)
         self.assertIn("max_completed_bytes", logged.output[0])
 
-    def test_a_size_that_fails_costs_no_result(self):
+    def test_failing_sizeof_does_not_lose_the_result(self):
         class Broken:
             def __sizeof__(self):
                 raise OSError
@@ -142,7 +142,7 @@ class Objects(Limits):
 
 
 class Libraries(unittest.TestCase):
-    def test_numpy_and_pandas(self):
+    def test_numpy_and_pandas_results_are_measured(self):
         if python() is None:
             self.skipTest("no environment for them")
         environment = dict(os.environ, ONCEFLIGHT_LIBRARY=LIBRARY, PYTHONPATH=str(ROOT / "python"))

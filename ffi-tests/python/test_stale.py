@@ -1,4 +1,4 @@
-"""Old results while new ones are made; results that aren't valid any more; tables that travel; one caller at a time."""
+"""Outdated results during a refresh, invalid results, pickled tables, and ``one_at_a_time``."""
 
 import asyncio
 import ctypes
@@ -57,7 +57,7 @@ class InMemory:
 class Cases:
     """Over a store, each ``table()`` stands for another process."""
 
-    def test_nobody_waits_and_one_renews(self):
+    def test_one_caller_refreshes_and_none_waits(self):
         tables, key, query = [self.table(), self.table()], self.key(), Query("old")
         loads = [dedupe(table, key=str, scope="sales", **STALE)(query) for table in tables]
         loads[0](key)
@@ -121,7 +121,7 @@ class Cases:
         with table.begin(key, **terms) as lead:
             self.assertEqual((lead.stale().data, table.begin(key, **terms).data), (b"old", b"old"))
 
-    def test_a_file_that_is_gone_is_made_once_more(self):
+    def test_invalid_result_is_recomputed_once(self):
         """Catches a late caller that drops the new result, which is the same path."""
         tables, key, made = [self.table(), self.table()], self.key(), []
         folder = tempfile.TemporaryDirectory()
@@ -152,7 +152,7 @@ class Cases:
         asyncio.run(tables[1].aio.run(key, make, ttl=LONG, valid=os.path.exists))
         self.assertEqual(len(made), 3)
 
-    def test_nobody_gets_a_stale_result_that_is_not_valid(self):
+    def test_invalid_outdated_result_is_never_returned(self):
         table, key, query = self.table(), self.key(), Query(1, 2)
         terms = {"ttl": LONG, "renew_before": LONG}
         table.run(key, query, **terms)
@@ -165,7 +165,7 @@ class Cases:
             self.assertEqual((waits.result(), query.calls), (3, 3))
         renewals_end()
 
-    def test_one_at_a_time(self):
+    def test_one_at_a_time_excludes_other_callers(self):
         tables, key, inside, seen = [self.table(), self.table()], self.key(), [], []
         tables[0].run(key, str, ttl=LONG)  # a result under the same key makes no difference
 
@@ -211,7 +211,7 @@ class Cases:
 
 
 class Memory(InMemory, Cases, unittest.TestCase):
-    def test_what_makes_no_sense_is_refused_with_the_reason(self):
+    def test_invalid_options_are_rejected_with_a_reason(self):
         for call, why in (
             (lambda: Table(at_most_once=True, stale_for=60), "repeats the work"),
             (lambda: dedupe(Table(at_most_once=True), key=str, **STALE)(str), "repeats the work"),
@@ -248,10 +248,10 @@ class Stores(Sqlite, Cases, unittest.TestCase):
         self.assertEqual(table.run(key, lambda: "newer"), "new")
         renewals_end()
 
-    def test_at_most_once_refuses_a_check_that_would_repeat_work(self):
+    def test_at_most_once_rejects_valid(self):
         self.assertRaises(onceflight.InvalidArgument, self.table(at_most_once=True).run, "k", str, valid=bool)
 
-    def test_a_table_travels_to_a_pool_of_processes(self):
+    def test_table_can_be_sent_to_a_process_pool(self):
         table, key = self.table(serializer=json, completed_ttl=LONG), self.key()
         with tempfile.NamedTemporaryFile() as calls:
             with ProcessPoolExecutor(2, multiprocessing.get_context("spawn")) as pool:
@@ -276,7 +276,7 @@ class Stores(Sqlite, Cases, unittest.TestCase):
 
 
 class Travel(Sqlite, unittest.TestCase):
-    def test_a_relative_path_and_the_options_go_along(self):
+    def test_pickle_preserves_a_relative_path_and_the_options(self):
         program = (
             "import os, pickle, sys, onceflight; os.chdir(os.path.dirname(sys.argv[1]));"
             "print(pickle.dumps(onceflight.Table('sqlite:a table.db', at_most_once=True)).hex())"
@@ -286,7 +286,7 @@ class Travel(Sqlite, unittest.TestCase):
                 self.assertRaises(ZeroDivisionError, table.run, "k", lambda: 1 / 0)
         self.assertRaises(onceflight.Unknown, self.table(at_most_once=True).run, "k", str)
 
-    def test_a_store_that_is_away_fails_the_call_and_not_the_unpickling(self):
+    def test_unavailable_store_fails_the_call_and_not_unpickling(self):
         table = self.table()
         packed = pickle.dumps(table).replace(b"/a table.db", b"/a/table.db")
         self.assertRaises(onceflight.OnceflightError, pickle.loads(packed).run, "k", str)
@@ -310,7 +310,7 @@ class InC(unittest.TestCase):
             api.response_free(old)
             self.assertEqual((api.stale(table, lead, None), api.stale(None, lead, ctypes.byref(old))), (E_NULL,) * 2)
 
-    def test_at_most_once_refuses_it(self):
+    def test_at_most_once_rejects_staleness(self):
         options = api.options_new()
         self.addCleanup(api.options_free, options)
         api.options_set_at_most_once(options, 1)

@@ -1,4 +1,4 @@
-"""What results over a store may be."""
+"""The default serializer for results over a store."""
 
 import dataclasses
 import enum
@@ -125,13 +125,13 @@ PLAIN = [None, True, 1, 1.5, "ü!", "!", "!{}", [1, [2]], {"a": {"b": None}}, {"
 
 
 class Values(unittest.TestCase):
-    def test_what_is_read_is_what_was_written(self):
+    def test_values_round_trip(self):
         for value in TYPED + PLAIN:
             with self.subTest(value):
                 read = typed_json.loads(typed_json.dumps(value).encode())
                 self.assertEqual((read, repr(read)), (value, repr(value)))
 
-    def test_what_json_has_is_written_as_ever(self):
+    def test_plain_json_is_written_unchanged(self):
         for value in [*PLAIN, {1: "a", None: 2.5}, {"status": Status.PAID, "size": Size.SMALL}]:
             self.assertEqual(typed_json.dumps(value), json.dumps(value))
             self.assertEqual(typed_json.loads(json.dumps(value).encode()), json.loads(json.dumps(value)))
@@ -144,7 +144,7 @@ class Values(unittest.TestCase):
             got = typed_json.loads(typed_json.dumps(value))
             self.assertEqual((got, repr(got)), (read, repr(read)))
 
-    def test_stored_forms_stay(self):
+    def test_stored_format_is_stable(self):
         value = {"paid": Decimal("9.90"), "by": UUID(int=7), "at": datetime(2026, 7, 1, tzinfo=PARIS), "to": (1,)}
         text = (
             '!{"paid": {"!decimal": "9.90"}, "by": {"!uuid": "00000000-0000-0000-0000-000000000007"}, '
@@ -153,7 +153,7 @@ class Values(unittest.TestCase):
         self.assertEqual(typed_json.dumps(value), text)
         self.assertEqual(typed_json.loads(text), value)
 
-    def test_a_program_writes_its_classes_as_others_import_them(self):
+    def test_script_classes_use_their_import_names(self):
         with tempfile.TemporaryDirectory() as place:
             Path(place, "shop.py").write_text(
                 "import dataclasses\n"
@@ -173,7 +173,7 @@ class Values(unittest.TestCase):
             self.addCleanup(sys.modules.pop, "shop")
             self.assertEqual(typed_json.loads(text), shop.Receipt(7))
 
-    def test_what_could_not_be_read_is_not_written(self):
+    def test_unreadable_values_are_not_written(self):
         @dataclasses.dataclass
         class Local:
             a: int
@@ -185,7 +185,7 @@ class Values(unittest.TestCase):
         self.assertEqual(typed_json.loads(typed_json.dumps(local)), (1,))
         self.assertEqual(typed_json.loads(typed_json.dumps((enum.IntEnum("Local", "A").A,))), (1,))
 
-    def test_a_class_that_has_changed(self):
+    def test_changed_class_is_migrated_or_outdated(self):
         text = typed_json.dumps(Receipt(1, None))
         older = text.replace(', "lines": [], "note": ""', "")
         self.assertNotEqual(older, text)
@@ -193,7 +193,7 @@ class Values(unittest.TestCase):
         with self.assertRaisesRegex(TypeError, "has no total"):
             typed_json.loads(older.replace(', "total": null', ""))
 
-    def test_reading_runs_nothing(self):
+    def test_reading_runs_no_user_code(self):
         for text in (
             '!{"!dataclass": ["subprocess:Popen", {"args": "true"}]}',
             '!{"!tuple": ["subprocess:Popen", "true"]}',
@@ -207,13 +207,13 @@ class Values(unittest.TestCase):
 
 
 class Stored(Sqlite, unittest.TestCase):
-    def test_everybody_gets_the_same(self):
+    def test_leader_and_followers_get_equal_values(self):
         table = self.table()
         for number, value in enumerate(TYPED):
             self.assertEqual(table.run(number, lambda: value), value)
             self.assertEqual(self.table().run(number, self.fail), value)
 
-    def test_the_json_module_gives_what_json_has(self):
+    def test_json_module_returns_plain_json_types(self):
         table = self.table(serializer=json)
         self.assertEqual(table.run("k", lambda: (1, 2)), [1, 2])
 
@@ -234,7 +234,7 @@ CHANGED = (
 
 
 class Changed(Sqlite, unittest.TestCase):
-    def test_a_store_says_what_it_changes(self):
+    def test_changed_type_warns(self):
         table = self.table()
         for number, (value, change) in enumerate([*CHANGED, *((value, "") for value in TYPED)]):
             with self.subTest(value), warnings.catch_warnings(record=True) as caught:
@@ -243,7 +243,7 @@ class Changed(Sqlite, unittest.TestCase):
                 self.assertEqual([each.filename for each in caught], [__file__] if change else [])
                 self.assertRegex("".join(str(each.message) for each in caught), f"{change}.*exact" if change else "^$")
 
-    def test_once_for_each_place(self):
+    def test_warning_is_shown_once_per_line(self):
         @dedupe(self.table(), key=lambda number: number)
         def names(number):
             return {number: "Ann"}
@@ -255,12 +255,12 @@ class Changed(Sqlite, unittest.TestCase):
             names(4)
         self.assertEqual([each.filename for each in caught], [__file__] * 2)
 
-    def test_who_chose_a_serializer_knows_it(self):
+    def test_explicit_serializer_does_not_warn(self):
         with warnings.catch_warnings():
             warnings.simplefilter("error")
             self.assertEqual(self.table(serializer=json).run("k", lambda: {7: (1,)}), {"7": [1]})
 
-    def test_the_exact_serializer_keeps_it_or_refuses_it(self):
+    def test_exact_serializer_preserves_or_rejects(self):
         table = self.table(serializer=typed_json.exact)
         for value in (*TYPED, *PLAIN, {7: "a"}, [{"paid": {None: 1}}], Status.PAID, {Status.PAID: 1}, [Size.SMALL]):
             with self.subTest(value):
@@ -276,7 +276,7 @@ class Changed(Sqlite, unittest.TestCase):
 class Exact(unittest.TestCase):
     """What JSON would change without a word."""
 
-    def test_it_comes_back_as_it_went_in(self):
+    def test_value_round_trips_unchanged(self):
         for value in (
             {1: 10, "1": 20},
             {True: 1, "true": 2},
@@ -289,12 +289,12 @@ class Exact(unittest.TestCase):
                 self.assertEqual((read, repr(read)), (value, repr(value)))
         self.assertIs(type(typed_json.loads(typed_json.dumps({"page": Markup("<b>")}))["page"]), Markup)
 
-    def test_what_else_is_in_the_value_changes_nothing(self):
+    def test_round_trip_is_independent_of_sibling_values(self):
         """Keys of a dict come back as text, as a release has it."""
         for other in (1, (1,), Markup("<b>"), {1: 10, "1": 20}):
             self.assertEqual(typed_json.loads(typed_json.dumps([other, {7: "a"}]))[1], {"7": "a"})
 
-    def test_or_it_is_refused(self):
+    def test_value_that_cannot_round_trip_is_rejected(self):
         instant = Instant(2026, 1, 1)
         self.assertEqual(typed_json.loads(typed_json.dumps(instant)), datetime(2026, 1, 1))
         instant.nanoseconds = 5

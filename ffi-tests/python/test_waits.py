@@ -1,4 +1,4 @@
-"""Waits that can't end are refused, those that can are not, and those that take long are logged."""
+"""Deadlocks are rejected, other waits are allowed, and long waits are logged."""
 
 import asyncio
 import os
@@ -13,7 +13,7 @@ from onceflight._table import waits
 
 from support import PATIENCE, Thread, until, until_waiting
 
-SOON = mock.patch.multiple(waits, FIRST=0.05)  # a second look comes soon
+SOON = mock.patch.multiple(waits, CHECK_INTERVAL=0.05)  # a second look comes soon
 LOGGED = mock.patch.multiple(waits, LONG=0.1)
 
 
@@ -29,7 +29,7 @@ class Threads(unittest.TestCase):
             self.assertEqual(again.result(), 42)
         self.assertRegex(logged.output[0], "the key 'report'.* A variable may still have that lead")
 
-    def test_who_was_told_but_is_not_back_yet_closes_no_ring(self):
+    def test_notified_waiter_does_not_form_a_cycle(self):
         """The other thread waits for a lead that is over. It only hasn't run since."""
         told, goes_on = threading.Event(), threading.Event()
 
@@ -61,7 +61,7 @@ class Threads(unittest.TestCase):
             Thread(table.run, "page", work).result().result()
         self.assertRegex(logged.output[0], r"'page', which is led by the thread 'Thread-.*test_waits\.py:\d+$")
 
-    def test_another_thread_may_wait_for_what_goes_on(self):
+    def test_another_thread_can_wait_for_running_work(self):
         with SOON, Table() as table, ThreadPoolExecutor(1) as pool:
             others = []
 
@@ -100,7 +100,7 @@ class Threads(unittest.TestCase):
 
 
 class Tasks(unittest.TestCase):
-    def test_a_ring_of_tasks_is_refused(self):
+    def test_cycle_of_tasks_is_rejected(self):
         async def main(table):
             async def work(number):
                 while table.stats().in_flight < 3:
@@ -150,12 +150,12 @@ class Tasks(unittest.TestCase):
             await asyncio.gather(*tasks)
 
         watched = partial(mock.patch.object, waits.Wait, autospec=True)
-        with SOON, Table() as table, watched("look", side_effect=waits.Wait.look) as looks:
-            with watched("_is_stuck", side_effect=waits.Wait._is_stuck) as checks:
+        with SOON, Table() as table, watched("check", side_effect=waits.Wait.check) as looks:
+            with watched("_is_deadlocked", side_effect=waits.Wait._is_deadlocked) as checks:
                 asyncio.run(main(table))
         self.assertEqual(checks.call_count, 1000)
 
-    def test_a_task_that_nobody_awaits_may_wait(self):
+    def test_unawaited_task_can_wait_for_its_parents_key(self):
         async def main():
             refreshed = []
 
@@ -204,7 +204,7 @@ if ctypes.PyDLL(None).fork() == 0:
 os.wait()
 """
 
-    def test_a_table_opens_anew(self):
+    def test_table_reopens_after_a_fork(self):
         from stores import Sqlite
         from support import python
 
@@ -214,7 +214,7 @@ os.wait()
         with python("-c", self.PROGRAM, store.url) as process:
             self.assertEqual(process.communicate(timeout=PATIENCE), ("[42, 42, 2] 3\n", ""))
 
-    def test_threads_that_come_at_once(self):
+    def test_concurrent_threads_share_one_reset_after_a_fork(self):
         program = """
 import ctypes, os
 from support import Thread
@@ -229,7 +229,7 @@ if ctypes.PyDLL(None).fork() == 0:
         second.append(Thread(table.run, "second", lambda: 2))
         second[0].join(0.2)
 
-    _fork._starts.insert(0, come)
+    _fork._hooks.insert(0, come)
     print(table.run("first", lambda: 1), second[0].result(), flush=True)
     os._exit(0)
 os.wait()

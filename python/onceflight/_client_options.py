@@ -13,7 +13,7 @@ from ._common.keys import Key
 
 
 class ForVisitors(float):
-    """A ``mutation_ttl`` that nobody has set. It counts only for requests of a known visitor."""
+    """The default ``mutation_ttl``, which applies only to requests of a known visitor."""
 
 
 DOUBLE_CLICK = ForVisitors(0.5)  # seconds
@@ -51,24 +51,25 @@ class Options:
 
 
 class Event(NamedTuple):
-    """Reports one request that was coalesced, when it is over."""
+    """Describes a coalesced request after it has finished."""
 
     kind: str
     """``led``, ``failed``, ``declined`` (sent, and too long to share), ``shared``, ``replayed`` or ``timed out``."""
     key: bytes
-    """A hash of what identifies the request, whose content may be secret."""
+    """A hash of the request's identity, whose content may be secret."""
     took: float
-    """Seconds since it began."""
+    """The duration of the request in seconds."""
 
 
 OnEvent = Callable[[Event], None]
 
 caller: ContextVar[Optional[Key]] = ContextVar("onceflight_caller", default=None)
-"""For whom a server sends its requests: equal POSTs for two people are two operations. Set it as each request of theirs
-begins, to an id of the user or of the session. Then a second click of that user, within 500 ms, gets the first answer.
+"""The user on whose behalf a server sends requests, so that equal POSTs for two users are two operations. Set it to a
+user ID or session ID at the start of each incoming request. A second click by that user within 500 ms then gets the
+first response.
 """
 
-_wish: ContextVar[Mapping[str, Any]] = ContextVar("onceflight_wish", default=MappingProxyType({}))
+_overrides: ContextVar[Mapping[str, Any]] = ContextVar("onceflight_wish", default=MappingProxyType({}))
 
 
 @contextmanager
@@ -86,45 +87,45 @@ def wish(
     stale_for: Optional[float] = None,
     renew_before: Optional[float] = None,
 ) -> Iterator[None]:
-    """Sets options for the requests that begin within: those of ``profile``, if one is named, and then these. Other
-    options stay as the ``wish`` around this one has set them.
+    """Sets options for the requests that start inside the block: first those of ``profile``, and then the arguments.
+    Other options are inherited from an enclosing ``wish``.
 
-    Requests with the same ``key``, method and URL are the same request, whatever their credentials and bodies are.
+    Requests with the same ``key``, method and URL are identical, regardless of their credentials and bodies.
 
-    With ``reads``, a POST counts as a request that changes nothing, as a search does. GraphQL's queries always do.
+    With ``reads``, a POST counts as read-only, which suits a search. GraphQL queries always count as read-only.
     """
     options = {"ttl": ttl, "wait": wait, "retry_for": retry_for, "within": within, "at_most_once": at_most_once}
     options.update(stale_for=stale_for, renew_before=renew_before)
     given = {"profile": profile, "key": key, "enabled": enabled, "reads": reads, **options}
     given = {name: value for name, value in given.items() if value is not None}
-    token = _wish.set({"enabled": True, **_wish.get(), **given})
+    token = _overrides.set({"enabled": True, **_overrides.get(), **given})
     try:
         yield
     finally:
-        _wish.reset(token)
+        _overrides.reset(token)
 
 
 @contextmanager
 def alone() -> Iterator[None]:
-    """Requests that begin within are always sent."""
+    """Turns off coalescing for the requests that start inside the block."""
     with wish(enabled=False):
         yield
 
 
-def key_of_wish() -> Optional[Key]:
-    key: Optional[Key] = _wish.get().get("key")
+def explicit_key_option() -> Optional[Key]:
+    key: Optional[Key] = _overrides.get().get("key")
     return key
 
 
-def chosen(usual: Options, profiles: Mapping[str, Options]) -> Options:
-    """Returns the options of a request that begins now: its own first, then those of its profile, then the usual
-    ones.
+def chosen(defaults: Options, profiles: Mapping[str, Options]) -> Options:
+    """Returns the options for a new request. ``wish`` takes precedence over the profile, and the profile over the
+    defaults.
     """
-    own = {name: value for name, value in _wish.get().items() if name not in ("profile", "key")}
-    profile = _wish.get().get("profile")
+    own = {name: value for name, value in _overrides.get().items() if name not in ("profile", "key")}
+    profile = _overrides.get().get("profile")
     if profile is not None and profile not in profiles:
         raise ValueError(f"Coalesce has no profile {profile!r}: name it in profiles=")
-    options = usual if profile is None else profiles[profile]
+    options = defaults if profile is None else profiles[profile]
     if "ttl" in own:
-        own["mutation_ttl"] = min(own["ttl"], options.mutation_ttl)  # a request may ask for less
+        own["mutation_ttl"] = min(own["ttl"], options.mutation_ttl)  # A request may shorten the window.
     return replace(options, **own)

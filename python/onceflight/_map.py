@@ -1,8 +1,9 @@
-"""The map of this package. It has no code. Each folder's ``__init__`` is that folder's map.
+"""An overview of this package. This module has no code; each subpackage's ``__init__`` describes that subpackage.
 
-The *table* is the C library's: of all callers with one key, one *leads*, and the others *follow* and get its outcome.
-A leader *settles* its key: it *completes* with a response, *cancels* if nothing happened, or *abandons* if its work may
-have had an effect. A table with ``at_most_once`` *holds* an abandoned key (``_holds``): callers get ``Unknown``.
+The *table* is implemented by the native library. Of all callers with the same key, one *leads*, and the others *follow*
+and get its outcome. A leader *settles* its key: it *completes* with a response, *cancels* if nothing happened, or
+*abandons* if its work may have had an effect. A table with ``at_most_once`` (``_holds``) blocks an abandoned key, whose
+callers get ``Unknown``.
 
 | part | read in this order | look up when needed |
 |-|-|-|
@@ -13,14 +14,14 @@ have had an effect. A table with ``at_most_once`` *holds* an abandoned key (``_h
 | HTTP servers | ``_http/``, ``_http_middleware``, ``wsgi``, ``_wsgi_response`` | ``asgi``, ``_asgi_response`` |
 | ``@once`` | ``_once/``, ``_once/sqlalchemy/``, ``flask`` | ``django/``, ``fastapi``, ``starlette``, ``sqlalchemy`` |
 
-``@once`` uses no table, and neither does ``sessions`` (with ``_sessions_turn``), which is for replicated state
-machines. A first reading can skip that, ``fingerprint``, ``statements``, ``_operators``, ``_travel`` and ``_alembic``.
-Private files outside the folders keep the names that they were released with, or that pickles have. So do these words:
+``@once`` does not use the table, and neither does ``sessions`` (with ``_sessions_lock``), which serves replicated state
+machines. A first reading can skip ``sessions``, ``fingerprint``, ``statements``, ``_operators``, ``_travel`` (pickle
+support) and ``_alembic``. Some words have two meanings:
 
-| word | means | but |
+| word | usual meaning | exception |
 |-|-|-|
 | name | the bytes of a key | ``Name`` in ``_once`` adds a scope and a fingerprint |
-| record | what a store has for one key | ``Keyed.record`` only names one; a ``Recording`` collects an answer's body |
-| spare | a grant that can be used again | ``Result.spare`` is a result in ``typed_json``, if the serializer failed |
-| stale | a result that is due for renewal | ``Stale`` and ``E_STALE`` say that a lead is over |
+| record | a store's entry for one key | ``Keyed.record`` only names one; a ``Recording`` collects a response body |
+| spare | a reusable grant | ``Result.spare`` is a fallback in ``typed_json`` if the serializer failed |
+| stale | an outdated result | ``Stale`` and ``E_STALE`` mean that a lead has ended or was superseded |
 """

@@ -148,7 +148,7 @@ class Objects:
         """The link's entry goes with it, on whichever thread that is: without the GIL, it needn't be its last holder's."""
 
         def gone(reference: weakref.ref[Link]) -> None:
-            if _fork.is_too_early():
+            if _fork.is_reset_pending():
                 return
             with self._lock:
                 if self.links.get(key) is reference:
@@ -245,10 +245,12 @@ class Objects:
         """Sets the outcome's sizes, and returns whether it fits into the table."""
         length = len(key)
         outcome.native_size = native_size = ENTRY_SIZE + length + fingerprint_len
-        most = self._max_bytes - OVERHEAD - length - native_size
+        overhead = OVERHEAD + length
         if type(outcome.value) in ATOMS and (size := getsizeof(outcome.value)) < BLOCK:  # as size_of, without a call
-            outcome.size, outcome.blocks = size + OVERHEAD + length, NO_BLOCKS
-            return size <= most
+            outcome.size = size = size + overhead
+            outcome.blocks = NO_BLOCKS
+            return size + native_size <= self._max_bytes
+        most = self._max_bytes - overhead - native_size
         size, blocks = size_of(outcome.value, self._max_bytes)
         total = size + sum(blocks.values()) if blocks else size
         if total > self._large and self._is_default_limit:
@@ -257,7 +259,7 @@ class Objects:
                 size, blocks = size_of(outcome.value, self._max_bytes, objects=False, views=views)
                 if (total := size + sum(blocks.values())) <= most:
                     break
-        outcome.size, outcome.blocks = size + OVERHEAD + length, blocks
+        outcome.size, outcome.blocks = size + overhead, blocks
         return total <= most
 
     def _add(self, key: bytes, outcome: Outcome, ttl: float) -> List[Outcome]:

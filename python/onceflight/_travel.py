@@ -1,4 +1,6 @@
-"""A table is pickled as its URL and its options. Each process opens it once, however many tasks bring it along."""
+"""Pickle support for tables. Existing pickles refer to ``unpack`` in this module, so neither may be renamed. A table is
+pickled as its URL and options, and each process opens it once, however many tasks carry it.
+"""
 
 from __future__ import annotations
 
@@ -13,11 +15,11 @@ from ._values.classes import main_script, note_sender
 if TYPE_CHECKING:
     from .table import Table
 
-_arrived: Dict[bytes, Table] = {}  # they stay: a worker drops its arguments after each task
+_unpickled: Dict[bytes, Table] = {}  # The references are strong, because a worker drops its arguments after each task.
 
 
 def anchored(url: str) -> str:
-    """A worker may have another working directory."""
+    """Makes an SQLite path absolute, because a worker may have another working directory."""
     path = url[len("sqlite:") :]
     if not url.startswith("sqlite:") or path.startswith(("/", ":", "file:")):
         return url
@@ -45,15 +47,15 @@ def pack(table: Table, kind: Type[Table], url: str, options: Dict[str, Any]) -> 
 def unpack(
     kind: Type[Table], url: str, options: Dict[str, Any], serializer: Any, sender: Optional[Tuple[int, str]] = None
 ) -> Table:
-    """It doesn't connect yet: an error while a task is unpickled would end the worker, and never reach the caller."""
+    """Does not connect, because an error during unpickling would kill the worker without reaching the caller."""
     if sender is not None and sender != (os.getpid(), main_script()):
         note_sender(sender[1])
     try:
         written = pickle.dumps(serializer)
-    except Exception:  # only cloudpickle can write it, so nothing tells whether it has arrived before
+    except Exception:  # Only cloudpickle can write this serializer, so the table cannot be identified and reused.
         written = b""
     key = repr((kind, url, options)).encode() + written
-    table = _arrived.get(key)
+    table = _unpickled.get(key)
     if table is None or table._closed:
         table = kind.__new__(kind)
         table._checks_store = False
@@ -62,5 +64,5 @@ def unpack(
             table, url, serializer=importlib.import_module(serializer) if is_module else serializer, **options
         )
         if written:
-            _arrived[key] = table
+            _unpickled[key] = table
     return table

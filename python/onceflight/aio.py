@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Awaitable, Callable, List, Optional, Type
 from . import _native, typed_json
 from ._common import fork as _fork
 from ._common.checks import Duration
-from ._table.aside import aside
+from ._table.to_thread import to_thread
 from ._table.background import abandon_tasks_of_closed_loops, log_failure, refresh_in_task, skip_refresh_if_full
 from ._values.callee import check_async_function, finished, is_time_limit
 from ._table.many import AsyncMany
@@ -65,7 +65,7 @@ class AsyncTable(AsyncMany):
         check_async_function(fn)
         table, pump = self._table, await self._pump()
         name = table._name(key)
-        request = table._ask_for(name, timeout, ttl, lease, fingerprint)
+        request = table._make_request(name, timeout, ttl, lease, fingerprint)
         if stale_for is not None or renew_before is not None or valid is not None or table._staleness is not FRESH:
             table._ask_to_renew(request, ttl, stale_for, renew_before, valid)
             if takes_stale(request):
@@ -88,7 +88,7 @@ class AsyncTable(AsyncMany):
         if type(step) is Begin:
             return await pump.begin(step.request, step.grant, step.name)
         if type(step) is Drop:
-            return await self.run(step.key, partial(aside, self._table._drop, step), ttl=0, serializer=typed_json)
+            return await self.run(step.key, partial(to_thread, self._table._drop, step), ttl=0, serializer=typed_json)
         if type(step) is not Renew:
             return await pump.settle(cast(Settle, step))
         if step.background:
@@ -154,7 +154,7 @@ class AsyncTable(AsyncMany):
         ``await table.aio.settle(lead.complete, data)``."""
         flags = _native.RECOVER if recover else 0
         name = self._table._name(key)
-        request = _request or self._table._ask_for(name, timeout, ttl, lease, fingerprint, flags)
+        request = _request or self._table._make_request(name, timeout, ttl, lease, fingerprint, flags)
         if _request is None:
             self._table._staleness.changed(stale_for, renew_before, self._table._holds).put(request)
         pump = await self._pump()
@@ -169,21 +169,21 @@ class AsyncTable(AsyncMany):
         of its own, since those of ``asyncio.to_thread`` may all wait for this lead. If this task is cancelled, the call
         goes on.
         """
-        await aside(partial(method, *arguments, **options))
+        await to_thread(partial(method, *arguments, **options))
 
     async def forget(self, key: object) -> None:
         """``Table.forget``, while the loop goes on."""
         if self._table._durable:
-            await aside(self._table.forget, key)
+            await to_thread(self._table.forget, key)
         else:
             self._table.forget(key)
 
     async def _pump(self) -> Pump:
         """That of the running loop, in this process."""
         table = self._table
-        _fork.start_anew()
+        _fork.reset_if_forked()
         if not table._is_open():  # the store may be slow
-            await aside(table._open)
+            await to_thread(table._open)
         loop = asyncio.get_running_loop()
         pump: Optional[Pump] = table._pumps.get(loop)
         if pump is None:

@@ -1,49 +1,50 @@
-"""What the HTTP clients of ``onceflight.httpx`` and ``onceflight.requests`` have in common.
+"""The rules and options shared by the HTTP clients of ``onceflight.httpx`` and ``onceflight.requests``.
 
-**Two equal POSTs at the same moment are one operation**, as the two clicks of a double click are. If you want two, give
-each an ``Idempotency-Key`` of its own, or send them within ``with alone():``.
+**Two equal concurrent POSTs are one operation**, as in a double click. To send both, give each its own
+``Idempotency-Key``, or send them inside ``with alone():``.
 
-**Equal POSTs for two people are two.** In Flask, and in Django under WSGI, the visitor is known by cookies or
-``Authorization``. ASGI needs ``Visitors``: ``app.add_middleware(Visitors)`` in FastAPI and Starlette, and ``application
-= Visitors(get_asgi_application())`` in Django. Any other server says for whom it sends requests, by
+**Equal POSTs for two users are two operations.** In Flask, and in Django under WSGI, the visitor is identified by
+cookies or ``Authorization``. ASGI needs ``Visitors``: ``app.add_middleware(Visitors)`` in FastAPI and Starlette, and
+``application = Visitors(get_asgi_application())`` in Django. Any other server identifies the user with
 ``caller.set(user)``.
 
-**Equal POSTs one after the other are two**, as taps on "+1" are. Only a second click of the same visitor, within 500
-ms, gets the first answer; or any equal write, if you set ``mutation_ttl``.
+**Equal consecutive POSTs are two operations**, like two taps on "+1". Only a second click by the same visitor within
+500 ms gets the first response. If you set ``mutation_ttl``, any equal write within that time does.
 
 | a request | sent | its caller gets |
 |-|-|-|
-| nobody has sent one like it | yes | its response, or its error |
-| one like it is in progress | no | the same response, or that error |
-| one like it was answered within the ttl, and not by a 5xx or a refusal that may pass | no | the same response |
-| something was written to its host since | yes | its own. A POST or PATCH that writes, and is in progress, is joined |
-| the one in progress timed out, and may be sent again | yes, the first in line | its own, which the others share |
-| the one in progress has lost its caller, and mustn't be sent again | no | the same response, when it comes |
-| one like it is answered by a stream of events or of JSON lines | no | that stream, from its beginning |
-| it reads, and the response to one like it is stale | once for all, in the background | the old response, at once |
-| its body is streamed, or it or the response's is too long | yes | its own |
+| no identical request exists | yes | its response or its error |
+| an identical request is in flight | no | the same response or error |
+| an identical request has a response within the ttl, except a 5xx or a temporary rejection | no | the same response |
+| its host was written to since | yes | its own response; but a writing POST or PATCH in flight is joined |
+| the request in flight timed out, and may be resent | yes, by the first follower | a new, shared response |
+| the request in flight has lost its caller, and must not be resent | no | the same response, when it arrives |
+| an identical request gets a stream of events or JSON lines | no | that stream, from its beginning |
+| it reads, and the cached response is outdated | once, in the background | the old response, immediately |
+| its body is streamed, or its body or response is too long | yes | its own response |
 
-For a write, only what the same person has written since counts.
+A write is affected only by the same user's writes.
 
-A request may be sent again if it has an ``Idempotency-Key``, or isn't a POST or PATCH. Two requests are alike if
-method, URL, body and headers are equal. Headers that only number or trace a request, such as ``X-Request-Id`` and
-``traceparent``, don't count.
+A request may be resent if it has an ``Idempotency-Key``, or is neither a POST nor a PATCH. Two requests are identical
+if their method, URL, body and headers are equal. Headers that only number or trace a request, such as ``X-Request-Id``
+and ``traceparent``, are ignored.
 
-**The header ``Idempotency-Key`` names an operation**, such as ``order-7/payment``: a server that supports it executes
-the operation once. Such a request is sent until there is an answer, for ``retry_for`` seconds: again if a connection
-fails or breaks, an attempt times out, or the server answers 408, 425, 429, 502, 503, 504, or a 409 that says that an
-earlier attempt is still in progress. The pauses grow, are random, and last at least as long as the server's ``Retry-
-After``. The first attempt has the request's own timeout. Later ones end with ``retry_for`` at the latest. ``within``
-limits all of it. A request without the header is sent once, and so is a body that can be read only once, such as a
-generator's. For a server that doesn't support the header, say ``at_most_once``: then a write is sent a single time.
+**The header ``Idempotency-Key`` names an operation**, such as ``order-7/payment``, which a supporting server executes
+once. Such a request is retried for ``retry_for`` seconds if a connection fails, an attempt times out, or the status is
+408, 425, 429, 502, 503, 504, or a 409 that reports an earlier attempt in progress. Retries use exponential backoff with
+jitter, and wait at least as long as the server's ``Retry-After``. The first attempt has the request's own timeout,
+later ones end with ``retry_for`` at the latest, and ``within`` limits the total. A request is not retried if it lacks
+the header or if its body can be read only once, like a generator. If the server does not support the header, set
+``at_most_once``, so that a write is sent only once.
 
-An error says what is known: ``known(error)`` returns whether the request was sent and answered, and whether you may
+After an error, ``known(error)`` returns whether the request was sent, whether a response arrived, and whether you may
 send it again.
 
-If the caller that has sent a write streams the response, it reads it as it comes. The others get it when it is whole.
-A read that its caller streams (``stream=True``) isn't shared, and a GET's event stream only if it says ``public``.
-All read ``text/event-stream`` and NDJSON as they come. Such a stream ends when its last reader leaves, unless the
-request has an ``Idempotency-Key``. Beyond ``max_response`` it takes no new readers, and drops one so far behind.
+If the sender of a write streams the response, it reads the body as it arrives, and the followers get it once it is
+complete. A read with ``stream=True`` is not shared, and the event stream of a GET is shared only if it is marked
+``public``. All callers read ``text/event-stream`` and NDJSON as they arrive. Such a stream ends when its last reader
+leaves, unless the request has an ``Idempotency-Key``. Beyond ``max_response`` bytes it accepts no new readers, and
+drops any reader that is that far behind.
 """
 
 from __future__ import annotations
@@ -56,8 +57,8 @@ from typing import Any, Coroutine, Mapping, Optional, Sequence, Tuple
 from weakref import WeakValueDictionary
 
 from ._client import policy
-from ._client.apart import sending
-from ._client.attempts import until_answered
+from ._client.attempts import send_with_retries
+from ._client.detached import sending
 from ._client.responses import Received
 from ._client.shared import SharedRequest
 from ._client.visitors import Visitors, watch_django
@@ -68,7 +69,7 @@ from .table import Table
 
 __all__ = ["Coalesce", "Event", "Known", "Options", "Visitors", "alone", "caller", "known", "wish"]
 
-# A transport's or an adapter's own: clients share nothing with each other, since their certificates and cookies differ.
+# Each transport or adapter has its own number, because clients may differ in certificates and cookies.
 NUMBERS = count()
 
 logger = logging.getLogger("onceflight")
@@ -77,33 +78,33 @@ UNLIMITED = 1 << 40
 
 
 def _option(name: str) -> property:
-    """An option for all requests. You may change it at any time."""
+    """A property for a default option, which may be changed at any time."""
 
     def change(self: Coalesce, value: Any) -> None:
-        self._usual = replace(self._usual, **{name: value})
+        self._defaults = replace(self._defaults, **{name: value})
 
-    return property(lambda self: getattr(self._usual, name), change)
+    return property(lambda self: getattr(self._defaults, name), change)
 
 
 class Coalesce:
-    """How requests are coalesced and repeated.
+    """The options for coalescing and retrying requests.
 
     | option | |
     |-|-|
-    | ``enabled`` | whether requests are coalesced; ``with wish():`` some are though it is off |
-    | ``ttl`` | how long a response is given to later requests |
-    | ``stale_for``, ``renew_before`` | how long after and before the end of that time a read gets the old response at once, while one request fetches a new one |
-    | ``mutation_ttl`` | the same after a POST, PUT, PATCH or DELETE: the second click of a double click finds it. Default: 0.5 if the visitor is known, and else 0 |
-    | ``within`` | how long a caller waits for a response at most, with all attempts, pauses and waits. Default: no limit |
-    | ``retry_for`` | how long a request with an ``Idempotency-Key`` is repeated |
-    | ``at_most_once`` | for servers that don't know keys: a write is sent a single time |
-    | ``wait`` | how long a request waits for another's response before it is sent, too. A POST or PATCH without a key isn't: it goes on waiting, unless you set another time than 30 s. Then it gets a timeout |
-    | ``max_request``, ``max_response`` | longer bodies, in bytes, are sent and received alone |
-    | ``ignore_headers`` | in which identical requests may differ; credentials always count |
+    | ``enabled`` | whether requests are coalesced; ``with wish():`` enables it for a block |
+    | ``ttl`` | how long a response is replayed to later requests |
+    | ``stale_for``, ``renew_before`` | how long after and before the end of the TTL a read gets the old response immediately, while one request fetches a new one |
+    | ``mutation_ttl`` | the TTL after a POST, PUT, PATCH or DELETE, which catches double clicks. Default: 0.5 if the visitor is known, and otherwise 0 |
+    | ``within`` | the total timeout for a response, including all attempts, backoff and waits. Default: none |
+    | ``retry_for`` | how long a request with an ``Idempotency-Key`` is retried |
+    | ``at_most_once`` | sends a write only once, for servers that do not support keys |
+    | ``wait`` | how long a follower waits before it sends its own request. A POST or PATCH without a key keeps waiting instead, or times out if you set a value other than 30 s |
+    | ``max_request``, ``max_response`` | bodies above these sizes, in bytes, are not coalesced |
+    | ``ignore_headers`` | headers in which identical requests may differ; credentials always count |
     | ``profiles`` | ``Options`` under a name, for requests ``with wish(profile=name):`` |
-    | ``on_event`` | is called with an ``Event`` when a request that was coalesced is over, on the thread that has read its response |
+    | ``on_event`` | is called with an ``Event`` when a coalesced request finishes, on the thread that read its response |
 
-    Times are seconds. ``with wish(wait=5, ttl=60):`` sets options for the requests within.
+    Durations are seconds. ``with wish(wait=5, ttl=60):`` sets options for the requests inside the block.
     """  # noqa: E501
 
     def __init__(
@@ -124,7 +125,7 @@ class Coalesce:
         stale_for: float = 0,
         renew_before: float = 0,
     ) -> None:
-        self._usual = Options(
+        self._defaults = Options(
             enabled=enabled,
             ttl=ttl,
             mutation_ttl=DOUBLE_CLICK if mutation_ttl is None else mutation_ttl,
@@ -143,7 +144,8 @@ class Coalesce:
         watch_django()
         self._writes = policy.Writes()
         self._shared: WeakValueDictionary[bytes, SharedRequest] = WeakValueDictionary()
-        self.table = Table(max_key_len=UNLIMITED, max_response_len=UNLIMITED)  # the options limit both, and may change
+        # The options, which may change, limit both.
+        self.table = Table(max_key_len=UNLIMITED, max_response_len=UNLIMITED)
 
     ttl = _option("ttl")
     mutation_ttl = _option("mutation_ttl")
@@ -158,28 +160,28 @@ class Coalesce:
 
     def __reduce__(self) -> Tuple[Any, ...]:
         """A copy has the same options, and shares nothing with the original."""
-        return _copy, (self._usual, self._profiles)
+        return _copy, (self._defaults, self._profiles)
 
     def options(self) -> Options:
         """Returns the options of a request that begins now."""
-        return chosen(self._usual, self._profiles)
+        return chosen(self._defaults, self._profiles)
 
     def exchange(self, call: Call) -> Coroutine[Any, Any, Received]:
         """Gets the response to an adapter's request."""
-        return until_answered(self, call)
+        return send_with_retries(self, call)
 
     def _report(self, key: bytes, start: float, kind: str) -> None:
         if self._on_event is not None:
-            token = sending.set(None)  # it may send requests of its own
+            token = sending.set(None)  # The callback may send its own requests.
             try:
                 self._on_event(Event(kind, fingerprint(key), time.monotonic() - start))
-            except Exception:  # the request is over, and its caller gets what it came to
+            except Exception:  # The request has finished, so its caller still gets its outcome.
                 logger.exception("on_event failed")
             finally:
                 sending.reset(token)
 
 
-def _copy(usual: Options, profiles: Mapping[str, Options]) -> Coalesce:
+def _copy(defaults: Options, profiles: Mapping[str, Options]) -> Coalesce:
     coalesce = Coalesce(profiles=profiles)
-    coalesce._usual = usual
+    coalesce._defaults = defaults
     return coalesce

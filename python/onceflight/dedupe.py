@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Callable, Dict, List, Optional, Union, ca
 from ._common import streams as _streams
 from ._common.checks import Duration, in_seconds
 from ._dedupe.arguments import default_key
-from ._table.aside import aside
+from ._table.to_thread import to_thread
 from ._values.callee import _flags, is_coroutine_function
 from ._common.loops import run_blocking
 from ._dedupe import foreground, generators
@@ -103,7 +103,7 @@ def dedupe(
         ages = {"stale_for": stale_for, "renew_before": renew_before, "valid": valid}
         ages = {name: value for name, value in ages.items() if value is not None}
         if ages:
-            request = table._ask_for(b"", timeout, ttl, lease, None)
+            request = table._make_request(b"", timeout, ttl, lease, None)
             table._ask_to_renew(request, ttl, stale_for, renew_before, valid)  # refuses them now
             options.update(ages)
 
@@ -209,7 +209,7 @@ def _for_tasks(table: Table, fn: Callable[..., Any], names: Names, terms: Terms)
     async def forget(*args: Any, **kwargs: Any) -> None:
         check_receiver(fn, "forget", args)
         if table._durable:
-            await aside(table._forget, table._name(names.of(args, kwargs)))
+            await to_thread(table._forget, table._name(names.of(args, kwargs)))
         else:
             table._forget(table._name(names.of(args, kwargs)))
 
@@ -263,7 +263,7 @@ def _for_async_generators(table: Table, fn: Callable[..., Any], names: Names, te
     async def forget(*args: Any, **kwargs: Any) -> None:
         check_receiver(fn, "forget", args)
         name = names.of(args, kwargs)
-        await aside(table._forget, table._name(name))
+        await to_thread(table._forget, table._name(name))
         _streams.forget(stream_key(table, name, terms(args, kwargs)))
 
     async def renew(*args: Any, **kwargs: Any) -> Any:

@@ -1,5 +1,4 @@
-"""`httpx <https://www.python-httpx.org>`_, with identical requests sent once, and each operation with a name executed
-once.
+"""`httpx <https://www.python-httpx.org>`_ clients that coalesce identical requests and retry idempotent operations.
 
 client = Client()  # in place of httpx.Client; AsyncClient in place of httpx.AsyncClient
 client.post(url, json=payment, headers={"Idempotency-Key": "order-7/payment"})
@@ -31,7 +30,7 @@ Inner = TypeVar("Inner", httpx.BaseTransport, httpx.AsyncBaseTransport)
 
 VERSIONS = {b"HTTP/1.0": 10, b"HTTP/1.1": 11, b"HTTP/2": 20}
 
-# Whether the caller wants the response as it comes. Only our own clients know.
+# Whether the caller streams the response. Only this module's clients set it.
 _streams: ContextVar[Optional[bool]] = ContextVar("onceflight_streams", default=None)
 
 
@@ -53,9 +52,9 @@ class Client(_Client, httpx.Client):
             _streams.reset(token)
 
     def _transport_for_url(self, url: httpx.URL) -> httpx.BaseTransport:
-        """Who asks outside of ``send`` gets httpx's own."""
-        usual = super()._transport_for_url(url)
-        return usual if _streams.get() is None else Transport(self.coalesce, usual, _number=self._number)
+        """Returns httpx's own transport when it is called outside of ``send``."""
+        default = super()._transport_for_url(url)
+        return default if _streams.get() is None else Transport(self.coalesce, default, _number=self._number)
 
 
 class AsyncClient(_Client, httpx.AsyncClient):
@@ -69,12 +68,12 @@ class AsyncClient(_Client, httpx.AsyncClient):
             _streams.reset(token)
 
     def _transport_for_url(self, url: httpx.URL) -> httpx.AsyncBaseTransport:
-        usual = super()._transport_for_url(url)
-        return usual if _streams.get() is None else AsyncTransport(self.coalesce, usual, _number=self._number)
+        default = super()._transport_for_url(url)
+        return default if _streams.get() is None else AsyncTransport(self.coalesce, default, _number=self._number)
 
 
 class _Transport(Generic[Inner]):
-    """What both transports do without waiting."""
+    """The non-blocking part of both transports."""
 
     _is_async: bool
 
@@ -91,9 +90,9 @@ class _Transport(Generic[Inner]):
         self.coalesce = coalesce or Coalesce()
         self._number = next(NUMBERS) if _number is None else _number
         self._is_given = transport is not None
-        usual = httpx.AsyncClient if self._is_async else httpx.Client
-        self._inner: Any = usual(**settings) if transport is None else transport
-        """The program's transport; or a client of httpx, which chooses one for each request, such as a proxy's."""
+        client_class = httpx.AsyncClient if self._is_async else httpx.Client
+        self._inner: Any = client_class(**settings) if transport is None else transport
+        """The program's transport, or an httpx client that selects one for each request, for example for a proxy."""
 
     def _inner_for(self, request: httpx.Request) -> Any:
         return self._inner if self._is_given else self._inner._transport_for_url(request.url)
@@ -108,7 +107,7 @@ class _Transport(Generic[Inner]):
             body=body,
             rewind=_rewind(request),
             streams=_streams.get(),
-            terms=str(self._number),
+            variant=str(self._number),
             read_timeout=request.extensions.get("timeout", {}).get("read"),
             errors=(httpx.TimeoutException, httpx.NetworkError, httpx.RemoteProtocolError, httpx.ProxyError),
             is_unsent=_is_unsent,
@@ -121,8 +120,8 @@ class _Transport(Generic[Inner]):
 
 
 class Transport(_Transport[httpx.BaseTransport], httpx.BaseTransport):
-    """For an ``httpx.Client``. ``transport`` sends the requests. Without one, httpx does, with its usual ``settings``,
-    such as ``verify``, ``http2`` or ``proxy``, and with the proxies of the environment.
+    """A transport for an ``httpx.Client``, which sends requests through ``transport``. Without one, it uses httpx's own
+    transport with ``settings`` such as ``verify``, ``http2`` or ``proxy``, and with the proxies of the environment.
     """
 
     _is_async = False
@@ -144,7 +143,7 @@ class Transport(_Transport[httpx.BaseTransport], httpx.BaseTransport):
         self._inner.close()
 
     def __enter__(self) -> Transport:
-        if self._is_given:  # a client can be entered only once
+        if self._is_given:  # A client can be entered only once.
             self._inner.__enter__()
         return self
 
@@ -183,7 +182,7 @@ class AsyncTransport(_Transport[httpx.AsyncBaseTransport], httpx.AsyncBaseTransp
 
 
 class _Stream(httpx.SyncByteStream):
-    """What is left of a response for its caller."""
+    """The remaining body of a response, for its caller."""
 
     def __init__(self, live: Live) -> None:
         self._live = live
@@ -207,8 +206,8 @@ class _AsyncStream(httpx.AsyncByteStream):
         await self._live.discard()
 
 
-class _Left(Dict[str, Optional[float]]):
-    """The time limits of a request that has to end by some time. Each is asked for when it begins to count."""
+class _RemainingTimeouts(Dict[str, Optional[float]]):
+    """The timeouts of a request with a deadline. httpcore reads each one when its phase starts."""
 
     def __init__(self, own: Dict[str, Optional[float]], until: float) -> None:
         super().__init__(own)
@@ -221,11 +220,11 @@ class _Left(Dict[str, Optional[float]]):
 
 @contextmanager
 def _extended(request: httpx.Request, until: float, tracer: Optional[Callable[..., Any]]) -> Iterator[None]:
-    """The transport keeps the extensions that it finds, also for the body."""
+    """Adds extensions while the request is sent. The transport retains them for reading the body."""
     own = request.extensions
     added: Dict[str, Any] = {}
     if until != math.inf:
-        added["timeout"] = _Left(own.get("timeout", {}), until)
+        added["timeout"] = _RemainingTimeouts(own.get("timeout", {}), until)
     if tracer is not None:
         added["trace"] = partial(tracer, httpcore.ReadTimeout, own.get("trace"))
     request.extensions = {**own, **added} if added else own
@@ -236,17 +235,17 @@ def _extended(request: httpx.Request, until: float, tracer: Optional[Callable[..
 
 
 def _is_short(request: httpx.Request, options: Options) -> bool:
-    """Whether to read the body, to compare it with others'."""
+    """Returns whether to read the body in order to compare it with those of other requests."""
     if "transfer-encoding" in request.headers or _rewind(request) is None:
         return False
     return int(request.headers.get("content-length", 0)) <= options.max_request
 
 
 def _rewind(request: httpx.Request) -> Optional[Callable[[], object]]:
-    """What makes the body readable once more."""
+    """Returns a function that makes the body readable again, or None if that is impossible."""
     stream: Any = request.stream
-    files = [getattr(field, "file", b"") for field in getattr(stream, "fields", ())]  # of a form, which rewinds them
-    content: Any = getattr(stream, "_stream", b"")  # what the caller has passed
+    files = [getattr(field, "file", b"") for field in getattr(stream, "fields", ())]  # A form rewinds its files itself.
+    content: Any = getattr(stream, "_stream", b"")  # This is the caller's content.
     if not all(isinstance(each, (str, bytes, list, tuple)) or _is_seekable(each) for each in (*files, content)):
         return None
     if _is_seekable(content):
@@ -278,7 +277,7 @@ def _head(response: httpx.Response) -> Plain:
 def _response(received: Received, stream: Callable[[Any], Any]) -> httpx.Response:
     if isinstance(received, Plain):
         head, body = received, httpx.ByteStream(received.body)
-    elif received.response is None:  # another caller's stream
+    elif received.response is None:  # It is another caller's stream.
         head, body = received.head, stream(received)
     else:
         response: httpx.Response = received.response

@@ -1,5 +1,5 @@
-"""`requests <https://requests.readthedocs.io>`_, with identical requests sent once, and each operation with a name
-executed once.
+"""`requests <https://requests.readthedocs.io>`_ sessions that coalesce identical requests and retry idempotent
+operations.
 
 session = Session()  # in place of requests.Session
 session.post(url, json=payment, headers={"Idempotency-Key": "order-7/payment"})
@@ -23,7 +23,7 @@ import urllib3
 from requests.adapters import HTTPAdapter
 from requests.utils import rewind_body
 from urllib3 import HTTPResponse
-from urllib3._collections import HTTPHeaderDict  # where urllib3 1.26 has it, too
+from urllib3._collections import HTTPHeaderDict  # urllib3 1.26 has this path too.
 
 from ._client import policy
 from ._client.responses import Live, Plain
@@ -48,8 +48,8 @@ class Session(requests.Session):
 
 
 class Adapter(HTTPAdapter):
-    """For a session that you have: ``session.mount("https://", Adapter())``. Takes the arguments of
-    ``requests.adapters.HTTPAdapter``, too.
+    """An adapter for an existing session: ``session.mount("https://", Adapter())``. It also takes the arguments of
+    ``requests.adapters.HTTPAdapter``.
     """
 
     def __init__(self, coalesce: Optional[Coalesce] = None, **arguments: Any) -> None:
@@ -62,7 +62,7 @@ class Adapter(HTTPAdapter):
 
     def __setstate__(self, state: Dict[str, Any]) -> None:
         """A session that was pickled shares nothing with the original."""
-        self.coalesce = Coalesce()  # for one that an earlier release has pickled
+        self.coalesce = Coalesce()  # Pickles of earlier releases lack this attribute.
         self._number = next(NUMBERS)
         super().__setstate__(state)
 
@@ -83,7 +83,7 @@ class Adapter(HTTPAdapter):
         proxies: Any = None,
     ) -> requests.Response:
         options, inner = self.coalesce.options(), super().send
-        # urllib3 would send these again after their caller has left. A program may have set a number.
+        # urllib3 would retry these methods after their caller has left. max_retries may be a number.
         repeated = urllib3.Retry.from_int(self.max_retries).allowed_methods
         headers = [(_bytes(name), _bytes(value)) for name, value in request.headers.items()]
 
@@ -91,10 +91,10 @@ class Adapter(HTTPAdapter):
             response = inner(
                 request, stream=stream, timeout=_limited(timeout, until), verify=verify, cert=cert, proxies=proxies
             )
-            # urllib3 1.26 would take a body that is cut off for whole.
+            # urllib3 1.26 would accept a truncated body as complete.
             if policy.has_key(headers) and _is_as_sent(response):
                 response.raw.enforce_content_length = True
-            source = requests.Response()  # keeps the connection, since the caller's response gets another ``raw``
+            source = requests.Response()  # It owns the connection, because the caller's response gets another ``raw``.
             vars(source).update(vars(response))
             return Live(_head(source), response, _chunks(source), source.close)
 
@@ -105,7 +105,7 @@ class Adapter(HTTPAdapter):
             body=_body(request),
             rewind=_rewind(request),
             streams=stream,
-            terms=repr((self._number, verify, cert, proxies)),
+            variant=repr((self._number, verify, cert, proxies)),
             read_timeout=_read_timeout(timeout),
             errors=(requests.ConnectionError, requests.Timeout, requests.exceptions.ChunkedEncodingError),
             is_unsent=_is_unsent,
@@ -118,12 +118,12 @@ class Adapter(HTTPAdapter):
         received = run_blocking(self.coalesce.exchange(call))
         if isinstance(received, Plain):
             return self.build_response(request, _raw(received, call.method, BytesIO(received.body)))
-        if received.response is None:  # another caller's stream
+        if received.response is None:  # It is another caller's stream.
             return self.build_response(request, _raw(received.head, call.method, _Chunks(received)))
         response: requests.Response = received.response
         if received.is_untouched:
             return response
-        if response._content_consumed:  # a wrapper has read it, as for a log
+        if response._content_consumed:  # A wrapper has read it, for example to log it.
             for _ in () if received.is_whole else received.for_caller():
                 pass
         else:
@@ -149,7 +149,7 @@ class _Chunks(RawIOBase):
         return True
 
     def read1(self, size: int = -1) -> bytes:
-        """What has come, without waiting for more."""
+        """Returns the data that has arrived, without waiting for more."""
         part = self._left or next(self._chunks, b"")
         part, self._left = (part[:size], part[size:]) if size >= 0 else (part, b"")
         return part
@@ -161,10 +161,10 @@ class _Chunks(RawIOBase):
 
 
 class _Response(HTTPResponse):
-    """urllib3 gives a response in chunks as they come, but only if it reads them from a socket."""
+    """Yields chunks as they arrive, which urllib3 does only when it reads from a socket."""
 
     def stream(self, amt: Optional[int] = CHUNK, decode_content: Optional[bool] = None) -> Generator[bytes, None, None]:
-        if not hasattr(self, "read1"):  # before 2.2
+        if not hasattr(self, "read1"):  # urllib3 has it since 2.2.
             yield from super().stream(amt or CHUNK, decode_content)
             return
         while data := self.read1(amt, decode_content):
@@ -172,7 +172,7 @@ class _Response(HTTPResponse):
 
 
 def _chunks(response: requests.Response) -> Iterator[bytes]:
-    """The body as it comes. Its errors are those of requests' own ``iter_content``."""
+    """Yields the body as it arrives, and raises the same errors as requests' ``iter_content``."""
     request = response.request
     if not _is_as_sent(response):
         yield from filter(None, response.iter_content(CHUNK))
@@ -188,7 +188,9 @@ def _chunks(response: requests.Response) -> Iterator[bytes]:
 
 
 def _is_as_sent(response: requests.Response) -> bool:
-    """Otherwise a wrapper has read the body, or a recorder plays it back. Then only the decoded content can be had."""
+    """Returns whether the raw body is available. If a wrapper has read it or a recorder replays it, only the decoded
+    content is.
+    """
     return isinstance(response.raw, HTTPResponse) and not response._content_consumed
 
 
@@ -202,16 +204,16 @@ def _limited(timeout: Any, until: float) -> Any:
 
 def _read_timeout(timeout: Any) -> Optional[float]:
     read = _times(timeout)[2]
-    return float(read) if isinstance(read, (int, float)) else None  # or urllib3's default, which is none
+    return float(read) if isinstance(read, (int, float)) else None  # urllib3's default is no timeout.
 
 
 def _times(timeout: Any) -> Tuple[Any, Any, Any]:
-    """For all of an attempt, for the connection, and for the next bytes."""
+    """Returns the total, connect and read timeouts."""
     if isinstance(timeout, urllib3.Timeout):
         begun = timeout.clone()
-        begun.start_connect()  # else it doesn't tell what is left of the total
+        begun.start_connect()  # Otherwise it does not report the remaining total.
         return timeout.total, begun.connect_timeout, begun.read_timeout
-    is_pair = isinstance(timeout, tuple) and len(timeout) == 2  # requests refuses any other
+    is_pair = isinstance(timeout, tuple) and len(timeout) == 2  # requests rejects other tuples.
     connect, read = timeout if is_pair else (timeout, timeout)
     return None, connect, read
 
@@ -221,7 +223,7 @@ def _bytes(value: Union[str, bytes]) -> bytes:
 
 
 def _body(request: requests.PreparedRequest) -> Optional[bytes]:
-    """None for a file or a generator, which can be read once."""
+    """Returns None for a file or a generator, which can be read only once."""
     body = request.body
     if body is None:
         return b""
@@ -231,7 +233,7 @@ def _body(request: requests.PreparedRequest) -> Optional[bytes]:
 
 
 def _rewind(request: requests.PreparedRequest) -> Optional[Callable[[], object]]:
-    """What makes the body readable once more."""
+    """Returns a function that makes the body readable again, or None if that is impossible."""
     if isinstance(request.body, (str, bytes, bytearray, type(None))):
         return lambda: None
     return partial(rewind_body, request) if isinstance(request._body_position, int) else None
@@ -239,9 +241,9 @@ def _rewind(request: requests.PreparedRequest) -> Optional[Callable[[], object]]
 
 def _is_unsent(error: BaseException) -> bool:
     reason = getattr(error.args[0], "reason", None) if error.args else None
-    if error.args and isinstance(error.args[0], urllib3.exceptions.ReadTimeoutError):  # also of a TLS handshake
+    if error.args and isinstance(error.args[0], urllib3.exceptions.ReadTimeoutError):  # This includes a TLS handshake.
         return "handshake operation timed out" in str(error.args[0].__context__)
-    if isinstance(reason, urllib3.exceptions.ProxyError):  # also of a proxy that has passed the request on
+    if isinstance(reason, urllib3.exceptions.ProxyError):  # The proxy may have forwarded the request.
         reason = reason.original_error
         if str(reason).startswith("Tunnel connection failed"):
             return True
@@ -259,7 +261,7 @@ def _error(name: str, text: str, request: requests.PreparedRequest) -> requests.
 
 
 def _head(response: requests.Response) -> Plain:
-    given: Any = getattr(response.raw, "headers", None) or response.headers  # the former keeps cookies apart
+    given: Any = getattr(response.raw, "headers", None) or response.headers  # Raw headers separate cookies.
     headers = [(_bytes(name), _bytes(value)) for name, value in getattr(given, "iteritems", given.items)()]
     if not _is_as_sent(response) and "content-encoding" in response.headers:
         headers = [pair for pair in headers if pair[0].lower() not in (b"content-encoding", b"content-length")]
@@ -267,7 +269,7 @@ def _head(response: requests.Response) -> Plain:
 
 
 def _raw(received: Plain, method: str, body: IOBase) -> HTTPResponse:
-    """Makes the object of urllib3 that requests expects. requests looks for cookies in its ``http.client`` response."""
+    """Builds the urllib3 response that requests expects, including the ``http.client`` response that holds cookies."""
     headers, message = HTTPHeaderDict(), HTTPMessage()
     for name, value in received.headers:
         headers.add(name.decode("latin-1"), value.decode("latin-1"))
@@ -280,8 +282,8 @@ def _raw(received: Plain, method: str, body: IOBase) -> HTTPResponse:
         version=received.version,
         reason=received.reason,
         preload_content=False,
-        decode_content=False,  # as in requests: who reads ``raw`` gets it as it was sent
+        decode_content=False,  # As in requests, ``raw`` yields the bytes as they were sent.
         original_response=original,  # type: ignore[arg-type]
         request_method=method,
-        enforce_content_length=False,  # the connection's own response does
+        enforce_content_length=False,  # The connection's own response enforces it.
     )

@@ -25,7 +25,7 @@ from ._native import (
     quick,
     to_key,
 )
-from ._sessions_turn import Entry, Turn
+from ._sessions_lock import Entry, EntryLock
 from .errors import InvalidArgument, Malformed, TooLarge
 
 Executed = Union[Bytes, Tuple[int, Bytes]]
@@ -92,7 +92,7 @@ class Sessions:
     ) -> None:
         bytes_kept = max_response_len, max_session_bytes, max_bytes
         limits = _limits(max_sessions, window, timeout_ms, *bytes_kept, refuse_when_full)
-        self._handle, self._turn = SessionsHandle(), Turn()
+        self._handle, self._turn = SessionsHandle(), EntryLock()
         check(quick.sessions_with_limits(byref(limits), self._handle._adopt()))
 
     @classmethod
@@ -104,7 +104,7 @@ class Sessions:
     @classmethod
     def _made_by(cls, function: Callable[..., int], *arguments: object) -> Sessions:
         made = cls.__new__(cls)
-        made._handle, made._turn = SessionsHandle(), Turn()
+        made._handle, made._turn = SessionsHandle(), EntryLock()
         check(function(*arguments, made._handle._adopt()))
         return made
 

@@ -213,12 +213,12 @@ class Table(Cache, Many, Operators):
         name = key if type(key) is bytes and len(key) <= KEY_LEN else self._name(key)
         request: Optional[_native.Request] = None
         if stale_for is not None or renew_before is not None or valid is not None or self._staleness is not FRESH:
-            request = self._ask_for(name, timeout, ttl, lease, fingerprint)
+            request = self._make_request(name, timeout, ttl, lease, fingerprint)
             self._ask_to_renew(request, ttl, stale_for, renew_before, valid)
             if background and takes_stale(request):
                 skip_refresh_if_full(request)
         elif timeout is not None or ttl is not None or lease is not None or fingerprint is not None or len(name) > KEY_LEN:
-            request = self._ask_for(name, timeout, ttl, lease, fingerprint)
+            request = self._make_request(name, timeout, ttl, lease, fingerprint)
         elif not self._durable and not copy:
             made: T = call(self, name, fn, (), {}, self._ttl_ms)
             return made
@@ -383,9 +383,9 @@ class Table(Cache, Many, Operators):
             or recover
             or (len(name) > KEY_LEN and request is None)
         ):
-            request = self._ask_for(name, timeout, ttl, lease, fingerprint, _native.RECOVER if recover else 0)
+            request = self._make_request(name, timeout, ttl, lease, fingerprint, _native.RECOVER if recover else 0)
         if (stale_for is not None or renew_before is not None or self._staleness is not FRESH) and _request is None:
-            request = request or self._ask_for(name, None, None, None, None)
+            request = request or self._make_request(name, None, None, None, None)
             self._staleness.changed(stale_for, renew_before, self._holds).put(request)
         while True:
             try:  # as _take does
@@ -488,7 +488,7 @@ class Table(Cache, Many, Operators):
                 due = monotonic() + wait.pause
                 while not _next(queue, grant, min(most, due - monotonic()), green):
                     if monotonic() >= due:
-                        due = monotonic() + wait.look()
+                        due = monotonic() + wait.check()
         outcome: int = grant.event.outcome  # the detail of an error is this thread's last
         return outcome
 

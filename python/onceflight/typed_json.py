@@ -1,14 +1,14 @@
-"""The serializer for results over a store, unless a table has another one: JSON with more types.
+"""The default serializer for results over a store: JSON with additional types.
 
-What ``json.dumps`` can write is written as it does, and comes back as ``json.loads`` reads it: numbers that are keys of
-a dict as text, and an enum of texts as text. ``run`` warns of that. Only tuples stay tuples, text that is safe as HTML
-stays so, and two keys that JSON would write alike, as in ``{1: "a", "1": "b"}``, stay two.
+Values that ``json.dumps`` supports are written and read as ``json`` does, so numeric dict keys and string enums come
+back as strings, and ``run`` warns about that. There are three exceptions: tuples stay tuples, HTML-safe strings stay
+safe, and keys that JSON would conflate, as in ``{1: "a", "1": "b"}``, stay distinct.
 
-With the serializer ``exact``, all of these keep their types, or are refused. Each reads what the other wrote.
+The ``exact`` serializer preserves all of these types or rejects the value. Each serializer reads the other's output.
 
-Everything else is written after a ``!``, as JSON in which ``{"!set": [1, 2]}`` is a set, and so on for each type below.
-There, enums and the keys of a dict keep their types. Subclasses of these types come back as the types, if they are
-equal then. Otherwise they are refused. numpy's numbers come back as Python's.
+Any other value is written as ``!`` followed by tagged JSON, in which ``{"!set": [1, 2]}`` is a set. In that form, enums
+and dict keys keep their types. An instance of a subclass of a supported type comes back as the base type if the two
+compare equal, and is rejected otherwise. numpy's numbers come back as Python numbers.
 
 Dataclasses, Pydantic 2 models, named tuples and enums are looked up by module and name among the imported modules.
 Reading imports nothing but numpy, for an array, and calls none of the program's constructors or validators, so a store
@@ -79,35 +79,35 @@ exact = Exact()
 
 
 def plain_number(value: Any) -> Any:
-    """Returns Python's number for one of numpy's, and any other value as it is."""
+    """Converts a numpy number to a Python number, and returns any other value unchanged."""
     numpy = sys.modules.get("numpy")
     is_number = numpy is not None and isinstance(value, numpy.generic) and value.dtype.kind in "biufc"
     return value.item() if is_number else value
 
 
 def _is_plain(value: Any, nearly: bool = False) -> bool:
-    """Returns whether JSON can write the value as it is; or ``nearly`` so, but for what ``_pack_plain`` marks."""
+    """Returns whether JSON can write the value unchanged. ``nearly`` also allows what ``_pack_plain`` tags."""
     if value is None or isinstance(value, (str, int, float)):
         return nearly or not _is_html(value)
     if isinstance(value, (list, tuple) if nearly else list):
         return all(_is_plain(item, nearly) for item in value)
     if not isinstance(value, dict) or not all(map(_is_plain, value)):
         return False
-    return all(_is_plain(item, nearly) for item in value.values()) and (nearly or not _has_twins(value))
+    return all(_is_plain(item, nearly) for item in value.values()) and (nearly or not _has_conflated_keys(value))
 
 
-def _has_twins(value: Dict[Any, Any]) -> bool:
-    """Whether JSON would write two keys alike."""
+def _has_conflated_keys(value: Dict[Any, Any]) -> bool:
+    """Returns whether JSON would conflate two keys."""
     return any(type(key) is not str for key in value) and len(json.loads(json.dumps(dict.fromkeys(value)))) < len(value)
 
 
 def _is_html(value: Any) -> bool:
-    """As Markup of MarkupSafe and SafeString of Django: plain text would be escaped once more."""
+    """Detects MarkupSafe's Markup and Django's SafeString, which would be escaped again as plain text."""
     return type(value) is not str and isinstance(value, str) and hasattr(value, "__html__")
 
 
 def _pack_plain(value: Any) -> Any:
-    """For what JSON could write but for tuples, safe text, and keys that it would write alike."""
+    """Packs a value that is plain JSON except for tuples, HTML-safe strings and keys that JSON would conflate."""
     if _is_html(value):
         return _pack(value)
     if isinstance(value, tuple):
@@ -116,7 +116,7 @@ def _pack_plain(value: Any) -> Any:
         return [_pack_plain(item) for item in value]
     if not isinstance(value, dict):
         return value
-    if _has_twins(value) or any(str(key).startswith(MARK) for key in value):
+    if _has_conflated_keys(value) or any(str(key).startswith(MARK) for key in value):
         return {"!dict": [[key, _pack_plain(item)] for key, item in value.items()]}
     return {key: _pack_plain(item) for key, item in value.items()}
 
@@ -173,8 +173,8 @@ def _unpack_tuple(items: List[Any]) -> Tuple[Any, ...]:
         if field not in getattr(kind, "_field_defaults", ()):
             raise Outdated(f"a {name} of another version has no {field}")
         rest.append(kind._field_defaults[field])
-    made: Tuple[Any, ...] = tuple.__new__(kind, rest)
-    return made
+    instance: Tuple[Any, ...] = tuple.__new__(kind, rest)
+    return instance
 
 
 def _pack_time(value: time) -> str:
@@ -189,15 +189,15 @@ def _pack_datetime(value: datetime) -> str:
 
 
 def _unpack_datetime(text: str) -> datetime:
-    moment, _, zone = text.rstrip("]").partition("[")
-    read = datetime.fromisoformat(moment)
+    timestamp, _, zone = text.rstrip("]").partition("[")
+    read = datetime.fromisoformat(timestamp)
     return read.astimezone(ZoneInfo(zone)) if zone else read
 
 
 def _state(value: Any) -> Dict[str, Any]:
     slots = {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
     state = {**slots, **getattr(value, "__dict__", {})}
-    state.pop("__orig_class__", None)  # which `Page[int](...)` leaves there, and nothing needs
+    state.pop("__orig_class__", None)  # `Page[int](...)` sets this attribute, which is not needed.
     return state
 
 
@@ -207,7 +207,7 @@ def _unpack_dataclass(packed: List[Any]) -> Any:
     state = packed[1]
     if not (isinstance(kind, type) and dataclasses.is_dataclass(kind)):
         raise Outdated(f"{packed[0]} is not a dataclass")
-    made = object.__new__(kind)
+    instance = object.__new__(kind)
     for field in dataclasses.fields(kind):
         if field.name not in state:
             if field.default_factory is not dataclasses.MISSING:
@@ -218,14 +218,14 @@ def _unpack_dataclass(packed: List[Any]) -> Any:
                 raise Outdated(f"a {packed[0]} of another version has no {field.name}")
     for name, item in state.items():
         try:
-            object.__setattr__(made, name, item)
+            object.__setattr__(instance, name, item)
         except AttributeError as error:
             raise Outdated(f"a {packed[0]} has no field {name} any more") from error
-    return made
+    return instance
 
 
 def _pack_enum(value: Enum) -> List[Any]:
-    """Writes the number of flags that were combined, which have no name of their own."""
+    """Writes combined flags as a number, because they have no name."""
     kind = type(value)
     return [stored_name(kind), value.name if value.name in kind.__members__ else value.value]
 
@@ -271,7 +271,7 @@ _TYPES: Dict[str, Tuple[Type[Any], Callable[[Any], Any], Callable[[Any], Any]]] 
     "decimal": (Decimal, str, Decimal),
     "fraction": (Fraction, str, Fraction),
     "complex": (complex, str, complex),
-    "datetime": (datetime, _pack_datetime, _unpack_datetime),  # before date, which it is too
+    "datetime": (datetime, _pack_datetime, _unpack_datetime),  # A datetime is also a date, so it comes first.
     "date": (date, date.isoformat, date.fromisoformat),
     "time": (time, _pack_time, time.fromisoformat),
     "timedelta": (
@@ -290,13 +290,13 @@ _TYPES: Dict[str, Tuple[Type[Any], Callable[[Any], Any], Callable[[Any], Any]]] 
     ),
 }
 
-# Their subclasses may have more to them.
+# Subclasses of these types may have additional state.
 EXACT = ("decimal", "fraction", "datetime", "date", "time", "timedelta", "uuid")
 
 
 def _unpack_html(packed: List[str]) -> str:
-    made: str = str.__new__(_find(packed[0], str), packed[1])
-    return made
+    instance: str = str.__new__(_find(packed[0], str), packed[1])
+    return instance
 
 
 _READERS: Dict[str, Callable[[Any], Any]] = {

@@ -1,26 +1,16 @@
-"""The inside of the HTTP clients. ``httpx`` and ``requests`` describe a request as a ``Call``, and ``Coalesce`` has the
-options and the table. Identical requests have one key there. Its leader sends the request.
+"""The implementation of the HTTP clients. ``httpx`` and ``requests`` describe a request as a ``Call``, and ``Coalesce``
+holds the options and the table. Identical requests share a key, whose leader sends the request. Start reading at
+``attempts``.
 
-When the head of the leader's response arrives, ``_send_for_all`` in ``attempts`` takes the first way that fits:
+When the head of the leader's response arrives, ``_send_for_all`` in ``attempts`` applies the first row that matches:
 
-| the response | who reads it | followers |
+| the response | its reader | followers |
 |-|-|-|
-| a stream of events; of a GET, only if ``public`` | ``along.Source``, for all | read along |
-| of a read that its caller streams | that caller | send their own requests |
-| is wanted whole, is short, or may lead to a retry | the sender, before its caller gets it | get it at once |
-| any other | the caller; ``ahead`` if it was sent apart, or a follower comes first | get it when it is whole |
+| an event stream; for a GET, only if ``public`` | ``fanout.Source``, for all callers | read the same stream |
+| to a read that its caller streams | that caller | send their own requests |
+| buffered, short, or possibly retried | the sender, before it returns | get it immediately |
+| any other | the caller; ``read_ahead`` if it is detached or has followers | get it once it is complete |
 
-| file | |
-|-|-|
-| ``attempts`` | the life of a request: it gets its key, leads or follows, and is repeated. Start here |
-| ``policy`` | which requests are identical, what may be sent again, and what a write makes old |
-| ``visitors`` | for whom a web server sends a request |
-| ``shared`` | the leader's request, which settles the key when it is over. It has the table of who may leave |
-| ``responses`` | the leader's response, and what followers get of it. ``ReadBy`` has the table of who reads it when |
-| ``ahead`` | a response is read for its followers, though its own caller doesn't read it yet |
-| ``along`` | a stream of events is read by all as it comes |
-| ``apart``, ``sockets`` | a request goes on for its followers after its first caller has left |
-
-HTTPower gives a finished response to every equal request for a moment. Here only the same visitor gets it, since equal
-bytes don't prove a double click. Two people's carts are equal too, and dropping one would lose data without an error.
+HTTPower briefly replays a finished response to every equal request. Here only the same visitor gets it, because equal
+bytes do not prove a double click: two people's carts may be equal too, and dropping one would lose data silently.
 """

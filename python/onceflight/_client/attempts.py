@@ -1,21 +1,21 @@
-"""The life of a request, for threads and tasks alike (see ``_common.loops``).
+"""The lifecycle of a request, for both threads and tasks (see ``_common.loops``).
 
-``until_answered`` repeats a request that has an ``Idempotency-Key``. Each attempt is sent for its own caller
-(``Attempt``), or begins a key in the table, and so leads or follows identical requests (``SharedAttempt``).
+``send_with_retries`` retries a request that has an ``Idempotency-Key``. Each attempt is either sent for its own caller
+(``Attempt``), or begins a key in the table to lead or follow identical requests (``SharedAttempt``).
 
-A request's *identity* is a hash of its method, URL, headers, body and ``Call.terms``. With ``wish(key=…)``, it is a
-hash of that key, the method and the URL. Its *generation* changes with writes: see ``policy.Writes``.
+A request's *identity* is a hash of its method, URL, headers, body and ``Call.variant``. With ``wish(key=…)``, it is a
+hash of that key, the method and the URL. Its *generation* changes with writes; see ``policy.Writes``.
 
-| a request | its identity also has | its key in the table |
+| a request | its identity also includes | its key in the table |
 |-|-|-|
 | reads | nothing | identity, generation, and whether its caller wants a stream |
-| writes, with an ``Idempotency-Key`` or a wished key | nothing | identity |
-| any other POST or PATCH | ``who`` it is sent for | identity |
-| any other write, such as PUT | ``who`` it is sent for | identity and generation |
+| writes, with an ``Idempotency-Key`` or an explicit key | nothing | identity |
+| any other POST or PATCH | its principal | identity |
+| any other write, such as PUT | its principal | identity and generation |
 
-A follower gets ``ReadTimeout`` after its read timeout or ``within``. If ``wait`` ends first, it sends its own request.
-If that mustn't be sent again, it waits on; only a ``wait`` other than the default gives it ``ReadTimeout``. The head of
-``shared`` says what followers get when the leader's request ends.
+A follower gets ``ReadTimeout`` after its read timeout or ``within``. If ``wait`` expires first, it sends its own
+request. If the request must not be resent, the follower keeps waiting, and only a non-default ``wait`` gives it
+``ReadTimeout``. The ``shared`` module lists the outcomes for followers.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from typing import TYPE_CHECKING, List, Optional, cast
 from urllib.parse import urlsplit
 
 from .._client_call import Call, Known, explain
-from .._client_options import WAIT, ForVisitors, caller, key_of_wish
+from .._client_options import WAIT, ForVisitors, caller, explicit_key_option
 from .._common import loops, streams
 from .._common.keys import Key, to_key
 from .._native import Request
@@ -47,8 +47,8 @@ from ..errors import Timeout
 from ..fingerprint import fingerprint
 from ..outcome import Begun, Lead, Response
 from . import policy
-from .along import Source, read_along
-from .apart import send_apart, send_apart_async
+from .detached import send_detached, send_detached_async
+from .fanout import Source, subscribe
 from .responses import Live, Plain, Received
 from .shared import FAILED, STREAMED, SharedRequest
 from .visitors import this_visit
@@ -56,10 +56,10 @@ from .visitors import this_visit
 if TYPE_CHECKING:
     from ..client import Coalesce
 
-_unshared = count()  # names the writes that are like no other
+_unshared = count()  # This gives each uncoalesced write a unique identity.
 
 
-async def until_answered(coalesce: Coalesce, call: Call) -> Received:
+async def send_with_retries(coalesce: Coalesce, call: Call) -> Received:
     start, options = time.monotonic(), call.options
     until = math.inf if options.within is None else start + options.within
     last = min(until, start + options.retry_for)
@@ -67,17 +67,17 @@ async def until_answered(coalesce: Coalesce, call: Call) -> Received:
     pause = 0.05
     while True:
         error: Optional[Exception] = None
-        asked_for = 0.0
+        server_delay = 0.0
         try:
             received = await (SharedAttempt if may_share else Attempt)(coalesce, call, until).run()
             head = received.head if isinstance(received, Live) else received
             after = head.header(b"retry-after")
-            if not policy.is_passing(head.status, after, received.body if head.status == 409 else b""):
+            if not policy.is_transient(head.status, after, received.body if head.status == 409 else b""):
                 return received
-            asked_for = policy.retry_after(after.decode("latin-1"))
+            server_delay = policy.retry_after(after.decode("latin-1"))
         except call.errors as caught:
             error = caught
-        wait = max(asked_for, random.uniform(pause / 2, pause))
+        wait = max(server_delay, random.uniform(pause / 2, pause))
         if not call.caller_may_resend(error) or time.monotonic() + wait >= last:
             if error is not None:
                 call.explain(error)
@@ -95,20 +95,20 @@ async def until_answered(coalesce: Coalesce, call: Call) -> Received:
 
 
 class Attempt:
-    """Sends a request for its own caller. It has ``until`` then, by ``time.monotonic``."""
+    """Sends a request for its own caller. ``until`` is the deadline, as a ``time.monotonic`` value."""
 
     def __init__(self, coalesce: Coalesce, call: Call, until: float) -> None:
         self.coalesce, self.call, self.until = coalesce, call, until
         self.writes = call.writes()
         self.visit = this_visit() if self.writes else None
-        who = caller.get() if self.writes else None
-        if who is None and self.visit is not None:
-            who = self.visit.who
-        self.who = b"" if who is None else to_key(who)
-        """For whom a write is sent. Empty: for nobody in particular."""
-        # A server may send for people whom only their credentials tell apart.
+        principal = caller.get() if self.writes else None
+        if principal is None and self.visit is not None:
+            principal = self.visit.principal
+        self.principal = b"" if principal is None else to_key(principal)
+        """The user on whose behalf a write is sent, or empty if unknown."""
+        # A server may send requests for users who differ only in their credentials.
         credentials = [value for name, value in call.headers if name.lower() in policy.CREDENTIALS]
-        self.place = _host(call), fingerprint(self.who, *credentials)
+        self.scope = _host(call), fingerprint(self.principal, *credentials)
 
     async def run(self) -> Received:
         return await self.alone()
@@ -117,79 +117,79 @@ class Attempt:
         return await self.checked(await self.send(b"%d" % next(_unshared)))
 
     async def checked(self, live: Live) -> Live:
-        """The answer to a request that may be repeated is read, to see whether it has to be."""
-        if self.call.caller_may_resend(None) and live.comes_whole(self.call):
+        """Reads the response to a retryable request, because its body may call for a retry."""
+        if self.call.caller_may_resend(None) and live.should_buffer(self.call):
             await live.read_whole(self.call, self.until)
         return live
 
     async def send(self, identity: bytes) -> Live:
-        """A write counts as it begins and as it ends."""
+        """Sends the request. A write is recorded both when it starts and when it ends."""
         if self.writes:
-            self.coalesce._writes.written(self.place, identity)
+            self.coalesce._writes.written(self.scope, identity)
         try:
             return cast(Live, await finished(partial(self.call.send, self.until)))
         finally:
             if self.writes:
-                self.coalesce._writes.written(self.place, identity)
+                self.coalesce._writes.written(self.scope, identity)
 
 
 class SharedAttempt(Attempt):
-    """Takes the response to an identical request, or sends one for all."""
+    """Takes the response to an identical request, or sends the request for all callers."""
 
     def __init__(self, coalesce: Coalesce, call: Call, until: float) -> None:
         super().__init__(coalesce, call, until)
-        options, wished, writes = call.options, key_of_wish(), self.writes
-        self.names_operation = writes and (wished is not None or call.has_idempotency_key())
-        self.identity = _identity(call, wished, b"" if self.names_operation else self.who)
-        self.generation = coalesce._writes.generation(self.place, self.identity if writes else None)
+        options, explicit_key, writes = call.options, explicit_key_option(), self.writes
+        self.names_operation = writes and (explicit_key is not None or call.has_idempotency_key())
+        self.identity = _identity(call, explicit_key, b"" if self.names_operation else self.principal)
+        self.generation = coalesce._writes.generation(self.scope, self.identity if writes else None)
         joins_across_writes = self.names_operation or (writes and call.method in ("POST", "PATCH"))
         self.key = self.identity if joins_across_writes else self.identity + b" %d" % self.generation
-        if call.streams and not writes:  # it shares only a stream, so it mustn't wait for a download
+        if call.streams and not writes:  # It shares only a stream, so it must not wait for a download.
             self.key += b" stream"
-        is_window_usual = isinstance(options.mutation_ttl, ForVisitors)
-        if writes and is_window_usual and not self.who:
+        is_default_window = isinstance(options.mutation_ttl, ForVisitors)
+        if writes and is_default_window and not self.principal:
             self.call = call._replace(options=replace(options, mutation_ttl=0))
         was_sent_by_this_view = self.visit is not None and self.visit.written == self.key
-        self.is_second_try = is_window_usual and not options.ttl and was_sent_by_this_view
+        self.is_second_try = is_default_window and not options.ttl and was_sent_by_this_view
         self.report = partial(coalesce._report, self.key, time.monotonic())
 
     async def run(self) -> Received:
-        """The response may turn out to be a stream. So each caller is its reader from the start: see ``along``."""
+        """Joins the stream first, because the response may turn out to be one; see ``fanout``."""
         reader = streams.join((self.coalesce, self.key), self.call.options.max_response)
         try:
             received = await self._follow_or_lead(reader)
         except BaseException:
             reader.close()
             raise
-        source = reader.stream.maker
+        source = reader.stream.producer
         if isinstance(received, Plain) or source is None or received.head is not source.head:
             reader.close()
         return received
 
     async def _follow_or_lead(self, reader: streams.Reader) -> Received:
         call = self.call
-        while reader.stream.maker is None:
+        while reader.stream.producer is None:
             shared = self.coalesce._shared.get(self.key)
-            if shared is not None and shared.owner == _me() and not shared.is_over:  # it would wait for itself
+            if shared is not None and shared.owner == _current_owner() and not shared.is_over:  # It would deadlock.
                 return await self.alone()
             if shared is not None:
-                shared.read_on()
+                shared.read_for_followers()
             try:
                 begun = await self._wait()
             except Timeout as error:
                 self.report("timed out")
                 raise call.error_of("ReadTimeout", "another caller's identical request has no response yet") from error
             if isinstance(begun, Lead):
-                if reader.stream.maker is None:
+                if reader.stream.producer is None:
                     return await self._lead(begun, reader)
-                begun.complete_for(0, status=STREAMED)  # the stream has started just now
+                begun.complete_for(0, status=STREAMED)  # The stream has just started.
             elif not isinstance(begun, Response):
                 return await self.alone()
             elif begun.status == FAILED:
                 self.report("shared")
-                name, text, what = json.loads(begun.data)
+                name, text, state = json.loads(begun.data)
                 failure = call.error_of(name, text)
-                explain(failure, Known(*what))
+                explain(failure, Known(*state))
                 raise failure
             elif begun.status != STREAMED:
                 plain = Plain.unpack(begun.status, begun.view)
@@ -197,16 +197,18 @@ class SharedAttempt(Attempt):
                 if not begun.replayed or self.names_operation or is_current:
                     self.report("replayed" if begun.replayed else "shared")
                     return plain
-                self.coalesce.table._forget_response(self.key, begun)  # something was written, or it is meant again
+                # A write came since, or this is a deliberate retry.
+                self.coalesce.table._forget_response(self.key, begun)
         self.report("shared")
-        return read_along(reader, call, None)
+        return subscribe(reader, call, None)
 
     async def _wait(self) -> Optional[Begun]:
-        """Begins the key. None: its leader takes so long that this caller sends the request, too."""
+        """Begins the key. Returns None if the leader takes so long that this caller should send its own request."""
         start, call = time.monotonic(), self.call
         time_out_at = self.until if call.read_timeout is None else min(self.until, start + call.read_timeout)
         send_own_at = start + call.options.wait
-        if not call.anyone_may_resend():  # it mustn't be sent. The usual time is no limit that anybody has set
+        # It must not be resent, and the default `wait` is not a limit that the user has set.
+        if not call.anyone_may_resend():
             if call.options.wait != WAIT:
                 time_out_at = min(time_out_at, send_own_at)
             send_own_at = math.inf
@@ -218,9 +220,9 @@ class SharedAttempt(Attempt):
                     self.report("timed out")
                     return None
                 shared = self.coalesce._shared.get(self.key)
-                if shared is None or shared.heard is None or call.read_timeout is None:
+                if shared is None or shared.last_received_at is None or call.read_timeout is None:
                     raise
-                time_out_at = min(self.until, shared.heard + call.read_timeout)  # the response is on its way
+                time_out_at = min(self.until, shared.last_received_at + call.read_timeout)  # The response is arriving.
                 if time_out_at <= time.monotonic():
                     raise
 
@@ -233,8 +235,8 @@ class SharedAttempt(Attempt):
         return await table.aio.begin(self.key, _request=request)
 
     def _request(self, timeout: float) -> Request:
-        """Only a read takes a stale response, since its renewal is sent for nobody."""
-        options, request = self.call.options, self.coalesce.table._ask_for(self.key, timeout, None, None, None)
+        """Only a read accepts an outdated response, because a refresh sends the request without a caller."""
+        options, request = self.call.options, self.coalesce.table._make_request(self.key, timeout, None, None, None)
         return request if self.writes else FRESH.changed(options.stale_for, options.renew_before, False).put(request)
 
     async def _lead(self, lead: Lead, reader: streams.Reader) -> Received:
@@ -247,28 +249,30 @@ class SharedAttempt(Attempt):
                 refresh_on_thread(self.key, lambda: loops.run_blocking(self._renew(lead)), lead.cancel)
             self.report("replayed")
             return old
-        shared = self.coalesce._shared[self.key] = SharedRequest(call, lead, self.generation, _me(), self.report)
+        shared = self.coalesce._shared[self.key] = SharedRequest(
+            call, lead, self.generation, _current_owner(), self.report
+        )
         if self.visit is not None:
             self.visit.written = self.key
         send = partial(self._send_for_all, shared, reader, streams.Reader(reader.stream))
-        # A mock may need its caller's thread, as for its connection to a database.
+        # A mock may depend on its caller's thread, for example for a database connection.
         if call.anyone_may_resend() or not (call.is_async or call.is_direct):
             return await send()
-        return await send_apart_async(send, shared) if call.is_async else send_apart(send, shared)
+        return await send_detached_async(send, shared) if call.is_async else send_detached(send, shared)
 
     async def _send_for_all(self, shared: SharedRequest, reader: streams.Reader, keeps_open: streams.Reader) -> Live:
-        """``keeps_open`` is a second reader, so the stream outlasts a first caller that leaves before the answer."""
+        """``keeps_open`` is a second reader, so the stream survives if the first caller leaves before the response."""
         call = self.call
         try:
             live = await self.send(self.identity)
-            if live.is_read_along(call):
+            if live.is_fanned_out(call):
                 Source(reader.stream, live, shared, partial(self._keep, live.head)).start()
-                return read_along(reader, call, live.response)
+                return subscribe(reader, call, live.response)
             if call.streams and not self.writes:
                 shared.decline(is_stream=True)
                 return await self.checked(live)
-            shared.answered(live)
-            if live.comes_whole(call):
+            shared.on_head(live)
+            if live.should_buffer(call):
                 await live.read_whole(call, self.until)
             else:
                 shared.hand_to_caller(live)
@@ -280,17 +284,17 @@ class SharedAttempt(Attempt):
         return live
 
     async def _renew(self, lead: Lead) -> None:
-        """No caller waits for it, so ``within`` doesn't count."""
+        """Refreshes an outdated response. No caller waits for it, so ``within`` does not apply."""
         shared = SharedRequest(self.call, lead, self.generation, None, self.report)
         try:
             live = await finished(partial(self.call.send, math.inf))
-            shared.answered(live)
+            shared.on_head(live)
             if not shared.is_over:
                 await live.read_whole(self.call, math.inf)
             if not live.is_whole:
                 await live.discard()
-            if not (live.is_whole and live.head.kept_for(self.call)):
-                log_failure(self.key, f"the answer, with status {live.head.status}, can't be kept")
+            if not (live.is_whole and live.head.cache_ttl(self.call)):
+                log_failure(self.key, f"the response, with status {live.head.status}, cannot be cached")
         except BaseException as error:
             shared.end(error)
             if not isinstance(error, Exception):
@@ -298,14 +302,14 @@ class SharedAttempt(Attempt):
             log_failure(self.key, error)
 
     def _keep(self, head: Plain, body: List[bytes]) -> None:
-        """A stream that was whole is a response like any other."""
-        kept = head.kept_for(self.call)
+        """Caches a completed stream like any other response."""
+        kept = head.cache_ttl(self.call)
         if kept and isinstance(begun := self.coalesce.table.begin(self.key, _request=self._request(0)), Lead):
             begun.complete_for(kept, head.pack(self.generation, body), status=head.status)
 
 
-def _me() -> object:
-    """The task that runs, or else the thread."""
+def _current_owner() -> object:
+    """Returns the current task, or else the current thread's ID."""
     try:
         return asyncio.current_task() or get_ident()
     except RuntimeError:
@@ -320,11 +324,11 @@ def _host(call: Call) -> bytes:
     return urlsplit(call.url).netloc.rpartition("@")[2].lower().encode()
 
 
-def _identity(call: Call, wished: Optional[Key], who: bytes) -> bytes:
-    """The log shows it, so whatever may be secret is in a hash."""
-    if wished is None:
-        others, ignored = (call.terms.encode(), who), call.options.ignore_headers
-        what = policy.identity(call.method, call.url, call.headers, call.body or b"", others, ignored)
-    else:  # with the URL, since a redirect is followed under the same key
-        what = b"key" + to_key((wished, call.method, call.url))  # no other begins so, but with a length
-    return b"%s %s %s" % (call.method.encode(), _host(call), blake2b(what, digest_size=20).hexdigest().encode())
+def _identity(call: Call, explicit_key: Optional[Key], principal: bytes) -> bytes:
+    """Returns the request's identity. It appears in logs, so everything that may be secret is hashed."""
+    if explicit_key is None:
+        others, ignored = (call.variant.encode(), principal), call.options.ignore_headers
+        material = policy.identity(call.method, call.url, call.headers, call.body or b"", others, ignored)
+    else:  # The URL is included, because a redirect is followed under the same key.
+        material = b"key" + to_key((explicit_key, call.method, call.url))  # All other identities start with a length.
+    return b"%s %s %s" % (call.method.encode(), _host(call), blake2b(material, digest_size=20).hexdigest().encode())

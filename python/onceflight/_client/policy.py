@@ -1,6 +1,6 @@
-"""What may be sent again, which requests are identical, and what a write makes old.
+"""The rules for resending, for request identity, and for invalidation by writes.
 
-``src/client/policy.rs`` has the same rules for Rust. ``tests/vectors/clients.txt`` holds both to them.
+``src/client/policy.rs`` implements the same rules in Rust. Both are tested against ``tests/vectors/clients.txt``.
 """
 
 from __future__ import annotations
@@ -17,40 +17,41 @@ from urllib.parse import urlsplit
 from .._common import fork
 
 Headers = List[Tuple[bytes, bytes]]
-Place = Tuple[bytes, ...]
-"""A host, and who writes to it."""
+Scope = Tuple[bytes, ...]
+"""A host, optionally with the principal that writes to it."""
 
 KEY = b"idempotency-key"
 CREDENTIALS = (b"authorization", b"cookie", b"proxy-authorization")
 SAFE = ("GET", "HEAD", "OPTIONS", "TRACE", "QUERY", "PROPFIND", "REPORT", "SEARCH")
 
-PASSING = (408, 425, 429, 502, 503, 504)
-REFUSALS = (401, 403, 409)  # which may pass, too
-FINAL = (b'outcome-unknown"', b'response-not-kept"')  # how the types of such problems end
+TRANSIENT = (408, 425, 429, 502, 503, 504)
+REJECTIONS = (401, 403, 409)  # These may be temporary too.
+# These are the endings of the problem types that rule out a retry.
+FINAL = (b'outcome-unknown"', b'response-not-kept"')
 IN_PROGRESS = (b"in progress", b"in_progress", b"in use", b"in_use", b"outstanding")
 
 EVENTS = ("text/event-stream", "multipart/x-mixed-replace")
 LINES = ("application/x-ndjson", "application/jsonl")
 STREAMS = (*EVENTS, *LINES)
-READ_ALONG = ("text/event-stream", *LINES)
+FANNED_OUT = ("text/event-stream", *LINES)
 
-# They number or trace a request, and say nothing of what it asks for.
-TRACES = (
+# These headers number or trace a request, and do not affect its meaning.
+TRACE_HEADERS = (
     b"b3", b"baggage", b"correlation-id", b"newrelic", b"request-id", b"sentry-trace", b"traceparent", b"tracestate",
     b"uber-trace-id", b"x-amzn-trace-id", b"x-client-request-id", b"x-cloud-trace-context", b"x-correlation-id",
     b"x-ms-client-request-id", b"x-request-id", b"x-trace-id",
 )  # fmt: skip
-FAMILIES = (b"x-b3-", b"x-datadog-")
+TRACE_PREFIXES = (b"x-b3-", b"x-datadog-")
 QUERY = re.compile(rb'\s*:\s*"(\s|\\[nrt])*(\{|query|subscription)')
 BOUNDARY = re.compile(rb'^multipart/.*;\s*boundary="?([^";]+)', re.IGNORECASE)
 
-MOST = 10_000  # places whose last write is known
-_lock = RLock()  # of what was written. Reentrant: a finalizer may send a request, too
+MAX_SCOPES = 10_000  # The number of scopes whose last write is remembered.
+_lock = RLock()  # It guards ``Writes``, and is reentrant because a finalizer may send a request.
 _numbers = count()
 
 
 def reads(method: str, url: str, body: bytes) -> bool:
-    """Whether a request changes nothing. GraphQL sends its queries by POST, and says what is none."""
+    """Returns whether a request is read-only. GraphQL sends queries by POST, but labels its mutations."""
     if method != "POST" or "graphql" not in urlsplit(url).path.lower():
         return method in SAFE
     text = body.partition(b'"query"')[2]
@@ -66,22 +67,22 @@ def is_repeatable(method: str, server_knows_key: bool) -> bool:
     return server_knows_key or method not in ("POST", "PATCH")
 
 
-def is_passing(status: int, retry_after: bytes, body: bytes) -> bool:
-    """Whether another attempt may get a better answer. A 500 is an answer: the server did something."""
-    return status in PASSING or status == 409 and _is_in_progress(retry_after, body.lower())
+def is_transient(status: int, retry_after: bytes, body: bytes) -> bool:
+    """Returns whether a retry may get a better response. A 500 is final, because the server did some work."""
+    return status in TRANSIENT or status == 409 and _is_in_progress(retry_after, body.lower())
 
 
 def _is_in_progress(retry_after: bytes, body: bytes) -> bool:
-    """Whether a 409 is about an earlier attempt that still runs, and not about the operation."""
+    """Returns whether a 409 reports an earlier attempt that is still running, rather than a real conflict."""
     if any(end in body for end in FINAL):
         return False
-    says = b'in-progress"' in body or b"idempotency" in body and any(words in body for words in IN_PROGRESS)
-    return says or bool(retry_after)
+    is_reported = b'in-progress"' in body or b"idempotency" in body and any(words in body for words in IN_PROGRESS)
+    return is_reported or bool(retry_after)
 
 
-def kept_for(status: int, cache_control: bytes, ttl: float, mutation_ttl: float) -> float:
-    """How long an answer is given to later requests."""
-    if status >= 500 or status in (*PASSING, *REFUSALS):
+def cache_ttl(status: int, cache_control: bytes, ttl: float, mutation_ttl: float) -> float:
+    """Returns how long a response is replayed to later requests."""
+    if status >= 500 or status in (*TRANSIENT, *REJECTIONS):
         return 0
     return mutation_ttl if says(cache_control, b"no-store") else max(ttl, mutation_ttl)
 
@@ -91,7 +92,7 @@ def says(cache_control: bytes, directive: bytes) -> bool:
 
 
 def retry_after(value: str) -> float:
-    """Seconds, from a number of them or from a date; 0 if it is neither."""
+    """Parses a ``Retry-After`` value into seconds. Returns 0 if it is invalid."""
     try:
         return max(0.0, float(int(value)))
     except ValueError:
@@ -108,13 +109,15 @@ def retry_after(value: str) -> float:
 def identity(
     method: str, url: str, headers: Headers, body: bytes, others: Iterable[bytes], ignored: Sequence[str]
 ) -> bytes:
-    """What identical requests have in common. ``others``: what else makes a difference."""
+    """Returns the bytes that identical requests have in common. ``others`` are additional distinguishing fields."""
     names = {name.lower().encode() for name in ignored}.difference((KEY, *CREDENTIALS))
     lower = [(name.lower(), value) for name, value in headers]
-    pairs = [pair for pair in lower if pair[0] not in (*names, *TRACES) and not pair[0].startswith(FAMILIES)]
+    pairs = [
+        pair for pair in lower if pair[0] not in (*names, *TRACE_HEADERS) and not pair[0].startswith(TRACE_PREFIXES)
+    ]
     kind = dict(lower).get(b"content-type", b"")
     boundary = BOUNDARY.match(kind)
-    if boundary is not None:  # each form has one of its own, drawn at random
+    if boundary is not None:  # Each form has its own random boundary.
         body = body.replace(boundary[1], b"")
         pairs = [(name, value.replace(boundary[1], b"")) for name, value in pairs]
     url = url.partition("#")[0]
@@ -123,41 +126,41 @@ def identity(
 
 
 class Writes:
-    """What was written last. After a write, nobody gets the answer to a request from before it.
+    """Tracks the latest writes, so that no request after a write gets a response from before it.
 
-    | a request | isn't the same any more |
+    | a request | stops matching earlier ones |
     |-|-|
-    | that reads | once anybody has written something to its host |
+    | that reads | once any caller has written to its host |
     | PUT, DELETE | once its caller has written something else there |
-    | POST, PATCH | likewise, if it has its answer. In flight it is joined: a second click must not pay again |
+    | POST, PATCH | likewise, once it has its response. In flight it is joined, so that a double click pays once |
     """
 
     def __init__(self) -> None:
-        self._last: OrderedDict[Place, Tuple[Optional[bytes], int]] = OrderedDict()
+        self._last: OrderedDict[Scope, Tuple[Optional[bytes], int]] = OrderedDict()
 
-    def written(self, place: Place, key: bytes) -> None:
-        """A write with this key begins or ends."""
-        self._number(place[:1], None, is_new=True)
-        self._number(place, key)
+    def written(self, scope: Scope, key: bytes) -> None:
+        """Records the start or the end of a write with this key."""
+        self._number(scope[:1], None, is_new=True)
+        self._number(scope, key)
 
-    def generation(self, place: Place, key: Optional[bytes] = None) -> int:
-        """Requests with another number had a write between them. Reads have no key."""
-        return self._number(place[:1], None) if key is None else self._number(place, key)
+    def generation(self, scope: Scope, key: Optional[bytes] = None) -> int:
+        """Returns a number that changes with each intervening write. Reads pass no key."""
+        return self._number(scope[:1], None) if key is None else self._number(scope, key)
 
-    def _number(self, place: Place, key: Optional[bytes], is_new: bool = False) -> int:
+    def _number(self, scope: Scope, key: Optional[bytes], is_new: bool = False) -> int:
         with _lock:
-            last = self._last.pop(place, None)
+            last = self._last.pop(scope, None)
             if last is None or last[0] != key or is_new:
                 last = key, next(_numbers)
-            self._last[place] = last
-            if len(self._last) > MOST:
-                self._last.popitem(last=False)  # then no request to there is the same as an earlier one
+            self._last[scope] = last
+            if len(self._last) > MAX_SCOPES:
+                self._last.popitem(last=False)  # Later requests in that scope match no earlier one.
             return last[1]
 
 
 def _after_fork() -> None:
     global _lock
-    _lock = RLock()  # another thread may have held it
+    _lock = RLock()  # Another thread may have held the lock at the fork.
 
 
 fork.in_child(_after_fork)

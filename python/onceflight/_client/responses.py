@@ -1,4 +1,4 @@
-"""The two forms of a response: ``Live`` for the caller that has sent the request, and ``Plain`` for all others."""
+"""The two forms of a response: ``Live`` for the caller that sent the request, and ``Plain`` for all others."""
 
 from __future__ import annotations
 
@@ -13,26 +13,26 @@ from .._client_call import Call
 from .._common.loops import call_soon
 from .._values.callee import finished
 from . import policy
-from .ahead import Ahead, AsyncAhead
+from .read_ahead import AsyncReadAhead, ReadAhead
 
 if TYPE_CHECKING:
     from .shared import SharedRequest
 
-SHORT = 1 << 16  # bytes that come at once: nobody misses them as a stream
+SHORT = 1 << 16  # A body up to this size is buffered, because streaming it has no benefit.
 
 
 class Plain(NamedTuple):
-    """A response as plain data, which the table can keep. Its body is as it was sent, so it may be compressed."""
+    """A response as plain data that the table can cache. The body is as it was sent, so it may be compressed."""
 
     status: int
     reason: str
-    version: int  # 11 for HTTP/1.1
+    version: int  # HTTP/1.1 is 11.
     headers: policy.Headers
     body: bytes = b""
-    generation: int = 0  # which writes had come before it: see policy.Writes
+    generation: int = 0  # It identifies the preceding writes; see policy.Writes.
 
     def pack(self, generation: int, body: List[bytes]) -> bytes:
-        """With its body, which is copied once."""
+        """Serializes the response with this body, copying the body only once."""
         headers = [(name.decode("latin-1"), value.decode("latin-1")) for name, value in self.headers]
         head = json.dumps([self.reason, self.version, headers, generation]).encode()
         return b"".join((len(head).to_bytes(4, "little"), head, *body))
@@ -44,9 +44,9 @@ class Plain(NamedTuple):
         pairs = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in headers]
         return cls(status, reason, version, pairs, bytes(data[start:]), generation)
 
-    def kept_for(self, call: Call) -> float:
+    def cache_ttl(self, call: Call) -> float:
         mutation_ttl = call.options.mutation_ttl if call.writes() else 0
-        return policy.kept_for(self.status, self.header(b"cache-control"), call.options.ttl, mutation_ttl)
+        return policy.cache_ttl(self.status, self.header(b"cache-control"), call.options.ttl, mutation_ttl)
 
     def header(self, wanted: bytes) -> bytes:
         return b",".join(value for name, value in self.headers if name.lower() == wanted)
@@ -57,7 +57,7 @@ class Plain(NamedTuple):
 
     @property
     def length(self) -> Optional[int]:
-        """Of the body, if the server says it."""
+        """The length of the body, if the server has declared it."""
         if self.status in (204, 304):
             return 0
         length = self.header(b"content-length")
@@ -65,25 +65,25 @@ class Plain(NamedTuple):
 
 
 class ReadBy(Enum):
-    """Who reads a body from its connection. It starts as ``NOBODY``, and the first event decides."""
+    """The party that reads a body from its connection. It starts as ``NOBODY``, and the first event decides."""
 
-    # | event | reader | which means |
+    # | event | reader | meaning |
     # |-|-|-|
-    # | read_whole reaches the end | SENDER | the thread or task that sent the request has put all into Live.read |
-    # | for_caller begins | CALLER | the caller reads, and passes each piece to the SharedRequest |
-    # | read_ahead: it was sent apart, or a follower comes | AHEAD | a thread or task reads, also for the caller |
+    # | read_whole reaches the end | SENDER | the sending thread or task has buffered the body in Live.read |
+    # | for_caller begins | CALLER | the caller reads, and passes each chunk to the SharedRequest |
+    # | read_ahead: it is detached, or has a follower | AHEAD | a thread or task reads, also for the caller |
     # | end, as when the caller closes it | ENDED | nothing is read for followers |
     #
-    # There is one hand-over. If a blocking caller leaves followers that mustn't resend, AHEAD takes over: see leave.
-    # A stream that is_read_along is read by along.Source, and each caller gets a Live of its own.
+    # The reader changes in only one case: if a blocking caller leaves followers that must not resend, AHEAD takes over
+    # (see leave). A stream that is_fanned_out is read by fanout.Source, and each caller gets its own Live.
 
     NOBODY, SENDER, CALLER, AHEAD, ENDED = range(5)
 
 
 class Live:
-    """A response whose head is there. Its body comes piece by piece."""
+    """A response whose head has arrived, and whose body is read in chunks."""
 
-    _ahead: Any = Ahead
+    _ahead: Any = ReadAhead
 
     def __init__(self, head: Plain, response: Any, chunks: Any, close: Callable[[], Any]) -> None:
         self.head = head
@@ -93,10 +93,10 @@ class Live:
         """An iterator of the body."""
         self.close = close
         self.read: List[bytes] = []
-        """What was read before its caller gets it."""
+        """The chunks that were read before the caller got the response."""
         self.shared: Optional[SharedRequest] = None
-        """Gets what is read, for the followers. None also once ``Ahead`` does that."""
-        self._lock = RLock()  # since the garbage collector may close the response anywhere
+        """Receives the chunks for the followers. It becomes None once ``ReadAhead`` does that."""
+        self._lock = RLock()  # It is reentrant because the garbage collector may close the response anywhere.
         self._read_by = ReadBy.NOBODY
 
     def _claim(self, reader: ReadBy) -> None:
@@ -113,8 +113,8 @@ class Live:
     def is_untouched(self) -> bool:
         return self.shared is None and not self.read and self._read_by is ReadBy.NOBODY
 
-    def read_on(self) -> None:
-        """Others wait for it. It is read for them, unless its caller reads. For any thread."""
+    def read_for_followers(self) -> None:
+        """Starts reading for the followers, unless the caller is already reading. Any thread may call this."""
         self.read_ahead()
 
     def read_ahead(self, takes_over: bool = False) -> None:
@@ -131,9 +131,9 @@ class Live:
     def body(self) -> bytes:
         return b"".join(self.read)
 
-    def comes_whole(self, call: Call) -> bool:
-        """Whether to read it before its caller gets any of it: the caller wants all at once, or it is short, or the
-        request may have to be repeated.
+    def should_buffer(self, call: Call) -> bool:
+        """Returns whether to buffer the body before the caller gets it: the caller does not stream, the body is short,
+        or the request may have to be retried.
         """
         head = self.head
         if head.kind in policy.EVENTS or (head.kind in policy.STREAMS and call.streams is not False):
@@ -142,16 +142,16 @@ class Live:
             return True
         return call.streams is False or (call.has_idempotency_key() and (call.streams is None or head.status == 409))
 
-    def is_read_along(self, call: Call) -> bool:
-        """Whether it is a stream that several callers read as it comes."""
+    def is_fanned_out(self, call: Call) -> bool:
+        """Returns whether this is a stream that several callers read as it arrives."""
         head = self.head
-        # The stream of a GET may be a session or a feed, of which each caller needs its own.
+        # The stream of a GET may be a session or a personal feed, which each caller needs separately.
         if call.method == "GET" and not policy.says(head.header(b"cache-control"), b"public"):
             return False
-        return head.kind in policy.READ_ALONG and 200 <= head.status < 300 and not self.comes_whole(call)
+        return head.kind in policy.FANNED_OUT and 200 <= head.status < 300 and not self.should_buffer(call)
 
     async def read_whole(self, call: Call, until: float) -> None:
-        """Reads it before its caller does, unless it is longer than ``max_response``."""
+        """Buffers the body, unless it is longer than ``max_response``."""
         left = call.options.max_response
         try:
             while (chunk := await self.next_chunk()) is not None:
@@ -160,7 +160,7 @@ class Live:
                 if left < 0:
                     return
                 if not (self.shared.extend_wait(until) if self.shared is not None else time.monotonic() <= until):
-                    raise call.error_of("ReadTimeout", "the time for this request is up")
+                    raise call.error_of("ReadTimeout", "the request's deadline has passed")
         except BaseException as error:
             call.explain(error, self.head.status)
             await finished(self.close)
@@ -182,13 +182,13 @@ class Live:
         return chunk
 
     def end(self, error: Optional[BaseException] = None, is_whole: bool = False) -> None:
-        """Nothing more is read of it. Only the first end counts."""
+        """Ends reading. Only the first call has an effect."""
         self._claim(ReadBy.ENDED)
         if (shared := self.shared) is not None:
             shared.end(error, is_whole)
 
     def leave(self) -> None:
-        """Its caller reads no more of it. Followers that can't send the request again get the rest."""
+        """Records that the caller has stopped reading. Followers that cannot resend the request still get the rest."""
         if (shared := self.shared) is not None and shared.followers() and not shared.call.anyone_may_resend():
             self.read_ahead(takes_over=True)
         self.end()
@@ -209,16 +209,16 @@ class Live:
 
 
 class AsyncLive(Live):
-    """One whose body is an asynchronous iterator. Only the loop that it belongs to reads it."""
+    """A response whose body is an async iterator. Only its own event loop reads it."""
 
-    _ahead = AsyncAhead
+    _ahead = AsyncReadAhead
 
     def __init__(self, *response: Any) -> None:
         super().__init__(*response)
         self._call_soon = call_soon()
 
-    def read_on(self) -> None:
-        with suppress(RuntimeError):  # that loop has ended
+    def read_for_followers(self) -> None:
+        with suppress(RuntimeError):  # The event loop has been closed.
             self._call_soon(self.read_ahead)
 
     async def next_chunk(self) -> Optional[bytes]:

@@ -1,8 +1,8 @@
 """Lets the followers of a request outlast its first caller's read timeout.
 
-An HTTP library fixes that timeout as it sends the request, before anybody follows, and closes the connection when it
-ends. So each connection gets a read of ours, which asks the ``SharedRequest`` first. It changes nothing for a request
-that isn't sent apart (see ``apart``). A connection that somebody else has opened keeps its plain timeout.
+An HTTP library fixes that timeout when it sends the request, before any follower exists, and closes the connection when
+it expires. Each connection's read is therefore wrapped to consult the ``SharedRequest`` first. The wrapper affects only
+detached requests (see ``detached``). A connection that other code has opened keeps its ordinary timeout.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from io import BufferedReader, RawIOBase
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Callable, Dict, Optional, Type, TypeVar
 
-from .apart import SLICE, sending
+from .detached import POLL_INTERVAL, sending
 
 if TYPE_CHECKING:
     from .shared import SharedRequest
@@ -24,38 +24,42 @@ T = TypeVar("T")
 
 
 def is_own(function: Any, library: str) -> bool:
-    """Whether a library's function is still its own. A mock in its place may need the caller's thread."""
+    """Returns whether a library's function is unpatched. A mock may depend on the caller's thread."""
     return bool(getattr(function, "__globals__", {}).get("__name__", "").partition(".")[0] == library)
 
 
-def _read(shared: SharedRequest, read: Callable[[float], T], timeout: Optional[float], late: Type[Exception]) -> T:
-    """In slices, since nothing else wakes a thread that reads."""
+def _read(
+    shared: SharedRequest, read: Callable[[float], T], timeout: Optional[float], timeout_error: Type[Exception]
+) -> T:
+    """Reads with short timeouts, because a blocked read cannot be interrupted in any other way."""
     until = math.inf if timeout is None else monotonic() + timeout
     while True:
         left = until - monotonic()
         try:
-            return read(min(left, SLICE) if left > 0 else SLICE)
-        except late:
+            return read(min(left, POLL_INTERVAL) if left > 0 else POLL_INTERVAL)
+        except timeout_error:
             # Under HTTP/2, a read that fails ends all requests of its connection.
             if not shared.extend_wait(until) and not (shared.is_multiplexed and monotonic() < until):
                 raise
 
 
-def trace(late: Type[Exception], given: Any, event: str, info: Dict[str, Any]) -> None:
-    """httpx's extension ``trace``, which shows each new connection. ``given`` is the program's own."""
+def trace(timeout_error: Type[Exception], given: Any, event: str, info: Dict[str, Any]) -> None:
+    """The callback for httpx's ``trace`` extension, which reveals each new connection. ``given`` is the program's own
+    callback.
+    """
     shared, stream = sending.get(), _new_stream(event, info)
     if shared is not None and event.startswith("http2."):
         shared.is_multiplexed = True
     if stream is not None:
-        stream.read = partial(_read_stream, stream.read, late)
+        stream.read = partial(_read_stream, stream.read, timeout_error)
     if given is not None:
         given(event, info)
 
 
-async def trace_async(late: Type[Exception], given: Any, event: str, info: Dict[str, Any]) -> None:
+async def trace_async(timeout_error: Type[Exception], given: Any, event: str, info: Dict[str, Any]) -> None:
     stream = _new_stream(event, info)
     if stream is not None:
-        stream.read = partial(_read_stream_async, stream.read, late)
+        stream.read = partial(_read_stream_async, stream.read, timeout_error)
     if given is not None:
         await given(event, info)
 
@@ -65,24 +69,28 @@ def _new_stream(event: str, info: Dict[str, Any]) -> Any:
     return info["return_value"] if is_new and hasattr(info.get("return_value"), "__dict__") else None
 
 
-def _read_stream(read: Any, late: Type[Exception], max_bytes: int, timeout: Optional[float] = None) -> Any:
+def _read_stream(read: Any, timeout_error: Type[Exception], max_bytes: int, timeout: Optional[float] = None) -> Any:
     shared = sending.get()
-    return read(max_bytes, timeout) if shared is None else _read(shared, partial(read, max_bytes), timeout, late)
+    return (
+        read(max_bytes, timeout) if shared is None else _read(shared, partial(read, max_bytes), timeout, timeout_error)
+    )
 
 
-async def _read_stream_async(read: Any, late: Type[Exception], max_bytes: int, timeout: Optional[float] = None) -> Any:
+async def _read_stream_async(
+    read: Any, timeout_error: Type[Exception], max_bytes: int, timeout: Optional[float] = None
+) -> Any:
     shared = sending.get()
     while True:
         try:
             return await read(max_bytes, timeout)
-        except late:
+        except timeout_error:
             if shared is None or not shared.extend_wait(0):
                 raise
-            timeout = None  # the task is cancelled when the last follower leaves
+            timeout = None  # The task is cancelled when the last follower leaves.
 
 
 def prepare(manager: Any) -> Any:
-    """Gives our read to the connections of a pool manager of urllib3."""
+    """Wraps the reads of all connections of a urllib3 pool manager."""
     pools = manager.pool_classes_by_scheme
     manager.pool_classes_by_scheme = {scheme: _pool_of(pool) for scheme, pool in pools.items()}
     return manager
@@ -99,7 +107,7 @@ def _pool_of(base: Any) -> Any:
             connection.response_class = _Response
         return connection
 
-    return type(base.__name__, (base,), {"_new_conn": new_connection, "has_our_read": True})  # errors show the name
+    return type(base.__name__, (base,), {"_new_conn": new_connection, "has_our_read": True})  # Errors show the name.
 
 
 class _Response(http.client.HTTPResponse):
@@ -111,7 +119,7 @@ class _Response(http.client.HTTPResponse):
 
 
 class _Socket(RawIOBase):
-    """The socket's own file can't be read again after a timeout. It only keeps the socket open."""
+    """Reads the socket directly, because its file object is unusable after a timeout. The file only keeps it open."""
 
     def __init__(self, sock: socket.socket, file: Any, shared: SharedRequest) -> None:
         self._sock, self._file, self._shared = sock, file, shared

@@ -1,9 +1,11 @@
-"""For whom a web server sends its requests, if the program doesn't say so by ``caller``.
+"""Identifies the visitor on whose behalf a web server sends requests, unless the program sets ``caller``.
 
-Two visitors who do the same are two people. One who clicks twice sends the same cookies or the same ``Authorization``.
-Who sends neither is somebody else in each request. Cookies of analytics don't count: they change with each click.
+Equal requests for two visitors are separate operations. A visitor who double-clicks sends the same cookies or the same
+``Authorization``. A request with neither counts as a new visitor. Analytics cookies are ignored, because they change
+with each click.
 
-A second click is another request of the visitor. A view that sends the same twice, as for a second try, means two.
+A second click arrives as another incoming request. A view that sends the same request twice, as in a retry, intends
+both to be sent.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from .._common.keys import Key
 
 NAME = "onceflight.visitor"
 
-# How the names of such cookies begin. src/http/request/cookies.rs has the same.
+# The name prefixes of analytics cookies. src/http/request/cookies.rs has the same list.
 ANALYTICS = (
     b"_ga=", b"_ga_", b"_gid=", b"_gat=", b"_gat_", b"_gcl_", b"_gac_", b"__utm", b"_fbp=", b"_fbc=",
     b"_pk_", b"_hj", b"_clck=", b"_clsk=", b"_uet", b"_tt_", b"_ttp=", b"_pin_", b"_scid", b"_rdt_",
@@ -27,10 +29,10 @@ ANALYTICS = (
 
 
 class Visit:
-    """A request that the web server answers."""
+    """An incoming request of the web server."""
 
-    def __init__(self, who: Key) -> None:
-        self.who = who
+    def __init__(self, principal: Key) -> None:
+        self.principal = principal
         self.written = b""
         """The key of the last write that was sent for it."""
 
@@ -39,8 +41,9 @@ _visit: ContextVar[Optional[Visit]] = ContextVar("onceflight_visit", default=Non
 
 
 class Visitors:
-    """Tells the clients for whom an ASGI application sends requests: ``app.add_middleware(Visitors)`` in FastAPI and
-    Starlette, ``application = Visitors(get_asgi_application())`` in Django. Under WSGI, Flask and Django need nothing.
+    """Identifies the visitors of an ASGI application to the HTTP clients. Use ``app.add_middleware(Visitors)`` in
+    FastAPI and Starlette, and ``application = Visitors(get_asgi_application())`` in Django. Under WSGI, Flask and
+    Django need no setup.
     """
 
     def __init__(self, app: Callable[[Any, Any, Any], Awaitable[None]]) -> None:
@@ -49,12 +52,12 @@ class Visitors:
     async def __call__(self, scope: Dict[str, Any], receive: Any, send: Any) -> None:
         if scope["type"] != "lifespan":
             headers: List[Any] = list(scope["headers"])
-            _begin(_who(*(_all(headers, name) for name in (b"authorization", b"cookie"))))
+            _begin(_principal_of(*(_all(headers, name) for name in (b"authorization", b"cookie"))))
         await self._app(scope, receive, send)
 
 
 def this_visit() -> Optional[Visit]:
-    """The request that this thread or task answers."""
+    """Returns the incoming request that this thread or task is handling."""
     flask = sys.modules.get("flask")
     if flask is None or not flask.has_request_context():
         return _visit.get()
@@ -66,37 +69,37 @@ def this_visit() -> Optional[Visit]:
 def watch_django() -> None:
     signals = sys.modules.get("django.core.signals")
     if signals is not None:
-        signals.request_started.connect(_begins, dispatch_uid=NAME)
+        signals.request_started.connect(_on_request_started, dispatch_uid=NAME)
 
 
-def _begins(environ: Any = None, **_: Any) -> None:
-    """Under ASGI there is no ``environ``, and what is set here is lost: Django calls this in a task of its own."""
+def _on_request_started(environ: Any = None, **_: Any) -> None:
+    """Does nothing under ASGI, where Django calls this in a separate task, whose context is discarded."""
     if environ is not None:
         _begin(_of_environ(environ))
 
 
-def _begin(who: Key) -> None:
-    caller.set(who)
-    _visit.set(Visit(who))
+def _begin(principal: Key) -> None:
+    caller.set(principal)
+    _visit.set(Visit(principal))
 
 
 def _of_environ(environ: Any) -> Key:
-    return _who(
+    return _principal_of(
         *(environ.get(name, "").encode("utf-8", "surrogatepass") for name in ("HTTP_AUTHORIZATION", "HTTP_COOKIE"))
     )
 
 
 def _all(headers: List[Any], wanted: bytes) -> bytes:
-    """HTTP/2 sends cookies in a header each."""
+    """Joins all values of a header, because HTTP/2 sends each cookie separately."""
     return b";".join(value for name, value in headers if name == wanted)
 
 
-def _who(authorization: bytes, cookies: bytes) -> Key:
+def _principal_of(authorization: bytes, cookies: bytes) -> Key:
     pairs = {pair.strip() for pair in cookies.split(b";")} - {b""}
-    telling = sorted(pair for pair in pairs if not _is_analytics(pair))
-    return (authorization, *telling) if authorization or telling else uuid4()
+    identifying = sorted(pair for pair in pairs if not _is_analytics(pair))
+    return (authorization, *identifying) if authorization or identifying else uuid4()
 
 
 def _is_analytics(pair: bytes) -> bool:
-    """Rails calls the sessions of a program ``ga`` ``_ga_session``."""
+    """Excludes Rails session cookies, such as ``_ga_session`` for an application named ``ga``."""
     return pair.startswith(ANALYTICS) and not pair.partition(b"=")[0].endswith(b"_session")

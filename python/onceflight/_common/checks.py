@@ -1,4 +1,4 @@
-"""Checks the options of tables, middlewares and clients as they are made.
+"""Validates the options of tables, middlewares and clients at construction.
 
 Each error names the option, its value and a correct example.
 """
@@ -16,9 +16,9 @@ from ..errors import InvalidArgument
 URL = re.compile(r"[a-z][a-z0-9+.-]*:", re.ASCII | re.IGNORECASE)
 HEADER = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+", re.ASCII)
 HOST = re.compile(r"\*|[^\s/?#@*]+")
-PAGE = re.compile(r"/[^\s?#]*|[^\s/?#]+")  # a part of a path has no slash
+PAGE = re.compile(r"/[^\s?#]*|[^\s/?#]+")  # A path segment has no slash.
 STATUSES = range(100, 600)
-NO = ("0", "false", "no", "off")  # text that Python takes for true
+FALSE_STRINGS = ("0", "false", "no", "off")  # These strings are truthy in Python.
 NO_LIMIT = 2**64 - 1
 
 Duration = Union[float, timedelta]
@@ -30,47 +30,47 @@ def in_seconds(duration: Union[T, timedelta]) -> Union[T, float]:
     return duration.total_seconds() if isinstance(duration, timedelta) else duration
 
 
-def _refused(error: Type[Exception], name: str, value: Any, wanted: str, example: Any) -> Exception:
-    return error(f"{name}={value!r}: pass {wanted}, such as {name}={example!r}")
+def _invalid(error: Type[Exception], name: str, value: Any, expected: str, example: Any) -> Exception:
+    return error(f"{name}={value!r}: pass {expected}, such as {name}={example!r}")
 
 
 def seconds(name: str, value: Any, example: float, *, positive: bool = False) -> float:
-    wanted = "a number of seconds above 0" if positive else "a number of seconds, not below 0"
+    expected = "a number of seconds above 0" if positive else "a number of seconds, not below 0"
     number: float = in_seconds(value)
     try:
         fits = number > 0 if positive else number >= 0
     except TypeError:
-        raise _refused(TypeError, name, value, wanted, example) from None
-    if not fits:  # nor is that which is no number
-        raise _refused(InvalidArgument, name, value, wanted, example)
+        raise _invalid(TypeError, name, value, expected, example) from None
+    if not fits:  # This also rejects NaN.
+        raise _invalid(InvalidArgument, name, value, expected, example)
     return number
 
 
 def whole(name: str, value: Any, example: int, *, least: int = 0) -> int:
-    wanted = f"a whole number from {least} on"
+    expected = f"a whole number from {least} on"
     if isinstance(value, float):
         if value == float("inf"):
             return NO_LIMIT
-        if value.is_integer():  # 1e6
+        if value.is_integer():  # This accepts literals such as 1e6.
             value = int(value)
     try:
         number = index(value)
     except TypeError:
-        raise _refused(TypeError, name, value, wanted, example) from None
+        raise _invalid(TypeError, name, value, expected, example) from None
     if not least <= number < 2**64:
-        raise _refused(InvalidArgument, name, value, wanted, example)
+        raise _invalid(InvalidArgument, name, value, expected, example)
     return number
 
 
 def flag(name: str, value: Any) -> bool:
-    """Whether Python takes the value for true. Text that means the opposite is refused."""
-    if isinstance(value, str) and value.strip().lower() in NO:
-        raise _refused(TypeError, name, value, "True or False", True)
+    """Returns the truth value. Strings such as "false" are rejected, because they are truthy."""
+    if isinstance(value, str) and value.strip().lower() in FALSE_STRINGS:
+        raise _invalid(TypeError, name, value, "True or False", True)
     return bool(value)
 
 
 def at_most_once(value: Any, on_lease_expired: Any) -> Any:
-    """What ``on_lease_expired`` is, since ``at_most_once`` is another name for "hold"."""
+    """Returns the effective ``on_lease_expired``, for which ``at_most_once`` is an alias of "hold"."""
     if value is None or not flag("at_most_once", value):
         return on_lease_expired
     if on_lease_expired == "take_over":
@@ -79,9 +79,9 @@ def at_most_once(value: Any, on_lease_expired: Any) -> Any:
 
 
 def choice(name: str, value: Any, values: Tuple[str, ...]) -> int:
-    """The place of the value among those that there are."""
+    """Returns the index of the value among the allowed ones."""
     if value not in values:
-        raise _refused(InvalidArgument, name, value, f"one of {', '.join(values)}", values[0])
+        raise _invalid(InvalidArgument, name, value, f"one of {', '.join(values)}", values[0])
     return values.index(value)
 
 
@@ -91,11 +91,11 @@ def function(name: str, value: Any, example: str) -> None:
 
 
 def application(app: Any, takes: int) -> None:
-    """Whether an application can be called with so many arguments: 2 in WSGI, 3 in ASGI."""
+    """Checks that an application accepts this many arguments: 2 in WSGI, 3 in ASGI."""
     function("app", app, "application")
     try:
         parameters = signature(app, follow_wrapped=False)
-    except Exception:  # compiled code may tell nobody what it takes, and annotations may name what isn't imported
+    except Exception:  # Compiled code may have no signature, and annotations may use undefined names.
         return
     try:
         parameters.bind(*range(takes))
@@ -106,48 +106,48 @@ def application(app: Any, takes: int) -> None:
 
 def text(name: str, value: Any, example: str) -> None:
     if not isinstance(value, str):
-        raise _refused(TypeError, name, value, "text", example)
+        raise _invalid(TypeError, name, value, "text", example)
 
 
 def url(name: str, value: Any) -> None:
-    """Whether the value begins as a URL does. The store checks the rest when it is opened."""
+    """Checks only for a URL scheme. The store validates the rest when it is opened."""
     error = TypeError if not isinstance(value, str) else None if URL.match(value) else InvalidArgument
-    if error is not None:  # without the value, which may contain a password
+    if error is not None:  # The message omits the value, which may contain a password.
         raise error(f"{name} isn't a URL: pass that of a store, such as {name}='sqlite:/var/lib/shop/once.db'")
 
 
-def _texts(name: str, value: Any, wanted: str, example: str, is_right: Callable[[str], object]) -> Tuple[str, ...]:
+def _texts(name: str, value: Any, expected: str, example: str, is_valid: Callable[[str], object]) -> Tuple[str, ...]:
     if isinstance(value, (str, bytes)) or not isinstance(value, Iterable):
-        raise _refused(TypeError, name, value, wanted, [example])
+        raise _invalid(TypeError, name, value, expected, [example])
     texts = tuple(value)
-    if not all(isinstance(text, str) and is_right(text) for text in texts):
-        raise _refused(InvalidArgument, name, value, wanted, [example])
+    if not all(isinstance(text, str) and is_valid(text) for text in texts):
+        raise _invalid(InvalidArgument, name, value, expected, [example])
     return texts
 
 
 def headers(name: str, value: Any, example: str) -> Tuple[str, ...]:
-    """Names of headers."""
+    """Validates a list of header names."""
     return _texts(name, value, "a list of header names", example, lambda it: all(map(HEADER.fullmatch, it.split())))
 
 
 def hosts(name: str, value: Any, example: str) -> Tuple[str, ...]:
-    """Names of hosts, perhaps with a port; or ``*``."""
+    """Validates a list of host names, each with an optional port, or ``*``."""
     return _texts(name, value, "a list of host names", example, HOST.fullmatch)
 
 
 def pages(name: str, value: Any, example: str) -> Tuple[str, ...]:
-    """Paths, or parts of them."""
+    """Validates a list of paths or path segments."""
     return _texts(name, value, "a list of paths, or of their parts", example, PAGE.fullmatch)
 
 
 def successes(name: str, value: Any) -> Tuple[int, int]:
-    """The status of a success at first, and when it is repeated."""
+    """Validates the pair of statuses for a first success and for a replayed one."""
     try:
         first, repeated = map(index, value)
     except (TypeError, ValueError):
-        raise _refused(TypeError, name, value, "two statuses", (201, 200)) from None
+        raise _invalid(TypeError, name, value, "two statuses", (201, 200)) from None
     if first not in STATUSES or repeated not in STATUSES:
-        raise _refused(InvalidArgument, name, value, "two statuses", (201, 200))
+        raise _invalid(InvalidArgument, name, value, "two statuses", (201, 200))
     return first, repeated
 
 

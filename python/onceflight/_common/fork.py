@@ -1,7 +1,7 @@
-"""Starts anew in the child of a fork.
+"""Resets the package's state in a forked child.
 
-Python calls its own hooks only where it forks itself. uWSGI forks in C. There the library refuses the first calls, and
-then ``start_anew`` does what the hooks would have done.
+Python runs its fork hooks only for forks that it makes itself, and uWSGI forks in C. The library then rejects the
+child's first call, upon which ``reset_if_forked`` runs the hooks.
 """
 
 from __future__ import annotations
@@ -11,35 +11,35 @@ import threading
 from typing import Callable, Dict, List
 
 _process = os.getpid()
-_starts: List[Callable[[], None]] = []
-_turns: Dict[int, threading.RLock] = {}  # of each process: a fork may find its parent's locked for good
+_hooks: List[Callable[[], None]] = []
+_locks: Dict[int, threading.RLock] = {}  # There is one per process, because a child may inherit a locked lock.
 
 
-def in_child(start: Callable[[], None]) -> None:
-    """Calls that once in each child, before anything else uses this package there."""
-    _starts.append(start)
+def in_child(hook: Callable[[], None]) -> None:
+    """Registers a hook that runs once in each child, before any other use of this package."""
+    _hooks.append(hook)
 
 
-def is_too_early() -> bool:
-    """Whether this is a child where not everything has started anew yet.
+def is_reset_pending() -> bool:
+    """Returns whether this is a forked child whose hooks have not finished.
 
-    Python already drops what the parent's other threads had. A callback takes no lock then, since one of them may have
-    held it.
+    At that point Python is already freeing the objects of the parent's other threads. Callbacks must not take locks
+    then, because one of those threads may have held them.
     """
     return os.getpid() != _process
 
 
-def start_anew() -> None:
-    """Does so in a child where that is still to do. Of several threads, one does it, and the others wait."""
+def reset_if_forked() -> None:
+    """Runs the hooks if they are pending. One thread runs them, and the others wait."""
     global _process
-    if not is_too_early():
+    if not is_reset_pending():
         return
-    with _turns.setdefault(os.getpid(), threading.RLock()):
-        if is_too_early():
-            for start in _starts:
-                start()
+    with _locks.setdefault(os.getpid(), threading.RLock()):
+        if is_reset_pending():
+            for hook in _hooks:
+                hook()
             _process = os.getpid()
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=start_anew)
+    os.register_at_fork(after_in_child=reset_if_forked)

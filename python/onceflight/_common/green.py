@@ -1,4 +1,4 @@
-"""Green threads, as of gevent and eventlet: many share one thread of the system, so none may wait in C."""
+"""Support for the green threads of gevent and eventlet. They share one OS thread, so none may block in C."""
 
 from __future__ import annotations
 
@@ -9,33 +9,33 @@ from threading import get_ident
 from types import BuiltinFunctionType
 from typing import Any, Callable, Dict, Tuple
 
-_details: Dict[int, Tuple[int, str]] = {}  # of errors that a call met on another thread of the system
+_details: Dict[int, Tuple[int, str]] = {}  # The messages of errors that occurred on another OS thread.
 
 
 def are_threads_green() -> bool:
-    """Such a library replaces ``select``, maybe long after this module was imported."""
+    """Detects monkey patching of ``select``, which may happen long after this module was imported."""
     return not isinstance(select.select, BuiltinFunctionType)
 
 
 def on_system_thread(call: Callable[..., int], detail: Callable[[], str], *arguments: Any) -> int:
-    """Calls on a thread of the system, while the other green threads go on."""
+    """Makes a call on an OS thread, so that other green threads keep running."""
 
-    def told() -> Tuple[int, str]:
+    def call_with_detail() -> Tuple[int, str]:
         code = call(*arguments)
         return code, detail() if code < 0 else ""
 
     if "gevent" in sys.modules:
-        code, text = sys.modules["gevent"].get_hub().threadpool.apply(told)
+        code, text = sys.modules["gevent"].get_hub().threadpool.apply(call_with_detail)
     elif "eventlet" in sys.modules:
-        code, text = import_module("eventlet.tpool").execute(told)
+        code, text = import_module("eventlet.tpool").execute(call_with_detail)
     else:
-        code, text = told()
+        code, text = call_with_detail()
     if text:
         _details[get_ident()] = code, text
     return int(code)
 
 
 def detail(code: int) -> str:
-    """Of the error that this green thread has just got by ``on_system_thread``."""
+    """Returns the message of the error that ``on_system_thread`` has just returned to this green thread."""
     known, text = _details.pop(get_ident(), (0, "")) if _details else (0, "")
     return text if known == code else ""

@@ -1,6 +1,6 @@
-"""The bytes of a key, and of whatever else tells requests apart: a principal, a payload, a fingerprint.
+"""Encodes keys and other values that identify a request: principals, payloads and fingerprints.
 
-| what | its bytes |
+| value | encoding |
 |-|-|
 | text | UTF-8 |
 | ``bytes``, ``bytearray``, ``memoryview`` | as they are |
@@ -8,8 +8,8 @@
 | a UUID | ``FF`` and ``uuid:`` with 32 hexadecimal digits |
 | a tuple | ``FF`` and ``tuple:``, then for each item its length in decimal, ``:`` and its bytes |
 
-No UTF-8 text has a byte ``FF``, so the number 7 and the text "7" are different keys. A table accepts more:
-see ``_values.names``.
+UTF-8 never contains the byte ``FF``, so the number 7 and the text "7" are different keys. Tables accept more types; see
+``_values.names``.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ Key = Union[str, Bytes, int, UUID, Tuple[Any, ...]]
 
 
 def to_key(value: Key) -> bytes:
-    """Raises ``TypeError`` for what has no bytes of its own, such as ``None``, a float or a dict."""
+    """Raises ``TypeError`` for a value without an encoding, such as ``None``, a float or a dict."""
     if isinstance(value, str):
-        return value.encode("utf-8", "surrogatepass")  # as in the name of a file that isn't UTF-8
+        return value.encode("utf-8", "surrogatepass")  # File names may contain surrogates.
     if isinstance(value, (bytes, bytearray, memoryview)):
         return bytes(value)
-    if isinstance(value, Integral) and not isinstance(value, bool):  # numpy's integers too
+    if isinstance(value, Integral) and not isinstance(value, bool):  # This includes numpy's integers.
         return b"\xffint:%d" % int(value)
     if isinstance(value, UUID):
         return b"\xffuuid:" + value.hex.encode()
@@ -38,7 +38,7 @@ def to_key(value: Key) -> bytes:
 
 
 def to_bytes(data: Bytes) -> bytes:
-    """For bytes that are stored as they are. Text is refused: its owner has to encode it, and to decode it later."""
+    """Converts data that is stored verbatim. Text is rejected, because only the caller can decode it later."""
     if type(data) is bytes:
         return data
     try:
@@ -54,10 +54,10 @@ def join(items: Iterable[bytes]) -> bytes:
 
 def _advice(value: object) -> str:
     if value is None:
-        return "None may stand for anybody, and all of them would share a result. Pass an id, or other text"
+        return "None identifies no caller, so all callers would share one result. Pass an ID, or other text"
     return (
         f"{_kind(value)} can't identify a request: pass text, bytes, an integer, a UUID or a tuple of "
-        "these. For anything else pass text that says all that matters, such as "
+        "these. For anything else pass text that identifies the value, such as "
         "json.dumps(value, sort_keys=True, default=str)"
     )
 

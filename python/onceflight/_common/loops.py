@@ -1,7 +1,7 @@
-"""Code for both threads and tasks, and what asyncio and Trio call differently.
+"""Helpers for code that runs on both threads and tasks, and under both asyncio and Trio.
 
-What both need is written once, as a coroutine. A task awaits it. A thread runs it by ``run_blocking``: there each
-``await`` ends in a plain call that blocks, so the coroutine never suspends, and needs no event loop.
+Shared logic is written once, as a coroutine. A task awaits it, and a thread runs it with ``run_blocking``. On a thread,
+each ``await`` ends in an ordinary blocking call, so the coroutine never suspends and needs no event loop.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Any, Callable, Coroutine, Set, TypeVar, cast
 
 T = TypeVar("T")
 
-tasks: Set[asyncio.Task[Any]] = set()  # the loop alone doesn't keep them
+tasks: Set[asyncio.Task[Any]] = set()  # The loop holds only weak references to its tasks.
 
 
 def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
@@ -26,7 +26,7 @@ def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
 
 
 def trio() -> Any:
-    """The module ``trio``, if the loop that runs here is Trio's. Else None."""
+    """Returns the ``trio`` module if Trio is the running loop, and otherwise None."""
     return sys.modules.get("trio") if asyncio._get_running_loop() is None else None
 
 
@@ -50,8 +50,8 @@ async def sleep(seconds: float) -> None:
 
 
 def call_soon() -> Callable[[Callable[[], None]], object]:
-    """Returns what calls a function in the loop that runs here, for any thread. The context is this one, too: it tells
-    httpx whose loop it is.
+    """Returns a thread-safe function that schedules a callback in the current loop. The callback runs in the current
+    context, from which httpx detects the async library.
     """
     loop: Any = trio().lowlevel.current_trio_token() if trio() else asyncio.get_running_loop()
     return partial(loop.run_sync_soon if trio() else loop.call_soon_threadsafe, copy_context().run)

@@ -1,13 +1,13 @@
-"""One stream, and several readers. A thread or a task of its own makes the items, so that any reader may leave.
+"""A stream with several readers. A separate thread or task produces the items, so any reader may leave.
 
-| the stream | a new caller | its maker |
+| the stream | a new caller | its producer |
 |-|-|-|
-| is open | reads from the first item | goes on when the fastest reader wants more; in any case, if it ``finishes`` |
-| is longer than ``most`` | gets a new stream | goes on when the fastest reader wants more |
+| is open | reads from the first item | continues on the fastest reader's demand; always, if it ``finishes`` |
+| is longer than ``max_bytes`` | gets a new stream | continues on the fastest reader's demand |
 | has ended, or has no reader and doesn't finish | gets a new stream | stops |
 
-Readers that join with an ``owner`` make the items themselves instead, the oldest one first. Otherwise a slow reader
-holds up nobody. Its items wait for it, until it is ``most`` bytes behind the fastest one.
+Readers that join with an ``owner`` produce the items themselves instead, oldest reader first. Otherwise a slow reader
+delays no other reader: its items are buffered until it is ``max_bytes`` behind the fastest one.
 """
 
 from __future__ import annotations
@@ -25,34 +25,34 @@ from ..errors import TooLarge
 from . import fork, loops
 
 END: Any = object()
-"""What a reader gets after the last item."""
-SILENT: Any = object()
-"""What it gets if its time is up."""
+"""Returned to a reader after the last item."""
+TIMED_OUT: Any = object()
+"""Returned to a reader when its timeout expires."""
 TURN: Any = object()
-"""What it gets if it has to produce the next item itself."""
+"""Returned to a reader that has to produce the next item itself."""
 
 _open: Dict[Hashable, Stream] = {}
-_lock = RLock()  # of all streams. Reentrant: the garbage collector may close a reader anywhere
+_lock = RLock()  # It guards all streams, and is reentrant because the garbage collector may close a reader anywhere.
 
 
-def join(key: Hashable, most: int, owner: object = None) -> Reader:
-    """Reads the stream that is open under this key, or a new one that nobody has started.
+def join(key: Hashable, max_bytes: int, owner: object = None) -> Reader:
+    """Returns a reader of the open stream with this key, or of a new stream that has not been started.
 
     ``owner`` is the reader's thread or task, if the readers produce the items themselves.
     """
     with _lock:
         if key in _open and _open[key].expires_at <= monotonic():
             forget(key)
-        stream = _open.get(key) or Stream(key, most)
+        stream = _open.get(key) or Stream(key, max_bytes)
         reader = Reader(stream, owner)
-        if stream.is_open:  # else a finalizer has just closed its last reader
+        if stream.is_open:  # Otherwise a finalizer has just closed its last reader.
             _open[key] = stream
             return reader
-    return join(key, most, owner)
+    return join(key, max_bytes, owner)
 
 
 def forget(key: Hashable) -> None:
-    """The readers of that stream go on, and new callers get a new one."""
+    """Closes the stream to new callers. Its current readers continue."""
     with _lock:
         if key in _open:
             _open[key].close()
@@ -67,56 +67,56 @@ def forget_all(owner: object) -> None:
 
 
 class Stream:
-    def __init__(self, key: Hashable, most: int) -> None:
-        self.maker: Any = None
-        """None: it isn't started."""
+    def __init__(self, key: Hashable, max_bytes: int) -> None:
+        self.producer: Any = None
+        """None until the stream is started."""
         self.is_open = True
         self.runs_ahead = False
-        """Callers in other processes may wait for its end, so it doesn't wait for the readers here."""
+        """Whether to produce without local demand, because other processes may be waiting for the end."""
         self.is_too_long = False
         self.lease: Optional[float] = None
-        """The seconds for which its maker may work before another one takes over."""
+        """The seconds for which the producer may work before another caller takes over."""
         self.expires_at = float("inf")
         self.on_unwanted: Callable[[], object] = lambda: None
-        """Interrupts a maker that waits for its source. Any thread may call it."""
-        self._key, self._most, self._finishes = key, most, False
-        self._items: Dict[int, Tuple[Any, int]] = {}  # with their sizes
+        """Interrupts a producer that is waiting for its source. Any thread may call it."""
+        self._key, self._max_bytes, self._finishes = key, max_bytes, False
+        self._items: Dict[int, Tuple[Any, int]] = {}  # Each item is paired with its size.
         self._first = self._count = self._size = 0
-        self._places: Dict[object, int] = {}  # of each reader: its next item
-        self._owners: Dict[object, object] = {}  # of readers that produce the items themselves, oldest first
-        self._driver: object = None  # the owner of the oldest one
-        self._asking: Set[object] = set()  # the readers that wait for an item
+        self._cursors: Dict[object, int] = {}  # The index of each reader's next item.
+        self._owners: Dict[object, object] = {}  # The readers that produce items themselves, oldest first.
+        self._driver: object = None  # This is the owner of the oldest such reader.
+        self._demand: Set[object] = set()  # These readers are waiting for an item.
         self.has_ended = False
         self._error: Optional[BaseException] = None
         self._trace: Optional[TracebackType] = None
         self._process = os.getpid()
         self._changed = Condition(_lock)
-        self._waiting = 0  # threads in `_wait`; without any, an item needs no notification
+        self._waiting = 0  # The number of threads in `_wait`. Without any, an item needs no notification.
         self._wakers: Set[Callable[[], object]] = set()
 
-    def start(self, maker: object, finishes: bool) -> bool:
-        """Returns whether this caller is the first, so that its maker has to run."""
+    def start(self, producer: object, finishes: bool) -> bool:
+        """Returns whether this caller is the first, in which case it must run its producer."""
         with _lock:
-            if self.maker is not None:
+            if self.producer is not None:
                 return False
-            self.maker, self._finishes = maker, finishes
+            self.producer, self._finishes = producer, finishes
             return True
 
     @property
     def readers(self) -> int:
-        return len(self._places)
+        return len(self._cursors)
 
     @property
     def is_wanted(self) -> bool:
-        return bool(self._places) or self._finishes
+        return bool(self._cursors) or self._finishes
 
     @property
     def is_abandoned(self) -> bool:
-        """Whether its last reader has left. A forked child leaves its parent's streams alone."""
-        return not self._places and self._process == os.getpid()
+        """Whether the last reader has left. It is always false in a forked child."""
+        return not self._cursors and self._process == os.getpid()
 
     def wait_for_demand(self) -> bool:
-        """Returns whether to make another item."""
+        """Returns whether to produce another item."""
         self._wait(self._is_due, None)
         return self.is_wanted
 
@@ -125,30 +125,30 @@ class Stream:
         return self.is_wanted
 
     def _is_due(self) -> bool:
-        return bool(self._asking) or self._finishes or not self._places or self.runs_ahead and not self.is_too_long
+        return bool(self._demand) or self._finishes or not self._cursors or self.runs_ahead and not self.is_too_long
 
     def wait_until_finished(self, timeout: float) -> None:
-        """Unless it is one that ends with its last reader."""
+        """Waits for the end of the stream, unless the stream stops with its last reader."""
         if self._process == os.getpid():
             self._wait(lambda: self.has_ended or not self._finishes, timeout)
 
     def add(self, item: Any, size: int) -> None:
-        gone = []  # users' objects die outside the lock
+        evicted = []  # User objects are freed outside the lock.
         with _lock:
             self._items[self._count] = item, size
             self._count += 1
             self._size += size
-            self._asking.clear()
-            if self._size > self._most:
+            self._demand.clear()
+            if self._size > self._max_bytes:
                 self.is_too_long, self._finishes = True, False
                 self.close()
             if self.is_too_long:
-                places = list(self._places.copy().values()) or [self._count]
-                while self._first < max(places):
+                cursors = list(self._cursors.copy().values()) or [self._count]
+                while self._first < max(cursors):
                     oldest = self._items[self._first][1]
-                    if self._first >= min(places) and self._size - oldest <= self._most:
+                    if self._first >= min(cursors) and self._size - oldest <= self._max_bytes:
                         break
-                    gone.append(self._items.pop(self._first))
+                    evicted.append(self._items.pop(self._first))
                     self._first += 1
                     self._size -= oldest
             self._notify()
@@ -162,7 +162,7 @@ class Stream:
             self._notify()
 
     def close(self) -> None:
-        """Takes no more readers."""
+        """Stops accepting new readers."""
         with _lock:
             self.is_open = False
             if _open.get(self._key) is self:
@@ -174,26 +174,26 @@ class Stream:
         if not self._wakers:
             return
         for wake in self._wakers.copy():
-            with suppress(RuntimeError):  # that loop has ended
+            with suppress(RuntimeError):  # The reader's event loop has been closed.
                 wake()
 
-    def _wait(self, is_there: Callable[[], bool], timeout: Optional[float]) -> None:
+    def _wait(self, is_ready: Callable[[], bool], timeout: Optional[float]) -> None:
         with self._changed:
             self._waiting += 1
             try:
-                self._changed.wait_for(is_there, None if timeout is None or timeout > 1e9 else timeout)
+                self._changed.wait_for(is_ready, None if timeout is None or timeout > 1e9 else timeout)
             finally:
                 self._waiting -= 1
 
-    async def _wait_async(self, is_there: Callable[[], bool], timeout: Optional[float]) -> None:
-        if is_there():
+    async def _wait_async(self, is_ready: Callable[[], bool], timeout: Optional[float]) -> None:
+        if is_ready():
             return
         trio, soon = loops.trio(), loops.call_soon()
-        came = (trio or asyncio).Event()
+        ready = (trio or asyncio).Event()
 
         def wake() -> None:
-            if is_there():
-                soon(came.set)
+            if is_ready():
+                soon(ready.set)
 
         try:
             with _lock:
@@ -201,13 +201,13 @@ class Stream:
                 wake()
             if trio:
                 with trio.move_on_after(float("inf") if timeout is None else timeout):
-                    await came.wait()
+                    await ready.wait()
             elif timeout is None:
-                await came.wait()
+                await ready.wait()
             else:
-                timer = asyncio.get_running_loop().call_later(timeout, came.set)
+                timer = asyncio.get_running_loop().call_later(timeout, ready.set)
                 try:
-                    await came.wait()
+                    await ready.wait()
                 finally:
                     timer.cancel()
         finally:
@@ -215,97 +215,99 @@ class Stream:
 
 
 class Reader:
-    """One caller's place in a stream. One that is dropped is closed."""
+    """One caller's cursor in a stream. It is closed when it is garbage collected."""
 
     def __init__(self, stream: Stream, owner: object = None) -> None:
-        self.stream, self._me, self._owner = stream, object(), owner
+        self.stream, self._id, self._owner = stream, object(), owner
         with _lock:
-            stream._places[self._me] = 0
+            stream._cursors[self._id] = 0
             if owner is not None:
-                stream._owners[self._me] = owner
+                stream._owners[self._id] = owner
                 stream._driver = stream._driver or owner
 
     @property
     def position(self) -> int:
-        """How many items it has read."""
-        return self.stream._places.get(self._me, 0)
+        """The number of items read so far."""
+        return self.stream._cursors.get(self._id, 0)
 
     def has_turn(self) -> bool:
-        """Whether it has read all items, and may produce the next one."""
+        """Returns whether this reader has read all items and may produce the next one."""
         stream = self.stream
-        return stream._driver == self._owner and not stream.has_ended and stream._places[self._me] == stream._count
+        return stream._driver == self._owner and not stream.has_ended and stream._cursors[self._id] == stream._count
 
     def next(self, timeout: Optional[float]) -> Any:
-        """Returns an item, ``END``, ``SILENT`` or ``TURN``. Raises the error that the stream has ended with."""
-        self.stream._wait(self._ask(), timeout)
+        """Returns an item, ``END``, ``TIMED_OUT`` or ``TURN``. Raises the error that the stream has ended with."""
+        self.stream._wait(self._request_item(), timeout)
         return self.take()
 
     async def next_async(self, timeout: Optional[float]) -> Any:
-        await self.stream._wait_async(self._ask(), timeout)
+        await self.stream._wait_async(self._request_item(), timeout)
         return self.take()
 
     @property
     def would_wait(self) -> bool:
-        return not _is_there(self.stream, self._me, self._owner)
+        return not _is_ready(self.stream, self._id, self._owner)
 
-    def _ask(self) -> Callable[[], bool]:
+    def _request_item(self) -> Callable[[], bool]:
         stream = self.stream
-        is_there = partial(_is_there, stream, self._me, self._owner)
+        is_ready = partial(_is_ready, stream, self._id, self._owner)
         with _lock:
-            if not is_there():
-                stream._asking.add(self._me)
+            if not is_ready():
+                stream._demand.add(self._id)
                 stream._notify()
-        return is_there
+        return is_ready
 
     def take(self) -> Any:
         stream = self.stream
         with _lock:
-            place = stream._places.get(self._me)
-            if place is None:
+            cursor = stream._cursors.get(self._id)
+            if cursor is None:
                 return END
-            if place < stream._first:
+            if cursor < stream._first:
                 raise TooLarge(
-                    f"this reader is more than {stream._most} bytes behind another one: read faster, or alone"
+                    f"this reader is more than {stream._max_bytes} bytes behind another one; read faster, or turn off "
+                    "coalescing for this request"
                 )
-            if place < stream._count:
-                stream._places[self._me] = place + 1
-                return stream._items[place][0]
+            if cursor < stream._count:
+                stream._cursors[self._id] = cursor + 1
+                return stream._items[cursor][0]
             if not stream.has_ended:
-                return TURN if self._owner is not None and stream._driver == self._owner else SILENT
+                return TURN if self._owner is not None and stream._driver == self._owner else TIMED_OUT
         if stream._error is not None:
-            raise stream._error.with_traceback(stream._trace)  # each raise would lengthen it
+            raise stream._error.with_traceback(stream._trace)  # Each raise would extend the traceback.
         return END
 
     def close(self) -> None:
         stream = self.stream
-        if self._me not in stream._places or stream._process != os.getpid():  # else it is a parent's
+        # A forked child must not close its parent's readers.
+        if self._id not in stream._cursors or stream._process != os.getpid():
             return
         with _lock:
-            stream._places.pop(self._me, None)
-            stream._asking.discard(self._me)
-            if stream._owners.pop(self._me, None) is not None:
+            stream._cursors.pop(self._id, None)
+            stream._demand.discard(self._id)
+            if stream._owners.pop(self._id, None) is not None:
                 stream._driver = next(iter(stream._owners.values()), None)
             is_unwanted = not stream.is_wanted
             if is_unwanted:
                 stream.close()
             stream._notify()
         if is_unwanted:
-            with suppress(RuntimeError):  # its maker's loop has ended
+            with suppress(RuntimeError):  # The producer's event loop has been closed.
                 stream.on_unwanted()
 
     def __del__(self) -> None:
         self.close()
 
 
-def _is_there(stream: Stream, reader: object, owner: object) -> bool:
+def _is_ready(stream: Stream, reader: object, owner: object) -> bool:
     has_turn = owner is not None and stream._driver == owner
-    return stream.has_ended or has_turn or stream._places.get(reader, -1) < stream._count
+    return stream.has_ended or has_turn or stream._cursors.get(reader, -1) < stream._count
 
 
 def _after_fork() -> None:
     global _lock
-    _lock = RLock()  # another thread may have held it
-    _open.clear()  # their makers are the parent's
+    _lock = RLock()  # Another thread may have held the lock at the fork.
+    _open.clear()  # Their producers exist only in the parent.
 
 
 fork.in_child(_after_fork)

@@ -1,4 +1,4 @@
-"""Warnings that name the program's own line."""
+"""Warnings that are attributed to the calling program."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import warnings
 
 
 def warn(text: str) -> None:
-    """Names the line that called this package. Python shows a warning once for each line."""
+    """Attributes the warning to the line that called this package. Python shows it once per line."""
     level, frame = 1, sys._getframe()
     while frame.f_back is not None and frame.f_globals.get("__name__", "").startswith("onceflight."):
         level, frame = level + 1, frame.f_back

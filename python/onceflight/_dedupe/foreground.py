@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Any, AsyncGenerator, Callable, Generator
 from .._common.loops import run_blocking
 from .._common.streams import END, TURN, Reader, Stream
 from .._objects import Outcome
-from .._table.aside import aside
 from .._table.run import CALL, Raised, Renew, Reply, Steps, steps
+from .._table.to_thread import to_thread
 from .._values.callee import is_time_limit
 from ..errors import CalleeFailed, WouldDeadlock
-from .generators import RECURSION, RESTART, Interrupted, Maker, Unfinished, _own, follow, join
+from .generators import RECURSION, RESTART, Interrupted, Producer, Unfinished, _copy_if_requested, follow, join
 
 if TYPE_CHECKING:
     from ..table import Table
@@ -31,14 +31,14 @@ RETRY_PAUSE = 0.001
 """Seconds until a reader retries if another reader that joined on its thread is advancing the producer."""
 
 
-def read(table: Table, name: bytes, fn: Callable[[], Any], terms: dict[str, Any]) -> Generator[Any, None, None]:
+def read(table: Table, name: bytes, fn: Callable[[], Any], options: dict[str, Any]) -> Generator[Any, None, None]:
     item = RESTART
     while item is RESTART:
-        reader, producer = _join(table, name, fn, terms, get_ident(), Producer.produce)
+        reader, producer = _join(table, name, fn, options, get_ident(), ForegroundProducer.produce)
         try:
             while True:
                 if not reader.has_turn():
-                    item = run_blocking(follow(reader, terms["timeout"], False))
+                    item = run_blocking(follow(reader, options["timeout"], False))
                 elif not producer.acquire(get_ident()):
                     time.sleep(RETRY_PAUSE)
                     continue
@@ -59,22 +59,22 @@ def read(table: Table, name: bytes, fn: Callable[[], Any], terms: dict[str, Any]
                 if item is END or item is RESTART:
                     break
                 if item is not TURN:
-                    yield _own(item, terms)
+                    yield _copy_if_requested(item, options)
         finally:
             if producer.is_left_by(reader):
                 producer.steps.close()
 
 
 async def read_async(
-    table: Table, name: bytes, fn: Callable[[], Any], terms: dict[str, Any]
+    table: Table, name: bytes, fn: Callable[[], Any], options: dict[str, Any]
 ) -> AsyncGenerator[Any, None]:
     item = RESTART
     while item is RESTART:
-        reader, producer = _join(table, name, fn, terms, asyncio.current_task(), Producer.produce_async)
+        reader, producer = _join(table, name, fn, options, asyncio.current_task(), ForegroundProducer.produce_async)
         try:
             while True:
                 if not reader.has_turn():
-                    item = await follow(reader, terms["timeout"], True)
+                    item = await follow(reader, options["timeout"], True)
                 elif not producer.acquire(asyncio.current_task()):
                     await asyncio.sleep(RETRY_PAUSE)
                     continue
@@ -96,7 +96,7 @@ async def read_async(
                 if item is END or item is RESTART:
                     break
                 if item is not TURN:
-                    yield _own(item, terms)
+                    yield _copy_if_requested(item, options)
         finally:
             if producer.is_left_by(reader):
                 await producer.steps.aclose()
@@ -110,20 +110,22 @@ async def _advance(producer: AsyncGenerator[Any, None]) -> Any:
 
 
 def _join(
-    table: Table, name: bytes, fn: Callable[[], Any], terms: dict[str, Any], owner: object, start: Callable[..., Any]
-) -> tuple[Reader, Producer]:
-    reader = join(table, name, terms, owner)
-    producer = Producer(table, name, fn, terms, reader.stream)
+    table: Table, name: bytes, fn: Callable[[], Any], options: dict[str, Any], owner: object, start: Callable[..., Any]
+) -> tuple[Reader, ForegroundProducer]:
+    reader = join(table, name, options, owner)
+    producer = ForegroundProducer(table, name, fn, options, reader.stream)
     producer.steps = start(producer)
     if reader.stream.start(producer, finishes=False):
         return reader, producer
     producer.steps = None
-    return reader, reader.stream.maker
+    return reader, reader.stream.producer
 
 
-class Producer(Maker):
-    def __init__(self, table: Table, name: bytes, fn: Callable[[], Any], terms: dict[str, Any], stream: Stream) -> None:
-        super().__init__(table, name, fn, terms, stream)
+class ForegroundProducer(Producer):
+    def __init__(
+        self, table: Table, name: bytes, fn: Callable[[], Any], options: dict[str, Any], stream: Stream
+    ) -> None:
+        super().__init__(table, name, fn, options, stream)
         self.steps: Any = None
         """The generator of ``produce`` or ``produce_async``."""
         self.cached: Any = None
@@ -133,14 +135,14 @@ class Producer(Maker):
     def acquire(self, runner: object) -> bool:
         """Tries to get the exclusive right to advance the producer."""
         if self._running.acquire(False):
-            self._me = runner
+            self._runner = runner
             return True
-        if self._me == runner:
+        if self._runner == runner:
             raise WouldDeadlock(RECURSION)
         return False
 
     def release(self) -> None:
-        self._me = None
+        self._runner = None
         self._running.release()
 
     def reached(self, step: object) -> bool:
@@ -162,7 +164,7 @@ class Producer(Maker):
         reader.close()
         if not self._stream.is_abandoned or not self._running.acquire(blocking=False):
             return False
-        self._stream.maker = END  # Without this reference cycle, the items are freed immediately.
+        self._stream.producer = END  # Without this reference cycle, the items are freed immediately.
         return True
 
     def produce(self) -> Generator[Any, None, None]:
@@ -221,7 +223,7 @@ class Producer(Maker):
                         try:
                             async for item in source:
                                 if self._add(item):
-                                    await aside(self._forget)
+                                    await to_thread(self._forget)
                                 yield None
                                 if source.ag_frame is None:  # The loop of an earlier reader has closed it.
                                     return
@@ -241,12 +243,12 @@ class Producer(Maker):
                 self._check(error)
 
     def _run_steps(self, reply: Reply, task: asyncio.Task[Any] | None) -> Steps:
-        table, terms = self._table, self._terms
-        name, ttl, valid = table._name(self._name), terms["ttl"], terms.get("valid")
-        request = table._ask_for(name, terms["timeout"], ttl, terms["lease"], terms.get("fingerprint"))
-        table._ask_to_renew(request, ttl, terms.get("stale_for"), terms.get("renew_before"), valid)
+        table, options = self._table, self._options
+        name, ttl, valid = table._name(self._name), options["ttl"], options.get("valid")
+        request = table._make_request(name, options["timeout"], ttl, options["lease"], options.get("fingerprint"))
+        table._ask_to_renew(request, ttl, options.get("stale_for"), options.get("renew_before"), valid)
         return steps(
-            table, name, self._fn, request, terms["serializer"], terms["copy"], reply, task, valid, background=False
+            table, name, self._fn, request, options["serializer"], options["copy"], reply, task, valid, background=False
         )
 
     def _open_source(self) -> Any:

@@ -1,7 +1,7 @@
-"""``@dedupe`` on generators: the callers of this process read one stream.
+"""``@dedupe`` on generators: all callers in this process read one stream.
 
-An ordinary ``run`` makes the stream. Its work passes each item on, and returns the list of all items. The table keeps
-that list like any result, for later callers and other processes.
+An ordinary ``run`` produces the stream. Its work passes on each item and returns the list of all items, which the table
+caches like any other result for later callers and other processes.
 """
 
 from __future__ import annotations
@@ -18,31 +18,31 @@ from typing import TYPE_CHECKING, Any, AsyncIterator, Callable, Dict, Hashable, 
 
 from .._common import loops, streams
 from .._common.checks import Duration
-from .._common.streams import END, SILENT, Reader, Stream
+from .._common.streams import END, TIMED_OUT, Reader, Stream
 from .._native import FOREVER, to_ms
-from .._table.aside import aside
+from .._table.to_thread import to_thread
 from .._values.sizes import size_of
 from ..errors import CalleeFailed, Cancelled, Stale, Timeout, WouldDeadlock
 
 if TYPE_CHECKING:
     from ..table import Table
 
-LONGEST = 16 << 20  # the default limit of a stream, in bytes
-STORE_LEASE_MS = 30_000  # the library's default over a store
+DEFAULT_MAX_BYTES = 16 << 20  # This is the default size limit of a stream.
+STORE_LEASE_MS = 30_000  # This is the library's default over a store.
 
 RESTART: Any = object()
 """Tells a reader to join a new stream."""
 RECURSION = "this generator would wait for its own items: don't call a key within its own work"
 
-_making: ContextVar[Tuple[Stream, ...]] = ContextVar("onceflight_making", default=())
+_producing: ContextVar[Tuple[Stream, ...]] = ContextVar("onceflight_making", default=())
 
-AT_EXIT = 30.0  # seconds
+EXIT_TIMEOUT = 30.0  # Seconds that an exiting process waits for a stream to finish.
 
 
 class Unfinished(Exception):
-    """Ends a lead whose stream has no list for others. Callers that wait for that lead begin again."""
+    """Ends a lead whose stream has no complete list to share. Its followers begin again."""
 
-    __module__ = "onceflight._generators"  # as stores have it
+    __module__ = "onceflight._generators"  # Stored records contain this name.
 
 
 class Interrupted(Cancelled):
@@ -52,44 +52,46 @@ class Interrupted(Cancelled):
         super().__init__(text)
 
 
-def stream_key(table: Table, name: bytes, terms: Dict[str, Any]) -> Hashable:
-    """Another payload has another stream, whose ``run`` gets Mismatch."""
-    fingerprint = terms.get("fingerprint")
-    return table, name, None if fingerprint is None else table._name(fingerprint), terms.get("background")
+def stream_key(table: Table, name: bytes, options: Dict[str, Any]) -> Hashable:
+    """Includes the fingerprint, so that another payload gets its own stream, whose ``run`` raises Mismatch."""
+    fingerprint = options.get("fingerprint")
+    return table, name, None if fingerprint is None else table._name(fingerprint), options.get("background")
 
 
-def read(table: Table, name: bytes, fn: Callable[[], Any], terms: Dict[str, Any]) -> Iterator[Any]:
+def read(table: Table, name: bytes, fn: Callable[[], Any], options: Dict[str, Any]) -> Iterator[Any]:
     item = RESTART
     while item is RESTART:
-        reader, maker = _join(table, name, fn, terms)
+        reader, producer = _join(table, name, fn, options)
         try:
-            if maker is not None:
+            if producer is not None:
                 try:
-                    Thread(target=copy_context().run, args=[maker.run], name="onceflight-stream", daemon=True).start()
+                    Thread(
+                        target=copy_context().run, args=[producer.run], name="onceflight-stream", daemon=True
+                    ).start()
                 except RuntimeError as error:
                     reader.stream.end(error)
             while True:
-                item = reader.next(None) if maker else loops.run_blocking(follow(reader, terms["timeout"], False))
+                item = reader.next(None) if producer else loops.run_blocking(follow(reader, options["timeout"], False))
                 if item is END or item is RESTART:
                     break
-                yield _own(item, terms)
+                yield _copy_if_requested(item, options)
         finally:
             reader.close()
 
 
-async def read_async(table: Table, name: bytes, fn: Callable[[], Any], terms: Dict[str, Any]) -> AsyncIterator[Any]:
-    asyncio.get_running_loop()  # raises without one, before others can join a stream that nobody makes
+async def read_async(table: Table, name: bytes, fn: Callable[[], Any], options: Dict[str, Any]) -> AsyncIterator[Any]:
+    asyncio.get_running_loop()  # Without a loop, this raises before others can join a stream that has no producer.
     item = RESTART
     while item is RESTART:
-        reader, maker = _join(table, name, fn, terms)
+        reader, producer = _join(table, name, fn, options)
         try:
-            if maker is not None:
-                loops.start_task(maker.run_async()).add_done_callback(maker.ended)
+            if producer is not None:
+                loops.start_task(producer.run_async()).add_done_callback(producer.ended)
             while True:
-                item = await (reader.next_async(None) if maker else follow(reader, terms["timeout"], True))
+                item = await (reader.next_async(None) if producer else follow(reader, options["timeout"], True))
                 if item is END or item is RESTART:
                     break
-                yield _own(item, terms)
+                yield _copy_if_requested(item, options)
         finally:
             reader.close()
 
@@ -112,21 +114,23 @@ async def follow(reader: Reader, timeout: Optional[float], is_async: bool) -> An
             if reader.position:
                 raise
             return RESTART
-        if item is not SILENT:
+        if item is not TIMED_OUT:
             return item
         if monotonic() >= lost_at:
             if reader.position:
                 raise Stale("the lease of the caller that runs this generator has ended: read it again")
             return RESTART
         if monotonic() >= deadline:
-            raise Timeout("another caller's generator has made no item within the timeout: call again, or wait longer")
+            raise Timeout("another caller's generator produced no item within the timeout: call again, or wait longer")
 
 
-def join(table: Table, name: bytes, terms: Dict[str, Any], owner: object = None) -> Reader:
-    most = table._settings["max_response_len"]
-    reader = streams.join(stream_key(table, name, terms), LONGEST if most is None else most, owner)
-    if reader.stream.maker is None:
-        reader.stream.lease = _lease(table, terms["lease"])
+def join(table: Table, name: bytes, options: Dict[str, Any], owner: object = None) -> Reader:
+    max_bytes = table._settings["max_response_len"]
+    reader = streams.join(
+        stream_key(table, name, options), DEFAULT_MAX_BYTES if max_bytes is None else max_bytes, owner
+    )
+    if reader.stream.producer is None:
+        reader.stream.lease = _lease(table, options["lease"])
     return reader
 
 
@@ -139,29 +143,33 @@ def _lease(table: Table, lease: Optional[Duration]) -> Optional[float]:
     return None if lease_ms == FOREVER else lease_ms / 1000
 
 
-def _join(table: Table, name: bytes, fn: Callable[[], Any], terms: Dict[str, Any]) -> Tuple[Reader, Optional[Maker]]:
-    reader = join(table, name, terms)
-    if reader.stream in _making.get():
+def _join(
+    table: Table, name: bytes, fn: Callable[[], Any], options: Dict[str, Any]
+) -> Tuple[Reader, Optional[Producer]]:
+    reader = join(table, name, options)
+    if reader.stream in _producing.get():
         reader.close()
         raise WouldDeadlock(RECURSION)
-    # A result that is kept has callers that will come for it. Work that mustn't be repeated has one chance.
-    is_first = reader.stream.start(fn, finishes=table._holds or table._keeps(terms["ttl"]))
+    # The stream runs to its end if later callers can use the result, or if the work must not be repeated.
+    is_first = reader.stream.start(fn, finishes=table._holds or table._keeps(options["ttl"]))
     reader.stream.runs_ahead = table._durable
-    return reader, Maker(table, name, fn, terms, reader.stream) if is_first else None
+    return reader, Producer(table, name, fn, options, reader.stream) if is_first else None
 
 
-def _own(item: Any, terms: Dict[str, Any]) -> Any:
-    return copy.deepcopy(item) if terms["copy"] else item
+def _copy_if_requested(item: Any, options: Dict[str, Any]) -> Any:
+    return copy.deepcopy(item) if options["copy"] else item
 
 
-class Maker:
-    def __init__(self, table: Table, name: bytes, fn: Callable[[], Any], terms: Dict[str, Any], stream: Stream) -> None:
-        self._table, self._name, self._fn, self._terms, self._stream = table, name, fn, terms, stream
-        self._me: object = None
-        """Its thread or task. Work anywhere else is a renewal, whose readers have the old list."""
+class Producer:
+    def __init__(
+        self, table: Table, name: bytes, fn: Callable[[], Any], options: Dict[str, Any], stream: Stream
+    ) -> None:
+        self._table, self._name, self._fn, self._options, self._stream = table, name, fn, options, stream
+        self._runner: object = None
+        """The producer's thread or task. Work that runs anywhere else is a refresh, whose readers get the old list."""
         self._has_run = False
         self._items: Optional[List[Any]] = []
-        """None: they are too many to keep."""
+        """None once the items are too large to cache."""
 
     def run(self) -> None:
         self._begin(get_ident())
@@ -169,7 +177,7 @@ class Maker:
         try:
             while not self._has_run and self._stream.is_wanted:
                 try:
-                    return self._end(self._table.run(self._name, self._work, **self._terms))
+                    return self._end(self._table.run(self._name, self._work, **self._options))
                 except (Unfinished, CalleeFailed) as error:
                     self._check(error)
             self._stream.end()
@@ -179,28 +187,28 @@ class Maker:
             atexit.unregister(self._finish)
 
     def _finish(self) -> None:
-        """A program that ends first finishes what a store is to keep. But some streams never end."""
+        """At exit, waits for a stream that will be stored. The wait is bounded, because some streams never end."""
         if self._has_run and self._table._durable:
-            self._stream.wait_until_finished(AT_EXIT)
+            self._stream.wait_until_finished(EXIT_TIMEOUT)
 
     async def run_async(self) -> None:
         self._begin(asyncio.current_task())
         while not self._has_run and self._stream.is_wanted:
             try:
-                return self._end(await self._table.aio.run(self._name, self._work_async, **self._terms))
+                return self._end(await self._table.aio.run(self._name, self._work_async, **self._options))
             except (Unfinished, CalleeFailed) as error:
                 self._check(error)
         self._stream.end()
 
     def ended(self, task: asyncio.Task[None]) -> None:
         if task.cancelled():
-            self._stream.end(Cancelled("the task that made this stream was cancelled, as at the end of its event loop"))
+            self._stream.end(Cancelled("the task producing this stream was cancelled, perhaps by its loop's shutdown"))
         elif task.exception() is not None:
             self._stream.end(task.exception())
 
-    def _begin(self, me: object) -> None:
-        self._me = me
-        _making.set((*_making.get(), self._stream))
+    def _begin(self, runner: object) -> None:
+        self._runner = runner
+        _producing.set((*_producing.get(), self._stream))
 
     def _check(self, error: Exception) -> None:
         if isinstance(error, CalleeFailed) and (self._has_run or error.kind != f"{Unfinished.__module__}.Unfinished"):
@@ -219,13 +227,13 @@ class Maker:
         return self._fn()
 
     def _work(self) -> List[Any]:
-        if get_ident() != self._me:
+        if get_ident() != self._runner:
             return list(self._fn())
         source = self._open_source()
         try:
             while self._stream.wait_for_demand():
                 if (item := next(source, END)) is END:
-                    return self._whole()
+                    return self._all_items()
                 if self._add(item):
                     self._forget()
             raise Unfinished
@@ -234,7 +242,7 @@ class Maker:
 
     async def _work_async(self) -> List[Any]:
         task, loop = asyncio.current_task(), asyncio.get_running_loop()
-        if task is None or task is not self._me:
+        if task is None or task is not self._runner:
             return [item async for item in self._fn()]
         source, is_reading = self._open_source(), True
 
@@ -246,9 +254,9 @@ class Maker:
         try:
             while await self._stream.wait_for_demand_async():
                 if self._add(await source.__anext__()):
-                    await aside(self._forget)
+                    await to_thread(self._forget)
         except StopAsyncIteration:
-            return self._whole()
+            return self._all_items()
         except asyncio.CancelledError:
             if self._stream.is_wanted:
                 raise
@@ -258,10 +266,10 @@ class Maker:
         raise Unfinished
 
     def _add(self, item: Any) -> bool:
-        """Returns whether the stream has become too long with it."""
-        if self._terms["copy"]:  # the generator may change it later
+        """Adds an item, and returns whether it has made the stream too long to cache."""
+        if self._options["copy"]:  # The generator may mutate the item later.
             item = copy.deepcopy(item)
-        size, blocks = size_of(item, LONGEST)
+        size, blocks = size_of(item, DEFAULT_MAX_BYTES)
         self._stream.add(item, size + sum(blocks.values()) if blocks else size)
         if self._items is None:
             return False
@@ -271,12 +279,12 @@ class Maker:
         return self._items is None
 
     def _forget(self) -> None:
-        """New callers can't read this stream, and it may never end."""
+        """Frees the key, because new callers cannot join this stream and it may never end."""
         if not self._table._holds:
             # Over a store, ``forget`` leaves a key in flight as it is.
             (self._table.evict if self._table._durable else self._table.forget)(self._name)
 
-    def _whole(self) -> List[Any]:
+    def _all_items(self) -> List[Any]:
         if self._items is None:
             raise Unfinished
         return self._items

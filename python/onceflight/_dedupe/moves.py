@@ -1,7 +1,8 @@
-"""Tells when a function's results lie in a store under the name of another module.
+"""Warns when a store holds a function's results under the name of another module.
 
-Nobody can take them over by themselves: a program after a move looks just like a second program with a function of the
-same name, even of the same code. So the store notes the first module of each name, and the log asks for a ``scope``.
+The results cannot be adopted automatically, because a moved function is indistinguishable from a function in another
+program with the same name and even the same code. The store therefore records the first module of each name, and the
+warning asks for a ``scope``.
 """
 
 from __future__ import annotations
@@ -17,8 +18,8 @@ from ..fingerprint import fingerprint
 from ..table import Table
 
 SCOPE = "onceflight: functions"
-"""Of the notes. They stay out of the program's own records and statistics."""
-KEPT_FOR = 365 * 86400
+"""The scope of these records, which keeps them out of the program's own records and statistics."""
+TTL = 365 * 86400
 EXIT_TIMEOUT = 2.0
 """Seconds that an exiting process waits for unfinished checks."""
 OTHER_MODULE = (
@@ -34,7 +35,7 @@ class _Notes(Table):
 
 
 _checks: Dict[Tuple[str, bytes, str], Thread] = {}
-"""Those that this process has begun. A function that is pickled by value arrives anew with each task."""
+"""The checks that this process has started. A function that is pickled by value is recreated for each task."""
 
 
 def check_module(table: Table, name: str, scope: str) -> None:
@@ -42,7 +43,7 @@ def check_module(table: Table, name: str, scope: str) -> None:
     url = table._recipe[0]
     thread = Thread(target=_check, args=(table, name, scope), name="onceflight-moves", daemon=True)
     if not table._closed and _checks.setdefault((url, table._scope, scope), thread) is thread:
-        with suppress(RuntimeError):  # no more threads, or Python is ending
+        with suppress(RuntimeError):  # The process is out of threads or is shutting down.
             thread.start()
             if url.startswith("sqlite:"):
                 table._file_users.append(thread)
@@ -60,6 +61,6 @@ def _wait_for_checks() -> None:
 def _check(table: Table, name: str, scope: str) -> None:
     with suppress(Exception), _Notes(table._recipe[0], scope=SCOPE, store_timeout=1, open_timeout=0) as notes:
         key = fingerprint(table._scope, name.encode(errors="replace")).hex()
-        first = notes.run(key, lambda: scope, ttl=KEPT_FOR, timeout=1)
+        first = notes.run(key, lambda: scope, ttl=TTL, timeout=1)
         if first != scope:
             log.warning(OTHER_MODULE, scope, first, first, scope)

@@ -1,6 +1,8 @@
-"""Whose method is called? In memory, the methods of two objects are two functions, unless ``key`` looks at the object.
+"""Separates the results of a method by instance. In memory, each instance has its own results unless ``key`` uses the
+instance.
 
-A store outlives the objects, so there they have no names. Two objects that use one method get a warning.
+A store outlives the instances, so they cannot be identified there. A warning is issued when two instances share a
+method's results.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from typing import Any, Callable, Dict, List, Optional, Tuple
 from .._common import fork
 from .._common.warn import warn
 
-VIEWS = (  # objects that web frameworks make for one request each
+VIEWS = (  # Web frameworks create an instance of these for each request.
     ("aiohttp.web_urldispatcher", "View"),
     ("django.views.generic.base", "View"),
     ("flask.views", "View"),
@@ -26,12 +28,13 @@ VIEWS = (  # objects that web frameworks make for one request each
 )
 
 _numbers = itertools.count(1)
-_known: Dict[int, Tuple[weakref.ref[Any], int]] = {}  # by the address of a living object
-_lock = threading.RLock()  # of _known, for changes. Reentrant: an object may end inside
+_known: Dict[int, Tuple[weakref.ref[Any], int]] = {}  # The key is the address of a live object.
+# It guards changes of ``_known``, and is reentrant because a weakref callback may run inside.
+_lock = threading.RLock()
 
 
 class Owners:
-    """The objects that a decorated function is a method of."""
+    """Tracks the instances on which a decorated method is called."""
 
     def __init__(self, fn: Callable[..., Any], once: Callable[..., Any], durable: bool) -> None:
         self._name, self._once, self._durable = getattr(fn, "__name__", ""), once, durable
@@ -47,9 +50,9 @@ class Owners:
         self._kinds, self._first = weakref.WeakKeyDictionary(), None
 
     def prefix(self, args: Tuple[Any, ...]) -> bytes:
-        """What to put before the key of a call."""
+        """Returns the prefix for the key of a call."""
         owner = args[0] if args else None
-        kind: Any = owner if isinstance(owner, type) else type(owner)  # of a class method, it is the class
+        kind: Any = owner if isinstance(owner, type) else type(owner)  # A class method receives the class itself.
         is_method = self._kinds.get(kind)
         if is_method is None:
             is_method = self._kinds[kind] = not _is_view(kind) and bool(_members(kind, self._once))
@@ -67,8 +70,8 @@ class Owners:
             return
         if first() is not owner and self._name:
             text = (
-                f"objects of type {type(owner).__name__} share the results of {self._name}, since key looks at none of "
-                "them. If they differ, have key return what tells them apart. If not, pass dedupe a scope="
+                f"objects of type {type(owner).__name__} share the results of {self._name}, because key does not use "
+                "the instance. If they differ, include their ID in the key. If not, pass dedupe a scope="
             )
             warn(text)
             self._name = ""
@@ -126,7 +129,7 @@ def check_receiver(fn: Callable[..., Any], action: str, args: Tuple[Any, ...]) -
 
 
 def _function_of(member: Any) -> Any:
-    """Of a property, a cached_property, a class method or a static one."""
+    """Returns the function behind a property, a cached_property, a class method or a static method."""
     if isinstance(member, property):
         return member.fget
     if isinstance(member, functools.cached_property):
@@ -135,7 +138,7 @@ def _function_of(member: Any) -> Any:
 
 
 def _wrapped(fn: Any) -> List[Any]:
-    """A function, and those that it was made from by functools.wraps."""
+    """Returns the function and those that it wraps through ``functools.wraps``."""
     found = [fn]
     while hasattr(found[-1], "__wrapped__") and len(found) < 100:
         found.append(found[-1].__wrapped__)
@@ -143,13 +146,13 @@ def _wrapped(fn: Any) -> List[Any]:
 
 
 def is_for_owners(fn: Callable[..., Any], key: Callable[..., Any]) -> bool:
-    """Whether a function may be a method, and ``key`` doesn't look at the object."""
+    """Returns whether a function may be a method whose ``key`` does not use the instance."""
     return bool(_class_name(fn)) and inspect.isfunction(fn) and not _uses_first(key)
 
 
 def _uses_first(key: Callable[..., Any]) -> bool:
     code = getattr(key, "__code__", None)
-    if code is None:  # such as str
+    if code is None:  # It is a built-in, such as str.
         return True
     if not code.co_argcount:
         return False
@@ -171,18 +174,18 @@ def number_of(owner: Any, method: str) -> int:
         reference = weakref.ref(owner, lambda gone: _forget(address, gone))
     except TypeError:
         raise TypeError(
-            f"{method} is called for a {type(owner).__name__}, and key doesn't look at it (self): have key return what "
-            "tells such objects apart, or pass dedupe a scope= if they may share results"
+            f"{method} is called for a {type(owner).__name__}, and key does not use the instance (self): "
+            "include its ID in the key, or pass dedupe a scope= if instances may share results"
         ) from None
     with _lock:
         known = _known.get(address)
-        if known is None or known[0]() is not owner:  # else another thread was quicker
+        if known is None or known[0]() is not owner:  # Otherwise another thread has registered it.
             known = _known[address] = reference, next(_numbers)
         return known[1]
 
 
 def _forget(address: int, gone: weakref.ref[Any]) -> None:
-    if fork.is_too_early():
+    if fork.is_reset_pending():
         return
     with _lock:
         known = _known.get(address)
@@ -192,7 +195,7 @@ def _forget(address: int, gone: weakref.ref[Any]) -> None:
 
 def _after_fork() -> None:
     global _lock
-    _lock = threading.RLock()  # another thread may have held it
+    _lock = threading.RLock()  # Another thread may have held the lock at the fork.
 
 
 fork.in_child(_after_fork)

@@ -22,9 +22,9 @@ from .._common.warn import warn
 from .._native import LEAD
 from .._objects import Outcome
 from .._records import write
-from .._table.aside import aside
 from .._table.native_cache import next_insert_id
 from .._table.run import TOO_LARGE, Reply, steps
+from .._table.to_thread import to_thread
 from .._values.callee import finished
 from .._values.names import to_name
 from ..errors import Cancelled, Mismatch, NotKept, OnceflightError, Stale, Timeout
@@ -136,7 +136,7 @@ class Renewal:
                 break
             table._invalidate(name)
             timeout = options["timeout"] if table._durable else 0  # In memory, the next attempt detaches a leader.
-            request = table._ask_for(name, timeout, options["ttl"], options["lease"], options.get("fingerprint"))
+            request = table._make_request(name, timeout, options["ttl"], options["lease"], options.get("fingerprint"))
             try:
                 lead = table.begin(name, _request=self._staleness.put(request))
             except (Cancelled, Mismatch, NotKept, Timeout) as error:
@@ -209,4 +209,4 @@ class Renewal:
 
     async def _call(self, fn: Callable[..., Any], *arguments: Any) -> Any:
         """Calls ``fn``. A task uses a thread for it if it would wait for the store."""
-        return await aside(fn, *arguments) if self._is_async and self._table._durable else fn(*arguments)
+        return await to_thread(fn, *arguments) if self._is_async and self._table._durable else fn(*arguments)

@@ -1,10 +1,10 @@
-"""Names a decorated function in the table: by its module and qualified name, if no other function has that name.
+"""Derives a decorated function's scope from its module and qualified name, if that name is unique.
 
-All lambdas of a module share a name, and so do the functions that an outer function makes on each call. In memory
-such a function also gets a number. Over a store it needs a given name, which other processes can find.
+All lambdas of a module share a name, as do the closures that an outer function creates on each call. In memory, such a
+function also gets a sequence number. Over a store it needs an explicit scope that other processes can use too.
 
-The module that a program is started with is called ``__main__`` there, and by its own name wherever it is imported.
-A program that loads files by their paths, as Airflow does, makes up their names, and may do so anew for each version.
+A program's entry module is called ``__main__`` there, and by its own name wherever it is imported. A program that loads
+files by path, as Airflow does, generates module names, which may change with each version.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ _numbers = itertools.count(1)
 
 
 def scope_of(fn: Callable[..., Any], durable: bool, known: Dict[str, Any]) -> str:
-    """``known`` has the inner functions and the wrappers that the table has seen."""
+    """``known`` holds the inner functions and wrappers that the table has already seen."""
     module = getattr(fn, "__module__", None)
-    if module == "__mp_main__":  # as multiprocessing's children call their parent's
+    if module == "__mp_main__":  # This is the parent's main module in a multiprocessing child.
         module = "__main__"
     name = f"{module}.{getattr(fn, '__qualname__', type(fn).__name__)}"
     reason = _ambiguity(fn, name, known)
     if reason is None:
-        if durable and _is_made_up(fn):
+        if durable and _has_generated_module(fn):
             warn(
                 f"{name} has the name of a module that wasn't imported by the name of its file. If that name changes, "
                 f"as with a deployment, its work is done again. Pass dedupe a scope=; scope={name!r} finds the "
@@ -46,9 +46,9 @@ def scope_of(fn: Callable[..., Any], durable: bool, known: Dict[str, Any]) -> st
     )
 
 
-def _is_made_up(fn: Callable[..., Any]) -> bool:
-    space = getattr(inspect.unwrap(fn), "__globals__", {})
-    module, file = space.get("__name__"), space.get("__file__")
+def _has_generated_module(fn: Callable[..., Any]) -> bool:
+    namespace = getattr(inspect.unwrap(fn), "__globals__", {})
+    module, file = namespace.get("__name__"), namespace.get("__file__")
     if module in (None, "__main__", "__mp_main__") or not isinstance(file, str):
         return False
     path = PurePath(file)
@@ -57,7 +57,7 @@ def _is_made_up(fn: Callable[..., Any]) -> bool:
 
 
 def version_of(fn: Callable[..., Any], version: Union[str, int]) -> str:
-    """True: a digest of the function's own code, which is the same in all processes with the same Python."""
+    """For ``True``, returns a digest of the function's own code, which is stable for one Python version."""
     if version is not True:
         return str(version)
     code = getattr(inspect.unwrap(fn), "__code__", None)
@@ -72,51 +72,52 @@ def _parts(code: CodeType) -> Iterator[str]:
     for value in code.co_consts:
         if isinstance(value, CodeType):
             yield from _parts(value)
-        else:  # a set has another order in each process
+        else:  # The order of a set differs between processes.
             yield repr(sorted(map(repr, value)) if isinstance(value, frozenset) else value)
 
 
 def _ambiguity(fn: Callable[..., Any], name: str, known: Dict[str, Any]) -> Optional[str]:
-    original: Any = inspect.unwrap(fn)  # what functools.wraps has named the wrapper after
-    if fn is not original and getattr(fn, "__closure__", None) and _is_second(fn, original, name, known):
-        return "another wrapper of the same function is called the same, and may do something else"
+    original: Any = inspect.unwrap(fn)  # The wrapper has copied this function's name.
+    if fn is not original and getattr(fn, "__closure__", None) and _is_conflicting_wrapper(fn, original, name, known):
+        return "another wrapper of the same function has the same name, and may behave differently"
     if not hasattr(fn, "__qualname__"):
         return f"a value of type {type(fn).__name__} has no name"
     if _is_bound(fn, name) or _is_bound(original, name):
-        return "it is bound to an object, and the methods of other objects are called the same"
+        return "it is bound to an object, and the methods of other objects have the same name"
     if name.endswith((".<lambda>", "._")):
-        return "other functions may be called the same"
+        return "other functions may have the same name"
     if "<locals>" not in name or not inspect.isfunction(original):
         return None
     if original.__closure__ or original.__defaults__ or original.__kwdefaults__:
-        return "it is made anew by each call of the function around it, and may differ each time"
+        return "it is recreated by each call of the enclosing function, and may differ each time"
     if known.setdefault(name, original.__code__) != original.__code__:
-        return "another function is called the same"
+        return "another function has the same name"
     return None
 
 
-def _is_second(fn: Any, original: Any, name: str, known: Dict[str, Any]) -> bool:
-    """Whether a wrapper that does something else has this name, around the same function.
+def _is_conflicting_wrapper(fn: Any, original: Any, name: str, known: Dict[str, Any]) -> bool:
+    """Returns whether a wrapper with different behaviour around the same function already has this name.
 
-    One that was loaded anew wraps a new function."""
+    A reloaded wrapper does not count, because it wraps a new function.
+    """
     seen = [each() for each in known.get(f"wrapped {name}", ())]
     if seen[:1] != [original] or seen[1] is None:
         known[f"wrapped {name}"] = weakref.ref(original), weakref.ref(fn)
         return False
-    return not _does_the_same(seen[1], fn)
+    return not _is_equivalent(seen[1], fn)
 
 
-def _does_the_same(one: Any, other: Any) -> bool:
+def _is_equivalent(one: Any, other: Any) -> bool:
     try:
         cells = zip(one.__closure__, other.__closure__)
         return one.__code__ is other.__code__ and all(a.cell_contents == b.cell_contents for a, b in cells)
-    except Exception:  # comparing them is the program's own code
+    except Exception:  # The comparison runs user code.
         return False
 
 
 def _is_bound(fn: Callable[..., Any], name: str) -> bool:
     owner = getattr(fn, "__self__", None)
-    if owner is None or inspect.ismodule(owner):  # a function written in C is bound to its module
+    if owner is None or inspect.ismodule(owner):  # A C function is bound to its module.
         return False
     own_class = inspect.isclass(owner) and name.startswith(f"{owner.__module__}.{owner.__qualname__}.")
     return not own_class

@@ -21,11 +21,11 @@ class Chores:
     """Calls them when they are due. Each call has a thread, so a connection that hangs holds up no other."""
 
     def __init__(self) -> None:
-        self._start_anew()
-        fork.in_child(self._start_anew)
+        self._reset_if_forked()
+        fork.in_child(self._reset_if_forked)
         atexit.register(self._hurry)
 
-    def _start_anew(self) -> None:
+    def _reset_if_forked(self) -> None:
         self._changed = Condition()
         self._due: Dict[Chore, float] = {}
         self._is_watching, self._running = False, 0

@@ -1,4 +1,4 @@
-"""What a table has in one process. ``Table`` adds the calls for threads, and ``AsyncTable`` those for tasks."""
+"""The per-process state of a table. ``Table`` adds the blocking methods, and ``AsyncTable`` the async ones."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 
 class _OnFirstUse:
-    """Opens a table. From then on the table's own attribute is found instead of this one."""
+    """Opens a table on first use. The instance attribute that this sets then shadows the descriptor."""
 
     def __get__(self, table: Base, owner: Type[Base]) -> Core:
         return table._open()
@@ -40,21 +40,21 @@ class _OnFirstUse:
 class Base:
     _core = _OnFirstUse()
     _spares: deque[Grant]
-    """Those of the core. Empty until that is open."""
+    """The core's pool of reusable grants. It is empty until the core is open."""
     _objects: Objects
     _checks_store = True
-    """Whether it connects once as it is made."""
+    """Whether the constructor connects once to validate the URL and the store."""
     _starts_by = 0.0
-    """Until when the first call waits for a store that is still starting."""
+    """The deadline until which the first call waits for a store that is still starting."""
     _scope = b""
     _staleness: Staleness
 
     def __init__(self, url: str, settings: Dict[str, Optional[int]], serializer: Serializer) -> None:
-        """``settings``: the library's options by their names. None: its default."""
+        """``settings`` maps the library's option names to values, with None for the default."""
         self._url, self._settings = url, settings
         self._ttl_ms = settings["completed_ttl_ms"] or 0
         self._holds = bool(settings["on_lease_expired"])
-        """Whether it has ``at_most_once``."""
+        """Whether the table has ``at_most_once``."""
         self._durable = not _native.in_memory(url)
         self._serializer = serializer
         self._scopes: Dict[str, Any] = {}
@@ -62,11 +62,11 @@ class Base:
         self._closed = False
         self._inherited: Any = None
         self._start()
-        # What is wrong with the URL or the store is told here.
+        # An invalid URL or store is reported by the constructor.
         if self._durable:
-            # A server that imports its application first forks its workers then: a file that is open can't be opened
-            # by them, and there must be no threads yet.
-            # A server that is away is left to the first call, unless the program has said how long to wait for it.
+            # The connection is closed again, because a preloading server forks its workers next: they cannot open a
+            # file that the parent has open, and no threads may exist yet. An unavailable store is left for the first
+            # call to report, unless ``open_timeout`` is set.
             is_late = settings["open_timeout_ms"] is None
             if is_late:
                 self._starts_by = monotonic() + (settings["store_timeout_ms"] or 5000) / 1000
@@ -81,39 +81,41 @@ class Base:
         _tables.add(self)
 
     def _start(self) -> None:
-        """What belongs to one process."""
+        """Initializes the state that a forked child must not inherit."""
         self._objects = Objects(self._settings["max_completed"], self._settings["max_completed_bytes"], self._holds)
         self._probes = 0
-        """Begins that only asked whether there is a leader. The library counts them as timeouts."""
+        """The number of non-blocking probes that found a leader. The library counts them as timeouts."""
         self._probes_lock = threading.RLock()
         self._pumps: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, Any] = weakref.WeakKeyDictionary()
         self._opening = threading.RLock()
         self._failed: Tuple[float, int, str] = 0, 0, ""
-        """When it couldn't be opened last, and why."""
+        """The time, error code and message of the last failure to open the table."""
         self._spares = deque()
         self._file_users: List[threading.Thread] = []
-        """Threads that have SQLite's file open beside the table. After ``close``, a program may move it, or fork."""
+        """Other threads that have the SQLite file open. ``close`` joins them, so that a program may then move the file
+        or fork.
+        """
 
     def _start_in_child(self) -> None:
-        """What the parent has stays as it is: freeing it here could end connections that both have."""
+        """Retains the parent's state, because freeing it could close connections that both processes share."""
         core = self.__dict__.pop("_core", None)
         self._inherited = self._inherited, core, self._objects, self._pumps, self._spares
         self._start()
 
     def forget(self, key: object) -> None:
-        """Drops a result that is kept. If the key is in flight, its followers still get the result, but it isn't kept.
-        Over a store, a new caller may get that result too: in the leader's process until the work ends, and elsewhere
-        for a second.
+        """Removes a cached result. If the key is in flight, its followers still get the result, but it is not cached.
+        Over a store, a new caller may get that result too: in the leader's process until the work ends, and in other
+        processes for a second.
 
-        A function with ``@dedupe`` has keys of its own, and its own ``forget``.
+        A function decorated with ``@dedupe`` has its own keys and its own ``forget``.
         """
         name = self._name(key)
         if self._functions and not self._has(name):
-            self._point_to_function(to_name(key))
+            self._warn_if_function_key(to_name(key))
         self._forget(name)
 
-    def _point_to_function(self, key: bytes) -> None:
-        """Only warns: two functions may have the same key, and one of them may be a payment."""
+    def _warn_if_function_key(self, key: bytes) -> None:
+        """Warns without forgetting, because two functions may use the same key and one of them may be a payment."""
         for names in filter(None, [each() for each in self._functions.valuerefs()]):
             is_per_object = names.owners is not None and not self._durable
             if is_per_object or self._has(self._name(names.prefix + key)):
@@ -127,11 +129,11 @@ class Base:
         return self._call("stored", name, len(name)) == 1
 
     def _name(self, key: object) -> bytes:
-        """A ``max_key_len`` that the program has set stays a limit."""
+        """Encodes a key. A long key is shortened by hashing, unless ``max_key_len`` was set explicitly."""
         name = key.encode() if type(key) is str and key.isascii() else key if type(key) is bytes else to_name(key)
         return shortened(name) if len(name) > KEY_LEN and self._settings["max_key_len"] is None else name
 
-    def _ask_for(
+    def _make_request(
         self,
         name: bytes,
         timeout: Optional[Duration],
@@ -163,7 +165,7 @@ class Base:
         return (b"\xffrenew:" + hashlib.sha256(name).hexdigest()[:32].encode())[: self._settings["max_key_len"]]
 
     def _call(self, function: str, *arguments: object) -> int:
-        """Calls a function of the library that takes this table first."""
+        """Calls a native function whose first argument is this table, and raises its error."""
         while is_child(code := getattr(self._core.calls, function)(self._core.pointer, *arguments)):
             pass
         return check(code)
@@ -172,15 +174,15 @@ class Base:
         return not self._durable or "_core" in self.__dict__
 
     def _open(self) -> Core:
-        asked = monotonic()
+        requested_at = monotonic()
         with self._opening:
             if "_core" in self.__dict__:
                 return cast(Core, self.__dict__["_core"])
             if self._closed:
                 raise error_for(Closed.code, _native.describe(Closed.code))
-            when, code, why = self._failed
-            if when > asked:  # while this one waited: it needn't find out for itself
-                raise error_for(code, why)
+            failed_at, code, message = self._failed
+            if failed_at > requested_at:  # Another attempt failed while this caller waited for the lock.
+                raise error_for(code, message)
             if self._durable:
                 events.listen()  # Connecting can already log a warning.
             try:
@@ -216,7 +218,7 @@ class Base:
         return grant
 
     def _probe(self, request: _native.Request, grant: Grant) -> int:
-        """Leads at once, or replays at once, or returns E_TIMEOUT."""
+        """Begins without waiting. Returns E_TIMEOUT if another caller leads."""
         timeout_ms, request.timeout_ms = request.timeout_ms, 0
         core = grant.core
         code: int = core.calls.begin_request(core.pointer, byref(request), grant.lead_out, grant.response_out)
@@ -226,20 +228,20 @@ class Base:
         return code
 
     def _probed(self) -> None:
-        """The last timeout was nobody's: stats takes it off again."""
+        """Records that the last timeout came from a probe, so that ``stats`` can subtract it."""
         with self._probes_lock:
             self._probes += 1
 
     def _forget_response(self, name: bytes, response: Response) -> None:
-        """Drops a response that has outlived its object: see _objects."""
+        """Removes a native response whose object no longer exists; see ``_objects``."""
         check(quick.forget_response(self._core.pointer, name, len(name), response._grant.event.response))
 
 
 def is_child(code: int) -> bool:
-    """Whether a table was refused because of a fork that Python doesn't know of. By now it has started anew."""
+    """Returns whether the code reports a fork that bypassed Python's hooks, and resets the package if so."""
     if code != E_FORKED:
         return False
-    fork.start_anew()
+    fork.reset_if_forked()
     return True
 
 

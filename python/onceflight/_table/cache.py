@@ -46,7 +46,7 @@ class Cache(Base):
         """
         self._require_memory("insert", "call forget(key), and then run(key, lambda: value)")
         name = self._name(key)
-        fork.start_anew()
+        fork.reset_if_forked()
         self._open()  # A forked child opens its table on first use.
         outcome = Outcome.of(next_insert_id(), value, False)
         self._objects.insert(name, outcome, (self._ttl_ms + self._staleness.stale_for) / 1000)

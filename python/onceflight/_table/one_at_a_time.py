@@ -152,17 +152,19 @@ async def _hold_async(table: Table, key: object, timeout: Duration | None) -> As
 def _requests(table: Table, key: object, timeout: Duration | None) -> tuple[bytes, Callable[[], _native.Request]]:
     """Returns the lock's key, and a function that makes a request with the remaining timeout."""
     name, start, seconds = table._name(PREFIX + to_name(key)), monotonic(), in_seconds(timeout)
-    table._ask_for(name, seconds, 0, None, None)  # This validates the timeout.
+    table._make_request(name, seconds, 0, None, None)  # This validates the timeout.
 
     def request() -> _native.Request:
         # RECOVER lets the next caller acquire a lost holder's lock even with at_most_once.
-        return table._ask_for(name, seconds and max(start + seconds - monotonic(), 0), 0, None, None, _native.RECOVER)
+        return table._make_request(
+            name, seconds and max(start + seconds - monotonic(), 0), 0, None, None, _native.RECOVER
+        )
 
     return name, request
 
 
 def _release(table: Table, lead: Lead) -> None:
-    """Cancelling preserves the order of the queue, but a store remembers a lost leader until somebody completes."""
+    """Cancelling preserves the order of the queue, but only a completion clears a store's record of a lost leader."""
     if table._durable and not lead.followers():
         lead.complete_for(0)
     else:

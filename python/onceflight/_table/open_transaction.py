@@ -1,8 +1,8 @@
-"""``Table.run`` inside a transaction of Django's that is still open.
+"""``Table.run`` inside an open Django transaction.
 
-What the work writes there can still be rolled back. Then the table has a result, "created", and there is no order. So a
-look is kept on what the work writes, and a rollback drops the result. In other frameworks, their own adapters see to
-this.
+The work's writes can still be rolled back, which would leave a cached result such as "created" for an order that does
+not exist. This module therefore detects writes, and forgets the result on rollback. The adapters for other frameworks
+handle this themselves.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ ADVICE = (
 
 
 class Watch:
-    """Sees what the work writes in the transactions that this thread has open."""
+    """Detects the work's writes in this thread's open transactions."""
 
     def __init__(self, connections: List[Any]) -> None:
         self._connections = connections
@@ -46,8 +46,9 @@ class Watch:
                 connection.execute_wrappers.remove(self)
 
     def fault(self, url: str) -> Optional[str]:
-        """Why a result can't be kept: the transaction has the lock of the table's own file. If the table is elsewhere,
-        there is only a warning."""
+        """Returns why the result cannot be stored, if the transaction holds the lock of the table's own file. If the
+        table uses another database, this only logs a warning.
+        """
         open_ones = [connection for connection in self._written if connection.in_atomic_block]
         if any(_is_of(connection, url) for connection in open_ones):
             return f"the work was done, and its result isn't kept, because it {ADVICE}"
@@ -60,12 +61,12 @@ class Watch:
         for connection in self._written:
             if connection.in_atomic_block:
                 connection.on_commit(_UnlessCommitted(forget))
-                # First, since Django drops the hooks after one that raises.
+                # The hook goes first, because Django discards the hooks after one that raises.
                 connection.run_on_commit.insert(0, connection.run_on_commit.pop())
 
 
 class _UnlessCommitted:
-    """Django has no hook for a rollback. But it drops the hooks for the commit then, without calling them."""
+    """Detects a rollback. Django has no rollback hook, but it discards the commit hooks without calling them."""
 
     def __init__(self, forget: Callable[[], None]) -> None:
         self._forget: Optional[Callable[[], None]] = forget
@@ -83,14 +84,14 @@ class _UnlessCommitted:
 
 
 def watch() -> Optional[Watch]:
-    """None: this thread has no transaction open."""
+    """Returns None if this thread has no open transaction."""
     db = sys.modules.get("django.db")
     if db is None or not sys.modules["django.conf"].settings.configured:
         return None
     used = getattr(db.connections, "_connections", None)
     found = [getattr(used, alias) for alias in db.connections if hasattr(used, alias)]
     found = [connection for connection in found if _is_open(connection)]
-    # The runs of run_many share one: Django nests a call for each wrapper.
+    # The runs of ``run_many`` share one wrapper, because each wrapper adds a level of recursion in Django.
     for last in found[0].execute_wrappers[-1:] if found else ():
         if isinstance(last, Watch) and last._connections == found and not last._written:
             last._runs += 1
@@ -99,7 +100,7 @@ def watch() -> Optional[Watch]:
 
 
 def _is_open(connection: Any) -> bool:
-    """Whether it has a transaction that isn't only a test's."""
+    """Returns whether the connection has a transaction other than that of a test case."""
     blocks = getattr(connection, "atomic_blocks", None)
     if blocks is None:
         return bool(connection.in_atomic_block)

@@ -1,4 +1,4 @@
-"""The events of a table, for one event loop."""
+"""Delivers a table's completion events to one event loop."""
 
 from __future__ import annotations
 
@@ -11,14 +11,15 @@ from .. import _native
 from .._native import PENDING, Core, Queue, failure, quick
 from ..errors import OnceflightError, WouldDeadlock
 from ..outcome import ASKED, Grant
-from .aside import aside
 from .run import Settle
+from .to_thread import to_thread
 from .waits import Wait
 
 
 class Pump:
-    """One queue for a table and a loop. Its descriptor is watched only while somebody waits, so that
-    neither an idle table nor a closed one leaves anything in the loop."""
+    """The event queue of one table and one loop. Its descriptor is registered only while a task is waiting, so an idle
+    or closed table leaves nothing in the loop.
+    """
 
     def __init__(self, core: Core) -> None:
         self._core = core
@@ -35,33 +36,33 @@ class Pump:
             )
             if grant.event.outcome != PENDING:
                 return grant
-            told = await self._wait(tag, wait)
+            delivered = await self._wait(tag, wait)
             grant.spare()
-            return told
+            return delivered
 
     async def settle(self, step: Settle) -> Optional[OnceflightError]:
-        """Tells the store, and returns its error. The work is done, so a cancelled task waits for that, too."""
-        told = asyncio.ensure_future(self._tell(step))
+        """Writes to the store and returns its error. The work is done, so even a cancelled task waits for the write."""
+        write = asyncio.ensure_future(self._write(step))
         cancelled: Optional[asyncio.CancelledError] = None
-        while not told.done():
+        while not write.done():
             try:
-                await asyncio.wait([told])
+                await asyncio.wait([write])
             except asyncio.CancelledError as error:
                 cancelled = error
-        refused = told.result()
+        store_error = write.result()
         if cancelled is not None:
-            if refused is None:
+            if store_error is None:
                 step.grant.settled()
             raise cancelled
-        return refused
+        return store_error
 
-    async def _tell(self, step: Settle) -> Optional[OnceflightError]:
+    async def _write(self, step: Settle) -> Optional[OnceflightError]:
         grant, status, data, ttl_ms, abandons = step
         tag, at, number = next(self._tags), grant.core.pointer, grant.event.lead
         if data is None:
             code = quick.complete_unkept_async(at, number, status, self._queue._pointer, tag)
         elif abandons:
-            code = await aside(_native.lib.abandon_with, at, number, status, data, len(data))
+            code = await to_thread(_native.lib.abandon_with, at, number, status, data, len(data))
         else:
             code = quick.complete_async(at, number, status, data, len(data), ttl_ms, self._queue._pointer, tag)
         if code != PENDING:
@@ -77,17 +78,17 @@ class Pump:
         if not self._waits:
             loop.add_reader(self._queue.fd, self._drain)
         future = self._waits[tag] = loop.create_future()
-        looks = Looks(wait, future) if wait is not None else None
+        periodic = _PeriodicCheck(wait, future) if wait is not None else None
         try:
-            told: Grant = await future
-            return told
+            delivered: Grant = await future
+            return delivered
         except BaseException:
             if future.done() and not future.cancelled() and not future.exception():
-                future.result().let_go()  # cancelled after the event was read: pass a lead on at once
+                future.result().let_go()  # The task was cancelled after the event, so its lead passes on.
             raise
         finally:
-            if looks is not None:
-                looks.timer.cancel()
+            if periodic is not None:
+                periodic.timer.cancel()
             if self._waits.pop(tag, None) is not None:
                 self._queue.leave(tag)
             if not self._waits and not loop.is_closed():
@@ -106,7 +107,7 @@ class Pump:
                 return
             future = self._waits.pop(grant.event.tag, None)
             if future is None or future.done():
-                grant.let_go()  # its task was cancelled in this turn of the loop
+                grant.let_go()  # Its task was cancelled in this iteration of the loop.
             elif grant.event.outcome < 0:
                 future.set_exception(failure(grant.event.outcome))
                 grant.spare()
@@ -114,18 +115,18 @@ class Pump:
                 future.set_result(grant)
 
 
-class Looks:
-    """Looks from time to time whether a wait can end."""
+class _PeriodicCheck:
+    """Periodically checks a wait for a deadlock."""
 
     def __init__(self, wait: Wait, future: asyncio.Future[Grant]) -> None:
         self._wait, self._future = wait, future
-        self.timer = future.get_loop().call_later(wait.pause, self._look)
+        self.timer = future.get_loop().call_later(wait.pause, self._check)
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         try:
-            pause = self._wait.look()
+            pause = self._wait.check()
         except WouldDeadlock as error:
             if not self._future.done():
                 self._future.set_exception(error)
         else:
-            self.timer = self._future.get_loop().call_later(pause, self._look)
+            self.timer = self._future.get_loop().call_later(pause, self._check)

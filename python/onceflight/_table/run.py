@@ -1,34 +1,34 @@
-"""``run``, once for threads and tasks: a generator that says what to do, step by step.
+"""The logic of ``run`` for both threads and tasks: a generator that yields steps for a driver to execute.
 
-| step | its driver | and replies |
+| step | the driver | its reply |
 |-|-|-|
-| ``Begin`` | begins, and waits for whoever leads | the grant, whose event has the outcome |
-| ``CALL`` | calls or awaits the function | what it returned, or ``Raised`` |
+| ``Begin`` | begins the key, and waits for its leader | the grant, whose event has the outcome |
+| ``CALL`` | calls or awaits the function | the return value, or ``Raised`` |
 | ``Settle`` | settles the lead over a store | the error, or None |
-| ``Drop`` | forgets a result that this code can't read, or that isn't valid, once for all callers | |
-| ``Renew`` | drives new ``steps`` with this lead, or has a thread or a task do so | ``[result]`` if it has a new one |
+| ``Drop`` | forgets an unreadable or invalid result, once for all callers | |
+| ``Renew`` | drives new ``steps`` with this lead, possibly in the background | ``[result]`` if there is a new one |
 
-``Table._follow`` is the driver on a thread, and ``AsyncTable._follow`` the one in a task. After an exception that isn't
-for others, a driver closes the generator, which abandons the lead. Replies go through a list of one item, which has the
-result in the end: a ``for`` loop takes half the time of ``send``. What never waits, the generator does itself: all but
-``CALL``, as long as nobody else leads a key in memory.
+``Table._follow`` is the driver for threads, and ``AsyncTable._follow`` for tasks. After an exception that is not shared
+with followers, the driver closes the generator, which abandons the lead. Replies pass through a one-item list, which
+finally holds the result, because a ``for`` loop takes half the time of ``send``. The generator performs non-blocking
+operations itself, so an uncontended key in memory yields only ``CALL``.
 
-``call`` is the quick path of a thread in memory, without the generator. It leads or replays, or leaves its grant to
-``steps``.
+``call`` is the fast path for a thread and an in-memory table. It leads or replays without the generator, or passes its
+grant to ``steps``.
 
-Over a store, ``_lead_over_store`` settles like this. The leader gets its own result or exception.
+Over a store, ``_lead_over_store`` settles as follows. The leader always gets its own result or exception.
 
 | the function | the lead is | followers in this process | followers in others |
 |-|-|-|-|
 | returns | completed, for the ttl | get the value | get the value |
-| returns what can't be stored | completed, for the ttl | get ``NotKept`` (1) | get ``NotKept`` (1) |
+| returns an unstorable value | completed, for the ttl | get ``NotKept`` (1) | get ``NotKept`` (1) |
 | is interrupted, as by Ctrl-C | abandoned | one leads (2) | one leads (2) |
 | raises, and ``_abandons`` says so | abandoned | get the exception | one leads (2) |
-| raises otherwise | completed, and not kept | get the exception | get ``CalleeFailed`` |
+| raises otherwise | completed, and not cached | get the exception | get ``CalleeFailed`` |
 
-(1) None, a bool or a number still reaches them: ``Result.spare``. (2) With ``at_most_once`` they get ``Unknown``.
-If the store doesn't take a result, the leader gets ``Unrecorded``, or ``Stale`` if its lead is over. Both have the
-value. In memory, ``_share`` and ``_share_error`` settle likewise, but with the object itself.
+(1) None, a bool or a number still reaches them; see ``Result.spare``. (2) With ``at_most_once`` they get ``Unknown``.
+If the store rejects a result, the leader gets ``Unrecorded``, or ``Stale`` if it was superseded; both carry the value.
+In memory, ``_share`` and ``_share_error`` settle in the same way, but share the object itself.
 """
 
 from __future__ import annotations
@@ -74,11 +74,11 @@ if TYPE_CHECKING:
     from .._records import Serializer
     from ..table import Table
 
-MUST_WAIT = E_TIMEOUT  # from a begin that doesn't wait: another caller leads, or the store hasn't been asked yet
+MUST_WAIT = E_TIMEOUT  # A non-blocking begin found a leader, or has not queried the store yet.
 
-PLAIN = frozenset((bool, bytes, dict, float, int, list, str, type(None)))  # which no framework changes
+PLAIN = frozenset((bool, bytes, dict, float, int, list, str, type(None)))  # No framework mutates these.
 
-DROPS = 3  # of outdated results in one call: earlier code that still runs may store one again
+MAX_DROPS = 3  # The limit per call on outdated results, which old code that is still running may store again.
 
 TOO_LARGE = "it is larger than the table's max_response_len. Raise that, or return less"
 
@@ -108,25 +108,26 @@ class Begin(NamedTuple):
 class Settle(NamedTuple):
     grant: Grant
     status: int
-    data: Optional[bytes]  # None: the work was done, and there is nothing to keep
+    data: Optional[bytes]  # None means that the work was done but has no response to store.
     ttl_ms: int = DEFAULT
-    abandons: bool = False  # the data goes to those who wait here, and isn't kept
+    abandons: bool = False  # The data reaches local followers and is not stored.
 
 
 class Drop(NamedTuple):
-    """A store can't drop a result only if it is still the same one. So one caller at a time, under a key of its own,
-    compares the result and drops it. A caller that is late doesn't drop the new result."""
+    """Removes a result if it is unchanged. Stores have no compare-and-delete, so callers compare and remove one at a
+    time, under an auxiliary key. This keeps a late caller from removing the new result.
+    """
 
     key: bytes
     name: bytes
     data: bytes
     request: _native.Request
     is_valid: Optional[Callable[[Response], bool]] = None
-    """Asked once more, since a new result may have the same bytes."""
+    """Validates the result again, because a new result may have the same bytes."""
 
 
 class Renew(NamedTuple):
-    """The caller has a stale result. These steps make the new one, and have their own reply."""
+    """The caller has an outdated result. These steps compute the new one, and use their own reply."""
 
     name: bytes
     steps: Callable[[Optional["asyncio.Task[Any]"]], "Steps"]
@@ -143,16 +144,16 @@ Step = Union[_Call, Begin, Settle, Drop, Renew]
 Steps = Generator[Step, None, None]
 Valid = Optional[Callable[[Any], object]]
 Reply = List[Any]
-"""At last the result, or an Outcome of somebody else to take it from."""
+"""Finally holds the result, or another caller's ``Outcome`` to take the result from."""
 
 
 def call(
     table: Table, name: bytes, fn: Callable[..., Any], args: Tuple[Any, ...], kwargs: Dict[str, Any], ttl_ms: int
 ) -> Any:
-    """``Table.run`` in memory with no terms other than a ttl, for a name that a raw function takes."""
+    """``Table.run`` in memory with no option other than a TTL, for a key that is short enough for the raw functions."""
     objects = table._objects
     grant: Optional[Grant]
-    try:  # as table._take does, without a call
+    try:  # This inlines ``table._take``.
         grant = table._spares.pop()
     except IndexError:
         grant = Grant(table._core)
@@ -167,23 +168,24 @@ def call(
             grant.leader = core.leading[name] = [get_ident(), None, monotonic(), fn, -1, False]
             if ttl_ms:
                 attached = grant.lead.value
-                objects.attach(name, attached)
+                if objects._attached.setdefault(name, attached) < attached:  # This inlines the usual case of `attach`.
+                    objects.attach(name, attached)
             try:
-                made = fn(*args, **kwargs)
+                returned = fn(*args, **kwargs)
             except Exception as error:
                 if not is_time_limit(error):
                     _share_error(table, grant, name, None, Raised(error))
                 raise
-            _share(objects, grant, made, ttl_ms, False, ttl_ms != table._ttl_ms)
+            _share(objects, grant, attached or grant.lead.value, returned, ttl_ms, False, ttl_ms != table._ttl_ms)
             attached = 0
-            return made
-        # While no lead is settling, what is kept is the outcome of this response, or of a later one.
+            return returned
+        # While no lead is settling, the cached outcome belongs to this response or to a later one.
         if code == REPLAYED and not objects.settling:
             kept = objects.kept.get(name)
             if kept is not None and raw_status(grant.response) == RUN:
                 try:
                     raw_free(grant.response)
-                finally:  # a Ctrl-C may come as the call returns
+                finally:  # Ctrl-C may arrive as the call returns.
                     grant.response.value, grant.state = None, NOTHING
                 is_plain = kept.copier is None and kept.error is None and type(kept.value) in PLAIN
                 return kept.value if is_plain else kept.take()
@@ -220,13 +222,15 @@ def steps(
     renews: bool = False,
     background: bool = True,
 ) -> Steps:
-    """``request`` None: with the table's own terms, for as long as it takes. ``reply`` may bring a grant whose event
-    has the outcome of a first begin. ``fn`` is only for the log. ``renews``: that grant has the lead of a renewal."""
+    """Yields the steps of one ``run``. A ``request`` of None means the table's options and no timeout. ``reply`` may
+    hold a grant with the outcome of an earlier begin, and ``renews`` says that this grant leads a refresh. ``fn`` is
+    used only for logging.
+    """
     objects, serializer = table._objects, serializer or table._serializer
     link: Optional[Link] = None
     grant: Optional[Grant]
-    attached = 0  # the lead's number, where its outcome may be kept
-    drops = 0 if table._holds else DROPS
+    attached = 0  # This is the lead's ID if its outcome may be cached.
+    drops = 0 if table._holds else MAX_DROPS
     has_dropped = False
     grant, reply[0] = reply[0], None
     try:
@@ -236,7 +240,7 @@ def steps(
                 code = grant.event.outcome
             else:
                 grant = table._take()
-                if table._durable:  # each question is a turn of the store's
+                if table._durable:  # Querying the store blocks, so the driver does it.
                     code = MUST_WAIT
                 elif request is None:
                     code = raw_begin(grant.core.at, name, len(name), grant.event_out)
@@ -263,7 +267,7 @@ def steps(
                 objects, grant = table._objects, None
                 continue
             replayed = check(code) == REPLAYED
-            owned, grant = grant, None  # before a response owns it: a Ctrl-C after that mustn't make it a spare twice
+            owned, grant = grant, None  # Cleared first, so that Ctrl-C cannot return the grant to the pool twice.
             response = Response(owned, replayed)
             del owned
             if core.durable:
@@ -273,13 +277,15 @@ def steps(
                 except Unreadable as error:
                     if not (drops and error.is_outdated):
                         raise
-                    logging.getLogger("onceflight").warning("a result is made anew: %s", error.__cause__)
+                    logging.getLogger("onceflight").warning(
+                        "a stored result is unreadable and is computed again: %s", error.__cause__
+                    )
                     drops -= 1
                 else:
                     if not replayed or _is_valid(reply[0], valid):
                         return
                     is_valid = partial(_is_still_valid, table, name, serializer, valid)
-                if has_dropped:  # it may be the stale result, which stays while another caller renews it
+                if has_dropped:  # The rejected result may be an outdated one, which stays during a refresh.
                     FRESH.put(cast(_native.Request, request))
                 has_dropped = True
                 both = hashlib.sha256(b"%d:%s%s" % (len(name), name, response.data))
@@ -291,21 +297,22 @@ def steps(
                 return
             table._forget_response(name, response)
 
-        # It leads. If there is a stale result, separate steps refresh it, and the old one is the fallback.
+        # This caller leads. If there is an outdated result, separate steps refresh it, with the old one as the
+        # fallback.
         if request is not None and not renews and takes_stale(request):
             old = _stale_result(table, grant, name, serializer, copies, valid)
             if old:
                 grant.event.outcome = LEAD
                 # A task that was lost before, as with its event loop, would probably be lost again.
                 background = background and (task is None or _attempt(grant) == 1)
-                theirs: Reply = [grant]
+                refresh_reply: Reply = [grant]
                 grant = None
-                renewal = partial(steps, table, name, fn, request, serializer, copies, theirs, renews=True)
-                yield Renew(name, renewal, theirs, background)
+                renewal = partial(steps, table, name, fn, request, serializer, copies, refresh_reply, renews=True)
+                yield Renew(name, renewal, refresh_reply, background)
                 reply[0] = (reply[0] or old)[0]
                 return
 
-        # It does the work, and settles: ``_lead_over_store`` over a store, ``_share`` in memory.
+        # The leader does the work, and settles through ``_lead_over_store`` or, in memory, ``_share``.
         grant.state = STARTED
         grant.name = name
         grant.leader = core.leading[name] = [get_ident(), task, monotonic(), fn, -1, False]
@@ -320,12 +327,13 @@ def steps(
         yield CALL
         has_failed = type(reply[0]) is Raised
         if renews and (has_failed or (name in objects.kept and not objects.can_keep(name, reply[0]))):
-            grant.state = ASKED  # so it is cancelled: an outcome would take the place of the old object
+            grant.state = ASKED  # The lead is cancelled, because an outcome would replace the old object.
         elif has_failed:
             _share_error(table, grant, name, request, reply[0])
         else:
-            lasts_ms = ttl_ms + request.stale_for_ms if ttl_ms and request is not None else ttl_ms
-            _share(objects, grant, reply[0], lasts_ms, copies, False, request.fingerprint_len if request else 0)
+            lifetime_ms = ttl_ms + request.stale_for_ms if ttl_ms and request is not None else ttl_ms
+            fingerprint_len = request.fingerprint_len if request else 0
+            _share(objects, grant, grant.lead.value, reply[0], lifetime_ms, copies, False, fingerprint_len)
     finally:
         if attached:
             objects.detach(name, attached)
@@ -333,15 +341,17 @@ def steps(
             if grant.state != NOTHING:
                 grant.let_go()
             grant.core.spares.append(grant)
-        link = None  # an exception's trace holds this frame
+        link = None  # A traceback may keep this frame alive.
 
 
 def _find(objects: Objects, name: bytes, response: Response, link: Optional[Link], copies: bool) -> Any:
-    """In memory: the outcome that a response stands for, or somebody's own response. None: its object is gone."""
+    """Returns the outcome that an in-memory response refers to, or None if its object is gone. A response that was
+    completed through ``begin`` is returned as it is.
+    """
     lead = _lead_of(response)
     found = objects.find(name, link, lead) if lead else response
     if copies and type(found) is Outcome and found.error is None and found.copier is None:
-        return Outcome.of(lead, found.value, True)  # its leader didn't ask for copies
+        return Outcome.of(lead, found.value, True)  # The leader did not request copies.
     return found
 
 
@@ -358,7 +368,7 @@ def _is_still_valid(table: Base, name: bytes, serializer: Serializer, valid: Val
 
 
 def _stale_result(table: Base, grant: Grant, name: bytes, serializer: Serializer, copies: bool, valid: Valid) -> Reply:
-    """What a lead renews, as a list of one item. It is empty if there is nothing that its caller can use."""
+    """Returns the result that a lead refreshes as a one-item list, or an empty list if the caller cannot use it."""
     response = grant.stale()
     if response is None:
         return []
@@ -375,18 +385,19 @@ def _stale_result(table: Base, grant: Grant, name: bytes, serializer: Serializer
 def _share(
     objects: Objects,
     grant: Grant,
-    made: Any,
+    number: int,
+    returned: Any,
     ttl_ms: int,
     copies: bool,
     has_own_ttl: bool = False,
     fingerprint_len: int = 0,
 ) -> None:
-    """In memory all callers get the object itself. The response is only the lead's number.
+    """Completes an in-memory lead. All callers get the object itself, and the response holds only the lead's ID.
 
-    ``has_own_ttl``: the library hasn't heard of this ttl yet.
+    ``has_own_ttl`` means that the TTL was not part of the request, and must be passed now.
     """
-    core, name, number = grant.core, grant.name, grant.lead.value
-    outcome = made if type(made) in PLAIN and not copies else Outcome.of(number, made, copies)
+    core, name = grant.core, grant.name
+    outcome = returned if type(returned) in PLAIN and not copies else Outcome.of(number, returned, copies)
     try:
         objects.settling[number] = outcome
         if has_own_ttl:
@@ -394,23 +405,23 @@ def _share(
         else:
             code = raw_complete_event(core.at, grant.event_out)
         if not code or code == E_STALE:
-            leader = core.leading.pop(name, None)  # as settled does, without a call
+            leader = core.leading.pop(name, None)  # This inlines ``grant.settled``.
             if leader is not grant.leader:
                 restore_leader(core.leading, name, grant.leader, leader)
             grant.leader, grant.state = None, NOTHING
         if ttl_ms or code or objects.links or objects.kept:
             objects.settled(name, number, outcome, 0 if code else ttl_ms, fingerprint_len)
-        else:  # nobody waits for anything, and nothing is kept
+        else:  # There are no followers, and nothing is cached.
             del objects.settling[number]
-    except BaseException:  # a Ctrl-C came meanwhile
+    except BaseException:  # Ctrl-C has interrupted the completion.
         objects.settled(name, number, outcome, 0)
         raise
     if code:
-        raise _with_value(failure(code), made)
+        raise _with_value(failure(code), returned)
 
 
 def _share_error(table: Base, grant: Grant, name: bytes, request: Optional[_native.Request], raised: Raised) -> None:
-    """Those who wait get the exception. It isn't kept."""
+    """Passes the exception to the followers without caching it."""
     core, number = grant.core, grant.event.lead
     outcome = table._objects.settling[number] = Outcome(number, None, raised.error)
     try:
@@ -429,33 +440,33 @@ def _share_error(table: Base, grant: Grant, name: bytes, request: Optional[_nati
 def _lead_over_store(
     table: Base, grant: Grant, request: Optional[_native.Request], serializer: Serializer, reply: Reply, renews: bool
 ) -> Steps:
-    """Calls with a lead over a store, which gets the result as bytes."""
+    """Calls the function under a lead over a store, and stores the serialized result."""
     name, watch = grant.name, open_transaction.watch()
     try:
         yield CALL
     finally:
         if watch is not None:
             watch.close()
-    made = reply[0]
-    if watch is not None and type(made) is not Raised and (fault := watch.fault(table._url)):
-        grant.let_go_later()  # the transaction has the lock that telling it now would wait for
-        raise Unrecorded(fault, made)
-    if type(made) is Raised:
-        text = describe(made.error).encode(errors="replace")
+    returned = reply[0]
+    if watch is not None and type(returned) is not Raised and (fault := watch.fault(table._url)):
+        grant.let_go_later()  # Settling now would wait for the transaction's lock.
+        raise Unrecorded(fault, returned)
+    if type(returned) is Raised:
+        text = describe(returned.error).encode(errors="replace")
         lib.set_failure(grant.core.pointer, grant.event.lead, text, len(text))
-        abandons = _abandons(table, grant, request, made)
-        yield from _settle_with_error(table, grant, name, made.error, 0, abandons)
+        abandons = _abandons(table, grant, request, returned)
+        yield from _settle_with_error(table, grant, name, returned.error, 0, abandons)
         if reply[0] is None or isinstance(reply[0], Stale):
             grant.settled()
         return
-    result, store_error = write(made, serializer), None
+    result, store_error = write(returned, serializer), None
     if result.data is not None:
         yield Settle(grant, VALUE, result.data)
         store_error = reply[0]
         if isinstance(store_error, TooLarge):
             result.lost = TOO_LARGE
     if result.lost and renews:
-        grant.state = ASKED  # so it is cancelled, and the old result stays
+        grant.state = ASKED  # The lead is cancelled, so the old result stays.
         raise NotKept(f"{LOST}: {result.lost}")
     if result.lost:
         store_error = yield from _settle_unkept(table, grant, name, result, reply)
@@ -465,14 +476,16 @@ def _lead_over_store(
         raise _with_value(store_error, result.value)
     if store_error is not None:
         raise Unrecorded(str(store_error), result.value) from store_error
-    if watch is not None and not table._holds:  # at_most_once repeats nothing: the work may have paid, too
+    if watch is not None and not table._holds:  # With at_most_once, the work may have other effects.
         watch.after_rollback(lambda: table._forget(name))
     result.warn()
     reply[0] = result.value
 
 
 def _settle_unkept(table: Base, grant: Grant, name: bytes, result: Result, reply: Reply) -> Generator[Step, None, Any]:
-    """Stores the first that fits: ``NotKept`` with the spare, ``NotKept``, or nothing. Returns the store's error."""
+    """Stores the first that fits: ``NotKept`` with the fallback value, ``NotKept`` alone, or no response. Returns the
+    store's error.
+    """
     not_kept = NotKept(f"{LOST}: {result.lost}")
     if result.spare is not None:
         yield Settle(grant, FAILED, described(0, not_kept, result.spare))
@@ -485,7 +498,7 @@ def _settle_unkept(table: Base, grant: Grant, name: bytes, result: Result, reply
 
 
 def _settle_with_error(table: Base, grant: Grant, name: bytes, error: Exception, ttl_ms: int, abandons: bool) -> Steps:
-    """Settles with an exception, which others of this process get as it is."""
+    """Settles with an exception. Followers in this process get the exception object itself."""
     outcome = Outcome(grant.event.lead, None, error)
     table._objects.settling[outcome.lead] = outcome
     try:
@@ -497,8 +510,8 @@ def _settle_with_error(table: Base, grant: Grant, name: bytes, error: Exception,
 def _abandons(table: Base, grant: Grant, request: Optional[_native.Request], raised: Raised) -> bool:
     """Returns whether a leader abandons its key after its work raised, since that may have had an effect.
 
-    With ``at_most_once`` it does, so that nobody repeats the work. With a fingerprint it does, so that only the same
-    payload is tried again. After an earlier attempt it does, too: the next leader needs its number and its checkpoint.
+    With ``at_most_once``, abandoning prevents a repeat of the work. With a fingerprint, it allows only the same payload
+    to be retried. After an earlier attempt, it preserves the attempt number and the checkpoint for the next leader.
     ``NothingHappened`` leaves the key as it was before the attempt.
     """
     if raised.has_effect and (table._holds or (request is not None and request.fingerprint is not None)):
@@ -507,7 +520,7 @@ def _abandons(table: Base, grant: Grant, request: Optional[_native.Request], rai
 
 
 def _attempt(grant: Grant) -> int:
-    """Returns 0 if the lead is over."""
+    """Returns the lead's attempt number, or 0 if the lead has ended."""
     info = LeadInfo(ctypes.sizeof(LeadInfo))
     if lib.lead_details(grant.core.pointer, grant.event.lead, ctypes.byref(info)):
         return 0
@@ -517,7 +530,7 @@ def _attempt(grant: Grant) -> int:
 
 
 def _lead_of(response: Response) -> int:
-    """The lead of a run whose outcome a response stands for; 0: somebody's own bytes."""
+    """Returns the ID of the lead that a response refers to, or 0 if it was completed through ``begin``."""
     return object_id(RUN, response.data) if response.status == RUN else 0
 
 

@@ -1,7 +1,7 @@
 """``stale_for`` and ``renew_before``: the options of a request that accepts stale results.
 
-The library decides which result is stale, and who renews it. That caller has a lead and the old result. It either
-refreshes the result itself, or returns the old one and leaves the lead to ``background``.
+The library decides when a result is outdated, and which caller refreshes it. That caller gets a lead and the old
+result. It either refreshes the result itself, or returns the old one and passes the lead to ``background``.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ logger = logging.getLogger("onceflight")
 
 
 class Staleness(NamedTuple):
-    """In milliseconds."""
+    """The staleness options, in milliseconds."""
 
     stale_for: int = 0
     renew_before: int = 0
 
     def changed(self, stale_for: Optional[Duration], renew_before: Optional[Duration], at_most_once: bool) -> Staleness:
-        """With the options that are given, in seconds."""
+        """Returns a copy with the options that are not None overridden."""
         if stale_for is None and renew_before is None:
             return self
         for name, seconds in (("stale_for", stale_for), ("renew_before", renew_before)):
@@ -42,7 +42,7 @@ class Staleness(NamedTuple):
 
 
 FRESH = Staleness()
-"""Of a caller that takes only fresh results."""
+"""The options of a caller that accepts only fresh results."""
 
 
 def takes_stale(request: Optional[_native.Request]) -> bool:

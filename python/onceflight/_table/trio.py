@@ -1,4 +1,4 @@
-"""``begin`` for a task of trio, which httpx supports, too. A task that is cancelled leaves the line at once."""
+"""``begin`` for Trio, which httpx also supports. A cancelled task leaves the queue immediately."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .waits import Wait
 
 async def begin_in_trio(table: Base, name: bytes, request: Request) -> Begun:
     trio = sys.modules["trio"]
-    fork.start_anew()
+    fork.reset_if_forked()
     grant = table._take()
     with Wait(grant.core, name, request.timeout_ms, trio.lowlevel.current_task()) as wait, Queue() as queue:
         code = quick.begin_async(
@@ -23,7 +23,7 @@ async def begin_in_trio(table: Base, name: bytes, request: Request) -> Begun:
         )
         if code == PENDING:
             while not queue.next(grant.event, 0):
-                with trio.move_on_after(wait.look()):
+                with trio.move_on_after(wait.check()):
                     await trio.lowlevel.wait_readable(queue.fd)
             code = grant.event.outcome
         if code == LEAD:

@@ -1,13 +1,15 @@
-"""Who waits for whom: a wait that can't end is refused, and one that takes long is logged.
+"""The wait-for graph, which detects deadlocks and logs long waits.
 
-Each lead says who can settle it: a thread, or a task on one. Each wait is entered here, and checks whether that leader
-waits for a key of this very thread or task, maybe through others. The library has the same check, but sees only threads
-that block inside it. A wait with a deadline ends, and closes no ring; only waiting for oneself is refused even so.
+Each lead records the thread or task that will settle it. Each wait registers here, and checks whether that leader is
+waiting, directly or indirectly, for a key that the waiter leads. The library has the same check, but sees only threads
+that block inside it. A wait with a deadline cannot be part of a cycle, although waiting for one's own lead is rejected
+even then.
 
-A thread that has its response stands here until it runs again, and others may lead that key by then. So a ring counts
-only if each wait in it is for the leader that it found when it looked last.
+A thread that has received its response stays registered until it runs again, and its key may have a new leader by then.
+A cycle therefore counts only if each of its waits is still for the leader that it found at its last check.
 
-Only waits for keys are known. A leader that joins a thread, or awaits a task, which wants its key, is logged.
+Only waits for keys are tracked. If a leader joins a thread or awaits a task that needs its key, the wait is logged but
+not rejected.
 """
 
 from __future__ import annotations
@@ -28,43 +30,44 @@ from .._native import Core
 from ..errors import WouldDeadlock
 from ..outcome import Leader
 
-FIRST = 1.0  # seconds until a wait looks again; later as long as it has lasted
-LONG = 30.0  # seconds after which a wait is logged
-MOST = 1000  # leads that are known to the log
-RING = 64  # waits that are followed. Without a limit, a long chain would take quadratic time
+CHECK_INTERVAL = 1.0  # Seconds until the second check. Each later interval equals the time waited so far.
+LONG = 30.0  # Seconds after which a wait is logged.
+MAX_LOGGED = 1000  # The number of leads that are remembered as already logged.
+MAX_CYCLE_LEN = 64  # Without this limit, a long chain of waits would take quadratic time.
 
 logger = logging.getLogger("onceflight")
 
 started_by: ContextVar[Tuple[Tuple[bytes, float], ...]] = ContextVar("onceflight_started_by", default=())
-"""The key and the start of each ``aio.run`` whose work has started this task. Such a task may wait for that key, as a
-refresh in the background does. So this only explains a long wait, and refuses none."""
+"""The key and start time of each ``aio.run`` whose work has spawned this task. Such a task may legitimately wait for
+that key, as a background refresh does, so this only adds an explanation to the log of a long wait.
+"""
 
-_waits: Dict[Hashable, Wait] = {}  # by task, or else by thread
-_lock = threading.RLock()  # of _waits. Reentrant: a finalizer may wait, too
+_waits: Dict[Hashable, Wait] = {}  # The key is the task, or else the thread.
+_lock = threading.RLock()  # It guards ``_waits``, and is reentrant because a finalizer may wait too.
 
 
 class Wait:
-    """A thread or a task that waits for a key, within ``with``."""
+    """Registers a thread or task as waiting for a key, for the duration of a ``with`` block."""
 
-    __slots__ = ("core", "name", "is_short", "is_endless", "task", "thread", "since", "leader", "before", "pause")
+    __slots__ = ("core", "name", "is_probe", "is_endless", "task", "thread", "since", "leader", "before", "pause")
 
     def __init__(self, core: Core, name: bytes, timeout_ms: int, task: Optional[asyncio.Task[Any]] = None) -> None:
         self.core = core
         self.name = name
-        self.is_short = timeout_ms == 0  # it only asks
+        self.is_probe = timeout_ms == 0  # A probe does not wait.
         self.is_endless = timeout_ms == _native.FOREVER
         self.task = task
         self.thread = threading.get_ident()
         self.since = time.monotonic()
-        self.leader: Optional[Leader] = None  # for which it waits, as of its last look
-        self.before: Optional[Wait] = None  # a signal's handler may wait within a wait
+        self.leader: Optional[Leader] = None  # This is the leader at the last check.
+        self.before: Optional[Wait] = None  # A signal handler may wait within a wait.
 
     def __enter__(self) -> Wait:
         with _lock:
             self.before = _waits.get(self.task or self.thread)
             _waits[self.task or self.thread] = self
         try:
-            self.pause = self.look()
+            self.pause = self.check()
         except BaseException:
             self.__exit__(None, None, None)
             raise
@@ -79,27 +82,27 @@ class Wait:
             else:
                 _waits[self.task or self.thread] = self.before
 
-    def look(self) -> float:
-        """Returns the seconds until the next look is due."""
+    def check(self) -> float:
+        """Raises ``WouldDeadlock`` if the wait cannot end. Returns the seconds until the next check."""
         leader = self.core.leading.get(self.name)
-        # Of the waits in a ring, the last one that learns of its leader sees the ring.
-        if leader is not None and leader is not self.leader and not self.is_short:
+        # The last wait in a cycle to find its leader detects the cycle.
+        if leader is not None and leader is not self.leader and not self.is_probe:
             with _lock:
                 self.leader = leader
-                if self._is_stuck(leader):
-                    self.is_endless = False  # for others, who would see the ring too
+                if self._is_deadlocked(leader):
+                    self.is_endless = False  # This keeps the other waits from reporting the same cycle.
                     text = _native.describe(WouldDeadlock.code)
-                    raise WouldDeadlock(f"{text}: {_shown(self.name)} is led {_by(leader)}")
+                    raise WouldDeadlock(f"{text}: {_describe_key(self.name)} is led {_describe_leader(leader)}")
         waited = time.monotonic() - self.since
         if waited >= LONG:
             self._log(leader, waited)
             return LONG
-        return min(max(FIRST, waited), LONG - waited)
+        return min(max(CHECK_INTERVAL, waited), LONG - waited)
 
-    def _is_stuck(self, leader: Leader) -> bool:
-        for _ in range(RING):
+    def _is_deadlocked(self, leader: Leader) -> bool:
+        for _ in range(MAX_CYCLE_LEN):
             thread, task = leader[:2]
-            # A thread that waits stops all of its tasks. A task that waits doesn't.
+            # A waiting thread blocks all of its tasks, whereas a waiting task blocks only itself.
             if task is self.task if task is not None and self.task is not None else thread == self.thread:
                 return True
             onward = _waits.get(task) or _waits.get(thread)
@@ -112,33 +115,35 @@ class Wait:
         return False
 
     def _log(self, leader: Optional[Leader], waited: float) -> None:
-        """Once for each lead; and once for a wait, if its leader isn't known."""
+        """Logs once per lead, or once per wait if the leader is unknown."""
         lead = self.name, self.since if leader is None else leader[2]
         is_within = lead in started_by.get()
-        told = self.core.told
-        if (lead, is_within) in told:
+        logged = self.core.told
+        if (lead, is_within) in logged:
             return
-        if len(told) >= MOST:
-            told.clear()
-        told.add((lead, is_within))
+        if len(logged) >= MAX_LOGGED:
+            logged.clear()
+        logged.add((lead, is_within))
         if leader is not None:
-            who = f"is led {_by(leader)}"
-            # As in a notebook, where a cell has begun, has failed, and is run again.
+            detail = f"is led {_describe_leader(leader)}"
+            # This happens in a notebook when a cell begins a key, fails, and is run again.
             if not leader[0] and getattr(leader[3], "co_name", None) == "<module>":
-                who += ". A variable may still have that lead: abandon it, or begin by `with table.begin(...)`"
+                detail += ". A variable may still have that lead: abandon it, or begin by `with table.begin(...)`"
         else:
-            who = "another process leads" if self.core.durable else "a caller was about to lead when it was interrupted"
+            detail = (
+                "another process leads" if self.core.durable else "a caller was about to lead when it was interrupted"
+            )
         if is_within:
-            who += ". That work has started this caller: if it awaits the caller, neither can end"
-        logger.warning("a caller has waited %d s for %s, which %s", waited, _shown(self.name), who)
+            detail += ". That work has started this caller: if it awaits the caller, neither can end"
+        logger.warning("a caller has waited %d s for %s, which %s", waited, _describe_key(self.name), detail)
 
 
-def _shown(name: bytes) -> str:
+def _describe_key(name: bytes) -> str:
     return f"the key {name.decode(errors='backslashreplace')[:100]!r}"
 
 
-def _by(leader: Leader) -> str:
-    """Who leads, since when, and from which line."""
+def _describe_leader(leader: Leader) -> str:
+    """Describes the leader: its thread or task, its start time and its source line."""
     thread, task, since, source, offset = leader[:5]
     words = []
     if task is not None:
@@ -156,7 +161,7 @@ def _by(leader: Leader) -> str:
 
 def _after_fork() -> None:
     global _lock
-    _lock = threading.RLock()  # another thread may have held it
+    _lock = threading.RLock()  # Another thread may have held the lock at the fork.
     _waits.clear()
 
 

@@ -1,7 +1,7 @@
-"""Refuses functions and results that can be used only once: a coroutine, a generator, an open file.
+"""Rejects functions and results that can be consumed only once, such as coroutines, generators and open files.
 
-A function that shows it isn't called. If only its result shows it, the caller that ran the function gets the result,
-and all others get ``NotKept``.
+A coroutine function or generator function is rejected without being called. If only the result reveals the problem, the
+leader gets the result and all other callers get ``NotKept``.
 """
 
 from __future__ import annotations
@@ -21,32 +21,32 @@ T = TypeVar("T")
 ONCE = inspect.CO_GENERATOR | inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
 _COROUTINE = inspect.CO_COROUTINE | inspect.CO_ITERABLE_COROUTINE
 
-DEEP = 100  # exceptions that led to one another
+MAX_CHAIN_LEN = 100  # This limits the length of an exception chain that is searched.
 
 AWAIT = "have it awaited by table.aio.run, which takes a coroutine function"
 
 
 def check_function(fn: Callable[[], Any]) -> None:
-    """For ``run``, which calls the function."""
+    """Validates a function for ``run``, which calls it."""
     flags = _flags(fn)
     if not flags & ONCE:
         return
     if flags & _COROUTINE:
         raise TypeError(f"{_name(fn)} is a coroutine function: {AWAIT}: await table.aio.run(key, fn)")
-    _refuse_generator(fn)
+    _reject_generator(fn)
 
 
 def check_async_function(fn: Callable[[], Any]) -> None:
-    """For ``aio.run``, which awaits what the function returns."""
+    """Validates a function for ``aio.run``, which awaits its result."""
     flags = _flags(fn)
     if flags & ONCE and not flags & _COROUTINE:
-        _refuse_generator(fn)
+        _reject_generator(fn)
 
 
 async def finished(fn: Callable[[], Awaitable[T]]) -> T:
-    """Calls the function, and awaits its result if that can be awaited. A plain function has done its work by then."""
-    made: Any = fn()
-    value: T = await made if inspect.isawaitable(made) else made
+    """Calls the function, and awaits its result if that is awaitable."""
+    returned: Any = fn()
+    value: T = await returned if inspect.isawaitable(returned) else returned
     return value
 
 
@@ -56,16 +56,16 @@ def is_coroutine_function(fn: Callable[..., Any]) -> bool:
 
 
 def is_time_limit(error: BaseException) -> bool:
-    """Whether a signal's handler has raised an exception, as for the soft time limit of Celery.
+    """Returns whether a signal handler raised the exception, as with Celery's soft time limit.
 
-    Only a handler that is still in place counts: the function would have removed its own by now.
+    Only handlers that are still installed count, because the function would have removed its own by now.
     """
     if threading.current_thread() is not threading.main_thread():
         return False
     handlers = [signal.getsignal(number) for number in signal.valid_signals()]
     codes = {getattr(handler, "__code__", None) for handler in handlers} - {None}
     seen: Optional[BaseException] = error
-    for _ in range(DEEP if codes else 0):  # the function may have put it into an exception of its own
+    for _ in range(MAX_CHAIN_LEN if codes else 0):  # The function may have wrapped the exception.
         if seen is None:
             break
         trace = seen.__traceback__
@@ -78,7 +78,7 @@ def is_time_limit(error: BaseException) -> bool:
 
 
 def check_shareable(value: Any) -> None:
-    """Refuses a result that another caller has used up."""
+    """Rejects a result that another caller has consumed."""
     advice = used_up(value) if _may_be_used_up(cast(Hashable, type(value))) else None
     if advice is not None:
         raise NotKept(f"the work was done, and only the caller that did it can use its result: {advice}")
@@ -94,7 +94,7 @@ def _may_be_used_up(kind: Any) -> bool:
 
 
 def used_up(value: Any) -> Optional[str]:
-    """Says what to return instead of a value that can be used only once."""
+    """Returns advice for a value that can be consumed only once, and None for any other value."""
     kind = type(value)
     if isinstance(value, io.IOBase) or (kind.__module__ == "tempfile" and hasattr(value, "read")):
         return "it is an open file; return what it reads, or its path"
@@ -102,7 +102,7 @@ def used_up(value: Any) -> Optional[str]:
         return "it is a streamed response; share what it is made from, or return a response with the whole body"
     if hasattr(kind, "__await__") and hasattr(kind, "send"):
         return f"it is a coroutine; {AWAIT}"
-    # A mock has every method, but isn't its own iterator.
+    # A mock has every method, but is not its own iterator.
     if hasattr(kind, "__next__") and iter(value) is value:
         return f"it is an iterator ({kind.__name__}); return a list"
     if hasattr(kind, "__anext__") and value.__aiter__() is value:
@@ -110,7 +110,7 @@ def used_up(value: Any) -> Optional[str]:
     return None
 
 
-def _refuse_generator(fn: Callable[[], Any]) -> None:
+def _reject_generator(fn: Callable[[], Any]) -> None:
     raise TypeError(f"{_name(fn)} is a generator function: only one caller could use its result; return a list")
 
 

@@ -1,4 +1,4 @@
-"""Finds what a serializer has changed in a result: its bytes have fewer types than Python."""
+"""Detects values that change in a round trip through a serializer, whose format has fewer types than Python."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from .third_party import model_classes, model_state
 
 
 def change_of(value: Any, read: Any) -> str:
-    """Names the first part that comes back as something else, such as "a key of type int comes back as str"."""
+    """Describes the first part that has changed, such as "a key of type int comes back as str"."""
     parts: List[Tuple[str, Any, Any]] = [("value", value, read)]
-    for what, before, after in parts:  # grows
+    for role, before, after in parts:  # The loop appends to the list.
         if type(before) is not type(after):
-            return f"a {what} of type {type(before).__name__} comes back as {type(after).__name__}"
+            return f"a {role} of type {type(before).__name__} comes back as {type(after).__name__}"
         if isinstance(before, (datetime, time)) and before.tzname() != after.tzname():
             return f"the time zone {before.tzname()} comes back as {after.tzname()}"
         parts += _parts(before, after)
@@ -26,7 +26,7 @@ def _parts(before: Any, after: Any) -> Iterator[Tuple[str, Any, Any]]:
     if isinstance(before, dict):
         yield from (("key", one, other) for one, other in zip(before, after))
         before, after = before.values(), after.values()
-    elif isinstance(before, (set, frozenset)):  # which have another order each time
+    elif isinstance(before, (set, frozenset)):  # Their order is arbitrary.
         before, after = (sorted(each, key=lambda item: type(item).__name__) for each in (before, after))
     elif dataclasses.is_dataclass(before):
         names = [field.name for field in dataclasses.fields(before)]

@@ -1,7 +1,7 @@
-"""What other callers get of a result that the one who made it may change.
+"""Copies results for followers if the leader may mutate them.
 
-Web frameworks write into a response after the view: a session's cookie, the length, a compressed body. So each caller
-gets a response of its own, taken before that. ``copy=True`` does the same with any value.
+Web frameworks modify a response after the view returns, for example to add a session cookie, set the length or compress
+the body. Each caller therefore gets its own copy, taken before that. ``copy=True`` does this for any value.
 """
 
 from __future__ import annotations
@@ -12,21 +12,21 @@ from typing import Any, Callable, Hashable, Optional, Tuple, cast
 
 Copier = Callable[[Any], Any]
 
-RESPONSES = (  # of frameworks that needn't be installed
-    ("werkzeug.sansio.response", "Response"),  # Flask's too
+RESPONSES = (  # They are matched by name, because the frameworks may not be installed.
+    ("werkzeug.sansio.response", "Response"),  # Flask uses this class.
     ("werkzeug.wrappers.response", "Response"),
     ("django.http.response", "HttpResponseBase"),
-    ("starlette.responses", "Response"),  # FastAPI's too
+    ("starlette.responses", "Response"),  # FastAPI uses this class.
 )
-CHANGED = ("headers", "raw_headers", "cookies")
+MUTATED = ("headers", "raw_headers", "cookies")
 
 
 def copier_of(value: Any, copies: bool) -> Optional[Copier]:
-    """None: all callers get the object itself."""
+    """Returns None if all callers can share the object itself."""
     if copies:
         return copy.deepcopy
     kind = type(value)
-    if kind is tuple:  # in Flask, of a response and its status
+    if kind is tuple:  # A Flask view may return a response with its status.
         return _copy_tuple if any(is_response(cast(Hashable, type(item))) for item in value) else None
     return copy_response if is_response(cast(Hashable, kind)) else None
 
@@ -37,7 +37,7 @@ def is_response(kind: Any) -> bool:
 
 
 def is_streamed(response: Any) -> bool:
-    """Whether its body can be read only once."""
+    """Returns whether the response's body can be read only once."""
     return bool(
         getattr(response, "is_streamed", False)
         or getattr(response, "streaming", False)
@@ -47,18 +47,18 @@ def is_streamed(response: Any) -> bool:
 
 def copy_response(response: Any) -> Any:
     if is_streamed(response):
-        return response  # refused where another caller takes it
-    made = object.__new__(type(response))
+        return response  # It is rejected when a follower takes it.
+    clone = object.__new__(type(response))
     for name, item in vars(response).items():
-        if name in CHANGED:
+        if name in MUTATED:
             item = copy.deepcopy(item)
         elif type(item) in (list, dict, set):
             item = copy.copy(item)
-        made.__dict__[name] = item
-    if "raw_headers" in made.__dict__:  # Starlette's
-        made.__dict__.pop("_headers", None)  # a view of the other's headers
-        made.background = None  # is done once
-    return made
+        clone.__dict__[name] = item
+    if "raw_headers" in clone.__dict__:  # This is a Starlette response.
+        clone.__dict__.pop("_headers", None)  # It is a view of the original's headers.
+        clone.background = None  # The background task must run only once.
+    return clone
 
 
 def _copy_tuple(items: Tuple[Any, ...]) -> Tuple[Any, ...]:

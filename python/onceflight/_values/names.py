@@ -1,9 +1,9 @@
-"""The bytes by which a table knows a key or a payload: any value, of any length. Stored records are found by them.
+"""Encodes any value as a key or a fingerprint. Stored records are looked up by this encoding, so it must not change.
 
-What ``_common.keys`` accepts has the bytes that it has there, and a dict of such values those of earlier releases. Any
-other value has ``FF``, a tag, ``:`` and its content. A class is known by its module and its name, or it is refused.
+Values that ``_common.keys`` accepts use its encoding, and dicts of such values use that of earlier releases. Any other
+value is ``FF``, a tag, ``:`` and its content. A class is identified by its module and name, or rejected.
 
-| what | its content |
+| value | content |
 |-|-|
 | a list, a set | the items, as of a tuple; those of a set sorted |
 | a dict | its pairs, sorted, each as a tuple; those of an inner ``OrderedDict`` in their order |
@@ -13,12 +13,12 @@ other value has ``FF``, a tag, ``:`` and its content. A class is known by its mo
 | a dataclass | its class and its attributes, without fields that it doesn't compare |
 | a subclass of these that has attributes | also its class and its attributes |
 | an array of numpy; a frame or a series of pandas | types, shape or labels, and items |
-| another object that has its own ``==`` | what ``pickle`` would make it from |
+| another object that has its own ``==`` | the state that ``pickle`` would save |
 
-What a ``cached_property`` has noted never counts.
+The values of cached properties are never included.
 
-``True``, ``False`` and ``None`` are ``FF`` and that word. ``None`` is refused alone and in a tuple, where it is usually
-an id that is missing: all such calls would share one result.
+``True``, ``False`` and ``None`` are ``FF`` and that word. ``None`` is rejected alone and in a tuple, where it usually
+is a missing ID that would make all such calls share one result.
 """
 
 from __future__ import annotations
@@ -41,17 +41,17 @@ from uuid import UUID
 from .._common.keys import join, to_key
 from .classes import class_name, has_name
 
-KEY_LEN = 64 << 10  # the library's own max_key_len
-SHOWN = 100  # bytes of a longer key that stay readable, for the log and for operators
+KEY_LEN = 64 << 10  # This is the library's default max_key_len.
+READABLE_PREFIX_LEN = 100  # This many bytes of a longer key stay readable in logs and for operators.
 
 
 def _decimal(value: Decimal) -> str:
-    """Without zeros at its end. ``normalize`` would round."""
+    """Strips trailing zeros. ``normalize`` would also round."""
     sign, digits, exponent = value.as_tuple()
     if not isinstance(exponent, int):
         return str(value)
-    kept = bytes(digits).rstrip(b"\0")
-    return str(Decimal((sign, tuple(kept), exponent + len(digits) - len(kept)))) if kept else "0"
+    significant = bytes(digits).rstrip(b"\0")
+    return str(Decimal((sign, tuple(significant), exponent + len(digits) - len(significant)))) if significant else "0"
 
 
 _TEXTS: Tuple[Tuple[type, Callable[[Any], str]], ...] = (
@@ -59,7 +59,7 @@ _TEXTS: Tuple[Tuple[type, Callable[[Any], str]], ...] = (
     (complex, complex.__repr__),
     (Decimal, _decimal),
     (Fraction, str),
-    (date, lambda value: value.isoformat()),  # a datetime, too
+    (date, lambda value: value.isoformat()),  # This includes datetimes.
     (time, lambda value: value.isoformat()),
     (timedelta, str),
     (PurePath, str),
@@ -67,9 +67,9 @@ _TEXTS: Tuple[Tuple[type, Callable[[Any], str]], ...] = (
 
 
 def to_name(value: Any) -> bytes:
-    """Raises ``TypeError`` for what is no value, such as a connection."""
+    """Raises ``TypeError`` for an object that is compared by identity, such as a connection."""
     try:
-        return _released(value) or _whole(value)
+        return _legacy_encoding(value) or _top_level(value)
     except RecursionError:
         raise TypeError("a value that contains itself can't identify a request: pass an id, or other text") from None
 
@@ -86,8 +86,8 @@ def encode_argument(value: Any) -> bytes:
         raise TypeError("the value contains itself") from None
 
 
-def _released(value: Any) -> Optional[bytes]:
-    """The bytes that earlier releases have stored, if they accepted the value and told it from others."""
+def _legacy_encoding(value: Any) -> Optional[bytes]:
+    """Returns the encoding of earlier releases, if they accepted the value and distinguished it from others."""
 
     def argument(item: Any) -> bytes:
         return _bytes(item) if item is None or isinstance(item, bool) else to_key(item)
@@ -102,15 +102,15 @@ def _released(value: Any) -> Optional[bytes]:
         return None
 
 
-def _whole(value: Any) -> bytes:
+def _top_level(value: Any) -> bytes:
     if isinstance(value, tuple):
-        return _tagged("tuple", map(_whole, value))
-    return to_key(value) if value is None else _bytes(value)  # type: ignore[arg-type] # it says why None is refused
+        return _tagged("tuple", map(_top_level, value))
+    return to_key(value) if value is None else _bytes(value)  # type: ignore[arg-type] # This explains the rejection.
 
 
 def shortened(name: bytes) -> bytes:
-    """For a name that is longer than ``KEY_LEN``."""
-    return name[:SHOWN] + b"\xffsha256:" + hashlib.sha256(name).hexdigest().encode()
+    """Shortens a key that is longer than ``KEY_LEN``."""
+    return name[:READABLE_PREFIX_LEN] + b"\xffsha256:" + hashlib.sha256(name).hexdigest().encode()
 
 
 def is_empty(value: object) -> bool:
@@ -121,7 +121,9 @@ def is_empty(value: object) -> bool:
 
 
 def _bytes(value: Any, is_state: bool = False, is_exact: bool = False) -> bytes:
-    """``is_state``: of an object, as pickle sees it. There, classes and functions say how to make the object."""
+    """``is_state`` marks an object's pickled state, which may refer to classes and functions. ``is_exact`` selects the
+    stricter encoding of ``encode_argument``.
+    """
 
     def each(tag: str, *items: Any) -> bytes:
         return _tagged(tag, [_bytes(item, is_state, is_exact) for item in items])
@@ -129,7 +131,8 @@ def _bytes(value: Any, is_state: bool = False, is_exact: bool = False) -> bytes:
     if value is None or isinstance(value, bool):
         return b"\xff" + repr(value).encode()
     numpy, pandas = sys.modules.get("numpy"), sys.modules.get("pandas")
-    if numpy is not None and isinstance(value, (numpy.datetime64, numpy.timedelta64)):  # the latter is an Integral
+    # A timedelta64 is also an Integral.
+    if numpy is not None and isinstance(value, (numpy.datetime64, numpy.timedelta64)):
         return each("numpy", str(value))
     kind = type(value)
 
@@ -162,7 +165,7 @@ def _bytes(value: Any, is_state: bool = False, is_exact: bool = False) -> bytes:
     if isinstance(value, dict):
         if kind is not dict and (lists := _lists(value)):
             return each("lists", lists)
-        if hasattr(kind, "lists"):  # its attributes only say how it was parsed
+        if hasattr(kind, "lists"):  # Its attributes only describe how it was parsed.
             return _bytes(dict(value.items()), is_state, is_exact)
         pairs = [each("tuple", *pair) for pair in value.items()]
         return with_attributes(dict, _tagged("dict", pairs if isinstance(value, OrderedDict) else sorted(pairs)))
@@ -197,7 +200,7 @@ def _class(kind: type) -> str:
     except TypeError:
         raise TypeError(
             f"a {kind.__qualname__} can't identify a request, since another class may have that name: define the class "
-            "once, at the top of a module, or pass text that says all that matters"
+            "once, at the top of a module, or pass text that identifies the value"
         ) from None
 
 
@@ -222,7 +225,9 @@ def _pandas_types(value: Any) -> list[Any]:
 
 
 def _lists(value: Any) -> Optional[Dict[Any, Any]]:
-    """All values of a dict whose ``items`` hide some, as Django's ``QueryDict`` and Werkzeug's ``MultiDict`` do."""
+    """Returns all values of a dict whose ``items`` omits some, such as Django's ``QueryDict`` or Werkzeug's
+    ``MultiDict``.
+    """
     if hasattr(type(value), "lists"):
         lists = dict(value.lists())
         return lists if any(len(each) != 1 for each in lists.values()) else None
@@ -232,16 +237,16 @@ def _lists(value: Any) -> Optional[Dict[Any, Any]]:
 
 
 def _compares_attributes(value: Any) -> bool:
-    """Whether the ``==`` of a dict's subclass may see more than its items."""
+    """Returns whether the ``==`` of a dict subclass may compare more than its items."""
     if type(value).__eq__ == vars(dict)["__eq__"] or not _attributes(value, dict):
         return False
-    with suppress(AttributeError):  # it asks the other for an attribute
+    with suppress(AttributeError):  # Its ``==`` reads an attribute of the other operand.
         return value.__eq__(dict(value.items())) is not True
     return True
 
 
 def _attributes(value: Any, base: type = object) -> Dict[str, Any]:
-    """What an object has beyond its base class."""
+    """Returns the attributes that an object has in addition to those of ``base``."""
     kind, own = type(value), getattr(value, "__dict__", {})
     found = {} if own is value else _uncached(kind, own)
     for each in kind.__mro__:
@@ -252,16 +257,16 @@ def _attributes(value: Any, base: type = object) -> Dict[str, Any]:
 
 
 def _uncached(kind: type, state: Dict[Any, Any]) -> Dict[Any, Any]:
-    """Without what says only how an object was made or used."""
+    """Omits the attributes that only record how an object was created or used."""
     return {
-        name: _uncached(kind, item) if name == "__dict__" else item  # as Pydantic has its fields
+        name: _uncached(kind, item) if name == "__dict__" else item  # Pydantic nests its fields.
         for name, item in state.items()
         if name != "__orig_class__" and type(getattr(kind, str(name), None)).__name__ != "cached_property"
     }
 
 
 def _fields(value: Any) -> Dict[str, Any]:
-    """A handwritten ``__eq__`` may compare any field."""
+    """Returns the compared fields of a dataclass. A custom ``__eq__`` may compare any field."""
     found = _attributes(value)
     is_generated = getattr(getattr(type(value).__eq__, "__code__", None), "co_filename", "") == "<string>"
     for field in dataclasses.fields(value):
@@ -273,7 +278,7 @@ def _fields(value: Any) -> Dict[str, Any]:
 
 
 def _is_named(value: Any) -> bool:
-    """Whether its name says all about it, unlike that of a lambda or of a bound method."""
+    """Returns whether a function is identified by its name, unlike a lambda or a bound method."""
     if not isinstance(value, (FunctionType, BuiltinFunctionType)):
         return False
     owner = getattr(value, "__self__", None)
@@ -281,19 +286,21 @@ def _is_named(value: Any) -> bool:
 
 
 def _state(value: Any) -> Any:
-    """Two objects that Python compares by their addresses are never the same request, nor known in another process."""
+    """Returns the pickled state. Objects that are compared by identity are rejected, because no other process can
+    identify them.
+    """
     try:
         if has_value(type(value)) and not callable(value):
-            made = value.__reduce_ex__(2)
-            if isinstance(made, str):  # the name of a global
-                return [type(value), made]
-            state = [(_uncached(type(value), each) or None) if type(each) is dict else each for each in made[2:3]]
-            return [*made[:2], *state, *(list(items or ()) for items in made[3:5])]
-    except TypeError:  # pickle can't write it
+            reduced = value.__reduce_ex__(2)
+            if isinstance(reduced, str):  # It is the name of a global.
+                return [type(value), reduced]
+            state = [(_uncached(type(value), each) or None) if type(each) is dict else each for each in reduced[2:3]]
+            return [*reduced[:2], *state, *(list(items or ()) for items in reduced[3:5])]
+    except TypeError:  # The object cannot be pickled.
         pass
     raise TypeError(
-        f"a value of type {type(value).__name__} can't identify a request, since nothing says which others equal it: "
-        "pass its id, or other text that says all that matters"
+        f"a value of type {type(value).__name__} can't identify a request, because it is compared by identity: "
+        "pass its ID, or other text that identifies it"
     )
 
 

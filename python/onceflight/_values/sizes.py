@@ -1,8 +1,9 @@
-"""How much memory a result keeps alive.
+"""Estimates how much memory a result keeps alive.
 
-A result counts with all values that it refers to, however deep, and a view with the memory behind it. An object that
-has no value, such as a client or a logger, may lead to the whole program. It counts only if it belongs to the result:
-all references to it come from within the result, or it refers back to a part of the result, as a node of a tree does.
+A result includes all values that it refers to, at any depth, and a view includes the memory behind it. An object that
+is compared by identity, such as a client or a logger, may lead to the whole program. Such an object counts only if the
+result owns it: either all references to it come from within the result, or it refers back to a part of the result, as a
+tree node does.
 
 Results may share large blocks, such as the batch of which each is a row. A table counts each block once.
 """
@@ -21,22 +22,22 @@ from typing import Any, Callable, Dict, Hashable, Iterable, List, Set, Tuple, ca
 
 from .names import has_value
 
-BLOCK = 4096  # bytes from which on it pays to count an object once for all results
-NAMES = 32  # a dict with more keys has keys of its own; fewer are usually names that all results share
-NEAR = 200  # objects around one that are searched for references back to it
+BLOCK = 4096  # Objects of at least this many bytes are counted once for all results.
+MAX_SHARED_KEYS = 32  # A dict with more keys owns them. Fewer keys are usually names that all results share.
+MAX_NEIGHBOURS = 200  # The number of neighbouring objects that are searched for references back to an object.
 ATOMS = frozenset((bool, bytearray, bytes, complex, float, int, str, type(None)))
 CONTAINERS = frozenset((dict, frozenset, list, set, tuple))
 PROGRAM = (type, ModuleType, FunctionType, BuiltinFunctionType, MethodType, CodeType, FrameType)
 
 Blocks = Dict[int, int]
 """Sizes by address."""
-NO_BLOCKS: Blocks = {}  # one for all small results; nobody changes it
+NO_BLOCKS: Blocks = {}  # All small results share this dict, so it must not be mutated.
 
 
-def size_of(value: Any, most: float = float("inf"), objects: bool = True, views: bool = True) -> Tuple[int, Blocks]:
-    """Returns the bytes of the small parts, and the large ones. It stops once they are more than ``most``.
+def size_of(value: Any, limit: float = float("inf"), objects: bool = True, views: bool = True) -> Tuple[int, Blocks]:
+    """Returns the total size of the small parts, and the large blocks. Stops once their sum exceeds ``limit``.
 
-    ``objects``: whether inner objects that have no value count. ``views``: whether the memory behind views does.
+    ``objects`` includes inner objects that are compared by identity, and ``views`` includes the memory behind views.
     """
     if type(value) in ATOMS:
         size = getsizeof(value)
@@ -45,16 +46,18 @@ def size_of(value: Any, most: float = float("inf"), objects: bool = True, views:
         return size, NO_BLOCKS
     walk = _Walk(objects, views)
     level = [value]
-    while level and walk.total <= most:
+    while level and walk.total <= limit:
         level = walk.count(level) or walk.in_cycles()
     return walk.total - sum(walk.blocks.values()), walk.blocks
 
 
 def _size_of_few(value: Any) -> int:
-    """Most results are a few texts and numbers, for which a walk takes longer than their call. 0: it is no such one."""
+    """The fast path for a few strings and numbers, for which a traversal would cost more than the call. Returns 0 for
+    any other value.
+    """
     parts = [value]
-    for part in parts:  # grows
-        if type(part) in CONTAINERS and len(parts) + len(part) <= NAMES:
+    for part in parts:  # The loop appends to the list.
+        if type(part) in CONTAINERS and len(parts) + len(part) <= MAX_SHARED_KEYS:
             parts += gc.get_referents(part)
         elif type(part) not in ATOMS:
             return 0
@@ -63,18 +66,19 @@ def _size_of_few(value: Any) -> int:
 
 
 class _Walk:
-    """Level by level and type by type, so that loops in C do most of the work."""
+    """A breadth-first traversal that groups objects by type, so that loops in C do most of the work."""
 
     def __init__(self, objects: bool, views: bool) -> None:
         self.total = 0
         self.blocks: Blocks = {}
         self._has_objects, self._has_views = objects, views
-        self._references: Dict[int, int] = defaultdict(int)  # from within the result, to objects without a value
-        self._doubtful: Dict[int, Any] = {}  # such objects that have more references, so far
-        self._owned: Set[int] = set()  # and those whose other references are their own
-        self._seen: Dict[int, Any] = {}  # holds them, so that no address is used twice
-        self._objects: Set[int] = set()  # those that have attributes
-        self._inner: List[Any] = []  # the next level
+        # Counts the references from the result to objects that are compared by identity.
+        self._references: Dict[int, int] = defaultdict(int)
+        self._doubtful: Dict[int, Any] = {}  # Those of these objects that have further references so far.
+        self._owned: Set[int] = set()  # Those whose further references come only from objects that they own.
+        self._seen: Dict[int, Any] = {}  # The references prevent the reuse of addresses.
+        self._objects: Set[int] = set()  # The objects that have attributes.
+        self._inner: List[Any] = []  # The next level of the traversal.
 
     def count(self, level: List[Any]) -> List[Any]:
         """Empties the level, and returns the next one."""
@@ -95,14 +99,14 @@ class _Walk:
                     parts = self._own(parts, times) if self._has_objects else []
                 self._seen.update(zip(map(id, parts), parts))
                 count(self, parts)
-            except Exception:  # of the program's own classes. The work is done, and its caller gets the result
+            except Exception:  # User classes may raise, but the work is done and its caller must get the result.
                 continue
         return self._inner
 
     def _own(self, parts: List[Any], times: Dict[int, int]) -> List[Any]:
         self._doubtful.update(zip(map(id, parts), parts))
         alone = object()
-        holders = {0: alone}, {0: alone}, [alone]  # as for a part: ``found``, ``_doubtful`` and ``parts``
+        holders = {0: alone}, {0: alone}, [alone]  # This mirrors ``found``, ``_doubtful`` and ``parts``.
         del alone
         ours = next(map(getrefcount, holders[2]))
         own = []
@@ -126,17 +130,17 @@ class _Walk:
         near[0] = object()
         counts = dict(zip(near, map(getrefcount, near.values())))
         held = [each for each in near if counts[each] - counts[0] > found[each] + self._references.get(each, 0)]
-        for address in held:  # grows
+        for address in held:  # The loop appends to the list.
             held += edges.pop(address, ())
         owned = near.keys() - held
         self._owned |= owned
         return [near[address] for address in roots if address in owned]
 
     def _search(self, near: Dict[int, Any]) -> Dict[int, List[int]]:
-        """Adds the objects around these. Returns what each refers to."""
+        """Adds the neighbours of these objects to ``near``. Returns the referents of each object."""
         edges: Dict[int, List[int]] = {}
-        parts, left = list(near.values()), NEAR * len(near)
-        for part in parts:  # grows
+        parts, left = list(near.values()), MAX_NEIGHBOURS * len(near)
+        for part in parts:  # The loop appends to the list.
             if type(part) in CONTAINERS and len(part) > left:
                 continue
             inner = list(filter(gc.is_tracked, gc.get_referents(part)))
@@ -172,19 +176,19 @@ class _Walk:
 
     def dicts(self, parts: List[Any]) -> None:
         self.containers(parts)
-        keys = chain.from_iterable(dict.keys(part) for part in parts if dict.__len__(part) > NAMES)
-        self._inner += filter(str.__instancecheck__, keys)  # the collector has named all others
+        keys = chain.from_iterable(dict.keys(part) for part in parts if dict.__len__(part) > MAX_SHARED_KEYS)
+        self._inner += filter(str.__instancecheck__, keys)  # ``get_referents`` has returned all other keys.
 
     def objects(self, parts: List[Any], size: Callable[[Any], int] = getsizeof) -> None:
         self._objects.update(map(id, parts))
         self._add(map(id, parts), map(size, parts))
         inner = gc.get_referents(*parts)
         if parts and type(parts[0]).__dictoffset__ and dict not in map(type, inner):
-            self.total += 8 * len(inner) + 16 * len(parts)  # from Python 3.11 on, attributes have an array
+            self.total += 8 * len(inner) + 16 * len(parts)  # Since Python 3.11, attributes are stored in an array.
         self._inner += inner
 
     def frames(self, parts: List[Any]) -> None:
-        """pandas says what a frame shows, and not what it keeps alive."""
+        """Ignores pandas' own size, which covers the visible data and not the memory that is kept alive."""
         self.objects(parts, object.__sizeof__)
 
     def views(self, parts: List[memoryview]) -> None:
@@ -193,21 +197,21 @@ class _Walk:
             self._inner += (part.obj for part in parts)
 
     def arrays(self, parts: List[Any]) -> None:
-        self.leaves(parts)  # with its items, if they are its own
+        self.leaves(parts)  # This includes the data if the array owns it.
         for array in parts:
             base = array.base
             is_in_base = self._has_views and isinstance(base, sys.modules["numpy"].ndarray) and base.dtype.kind == "O"
-            if array.dtype.kind == "O" and not is_in_base:  # each reference counts once
+            if array.dtype.kind == "O" and not is_in_base:  # Each reference must count only once.
                 self._inner += array.flat
             if base is None or isinstance(base, mmap) or not self._has_views:
                 continue
             if isinstance(base, (sys.modules["numpy"].ndarray, bytes, bytearray, memoryview)):
                 self._inner.append(base)
-            else:  # of another library, which may not say its size
+            else:  # The base belongs to another library, which may not report its size.
                 self._add([id(array) + 1], [array.nbytes])
 
     def columns(self, parts: List[Any]) -> None:
-        """Arrow's, in which pandas keeps text. A slice has the buffers of the whole."""
+        """Counts Arrow arrays, in which pandas stores text. A slice retains the buffers of the whole array."""
         for part in parts:
             for column in getattr(part, "columns", [part]):
                 chunks = getattr(column, "chunks", [column]) if self._has_views else ()
@@ -221,7 +225,7 @@ class _Walk:
 
 @lru_cache(maxsize=1024)
 def _rule_of(kind: Any) -> Tuple[Callable[[_Walk, List[Any]], None], bool]:
-    """How such objects are counted, and whether they count though others refer to them."""
+    """Returns the method that counts this type, and whether its instances count even if they are shared."""
     libraries = {(str(base.__module__).partition(".")[0], base.__name__) for base in kind.__mro__}
     if issubclass(kind, PROGRAM):
         return _Walk.nothing, True
@@ -237,7 +241,7 @@ def _rule_of(kind: Any) -> Tuple[Callable[[_Walk, List[Any]], None], bool]:
         return _Walk.columns, True
     if libraries & {("polars", "DataFrame"), ("polars", "Series")}:
         return _Walk.estimates, True
-    if not isinstance(kind.__sizeof__, MethodDescriptorType):  # its class knows best
+    if not isinstance(kind.__sizeof__, MethodDescriptorType):  # The class reports its own size.
         return _Walk.leaves, has_value(kind)
     if issubclass(kind, dict):
         return _Walk.dicts, True

@@ -91,14 +91,14 @@ def _dispose(engine: Engine) -> None:
         _of_engine.pop(engine).close()
 
 
-def _start_anew() -> None:
+def _reset_if_forked() -> None:
     global _making
     _making = Lock()
     _of_parent.extend(extras.values())
     extras.clear()
 
 
-fork.in_child(_start_anew)
+fork.in_child(_reset_if_forked)
 
 
 def _take_over_log(connection: Any, record: ConnectionPoolEntry, _: object) -> None:

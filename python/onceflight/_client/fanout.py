@@ -1,8 +1,9 @@
-"""Streams of events and of JSON lines: all callers with the same request read one response, each from its beginning.
+"""Fan-out of event streams and JSON lines: all callers with the same request read one response from its beginning.
 
-Each caller joins a ``Stream`` before it begins, so none can miss one that starts meanwhile. If the response is a
-stream, its leader starts that, and settles with ``STREAMED``. A thread or a task reads the connection. Each reader has
-its own read timeout. With an ``Idempotency-Key``, the response is read to its end though nobody listens.
+Each caller joins a ``Stream`` before it begins the key, so it cannot miss a stream that starts in between. If the
+response is a stream, the leader starts the ``Stream`` and settles with ``STREAMED``. A thread or task then reads the
+connection, and each reader has its own read timeout. With an ``Idempotency-Key``, the response is read to its end even
+without readers.
 """
 
 from __future__ import annotations
@@ -14,9 +15,9 @@ from typing import Any, AsyncIterator, Callable, Iterator, List, Optional
 
 from .._client_call import Call
 from .._common.loops import call_soon, run_blocking, spawn
-from .._common.streams import END, SILENT, Reader, Stream
+from .._common.streams import END, TIMED_OUT, Reader, Stream
 from ..errors import OnceflightError
-from .apart import set_sending
+from .detached import set_sending
 from .responses import AsyncLive, Live
 from .shared import SharedRequest
 
@@ -24,21 +25,22 @@ Keep = Callable[[List[bytes]], None]
 
 
 class Source:
-    """Reads a response into a stream. ``keep`` gets the whole body."""
+    """Reads a response into a stream, and passes the complete body to ``keep``."""
 
     def __init__(self, stream: Stream, live: Live, shared: SharedRequest, keep: Keep) -> None:
         self.head = live.head
         self._stream, self._live, self._shared, self._keep = stream, live, shared, keep
         self._body: List[bytes] = []
-        self._lock = RLock()  # to read the connection. Reentrant: the garbage collector may close a response anywhere
+        # It guards reading, and is reentrant because the garbage collector may close a response anywhere.
+        self._lock = RLock()
         self._is_over = False
-        self._unspawned = [True]  # of callers that want its thread at once, one takes this
+        self._spawn_token = [True]  # The caller that pops this token starts the thread.
 
     def start(self) -> None:
-        """A mock may need its caller's thread, so that caller reads it for as long as it is alone."""
+        """Starts the stream. A mock may depend on its caller's thread, so that caller reads until another one joins."""
         call = self._shared.call
         if call.is_async:
-            self._unspawned.clear()
+            self._spawn_token.clear()
         self._stream.start(self, finishes=call.has_idempotency_key())
         self._shared.streamed(self._stream)
         if call.is_async:
@@ -47,21 +49,21 @@ class Source:
             self.spawn()
 
     def spawn(self) -> None:
-        """From now on a thread reads for all."""
+        """Starts the thread that reads for all callers."""
         with suppress(IndexError):
-            self._unspawned.pop()
+            self._spawn_token.pop()
             try:
                 Thread(target=copy_context().run, args=[self._run], name="onceflight-stream", daemon=True).start()
-            except RuntimeError:  # no more threads: the readers go on taking turns
-                self._unspawned.append(True)
+            except RuntimeError:  # No thread can be started, so the readers keep taking turns.
+                self._spawn_token.append(True)
 
     def read_for(self, reader: Reader) -> None:
-        while self._unspawned and reader.would_wait:
+        while self._spawn_token and reader.would_wait:
             self._step()
 
     def leave(self, reader: Reader) -> None:
         reader.close()
-        if self._unspawned and not self._is_over:
+        if self._spawn_token and not self._is_over:
             if self._stream.is_wanted:
                 self.spawn()
             else:
@@ -74,24 +76,24 @@ class Source:
             self._step()
 
     def _step(self) -> None:
-        """Reads a piece, or ends the stream."""
+        """Reads one chunk, or ends the stream."""
         with self._lock:
             if self._is_over:
                 return
-            goes_on = False
+            should_continue = False
             try:
                 try:
                     if self._stream.is_wanted:
                         self._add(next(self._live.chunks))
-                        goes_on = True
+                        should_continue = True
                         return
                 finally:
-                    if not goes_on:
+                    if not should_continue:
                         self._is_over = True
                         self._live.close()
                 self._stream.end()
             except StopIteration:
-                self._whole()
+                self._finish()
             except Exception as error:
                 self._stream.end(error)
             except BaseException:
@@ -99,7 +101,7 @@ class Source:
                 raise
 
     async def _run_async(self) -> None:
-        from anyio import CancelScope  # which httpx needs, too
+        from anyio import CancelScope  # httpx depends on anyio.
 
         set_sending(self._shared)
         scope, soon = CancelScope(), call_soon()
@@ -114,7 +116,7 @@ class Source:
                     await self._live.close()
             self._stream.end()
         except StopAsyncIteration:
-            self._whole()
+            self._finish()
         except Exception as error:
             self._stream.end(error)
         except BaseException:
@@ -129,19 +131,19 @@ class Source:
         else:
             self._body.append(chunk)
 
-    def _whole(self) -> None:
-        """It is kept before it ends: a second click finds the one or the other."""
+    def _finish(self) -> None:
+        """Caches the response before ending the stream, so that a duplicate request finds one or the other."""
         try:
             if not self._stream.is_too_long:
-                with suppress(OnceflightError):  # another request has the key by now
+                with suppress(OnceflightError):  # Another request may have taken the key.
                     self._keep(self._body)
         finally:
             self._stream.end()
 
 
-def read_along(reader: Reader, call: Call, response: Any) -> Live:
-    """The response for one caller. Only the one that has sent the request has the HTTP library's ``response``."""
-    source: Source = reader.stream.maker
+def subscribe(reader: Reader, call: Call, response: Any) -> Live:
+    """Returns one caller's view of the stream. Only the sender has the HTTP library's ``response``."""
+    source: Source = reader.stream.producer
     head = source.head
     if response is None:
         source.spawn()
@@ -151,9 +153,9 @@ def read_along(reader: Reader, call: Call, response: Any) -> Live:
     def failure(error: Optional[Exception]) -> Exception:
         source.leave(reader)
         if error is None:
-            error = call.error_of("ReadTimeout", "the stream is silent")
+            error = call.error_of("ReadTimeout", "no data arrived on the stream within the read timeout")
         elif response is None or isinstance(error, OnceflightError):
-            error = call.error_of(type(error).__name__, f"a stream that is shared has failed: {error}")
+            error = call.error_of(type(error).__name__, f"the shared stream failed: {error}")
         call.explain(error, head.status)
         return error
 
@@ -164,7 +166,7 @@ def read_along(reader: Reader, call: Call, response: Any) -> Live:
             chunk = await reader.next_async(timeout) if call.is_async else reader.next(timeout)
         except Exception as error:
             raise failure(error)  # noqa: B904 - it may be the same error
-        if chunk is SILENT:
+        if chunk is TIMED_OUT:
             raise failure(None)
         return chunk
 
@@ -183,5 +185,5 @@ def read_along(reader: Reader, call: Call, response: Any) -> Live:
         live: Live = AsyncLive(head, response, chunks_async(), close_async)
     else:
         live = Live(head, response, chunks(), lambda: source.leave(reader))
-    live.end()  # so it counts as touched, and its caller gets these chunks
+    live.end()  # This marks it as touched, so that its caller gets these chunks.
     return live

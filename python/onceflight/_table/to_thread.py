@@ -1,6 +1,6 @@
-"""Calls that block, made for tasks on threads of their own. The process waits for these threads before it ends.
+"""Runs blocking calls for tasks, each on a new thread. The process joins these threads before it exits.
 
-The executor of the event loop isn't used: all its threads may wait for such a call.
+The event loop's executor is not used, because all of its threads may be waiting for such a call.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ import threading
 from typing import Any, Callable
 
 
-def aside(fn: Callable[..., Any], *arguments: Any) -> asyncio.Future[Any]:
-    """Starts the call. It goes on even if nobody waits for its result any more."""
+def to_thread(fn: Callable[..., Any], *arguments: Any) -> asyncio.Future[Any]:
+    """Starts the call, which runs to completion even if the future is cancelled."""
     loop = asyncio.get_running_loop()
     future: asyncio.Future[Any] = loop.create_future()
 
@@ -26,11 +26,11 @@ def aside(fn: Callable[..., Any], *arguments: Any) -> asyncio.Future[Any]:
             settler, outcome = future.set_exception, error
         try:
             loop.call_soon_threadsafe(settle, settler, outcome)
-        except RuntimeError:  # the loop was closed meanwhile
+        except RuntimeError:  # The loop has been closed.
             pass
 
     try:
         threading.Thread(target=call, name="onceflight-aio").start()
-    except RuntimeError:  # no more threads: the loop has to wait
+    except RuntimeError:  # No thread can be started, so the call blocks the loop.
         call()
     return future

@@ -1,7 +1,7 @@
-"""Decides which thread may change a table of sessions.
+"""Serializes changes to a session table across threads.
 
-Between a ``begin`` that leads and its ``record``, the library refuses all other changes. So other threads wait for
-the ``record``. The thread that has begun doesn't, because it would wait for itself.
+Between a ``begin`` that leads and its ``record``, the library rejects all other changes, so other threads wait for the
+``record``. The thread that called ``begin`` does not wait, because it would deadlock.
 """
 
 from __future__ import annotations
@@ -10,11 +10,11 @@ import os
 import threading
 from typing import Callable, Optional
 
-LOOK = 1.0  # seconds between two looks at whether the thread that has begun still lives
+LIVENESS_INTERVAL = 1.0  # Seconds between checks that the thread with the open entry is still alive.
 
 
 class Entry:
-    """A request that has begun, and isn't recorded yet."""
+    """A request that has begun and has not been recorded yet."""
 
     __slots__ = ("abandon", "thread", "failed")
 
@@ -24,8 +24,8 @@ class Entry:
         self.failed = False
 
 
-class Turn:
-    """``with turn``: no other thread has an open entry, and none can open one."""
+class EntryLock:
+    """While this lock is held, no other thread has an open entry or can open one."""
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
@@ -33,15 +33,15 @@ class Turn:
         self.entry: Optional[Entry] = None
 
     def __enter__(self) -> None:
-        # The child of a fork may have inherited a lock that nobody releases. The library refuses its calls.
+        # A forked child may have inherited the lock in a locked state. The library rejects its calls anyway.
         if os.getpid() != self._process:
             return
         self._changed.acquire()
         try:
-            while (entry := self.entry) and not entry.failed and self._is_anothers(entry):
-                self._changed.wait(LOOK)
+            while (entry := self.entry) and not entry.failed and self._is_owned_by_other_thread(entry):
+                self._changed.wait(LIVENESS_INTERVAL)
             if entry and entry.failed:
-                # Only now, so that the caller of what failed has had the time to record it.
+                # Abandoning is deferred until now, so that the failed request's caller has had time to record it.
                 self.entry = None
                 entry.abandon()
         except BaseException:
@@ -53,17 +53,19 @@ class Turn:
             self._changed.release()
 
     @staticmethod
-    def _is_anothers(entry: Entry) -> bool:
+    def _is_owned_by_other_thread(entry: Entry) -> bool:
         return entry.thread is not threading.current_thread() and entry.thread.is_alive()
 
     def closed(self) -> None:
-        """Is called when the open entry has been recorded."""
+        """Signals that the open entry has been recorded."""
         with self._changed:
             self.entry = None
             self._changed.notify_all()
 
     def fail(self, entry: Entry) -> None:
-        """The execution ended without a record. Unless it is recorded first, the next change closes the entry."""
+        """Marks an entry whose execution ended without a record. The next change abandons it unless it is recorded
+        first.
+        """
         with self._changed:
             if self.entry is entry:
                 entry.failed = True

@@ -1,4 +1,4 @@
-"""A POST belongs to all callers that wait for it: it outlasts the one who gives up, and ends with the last one."""
+"""A POST belongs to all of its callers: it survives one caller's timeout, and ends with the last caller."""
 
 import socket
 import sys
@@ -33,8 +33,8 @@ class Case(unittest.TestCase):
         self.url = f"http://127.0.0.1:{self.listener.getsockname()[1]}"
         self.pool = ThreadPoolExecutor(3)
         self.addCleanup(self.pool.shutdown)
-        for module in ("apart", "sockets"):  # so they soon see that nobody waits
-            self.addCleanup((patch := mock.patch(f"onceflight._client.{module}.SLICE", HASTY)).stop)
+        for module in ("detached", "sockets"):  # so they soon see that nobody waits
+            self.addCleanup((patch := mock.patch(f"onceflight._client.{module}.POLL_INTERVAL", HASTY)).stop)
             patch.start()
 
     def accept(self, beginning):
@@ -77,7 +77,7 @@ class Threads(Case):
             caller.result(PATIENCE / 2)
         return caught.exception
 
-    def test_a_timeout_is_its_callers_alone(self):
+    def test_timeout_affects_only_its_caller(self):
         for beginning in BEGINNINGS:
             for client, _, timeout in self.clients():
                 with self.subTest(client=client, beginning=beginning), self.time_passes_with_a_follower():
@@ -150,7 +150,7 @@ class Threads(Case):
                         self.give_up(callers[0])
                     self.assert_closed(connection)
 
-    def test_a_stream_that_is_closed_ends_at_once_though_it_has_no_timeout(self):
+    def test_closed_stream_without_timeout_ends_immediately(self):
         for client, _, _ in self.clients():
             if isinstance(client, requests.Session):
                 opened = self.pool.submit(client.post, self.url, stream=True)
@@ -162,7 +162,7 @@ class Threads(Case):
             opened.result().close()
             self.assert_closed(connection)
 
-    def test_a_programs_own_trace_sees_its_request(self):
+    def test_user_trace_callback_is_called(self):
         events = []
         with onceflight.httpx.Client(trust_env=False, timeout=PATIENCE) as client:
             extensions = {"trace": lambda event, _: events.append(event)}
@@ -204,7 +204,7 @@ class Tasks(Case):
         while not condition():
             await anyio.sleep(0.001)
 
-    def test_a_task_that_is_cancelled_leaves_the_request_to_the_other(self):
+    def test_request_continues_after_a_task_is_cancelled(self):
         async def main(client, tasks, beginning):
             scope, first = self.start(client, tasks)
             connection = await anyio.to_thread.run_sync(self.accept, beginning)
@@ -218,7 +218,7 @@ class Tasks(Case):
 
         self.run_each(main)
 
-    def test_a_timeout_is_its_tasks_alone(self):
+    def test_timeout_affects_only_its_task(self):
         extend_wait = SharedRequest.extend_wait
 
         async def main(client, tasks, beginning):

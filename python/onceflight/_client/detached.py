@@ -1,7 +1,7 @@
-"""A request that mustn't be sent twice belongs to all callers that wait for it.
+"""Detached requests. A request that must not be sent twice belongs to all callers that wait for it.
 
-So a thread or a task of its own sends it, and its first caller only waits: ``SharedRequest`` says who may leave.
-A request that anyone may resend needs none of this: it ends with its caller, and a follower sends it again.
+A separate thread or task sends it, and its first caller only waits; ``SharedRequest`` defines when that caller may
+leave. A request that may be resent is not detached: it ends with its caller, and a follower sends it again.
 """
 
 from __future__ import annotations
@@ -19,21 +19,21 @@ if TYPE_CHECKING:
     from .responses import Live
     from .shared import SharedRequest
 
-SLICE = 0.25  # seconds between two checks whether anybody still waits
+POLL_INTERVAL = 0.25  # Seconds between checks for remaining followers.
 
 sending: ContextVar[Optional[SharedRequest]] = ContextVar("onceflight_sending", default=None)
-"""The request that this thread or task sends apart from its caller: see ``sockets``."""
+"""The detached request that this thread or task is sending; see ``sockets``."""
 
 
 def set_sending(shared: SharedRequest) -> None:
-    sending.set(shared if shared.call.is_direct else None)  # an application behind a mock may send requests of its own
+    sending.set(shared if shared.call.is_direct else None)  # An application behind a mock may send its own requests.
 
 
-def send_apart(send: Callable[[], Coroutine[Any, Any, Live]], shared: SharedRequest) -> Live:
+def send_detached(send: Callable[[], Coroutine[Any, Any, Live]], shared: SharedRequest) -> Live:
     outcome: Future[Live] = Future()
 
     def fail(error: BaseException) -> None:
-        with suppress(InvalidStateError):  # the caller has left
+        with suppress(InvalidStateError):  # The caller has left.
             outcome.set_exception(error)
 
     def run() -> None:
@@ -52,22 +52,22 @@ def send_apart(send: Callable[[], Coroutine[Any, Any, Live]], shared: SharedRequ
         start_thread("onceflight-request", run)
         return outcome.result()
     except BaseException:
-        if outcome.cancel():  # by Ctrl-C, or by another signal's handler
+        if outcome.cancel():  # Ctrl-C or another signal handler has interrupted the wait.
             shared.leave()
         elif outcome.exception() is None:
             outcome.result().close()
         raise
 
 
-async def send_apart_async(send: Callable[[], Awaitable[Live]], shared: SharedRequest) -> Live:
-    import anyio  # which httpx needs, too
+async def send_detached_async(send: Callable[[], Awaitable[Live]], shared: SharedRequest) -> Live:
+    import anyio  # httpx depends on anyio.
 
-    came, scope = anyio.Event(), anyio.CancelScope()
-    outcomes: List[Any] = []  # the first one counts
+    delivered, scope = anyio.Event(), anyio.CancelScope()
+    outcomes: List[Any] = []  # Only the first outcome counts.
 
-    def tell(outcome: Any) -> bool:
+    def deliver(outcome: Any) -> bool:
         outcomes.append(outcome)
-        came.set()
+        delivered.set()
         return len(outcomes) == 1
 
     async def run() -> None:
@@ -75,20 +75,20 @@ async def send_apart_async(send: Callable[[], Awaitable[Live]], shared: SharedRe
         try:
             with scope:
                 live = await send()
-                if not tell(live):
+                if not deliver(live):
                     await live.close()
-        except anyio.get_cancelled_exc_class():  # its loop ends
-            tell(shared.call.error_of("ReadError", "the task that sent this request was cancelled"))
+        except anyio.get_cancelled_exc_class():  # The event loop is shutting down.
+            deliver(shared.call.error_of("ReadError", "the task that sent this request was cancelled"))
             raise
         except BaseException as error:
-            tell(error)
+            deliver(error)
 
-    shared.wake_caller = tell
+    shared.wake_caller = deliver
     spawn(run)
     try:
-        await came.wait()
+        await delivered.wait()
     except BaseException:
-        if not tell(None) and not isinstance(outcomes[0], BaseException):
+        if not deliver(None) and not isinstance(outcomes[0], BaseException):
             spawn(outcomes[0].close)
         leave_async(shared, scope)
         raise
@@ -99,11 +99,11 @@ async def send_apart_async(send: Callable[[], Awaitable[Live]], shared: SharedRe
 
 
 def leave_async(shared: SharedRequest, scope: Any) -> None:
-    """The first caller leaves. Cancels the scope once no follower waits either."""
+    """Detaches the first caller, and cancels the scope once no follower is waiting either."""
 
     async def watch() -> None:
         while shared.leave():
-            await sleep(SLICE)
+            await sleep(POLL_INTERVAL)
         scope.cancel()
 
     if shared.leave():
@@ -113,7 +113,7 @@ def leave_async(shared: SharedRequest, scope: Any) -> None:
 
 
 def start_thread(name: str, run: Callable[[], None]) -> None:
-    """With the caller's context. Where no thread can be had, this one does the work."""
+    """Starts a thread with the caller's context. If that is impossible, runs the function on this thread."""
     context = copy_context()
     if not sys.is_finalizing():
         with suppress(RuntimeError):

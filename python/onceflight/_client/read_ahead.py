@@ -1,6 +1,8 @@
-"""Responses that a thread or a task reads for followers: ``ReadBy.AHEAD``. It keeps the pieces for the first caller.
+"""Reads a response on a thread or task for its followers (``ReadBy.AHEAD``), and buffers the chunks for the first
+caller.
 
-So that caller may leave, or read another response first. What is too long for others is left for it to read.
+The first caller can therefore leave, or read another response first. If the response is too long to share, it reads the
+rest itself.
 """
 
 from __future__ import annotations
@@ -10,27 +12,27 @@ from threading import Condition
 from typing import TYPE_CHECKING, Any, AsyncIterator, Callable, Deque, Iterator, Optional
 
 from .._common.loops import spawn
-from .apart import leave_async, start_thread
+from .detached import leave_async, start_thread
 
 if TYPE_CHECKING:
     from .shared import SharedRequest
 
 
-class _Ahead:
+class _ReadAhead:
     def __init__(self, shared: SharedRequest, chunks: Any, close: Callable[[], Any]) -> None:
         self._shared, self._chunks, self._close = shared, chunks, close
-        self._pieces: Deque[bytes] = deque()
+        self._buffer: Deque[bytes] = deque()
         self._error: Optional[BaseException] = None
-        self._is_over = False
-        self._is_left = False
-        self._timeout: Optional[BaseException] = None  # the caller's own
+        self._is_done = False
+        self._is_closed = False
+        self._timeout: Optional[BaseException] = None  # This is the first caller's own timeout.
 
-    def _keep(self, chunk: bytes) -> bool:
-        """Returns whether to go on."""
+    def _buffer_chunk(self, chunk: bytes) -> bool:
+        """Buffers a chunk, and returns whether to continue reading."""
         self._shared.add(chunk)
         if self._shared.has_left:
             return self._shared.leave()
-        self._pieces.append(chunk)
+        self._buffer.append(chunk)
         return not self._shared.is_over
 
     def _end(self, error: Optional[BaseException] = None) -> None:
@@ -38,70 +40,70 @@ class _Ahead:
         self._shared.end(error, is_whole=error is None)
 
 
-class Ahead(_Ahead):
-    """On a thread."""
+class ReadAhead(_ReadAhead):
+    """Reads ahead on a thread."""
 
     def __init__(self, *response: Any) -> None:
         super().__init__(*response)
-        self._came = Condition()
+        self._changed = Condition()
 
     def start(self) -> None:
         self._shared.wake_caller = self._time_out
         start_thread("onceflight-body", self._run)
 
     def _time_out(self, error: BaseException) -> None:
-        with self._came:
+        with self._changed:
             self._timeout = error
-            self._came.notify()
+            self._changed.notify()
 
     def _run(self) -> None:
         try:
             for chunk in self._chunks:
-                goes_on = self._keep(chunk)  # without the lock, since it may call on_event
-                with self._came:
-                    self._came.notify()
-                if not goes_on:
+                should_continue = self._buffer_chunk(chunk)  # The lock is not held, because this may call on_event.
+                with self._changed:
+                    self._changed.notify()
+                if not should_continue:
                     break
             else:
                 self._end()
         except BaseException as error:
             self._end(error)
-        with self._came:
-            self._is_over, is_left = True, self._is_left
-            self._came.notify()
-        if is_left:
+        with self._changed:
+            self._is_done, is_closed = True, self._is_closed
+            self._changed.notify()
+        if is_closed:
             self._close()
 
     def __iter__(self) -> Iterator[bytes]:
         while True:
-            with self._came:
-                self._came.wait_for(lambda: self._pieces or self._is_over or self._timeout)
-                if not self._pieces:
+            with self._changed:
+                self._changed.wait_for(lambda: self._buffer or self._is_done or self._timeout)
+                if not self._buffer:
                     break
-                piece = self._pieces.popleft()
-            yield piece
+                chunk = self._buffer.popleft()
+            yield chunk
         if error := self._timeout or self._error:
             raise error
         yield from self._chunks
 
     def close(self) -> None:
-        with self._came:
-            self._is_left = True
-            is_over = self._is_over
+        with self._changed:
+            self._is_closed = True
+            is_over = self._is_done
         if is_over:
             self._close()
         else:
             self._shared.leave()
 
 
-class AsyncAhead(_Ahead):
-    """In a task of the loop that the response belongs to."""
+class AsyncReadAhead(_ReadAhead):
+    """Reads ahead in a task of the response's event loop."""
 
     def __init__(self, *response: Any) -> None:
         super().__init__(*response)
-        from anyio import CancelScope  # which httpx needs, too
+        from anyio import CancelScope  # httpx depends on anyio.
 
-        self._tell: Callable[[], object] = lambda: None
+        self._notify: Callable[[], object] = lambda: None
         self._scope = CancelScope()
 
     def start(self) -> None:
@@ -110,16 +112,16 @@ class AsyncAhead(_Ahead):
 
     def _time_out(self, error: BaseException) -> None:
         self._timeout = error
-        self._tell()
+        self._notify()
         leave_async(self._shared, self._scope)
 
     async def _run(self) -> None:
         try:
             with self._scope:
                 async for chunk in self._chunks:
-                    goes_on = self._keep(chunk)
-                    self._tell()
-                    if not goes_on:
+                    should_continue = self._buffer_chunk(chunk)
+                    self._notify()
+                    if not should_continue:
                         break
                 else:
                     self._end()
@@ -128,29 +130,29 @@ class AsyncAhead(_Ahead):
             if not isinstance(error, Exception):
                 raise
         finally:
-            self._is_over = True
-            self._tell()
-            if self._is_left:
+            self._is_done = True
+            self._notify()
+            if self._is_closed:
                 await self._close()
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         from anyio import Event
 
-        while self._pieces or not (self._is_over or self._timeout):
-            if self._pieces:
-                yield self._pieces.popleft()
+        while self._buffer or not (self._is_done or self._timeout):
+            if self._buffer:
+                yield self._buffer.popleft()
             else:
-                came = Event()
-                self._tell = came.set
-                await came.wait()
+                changed = Event()
+                self._notify = changed.set
+                await changed.wait()
         if error := self._timeout or self._error:
             raise error
         async for chunk in self._chunks:
             yield chunk
 
     async def close(self) -> None:
-        self._is_left = True
-        if self._is_over:
+        self._is_closed = True
+        if self._is_done:
             await self._close()
         else:
             leave_async(self._shared, self._scope)
