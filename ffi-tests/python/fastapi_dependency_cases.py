@@ -109,6 +109,20 @@ class Replays(Clinic):
         self.serve(above=permission)
         self.assertEqual([self.book().status_code for _ in range(2)], [201, 403])
 
+    def test_a_routes_key_without_a_user_is_replayed_only_after_the_endpoints_checks(self):
+        def get_account(x_token: Annotated[str, Header()] = ""):
+            if x_token != "valid":
+                raise HTTPException(401)
+
+        @self.app.post("/slots/{slot}")
+        @once(key="slot {slot}")
+        def book(slot: int, account: Annotated[None, Depends(get_account)], session: self.Database):
+            self.charged.append(slot)
+            return "receipt"
+
+        statuses = [self.book(**{"X-Token": token}).status_code for token in ("valid", "", "valid")]
+        self.assertEqual((statuses, self.charged), ([200, 401, 200], [7]))
+
     def test_the_session_is_found_inside_a_repository(self):
         class Slots:
             def __init__(_, session: self.Database):

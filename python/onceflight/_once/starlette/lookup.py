@@ -106,6 +106,9 @@ async def _look_up(
         named = await name_request(middleware.options, request, terms, route, lock, user)
     except Refused:  # The endpoint rejects it later, after FastAPI has validated the request.
         return
+    if route is not None and named.caller.is_weak:
+        # Anyone can guess a route's key, so a later dependency may be all that protects the stored response.
+        return
     work = SessionWork(named, terms, SqlalchemyDatabase(bind, running_loop()), session)
     for pause in work.pauses():
         await sleep(pause)
