@@ -4,7 +4,7 @@ import sqlite3
 from contextlib import closing
 
 import pay_once
-from flask import g, request
+from flask import flash, g, redirect, request
 from flask_app import Case, Mysql, Postgres, Site, on
 from sqlalchemy.orm import Session
 
@@ -55,6 +55,21 @@ class Repeatable(Case):
             raise TimeoutError
 
         self.assertEqual(([it.status_code for it in self.twice()], self.orders()), ([500, 500], []))
+
+    def test_the_provider_key_survives_an_error_handler_that_flashes_and_redirects(self):
+        @self.app.errorhandler(TimeoutError)
+        def apologise(error):
+            flash("Something went wrong.", "error")
+            return redirect("/form")
+
+        @self.app.post("/")
+        @once(repeatable=True)
+        def view():
+            self.charged.append(provider_key())
+            raise TimeoutError
+
+        self.assertEqual([it.status_code for it in self.twice()], [302, 302])
+        self.assertEqual((len(self.charged), len(set(self.charged))), (2, 1))
 
     def test_a_pending_row_from_a_second_session_survives_a_failure(self):
         @self.app.post("/")

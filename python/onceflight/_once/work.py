@@ -275,6 +275,8 @@ class Work:
         discard the key of a charge that the application hasn't recorded yet."""
         if self.attempts is None or not self.attempts.is_key_used or self.answer is None or verdict.undoes:
             return False
+        if self.error is not None and self.answer.code < 400:
+            return False  # An error handler has turned the exception, which may be a timeout, into a page or redirect.
         if verdict.keep == NOTHING_HAPPENED:
             return self.answer.code < 500 and self.answer.code not in INVITES_RETRY
         return verdict.keep == KEEP
