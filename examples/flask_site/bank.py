@@ -14,12 +14,12 @@ class Declined(Exception):
 
 def charge(card: str, what: str, *, idempotency_key: str) -> str:
     """Charges the card unless this key has been charged before, and returns the receipt."""
-    if card.startswith("0"):
-        raise Declined("Your bank has declined this card.")
     with CHARGES.open("a+") as charges:
         fcntl.flock(charges, fcntl.LOCK_EX)
         charges.seek(0)
         if idempotency_key not in charges.read():
+            if card.startswith("0"):
+                raise Declined("Your bank has declined this card.")
             charges.write(f"{what} {idempotency_key}\n")
     time.sleep(float(os.environ.get("SHOP_BANK_SECONDS", "1")))
     return f"R-{idempotency_key[:8]}"

@@ -4,6 +4,7 @@ import contextlib
 import io
 import os
 import re
+import runpy
 import tempfile
 import threading
 import unittest
@@ -61,6 +62,17 @@ class Events(unittest.TestCase):
         for _ in range(2):
             recipe["consume"](message, acknowledge)
         self.assertEqual((work.call_count, acknowledge.call_count), (6, 2))
+
+
+class ExampleBanks(unittest.TestCase):
+    def test_a_charged_key_returns_its_receipt_even_with_a_bad_card(self):
+        for example in "django_shop/shop", "fastapi_orders", "flask_site":
+            with self.subTest(example), tempfile.TemporaryDirectory() as folder:
+                with mock.patch.dict("os.environ", SHOP_CHARGES=f"{folder}/charges", SHOP_BANK_SECONDS="0"):
+                    bank = runpy.run_path(str(ROOT / "examples" / example / "bank.py"))
+                    receipt = bank["charge"]("4242", "order 1", idempotency_key="first")
+                    self.assertEqual(bank["charge"]("0000", "order 1", idempotency_key="first"), receipt)
+                    self.assertRaises(bank["Declined"], bank["charge"], "0000", "order 2", idempotency_key="second")
 
 
 class NightlyJob(unittest.TestCase):
