@@ -45,6 +45,34 @@ fn result_is_stored_if_the_record_was_lost_after_the_last_heartbeat() {
 }
 
 #[test]
+fn followers_let_the_leader_restore_a_lost_record() {
+    let site = Site::shared();
+    let flags = "--key k --lease 1h";
+    let leader = site.leader("a", flags, GATED);
+    let followers = ["a", "b"].map(|machine| site.follower(machine, flags, GATED));
+    site.shell("$PROGRAM evict --key k").is(0, "evicted\n");
+    for follower in &followers {
+        follower.says("waiting for the leader to restore it");
+    }
+    site.open_gate();
+    leader.end().is(0, "begin 1\nend 1\n").was_quiet();
+    for follower in followers {
+        follower.end().is(0, "begin 1\nend 1\n");
+    }
+    assert_eq!(site.runs(), 1);
+}
+
+#[test]
+fn follower_takes_over_if_both_record_and_leader_are_lost() {
+    let site = Site::shared();
+    let leader = site.leader("a", "--key k --lease 1h", GATED);
+    let follower = site.follower("b", "--key k --lease 1s", "echo $run");
+    leader.kill();
+    site.shell("$PROGRAM evict --key k").is(0, "evicted\n");
+    follower.end().is(0, "2\n").said("takes over");
+}
+
+#[test]
 fn leader_stops_if_a_successor_has_finished_with_ttl_zero() {
     // A process that is paused during a write would keep the lock of an SQLite file.
     let site = Site::over_server("POSTGRES");

@@ -87,6 +87,7 @@ pub fn for_lead(
         away_since: None,
         back_since: retry.has_retried().then(Instant::now),
         is_blocked: false,
+        reclaim_deadline: None,
         timer: WaitTimer::start(options),
     };
     loop {
@@ -136,6 +137,9 @@ struct Caller<'c> {
     /// The last claim found no run to follow, but a lost run or an outdated result that this
     /// command may not replace yet.
     is_blocked: bool,
+    /// Set while the record of the followed run is missing. Until then, only the run's leader may
+    /// claim the key.
+    reclaim_deadline: Option<Instant>,
     timer: WaitTimer,
 }
 
@@ -186,6 +190,11 @@ impl Caller<'_> {
         if self.must_forget {
             self.forget()?;
         }
+        if self.reclaim_deadline.is_some_and(|deadline| Instant::now() < deadline)
+            && store.read(key, self.deadline(STORE_TIMEOUT))?.is_none()
+        {
+            return Ok(Step::Again(SELDOM.min(options.lease / 4)));
+        }
         // No leader could renew its lease during an outage. It gets a whole lease to do so afterwards.
         let is_lenient = self.away_since.is_some()
             || self.back_since.is_some_and(|back| back.elapsed() < options.lease);
@@ -235,6 +244,16 @@ impl Caller<'_> {
             return self.end_with(code);
         }
         let has_waited = self.following.is_some() && !options.anew;
+        // A first attempt means that the store has lost the record. Running the job now would stop
+        // a healthy leader, so that leader gets one lease to claim the key again.
+        if has_waited && grant.attempt == 1 && self.leader_may_reclaim() {
+            let _ = give_back()?;
+            self.reclaim_deadline = Some(after(options.lease));
+            if options.verbose {
+                say("the store has lost the job's record; waiting for the leader to restore it");
+            }
+            return Ok(Step::Again(TICK));
+        }
         let at_most_once =
             options.at_most_once || self.run.as_ref().is_some_and(|run| run.at_most_once);
         if has_waited && grant.attempt == 1 && at_most_once {
@@ -257,6 +276,14 @@ impl Caller<'_> {
             say(format_args!("takes over: {} has no result", named(last.as_ref())));
         }
         Ok(Step::Lead(Granted { held, is_takeover: grant.taken_over }))
+    }
+
+    /// Returns whether the followed run may still be alive, and has not yet had its time to restore
+    /// a lost record. The record of a run that `--anew` has invalidated disappears by design.
+    fn leader_may_reclaim(&self) -> bool {
+        self.reclaim_deadline.is_none()
+            && self.run.as_ref().is_some_and(|run| Some(run.epoch) >= self.following)
+            && self.spool.as_ref().is_none_or(SpoolReader::has_leader)
     }
 
     fn show_result(&mut self, response: &Response) -> Result<Step, NoLead> {
@@ -341,8 +368,14 @@ impl Caller<'_> {
         let mut pause = lease_left.map_or(SELDOM, |left| SELDOM.min(left + TICK));
         if self.run.as_ref().is_none_or(|run| run.epoch != epoch) {
             match self.last_run()? {
-                Some(run) if self.run.as_ref().is_some_and(|known| known.id == run.id) => {}
+                Some(run) if self.run.as_ref().is_some_and(|known| known.id == run.id) => {
+                    // The leader has restored its record under a new epoch.
+                    if self.reclaim_deadline.take().is_some() {
+                        self.run = Some(run);
+                    }
+                }
                 Some(run) => {
+                    self.reclaim_deadline = None;
                     self.end_with_spool()?;
                     self.meet(run, following)?;
                 }
