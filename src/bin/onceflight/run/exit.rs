@@ -1,4 +1,5 @@
-//! Exit codes and messages of our own. 124 to 127 mean what they mean for `timeout` and `env`; few programs use the four below them.
+//! Exit codes and messages of `run` itself. 124 to 127 have the same meaning as for `timeout` and
+//! `env`. Few programs use 120 to 123.
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
@@ -6,7 +7,7 @@ use std::io::{self, IsTerminal, Write};
 use super::options::Options;
 
 pub const WAIT_TIMEOUT: u8 = 120;
-pub const STORE_AWAY: u8 = 121;
+pub const STORE_UNAVAILABLE: u8 = 121;
 pub const UNKNOWN: u8 = 122;
 pub const OVERTAKEN: u8 = 123;
 pub const TIME_LIMIT: u8 = 124;
@@ -14,12 +15,12 @@ pub const OWN_ERROR: u8 = 125;
 pub const CANNOT_START: u8 = 126;
 pub const NOT_FOUND: u8 = 127;
 
-/// As a shell reports a process that this signal has ended.
+/// Returns the exit code that a shell reports for a process killed by `signal`.
 pub fn by_signal(signal: i32) -> u8 {
     u8::try_from(128 + signal).unwrap_or(u8::MAX)
 }
 
-/// How this process ends without having run the job: its exit code, and what it says.
+/// The exit code and message of a command that has not run the job.
 pub struct Exit {
     code: u8,
     why: Option<String>,
@@ -30,7 +31,7 @@ impl Exit {
         Self { code, why: Some(why.to_string()) }
     }
 
-    /// With the exit code of another process's run, for example.
+    /// An exit without a message, such as with the code of another process's run.
     pub fn silent(code: u8) -> Self {
         Self { code, why: None }
     }
@@ -39,9 +40,9 @@ impl Exit {
         Self::new(OWN_ERROR, why)
     }
 
-    /// Says why, and returns the exit code.
+    /// Prints the message, and returns the exit code.
     pub fn report(self) -> u8 {
-        self.why.inspect(|why| say(why));
+        self.why.inspect(|why| notify(why));
         self.code
     }
 }
@@ -49,7 +50,7 @@ impl Exit {
 impl From<io::Error> for Exit {
     fn from(error: io::Error) -> Self {
         match error.kind() {
-            // As in `| head`, which is no error.
+            // A reader that closes early, as in `| head`, needs no message.
             io::ErrorKind::BrokenPipe => Self::silent(by_signal(libc::SIGPIPE)),
             _ => Self::own(error),
         }
@@ -57,7 +58,7 @@ impl From<io::Error> for Exit {
 }
 
 /// Returns whether to print progress messages. Under cron, any output would become an email.
-pub fn is_watched(options: &Options) -> bool {
+pub fn is_interactive(options: &Options) -> bool {
     options.verbose || io::stderr().is_terminal()
 }
 
@@ -65,7 +66,7 @@ pub fn message(text: impl Display) -> String {
     format!("onceflight run: {text}\n")
 }
 
-/// A closed stderr doesn't stop the job.
-pub fn say(text: impl Display) {
+/// Prints a message on stderr. Errors are ignored, so a closed stderr does not stop the job.
+pub fn notify(text: impl Display) {
     let _ = io::stderr().write_all(message(text).as_bytes());
 }

@@ -1,4 +1,4 @@
-//! Runs the command, and says how it has ended.
+//! Runs the job, and classifies how it ended.
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -12,34 +12,35 @@ use std::time::{Duration, Instant};
 
 use libc::{SIGHUP, SIGINT, SIGTERM, SIGWINCH};
 
-use super::exit::{self, Exit, say};
-use super::family::Family;
+use super::capture::{self, Recording, Tap};
+use super::exit::{self, Exit, notify};
 use super::options::Options;
 use super::output::Stream;
+use super::process_tree::ProcessTree;
 use super::signals::{ENDING, Event, Signals};
-use super::taps::{self, Recording, Tap};
 use super::{after, system};
 
 #[derive(Clone, Copy)]
 pub enum End {
-    /// By itself.
+    /// The job exited by itself.
     Finished(u8),
-    /// By a signal for the job alone.
+    /// The job was killed by a signal that this process did not receive.
     Killed(u8),
     TimeLimit,
-    /// Because our caller has sent a signal. Other callers still want the job done.
+    /// This process was signalled. Other callers still want the job to run.
     Interrupted(ExitStatus),
     Overtaken,
 }
 
 impl End {
-    /// If an interruption has killed the job, it kills this process here.
+    /// Returns the exit code. If an interrupting signal killed the job, this function kills the
+    /// process with the same signal instead.
     pub fn code(self) -> u8 {
         match self {
             Self::Finished(code) | Self::Killed(code) => code,
             Self::TimeLimit => exit::TIME_LIMIT,
             Self::Interrupted(status) => match status.signal() {
-                Some(signal @ (SIGHUP | SIGINT | SIGTERM)) => system::die_by(signal),
+                Some(signal @ (SIGHUP | SIGINT | SIGTERM)) => system::terminate_with(signal),
                 _ => code_of(status),
             },
             Self::Overtaken => exit::OVERTAKEN,
@@ -59,10 +60,10 @@ pub struct Job<'o> {
     events: Events,
 }
 
-/// What has happened so far.
+/// The events received so far.
 struct Events {
     receiver: Receiver<Event>,
-    /// Ours and the job's.
+    /// Pairs of this process's terminal and the job's pseudo-terminal.
     terminals: Vec<(File, File)>,
     signals: HashSet<i32>,
     is_overtaken: bool,
@@ -79,17 +80,18 @@ impl<'o> Job<'o> {
         Self { options, command, sender, events }
     }
 
-    /// The job writes to our streams itself. After an error, it hasn't started.
+    /// Runs the job with inherited streams. An error means that the job did not start.
     pub fn run(self) -> Result<End, Exit> {
         let options = self.options;
         let end = self.wait()?;
         if let End::TimeLimit = end {
-            say(at_limit(options));
+            notify(at_limit(options));
         }
         Ok(end)
     }
 
-    /// Returns when the recording has all the output, whatever our own reader has of it. After an error, the job hasn't started.
+    /// Runs the job, and returns once all output is recorded, even if the reader has not consumed
+    /// it. An error means that the job did not start.
     pub fn record(mut self, recording: &mut Recording) -> Result<End, Exit> {
         let options = self.options;
         let ((out, stdout), (err, stderr)) = (Tap::open(Stream::Out)?, Tap::open(Stream::Err)?);
@@ -98,7 +100,7 @@ impl<'o> Job<'o> {
         let (job_runs, until_its_end) = io::pipe()?;
         let stop_waiting_for_reader = recording.relay.on_end();
         let end = thread::scope(|scope| {
-            let copy = || taps::copy(vec![out, err], &job_runs, recording);
+            let copy = || capture::copy(vec![out, err], &job_runs, recording);
             thread::Builder::new().spawn_scoped(scope, copy)?;
             let end = self.wait();
             drop(until_its_end);
@@ -111,19 +113,19 @@ impl<'o> Job<'o> {
         Ok(end)
     }
 
-    /// Starts the job, and waits for its end.
+    /// Starts the job, and waits until it ends.
     fn wait(self) -> Result<End, Exit> {
         let Self { options, command, mut events, .. } = self;
-        let mut family = Family::start(command).map_err(|error| not_started(options, &error))?;
+        let mut tree = ProcessTree::start(command).map_err(|error| not_started(options, &error))?;
         let limit = options.time_limit.map(after);
-        while family.status().is_none() && !events.is_overtaken && events.next(&family, limit) {}
-        let status = family.status();
-        // A signal to the whole group may end the job before it arrives here.
+        while tree.status().is_none() && !events.is_overtaken && events.next(&tree, limit) {}
+        let status = tree.status();
+        // A signal to the process group may end the job before this process receives it.
         if let Some(status) = status
             && ENDING.map(exit::by_signal).contains(&code_of(status))
         {
             let soon = after(Duration::from_millis(100));
-            while !events.has_interrupted(status) && events.next(&family, Some(soon)) {}
+            while !events.has_interrupted(status) && events.next(&tree, Some(soon)) {}
         }
         let end = match status {
             None if events.is_overtaken => End::Overtaken,
@@ -132,14 +134,15 @@ impl<'o> Job<'o> {
             Some(status) if status.signal().is_some() => End::Killed(code_of(status)),
             Some(status) => return Ok(End::Finished(code_of(status))),
         };
-        family.stop(); // nothing of this run goes on beside the next one
+        // No process of this run may overlap with the next run.
+        tree.stop();
         Ok(end)
     }
 }
 
 impl Events {
-    /// Handles one event. False: none has come in time.
-    fn next(&mut self, family: &Family, until: Option<Instant>) -> bool {
+    /// Handles one event. Returns `false` on timeout.
+    fn next(&mut self, tree: &ProcessTree, until: Option<Instant>) -> bool {
         let left =
             until.map_or(Some(Duration::MAX), |it| it.checked_duration_since(Instant::now()));
         let Some(event) = left.and_then(|left| self.receiver.recv_timeout(left).ok()) else {
@@ -149,14 +152,15 @@ impl Events {
             Event::Signal { signal, is_typed } => {
                 self.signals.insert(signal);
                 if !is_typed {
-                    family.send(signal);
+                    tree.send(signal);
                 }
             }
             Event::Resized => {
                 for (ours, jobs) in &self.terminals {
                     system::copy_size(ours.as_fd(), jobs.as_fd());
                 }
-                family.send(SIGWINCH); // it may have asked for the size too early
+                // The job may have queried the size before it was copied.
+                tree.send(SIGWINCH);
             }
             Event::Overtaken => self.is_overtaken = true,
             Event::ChildEnded => {}
@@ -164,8 +168,8 @@ impl Events {
         true
     }
 
-    /// Whether a signal to us has made the job end so. Jobs live on after SIGHUP (reload) and SIGQUIT (list the threads), so these count
-    /// only if the exit code names them.
+    /// Returns whether a signal to this process caused the job's exit status. Jobs often survive
+    /// SIGHUP (reload) and SIGQUIT (thread dump), so those count only if the status names them.
     fn has_interrupted(&self, status: ExitStatus) -> bool {
         let is_cause = |signal| match signal {
             SIGINT | SIGTERM => !status.success(),

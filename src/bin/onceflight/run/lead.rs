@@ -1,13 +1,14 @@
-//! This process leads: it keeps the lease while the job runs, and stores the result.
+//! The leader: renews the lease while the job runs, and stores the result.
 //!
-//! | the job | followers | later commands |
+//! | The job | Followers | Later commands |
 //! |-|-|-|
-//! | has finished | get its result | get it while it stays |
-//! | was killed, or reached its time limit | get its result | run it, unless it was `--at-most-once` |
-//! | was interrupted, or this process is lost | one takes over, unless the run or the follower is `--at-most-once` | the same |
-//! | couldn't be started | one tries it | run it |
+//! | finished | get its result | get its result while it is cached |
+//! | was killed, or reached its time limit | get its result | run it, unless it had `--at-most-once` |
+//! | was interrupted, or this process was lost | one takes over, unless the run or the follower has `--at-most-once` | as for followers |
+//! | could not be started | one tries to start it | run it |
 //!
-//! While the store is away the job goes on, even beyond the lease. It is stopped only when another command has claimed the key.
+//! The job continues while the store is unavailable, even beyond the lease. It is stopped only when
+//! another command has claimed the key.
 
 use std::any::Any;
 use std::env;
@@ -20,30 +21,30 @@ use std::time::{Duration, Instant};
 use onceflight::store::{Held, Release, Settled, SqliteStore};
 use onceflight::{Error, ErrorKind};
 
-use super::exit::{self, Exit, say};
+use super::capture::Recording;
+use super::exit::{self, Exit, notify};
 use super::job::{End, Job};
 use super::lease::Lease;
 use super::options::{self, Options};
-use super::output::{MOST, Output};
+use super::output::{MAX_STORED, Output};
 use super::record::{Outcome, Run};
 use super::relay::Relay;
 use super::signals::{Event, Signals};
 use super::spool::SpoolWriter;
-use super::taps::Recording;
 use super::{STORE_TIMEOUT, Slot, after};
 
-/// A job's environment has the ids of the runs that it is a part of.
+/// The environment variable that lists the IDs of the runs that enclose a job.
 const WITHIN: &str = "ONCEFLIGHT_RUNS";
 
-/// A lead, as the store has granted it.
+/// A successful claim.
 #[derive(Clone, Copy)]
 pub struct Granted {
     pub held: Held,
-    /// Whether the run before was lost.
+    /// Whether the previous run was lost.
     pub is_takeover: bool,
 }
 
-/// Whether this process was started by the job of that run.
+/// Returns whether this process was started by the job of `run`.
 pub fn is_within(run: &Run) -> bool {
     env::var(WITHIN).is_ok_and(|runs| runs.split(' ').any(|id| id == run.id))
 }
@@ -60,7 +61,7 @@ pub fn lead(
         env::var(WITHIN).map_or_else(|_| run.id.clone(), |runs| format!("{runs} {}", run.id));
     job.command.env(WITHIN, within);
     if options.verbose {
-        say(format_args!("leads on {run}"));
+        notify(format_args!("leads on {run}"));
     }
     let spool = SpoolWriter::create(&run).unwrap_or_default();
     let lead = Lead { slot, lease: Lease::new(slot, granted.held, options), options };
@@ -78,25 +79,25 @@ pub fn lead(
         End::Finished(_) | End::Killed(_) | End::TimeLimit => {
             let code = end.code();
             spool.end(code);
-            let stays = match end {
+            let is_cached = match end {
                 End::Finished(_) => code == 0 || !options.retry_failed,
                 _ => options.at_most_once,
             };
-            if lead.complete(Outcome { run, code, output }, stays) {
+            if lead.complete(Outcome { run, code, output }, is_cached) {
                 spool.settle();
             }
         }
         End::Interrupted(_) => lead.release(options.at_most_once),
         End::Overtaken => {
-            say("the command was stopped: another one has taken over");
+            notify("the command was stopped: another one has taken over");
         }
     }
     drop(spool);
-    // Our own reader may take its time, as a pager does, unless this process has to end.
+    // A slow reader such as a pager gets unlimited time, unless this process must exit.
     let may_wait = matches!(end, End::Finished(_) | End::Killed(_));
     let is_written = relay.finish(if may_wait { Duration::MAX } else { STORE_TIMEOUT });
     Ok(match end.code() {
-        // Without us, the job would have failed to write.
+        // Without onceflight in between, the job's own write would have failed.
         0 if !is_written => exit::OWN_ERROR,
         code => code,
     })
@@ -117,35 +118,36 @@ impl Lead<'_> {
             let not_run =
                 |code, why: &dyn Display| Exit::new(code, format!("nothing was run: {why}"));
             let name = run.encode();
-            match self.persist(STORE_TIMEOUT, |until| store.checkpoint(key, held, &name, until)) {
+            match self.retry(STORE_TIMEOUT, |until| store.checkpoint(key, held, &name, until)) {
                 Ok(Settled::Done) => {}
                 Ok(Settled::Stale) => {
                     return Err(not_run(exit::OVERTAKEN, &"another one has taken over"));
                 }
-                Err(error) => return Err(not_run(exit::STORE_AWAY, &error)),
+                Err(error) => return Err(not_run(exit::STORE_UNAVAILABLE, &error)),
             }
         }
         Ok(self.lease.start_heartbeat(run.clone(), records_first, job)?)
     }
 
-    /// Stores the result. Returns `false` if another run has the record, whose result then counts.
-    fn complete(&self, mut outcome: Outcome, stays: bool) -> bool {
+    /// Stores the result. Returns `false` if another run owns the record, in which case that run's
+    /// result is the valid one.
+    fn complete(&self, mut outcome: Outcome, is_cached: bool) -> bool {
         let Slot { store, key } = self.slot;
         let started = outcome.run.since;
-        let ttl = || if stays { self.options.ttl(started) } else { Duration::ZERO };
-        let (mut most, mut may_reclaim) = (MOST, true);
+        let ttl = || if is_cached { self.options.ttl(started) } else { Duration::ZERO };
+        let (mut max, mut may_reclaim) = (MAX_STORED, true);
         let completed = loop {
             let held = self.lease.close();
             outcome.run.epoch = held.epoch;
-            outcome.output.shorten(most);
+            outcome.output.shorten(max);
             let response = outcome.encode();
-            // A second more for each 256 KiB, which a slow line needs.
+            // Each 256 KiB adds a second, to allow for slow links.
             let time = STORE_TIMEOUT + Duration::from_secs(response.data().len() as u64 >> 18);
-            match self.persist(time, |until| store.complete(key, held, &response, ttl(), until)) {
-                Err(error) if error.kind() == ErrorKind::TooLarge && most > 2 => most /= 2,
+            match self.retry(time, |until| store.complete(key, held, &response, ttl(), until)) {
+                Err(error) if error.kind() == ErrorKind::TooLarge && max > 2 => max /= 2,
                 // The store may have lost the record since the last heartbeat.
                 Ok(Settled::Stale) if std::mem::take(&mut may_reclaim) => {
-                    match self.persist(STORE_TIMEOUT, |until| self.lease.reclaim(&**store, until)) {
+                    match self.retry(STORE_TIMEOUT, |until| self.lease.reclaim(&**store, until)) {
                         Ok(true) => {}
                         lost => break lost.map(|_| Settled::Stale),
                     }
@@ -154,29 +156,32 @@ impl Lead<'_> {
             }
         };
         match &completed {
-            Ok(Settled::Done) => self.tidy(outcome.output.end()),
+            Ok(Settled::Done) => self.purge_expired(outcome.output.end()),
             Ok(Settled::Stale) => {
-                say("the command has ended, but another one has taken over; it may run twice");
+                notify("the command has ended, but another one has taken over; it may run twice");
             }
-            Err(error) => say(format_args!(
+            Err(error) => notify(format_args!(
                 "the command has ended, but its result isn't stored, so it may run again: {error}"
             )),
         }
         !matches!(completed, Ok(Settled::Stale))
     }
 
-    /// No process lives long enough to do this by the clock. So one run in 16 does it, and each one that has stored much.
-    fn tidy(&self, stored: u64) {
+    /// Purges expired records. No process lives long enough to do this on a timer, so one run in 16
+    /// does it, as does every run with a large output.
+    fn purge_expired(&self, stored: u64) {
         let store = &self.slot.store;
         if self.lease.held().token.0[0] < 16 || stored > 64 << 10 {
             let _ = store.purge(256, after(STORE_TIMEOUT));
         } else if (&**store as &dyn Any).is::<SqliteStore>() {
-            // Closing the file would copy its log back, which costs four syncs more. The next command reads a short log faster.
+            // Closing the database would checkpoint its WAL, which costs four more syncs. It is
+            // faster for the next command to read a short WAL.
             std::mem::forget(Arc::clone(store));
         }
     }
 
-    /// Ends the lead without a result. `is_lost`: the record stays as after a crash. If the store is away, the lease ends it.
+    /// Releases the claim without a result. With `is_lost`, the record is left as after a crash. If
+    /// the store is unavailable, the lease expires instead.
     fn release(&self, is_lost: bool) {
         let cancel = Release::Cancel { successor: false, keep: self.options.lease };
         let release = if is_lost { Release::Abandon } else { cancel };
@@ -188,20 +193,22 @@ impl Lead<'_> {
         );
     }
 
-    /// Asks until the store answers, or has been away for too long. Each try has that time.
-    fn persist<T>(
+    /// Retries a store request until it succeeds or the outage timeout elapses. `time` is the
+    /// timeout of each attempt.
+    fn retry<T>(
         &self,
         time: Duration,
-        ask: impl Fn(Instant) -> Result<T, Error>,
+        request: impl Fn(Instant) -> Result<T, Error>,
     ) -> Result<T, Error> {
         const PAUSE: Duration = Duration::from_millis(100);
         let until = after(self.options.outage_timeout());
         loop {
-            match ask(after(time)) {
+            match request(after(time)) {
                 Err(error) if error.kind() != ErrorKind::TooLarge && Instant::now() < until => {
-                    thread::sleep(PAUSE); // nothing tells when a server is back
+                    // A recovered server sends no notification, so it is polled.
+                    thread::sleep(PAUSE);
                 }
-                answer => return answer,
+                result => return result,
             }
         }
     }

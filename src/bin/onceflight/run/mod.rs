@@ -1,35 +1,22 @@
-//! `run`: any command, once, on all machines that share a store. `docs/run-once.md` is the guide.
+//! The `run` command, which runs a job once across all machines that share a store. See
+//! `docs/run-once.md` for the user guide.
 //!
-//! Each process claims the job's record. The one that gets it is the *leader*, and runs the job. The others are *followers*, and show
-//! its output and its exit code.
+//! Each process claims the job's record (`wait.rs`). The process that gets it is the *leader*, and
+//! runs the job (`lead.rs`). The others are *followers*, and replay its output and exit code.
 //!
-//! | file | its one idea |
-//! |-|-|
-//! | `options.rs`, `period.rs` | the command line |
-//! | `slot.rs` | which record a command has, and in which store |
-//! | `wait.rs` | from the first claim until this process leads, or has shown another one's result |
-//! | `wait_timer.rs` | `--wait`, and the notice of a waiting command |
-//! | `retry.rs` | retries of the first contact with the store |
-//! | `lead.rs`, `lease.rs` | runs the job under a lease, and stores the result |
-//! | `job.rs`, `signals.rs`, `family.rs` | the job's processes, from their start to their end |
-//! | `taps.rs` | catches what the job writes |
-//! | `relay.rs` | passes it on to our own streams |
-//! | `output.rs`, `spool.rs` | that output: its beginning and end for the store, all of it for this machine |
-//! | `record.rs` | what the store has of a run |
-//! | `exit.rs` | exit codes and messages of our own |
-//! | `system.rs` | system calls that the standard library lacks |
-//!
-//! It asks the [`Store`] itself. A table would add nothing for a process with one caller, and tells neither a follower which run it waits
-//! for, nor a leader that it has to stop.
+//! This module uses the [`Store`] directly. A table would add nothing for a process with one
+//! caller, and it neither shows a follower which run it waits for nor notifies a leader that it
+//! must stop.
 
+mod capture;
 mod exit;
-mod family;
 mod job;
 mod lead;
 mod lease;
 mod options;
 mod output;
 mod period;
+mod process_tree;
 mod record;
 mod relay;
 mod retry;
@@ -38,7 +25,6 @@ pub mod slot;
 mod spool;
 #[allow(unsafe_code)]
 mod system;
-mod taps;
 mod wait;
 mod wait_timer;
 
@@ -55,11 +41,11 @@ use onceflight::{Error, ErrorKind, Response};
 
 use crate::command::Failed;
 pub use exit::OWN_ERROR;
-use exit::{Exit, say};
+use exit::{Exit, notify};
 use job::Job;
 use options::Options;
 pub use options::{command, timestamp};
-use output::Screen;
+use output::Printer;
 use record::Outcome;
 pub use record::Run;
 use retry::ConnectRetry;
@@ -69,7 +55,7 @@ use wait::NoLead;
 /// Timeout for one request to the store.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A job's record, and the store that has it.
+/// A job's record key and its store.
 struct Slot {
     store: Arc<dyn Store>,
     key: RecordKey,
@@ -83,9 +69,9 @@ pub fn run(options: Options) -> Result<ExitCode, Failed> {
 pub fn show_output(result: &Response) -> Result<ExitCode, Failed> {
     let unreadable = || io::Error::other("this record isn't the result of a job");
     let Outcome { run, output, .. } = Outcome::decode(result).ok_or_else(unreadable)?;
-    let mut screen = Screen::new()?;
-    screen.show_all(&output)?;
-    match screen.missing_stdout(&run) {
+    let mut printer = Printer::new()?;
+    printer.show_all(&output)?;
+    match printer.missing_stdout(&run) {
         Some(cause) => Err(Failed::Run(cause.into())),
         None => Ok(ExitCode::SUCCESS),
     }
@@ -100,30 +86,30 @@ fn once(options: &Options) -> Result<u8, Exit> {
                 "nothing was run: with piped input, --once-a and --at-most-once can't tell which commands are the same; add --key, or </dev/null if the command needs no input",
             ));
         }
-        say(
+        notify(
             "its input is piped, so this command runs by itself; add --key to run it once, or </dev/null if it needs no input",
         );
         return alone();
     }
     let key = slot::key_of(options)?;
     let mut retry = ConnectRetry::new(options);
-    let away = match connect(options, &mut retry) {
+    let unavailable = match connect(options, &mut retry) {
         Ok(store) => {
             let slot = Slot { store, key };
             match wait::for_lead(&slot, options, retry) {
                 Ok(granted) => return lead::lead(&slot, granted, options, &signals),
                 Err(NoLead::Exit(exit)) => return Err(exit),
-                Err(NoLead::StoreAway(error)) => error,
+                Err(NoLead::StoreUnavailable(error)) => error,
             }
         }
         Err(error) if error.kind() == ErrorKind::Store => error,
         Err(error) => return Err(Exit::own(error)),
     };
     if !options.anyway {
-        let why = format!("nothing was run (--anyway would run it): {away}");
-        return Err(Exit::new(exit::STORE_AWAY, why));
+        let why = format!("nothing was run (--anyway would run it): {unavailable}");
+        return Err(Exit::new(exit::STORE_UNAVAILABLE, why));
     }
-    say(format_args!("runs without the store: {away}"));
+    notify(format_args!("runs without the store: {unavailable}"));
     alone()
 }
 
@@ -136,14 +122,15 @@ fn connect(options: &Options, retry: &mut ConnectRetry) -> Result<Arc<dyn Store>
     }
 }
 
-/// Whether something is piped in, or may still be. Cron gives every job a pipe, and closes it at once.
+/// Returns whether stdin has data or may still receive some. A pipe alone does not count, because
+/// cron gives every job a pipe and closes it immediately.
 fn has_input() -> io::Result<bool> {
-    const SILENCE: Duration = Duration::from_secs(1);
+    const INPUT_TIMEOUT: Duration = Duration::from_secs(1);
     let mut input = File::from(io::stdin().as_fd().try_clone_to_owned()?);
     let about = input.metadata()?;
     let kind = about.file_type();
     if kind.is_fifo() || kind.is_socket() {
-        let is_decided = system::readable(&[input.as_fd()], Some(SILENCE))?[0];
+        let is_decided = system::readable(&[input.as_fd()], Some(INPUT_TIMEOUT))?[0];
         return Ok(!is_decided || system::unread(input.as_fd())? > 0);
     }
     Ok(kind.is_block_device() || kind.is_file() && input.stream_position()? < about.len())

@@ -136,7 +136,7 @@ pub struct Options {
     /// When this process started, in seconds since 1970. A run belongs to the period of that
     /// instant, however long it waited.
     #[arg(skip)]
-    pub asked: i64,
+    pub invoked_at: i64,
     #[arg(skip)]
     pub period: Option<Span>,
 }
@@ -160,9 +160,9 @@ impl Options {
         require(self.time_limit != Some(Duration::ZERO), why)?;
         let why = "--zone says when the periods of --once-a begin; add --once-a";
         require(self.once_a.is_some() || self.zone.is_none(), why)?;
-        self.asked = now();
+        self.invoked_at = now();
         let zone = self.zone.take().unwrap_or_else(TimeZone::utc);
-        let period = self.once_a.map(|period| period.around(self.asked, &zone)).transpose();
+        let period = self.once_a.map(|period| period.around(self.invoked_at, &zone)).transpose();
         self.period = period.map_err(|error| Failed::Usage(format!("--zone: {error}")))?;
         self.store = self.store_args.resolve()?;
         // If a template left the variable empty, each machine would use its own default store and
@@ -182,10 +182,10 @@ impl Options {
     /// Returns how long from now the result of a job is cached. `started` is in seconds since 1970.
     pub fn ttl(&self, started: i64) -> Duration {
         let expiry = match (&self.period, self.ttl, &self.key) {
-            (Some(period), ..) => moment(period.end),
+            (Some(period), ..) => system_time(period.end),
             (None, Some(ttl), _) => return ttl,
             // The job cannot have started in the future, but the clock may have been set back.
-            (None, None, Some(_)) => moment(started.min(now())) + KEY_TTL,
+            (None, None, Some(_)) => system_time(started.min(now())) + KEY_TTL,
             (None, None, None) => return Duration::ZERO,
         };
         expiry.duration_since(SystemTime::now()).unwrap_or_default()
@@ -226,11 +226,11 @@ pub fn now() -> i64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed()
 }
 
-pub fn moment(seconds: i64) -> SystemTime {
+pub fn system_time(seconds: i64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(seconds.max(0).cast_unsigned())
 }
 
 /// Formats seconds since 1970 as in RFC 3339.
 pub fn timestamp(seconds: i64) -> String {
-    humantime::format_rfc3339_seconds(moment(seconds)).to_string()
+    humantime::format_rfc3339_seconds(system_time(seconds)).to_string()
 }

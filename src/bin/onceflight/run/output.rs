@@ -1,21 +1,22 @@
-//! What a job writes: pieces of its two streams, in the order in which they were read.
+//! A job's output: chunks of stdout and stderr, in the order in which they were read.
 //!
-//! Each piece knows how many bytes came before it. So a reader sees where something was left out, and can go on in the store's copy from
-//! where a spool has ended. As bytes, a piece is a [`Head`] and its content.
+//! Each chunk has its offset in the combined output. A reader can therefore detect gaps, and
+//! continue in the store's copy where a spool ends. An encoded chunk is a [`Head`] followed by its
+//! content.
 
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsFd;
 
-use super::exit::say;
+use super::exit::notify;
 use super::record::Run;
 use super::system;
 
-/// So many bytes of output the store gets.
-pub const MOST: usize = 16 << 20;
+/// The maximum number of output bytes in a stored result.
+pub const MAX_STORED: usize = 16 << 20;
 
-/// So many bytes a piece has at most.
-pub const PIECE: usize = 64 << 10;
+/// The maximum length of a chunk.
+pub const MAX_CHUNK: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stream {
@@ -28,7 +29,7 @@ impl Stream {
         [Self::Out, Self::Err].into_iter().find(|stream| *stream as u8 == kind)
     }
 
-    /// This process's own, without a buffer.
+    /// Opens this process's stream without buffering.
     pub fn open(self) -> io::Result<File> {
         match self {
             Self::Out => io::stdout().as_fd().try_clone_to_owned(),
@@ -38,14 +39,14 @@ impl Stream {
     }
 }
 
-/// Writes all of it, even if another program has made the file non-blocking.
+/// Writes all bytes, even if another program has made the file non-blocking.
 pub fn write_all(mut to: &File, mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
         match to.write(bytes) {
             Ok(written) => bytes = &bytes[written..],
             Err(error) => match error.kind() {
                 io::ErrorKind::Interrupted => {}
-                io::ErrorKind::WouldBlock => system::wait_for_room(to.as_fd())?,
+                io::ErrorKind::WouldBlock => system::wait_writable(to.as_fd())?,
                 kind => {
                     let why = format!("the command's output can't be written: {error}");
                     return Err(io::Error::new(kind, why));
@@ -56,7 +57,7 @@ pub fn write_all(mut to: &File, mut bytes: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// What stands before the content of a piece: one byte, eight and four, the least significant first.
+/// The header of a chunk: kind (1 byte), offset (8) and length (4), in little-endian order.
 pub struct Head {
     pub kind: u8,
     pub at: u64,
@@ -79,94 +80,94 @@ impl Head {
         let (at, rest) = rest.split_first_chunk()?;
         let (at, len) =
             (u64::from_le_bytes(*at), u32::from_le_bytes(*rest.first_chunk()?) as usize);
-        (len <= PIECE && at < u64::MAX / 2).then_some(Self { kind, at, len })
+        (len <= MAX_CHUNK && at < u64::MAX / 2).then_some(Self { kind, at, len })
     }
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub struct Piece {
+pub struct Chunk {
     pub stream: Stream,
     pub at: u64,
     pub bytes: Vec<u8>,
 }
 
-impl Piece {
+impl Chunk {
     fn end(&self) -> u64 {
         self.at + self.bytes.len() as u64
     }
 
-    /// How many of its bytes come before that place in the output.
-    fn before(&self, place: u64) -> usize {
-        usize::try_from(place.saturating_sub(self.at)).unwrap_or(usize::MAX).min(self.bytes.len())
+    /// Returns how many of this chunk's bytes precede an offset in the output.
+    fn before(&self, offset: u64) -> usize {
+        usize::try_from(offset.saturating_sub(self.at)).unwrap_or(usize::MAX).min(self.bytes.len())
     }
 }
 
-/// All of an output, or its beginning and its end.
+/// A job's complete output, or its beginning and end.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Output {
-    pieces: Vec<Piece>,
+    chunks: Vec<Chunk>,
 }
 
 impl Output {
-    /// How many bytes the job has written.
+    /// Returns the total number of bytes that the job has written.
     pub fn end(&self) -> u64 {
-        self.pieces.last().map_or(0, Piece::end)
+        self.chunks.last().map_or(0, Chunk::end)
     }
 
     pub fn push(&mut self, stream: Stream, bytes: &[u8]) {
         const STEP: u64 = 4 << 20;
         let at = self.end();
-        match self.pieces.last_mut() {
-            Some(last) if last.stream == stream && last.bytes.len() + bytes.len() <= PIECE => {
+        match self.chunks.last_mut() {
+            Some(last) if last.stream == stream && last.bytes.len() + bytes.len() <= MAX_CHUNK => {
                 last.bytes.extend_from_slice(bytes);
             }
-            _ => self.pieces.push(Piece { stream, at, bytes: bytes.into() }),
+            _ => self.chunks.push(Chunk { stream, at, bytes: bytes.into() }),
         }
         if at / STEP != self.end() / STEP {
-            self.shorten(MOST);
+            self.shorten(MAX_STORED);
         }
     }
 
-    /// Drops the middle, so that at most so many bytes stay.
-    pub fn shorten(&mut self, most: usize) {
-        let half = most as u64 / 2;
+    /// Drops the middle of the output, so that at most `max` bytes remain.
+    pub fn shorten(&mut self, max: usize) {
+        let half = max as u64 / 2;
         let middle = half..self.end().saturating_sub(half);
         if middle.is_empty() {
             return;
         }
-        for piece in std::mem::take(&mut self.pieces) {
-            let (from, to) = (piece.before(middle.start), piece.before(middle.end));
+        for chunk in std::mem::take(&mut self.chunks) {
+            let (from, to) = (chunk.before(middle.start), chunk.before(middle.end));
             if from == to {
-                self.pieces.push(piece);
+                self.chunks.push(chunk);
                 continue;
             }
-            for part in [0..from, to..piece.bytes.len()].into_iter().filter(|it| !it.is_empty()) {
-                let at = piece.at + part.start as u64;
-                self.pieces.push(Piece { at, bytes: piece.bytes[part].into(), ..piece });
+            for part in [0..from, to..chunk.bytes.len()].into_iter().filter(|it| !it.is_empty()) {
+                let at = chunk.at + part.start as u64;
+                self.chunks.push(Chunk { at, bytes: chunk.bytes[part].into(), ..chunk });
             }
         }
     }
 
     pub fn encode(&self, to: &mut Vec<u8>) {
-        for piece in &self.pieces {
-            Head::encode(piece.stream as u8, piece.at, &piece.bytes, to);
+        for chunk in &self.chunks {
+            Head::encode(chunk.stream as u8, chunk.at, &chunk.bytes, to);
         }
     }
 
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
-        let mut pieces = Vec::new();
+        let mut chunks = Vec::new();
         while !bytes.is_empty() {
             let Head { kind, at, len } = Head::decode(bytes)?;
             let (content, rest) = bytes[Head::LEN..].split_at_checked(len)?;
-            pieces.push(Piece { stream: Stream::of(kind)?, at, bytes: content.into() });
+            chunks.push(Chunk { stream: Stream::of(kind)?, at, bytes: content.into() });
             bytes = rest;
         }
-        Some(Self { pieces })
+        Some(Self { chunks })
     }
 }
 
-/// Shows the output of one run, each byte once.
-pub struct Screen {
+/// Prints the output of one run, each byte once.
+pub struct Printer {
     out: File,
     err: File,
     shown: u64,
@@ -175,32 +176,32 @@ pub struct Screen {
     has_gap: bool,
 }
 
-impl Screen {
+impl Printer {
     pub fn new() -> io::Result<Self> {
         let (out, err) = (Stream::Out.open()?, Stream::Err.open()?);
         Ok(Self { out, err, shown: 0, stdout_len: 0, has_gap: false })
     }
 
-    pub fn show(&mut self, piece: &Piece) -> io::Result<()> {
-        if piece.at > self.shown {
-            let missing = piece.at - self.shown;
+    pub fn show(&mut self, chunk: &Chunk) -> io::Result<()> {
+        if chunk.at > self.shown {
+            let missing = chunk.at - self.shown;
             self.has_gap = true;
-            say(format_args!(
+            notify(format_args!(
                 "{missing} bytes of output are left out here: the store has its beginning and end"
             ));
         }
-        let to = if piece.stream == Stream::Out { &self.out } else { &self.err };
-        let new = &piece.bytes[piece.before(self.shown)..];
+        let to = if chunk.stream == Stream::Out { &self.out } else { &self.err };
+        let new = &chunk.bytes[chunk.before(self.shown)..];
         write_all(to, new)?;
-        if piece.stream == Stream::Out {
+        if chunk.stream == Stream::Out {
             self.stdout_len += new.len() as u64;
         }
-        self.shown = self.shown.max(piece.end());
+        self.shown = self.shown.max(chunk.end());
         Ok(())
     }
 
     pub fn show_all(&mut self, output: &Output) -> io::Result<()> {
-        output.pieces.iter().try_for_each(|piece| self.show(piece))
+        output.chunks.iter().try_for_each(|chunk| self.show(chunk))
     }
 
     /// Returns the cause if the stdout of a finished run was not shown completely. A gap that
@@ -213,11 +214,11 @@ impl Screen {
         is_truncated.then_some("stdout is truncated, because it was too large for the store")
     }
 
-    /// What comes from now on is another run's.
-    pub fn begin_anew(&mut self) {
+    /// Resets the offset for the output of another run.
+    pub fn reset_output(&mut self) {
         (self.stdout_len, self.has_gap) = (0, false);
         if std::mem::take(&mut self.shown) > 0 {
-            say("that run has no result; the output begins anew");
+            notify("that run has no result; the output begins anew");
         }
     }
 }
@@ -233,14 +234,14 @@ mod tests {
         output.push(Stream::Out, b"cd");
         output.push(Stream::Err, b"efghi");
         output.shorten(10);
-        assert_eq!(output.pieces.len(), 2);
+        assert_eq!(output.chunks.len(), 2);
         output.shorten(6);
-        let piece = |stream, at, bytes: &[u8]| Piece { stream, at, bytes: bytes.into() };
-        assert_eq!(output.pieces, [piece(Stream::Out, 0, b"abc"), piece(Stream::Err, 6, b"ghi")]);
+        let chunk = |stream, at, bytes: &[u8]| Chunk { stream, at, bytes: bytes.into() };
+        assert_eq!(output.chunks, [chunk(Stream::Out, 0, b"abc"), chunk(Stream::Err, 6, b"ghi")]);
     }
 
     #[test]
-    fn bytes_that_break_off_are_no_output() {
+    fn truncated_encoding_is_rejected() {
         let (mut output, mut bytes) = (Output::default(), Vec::new());
         output.push(Stream::Err, b"\0\xff");
         output.encode(&mut bytes);

@@ -1,4 +1,5 @@
-//! The periods of `--once-a`. They follow the calendar of one time zone, so all machines agree on them. Times are seconds since 1970.
+//! The periods of `--once-a`. They follow the calendar of one time zone, so that all machines agree
+//! on them. Times are in seconds since 1970.
 
 use std::ops::Range;
 
@@ -79,7 +80,7 @@ impl Period {
         if text.trim_end().ends_with('M') {
             return Err("M could mean minutes or months; write minute, 15min or month");
         }
-        // A unit alone, such as `day`, is one of it.
+        // A bare unit such as `day` means one of that unit.
         let time = amount::time(text).or_else(|_| amount::time(&format!("1{text}")));
         let whole = time.ok().filter(|time| time.subsec_nanos() == 0 && !text.is_empty());
         match whole.and_then(|time| i32::try_from(time.as_secs()).ok()) {
@@ -88,16 +89,17 @@ impl Period {
         }
     }
 
-    /// The period that contains `now`.
+    /// Returns the period that contains `now`.
     pub fn around(self, now: i64, zone: &TimeZone) -> Result<Span, TzError> {
         let offset_at = |time| zone.find_local_time_type(time).map(|it| i64::from(it.ut_offset()));
         let offset = offset_at(now)?;
         let on_wall = self.on_wall(now + offset)?;
-        // An hour that the clocks repeat is a new hour, but not a new day.
+        // An hour that daylight saving time repeats is a new hour, but not a new day.
         if on_wall.end - on_wall.start <= HOUR {
             return Ok(on_wall.start - offset..on_wall.end - offset);
         }
-        // The clocks may change within the period: a bound is the first moment at which they show it, or have skipped it.
+        // The offset may change within the period. Each bound is the first instant at which the
+        // wall clock shows that time or has skipped it.
         let first_at = |wall: i64| {
             let (before, later) = (offset_at(wall - DAY)?, offset_at(wall + DAY)?);
             let is_later = offset_at(wall - before)? != before && offset_at(wall - later)? == later;
@@ -107,11 +109,11 @@ impl Period {
         if now < span.end {
             return Ok(span);
         }
-        // The clocks were set back into a period that is over.
+        // The wall clock was set back into a period that has already ended.
         Ok(span.end..first_at(self.on_wall(on_wall.end)?.end)?)
     }
 
-    /// The same by a clock that never changes.
+    /// Returns the period that contains `now` in wall-clock time, ignoring offset changes.
     fn on_wall(self, now: i64) -> Result<Span, TzError> {
         match self {
             Self::Seconds(length) => {
@@ -133,16 +135,16 @@ impl Period {
 
 #[cfg(test)]
 mod tests {
-    use super::super::options::moment;
+    use super::super::options::system_time;
     use super::*;
 
     const BERLIN: &str = "CET-1CEST,M3.5.0,M10.5.0/3";
-    /// Its clocks change at midnight.
+    /// This zone changes its offset at midnight.
     const SANTIAGO: &str = "<-04>4<-03>,M9.1.6/24,M4.1.6/24";
 
     fn seconds(time: &str) -> i64 {
         let time = humantime::parse_rfc3339(&format!("2026-{time}:00Z")).unwrap();
-        time.duration_since(moment(0)).unwrap().as_secs().cast_signed()
+        time.duration_since(system_time(0)).unwrap().as_secs().cast_signed()
     }
 
     #[test]
@@ -163,7 +165,7 @@ mod tests {
         }
     }
 
-    /// Catches a job that runs twice, or not at all, when the clocks change.
+    /// A gap or an overlap at an offset change would skip a job or run it twice.
     #[test]
     fn each_period_begins_where_the_last_one_ends() {
         let changes =
@@ -207,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_period_is_refused() {
+    fn invalid_periods_are_rejected() {
         for wrong in ["", "0", "0m", "1.5s", "fortnight", "-1h", "9999w", "M", "1M"] {
             assert!(Period::parse(wrong).is_err(), "{wrong}");
         }

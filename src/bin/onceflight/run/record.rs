@@ -1,9 +1,10 @@
-//! What the store has of a run. Other versions of the program read it, so members are only ever added.
+//! The stored format of a run. Other versions of the program read it, so JSON members may only be
+//! added.
 //!
-//! | in the record | is |
+//! | Field of the record | Content |
 //! |-|-|
-//! | checkpoint | a [`Run`], as a line of JSON |
-//! | response | the same line, then the pieces of the [`Output`]. Its status is the exit code |
+//! | checkpoint | a [`Run`] as one line of JSON |
+//! | response | the same line, followed by the chunks of the [`Output`]; the status is the exit code |
 
 use std::fmt;
 
@@ -17,7 +18,7 @@ use super::slot;
 
 const FORMAT: u64 = 1;
 
-/// One start of a job.
+/// One execution of a job.
 #[derive(Clone)]
 pub struct Run {
     /// 32 random hexadecimal digits.
@@ -25,8 +26,8 @@ pub struct Run {
     pub epoch: u64,
     pub host: String,
     process: u64,
-    /// As [`Options::asked`].
-    pub asked: i64,
+    /// See [`Options::invoked_at`].
+    pub invoked_at: i64,
     /// When the job started, in seconds since 1970.
     pub since: i64,
     pub at_most_once: bool,
@@ -51,7 +52,7 @@ impl Run {
             epoch: held.epoch,
             host: whoami::hostname().unwrap_or_else(|_| "a machine without a name".into()),
             process: std::process::id().into(),
-            asked: options.asked,
+            invoked_at: options.invoked_at,
             since: options::now(),
             at_most_once: options.at_most_once,
             is_captured: !options.no_capture,
@@ -60,13 +61,14 @@ impl Run {
         }
     }
 
-    /// The last run of a record. `None` also while that run hasn't named itself: the checkpoint is then an earlier run's.
+    /// Returns the latest run of a record. Returns `None` until that run has written its
+    /// checkpoint, because the checkpoint then belongs to an earlier run.
     pub fn of(record: &Record) -> Option<Self> {
         let bytes = record.response.as_ref().map(Response::data).or(record.checkpoint.as_deref());
         Self::named_in(bytes).filter(|run| run.epoch == record.epoch)
     }
 
-    /// Of a checkpoint or a response.
+    /// Decodes the run in a checkpoint or a response.
     pub(super) fn named_in(bytes: Option<&[u8]>) -> Option<Self> {
         Some(Self::decode(bytes?)?.0)
     }
@@ -78,7 +80,7 @@ impl Run {
             "epoch": self.epoch,
             "host": self.host,
             "process": self.process,
-            "asked": self.asked,
+            "asked": self.invoked_at,
             "since": self.since,
             "at_most_once": self.at_most_once,
             "captured": self.is_captured,
@@ -89,20 +91,20 @@ impl Run {
         format!("{line}\n").into()
     }
 
-    /// Returns what follows the line, too.
+    /// Decodes the JSON line, and returns the bytes after it too.
     pub(super) fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let (line, rest) = bytes.split_at(bytes.iter().position(|&byte| byte == b'\n')? + 1);
         let line = serde_json::from_slice(line).ok().filter(|it: &Value| it["run"] == FORMAT)?;
-        // It becomes a file's name.
+        // The ID is validated because it is used as a file name.
         let id = line["id"].as_str().filter(|id| id.bytes().all(|it| it.is_ascii_hexdigit()))?;
-        // Later times can't be printed.
+        // Later times cannot be formatted.
         let time = |name: &str| line[name].as_i64().filter(|time| *time < 1 << 37);
         let run = Self {
             id: id.into(),
             epoch: line["epoch"].as_u64()?,
             host: line["host"].as_str()?.into(),
             process: line["process"].as_u64()?,
-            asked: time("asked")?,
+            invoked_at: time("asked")?,
             since: time("since")?,
             at_most_once: line["at_most_once"] == true,
             is_captured: line["captured"] != false,
@@ -119,9 +121,9 @@ impl Run {
         options.key.is_none() || self.command == Some(slot::command_hash(options, &self.id))
     }
 
-    /// Whether it was meant for a period before the one of this command.
+    /// Returns whether this run belongs to an earlier period than the command.
     pub(super) fn is_before(&self, options: &Options) -> bool {
-        options.period.as_ref().is_some_and(|period| self.asked < period.start)
+        options.period.as_ref().is_some_and(|period| self.invoked_at < period.start)
     }
 }
 
@@ -132,7 +134,7 @@ impl fmt::Display for Run {
     }
 }
 
-/// A run that has ended.
+/// A finished run.
 pub struct Outcome {
     pub run: Run,
     pub code: u8,

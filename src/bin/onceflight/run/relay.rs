@@ -1,7 +1,8 @@
-//! Passes the job's output on to our own streams, on a thread of its own.
+//! Forwards the job's output to this process's streams on a dedicated thread.
 //!
-//! A slow reader, such as a pager, slows a running job down, as it would without us. It can't delay or shorten the result of a job that
-//! has ended. A reader that has gone changes nothing for the job: other commands want its result.
+//! A slow reader, such as a pager, applies backpressure to a running job, as it would without
+//! onceflight. It cannot delay or truncate the result of a finished job. A reader that closes does
+//! not affect the job, because other commands need its result.
 
 use std::fs::File;
 use std::io;
@@ -10,28 +11,28 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 use std::time::Duration;
 
-use super::exit::say;
+use super::exit::notify;
 use super::output::{self, Stream};
 
-/// So many pieces a running job can be ahead of our reader.
-const AHEAD: usize = 4;
+/// The number of chunks that a running job can be ahead of the reader.
+const MAX_QUEUED: usize = 4;
 
 enum Item {
-    Piece(Vec<u8>),
-    /// A tap that a program in the background keeps open.
+    Chunk(Vec<u8>),
+    /// A tap that a background process keeps open.
     Rest(File),
 }
 
-enum Room {
-    OnePiece,
+enum Credit {
+    OneChunk,
     Unlimited,
 }
 
 pub struct Relay {
     items: Sender<(Stream, Item)>,
-    /// `None`: there is no limit any more.
-    room: Option<Receiver<Room>>,
-    more_room: Sender<Room>,
+    /// Flow-control credits, or `None` once backpressure is disabled.
+    credits: Option<Receiver<Credit>>,
+    add_credit: Sender<Credit>,
     has_failed: Receiver<bool>,
 }
 
@@ -39,56 +40,58 @@ impl Relay {
     pub fn start() -> io::Result<Self> {
         let streams = [Stream::Out.open()?, Stream::Err.open()?];
         let (items, to_write) = mpsc::channel();
-        let (more_room, room) = mpsc::channel();
+        let (add_credit, credits) = mpsc::channel();
         let (end, has_failed) = mpsc::channel();
-        for _ in 0..AHEAD {
-            let _ = more_room.send(Room::OnePiece);
+        for _ in 0..MAX_QUEUED {
+            let _ = add_credit.send(Credit::OneChunk);
         }
-        let written = more_room.clone();
+        let written = add_credit.clone();
         thread::Builder::new().spawn(move || end.send(write(streams, to_write, &written)))?;
-        Ok(Self { items, room: Some(room), more_room, has_failed })
+        Ok(Self { items, credits: Some(credits), add_credit, has_failed })
     }
 
-    /// While the job runs, this waits for a slow reader.
+    /// Queues a chunk. While the job runs, this blocks if the reader is slow.
     pub fn push(&mut self, stream: Stream, bytes: &[u8]) {
-        let _ = self.items.send((stream, Item::Piece(bytes.into())));
-        self.room.take_if(|room| !matches!(room.recv(), Ok(Room::OnePiece)));
+        let _ = self.items.send((stream, Item::Chunk(bytes.into())));
+        self.credits.take_if(|credits| !matches!(credits.recv(), Ok(Credit::OneChunk)));
     }
 
-    /// After a call of the result, `push` waits no more.
+    /// Returns a function that stops `push` from blocking.
     pub fn on_end(&self) -> impl FnOnce() + use<> {
-        let more_room = self.more_room.clone();
-        move || _ = more_room.send(Room::Unlimited)
+        let add_credit = self.add_credit.clone();
+        move || _ = add_credit.send(Credit::Unlimited)
     }
 
-    /// A server that the job has started would die of its next line if nobody read it.
+    /// Hands a tap to `cat`. Without a reader, a daemon that the job has started would get SIGPIPE
+    /// on its next write.
     pub fn leave_to_cat(&self, stream: Stream, tap: File) {
         let _ = self.items.send((stream, Item::Rest(tap)));
     }
 
-    /// Waits for our reader for so long at most. False: it lacks something, and hasn't gone.
+    /// Waits up to `limit` for the reader. Returns `false` if a reader that is still open has not
+    /// received all output.
     pub fn finish(self, limit: Duration) -> bool {
         drop(self.items);
         self.has_failed.recv_timeout(limit) == Ok(false)
     }
 }
 
-/// Returns whether a write has failed. As in `| head`, a closed pipe is no failure.
-fn write(streams: [File; 2], items: Receiver<(Stream, Item)>, written: &Sender<Room>) -> bool {
+/// Returns whether a write failed. A closed pipe, as in `| head`, is not a failure.
+fn write(streams: [File; 2], items: Receiver<(Stream, Item)>, written: &Sender<Credit>) -> bool {
     let [mut out, mut err] = streams.map(Some);
     let mut has_failed = false;
     for (stream, item) in items {
         let to = if stream == Stream::Out { &mut out } else { &mut err };
         match item {
-            Item::Piece(bytes) => {
+            Item::Chunk(bytes) => {
                 if let Some(Err(error)) = to.as_ref().map(|to| output::write_all(to, &bytes)) {
                     *to = None;
                     if error.kind() != io::ErrorKind::BrokenPipe {
                         has_failed = true;
-                        say(error);
+                        notify(error);
                     }
                 }
-                let _ = written.send(Room::OnePiece);
+                let _ = written.send(Credit::OneChunk);
             }
             Item::Rest(tap) => {
                 let to = to.as_ref().and_then(|to| to.try_clone().ok());

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use onceflight::Error;
 
 use super::after;
-use super::exit::{is_watched, say};
+use super::exit::{is_interactive, notify};
 use super::options::Options;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,7 +26,7 @@ impl ConnectRetry {
         let is_server = options.store.as_ref().is_some_and(|url| !url.starts_with("sqlite:"));
         let timeout = if is_server && !options.anyway { TIMEOUT } else { Duration::ZERO };
         let deadline = after(timeout.min(options.wait.unwrap_or(TIMEOUT)));
-        Self { deadline, backoff: MIN_BACKOFF, reports: is_watched(options) }
+        Self { deadline, backoff: MIN_BACKOFF, reports: is_interactive(options) }
     }
 
     pub fn has_retried(&self) -> bool {
@@ -40,7 +40,7 @@ impl ConnectRetry {
             return Err(error);
         }
         if self.reports && !self.has_retried() {
-            say(format_args!("retrying, because the store is unavailable: {error}"));
+            notify(format_args!("retrying, because the store is unavailable: {error}"));
         }
         thread::sleep(self.backoff.min(left));
         self.backoff = MAX_BACKOFF.min(self.backoff * 2);

@@ -1,10 +1,10 @@
-//! What a signal does, in each part of this process's life.
+//! Signal handling, which depends on the phase of the command.
 //!
-//! | while | a signal |
+//! | Phase | A signal |
 //! |-|-|
-//! | it waits for another run | ends it at once |
-//! | its job runs | is an [`Event`], and goes on to the job |
-//! | it stores the result, or waits for its reader | ends it once the store has had its time |
+//! | waiting for another run | terminates the process immediately |
+//! | running the job | becomes an [`Event`], and is forwarded to the job |
+//! | storing the result, or waiting for the reader | terminates the process after the store timeout |
 
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
@@ -17,19 +17,19 @@ use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 
 use super::{STORE_TIMEOUT, system};
 
-/// The signals that ask a process to end.
+/// The signals that request termination.
 pub const ENDING: [i32; 4] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM];
 
-/// What happens while a job runs.
+/// An event while the job runs.
 pub enum Event {
-    /// `is_typed`: it comes from the terminal's keys, so the job has got it, too.
+    /// With `is_typed`, the signal came from the keyboard, so the job has received it too.
     Signal {
         signal: i32,
         is_typed: bool,
     },
     ChildEnded,
     Resized,
-    /// The store says that this process doesn't lead any more.
+    /// Another command has claimed the key.
     Overtaken,
 }
 
@@ -37,7 +37,8 @@ pub struct Signals(Arc<Mutex<Option<Sender<Event>>>>);
 
 impl Signals {
     pub fn watch() -> io::Result<Self> {
-        // What our caller ignores, as `nohup` does, the job has to ignore, too. With a handler here, it wouldn't.
+        // The job must inherit ignored signals, as under `nohup`. Installing a handler would reset
+        // them to their default action in the job.
         let passed_on = ENDING.into_iter().chain([SIGUSR1, SIGUSR2]);
         let all = passed_on.filter(|it| !system::is_ignored(*it)).chain([SIGCHLD, SIGWINCH]);
         let mut signals = SignalsInfo::<WithRawSiginfo>::new(all)?;
@@ -55,10 +56,10 @@ impl Signals {
                 let ends = matches!(event, Event::Signal { .. });
                 let sent = job.lock().as_ref().map(|job| job.send(event));
                 match sent {
-                    None if ends => system::die_by(signal),
+                    None if ends => system::terminate_with(signal),
                     Some(Err(_)) if ends => {
                         thread::sleep(STORE_TIMEOUT);
-                        system::die_by(signal);
+                        system::terminate_with(signal);
                     }
                     _ => {}
                 }
@@ -67,13 +68,14 @@ impl Signals {
         Ok(this)
     }
 
-    /// From now on signals are events, until their receiver is dropped.
+    /// Delivers signals as events until the receiver is dropped.
     pub fn send_to(&self, job: Sender<Event>) {
         *self.0.lock() = Some(job);
     }
 }
 
 fn is_from_kernel(about: &libc::siginfo_t) -> bool {
-    const SI_KERNEL: i32 = 0x80; // Linux; elsewhere a job gets such a signal twice
+    // This value is specific to Linux. Elsewhere, a job receives keyboard signals twice.
+    const SI_KERNEL: i32 = 0x80;
     about.si_code == SI_KERNEL
 }

@@ -1,4 +1,4 @@
-//! Which record a command has, and in which store.
+//! Derives a job's record key, and opens its store.
 
 use std::fs::DirBuilder;
 use std::os::unix::ffi::OsStrExt;
@@ -17,7 +17,8 @@ use super::system;
 /// The scope of all jobs.
 pub const SCOPE: &str = "onceflight-run";
 
-/// A `--key` as it was typed. Otherwise the program's name and a hash, because arguments may be passwords.
+/// Returns `--key` verbatim, or else the program's name and a hash. The arguments are hashed
+/// because they may contain passwords.
 pub(super) fn key_of(options: &Options) -> Result<RecordKey, Exit> {
     let key = match &options.key {
         Some(key) => key.clone(),
@@ -26,7 +27,8 @@ pub(super) fn key_of(options: &Options) -> Result<RecordKey, Exit> {
     RecordKey::new(SCOPE, key).map_err(Exit::own)
 }
 
-/// Only the first word: somebody may have quoted the whole command line.
+/// Returns the program's file name. Only the first word is used, in case the whole command line was
+/// quoted.
 fn name_of(options: &Options) -> String {
     let program = options.program().to_string_lossy();
     let word = program.split([' ', '\t', '\n', '=']).next().unwrap_or_default();
@@ -37,7 +39,7 @@ fn hash_of(options: &Options) -> Result<RecordId, Exit> {
     let directory = env::current_dir().map_err(|error| {
         Exit::own(format!("the working directory can't be found: {error}; change it, or add --key"))
     })?;
-    // A user has one name on all machines more often than one number.
+    // User names agree across machines more often than user IDs do.
     let user = whoami::username().unwrap_or_else(|_| system::user().to_string());
     let mut hash = Fingerprinter::keyed(&options.secret);
     hash.field(user).field(directory.as_os_str().as_bytes());
@@ -58,7 +60,7 @@ fn finish_with_command(mut hash: Fingerprinter, options: &Options) -> RecordId {
     RecordId(*hash.finish().as_bytes())
 }
 
-/// The user's own directory for what `run` keeps.
+/// Returns the user's state directory for `run`.
 pub(super) fn state_directory() -> io::Result<PathBuf> {
     let named = env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|it| it.is_absolute());
     let usual = || env::home_dir().filter(|it| it.is_absolute()).map(|it| it.join(".local/state"));
@@ -68,12 +70,12 @@ pub(super) fn state_directory() -> io::Result<PathBuf> {
     Ok(state.join("onceflight"))
 }
 
-/// Others can't read it: it has the output of jobs.
+/// Creates a directory that only its owner can read, since it holds the output of jobs.
 pub(super) fn make_private(directory: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(directory)
 }
 
-/// The URL of the store that jobs have if none is named.
+/// Returns the URL of the store that is used when none is configured.
 pub fn default_store() -> io::Result<String> {
     let file = state_directory()?.join("run.db");
     let text = file.to_str().ok_or_else(|| {
@@ -82,7 +84,7 @@ pub fn default_store() -> io::Result<String> {
     Ok(format!("sqlite:{text}"))
 }
 
-/// The store that the command line names. The default one is made if it isn't there.
+/// Opens the configured store, or else the default one, which is created if necessary.
 pub(super) fn open_store(options: &Options) -> Result<Arc<dyn Store>, Error> {
     if let Some(url) = &options.store {
         return store::open(url);

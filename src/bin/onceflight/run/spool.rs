@@ -1,7 +1,9 @@
-//! A file with all the output of a run, for followers on its machine. Each reads at its own pace, and none can hold the job up.
+//! A file with the complete output of a run, for followers on the same machine. Each follower reads
+//! at its own pace, so none can slow the job down.
 //!
-//! The leader locks the file while it lives. After the output, one piece has the exit code, and a last one says that the store has it. Without
-//! a spool, or beyond its end, followers show what the store has, so no failure here is an error.
+//! The leader holds a lock on the file while it is alive. The output is followed by a chunk with
+//! the exit code, and by a chunk that confirms that the result is stored. Without a spool, or
+//! beyond its end, followers use the store's copy, so spool failures are not errors.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
@@ -10,16 +12,16 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::output::{Head, Piece, Screen, Stream};
+use super::output::{Chunk, Head, Printer, Stream};
 use super::record::Run;
 use super::{slot, system};
 
-/// The kinds of the last two pieces.
+/// The kinds of the last two chunks.
 const EXIT: u8 = 3;
 const SETTLED: u8 = 4;
 
-/// So many bytes a spool has at most.
-const MOST: u64 = 1 << 30;
+/// The maximum size of a spool in bytes.
+const MAX_SIZE: u64 = 1 << 30;
 
 fn directory() -> io::Result<PathBuf> {
     Ok(slot::state_directory()?.join("output"))
@@ -29,12 +31,12 @@ fn is_locked(file: &File) -> bool {
     matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock))
 }
 
-/// The default one has no file, and writes nothing.
+/// The default writer has no file and discards everything.
 #[derive(Default)]
 pub struct SpoolWriter {
     file: Option<(File, PathBuf)>,
-    /// `None` once a piece is missing.
-    room: Option<u64>,
+    /// The remaining capacity, or `None` once a chunk has been dropped.
+    capacity: Option<u64>,
 }
 
 impl SpoolWriter {
@@ -45,9 +47,9 @@ impl SpoolWriter {
         let path = directory.join(&run.id);
         let file = File::create_new(&path)?;
         file.lock()?;
-        // The job may need the disk more.
-        let room = MOST.min(system::free_space(file.as_fd())? / 4);
-        Ok(Self { file: Some((file, path)), room: Some(room) })
+        // Most of the free space is left for the job.
+        let capacity = MAX_SIZE.min(system::free_space(file.as_fd())? / 4);
+        Ok(Self { file: Some((file, path)), capacity: Some(capacity) })
     }
 
     pub fn push(&mut self, stream: Stream, at: u64, bytes: &[u8]) {
@@ -58,16 +60,17 @@ impl SpoolWriter {
         self.write(EXIT, 0, &[code]);
     }
 
-    /// The store has the result, or has been away for too long.
+    /// Records that the result is stored, or that the leader has given up on the store.
     pub fn settle(&mut self) {
         self.write(SETTLED, 0, &[]);
     }
 
     fn write(&mut self, kind: u8, at: u64, content: &[u8]) {
-        let (Some((file, _)), Some(room)) = (&mut self.file, self.room) else { return };
-        let mut piece = Vec::with_capacity(Head::LEN + content.len());
-        Head::encode(kind, at, content, &mut piece);
-        self.room = room.checked_sub(piece.len() as u64).filter(|_| file.write_all(&piece).is_ok());
+        let (Some((file, _)), Some(capacity)) = (&mut self.file, self.capacity) else { return };
+        let mut chunk = Vec::with_capacity(Head::LEN + content.len());
+        Head::encode(kind, at, content, &mut chunk);
+        self.capacity =
+            capacity.checked_sub(chunk.len() as u64).filter(|_| file.write_all(&chunk).is_ok());
     }
 }
 
@@ -77,7 +80,7 @@ impl Drop for SpoolWriter {
     }
 }
 
-/// Removes what killed leaders have left. A new file may not be locked yet.
+/// Removes the spools of killed leaders. Recent files are skipped, as they may not be locked yet.
 fn sweep(directory: &Path) -> io::Result<()> {
     const NEW: Duration = Duration::from_secs(10);
     for entry in fs::read_dir(directory)?.flatten() {
@@ -99,7 +102,7 @@ pub struct SpoolReader {
 }
 
 impl SpoolReader {
-    /// `None`: the run isn't this user's on this machine, or it is over.
+    /// Returns `None` if the run has ended, or belongs to another user or machine.
     pub fn open(run: &Run) -> Option<Self> {
         let file = File::open(directory().ok()?.join(&run.id)).ok().filter(is_locked)?;
         Some(Self { file, read: 0, code: None, is_settled: false })
@@ -111,13 +114,13 @@ impl SpoolReader {
 
     /// Shows the new output, or skips it without a screen. Returns the exit code, unless the leader
     /// was killed before it stored the result.
-    pub fn show(&mut self, mut screen: Option<&mut Screen>) -> io::Result<Option<u8>> {
+    pub fn show(&mut self, mut printer: Option<&mut Printer>) -> io::Result<Option<u8>> {
         let has_leader = self.has_leader();
         while let Some((head, bytes)) = self.next() {
             match Stream::of(head.kind) {
                 Some(stream) => {
-                    if let Some(screen) = &mut screen {
-                        screen.show(&Piece { stream, at: head.at, bytes })?;
+                    if let Some(printer) = &mut printer {
+                        printer.show(&Chunk { stream, at: head.at, bytes })?;
                     }
                 }
                 None if head.kind == EXIT => self.code = bytes.first().copied(),

@@ -15,7 +15,7 @@ fn check(result: c_int) -> io::Result<c_int> {
 }
 
 pub fn user() -> libc::uid_t {
-    // SAFETY: it has no arguments, and can't fail.
+    // SAFETY: `geteuid` has no arguments and cannot fail.
     unsafe { libc::geteuid() }
 }
 
@@ -28,14 +28,15 @@ pub fn is_ignored(signal: c_int) -> bool {
     }
 }
 
-/// A process that has ended, or isn't ours to signal, is left alone.
+/// Sends a signal. Errors for exited or foreign processes are ignored.
 pub fn send(signal: c_int, process: pid_t) {
-    // SAFETY: it touches no memory.
+    // SAFETY: `kill` accesses no memory.
     unsafe { libc::kill(process, signal) };
 }
 
-/// Ends this process as the signal would have: a shell leaves its loop only then. The first process of a container can't end that way.
-pub fn die_by(signal: c_int) -> ! {
+/// Terminates this process with a signal, because a shell aborts its loop only in that case. PID 1
+/// of a container ignores the signal, and exits with the equivalent code instead.
+pub fn terminate_with(signal: c_int) -> ! {
     // SAFETY: none of these touches memory.
     unsafe {
         libc::signal(signal, libc::SIG_DFL);
@@ -44,13 +45,15 @@ pub fn die_by(signal: c_int) -> ! {
     }
 }
 
-/// Ties a command to this process: its orphans become our children, and it is killed when the thread that starts it ends.
+/// Makes this process adopt the command's orphans, and has the command killed when the thread that
+/// spawned it exits.
 #[cfg(target_os = "linux")]
 pub fn tie(command: &mut Command) {
     use std::os::unix::process::{CommandExt, parent_id};
 
     let us = std::process::id();
-    // SAFETY: neither `prctl` touches memory. Between fork and exec, the closure only makes system calls.
+    // SAFETY: neither `prctl` touches memory. Between fork and exec, the closure only makes system
+    // calls.
     unsafe {
         libc::prctl(libc::PR_SET_CHILD_SUBREAPER, libc::c_ulong::from(true));
         command.pre_exec(move || {
@@ -63,7 +66,7 @@ pub fn tie(command: &mut Command) {
 #[cfg(not(target_os = "linux"))]
 pub fn tie(_: &mut Command) {}
 
-/// Any child that has ended.
+/// Reaps one exited child, if there is any.
 pub fn reap() -> Option<(pid_t, ExitStatus)> {
     let mut status = 0;
     // SAFETY: the call only fills `status`.
@@ -71,31 +74,32 @@ pub fn reap() -> Option<(pid_t, ExitStatus)> {
     (process > 0).then(|| (process, ExitStatus::from_raw(status)))
 }
 
-/// Waits until a read wouldn't block, and says for which files.
+/// Waits until a read would not block, and returns which files are ready.
 pub fn readable(files: &[BorrowedFd<'_>], limit: Option<Duration>) -> io::Result<Vec<bool>> {
     poll(files, libc::POLLIN, limit)
 }
 
-pub fn wait_for_room(file: BorrowedFd<'_>) -> io::Result<()> {
+pub fn wait_writable(file: BorrowedFd<'_>) -> io::Result<()> {
     poll(&[file], libc::POLLOUT, None).map(drop)
 }
 
 fn poll(files: &[BorrowedFd<'_>], events: i16, limit: Option<Duration>) -> io::Result<Vec<bool>> {
-    let ask = |file: &BorrowedFd<'_>| libc::pollfd { fd: file.as_raw_fd(), events, revents: 0 };
-    let mut asked: Vec<_> = files.iter().map(ask).collect();
+    let to_pollfd =
+        |file: &BorrowedFd<'_>| libc::pollfd { fd: file.as_raw_fd(), events, revents: 0 };
+    let mut fds: Vec<_> = files.iter().map(to_pollfd).collect();
     let began = Instant::now();
     loop {
         let left = limit.map(|limit| limit.saturating_sub(began.elapsed()).as_millis());
         let left = left.map_or(-1, |left| left.try_into().unwrap_or(c_int::MAX));
-        // SAFETY: `asked` has that many elements.
-        match check(unsafe { libc::poll(asked.as_mut_ptr(), asked.len() as libc::nfds_t, left) }) {
+        // SAFETY: the pointer and the length describe the same vector.
+        match check(unsafe { libc::poll(fds.as_mut_ptr(), fds.len() as libc::nfds_t, left) }) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            done => return done.map(|_| asked.iter().map(|file| file.revents != 0).collect()),
+            done => return done.map(|_| fds.iter().map(|file| file.revents != 0).collect()),
         }
     }
 }
 
-/// How many bytes wait in a pipe or a socket.
+/// Returns the number of bytes buffered in a pipe or a socket.
 pub fn unread(file: BorrowedFd<'_>) -> io::Result<usize> {
     let mut count: c_int = 0;
     // SAFETY: this request fills an int.
@@ -103,7 +107,7 @@ pub fn unread(file: BorrowedFd<'_>) -> io::Result<usize> {
     Ok(count.try_into().unwrap_or(0))
 }
 
-/// In bytes, on the disk that has this file.
+/// Returns the free bytes on the file system that contains `file`.
 pub fn free_space(file: BorrowedFd<'_>) -> io::Result<u64> {
     let mut about = MaybeUninit::<libc::statvfs>::uninit();
     // SAFETY: if the call succeeds, it has filled `about`.
@@ -115,11 +119,13 @@ pub fn free_space(file: BorrowedFd<'_>) -> io::Result<u64> {
     Ok(u64::from(about.f_bavail).saturating_mul(about.f_frsize.into()))
 }
 
-/// A new terminal that passes its output on unchanged: the end to read, and the end to write. No other thread may start a process meanwhile.
+/// Opens a pseudo-terminal without output processing, and returns its read and write ends. No other
+/// thread may spawn a process during the call.
 pub fn open_terminal() -> io::Result<(File, OwnedFd)> {
     let (mut reader, mut writer) = (0, 0);
     let mut modes = MaybeUninit::<libc::termios>::uninit();
-    // SAFETY: if `openpty` succeeds, both descriptors are open and nobody else owns them. If `tcgetattr` does, it has filled `modes`.
+    // SAFETY: if `openpty` succeeds, both descriptors are open and have no other owner. If
+    // `tcgetattr` succeeds, it has filled `modes`.
     unsafe {
         let (name, no_modes, size) = (ptr::null_mut(), ptr::null_mut(), ptr::null_mut());
         check(libc::openpty(&raw mut reader, &raw mut writer, name, no_modes, size))?;
@@ -133,7 +139,7 @@ pub fn open_terminal() -> io::Result<(File, OwnedFd)> {
     }
 }
 
-/// Gives one terminal the rows and columns of another.
+/// Copies the window size from one terminal to another.
 pub fn copy_size(from: BorrowedFd<'_>, to: BorrowedFd<'_>) {
     let mut size = MaybeUninit::<libc::winsize>::uninit();
     // SAFETY: the first request fills a `winsize`, and the second one reads it.

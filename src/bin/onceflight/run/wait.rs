@@ -1,7 +1,9 @@
-//! From the first claim until this process leads, or has shown another one's result.
+//! Claims the job's record until this process becomes the leader or has replayed another run.
 //!
-//! A follower claims again when the store has news, when the leader's lease should have ended, and once a second. Each claim names the
-//! first lead that it has met, so it gets that result even if the result doesn't stay. Meanwhile it shows the leader's spool, if there is one.
+//! A follower claims again on a notification from the store, when the leader's lease should have
+//! expired, and once a second. Each claim names the first epoch that the follower has seen, so it
+//! receives that result even if the result is not cached. Between claims it streams the leader's
+//! spool, if there is one.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,10 +13,10 @@ use onceflight::store::{
 };
 use onceflight::{Error, ErrorKind, Response};
 
-use super::exit::{self, Exit, is_watched, say};
+use super::exit::{self, Exit, is_interactive, notify};
 use super::lead::{self, Granted};
 use super::options::Options;
-use super::output::Screen;
+use super::output::Printer;
 use super::record::{Outcome, Run};
 use super::retry::ConnectRetry;
 use super::spool::SpoolReader;
@@ -22,31 +24,31 @@ use super::wait_timer::WaitTimer;
 use super::{STORE_TIMEOUT, Slot, after};
 use crate::command;
 
-/// How often a follower reads a spool.
-const TICK: Duration = Duration::from_millis(20);
-const SELDOM: Duration = Duration::from_secs(1);
+/// Interval at which a follower polls a spool.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const CLAIM_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The scope of the records that say who drops a result.
+/// The scope of the lock records that elect one command to invalidate a result.
 const DROPPING: &str = "onceflight-run: dropping";
 
-/// What a claim has come to.
+/// The next action after a claim.
 enum Step {
     Lead(Granted),
     Again(Duration),
 }
 
-/// Why this process doesn't lead.
+/// The reason why this process does not become the leader.
 pub enum NoLead {
-    /// The store doesn't answer. [`for_lead`] returns this only if it knows of no run.
-    StoreAway(Error),
-    /// Another process has run the job or is running it, or the job mustn't be run.
+    /// The store is unavailable. [`for_lead`] returns this only if it has not seen a run.
+    StoreUnavailable(Error),
+    /// Another process has run the job or is running it, or the job must not run.
     Exit(Exit),
 }
 
 impl From<Error> for NoLead {
     fn from(error: Error) -> Self {
         match error.kind() {
-            ErrorKind::Store | ErrorKind::Timeout => Self::StoreAway(error),
+            ErrorKind::Store | ErrorKind::Timeout => Self::StoreUnavailable(error),
             _ => Self::Exit(Exit::own(error)),
         }
     }
@@ -58,11 +60,11 @@ impl From<std::io::Error> for NoLead {
     }
 }
 
-fn refuse<T>(code: u8, why: impl std::fmt::Display) -> Result<T, NoLead> {
+fn fail<T>(code: u8, why: impl std::fmt::Display) -> Result<T, NoLead> {
     Err(NoLead::Exit(Exit::new(code, why)))
 }
 
-/// This process is to end with the exit code of another one's run.
+/// Exits silently with the code of another process's run.
 fn end<T>(code: u8) -> Result<T, NoLead> {
     Err(NoLead::Exit(Exit::silent(code)))
 }
@@ -72,7 +74,7 @@ pub fn for_lead(
     options: &Options,
     mut retry: ConnectRetry,
 ) -> Result<Granted, NoLead> {
-    let mut caller = Caller {
+    let mut waiter = Waiter {
         slot,
         options,
         token: Token::draw().map_err(|error| NoLead::Exit(Exit::own(error)))?,
@@ -81,59 +83,60 @@ pub fn for_lead(
         following: None,
         run: None,
         spool: None,
-        screen: Screen::new()?,
-        news: None,
-        pause: TICK,
-        away_since: None,
-        back_since: retry.has_retried().then(Instant::now),
+        printer: Printer::new()?,
+        listener: None,
+        pause: POLL_INTERVAL,
+        unavailable_since: None,
+        recovered_at: retry.has_retried().then(Instant::now),
         is_blocked: false,
         reclaim_deadline: None,
         timer: WaitTimer::start(options),
     };
     loop {
-        let pause = match caller.claim() {
+        let pause = match waiter.claim() {
             Ok(Step::Lead(granted)) => return Ok(granted),
             Ok(Step::Again(pause)) => pause,
-            Err(NoLead::StoreAway(error)) if caller.following.is_some() => {
-                caller.wait_out(&error)?
+            Err(NoLead::StoreUnavailable(error)) if waiter.following.is_some() => {
+                waiter.on_outage(&error)?
             }
-            Err(NoLead::StoreAway(error)) => {
+            Err(NoLead::StoreUnavailable(error)) => {
                 // The retry reuses the token, so it recovers a grant whose response was lost.
-                caller.away_since.get_or_insert_with(Instant::now);
-                retry.back_off(error).inspect_err(|_| caller.withdraw())?;
+                waiter.unavailable_since.get_or_insert_with(Instant::now);
+                retry.back_off(error).inspect_err(|_| waiter.withdraw())?;
                 continue;
             }
             Err(exit) => return Err(exit),
         };
-        let pause = pause.min(caller.check_timer()?);
-        let before = std::time::SystemTime::now(); // it goes on while the machine sleeps
-        caller.watch(after(pause))?;
+        let pause = pause.min(waiter.check_timer()?);
+        // Unlike `Instant`, the wall clock advances while the machine is suspended.
+        let before = std::time::SystemTime::now();
+        waiter.watch(after(pause))?;
         if before.elapsed().is_ok_and(|took| took > pause.saturating_add(options.lease / 4)) {
-            // The leader may have stood still, too. That is as an outage.
-            caller.back_since = Some(Instant::now());
+            // The leader may have been suspended too, so this is treated like an outage.
+            waiter.recovered_at = Some(Instant::now());
         }
     }
 }
 
-struct Caller<'c> {
+struct Waiter<'c> {
     slot: &'c Slot,
     options: &'c Options,
     token: Token,
     /// `--anew` has yet to invalidate the result of the runs that started before this command.
     must_forget: bool,
-    /// The last claim has met a lost run that may be repeated.
+    /// The last claim found a lost run that may be repeated.
     may_take_over: bool,
-    /// The epoch of the first lead that it has met.
+    /// The epoch of the first leader that this command has seen.
     following: Option<u64>,
-    /// The last run that it has met, and the spool of that run.
+    /// The most recent run that this command has seen.
     run: Option<Run>,
     spool: Option<SpoolReader>,
-    screen: Screen,
-    news: Option<Box<dyn News>>,
-    /// Until it looks again for a run that hasn't named itself.
+    printer: Printer,
+    listener: Option<Box<dyn News>>,
+    /// Backoff for polling a run that has not written its checkpoint yet.
     pause: Duration,
-    away_since: Option<Instant>,
-    back_since: Option<Instant>,
+    unavailable_since: Option<Instant>,
+    recovered_at: Option<Instant>,
     /// The last claim found no run to follow, but a lost run or an outdated result that this
     /// command may not replace yet.
     is_blocked: bool,
@@ -143,7 +146,7 @@ struct Caller<'c> {
     timer: WaitTimer,
 }
 
-impl Caller<'_> {
+impl Waiter<'_> {
     /// Invalidates the cached result, or that of the run in progress, for `--anew`.
     ///
     /// A command that may give up on a run in progress leaves that run's result alone, and calls
@@ -173,16 +176,17 @@ impl Caller<'_> {
     /// Enforces `--wait`, and returns the longest pause that the timers allow.
     fn check_timer(&mut self) -> Result<Duration, NoLead> {
         let is_waiting = std::mem::take(&mut self.is_blocked) || self.following.is_some();
-        let pause = if is_waiting { self.timer.poll(self.run.as_ref()) } else { Some(SELDOM) };
+        let pause =
+            if is_waiting { self.timer.poll(self.run.as_ref()) } else { Some(CLAIM_INTERVAL) };
         if let Some(pause) = pause {
             return Ok(pause);
         }
-        if self.away_since.is_some() {
+        if self.unavailable_since.is_some() {
             self.withdraw();
         }
         let wait = humantime::format_duration(self.options.wait.unwrap_or_default());
-        let run = named(self.run.as_ref());
-        refuse(exit::WAIT_TIMEOUT, format!("timed out after waiting {wait} for {run}"))
+        let run = describe_run(self.run.as_ref());
+        fail(exit::WAIT_TIMEOUT, format!("timed out after waiting {wait} for {run}"))
     }
 
     fn claim(&mut self) -> Result<Step, NoLead> {
@@ -193,87 +197,89 @@ impl Caller<'_> {
         if self.reclaim_deadline.is_some_and(|deadline| Instant::now() < deadline)
             && store.read(key, self.deadline(STORE_TIMEOUT))?.is_none()
         {
-            return Ok(Step::Again(SELDOM.min(options.lease / 4)));
+            return Ok(Step::Again(CLAIM_INTERVAL.min(options.lease / 4)));
         }
-        // No leader could renew its lease during an outage. It gets a whole lease to do so afterwards.
-        let is_lenient = self.away_since.is_some()
-            || self.back_since.is_some_and(|back| back.elapsed() < options.lease);
+        // A leader cannot renew its lease during an outage, so it gets a full lease afterwards.
+        let is_lenient = self.unavailable_since.is_some()
+            || self.recovered_at.is_some_and(|recovered| recovered.elapsed() < options.lease);
         let claim = Claim {
             take_over: (std::mem::take(&mut self.may_take_over) || options.anew) && !is_lenient,
             watch: !options.skip,
             following: self.following,
             ..options.claim(self.token)
         };
-        // An outage that a lease doesn't survive must be noticed as one.
+        // The timeout is shorter than the lease, so that an outage that outlasts it is detected.
         let time = if self.following.is_some() {
             STORE_TIMEOUT.min(options.lease / 2)
         } else {
             STORE_TIMEOUT
         };
-        // Or the answer is a large result on a slow line.
-        let time =
-            self.away_since.map_or(time, |away| away.elapsed().clamp(time, STORE_TIMEOUT * 12));
+        // The timeout grows during an outage, whose cause may be a large result on a slow link.
+        let time = self
+            .unavailable_since
+            .map_or(time, |outage| outage.elapsed().clamp(time, STORE_TIMEOUT * 12));
         let claimed = store.claim(key, &claim, self.deadline(time))?;
-        let was_away = self.away_since.take().is_some();
-        if was_away {
-            self.back_since = Some(Instant::now());
+        let was_unavailable = self.unavailable_since.take().is_some();
+        if was_unavailable {
+            self.recovered_at = Some(Instant::now());
             if options.verbose {
-                say("the store answers again");
+                notify("the store answers again");
             }
         }
         match claimed {
-            Claimed::Lead(grant) => self.lead(&grant, was_away),
+            Claimed::Lead(grant) => self.lead(&grant, was_unavailable),
             Claimed::Completed(response) => self.show_result(&response),
             Claimed::InProgress { epoch, lease_left } => self.follow(epoch, lease_left),
             Claimed::Unknown if is_lenient => {
                 self.is_blocked = true;
-                Ok(Step::Again(SELDOM.min(options.lease / 4)))
+                Ok(Step::Again(CLAIM_INTERVAL.min(options.lease / 4)))
             }
             Claimed::Unknown => self.after_loss(),
-            Claimed::Mismatch => not_ours(),
+            Claimed::Mismatch => foreign_record(),
         }
     }
 
-    fn lead(&mut self, grant: &Grant, was_away: bool) -> Result<Step, NoLead> {
+    fn lead(&mut self, grant: &Grant, was_unavailable: bool) -> Result<Step, NoLead> {
         let Self { slot: Slot { store, key }, options, .. } = *self;
         let held = Held { token: self.token, epoch: grant.epoch };
-        let give_back =
+        let release_grant =
             || store.release(key, held, Release::of_withdrawn(grant.attempt), after(STORE_TIMEOUT));
         if let Some(code) = self.show_spool()? {
-            let _ = give_back();
+            let _ = release_grant();
             return self.end_with(code);
         }
         let has_waited = self.following.is_some() && !options.anew;
         // A first attempt means that the store has lost the record. Running the job now would stop
         // a healthy leader, so that leader gets one lease to claim the key again.
         if has_waited && grant.attempt == 1 && self.leader_may_reclaim() {
-            let _ = give_back()?;
+            let _ = release_grant()?;
             self.reclaim_deadline = Some(after(options.lease));
             if options.verbose {
-                say("the store has lost the job's record; waiting for the leader to restore it");
+                notify("the store has lost the job's record; waiting for the leader to restore it");
             }
-            return Ok(Step::Again(TICK));
+            return Ok(Step::Again(POLL_INTERVAL));
         }
         let at_most_once =
             options.at_most_once || self.run.as_ref().is_some_and(|run| run.at_most_once);
         if has_waited && grant.attempt == 1 && at_most_once {
-            let _ = give_back();
+            let _ = release_grant();
             let why = "the store has nothing any more of the run that this command has waited for; check what it has done";
-            return refuse(exit::UNKNOWN, why);
+            return fail(exit::UNKNOWN, why);
         }
         let last = Run::named_in(grant.checkpoint.as_deref());
-        // Another run may have begun, and been lost, since `after_loss` has looked.
+        // Another run may have started and been lost since `after_loss` read the record.
         if grant.taken_over && self.is_barred_by(last.as_ref()) {
-            let _ = give_back();
+            let _ = release_grant();
             return unknown(last.as_ref());
         }
-        if was_away {
-            // The grant may be that of a claim long ago, whose answer was lost. If it is stale, the heartbeat stops the job.
+        if was_unavailable {
+            // The grant may belong to an old claim whose response was lost, so its lease is
+            // renewed. If the grant is stale, the heartbeat stops the job.
             let _ = store.renew(key, held, Some(options.lease), after(STORE_TIMEOUT));
         }
         if grant.taken_over || has_waited {
             let last = last.or(self.run.take());
-            say(format_args!("takes over: {} has no result", named(last.as_ref())));
+            notify(format_args!("takes over: {} has no result", describe_run(last.as_ref())));
         }
         Ok(Step::Lead(Granted { held, is_takeover: grant.taken_over }))
     }
@@ -289,7 +295,7 @@ impl Caller<'_> {
     fn show_result(&mut self, response: &Response) -> Result<Step, NoLead> {
         self.end_with_spool()?;
         let Some(Outcome { run, code, output }) = Outcome::decode(response) else {
-            return not_ours();
+            return foreign_record();
         };
         if !self.accepts(&run) {
             self.must_forget = true;
@@ -299,23 +305,23 @@ impl Caller<'_> {
         let is_retried = code != 0 && self.options.retry_failed && !run.at_most_once;
         if is_replay && (is_retried || run.is_before(self.options)) {
             self.is_blocked = !self.drop_result(&run)?;
-            return Ok(Step::Again(TICK * 5));
+            return Ok(Step::Again(POLL_INTERVAL * 5));
         }
         if self.run.as_ref().is_some_and(|shown| shown.id != run.id) {
-            self.screen.begin_anew();
+            self.printer.reset_output();
         }
-        if is_replay && code == 0 && is_watched(self.options) {
-            say(format_args!(
+        if is_replay && code == 0 && is_interactive(self.options) {
+            notify(format_args!(
                 "replays the cached result of the run on {run}; --anew runs it again"
             ));
         } else if self.options.verbose {
-            say(format_args!("shows the result of the run on {run}"));
+            notify(format_args!("shows the result of the run on {run}"));
         }
         if !self.options.no_capture {
-            self.screen.show_all(&output)?;
+            self.printer.show_all(&output)?;
         }
         if is_replay && code != 0 {
-            say(format_args!(
+            notify(format_args!(
                 "this failure is the cached result of the run on {run}; --anew runs it again"
             ));
         }
@@ -327,18 +333,21 @@ impl Caller<'_> {
     /// has not received all of it, that code would pass off a partial result as a complete one.
     fn end_with<T>(&self, code: u8) -> Result<T, NoLead> {
         let run = self.run.as_ref().filter(|_| !self.options.no_capture);
-        let Some(cause) = run.and_then(|run| self.screen.missing_stdout(run)) else {
+        let Some(cause) = run.and_then(|run| self.printer.missing_stdout(run)) else {
             return end(code);
         };
         let remedy = "use --no-capture if only that code matters, or --anew to run the job again";
-        refuse(exit::OWN_ERROR, format!("{cause}. The job exited with {code}; {remedy}"))
+        fail(exit::OWN_ERROR, format!("{cause}. The job exited with {code}; {remedy}"))
     }
 
-    /// A result ends with its period, but the clocks of machines differ. So a command of the next period may have to drop it. So may
-    /// `--retry-failed`, if a command without it has stored a failure.
+    /// Invalidates an outdated result, and returns whether this command did so.
     ///
-    /// A `forget` that came late would hit the next run. So only one command may forget this result, and only if it isn't about to expire.
-    /// Returns whether this command has dropped it.
+    /// A result expires with its period, but clocks differ between machines, so a command of the
+    /// next period may still find it. `--retry-failed` may also find a failure that a command
+    /// without the flag has cached.
+    ///
+    /// A delayed `forget` would invalidate the next run. Therefore only one command may forget a
+    /// result, and only if the result is not about to expire.
     fn drop_result(&self, old: &Run) -> Result<bool, Error> {
         let Slot { store, key } = self.slot;
         let enough = STORE_TIMEOUT * 3;
@@ -360,12 +369,13 @@ impl Caller<'_> {
         if options.skip {
             if options.verbose {
                 let run = self.last_run().ok().flatten();
-                say(format_args!("skips: {} is in progress", named(run.as_ref())));
+                notify(format_args!("skips: {} is in progress", describe_run(run.as_ref())));
             }
             return end(0);
         }
         let following = *self.following.get_or_insert(epoch);
-        let mut pause = lease_left.map_or(SELDOM, |left| SELDOM.min(left + TICK));
+        let mut pause =
+            lease_left.map_or(CLAIM_INTERVAL, |left| CLAIM_INTERVAL.min(left + POLL_INTERVAL));
         if self.run.as_ref().is_none_or(|run| run.epoch != epoch) {
             match self.last_run()? {
                 Some(run) if self.run.as_ref().is_some_and(|known| known.id == run.id) => {
@@ -377,58 +387,59 @@ impl Caller<'_> {
                 Some(run) => {
                     self.reclaim_deadline = None;
                     self.end_with_spool()?;
-                    self.meet(run, following)?;
+                    self.attach(run, following)?;
                 }
                 None => {
                     pause = pause.min(self.pause);
-                    self.pause = SELDOM.min(self.pause * 2);
+                    self.pause = CLAIM_INTERVAL.min(self.pause * 2);
                 }
             }
         }
-        if self.news.is_none()
-            && let Ok(news) = store.listen(self.deadline(STORE_TIMEOUT))
+        if self.listener.is_none()
+            && let Ok(listener) = store.listen(self.deadline(STORE_TIMEOUT))
         {
             // The run may have ended before the subscription began.
-            (self.news, pause) = (Some(news), TICK);
+            (self.listener, pause) = (Some(listener), POLL_INTERVAL);
         }
         Ok(Step::Again(pause))
     }
 
-    fn meet(&mut self, run: Run, following: u64) -> Result<(), NoLead> {
+    fn attach(&mut self, run: Run, following: u64) -> Result<(), NoLead> {
         if lead::is_within(&run) {
             let why =
                 "this command would wait for the job that has started it; give it another --key";
-            return refuse(exit::OWN_ERROR, why);
+            return fail(exit::OWN_ERROR, why);
         }
-        self.screen.begin_anew();
+        self.printer.reset_output();
         // After `--anew`, the store names a later epoch than that of the run in progress.
         self.spool =
             SpoolReader::open(&run).filter(|_| run.epoch >= following && self.accepts(&run));
         if self.options.verbose {
-            say(format_args!("waits for the run on {run}"));
+            notify(format_args!("waits for the run on {run}"));
         }
         self.run = Some(run);
         Ok(())
     }
 
-    /// A run was lost. Its record says whether it may be repeated.
+    /// Handles a lost run, whose checkpoint decides whether it may be repeated.
     fn after_loss(&mut self) -> Result<Step, NoLead> {
         self.end_with_spool()?;
         let record = self.slot.store.read(&self.slot.key, self.deadline(STORE_TIMEOUT))?;
         let is_lost = |record: &Record| {
             record.state == RecordState::InProgress && record.lease_left == Some(Duration::ZERO)
         };
-        let Some(record) = record.filter(is_lost) else { return Ok(Step::Again(TICK)) };
-        // A successor that hasn't named itself leaves the bar of the run before it.
-        let named = Run::named_in(record.checkpoint.as_deref());
-        if self.is_barred_by(named.as_ref()) {
-            return unknown(named.as_ref());
+        let Some(record) = record.filter(is_lost) else { return Ok(Step::Again(POLL_INTERVAL)) };
+        // Until a successor writes its own checkpoint, the previous run's restriction applies.
+        let describe_run = Run::named_in(record.checkpoint.as_deref());
+        if self.is_barred_by(describe_run.as_ref()) {
+            return unknown(describe_run.as_ref());
         }
         self.may_take_over = true;
         Ok(Step::Again(Duration::ZERO))
     }
 
-    /// Whether this command mustn't take over from a lost run. `None`: that run hasn't named itself.
+    /// Returns whether `--at-most-once` forbids taking over from a lost run. `lost` is `None` if
+    /// that run wrote no checkpoint.
     fn is_barred_by(&self, lost: Option<&Run>) -> bool {
         let options = self.options;
         let at_most_once = options.at_most_once || lost.is_some_and(|lost| lost.at_most_once);
@@ -444,47 +455,51 @@ impl Caller<'_> {
             .and_then(Run::of))
     }
 
-    /// The store has failed a follower, and may be restarting. Returns how long to wait for the next claim.
-    fn wait_out(&mut self, error: &Error) -> Result<Duration, NoLead> {
-        if self.options.verbose && self.away_since.is_none() {
-            say(format_args!("goes on waiting, though the store is away: {error}"));
+    /// Handles a store failure while following. Returns the pause before the next claim.
+    fn on_outage(&mut self, error: &Error) -> Result<Duration, NoLead> {
+        if self.options.verbose && self.unavailable_since.is_none() {
+            notify(format_args!("goes on waiting, though the store is away: {error}"));
         }
-        let away = self.away_since.get_or_insert_with(Instant::now).elapsed();
-        if away < self.options.outage_timeout()
+        let outage = self.unavailable_since.get_or_insert_with(Instant::now).elapsed();
+        if outage < self.options.outage_timeout()
             || self.spool.as_ref().is_some_and(SpoolReader::has_leader)
         {
-            return Ok(SELDOM.min(self.options.lease / 4));
+            return Ok(CLAIM_INTERVAL.min(self.options.lease / 4));
         }
         self.withdraw();
-        let run = named(self.run.as_ref());
-        refuse(exit::STORE_AWAY, format!("the result of {run} can't be read: {error}"))
+        let run = describe_run(self.run.as_ref());
+        fail(exit::STORE_UNAVAILABLE, format!("the result of {run} can't be read: {error}"))
     }
 
-    /// A claim whose answer was lost may have been granted. If the store stays away, the lease ends it.
+    /// Withdraws a claim that may have been granted although its response was lost. If the store
+    /// stays unavailable, the lease expires instead.
     fn withdraw(&self) {
-        let _ = self.slot.store.withdraw(&self.slot.key, self.token, after(SELDOM));
+        let _ = self.slot.store.withdraw(&self.slot.key, self.token, after(CLAIM_INTERVAL));
     }
 
-    /// Shows the spool until it is time for the next claim. It returns an exit if the run is over.
+    /// Streams the spool until the next claim is due. Returns an exit if the run has finished.
     fn watch(&mut self, until: Instant) -> Result<(), NoLead> {
         let id = self.slot.key.id();
-        let mut has_news = false;
+        let mut is_notified = false;
         loop {
-            // Not before the leader has stored the result: our caller's next command would still meet this run.
+            // Exiting before the leader has stored the result would let the caller's next command
+            // join this same run.
             if let Some(code) = self.show_spool()?
                 && self.spool.as_ref().is_some_and(|spool| spool.is_settled)
             {
                 return self.end_with(code);
             }
-            if has_news || Instant::now() >= until {
+            if is_notified || Instant::now() >= until {
                 return Ok(());
             }
-            let until = if self.spool.is_some() { until.min(after(TICK)) } else { until };
-            let mut hear = |heard| has_news |= heard == Heard::Any || heard == Heard::Record(id);
-            match &mut self.news {
-                Some(news) => {
-                    if news.wait(until, &mut hear).is_err() {
-                        self.news = None;
+            let until = if self.spool.is_some() { until.min(after(POLL_INTERVAL)) } else { until };
+            let mut on_notification = |notification| {
+                is_notified |= notification == Heard::Any || notification == Heard::Record(id);
+            };
+            match &mut self.listener {
+                Some(listener) => {
+                    if listener.wait(until, &mut on_notification).is_err() {
+                        self.listener = None;
                     }
                 }
                 None => thread::sleep(until.saturating_duration_since(Instant::now())),
@@ -492,30 +507,31 @@ impl Caller<'_> {
         }
     }
 
-    /// A result in the spool comes before anything that the store says: it is the one we have shown.
+    /// Exits if the spool has a result. It takes precedence over the store, because its output has
+    /// already been printed.
     fn end_with_spool(&mut self) -> Result<(), NoLead> {
         self.show_spool()?.map_or(Ok(()), |code| self.end_with(code))
     }
 
-    /// Returns the exit code, if the spool has it.
+    /// Prints new output from the spool, and returns the exit code if the spool has it.
     fn show_spool(&mut self) -> std::io::Result<Option<u8>> {
-        let screen = (!self.options.no_capture).then_some(&mut self.screen);
-        self.spool.as_mut().map_or(Ok(None), |spool| spool.show(screen))
+        let printer = (!self.options.no_capture).then_some(&mut self.printer);
+        self.spool.as_mut().map_or(Ok(None), |spool| spool.show(printer))
     }
 }
 
-fn named(run: Option<&Run>) -> String {
+fn describe_run(run: Option<&Run>) -> String {
     run.map_or_else(|| "an earlier run".into(), |run| format!("the run on {run}"))
 }
 
 fn unknown<T>(lost: Option<&Run>) -> Result<T, NoLead> {
-    let lost = named(lost);
+    let lost = describe_run(lost);
     let why =
         format!("{lost} has no result, and may have taken effect; check that, then use --anew");
-    refuse(exit::UNKNOWN, why)
+    fail(exit::UNKNOWN, why)
 }
 
-fn not_ours<T>() -> Result<T, NoLead> {
+fn foreign_record<T>() -> Result<T, NoLead> {
     let why = "another program or a later version has written this job's record; evict it, or use another --key";
-    refuse(exit::OWN_ERROR, why)
+    fail(exit::OWN_ERROR, why)
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::after;
-use super::exit::{is_watched, say};
+use super::exit::{is_interactive, notify};
 use super::options::Options;
 use super::record::Run;
 
@@ -22,7 +22,7 @@ pub struct WaitTimer {
 impl WaitTimer {
     pub fn start(options: &Options) -> Self {
         // `--verbose` reports each run immediately, so it needs no notice.
-        let wants_notice = is_watched(options) && !options.verbose;
+        let wants_notice = is_interactive(options) && !options.verbose;
         Self {
             deadline: options.wait.map(after),
             notice_at: wants_notice.then(|| after(NOTICE_DELAY)),
@@ -40,7 +40,7 @@ impl WaitTimer {
         let remaining = Some(self.remaining()).filter(|it| !it.is_zero())?;
         match (self.notice_at.map(|at| at.saturating_duration_since(Instant::now())), run) {
             (Some(Duration::ZERO), Some(run)) => {
-                say(format_args!("waits for the run on {run}"));
+                notify(format_args!("waits for the run on {run}"));
                 self.notice_at = None;
             }
             (Some(Duration::ZERO) | None, _) => {}

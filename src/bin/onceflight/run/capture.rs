@@ -1,18 +1,19 @@
-//! Catches what the job writes, passes it on, and records it.
+//! Captures the job's output, forwards it, and records it.
 //!
-//! Where our own stream is a terminal, the job gets one too, so that it writes line by line and in colour. Elsewhere it gets a pipe.
+//! If the stream of this process is a terminal, the job gets a pseudo-terminal, so that its output
+//! stays line-buffered and coloured. Otherwise it gets a pipe.
 
 use std::fs::File;
 use std::io::{self, IsTerminal, PipeReader, Read};
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
 
-use super::output::{MOST, Output, PIECE, Stream};
+use super::output::{MAX_CHUNK, MAX_STORED, Output, Stream};
 use super::relay::Relay;
 use super::spool::SpoolWriter;
 use super::{after, system};
 
-/// Where a job's output goes: to the store, to followers on this machine, and to our own streams.
+/// The destinations of a job's output: the store, local followers, and this process's streams.
 pub struct Recording {
     pub output: Output,
     pub stdout_len: u64,
@@ -37,7 +38,7 @@ pub struct Tap {
 }
 
 impl Tap {
-    /// Returns the job's end, too.
+    /// Returns the tap and the descriptor that the job writes to.
     pub fn open(stream: Stream) -> io::Result<(Self, OwnedFd)> {
         let to = stream.open()?;
         let (from, jobs) = if to.is_terminal()
@@ -52,36 +53,37 @@ impl Tap {
         Ok((Self { stream, from }, jobs))
     }
 
-    /// Our terminal and the job's, if it has one.
+    /// Returns this process's terminal and the job's pseudo-terminal, if it has one.
     pub fn terminals(&self) -> Option<(File, File)> {
         let ours = self.stream.open().ok().filter(IsTerminal::is_terminal)?;
         Some((ours, self.from.try_clone().ok()?))
     }
 
-    /// Copies one piece. `None`: this tap is to be closed.
+    /// Copies one chunk. Returns `None` at the end of the stream.
     fn copy(&mut self, buffer: &mut [u8], recording: &mut Recording) -> Option<usize> {
-        // A terminal ends with an error.
+        // A pseudo-terminal reports its end as an error.
         let len = self.from.read(buffer).ok().filter(|len| *len > 0)?;
         recording.push(self.stream, &buffer[..len]);
         Some(len)
     }
 }
 
-/// Copies until the taps end. Programs that the job leaves behind may keep them open: they have a moment after `job_runs` has closed.
+/// Copies until the taps close. Background processes of the job may keep them open, so copying also
+/// stops shortly after `job_runs` closes.
 pub fn copy(mut taps: Vec<Tap>, job_runs: &PipeReader, recording: &mut Recording) {
-    const MOMENT: Duration = Duration::from_millis(250);
-    let mut buffer = vec![0; PIECE];
+    const DRAIN_TIMEOUT: Duration = Duration::from_millis(250);
+    let mut buffer = vec![0; MAX_CHUNK];
     let (mut until, mut late) = (None::<Instant>, 0);
     while !taps.is_empty() {
         let mut files: Vec<_> = taps.iter().map(|tap| tap.from.as_fd()).collect();
         files.extend(until.is_none().then(|| job_runs.as_fd()));
         let left = until.map(|until| until.saturating_duration_since(Instant::now()));
         let Ok(ready) = system::readable(&files, left) else { break };
-        if !ready.contains(&true) || late > MOST {
+        if !ready.contains(&true) || late > MAX_STORED {
             break;
         }
         if ready.get(taps.len()) == Some(&true) {
-            until = Some(after(MOMENT));
+            until = Some(after(DRAIN_TIMEOUT));
         }
         let mut ready = ready.into_iter();
         taps.retain_mut(|tap| {

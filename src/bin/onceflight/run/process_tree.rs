@@ -1,0 +1,111 @@
+//! The job's process and its descendants.
+//!
+//! The job stays in this process group, so it has the terminal, and keyboard signals and `kill --
+//! -GROUP` reach it as they would without onceflight. To stop the job, its processes are looked up
+//! in `/proc`. None can escape, because this process is a subreaper.
+
+use std::collections::HashMap;
+use std::process::{Command, ExitStatus};
+use std::time::{Duration, Instant};
+use std::{fs, io, thread};
+
+use libc::{SIGCONT, SIGKILL, SIGTERM, pid_t};
+
+use super::system;
+
+/// The grace period between SIGTERM and SIGKILL.
+const GRACE: Duration = Duration::from_secs(10);
+
+pub struct ProcessTree {
+    root: pid_t,
+    status: Option<ExitStatus>,
+    /// Children inherited from a shell that started this program with `exec`.
+    inherited: Vec<pid_t>,
+}
+
+impl ProcessTree {
+    pub fn start(mut command: Command) -> io::Result<Self> {
+        let inherited = fs::read_to_string("/proc/thread-self/children").unwrap_or_default();
+        let inherited = inherited.split_whitespace().flat_map(str::parse).collect();
+        system::tie(&mut command);
+        Ok(Self { root: command.spawn()?.id().cast_signed(), status: None, inherited })
+    }
+
+    /// Reaps children, and returns the exit status of the root process if it has exited.
+    pub fn status(&mut self) -> Option<ExitStatus> {
+        while let Some((process, status)) = system::reap() {
+            if process == self.root {
+                self.status.get_or_insert(status);
+            }
+        }
+        self.status
+    }
+
+    /// Signals only the root process, which may have its own way to stop its children.
+    pub fn send(&self, signal: i32) {
+        if self.status.is_none() {
+            system::send(signal, self.root);
+        }
+    }
+
+    /// Terminates all processes. Only those of another user and those blocked in the kernel can
+    /// survive this.
+    pub fn stop(&mut self) {
+        const PAUSE: Duration = Duration::from_millis(20);
+        let began = Instant::now();
+        for process in self.live() {
+            system::send(SIGTERM, process);
+            system::send(SIGCONT, process);
+        }
+        while began.elapsed() < GRACE * 2 {
+            let live = self.live();
+            if live.is_empty() {
+                return;
+            }
+            if began.elapsed() > GRACE {
+                for process in live {
+                    system::send(SIGKILL, process);
+                }
+            }
+            // There is no notification when a grandchild exits.
+            thread::sleep(PAUSE);
+        }
+    }
+
+    /// Lists the live processes, parents first, so that no script continues with its next line.
+    fn live(&mut self) -> Vec<pid_t> {
+        let mut live = Vec::from_iter(self.status().is_none().then_some(self.root));
+        let mut children = children();
+        let ours = children.remove(&std::process::id().cast_signed()).unwrap_or_default();
+        let is_orphan = |child: &pid_t| *child != self.root && !self.inherited.contains(child);
+        live.extend(ours.into_iter().filter(is_orphan));
+        let mut next = 0;
+        while let Some(parent) = live.get(next) {
+            live.extend(children.remove(parent).unwrap_or_default());
+            next += 1;
+        }
+        live
+    }
+}
+
+/// Maps each process on this machine to its children.
+fn children() -> HashMap<pid_t, Vec<pid_t>> {
+    let mut children = HashMap::<_, Vec<_>>::new();
+    // The `/proc` of another PID namespace numbers the same processes differently.
+    let us = fs::read_link("/proc/self").ok().and_then(|us| us.to_str()?.parse().ok());
+    if us != Some(std::process::id()) {
+        return children;
+    }
+    let parent_and_pid = |entry: fs::DirEntry| {
+        let process = entry.file_name().to_str()?.parse().ok()?;
+        let about = fs::read(entry.path().join("stat")).ok()?;
+        // The format is "PID (NAME) STATE PPID ...", and NAME may contain any character.
+        let after_name = str::from_utf8(about.rsplit(|&byte| byte == b')').next()?).ok()?;
+        Some((after_name.split_whitespace().nth(1)?.parse().ok()?, process))
+    };
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    for (parent, process) in entries.filter_map(parent_and_pid) {
+        children.entry(parent).or_default().push(process);
+    }
+    children
+}
