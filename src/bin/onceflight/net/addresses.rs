@@ -1,4 +1,4 @@
-//! Connects to a name that may have several addresses, some of them of machines that are gone.
+//! Connects to a host with several addresses, some of which may be unresponsive.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,29 +9,29 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-/// So long after one address, the next one is tried beside it (RFC 8305).
-const HEAD_START: Duration = Duration::from_millis(250);
+/// The delay before the next address is tried concurrently (RFC 8305).
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// An address that didn't answer in time is tried last for so long.
-const REMEMBERED: Duration = Duration::from_secs(30);
+/// How long an address that timed out is tried last.
+const PENALTY: Duration = Duration::from_secs(30);
 
 /// A host and a port.
 pub struct Addresses {
     /// Without the brackets of an IPv6 address.
     host: String,
     port: u16,
-    silent: Mutex<Vec<(SocketAddr, Instant)>>,
+    unresponsive: Mutex<Vec<(SocketAddr, Instant)>>,
 }
 
 impl Addresses {
     pub fn new(host: String, port: u16) -> Self {
-        Self { host, port, silent: Mutex::default() }
+        Self { host, port, unresponsive: Mutex::default() }
     }
 
-    /// The first connection that comes about.
+    /// Returns the first connection that is established.
     ///
     /// # Errors
-    /// What the last address refused it with.
+    /// Returns the last error if all addresses fail.
     pub async fn connect(&self) -> io::Result<TcpStream> {
         self.connect_to(lookup_host((&*self.host, self.port)).await?.collect()).await
     }
@@ -40,8 +40,8 @@ impl Addresses {
         if let [only] = addresses[..] {
             return TcpStream::connect(only).await;
         }
-        self.silent.lock().retain(|(_, since)| since.elapsed() < REMEMBERED);
-        addresses.sort_by_key(|address| self.is_silent(address));
+        self.unresponsive.lock().retain(|(_, since)| since.elapsed() < PENALTY);
+        addresses.sort_by_key(|address| self.is_unresponsive(address));
         let mut error = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
         let (mut waiting, mut trying) = (addresses.into_iter(), JoinSet::new());
         let mut tried = Vec::new();
@@ -50,11 +50,11 @@ impl Addresses {
                 tried.push(address);
                 trying.spawn(async move { (address, TcpStream::connect(address).await) });
             }
-            let limit = if waiting.len() > 0 { HEAD_START } else { Duration::MAX };
+            let limit = if waiting.len() > 0 { ATTEMPT_DELAY } else { Duration::MAX };
             match timeout(limit, trying.join_next()).await {
                 Ok(Some(Ok((address, Ok(stream))))) => {
-                    let silent = tried.into_iter().filter(|it| *it != address);
-                    self.silent.lock().extend(silent.map(|it| (it, Instant::now())));
+                    let unresponsive = tried.into_iter().filter(|it| *it != address);
+                    self.unresponsive.lock().extend(unresponsive.map(|it| (it, Instant::now())));
                     return Ok(stream);
                 }
                 Ok(Some(Ok((_, Err(refusal))))) => error = refusal,
@@ -65,8 +65,8 @@ impl Addresses {
         }
     }
 
-    fn is_silent(&self, address: &SocketAddr) -> bool {
-        self.silent.lock().iter().any(|(it, _)| it == address)
+    fn is_unresponsive(&self, address: &SocketAddr) -> bool {
+        self.unresponsive.lock().iter().any(|(it, _)| it == address)
     }
 }
 
@@ -78,8 +78,8 @@ mod tests {
 
     use super::*;
 
-    /// Neither takes nor refuses a connection, as a machine that is gone: its queue is full.
-    async fn silent() -> (Socket, Vec<JoinSet<io::Result<TcpStream>>>, SocketAddr) {
+    /// Returns an address that behaves like a dead host, because its backlog is full.
+    async fn unresponsive() -> (Socket, Vec<JoinSet<io::Result<TcpStream>>>, SocketAddr) {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
         socket.listen(0).unwrap();
@@ -97,21 +97,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_address_that_answers_is_enough() {
-        let (_socket, _queue, silent) = silent().await;
+    async fn one_responsive_address_is_enough() {
+        let (_socket, _queue, unresponsive) = unresponsive().await;
         let alive = TcpListener::bind("127.0.0.1:0").unwrap();
         let alive = alive.local_addr().unwrap();
         let host = Addresses::new("shop.example".into(), 80);
-        let stream = host.connect_to(vec![silent, alive]).await.unwrap();
+        let stream = host.connect_to(vec![unresponsive, alive]).await.unwrap();
         assert_eq!(stream.peer_addr().unwrap(), alive);
-        // The next request doesn't wait for the silent one.
-        assert!(host.is_silent(&silent) && !host.is_silent(&alive));
-        host.connect_to(vec![silent, alive]).await.unwrap();
-        assert_eq!(host.silent.lock().len(), 1);
+        // The next request does not wait for the unresponsive address.
+        assert!(host.is_unresponsive(&unresponsive) && !host.is_unresponsive(&alive));
+        host.connect_to(vec![unresponsive, alive]).await.unwrap();
+        assert_eq!(host.unresponsive.lock().len(), 1);
     }
 
     #[tokio::test]
-    async fn a_refusal_is_told_if_all_refuse() {
+    async fn error_is_returned_if_all_addresses_fail() {
         let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let host = Addresses::new("shop.example".into(), 80);
         let error = host.connect_to(vec![closed, closed]).await.unwrap_err();

@@ -1,4 +1,4 @@
-//! The body of a request or of a response. A body that breaks off never looks whole.
+//! Request and response bodies. A truncated body never appears complete.
 
 use std::mem;
 use std::pin::Pin;
@@ -10,24 +10,24 @@ use hyper::body::Incoming;
 
 use super::BoxError;
 
-/// The next frame of a body.
+/// The result of polling a body for its next frame.
 pub type Polled = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
 
 pub enum Body {
-    /// All that is left of it.
+    /// The remainder of the body is in memory.
     Whole(Bytes),
-    Coming(Box<dyn Source>),
-    /// It has broken off. Each further read fails.
+    Streaming(Box<dyn Source>),
+    /// The body failed, and every further read fails too.
     Cut,
 }
 
-/// Where the rest of a body comes from. It is dropped with its last frame or its first error.
+/// The source of a streaming body. It is dropped after its last frame or its first error.
 pub trait Source: Send {
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Polled;
-    /// Whether the latest frame was the last one.
+    /// Returns whether the most recent frame was the last one.
     fn has_ended(&self) -> bool;
     fn size_hint(&self) -> SizeHint;
-    /// Called if the whole body has come.
+    /// Called once the body has been received completely.
     fn finish(self: Box<Self>) {}
 }
 
@@ -46,14 +46,14 @@ impl http_body::Body for Body {
             Self::Whole(bytes) if bytes.is_empty() => return Poll::Ready(None),
             Self::Whole(bytes) => return Poll::Ready(Some(Ok(Frame::data(mem::take(bytes))))),
             Self::Cut => return Poll::Ready(Some(Err("the body has broken off".into()))),
-            Self::Coming(source) => source,
+            Self::Streaming(source) => source,
         };
         let frame = ready!(source.poll_frame(cx));
         match &frame {
             Some(Ok(frame)) if frame.is_data() && !source.has_ended() => {}
             Some(Err(_)) => *self = Self::Cut,
             _ => {
-                if let Self::Coming(source) = mem::replace(&mut *self, Bytes::new().into()) {
+                if let Self::Streaming(source) = mem::replace(&mut *self, Bytes::new().into()) {
                     source.finish();
                 }
             }
@@ -68,14 +68,14 @@ impl http_body::Body for Body {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Self::Coming(source) => source.size_hint(),
+            Self::Streaming(source) => source.size_hint(),
             Self::Cut => SizeHint::new(),
         }
     }
 }
 
-/// The next frame over HTTP/2. hyper takes a stream that was reset with `NO_ERROR` for a whole body. Then half an order would be
-/// executed, or half a page be shared.
+/// Polls an HTTP/2 body. hyper reports a stream that was reset with `NO_ERROR` as complete. This
+/// function reports an error, so that no partial request is executed or partial response shared.
 pub fn poll_http2(body: &mut Incoming, cx: &mut Context<'_>) -> Polled {
     Poll::Ready(match ready!(Pin::new(&mut *body).poll_frame(cx)) {
         None if !body.is_end_stream() => Some(Err("the stream was reset before its end".into())),

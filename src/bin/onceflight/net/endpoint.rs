@@ -1,4 +1,4 @@
-//! A server by its URL, and connections to it.
+//! Parses a server's URL, and connects to the server.
 
 use std::io;
 use std::path::PathBuf;
@@ -24,35 +24,35 @@ use super::addresses::Addresses;
 use super::tls::{self, Certificate};
 use super::{BoxError, Stream};
 
-/// As many headers as nginx takes from a server, and more.
+/// The maximum number of response headers, which exceeds what nginx accepts.
 const MAX_HEADERS: usize = 512;
 
-/// The longest head of a response over HTTP/2, in bytes.
+/// The maximum size of an HTTP/2 response head in bytes.
 const MAX_HEAD: u32 = 256 << 10;
 
-/// Between two tries to get into the queue of a Unix socket.
-const QUEUE: Duration = Duration::from_millis(10);
+/// The retry interval when the backlog of a Unix socket is full.
+const BACKLOG_RETRY: Duration = Duration::from_millis(10);
 
 /// A server: `http://HOST[:PORT][/PATH]`, `https://`, or `unix:SOCKET[:/PATH]`.
 pub struct Endpoint {
-    place: Place,
-    /// What `Host` says.
+    address: Address,
+    /// The value of the `Host` header.
     pub authority: HeaderValue,
     pub target: PathAndQuery,
-    /// For HTTP/1.1, and for HTTP/2.
+    /// The connectors for HTTP/1.1 and HTTP/2, and the name to verify.
     tls: Option<([TlsConnector; 2], ServerName<'static>)>,
 }
 
-enum Place {
+enum Address {
     Network(Addresses),
     Socket(PathBuf),
 }
 
 impl Endpoint {
-    /// `ours`: for a server that asks its clients for a certificate.
+    /// Parses a URL. `ours` is the client certificate for mutual TLS.
     ///
     /// # Errors
-    /// The URL is none of these, or there is no authority to trust.
+    /// Fails if the URL is invalid, or if no trusted CA is found.
     pub fn new(url: &str, ours: Option<Arc<Certificate>>) -> Result<Self, String> {
         if ours.is_some() && !url.to_ascii_lowercase().starts_with("https://") {
             return Err("it has to be https:// to be shown a certificate".into());
@@ -73,7 +73,7 @@ impl Endpoint {
         let target = target.ok_or("it has to be unix:/PATH, or unix:/PATH:/PREFIX")?;
         SockAddr::unix(path).map_err(|error| format!("{path}: {error}"))?;
         let authority = HeaderValue::from_static("localhost");
-        Ok(Self { place: Place::Socket(path.into()), authority, target, tls: None })
+        Ok(Self { address: Address::Socket(path.into()), authority, target, tls: None })
     }
 
     fn in_network(url: &str, ours: Option<Arc<Certificate>>) -> Result<Self, String> {
@@ -99,27 +99,29 @@ impl Endpoint {
         };
         let port = authority.port_u16().unwrap_or(if tls.is_some() { 443 } else { 80 });
         Ok(Self {
-            place: Place::Network(Addresses::new(host, port)),
+            address: Address::Network(Addresses::new(host, port)),
             authority: HeaderValue::from_str(authority.as_str()).map_err(|e| e.to_string())?,
             target: url.path_and_query().cloned().unwrap_or(PathAndQuery::from_static("/")),
             tls,
         })
     }
 
-    /// A new connection, without anything said on it. `is_http2`: what TLS offers.
+    /// Opens a connection. `is_http2` selects the protocol that ALPN offers.
     pub async fn dial(&self, is_http2: bool) -> io::Result<Stream> {
-        let stream = match &self.place {
-            Place::Network(addresses) => addresses.connect().await?,
-            Place::Socket(path) => loop {
+        let stream = match &self.address {
+            Address::Network(addresses) => addresses.connect().await?,
+            Address::Socket(path) => loop {
                 match UnixStream::connect(path).await {
-                    // Its queue is full, and nothing tells when there is room.
-                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => sleep(QUEUE).await,
+                    // The backlog is full, and there is no notification when it drains.
+                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                        sleep(BACKLOG_RETRY).await;
+                    }
                     connected => return connected.map(Stream::from),
                 }
             },
         };
         stream.set_nodelay(true)?;
-        // A response may be waited for as long as it takes, but not from a machine that is gone.
+        // Responses have no overall timeout, so keepalive probes must detect a dead host.
         let probes = TcpKeepalive::new().with_time(Duration::from_secs(60));
         SockRef::from(&stream).set_tcp_keepalive(&probes)?;
         let Some((connectors, name)) = &self.tls else { return Ok(stream.into()) };
@@ -127,12 +129,12 @@ impl Endpoint {
         Ok(Stream::tls(stream.map_err(tls::with_advice)?))
     }
 
-    /// Sends a request of the program's own, on a new connection that the current runtime drives.
+    /// Sends one request on a new connection, which the current runtime drives.
     pub async fn send(
         &self,
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, BoxError> {
-        // What can be read in one way only is read, as nginx does.
+        // Like nginx, the parser accepts malformed headers that are unambiguous.
         let mut http1 = http1::Builder::new();
         http1
             .max_headers(MAX_HEADERS)
@@ -145,7 +147,7 @@ impl Endpoint {
         Ok(sender.send_request(request).await?)
     }
 
-    /// A new connection with HTTP/2, which the server is taken to speak.
+    /// Opens an HTTP/2 connection with prior knowledge.
     pub async fn connect_http2<B>(&self) -> io::Result<http2::SendRequest<B>>
     where
         B: Body<Data = Bytes, Error: Into<BoxError>> + Send + Unpin + 'static,

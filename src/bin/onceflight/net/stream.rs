@@ -1,4 +1,4 @@
-//! A connection with TLS or without, in either direction, or to a backend's Unix socket.
+//! A TCP, TLS or Unix connection to a client or a server.
 
 use std::io::{self, IoSlice};
 use std::net::Shutdown;
@@ -13,19 +13,20 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsStream;
 
-use super::Patience;
+use super::IdleTimer;
 
-/// Clones are the same connection: one task may read while another one writes.
+/// Clones share the connection, so one task can read while another writes.
 #[derive(Clone)]
 pub struct Stream(Arc<Mutex<Connection>>);
 
 struct Connection {
     kind: Kind,
-    /// It was cut here, or a write has met its reset. The kernel says so once, and then reads end as if all had come.
+    /// The connection was aborted locally, or a write saw a reset. The kernel reports a reset only
+    /// once, and later reads would look like a clean EOF.
     is_broken: bool,
-    /// A write fails once the other side has taken nothing for so long.
+    /// A write fails if it makes no progress for this long.
     write_limit: Duration,
-    patience: Patience,
+    idle_timer: IdleTimer,
 }
 
 enum Kind {
@@ -52,16 +53,17 @@ impl Stream {
     }
 
     fn of(kind: Kind) -> Self {
-        let (write_limit, patience) = (Duration::MAX, Patience::default());
-        Self(Arc::new(Mutex::new(Connection { kind, is_broken: false, write_limit, patience })))
+        let (write_limit, idle_timer) = (Duration::MAX, IdleTimer::default());
+        Self(Arc::new(Mutex::new(Connection { kind, is_broken: false, write_limit, idle_timer })))
     }
 
-    /// From now on, a write fails once the other side has taken nothing for so long.
+    /// Sets the time after which a write that makes no progress fails.
     pub fn limit_writes(&self, limit: Duration) {
         self.0.lock().write_limit = limit;
     }
 
-    /// Ends both directions for all clones. TLS says no goodbye, so the other side can tell that a message was cut off.
+    /// Shuts down both directions for all clones. No TLS `close_notify` is sent, so the peer can
+    /// detect the truncation.
     pub fn cut(&self) {
         let mut connection = self.0.lock();
         connection.is_broken = true;
@@ -72,8 +74,9 @@ impl Stream {
         };
     }
 
-    /// Has the connection end with a reset, or no longer: with the last clone, or with the process. Without TLS, only a reset says
-    /// that a message without a length was cut off. Returns whether this connection needs that, and has taken it.
+    /// Sets whether closing the socket, even by process exit, sends a reset. Without TLS, only a
+    /// reset signals that a close-delimited message was truncated. Returns `true` if the connection
+    /// is plain TCP and the option was set.
     pub fn set_reset(&self, resets: bool) -> bool {
         let linger = resets.then_some(Duration::ZERO);
         match &self.0.lock().kind {
@@ -82,14 +85,14 @@ impl Stream {
         }
     }
 
-    /// Whether the other side has said that it says no more. It counts what the socket knows, and not what can be read: a
-    /// request may still lie there, or the end of TLS.
+    /// Returns whether the peer has closed its write side. This checks the socket's state instead
+    /// of reading, because a request or a TLS alert may still be buffered.
     pub fn poll_end(&self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
         let connection = self.0.lock();
         let stream = match &connection.kind {
             Kind::Plain(stream) => stream,
             Kind::Tls(stream) => stream.get_ref().0,
-            // No client comes that way.
+            // Clients never connect over Unix sockets.
             Kind::Unix(_) => return Poll::Ready(Ok(false)),
         };
         if let Some(error) = stream.take_error()? {
@@ -100,7 +103,7 @@ impl Stream {
     }
 }
 
-/// What all kinds do in the same way.
+/// Calls a method on the underlying stream, whichever kind it is.
 macro_rules! either {
     ($connection:expr, $name:ident($($argument:expr),*)) => {
         match &mut $connection.kind {
@@ -114,7 +117,8 @@ macro_rules! either {
 type Written<T> = Poll<io::Result<T>>;
 
 impl Connection {
-    /// A reset behind the other side's end is `BrokenPipe`. Then all has come.
+    /// Records the result of a write. `BrokenPipe` is a reset after the peer's FIN, in which case
+    /// the input is still complete.
     fn wrote(&mut self, cx: &mut Context<'_>, written: Written<usize>) -> Written<usize> {
         self.is_broken |=
             matches!(&written, Poll::Ready(Err(it)) if it.kind() != io::ErrorKind::BrokenPipe);
@@ -123,10 +127,10 @@ impl Connection {
 
     fn timed<T>(&mut self, cx: &mut Context<'_>, written: Written<T>) -> Written<T> {
         if written.is_ready() {
-            self.patience.restart();
+            self.idle_timer.restart();
             return written;
         }
-        self.patience.poll(cx, self.write_limit).map(|()| Err(io::ErrorKind::TimedOut.into()))
+        self.idle_timer.poll(cx, self.write_limit).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 }
 
@@ -136,11 +140,11 @@ impl AsyncRead for Stream {
         cx: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let (mut connection, room) = (self.0.lock(), into.remaining());
+        let (mut connection, capacity) = (self.0.lock(), into.remaining());
         ready!(either!(connection, poll_read(cx, into)))?;
-        // TLS has an end of its own.
+        // TLS detects truncation by itself.
         let is_cut = connection.is_broken && !matches!(connection.kind, Kind::Tls(_));
-        if is_cut && into.remaining() == room {
+        if is_cut && into.remaining() == capacity {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
         Poll::Ready(Ok(()))

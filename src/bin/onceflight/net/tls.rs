@@ -1,4 +1,4 @@
-//! What TLS is spoken with: to clients, and to a backend.
+//! TLS configuration for clients and for the backend.
 
 use std::io;
 use std::sync::Arc;
@@ -20,10 +20,10 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// What the proxy shows its clients, or its backend: a certificate and its key, in two PEM files that can be read again.
+/// A server or client certificate and its key, loaded from two PEM files that can be reloaded.
 #[derive(Debug)]
 pub struct Certificate {
-    /// What the names of their flags begin with.
+    /// The common prefix of the two flags, for error messages.
     flags: &'static str,
     files: [String; 2],
     current: RwLock<Arc<CertifiedKey>>,
@@ -31,22 +31,22 @@ pub struct Certificate {
 
 impl Certificate {
     /// # Errors
-    /// Which file can't be used, and why.
+    /// The message names the invalid file and the cause.
     pub fn read(flags: &'static str, certificate: &str, key: &str) -> Result<Arc<Self>, String> {
         let current = RwLock::new(Arc::new(certified(flags, certificate, key)?));
         Ok(Arc::new(Self { flags, files: [certificate.into(), key.into()], current }))
     }
 
-    /// What the files have now.
+    /// Loads the current contents of the files.
     ///
     /// # Errors
-    /// Which file can't be used, and why.
+    /// The message names the invalid file and the cause.
     pub fn read_again(&self) -> Result<CertifiedKey, String> {
         let [certificate, key] = &self.files;
         certified(self.flags, certificate, key)
     }
 
-    /// New connections get this one.
+    /// Replaces the certificate for new connections.
     pub fn replace(&self, new: CertifiedKey) {
         *self.current.write() = Arc::new(new);
     }
@@ -89,10 +89,10 @@ fn certified(flags: &str, certificate: &str, key: &str) -> Result<CertifiedKey, 
         .map_err(|error| format!("{flags}-cert and {flags}-key: {error}"))
 }
 
-/// To clients, with HTTP/2 for those that speak it.
+/// Builds the acceptor for clients, which offers HTTP/2 and HTTP/1.1.
 ///
 /// # Errors
-/// There is no version of TLS that both sides could speak.
+/// Fails if the provider supports no safe TLS version.
 pub fn acceptor(certificate: Arc<Certificate>) -> Result<TlsAcceptor, String> {
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
@@ -103,10 +103,10 @@ pub fn acceptor(certificate: Arc<Certificate>) -> Result<TlsAcceptor, String> {
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
-/// To a backend whose certificate an authority of this system has signed: for HTTP/1.1, and for HTTP/2.
+/// Builds the HTTP/1.1 and HTTP/2 connectors for a backend, trusting the system's CAs.
 ///
 /// # Errors
-/// The system has none.
+/// Fails if the system has no CA certificates.
 pub fn connectors(ours: Option<Arc<Certificate>>) -> Result<[TlsConnector; 2], String> {
     let mut roots = RootCertStore::empty();
     let found = rustls_native_certs::load_native_certs();
@@ -129,7 +129,8 @@ pub fn connectors(ours: Option<Arc<Certificate>>) -> Result<[TlsConnector; 2], S
     Ok([http1, http2].map(|config| TlsConnector::from(Arc::new(config))))
 }
 
-/// A failed handshake with a backend. `openssl req -x509` makes an authority's certificate by default, and rustls names only that fact.
+/// Adds a remedy to a handshake error. `openssl req -x509` creates a CA certificate by default, and
+/// the error from rustls does not say how to avoid that.
 pub fn with_advice(error: io::Error) -> io::Error {
     if !error.to_string().contains("CaUsedAsEndEntity") {
         return error;
@@ -137,7 +138,9 @@ pub fn with_advice(error: io::Error) -> io::Error {
     let advice = "make a self-signed one with -addext basicConstraints=CA:FALSE, and name it in SSL_CERT_FILE";
     io::Error::new(
         error.kind(),
-        format!("invalid peer certificate: it is an authority's; {advice}"),
+        format!(
+            "invalid peer certificate: a CA certificate was used as the server certificate; {advice}"
+        ),
     )
 }
 

@@ -15,7 +15,7 @@ use super::connections::{ConnectionPlace, Serving};
 use super::upload::{Reading, Upload};
 use super::{Handler, IDLE, LINGER, MAX_HEAD, Reply, text};
 use crate::http1::{Framing, NoHead, RawConnection, Reader, RequestTerms, Unreadable, Writer};
-use crate::net::{Body, Patience, Stream};
+use crate::net::{Body, IdleTimer, Stream};
 
 /// For how long a request is still read that isn't right from its beginning, and how long any client may be silent while it is
 /// read in vain.
@@ -33,7 +33,7 @@ pub struct Conversation<'p> {
     writer: Writer,
     /// How long the client may be silent within a request, and may take for a head.
     limit: Duration,
-    silence: Patience,
+    silence: IdleTimer,
     /// Part of a head has come.
     in_head: bool,
     /// A probe was sent to it during this request.
@@ -64,7 +64,7 @@ impl<'p> Conversation<'p> {
             writer: Writer::new(stream.clone()),
             stream,
             limit,
-            silence: Patience::default(),
+            silence: IdleTimer::default(),
             in_head: false,
             was_probed: false,
         }

@@ -23,7 +23,7 @@ use super::connections::{ConnectionPlace, Serving};
 use super::upload::{Reading, Upload};
 use super::{Handler, IDLE, Reply};
 use crate::http1::RawConnection;
-use crate::net::{BoxError, Patience, Polled};
+use crate::net::{BoxError, IdleTimer, Polled};
 
 /// The longest head that is read, so that it can be refused alone. Past that, all requests of its connection end.
 const MAX_HEAD_READ: u32 = 256 << 10;
@@ -75,7 +75,7 @@ pub async fn converse(
         .initial_connection_window_size(MAX_UNREAD_TOGETHER)
         .max_send_buf_size(MAX_UNSENT);
     let mut connection = pin!(http2.serve_connection(TokioIo::new(connection.open()), service));
-    let (mut turn, mut idleness, mut is_closing) = (0, Patience::default(), false);
+    let (mut turn, mut idleness, mut is_closing) = (0, IdleTimer::default(), false);
     let conversing = poll_fn(|cx| {
         client.task.register(cx.waker());
         if !is_closing && client.can_leave() {

@@ -24,14 +24,14 @@ use super::LINGER;
 use super::client::Client;
 use crate::http1::Reader;
 use crate::net::body::poll_http2;
-use crate::net::{Body, Patience, Polled, Source};
+use crate::net::{Body, IdleTimer, Polled, Source};
 
 pub struct Upload {
     /// `None` only while it is dropped.
     reading: Option<Reading>,
     /// How long the client may be silent within it.
     limit: Duration,
-    silence: Patience,
+    silence: IdleTimer,
 }
 
 pub enum Reading {
@@ -51,8 +51,8 @@ pub enum Reading {
 
 impl Upload {
     pub fn body(reading: Reading, limit: Duration) -> Body {
-        let silence = Patience::default();
-        Body::Coming(Box::new(Self { reading: Some(reading), limit, silence }))
+        let silence = IdleTimer::default();
+        Body::Streaming(Box::new(Self { reading: Some(reading), limit, silence }))
     }
 }
 

@@ -14,7 +14,7 @@ use super::protocol::Protocol;
 use super::silence::{RequestBody, Silence};
 use super::{Exchange, Failure, Requester};
 use crate::http1::ResponseHead;
-use crate::net::{Endpoint, Patience};
+use crate::net::{Endpoint, IdleTimer};
 use crate::proxy::headers::{end_to_end, signs_in};
 
 /// During the execution of a key, the backend may be silent for so many times its limit, and at most an hour longer. The client gets its
@@ -25,7 +25,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 pub struct Connection {
     pub protocol: Protocol,
     silence: Arc<Silence>,
-    pub patience: Patience,
+    pub idle_timer: IdleTimer,
     /// Somebody is signed in on it, so it isn't for others.
     pub is_personal: bool,
 }
@@ -33,8 +33,8 @@ pub struct Connection {
 impl Connection {
     pub async fn new(to: &Endpoint, is_http2: bool, limit: Duration) -> io::Result<Box<Self>> {
         let protocol = Protocol::new(to, is_http2, limit).await?;
-        let (silence, patience) = Default::default();
-        Ok(Box::new(Self { protocol, silence, patience, is_personal: false }))
+        let (silence, idle_timer) = Default::default();
+        Ok(Box::new(Self { protocol, silence, idle_timer, is_personal: false }))
     }
 
     /// Sends a request, and waits for the head of its response. After `NeverSent`, the body is still there.
@@ -44,7 +44,7 @@ impl Connection {
         body: &mut Option<RequestBody>,
         exchange: &Exchange,
     ) -> Result<ResponseHead, Failure> {
-        let Self { protocol, silence, patience, is_personal } = self;
+        let Self { protocol, silence, idle_timer, is_personal } = self;
         *is_personal |= signs_in(&head.headers, &AUTHORIZATION);
         silence.restart(); // each request has the whole limit
         let pass_interim = |mut interim: response::Parts| {
@@ -63,11 +63,11 @@ impl Connection {
                 *is_personal |= answer.as_ref().is_ok_and(asks);
                 return Poll::Ready(answer);
             }
-            patience.restart_at(silence.since());
+            idle_timer.restart_at(silence.since());
             loop {
                 let is_after_504 = *is_execution && send_504.is_none();
                 let longer = || limit.saturating_mul(LIMIT_FACTOR).min(limit.saturating_add(HOUR));
-                ready!(patience.poll(cx, if is_after_504 { longer() } else { *limit }));
+                ready!(idle_timer.poll(cx, if is_after_504 { longer() } else { *limit }));
                 match send_504.take() {
                     Some(send_504) if *is_execution => send_504.notify_one(),
                     _ => return Poll::Ready(Err(Failure::Slow)),

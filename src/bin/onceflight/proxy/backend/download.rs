@@ -28,14 +28,14 @@ pub fn body(mut on: Box<Connection>, pool: &Arc<Pool>, head: &HeaderMap, limit: 
     }
     // Events come when there are some.
     let limit = if is_endless(head) || is_grpc(head) { Duration::MAX } else { limit };
-    on.patience.restart();
-    Body::Coming(Box::new(Download { connection: on, pool: Arc::clone(pool), limit }))
+    on.idle_timer.restart();
+    Body::Streaming(Box::new(Download { connection: on, pool: Arc::clone(pool), limit }))
 }
 
 impl Source for Download {
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Polled {
         let Poll::Ready(frame) = self.connection.protocol.poll_frame(cx) else {
-            ready!(self.connection.patience.poll(cx, self.limit));
+            ready!(self.connection.idle_timer.poll(cx, self.limit));
             let why = "the backend is silent in the midst of its response";
             log::warn!("{why}");
             return Poll::Ready(Some(Err(io::Error::new(io::ErrorKind::TimedOut, why).into())));
@@ -43,7 +43,7 @@ impl Source for Download {
         if let Some(Err(error)) = &frame {
             log::warn!("the backend's response ended too early: {error}");
         }
-        self.connection.patience.restart();
+        self.connection.idle_timer.restart();
         Poll::Ready(frame)
     }
 

@@ -101,7 +101,7 @@ impl Pool {
         if !connection.protocol.rest() || connection.is_personal {
             return;
         }
-        connection.patience.rest();
+        connection.idle_timer.rest();
         let most = if self.keep_alive.keeps.load(Relaxed) { self.most } else { self.most.min(FEW) };
         let mut idle = self.connections.lock();
         if idle.len() >= most {

@@ -319,7 +319,11 @@ struct Copying(Body, Option<Collected>);
 
 impl Collected {
     pub fn collect(self, body: Body) -> Body {
-        if body.is_end_stream() { body } else { Body::Coming(Box::new(Copying(body, Some(self)))) }
+        if body.is_end_stream() {
+            body
+        } else {
+            Body::Streaming(Box::new(Copying(body, Some(self))))
+        }
     }
 }
 

@@ -1,0 +1,50 @@
+//! An idle timeout for connections.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use tokio::time::{Instant, Sleep, sleep_until};
+
+/// Measures how long the peer has been idle. It is polled on every wait, so it costs only one clock
+/// read: the timer is moved to a later deadline only after it has fired too early.
+#[derive(Default)]
+pub struct IdleTimer {
+    since: Option<Instant>,
+    timer: Option<Pin<Box<Sleep>>>,
+}
+
+impl IdleTimer {
+    /// Records activity by the peer.
+    pub fn restart(&mut self) {
+        self.since = None;
+    }
+
+    /// Records activity at the given instant. `None` restarts the timer at the next poll.
+    pub fn restart_at(&mut self, then: Option<Instant>) {
+        self.since = then;
+    }
+
+    /// Unregisters the waker, which would otherwise keep the last polling task alive.
+    pub fn rest(&mut self) {
+        if let Some(timer) = &mut self.timer {
+            let _ = timer.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        }
+    }
+
+    /// Becomes ready once the peer has been idle for `limit`.
+    pub fn poll(&mut self, cx: &mut Context<'_>, limit: Duration) -> Poll<()> {
+        let Some(end) = self.since.get_or_insert_with(Instant::now).checked_add(limit) else {
+            return Poll::Pending;
+        };
+        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(end)));
+        if timer.deadline() > end {
+            timer.as_mut().reset(end);
+        }
+        if timer.as_mut().poll(cx).is_ready() {
+            timer.as_mut().reset(end);
+            return timer.as_mut().poll(cx);
+        }
+        Poll::Pending
+    }
+}
