@@ -9,16 +9,16 @@
 
 #[path = "../../src/bin/onceflight/http1/decode.rs"]
 mod decode;
+#[path = "../../src/bin/onceflight/http1/header_case.rs"]
+mod header_case;
+#[path = "../../src/bin/onceflight/http1/malformed.rs"]
+mod malformed;
 #[path = "../../src/bin/onceflight/http1/parse.rs"]
 mod parse;
 #[path = "../../src/bin/onceflight/http1/reader.rs"]
 mod reader;
-#[path = "../../src/bin/onceflight/http1/spelling.rs"]
-mod spelling;
 #[path = "../../src/bin/onceflight/http1/syntax.rs"]
 mod syntax;
-#[path = "../../src/bin/onceflight/http1/unreadable.rs"]
-mod unreadable;
 
 /// Replaces the proxy's socket, which is the reader's default stream.
 mod net {
@@ -111,10 +111,10 @@ async fn our_body(reader: &mut Reader<&[u8]>) -> Option<Vec<u8>> {
 
 async fn our_requests(data: &[u8]) -> Vec<Message> {
     let (mut reader, mut messages) = (Reader::new(data, MAX_HEAD), Vec::new());
-    while let Ok((head, terms)) = poll_fn(|cx| reader.poll_request(cx)).await {
+    while let Ok((head, info)) = poll_fn(|cx| reader.poll_request(cx)).await {
         let Some(body) = our_body(&mut reader).await else { break };
         messages.push(Message::new(request_line(&head), head.headers, body));
-        if !terms.keeps {
+        if !info.is_reusable {
             break;
         }
     }

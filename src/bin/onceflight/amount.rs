@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn ambiguous_amounts_are_rejected_with_the_right_spelling() {
-        for (error, spelling) in [
+        for (error, header_case) in [
             (time("1M").unwrap_err(), "1min"),
             (time("1h 30M").unwrap_err(), "1min"),
             (time("3 Months").unwrap_err(), "30d"),
@@ -135,7 +135,7 @@ mod tests {
             (size("1.024").unwrap_err(), "1024"),
             (size("16 777 216").unwrap_err(), "16M"),
         ] {
-            assert!(error.contains(spelling), "{error}");
+            assert!(error.contains(header_case), "{error}");
         }
         assert_eq!(time("1.500"), Ok(Duration::from_millis(1500)));
         assert_eq!(time("5MIN"), time("5m"));

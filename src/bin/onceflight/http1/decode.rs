@@ -1,5 +1,5 @@
-//! A body from its bytes. Chunks are read strictly (RFC 9112, 7.1): each line ends in CRLF, and has nothing that another reader
-//! could take for an end.
+//! Decodes bodies. Chunked encoding is parsed strictly (RFC 9112, 7.1): each line must end in CRLF,
+//! and must contain nothing that another parser could treat as a line ending.
 
 use std::io;
 use std::mem;
@@ -10,24 +10,24 @@ use http_body::Frame;
 
 use super::syntax::{Framing, is_text, number};
 
-/// The longest line with a chunk's size, and the most that all trailers take, in bytes.
-const MOST: usize = 16 << 10;
+/// The maximum size in bytes of a chunk-size line, and of all trailers together.
+const MAX_LINE: usize = 16 << 10;
 
-/// What comes next.
+/// The decoder's state, named after the input that it expects.
 #[derive(Debug, Default)]
 pub enum Decoder {
-    /// So many bytes, and at least one.
+    /// The remaining bytes of the body, which are never zero.
     Length(u64),
     UntilClose,
     Size,
-    /// So many bytes of a chunk, and at least one.
+    /// The remaining bytes of a chunk, which are never zero.
     Chunk(u64),
     ChunkEnd,
-    /// Those so far, and the bytes that are left for more.
+    /// The trailers so far, and the remaining size budget.
     Trailers(Box<HeaderMap>, usize),
     #[default]
     Ended,
-    /// Nobody knows where the body ends.
+    /// The framing was invalid, so the end of the body is unknown.
     Broken,
 }
 
@@ -41,7 +41,7 @@ impl Decoder {
         }
     }
 
-    /// Takes the next frame from `read`. `None`: the body has ended, or more has to come.
+    /// Takes the next frame from `read`. Returns `None` if the body has ended or needs more input.
     pub fn next(&mut self, read: &mut Bytes) -> io::Result<Option<Frame<Bytes>>> {
         let frame = self.decode(read);
         if frame.is_err() {
@@ -67,14 +67,15 @@ impl Decoder {
                     }
                     return Ok(Some(Frame::data(read.split_to(len))));
                 }
-                // At once, so that the backend doesn't get the head while the end of the line is waited for.
+                // Failing on the first byte keeps the head from being forwarded to the backend
+                // while the rest of the line is awaited.
                 Self::Size if !read[0].is_ascii_hexdigit() => return Err("a chunk has no size"),
                 Self::Size => {
-                    let Some(line) = line(read, MOST)? else { return Ok(None) };
+                    let Some(line) = line(read, MAX_LINE)? else { return Ok(None) };
                     let digits = line.split(|byte| *byte == b';').next().unwrap_or_default();
                     *self = match number(digits.trim_ascii_end(), 16) {
                         None => return Err("a chunk has no size"),
-                        Some(0) => Self::Trailers(Box::default(), MOST),
+                        Some(0) => Self::Trailers(Box::default(), MAX_LINE),
                         Some(len) => Self::Chunk(len),
                     };
                 }
@@ -102,10 +103,10 @@ impl Decoder {
     }
 }
 
-/// Takes a line of at most so many bytes, and returns it without its end.
-fn line(read: &mut Bytes, most: usize) -> Result<Option<Bytes>, &'static str> {
-    let Some(end) = memchr::memchr(b'\n', &read[..read.len().min(most)]) else {
-        return if read.len() < most { Ok(None) } else { Err("a line of the body is too long") };
+/// Takes a line of at most `max` bytes, and returns it without its CRLF.
+fn line(read: &mut Bytes, max: usize) -> Result<Option<Bytes>, &'static str> {
+    let Some(end) = memchr::memchr(b'\n', &read[..read.len().min(max)]) else {
+        return if read.len() < max { Ok(None) } else { Err("a line of the body is too long") };
     };
     if !read[..end].strip_suffix(b"\r").is_some_and(is_text) {
         return Err("a line of the body has a control character, or doesn't end in CRLF");
@@ -125,11 +126,12 @@ fn trailer(line: &[u8]) -> Option<(HeaderName, HeaderValue)> {
 mod tests {
     use super::*;
 
-    /// The data and the trailers, and what is left behind the body. `None`: it is refused, or has no end.
+    /// Returns the data with the trailers, and the bytes after the body, or `None` if the body is
+    /// invalid or incomplete.
     fn decoded(bytes: &str, at_once: usize) -> Option<(String, String)> {
         let (mut decoder, mut read, mut text) = (Decoder::Size, Bytes::new(), String::new());
-        for piece in bytes.as_bytes().chunks(at_once) {
-            read = [&read[..], piece].concat().into();
+        for part in bytes.as_bytes().chunks(at_once) {
+            read = [&read[..], part].concat().into();
             while let Some(frame) = decoder.next(&mut read).ok()? {
                 let more = match frame.into_data() {
                     Ok(data) => String::from_utf8(data.into()).unwrap(),
@@ -142,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_are_the_same_however_they_are_cut() {
+    fn decoding_is_independent_of_read_sizes() {
         for (bytes, text) in [
             ("0\r\n\r\n", ""),
             ("2\r\nab\r\n00A \t;a=\"b;\"\r\n0\r\n\r\n12345\r\n0;c\r\n\r\n", "ab0\r\n\r\n12345"),
@@ -156,9 +158,9 @@ mod tests {
     }
 
     #[test]
-    fn chunks_that_another_reader_could_end_elsewhere_are_refused() {
-        let long = format!("1;{}\r\na\r\n0\r\n\r\n", "x".repeat(MOST));
-        let many = format!("0\r\n{}\r\n", "a: b\r\n".repeat(MOST / 6 + 1));
+    fn ambiguous_chunks_are_rejected() {
+        let long = format!("1;{}\r\na\r\n0\r\n\r\n", "x".repeat(MAX_LINE));
+        let many = format!("0\r\n{}\r\n", "a: b\r\n".repeat(MAX_LINE / 6 + 1));
         for bytes in [
             "\r\n\r\n",
             " 0\r\n\r\n",

@@ -1,7 +1,7 @@
-//! A head from its bytes, and where its body ends (RFC 9112, 6.3).
+//! Parses heads, and determines the framing of their bodies (RFC 9112, 6.3).
 //!
-//! A request that could be read in two ways is refused. Of a response, all is read that can be read in one way, as nginx does: its
-//! request was executed.
+//! An ambiguous request is rejected. Responses are parsed leniently where they are unambiguous, as
+//! in nginx, because their request has already been executed.
 
 use std::fmt;
 use std::mem::MaybeUninit;
@@ -15,37 +15,38 @@ use http::{
 use httparse::{Header, ParserConfig, Status};
 use hyper::ext::ReasonPhrase;
 
-use super::spelling::Spelling;
+use super::header_case::HeaderCase;
+use super::malformed::loses_cookie;
 use super::syntax::{Framing, has, members, number};
-use super::unreadable::loses_cookie;
 
-const MOST_OF_REQUEST: usize = 100;
+const MAX_REQUEST_HEADERS: usize = 100;
 
-/// As many headers as nginx takes from a server, and more.
-const MOST_OF_RESPONSE: usize = 512;
+/// The maximum number of response headers, which exceeds what nginx accepts.
+const MAX_RESPONSE_HEADERS: usize = 512;
 
-/// Room for the headers that the proxy adds: to any message, and to a request that may have a key.
+/// Spare capacity for headers that the proxy adds to any message, and to a request that may have a
+/// key.
 const ADDED: usize = 3;
-const ADDED_TO_ORDER: usize = 7;
+const ADDED_TO_UNSAFE: usize = 7;
 
-/// Why bytes are no head.
+/// The reason why a head is invalid.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Unreadable {
+pub enum ParseError {
     TooLong,
     Invalid(String),
 }
 
-/// How a client wants its request to be read and answered.
+/// The properties of a request that determine how it is read and how its response is written.
 #[derive(Clone, Copy, Debug)]
 #[allow(clippy::struct_excessive_bools, reason = "they are independent of each other")]
-pub struct RequestTerms {
+pub struct RequestInfo {
     pub version: Version,
     pub framing: Framing,
     /// Another request may follow on the connection.
-    pub keeps: bool,
+    pub is_reusable: bool,
     pub is_head: bool,
-    /// It sends the body when it has got a 100 (Continue).
-    pub asks_first: bool,
+    /// The client waits for 100 (Continue) before it sends the body.
+    pub expects_continue: bool,
     pub takes_trailers: bool,
 }
 
@@ -53,27 +54,27 @@ pub struct ResponseHead {
     pub parts: response::Parts,
     pub framing: Framing,
     /// Another request may follow on the connection.
-    pub keeps: bool,
-    /// The server has said so in words.
+    pub is_reusable: bool,
+    /// The server sent `Connection: keep-alive` explicitly.
     pub says_keep_alive: bool,
 }
 
-/// Takes a head from the beginning of `read`. `None`: more has to come.
-pub fn request(read: &mut Bytes) -> Result<Option<(request::Parts, RequestTerms)>, Unreadable> {
-    let mut room = [MaybeUninit::uninit(); MOST_OF_REQUEST];
+/// Takes a request head from the start of `read`. Returns `None` if the head is incomplete.
+pub fn request(read: &mut Bytes) -> Result<Option<(request::Parts, RequestInfo)>, ParseError> {
+    let mut storage = [MaybeUninit::uninit(); MAX_REQUEST_HEADERS];
     let mut head = httparse::Request::new(&mut []);
-    let Status::Complete(len) = head.parse_with_uninit_headers(read, &mut room)? else {
+    let Status::Complete(len) = head.parse_with_uninit_headers(read, &mut storage)? else {
         return Ok(None);
     };
     let (mut parts, ()) = Request::new(()).into_parts();
     parts.method = Method::try_from(head.method.unwrap_or_default()).map_err(invalid)?;
     parts.uri = target(read.slice_ref(head.path.unwrap_or_default().as_bytes()))?;
     parts.version = version(head.version);
-    let added = if parts.method.is_safe() { ADDED } else { ADDED_TO_ORDER };
+    let added = if parts.method.is_safe() { ADDED } else { ADDED_TO_UNSAFE };
     parts.headers = HeaderMap::with_capacity(head.headers.len() + added);
     let declared = Declared::read(read, head.headers, &mut parts.headers)?;
-    if let Some(spelling) = Spelling::of(head.headers) {
-        parts.extensions.insert(spelling);
+    if let Some(header_case) = HeaderCase::of(head.headers) {
+        parts.extensions.insert(header_case);
     }
     if declared.is_list {
         return Err(invalid(BAD_LENGTH));
@@ -81,29 +82,30 @@ pub fn request(read: &mut Bytes) -> Result<Option<(request::Parts, RequestTerms)
     if declared.codings > 1 {
         return Err(invalid("there is more than one Transfer-Encoding"));
     }
-    let terms = RequestTerms {
+    let info = RequestInfo {
         version: parts.version,
         framing: declared.framing(parts.version)?.unwrap_or(Framing::Length(0)),
-        keeps: declared.keeps(parts.version),
+        is_reusable: declared.is_reusable(parts.version),
         is_head: parts.method == Method::HEAD,
-        asks_first: declared.asks_first,
+        expects_continue: declared.expects_continue,
         takes_trailers: declared.takes_trailers,
     };
-    declared.settle_length(&mut parts.headers);
+    declared.normalize_length(&mut parts.headers);
     read.advance(len);
-    Ok(Some((parts, terms)))
+    Ok(Some((parts, info)))
 }
 
-/// The same for a response. `is_to_head`: its request was a HEAD.
-pub fn response(read: &mut Bytes, is_to_head: bool) -> Result<Option<ResponseHead>, Unreadable> {
+/// Takes a response head from the start of `read`. Returns `None` if the head is incomplete.
+/// `is_to_head` is set if the request's method was HEAD.
+pub fn response(read: &mut Bytes, is_to_head: bool) -> Result<Option<ResponseHead>, ParseError> {
     let mut config = ParserConfig::default();
     config
         .allow_obsolete_multiline_headers_in_responses(true)
         .allow_spaces_after_header_name_in_responses(true);
-    let mut room = [MaybeUninit::uninit(); MOST_OF_RESPONSE];
-    let mut other = [MaybeUninit::uninit(); MOST_OF_RESPONSE];
+    let mut storage = [MaybeUninit::uninit(); MAX_RESPONSE_HEADERS];
+    let mut other = [MaybeUninit::uninit(); MAX_RESPONSE_HEADERS];
     let mut head = httparse::Response::new(&mut []);
-    let mut parsed = config.parse_response_with_uninit_headers(&mut head, read, &mut room);
+    let mut parsed = config.parse_response_with_uninit_headers(&mut head, read, &mut storage);
     let leaves_out = parsed.is_err();
     if leaves_out {
         config.ignore_invalid_headers_in_responses(true);
@@ -115,12 +117,12 @@ pub fn response(read: &mut Bytes, is_to_head: bool) -> Result<Option<ResponseHea
     parts.version = version(head.version);
     parts.headers = HeaderMap::with_capacity(head.headers.len() + ADDED);
     let declared = Declared::read(read, head.headers, &mut parts.headers)?;
-    if leaves_out && loses_cookie(&read[..len]).map_err(Unreadable::Invalid)? {
-        // It was made for one client, and nothing else says so now.
+    if leaves_out && loses_cookie(&read[..len]).map_err(ParseError::Invalid)? {
+        // Without its cookie, nothing else would mark the response as personal.
         parts.headers.append(CACHE_CONTROL, HeaderValue::from_static("private"));
     }
-    if let Some(spelling) = Spelling::of(head.headers) {
-        parts.extensions.insert(spelling);
+    if let Some(header_case) = HeaderCase::of(head.headers) {
+        parts.extensions.insert(header_case);
     }
     if head.reason != parts.status.canonical_reason()
         && let Some(Ok(reason)) = head.reason.map(|it| ReasonPhrase::try_from(it.as_bytes()))
@@ -132,16 +134,18 @@ pub fn response(read: &mut Bytes, is_to_head: bool) -> Result<Option<ResponseHea
     } else {
         declared.framing(parts.version)?.unwrap_or(Framing::UntilClose)
     };
-    // A server that announces a body with a 204 may send it, and that would be taken for the next response.
+    // A server that announces a body in a 204 may send it, and the body would then be parsed as the
+    // next response.
     let may_go_on = parts.status == StatusCode::NO_CONTENT
         && !matches!(declared.framing(parts.version), Ok(None | Some(Framing::Length(0))));
-    let keeps = declared.keeps(parts.version) && framing != Framing::UntilClose && !may_go_on;
-    declared.settle_length(&mut parts.headers);
+    let is_reusable =
+        declared.is_reusable(parts.version) && framing != Framing::UntilClose && !may_go_on;
+    declared.normalize_length(&mut parts.headers);
     read.advance(len);
-    Ok(Some(ResponseHead { parts, framing, keeps, says_keep_alive: declared.keep_alive }))
+    Ok(Some(ResponseHead { parts, framing, is_reusable, says_keep_alive: declared.keep_alive }))
 }
 
-/// Whatever its headers say.
+/// Returns whether the status forbids a body, regardless of the headers.
 pub fn has_no_body(status: StatusCode) -> bool {
     status.is_informational() || matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED)
 }
@@ -150,8 +154,9 @@ fn version(minor: Option<u8>) -> Version {
     if minor == Some(1) { Version::HTTP_11 } else { Version::HTTP_10 }
 }
 
-/// Programs write quotes as they are, and `Uri` takes none. So `"` becomes `%22`, which is the same.
-fn target(mut written: Bytes) -> Result<Uri, Unreadable> {
+/// Parses a request target. Some clients send `"` unescaped, which `Uri` rejects, so it is replaced
+/// by the equivalent `%22`.
+fn target(mut written: Bytes) -> Result<Uri, ParseError> {
     if written.contains(&b'"') {
         written = written.split(|byte| *byte == b'"').collect::<Vec<_>>().join(&b"%22"[..]).into();
     }
@@ -161,28 +166,28 @@ fn target(mut written: Bytes) -> Result<Uri, Unreadable> {
 
 const BAD_LENGTH: &str = "the Content-Length isn't one number";
 
-/// What a head says about its body and its connection.
+/// The framing and connection headers of a head.
 #[derive(Default)]
 #[allow(clippy::struct_excessive_bools, reason = "they are independent of each other")]
 struct Declared {
-    /// The first of `Content-Length`, how many there are, and whether one is no number or another one.
+    /// The first `Content-Length`, the number of values, and whether any is invalid or different.
     length: Option<u64>,
     lengths: usize,
     is_length_wrong: bool,
-    /// Several stand in one line.
+    /// One `Content-Length` line has several values.
     is_list: bool,
-    /// Lines of `Transfer-Encoding`, and whether one isn't `chunked`. Gateways that copy headers say `chunked` twice.
+    /// The number of `Transfer-Encoding` lines. Gateways that copy headers send `chunked` twice.
     codings: usize,
     has_other_coding: bool,
     close: bool,
     keep_alive: bool,
-    asks_first: bool,
+    expects_continue: bool,
     takes_trailers: bool,
 }
 
 impl Declared {
-    /// Puts the lines into a map, except those that have said all here.
-    fn read(read: &Bytes, lines: &[Header<'_>], into: &mut HeaderMap) -> Result<Self, Unreadable> {
+    /// Copies the headers into a map, except those that this struct represents completely.
+    fn read(read: &Bytes, lines: &[Header<'_>], into: &mut HeaderMap) -> Result<Self, ParseError> {
         let mut declared = Self::default();
         for line in lines {
             let name = HeaderName::from_bytes(line.name.as_bytes()).map_err(invalid)?;
@@ -191,13 +196,13 @@ impl Declared {
                 Err(_) => unfold(line.value)?,
             };
             if declared.note(&name, value.as_bytes()) {
-                into.try_append(name, value).map_err(|_| Unreadable::TooLong)?;
+                into.try_append(name, value).map_err(|_| ParseError::TooLong)?;
             }
         }
         Ok(declared)
     }
 
-    /// Whether the line says more than is noted here.
+    /// Records a header. Returns whether it must also be kept in the map.
     fn note(&mut self, name: &HeaderName, value: &[u8]) -> bool {
         match *name {
             CONTENT_LENGTH => {
@@ -219,15 +224,16 @@ impl Declared {
                 self.keep_alive |= keep_alive;
                 return !(close || keep_alive) || value.contains(&b',');
             }
-            EXPECT => self.asks_first = value.eq_ignore_ascii_case(b"100-continue"),
+            EXPECT => self.expects_continue = value.eq_ignore_ascii_case(b"100-continue"),
             TE => self.takes_trailers |= has(value, "trailers"),
             _ => {}
         }
         true
     }
 
-    /// Chunks count more than a length. Any other coding would have to be undone here. `None`: the head names neither.
-    fn framing(&self, version: Version) -> Result<Option<Framing>, Unreadable> {
+    /// Returns the declared framing, if any. Chunked encoding overrides a length. Other transfer
+    /// codings are rejected, because the proxy would have to decode them.
+    fn framing(&self, version: Version) -> Result<Option<Framing>, ParseError> {
         match self.codings {
             0 if self.is_length_wrong => Err(invalid(BAD_LENGTH)),
             0 => Ok(self.length.map(Framing::Length)),
@@ -237,14 +243,15 @@ impl Declared {
         }
     }
 
-    /// With chunks and a length, a proxy in between may have gone by the length. So nothing that follows counts as a message.
-    fn keeps(&self, version: Version) -> bool {
+    /// Returns whether the connection may be reused. If a message is chunked and has a length, an
+    /// intermediary may have used the length, so the following bytes cannot be trusted.
+    fn is_reusable(&self, version: Version) -> bool {
         let is_ambiguous = self.codings > 0 && self.codings + self.lengths > 1;
         !self.close && !is_ambiguous && (version == Version::HTTP_11 || self.keep_alive)
     }
 
-    /// One length is left, if it counts.
-    fn settle_length(&self, headers: &mut HeaderMap) {
+    /// Leaves one `Content-Length` if it determines the framing, and none otherwise.
+    fn normalize_length(&self, headers: &mut HeaderMap) {
         if self.lengths > 0 && (self.codings > 0 || self.is_length_wrong) {
             headers.remove(CONTENT_LENGTH);
         } else if let (2.., Some(length)) = (self.lengths, self.length) {
@@ -253,18 +260,18 @@ impl Declared {
     }
 }
 
-/// A value that goes on in further lines, as one line.
-fn unfold(value: &[u8]) -> Result<HeaderValue, Unreadable> {
+/// Unfolds a value that uses obsolete line folding.
+fn unfold(value: &[u8]) -> Result<HeaderValue, ParseError> {
     let lines: Vec<_> = value.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).collect();
     HeaderValue::from_bytes(&lines.join(&b' ')).map_err(invalid)
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "for `map_err`")]
-fn invalid(why: impl ToString) -> Unreadable {
-    Unreadable::Invalid(why.to_string())
+fn invalid(why: impl ToString) -> ParseError {
+    ParseError::Invalid(why.to_string())
 }
 
-impl From<httparse::Error> for Unreadable {
+impl From<httparse::Error> for ParseError {
     fn from(error: httparse::Error) -> Self {
         match error {
             httparse::Error::TooManyHeaders => Self::TooLong,
@@ -273,7 +280,7 @@ impl From<httparse::Error> for Unreadable {
     }
 }
 
-impl fmt::Display for Unreadable {
+impl fmt::Display for ParseError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::TooLong => f.write_str("the head is too long"),
@@ -286,7 +293,7 @@ impl fmt::Display for Unreadable {
 mod tests {
     use super::*;
 
-    fn answer(headers: &str) -> Result<ResponseHead, Unreadable> {
+    fn parsed(headers: &str) -> Result<ResponseHead, ParseError> {
         let mut read = Bytes::from(format!("HTTP/1.1 200 OK\r\n{headers}\r\nbody"));
         let head = response(&mut read, false)?.unwrap();
         assert_eq!(read, "body");
@@ -294,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_that_a_response_needs_cant_vanish() {
+    fn malformed_essential_header_fails_the_response() {
         for (reads, head) in [
             (true, "Content-Length: 5\r\nX-Note: a\x02b\r\n"),
             (true, "Content-Length : 5\r\nCache-Control\t: private\n"),
@@ -308,9 +315,9 @@ mod tests {
             (false, "X-Note: a\r\ntransfer-encoding\x0b: chunked\r\n"),
             (false, "Cache-Control: max-age=1,\r\n private\x02\r\n"),
         ] {
-            let answer = answer(head);
-            assert_eq!(answer.is_ok(), reads, "{head:?}");
-            if let Ok(ResponseHead { parts, .. }) = answer {
+            let parsed = parsed(head);
+            assert_eq!(parsed.is_ok(), reads, "{head:?}");
+            if let Ok(ResponseHead { parts, .. }) = parsed {
                 let said = parts.headers.get(CACHE_CONTROL);
                 let is_private = said.is_some_and(|it| has(it.as_bytes(), "private"));
                 assert_eq!(is_private, head.contains("private") || head.contains("Cookie"));
@@ -319,8 +326,8 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_goes_on_only_if_the_end_of_its_response_is_certain() {
-        for (head, framing, keeps, length) in [
+    fn connection_is_reusable_only_with_unambiguous_framing() {
+        for (head, framing, is_reusable, length) in [
             ("content-length: 4\r\n", Framing::Length(4), true, Some("4")),
             ("content-length: 4, 4\r\ncontent-length: 4\r\n", Framing::Length(4), true, Some("4")),
             ("content-length: 4\r\nconnection: a, Close\r\n", Framing::Length(4), false, Some("4")),
@@ -329,23 +336,31 @@ mod tests {
             (&"transfer-encoding: chunked\r\n".repeat(2), Framing::Chunks, false, None),
             ("connection: keep-alive\r\n", Framing::UntilClose, false, None),
         ] {
-            let answer = answer(head).unwrap();
-            let said = answer.parts.headers.get(CONTENT_LENGTH).map(|it| it.to_str().unwrap());
-            assert_eq!((answer.framing, answer.keeps, said), (framing, keeps, length), "{head:?}");
+            let parsed = parsed(head).unwrap();
+            let said = parsed.parts.headers.get(CONTENT_LENGTH).map(|it| it.to_str().unwrap());
+            assert_eq!(
+                (parsed.framing, parsed.is_reusable, said),
+                (framing, is_reusable, length),
+                "{head:?}"
+            );
         }
     }
 
     #[test]
     fn a_204_that_announces_a_body_is_the_last_response() {
-        for (head, keeps) in [
+        for (head, is_reusable) in [
             ("", true),
             ("content-length: 0\r\n", true),
             ("content-length: 2\r\n", false),
             ("transfer-encoding: chunked\r\n", false),
         ] {
             let mut read = Bytes::from(format!("HTTP/1.1 204 No Content\r\n{head}\r\n"));
-            let answer = response(&mut read, false).unwrap().unwrap();
-            assert_eq!((answer.framing, answer.keeps), (Framing::Length(0), keeps), "{head:?}");
+            let parsed = response(&mut read, false).unwrap().unwrap();
+            assert_eq!(
+                (parsed.framing, parsed.is_reusable),
+                (Framing::Length(0), is_reusable),
+                "{head:?}"
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What comes on a connection: a head, its body, the next head.
+//! Reads the messages of a connection: a head, its body, and then the next head.
 
 use std::io::{self, Cursor};
 use std::pin::pin;
@@ -11,69 +11,78 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::task::unconstrained;
 
 use super::decode::Decoder;
-use super::parse::{self, RequestTerms, ResponseHead, Unreadable};
+use super::parse::{self, ParseError, RequestInfo, ResponseHead};
 use crate::net::Stream;
 
-/// So many bytes are read at once, until more come.
-const AT_FIRST: usize = 8 << 10;
+/// The initial read size, which doubles while reads fill the buffer.
+const INITIAL_READ_SIZE: usize = 8 << 10;
 
-/// So many empty lines may stand before a head.
-const MOST_EMPTY: u8 = 16;
+/// The maximum number of empty lines before a head.
+const MAX_EMPTY_LINES: u8 = 16;
 
 pub struct Reader<S = Stream> {
     stream: S,
-    /// What has come, and wasn't taken yet. Heads and bodies are parts of it, not copies.
+    /// Received bytes that have not been consumed. Heads and bodies are slices of this buffer.
     read: Bytes,
-    /// Where the next bytes go, and how large it is made.
+    /// The buffer for the next read, whose size is `read_size`.
     spare: BytesMut,
-    room: usize,
-    /// The longest head, and the most that is read at once.
-    most: usize,
-    /// So much of `read` is known to be no whole head.
+    read_size: usize,
+    /// The maximum size of a head, and of one read.
+    max_size: usize,
+    /// The length of the prefix of `read` that is known not to contain a complete head.
     searched: usize,
-    /// The empty lines before the next head.
+    /// The number of empty lines before the next head.
     empty: u8,
     body: Decoder,
 }
 
-/// Why no head has come.
+/// The reason why no head was read.
 #[derive(Debug)]
-pub enum NoHead {
-    /// The connection has ended.
+pub enum HeadError {
+    /// The connection was closed.
     Closed(io::Error),
-    Unreadable(Unreadable),
+    ParseError(ParseError),
 }
 
-/// A connection that speaks another protocol from here on. In the extensions of a 101, it is the server's.
+/// An upgraded connection. A 101 response carries the backend's in its extensions.
 #[derive(Clone)]
 pub struct RawConnection {
     pub stream: Stream,
-    /// What was read of that protocol already.
+    /// Bytes of the new protocol that have already been read.
     pub read: Bytes,
 }
 
 impl<S: AsyncRead + Unpin> Reader<S> {
-    pub fn new(stream: S, most: usize) -> Self {
+    pub fn new(stream: S, max_size: usize) -> Self {
         let (read, spare, body) = Default::default();
-        Self { stream, read, spare, room: AT_FIRST, most, searched: 0, empty: 0, body }
+        Self {
+            stream,
+            read,
+            spare,
+            read_size: INITIAL_READ_SIZE,
+            max_size,
+            searched: 0,
+            empty: 0,
+            body,
+        }
     }
 
-    /// The next request. Its body has to be read before the one behind it.
+    /// Reads the next request head. The previous body must have been consumed.
     pub fn poll_request(
         &mut self,
         cx: &mut Context<'_>,
-    ) -> Poll<Result<(request::Parts, RequestTerms), NoHead>> {
-        let (parts, terms) = ready!(self.poll_head(cx, parse::request))?;
-        self.body = Decoder::new(terms.framing);
-        Poll::Ready(Ok((parts, terms)))
+    ) -> Poll<Result<(request::Parts, RequestInfo), HeadError>> {
+        let (parts, info) = ready!(self.poll_head(cx, parse::request))?;
+        self.body = Decoder::new(info.framing);
+        Poll::Ready(Ok((parts, info)))
     }
 
-    /// The next response, which may be an interim one.
+    /// Reads the next response head, which may be an interim response.
     pub fn poll_response(
         &mut self,
         cx: &mut Context<'_>,
         is_to_head: bool,
-    ) -> Poll<Result<ResponseHead, NoHead>> {
+    ) -> Poll<Result<ResponseHead, HeadError>> {
         let head = ready!(self.poll_head(cx, |read| parse::response(read, is_to_head)))?;
         self.body = Decoder::new(head.framing);
         Poll::Ready(Ok(head))
@@ -82,41 +91,41 @@ impl<S: AsyncRead + Unpin> Reader<S> {
     fn poll_head<H>(
         &mut self,
         cx: &mut Context<'_>,
-        parse: impl Fn(&mut Bytes) -> Result<Option<H>, Unreadable>,
-    ) -> Poll<Result<H, NoHead>> {
+        parse: impl Fn(&mut Bytes) -> Result<Option<H>, ParseError>,
+    ) -> Poll<Result<H, HeadError>> {
         assert!(self.has_ended(), "the rest of a body would be taken for a head");
         loop {
-            // Some programs send an empty line behind a body.
+            // Some programs send an empty line after a body.
             while let [b'\n', rest @ ..] | [b'\r', b'\n', rest @ ..] = &self.read[..] {
                 self.read.advance(self.read.len() - rest.len());
                 (self.searched, self.empty) = (0, self.empty + 1);
-                if self.empty > MOST_EMPTY {
-                    let why = Unreadable::Invalid("there are only empty lines".into());
-                    return Poll::Ready(Err(NoHead::Unreadable(why)));
+                if self.empty > MAX_EMPTY_LINES {
+                    let why = ParseError::Invalid("there are only empty lines".into());
+                    return Poll::Ready(Err(HeadError::ParseError(why)));
                 }
             }
-            // A head that comes byte by byte is parsed once for each line.
+            // A head that arrives byte by byte is parsed only once per line.
             let (len, new) = (self.read.len(), &self.read[self.searched..]);
             if !new.is_empty() && (self.searched == 0 || new.contains(&b'\n')) {
-                match parse(&mut self.read).map_err(NoHead::Unreadable)? {
-                    Some(head) if len - self.read.len() <= self.most => {
+                match parse(&mut self.read).map_err(HeadError::ParseError)? {
+                    Some(head) if len - self.read.len() <= self.max_size => {
                         (self.searched, self.empty) = (0, 0);
                         return Poll::Ready(Ok(head));
                     }
                     _ => {}
                 }
             }
-            if len >= self.most {
-                return Poll::Ready(Err(NoHead::Unreadable(Unreadable::TooLong)));
+            if len >= self.max_size {
+                return Poll::Ready(Err(HeadError::ParseError(ParseError::TooLong)));
             }
             self.searched = len;
-            if !ready!(self.poll_more(cx)).map_err(NoHead::Closed)? {
-                return Poll::Ready(Err(NoHead::Closed(early_end())));
+            if !ready!(self.poll_more(cx)).map_err(HeadError::Closed)? {
+                return Poll::Ready(Err(HeadError::Closed(early_end())));
             }
         }
     }
 
-    /// The next frame of the body.
+    /// Reads the next frame of the body.
     pub fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         loop {
             let frame = self.body.next(&mut self.read)?;
@@ -131,7 +140,7 @@ impl<S: AsyncRead + Unpin> Reader<S> {
         }
     }
 
-    /// All of the body, if it has a length and is there.
+    /// Takes the whole body if its length is known and it is already buffered.
     pub fn take_body(&mut self) -> Option<Bytes> {
         let len = usize::try_from(self.size_hint().exact()?).ok()?;
         (len <= self.read.len()).then(|| {
@@ -140,18 +149,18 @@ impl<S: AsyncRead + Unpin> Reader<S> {
         })
     }
 
-    /// Drops what has come of the body. Whether that was all.
+    /// Discards the buffered part of the body. Returns whether the body has ended.
     pub fn skip_body(&mut self) -> bool {
         while let Ok(Some(_)) = self.body.next(&mut self.read) {}
         self.has_ended()
     }
 
-    /// Whether the body was read to its end.
+    /// Returns whether the body has been read completely.
     pub fn has_ended(&self) -> bool {
         matches!(self.body, Decoder::Ended)
     }
 
-    /// Of the rest of the body.
+    /// Returns the size of the remaining body.
     pub fn size_hint(&self) -> SizeHint {
         match self.body {
             Decoder::Ended => SizeHint::with_exact(0),
@@ -160,41 +169,41 @@ impl<S: AsyncRead + Unpin> Reader<S> {
         }
     }
 
-    /// What has come, and wasn't taken.
+    /// Returns the received bytes that have not been consumed.
     pub fn unread(&self) -> &[u8] {
         &self.read
     }
 
-    /// Whether the other side has neither closed nor said anything since its last message.
-    pub fn is_silent(&mut self) -> bool {
-        // Else a task that has used up its turn would find nothing.
+    /// Returns whether the peer has neither closed nor sent anything since its last message.
+    pub fn is_idle(&mut self) -> bool {
+        // Without `unconstrained`, a task that has exhausted its tokio budget would see no data.
         let mut more = pin!(unconstrained(std::future::poll_fn(|cx| {
             if self.read.is_empty() { self.poll_more(cx).map(drop) } else { Poll::Ready(()) }
         })));
         more.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending()
     }
 
-    /// Between two messages: an idle connection keeps no large buffer.
+    /// Releases a large buffer between messages, so that idle connections stay small.
     pub fn rest(&mut self) {
-        if self.room > AT_FIRST {
-            (self.spare, self.room) = (BytesMut::new(), AT_FIRST);
+        if self.read_size > INITIAL_READ_SIZE {
+            (self.spare, self.read_size) = (BytesMut::new(), INITIAL_READ_SIZE);
         }
     }
 
-    /// Whether more has come, or the end.
+    /// Reads more bytes. Returns `false` at EOF.
     fn poll_more(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
         if self.read.is_empty() {
-            // Once nothing points into the buffer, it is used again.
+            // Dropping the last reference lets the buffer be reused.
             self.read = Bytes::new();
         }
         self.spare.clear();
-        if self.spare.capacity() < self.read.len() + self.room / 4 {
-            self.spare.reserve(self.read.len() + self.room);
+        if self.spare.capacity() < self.read.len() + self.read_size / 4 {
+            self.spare.reserve(self.read.len() + self.read_size);
         }
         self.spare.extend_from_slice(&self.read);
         let len = ready!(pin!(self.stream.read_buf(&mut self.spare)).poll(cx))?;
         if self.spare.len() == self.spare.capacity() {
-            self.room = self.most.min(2 * self.room);
+            self.read_size = self.max_size.min(2 * self.read_size);
         }
         self.read = self.spare.split().freeze();
         Poll::Ready(Ok(len > 0))
@@ -212,12 +221,12 @@ fn early_end() -> io::Error {
 }
 
 impl RawConnection {
-    /// Passes bytes to and fro until both sides have ended, or a write has failed.
+    /// Copies bytes in both directions until both sides have closed or a write fails.
     pub async fn join(self, other: Self) {
         let _ = tokio::io::copy_bidirectional(&mut self.open(), &mut other.open()).await;
     }
 
-    /// The connection, as if nothing had been read from it.
+    /// Returns the connection with the buffered bytes prepended.
     pub fn open(self) -> impl AsyncRead + AsyncWrite + Unpin {
         let reads = AsyncReadExt::chain(Cursor::new(self.read), self.stream.clone());
         tokio::io::join(reads, self.stream)

@@ -1,25 +1,25 @@
 //! Framing, and the syntax of header values, which reading and writing share.
 
-/// Where a body ends.
+/// How the end of a body is determined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Framing {
     Length(u64),
     Chunks,
-    /// With its connection. Only responses do.
+    /// The body ends with the connection. This applies only to responses.
     UntilClose,
 }
 
-/// The members of a header's line.
+/// Splits a header value at commas.
 pub fn members(line: &[u8]) -> impl Iterator<Item = &[u8]> {
     line.split(|byte| *byte == b',').map(<[u8]>::trim_ascii)
 }
 
-/// Whether a header's line has this member.
+/// Returns whether a comma-separated header value contains `word`.
 pub fn has(line: &[u8], word: &str) -> bool {
     members(line).any(|member| member.eq_ignore_ascii_case(word.as_bytes()))
 }
 
-/// Digits and nothing else: no sign, no blank, no prefix.
+/// Parses digits only, rejecting signs, whitespace and prefixes.
 pub fn number(digits: &[u8], radix: u32) -> Option<u64> {
     let add = |sum: u64, digit: &u8| {
         sum.checked_mul(radix.into())?.checked_add(char::from(*digit).to_digit(radix)?.into())
@@ -27,7 +27,7 @@ pub fn number(digits: &[u8], radix: u32) -> Option<u64> {
     digits.iter().try_fold(0, add).filter(|_| !digits.is_empty())
 }
 
-/// Whether it has no control characters.
+/// Returns whether the line has no control characters other than tabs.
 pub fn is_text(line: &[u8]) -> bool {
     line.iter().all(|byte| !byte.is_ascii_control() || *byte == b'\t')
 }

@@ -1,4 +1,5 @@
-//! A connection's messages are the same however its bytes are cut into reads. The messages are drawn at random, and so are the cuts.
+//! Checks that the parsed messages do not depend on how the bytes are split into reads. Both the
+//! messages and the splits are random.
 
 use std::io::{self, Write};
 use std::pin::Pin;
@@ -7,30 +8,30 @@ use std::task::{Context, Poll, Waker};
 use http::HeaderMap;
 use tokio::io::{AsyncRead, ReadBuf};
 
-use super::{NoHead, Reader};
+use super::{HeadError, Reader};
 
 #[path = "../../../../tests/support/random.rs"]
 #[allow(dead_code, reason = "shared")]
 mod random;
 use random::Random;
 
-/// The longest head. Spoiled ones are longer now and then.
-const MOST: usize = 300;
+/// The maximum head size, which corrupted heads sometimes exceed.
+const MAX_HEAD: usize = 300;
 
-/// A body that would pass for framing, or for a message.
-const PIECES: [&str; 8] =
+/// Body fragments that resemble framing or a message.
+const FRAGMENTS: [&str; 8] =
     ["a", "\r\n", "\n", "0\r\n\r\n", "5\r\n", "GET / HTTP/1.1\r\n\r\n", "HTTP/1.1 200 OK\r\n", ";"];
 
 #[derive(Debug, PartialEq)]
 enum Seen {
     /// The target or the status, and the headers.
     Head(String, HeaderMap),
-    /// The data, the trailers, and whether it came to its end.
+    /// The data, the trailers, and whether the body was complete.
     Body(Vec<u8>, Option<HeaderMap>, bool),
     Refused,
 }
 
-/// Gives at most so many bytes at once, and sometimes none yet.
+/// Yields a bounded number of bytes per read, and sometimes `Pending`.
 struct Cuts<'b>(&'b [u8], Option<(Random, u64)>);
 
 impl AsyncRead for Cuts<'_> {
@@ -40,11 +41,11 @@ impl AsyncRead for Cuts<'_> {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut len = self.0.len().min(into.remaining());
-        if let Some((random, most)) = &mut self.1 {
+        if let Some((random, max)) = &mut self.1 {
             if random.one_in(4) {
                 return Poll::Pending;
             }
-            len = len.min(1 + usize::try_from(random.below(*most)).unwrap());
+            len = len.min(1 + usize::try_from(random.below(*max)).unwrap());
         }
         into.put_slice(self.0.split_off(..len).unwrap());
         Poll::Ready(Ok(()))
@@ -59,9 +60,9 @@ fn done<T>(mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> T {
     }
 }
 
-/// All that a reader makes of a connection.
+/// Returns everything that a reader parses from a connection.
 fn read(stream: Cuts<'_>, are_requests: bool) -> Vec<Seen> {
-    let (mut reader, mut seen) = (Reader::new(stream, MOST), Vec::new());
+    let (mut reader, mut seen) = (Reader::new(stream, MAX_HEAD), Vec::new());
     loop {
         let head = if are_requests {
             done(|cx| reader.poll_request(cx)).map(|(it, _)| (it.uri.to_string(), it.headers))
@@ -71,7 +72,7 @@ fn read(stream: Cuts<'_>, are_requests: bool) -> Vec<Seen> {
         };
         match head {
             Ok((start, headers)) => seen.push(Seen::Head(start, headers)),
-            Err(NoHead::Closed(_)) if reader.unread().is_empty() => return seen,
+            Err(HeadError::Closed(_)) if reader.unread().is_empty() => return seen,
             Err(_) => break seen.push(Seen::Refused),
         }
         let (mut data, mut trailers) = (reader.take_body().unwrap_or_default().to_vec(), None);
@@ -90,8 +91,8 @@ fn read(stream: Cuts<'_>, are_requests: bool) -> Vec<Seen> {
     seen
 }
 
-/// Adds a right message to a connection, and returns what it means.
-fn draw(random: &mut Random, is_request: bool, bytes: &mut Vec<u8>) -> [Seen; 2] {
+/// Appends a valid message to `bytes`, and returns its expected parse.
+fn generate(random: &mut Random, is_request: bool, bytes: &mut Vec<u8>) -> [Seen; 2] {
     let (start, end) = (200 + random.below(4), *random.of(&["\r\n", "\r\n", "\n"]));
     let start = if is_request { format!("/{start}") } else { start.to_string() };
     let line =
@@ -103,21 +104,21 @@ fn draw(random: &mut Random, is_request: bool, bytes: &mut Vec<u8>) -> [Seen; 2]
         write!(bytes, "X-Note:{}{value}{end}", random.of(&["", " ", " \t"])).unwrap();
         headers.append("x-note", value.parse().unwrap());
     }
-    let piece = |random: &mut Random| {
+    let fragment = |random: &mut Random| {
         let times = if random.one_in(200) { 3000 } else { 1 };
-        random.of(&PIECES).repeat(times)
+        random.of(&FRAGMENTS).repeat(times)
     };
-    let pieces: Vec<_> = (0..random.below(5)).map(|_| piece(random)).collect();
-    let (data, mut trailers) = (pieces.concat(), None);
+    let fragments: Vec<_> = (0..random.below(5)).map(|_| fragment(random)).collect();
+    let (data, mut trailers) = (fragments.concat(), None);
     if random.one_in(2) {
         write!(bytes, "Content-Length: {}{end}{end}{data}", data.len()).unwrap();
         headers.insert("content-length", data.len().into());
     } else {
         write!(bytes, "Transfer-Encoding: chunked{end}{end}").unwrap();
-        for piece in pieces {
+        for fragment in fragments {
             let (zeros, extension) =
                 (*random.of(&["", "00"]), random.of(&["", " ;a=\"b;\"", ";0"]));
-            write!(bytes, "{zeros}{:x}{extension}\r\n{piece}\r\n", piece.len()).unwrap();
+            write!(bytes, "{zeros}{:x}{extension}\r\n{fragment}\r\n", fragment.len()).unwrap();
         }
         bytes.extend_from_slice(b"0\r\n");
         if random.one_in(3) {
@@ -129,34 +130,34 @@ fn draw(random: &mut Random, is_request: bool, bytes: &mut Vec<u8>) -> [Seen; 2]
     [Seen::Head(start, headers), Seen::Body(data.into(), trailers, true)]
 }
 
-fn spoil(random: &mut Random, bytes: &mut Vec<u8>) {
+fn corrupt(random: &mut Random, bytes: &mut Vec<u8>) {
     let at = random.index(bytes.len());
     match random.below(8) {
         0 => bytes.truncate(at + 1),
         1 if bytes.len() > 1 => drop(bytes.remove(at)),
-        2 => drop(bytes.splice(at..at, vec![b'0'; random.index(2 * MOST)])),
+        2 => drop(bytes.splice(at..at, vec![b'0'; random.index(2 * MAX_HEAD)])),
         3 | 4 => bytes.insert(at, *random.of(b"\r\n \t\0\x02,;:1f")),
         _ => bytes[at] = *random.of(b"\r\n \t\0\x02,;:1f"),
     }
 }
 
 #[test]
-fn messages_are_the_same_however_their_bytes_are_cut() {
+fn parsing_is_independent_of_read_sizes() {
     let (mut refused, mut broken) = (0, 0);
     for seed in 0..2000 {
         let (mut random, mut bytes, are_requests) = (Random(seed), Vec::new(), seed % 2 == 0);
         let count = random.within(1..4);
         let mut meant: Vec<_> =
-            (0..count).flat_map(|_| draw(&mut random, are_requests, &mut bytes)).collect();
+            (0..count).flat_map(|_| generate(&mut random, are_requests, &mut bytes)).collect();
         if random.percent(70) {
-            (0..random.within(1..3)).for_each(|_| spoil(&mut random, &mut bytes));
+            (0..random.within(1..3)).for_each(|_| corrupt(&mut random, &mut bytes));
             meant = read(Cuts(&bytes, None), are_requests);
             refused += usize::from(meant.last() == Some(&Seen::Refused));
             broken += usize::from(matches!(meant.last(), Some(Seen::Body(.., false))));
         }
-        let most = *random.of(&[1, 5, 60, 30_000]);
-        let seen = read(Cuts(&bytes, Some((Random(seed), most))), are_requests);
-        assert_eq!(seen, meant, "seed {seed}, cuts of {most}: {}", bytes.escape_ascii());
+        let max = *random.of(&[1, 5, 60, 30_000]);
+        let seen = read(Cuts(&bytes, Some((Random(seed), max))), are_requests);
+        assert_eq!(seen, meant, "seed {seed}, cuts of {max}: {}", bytes.escape_ascii());
     }
     assert!(refused > 100 && broken > 100, "{refused} heads and {broken} bodies were wrong");
 }

@@ -1,4 +1,5 @@
-//! What goes out on a connection. Small pieces are sent together, but none waits for a piece that hasn't come.
+//! Writes messages to a connection. Small writes are batched, but never delayed to wait for more
+//! data.
 
 use std::io::{self, Write as _};
 use std::mem;
@@ -17,16 +18,16 @@ use http_body::{Body, Frame};
 use hyper::ext::ReasonPhrase;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-use super::parse::{RequestTerms, has_no_body};
-use super::spelling::Spelling;
+use super::header_case::HeaderCase;
+use super::parse::{RequestInfo, has_no_body};
 use super::syntax::{Framing, has, members, number};
 use crate::net::{BoxError, Stream};
 
-/// Pieces are copied together up to so many bytes.
+/// Data up to this size is copied into the write buffer.
 const SMALL: usize = 4 << 10;
 
-/// As trailers, these would change what the head has said.
-const OF_HEADS: [HeaderName; 12] = [
+/// These fields are forbidden as trailers, because they would change the meaning of the head.
+const FORBIDDEN_TRAILERS: [HeaderName; 12] = [
     AUTHORIZATION,
     CACHE_CONTROL,
     CONTENT_ENCODING,
@@ -43,28 +44,28 @@ const OF_HEADS: [HeaderName; 12] = [
 
 pub struct Writer {
     stream: Stream,
-    /// What is to be sent, in this order: `small` from `sent` on, `large`, and `tail`.
+    /// Pending output is sent in this order: `small[sent..]`, `large`, `tail`.
     small: Vec<u8>,
     sent: usize,
     large: Bytes,
     tail: &'static [u8],
-    /// The first byte of the next response was put already.
+    /// The first byte of the next response has already been queued.
     is_ahead: bool,
-    /// Of what is left of the body.
+    /// The framing of the remaining body.
     framing: Framing,
-    /// The connection ends with a reset, since its end would pass for that of the body.
+    /// The connection must close with a reset, because a FIN would look like the end of the body.
     resets: bool,
     /// The trailers that the head has announced.
     trailers: Vec<HeaderName>,
     is_request: bool,
-    /// What the body broke off with.
+    /// The error that the body failed with.
     broken: Option<BoxError>,
 }
 
-/// Why a message wasn't sent to its end.
-pub enum Unsent {
+/// The reason why a message was not sent completely.
+pub enum SendError {
     Body(BoxError),
-    /// The other side takes no more.
+    /// Writing to the connection failed.
     Connection,
 }
 
@@ -85,18 +86,18 @@ impl Writer {
         }
     }
 
-    /// Bytes before a head.
+    /// Appends raw bytes to the write buffer.
     pub fn put(&mut self, bytes: &[u8]) {
         self.small.extend_from_slice(bytes);
     }
 
-    /// Sends the `H` that every response begins with, ahead of the next one.
+    /// Queues the `H` that starts every response, before the response is known.
     pub fn send_ahead(&mut self) {
         self.put(b"H");
         self.is_ahead = true;
     }
 
-    /// Begins a request.
+    /// Queues a request head.
     pub fn request(&mut self, head: &request::Parts, body: Option<&impl Body>) {
         self.is_request = true;
         let target = head.uri.path_and_query().map_or("/", PathAndQuery::as_str);
@@ -105,19 +106,19 @@ impl Writer {
         }
         let len = body.map_or(Some(0), |body| length(body, &head.headers));
         self.framing = len.map_or(Framing::Chunks, Framing::Length);
-        let is_said = len != Some(0) || head.headers.contains_key(CONTENT_LENGTH);
-        self.headers(&head.headers, &head.extensions, is_said.then_some(self.framing), true);
+        let is_declared = len != Some(0) || head.headers.contains_key(CONTENT_LENGTH);
+        self.headers(&head.headers, &head.extensions, is_declared.then_some(self.framing), true);
         self.put(b"\r\n");
     }
 
-    /// Begins a response. Returns whether another request may follow on the connection.
+    /// Queues a response head. Returns whether another request may follow on the connection.
     pub fn response(
         &mut self,
         head: &response::Parts,
         body: &impl Body,
-        terms: RequestTerms,
+        info: RequestInfo,
     ) -> bool {
-        let is_old = terms.version == Version::HTTP_10;
+        let is_old = info.version == Version::HTTP_10;
         let version = if is_old { b"HTTP/1.0 " } else { b"HTTP/1.1 " };
         let ahead = usize::from(mem::take(&mut self.is_ahead));
         self.put(&version[ahead..]);
@@ -126,22 +127,22 @@ impl Writer {
         for part in [head.status.as_str().as_bytes(), b" ", reason, b"\r\n"] {
             self.put(part);
         }
-        let said = if has_no_body(head.status) {
+        let declared = if has_no_body(head.status) {
             None
-        } else if terms.is_head {
-            let len = said_length(&head.headers);
+        } else if info.is_head {
+            let len = declared_length(&head.headers);
             len.or(body.size_hint().exact().filter(|len| *len > 0)).map(Framing::Length)
         } else {
             let unknown = if is_old { Framing::UntilClose } else { Framing::Chunks };
             Some(length(body, &head.headers).map_or(unknown, Framing::Length))
         };
-        self.framing = said.filter(|_| !terms.is_head).unwrap_or(Framing::Length(0));
-        let seen = self.headers(&head.headers, &head.extensions, said, terms.takes_trailers);
+        self.framing = declared.filter(|_| !info.is_head).unwrap_or(Framing::Length(0));
+        let seen = self.headers(&head.headers, &head.extensions, declared, info.takes_trailers);
         let ends_by_close = self.framing == Framing::UntilClose;
-        // Now, since the process may end at any time.
+        // The option is set in advance, because the process may exit at any time.
         self.resets = ends_by_close && self.stream.set_reset(true);
-        let keeps = terms.keeps && !seen.close && !ends_by_close;
-        match (keeps, is_old) {
+        let is_reusable = info.is_reusable && !seen.close && !ends_by_close;
+        match (is_reusable, is_old) {
             _ if seen.close || head.status == StatusCode::SWITCHING_PROTOCOLS => {}
             (true, true) => self.put(b"connection: keep-alive\r\n"),
             (false, false) => self.put(b"connection: close\r\n"),
@@ -151,10 +152,10 @@ impl Writer {
             self.line(b"date", httpdate::fmt_http_date(SystemTime::now()).as_bytes());
         }
         self.put(b"\r\n");
-        keeps
+        is_reusable
     }
 
-    /// Writes the headers. In place of what they say about the body's end stands `framing`.
+    /// Writes the headers, replacing their framing with `framing`.
     fn headers(
         &mut self,
         headers: &HeaderMap,
@@ -162,41 +163,41 @@ impl Writer {
         mut framing: Option<Framing>,
         has_trailers: bool,
     ) -> Seen {
-        let spelling = extensions.get::<Spelling>();
+        let header_case = extensions.get::<HeaderCase>();
         let mut seen = Seen::default();
         self.trailers.clear();
         for (name, value) in headers {
             match *name {
                 CONTENT_LENGTH | TRANSFER_ENCODING => {
-                    self.framing_line(framing.take(), spelling);
+                    self.framing_line(framing.take(), header_case);
                     continue;
                 }
                 CONNECTION => seen.close |= has(value.as_bytes(), "close"),
                 DATE => seen.date = true,
                 TRAILER if has_trailers => {
                     let names = members(value.as_bytes()).flat_map(HeaderName::from_bytes);
-                    self.trailers.extend(names.filter(|name| !OF_HEADS.contains(name)));
+                    self.trailers.extend(names.filter(|name| !FORBIDDEN_TRAILERS.contains(name)));
                 }
                 _ => {}
             }
-            self.line(Self::spelled(spelling, name), value.as_bytes());
+            self.line(Self::original_name(header_case, name), value.as_bytes());
         }
-        self.framing_line(framing, spelling);
+        self.framing_line(framing, header_case);
         seen
     }
 
-    fn spelled<'s>(spelling: Option<&'s Spelling>, name: &'s HeaderName) -> &'s [u8] {
-        spelling.and_then(|it| it.find(name)).unwrap_or(name.as_str().as_bytes())
+    fn original_name<'s>(header_case: Option<&'s HeaderCase>, name: &'s HeaderName) -> &'s [u8] {
+        header_case.and_then(|it| it.find(name)).unwrap_or(name.as_str().as_bytes())
     }
 
-    fn framing_line(&mut self, framing: Option<Framing>, spelling: Option<&Spelling>) {
+    fn framing_line(&mut self, framing: Option<Framing>, header_case: Option<&HeaderCase>) {
         match framing {
             Some(Framing::Length(len)) => {
-                self.put(Self::spelled(spelling, &CONTENT_LENGTH));
+                self.put(Self::original_name(header_case, &CONTENT_LENGTH));
                 let _ = write!(self.small, ": {len}\r\n");
             }
             Some(Framing::Chunks) => {
-                self.line(Self::spelled(spelling, &TRANSFER_ENCODING), b"chunked");
+                self.line(Self::original_name(header_case, &TRANSFER_ENCODING), b"chunked");
             }
             Some(Framing::UntilClose) | None => {}
         }
@@ -210,26 +211,28 @@ impl Writer {
         self.put(b"\r\n");
     }
 
-    /// Sends the head, and the body as it comes. The body is dropped as soon as it has given all.
+    /// Sends the head, and streams the body. The body is dropped as soon as it is exhausted.
     pub fn poll_message<B>(
         &mut self,
         cx: &mut Context<'_>,
         body: &mut Option<B>,
-    ) -> Poll<Result<(), Unsent>>
+    ) -> Poll<Result<(), SendError>>
     where
         B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin,
     {
         loop {
             body.take_if(|_| self.framing == Framing::Length(0));
-            let has_room =
+            let has_capacity =
                 self.large.is_empty() && self.tail.is_empty() && self.small.len() < SMALL;
-            let Some(coming) = body.as_mut().filter(|_| has_room) else {
+            let Some(coming) = body.as_mut().filter(|_| has_capacity) else {
                 ready!(self.poll_flush(cx))?;
                 if body.is_none() {
                     if self.broken.is_none() && mem::take(&mut self.resets) {
                         self.stream.set_reset(false);
                     }
-                    return Poll::Ready(self.broken.take().map(Unsent::Body).map_or(Ok(()), Err));
+                    return Poll::Ready(
+                        self.broken.take().map(SendError::Body).map_or(Ok(()), Err),
+                    );
                 }
                 continue;
             };
@@ -241,7 +244,7 @@ impl Writer {
                 Ok(Some(Ok(data))) => self.data(data),
                 Ok(Some(Err(last))) => self.end(last.trailers_ref()),
                 Ok(None) => self.end(None),
-                Err(error) => self.break_off(error.into()),
+                Err(error) => self.abort(error.into()),
             }
         }
     }
@@ -249,11 +252,11 @@ impl Writer {
     fn data(&mut self, data: Bytes) {
         let mut tail: &[u8] = b"";
         match &mut self.framing {
-            // An empty chunk would be the last one.
+            // An empty chunk would terminate the body.
             _ if data.is_empty() => return,
             Framing::Length(left) => match left.checked_sub(data.len() as u64) {
                 Some(rest) => *left = rest,
-                None => return self.break_off("the body is longer than its head says".into()),
+                None => return self.abort("the body is longer than its head says".into()),
             },
             Framing::Chunks => {
                 let _ = write!(self.small, "{:X}\r\n", data.len());
@@ -271,7 +274,7 @@ impl Writer {
 
     fn end(&mut self, trailers: Option<&HeaderMap>) {
         match self.framing {
-            Framing::Length(_) => self.break_off("the body is shorter than its head says".into()),
+            Framing::Length(_) => self.abort("the body is shorter than its head says".into()),
             Framing::Chunks => {
                 self.put(b"0\r\n");
                 for (name, value) in trailers.into_iter().flatten() {
@@ -286,18 +289,19 @@ impl Writer {
         self.framing = Framing::Length(0);
     }
 
-    /// A client gets what came before: one that hears nothing may think that nothing was done. A server doesn't, since it might
-    /// execute half a request.
-    fn break_off(&mut self, error: BoxError) {
+    /// Aborts the body. A client still gets the buffered bytes, since without any response it may
+    /// assume that nothing was executed. A server does not, since it might execute a partial
+    /// request.
+    fn abort(&mut self, error: BoxError) {
         if self.is_request {
             self.small.truncate(self.sent);
         }
         (self.framing, self.broken) = (Framing::Length(0), Some(error));
     }
 
-    /// Sends all that it was given.
-    pub fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Unsent>> {
-        self.poll_write(cx).map_err(|_| Unsent::Connection)
+    /// Sends all queued bytes.
+    pub fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), SendError>> {
+        self.poll_write(cx).map_err(|_| SendError::Connection)
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -322,12 +326,12 @@ impl Writer {
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
-    /// Says that nothing more comes.
+    /// Shuts down the write side.
     pub async fn close(&mut self) {
         let _ = self.stream.shutdown().await;
     }
 
-    /// Ends the connection so that the other side knows its message to be cut off.
+    /// Closes the connection so that the peer can detect that the message is truncated.
     pub fn cut(&self) {
         if !self.resets {
             self.stream.cut();
@@ -335,21 +339,21 @@ impl Writer {
     }
 }
 
-/// What a head has by itself.
+/// The headers that a head already has.
 #[derive(Default)]
 struct Seen {
     close: bool,
     date: bool,
 }
 
-/// What a body knows counts more than what its head says.
+/// Returns the body's length. The body's own size hint overrides `Content-Length`.
 fn length(body: &impl Body, headers: &HeaderMap) -> Option<u64> {
     if body.is_end_stream() {
         return Some(0);
     }
-    body.size_hint().exact().or_else(|| said_length(headers))
+    body.size_hint().exact().or_else(|| declared_length(headers))
 }
 
-fn said_length(headers: &HeaderMap) -> Option<u64> {
+fn declared_length(headers: &HeaderMap) -> Option<u64> {
     number(headers.get(CONTENT_LENGTH)?.as_bytes(), 10)
 }

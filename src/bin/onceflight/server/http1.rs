@@ -14,7 +14,7 @@ use super::client::Client;
 use super::connections::{ConnectionPlace, Serving};
 use super::upload::{Reading, Upload};
 use super::{Handler, IDLE, LINGER, MAX_HEAD, Reply, text};
-use crate::http1::{Framing, NoHead, RawConnection, Reader, RequestTerms, Unreadable, Writer};
+use crate::http1::{Framing, HeadError, ParseError, RawConnection, Reader, RequestInfo, Writer};
 use crate::net::{Body, IdleTimer, Stream};
 
 /// For how long a request is still read that isn't right from its beginning, and how long any client may be silent while it is
@@ -75,14 +75,14 @@ impl<'p> Conversation<'p> {
         let client = &self.place.client;
         let end = loop {
             // An idle connection keeps no room for an answer.
-            let (mut answer, terms) = match poll_fn(|cx| self.poll_request(cx)).await {
-                Ok((request, terms)) => (Arc::clone(handler).answer(client, request), terms),
+            let (mut answer, info) = match poll_fn(|cx| self.poll_request(cx)).await {
+                Ok((request, info)) => (Arc::clone(handler).answer(client, request), info),
                 Err(end) => break end,
             };
             let serving = Serving(self.place);
             let begun = poll_fn(|cx| match answer.as_mut().poll(cx) {
-                Poll::Ready(response) => Poll::Ready(Ok(self.begin_response(response, terms))),
-                Poll::Pending => self.poll_waiting(cx, terms.version).map(Err),
+                Poll::Ready(response) => Poll::Ready(Ok(self.begin_response(response, info))),
+                Poll::Pending => self.poll_waiting(cx, info.version).map(Err),
             });
             let (mut body, end) = match begun.await {
                 Ok(begun) => begun,
@@ -116,11 +116,11 @@ impl<'p> Conversation<'p> {
     fn poll_request(
         &mut self,
         cx: &mut Context<'_>,
-    ) -> Poll<Result<(Request<Body>, RequestTerms), End>> {
+    ) -> Poll<Result<(Request<Body>, RequestInfo), End>> {
         let client = &self.place.client;
         let Some(reader) = &mut self.reader else { return Poll::Ready(Err(End::Cut)) };
         reader.rest();
-        let (head, terms) = match reader.poll_request(cx) {
+        let (head, info) = match reader.poll_request(cx) {
             Poll::Ready(Ok(head)) => head,
             Poll::Ready(Err(why)) => return Poll::Ready(Err(refusal(&why, reader, client))),
             Poll::Pending => {
@@ -130,20 +130,20 @@ impl<'p> Conversation<'p> {
         };
         self.silence.restart();
         (self.in_head, self.was_probed) = (false, false);
-        client.begin_request(terms.version);
-        let asks_first = terms.asks_first && !reader.has_ended();
-        let whole = if asks_first { None } else { reader.take_body() };
+        client.begin_request(info.version);
+        let expects_continue = info.expects_continue && !reader.has_ended();
+        let whole = if expects_continue { None } else { reader.take_body() };
         let body = match (whole, &mut self.reader) {
             (Some(bytes), _) => Body::Whole(bytes),
             (None, reader) => {
                 let Some(reader) = reader.take() else { return Poll::Ready(Err(End::Cut)) };
                 let (back, lent) = oneshot::channel();
                 self.lent = Some(lent);
-                let asks_first = asks_first.then(|| Arc::clone(client));
-                Upload::body(Reading::Http1 { reader, back, asks_first }, self.limit)
+                let expects_continue = expects_continue.then(|| Arc::clone(client));
+                Upload::body(Reading::Http1 { reader, back, expects_continue }, self.limit)
             }
         };
-        Poll::Ready(Ok((Request::from_parts(head, body), terms)))
+        Poll::Ready(Ok((Request::from_parts(head, body), info)))
     }
 
     /// Ready when no request is waited for any more. A head has its time as a whole.
@@ -210,7 +210,7 @@ impl<'p> Conversation<'p> {
     fn begin_response(
         &mut self,
         response: Response<Reply>,
-        mut terms: RequestTerms,
+        mut info: RequestInfo,
     ) -> (Option<Reply>, Option<End>) {
         let client = &self.place.client;
         client.begin_response();
@@ -218,15 +218,15 @@ impl<'p> Conversation<'p> {
             self.writer.put(&interim);
         }
         if let Some(Ok(mut reader)) = self.lent.as_mut().map(oneshot::Receiver::try_recv) {
-            terms.keeps &= reader.skip_body();
+            info.is_reusable &= reader.skip_body();
             (self.reader, self.lent) = (Some(reader), None);
         }
         // Whether an upload that goes on is read to its end, nobody knows yet.
-        terms.keeps &= self.lent.is_none() && !client.is_dismissed();
+        info.is_reusable &= self.lent.is_none() && !client.is_dismissed();
         let (mut head, body) = response.into_parts();
-        let keeps = self.writer.response(&head, &body, terms);
+        let is_reusable = self.writer.response(&head, &body, info);
         if head.status != StatusCode::SWITCHING_PROTOCOLS {
-            return (Some(body), (!keeps).then_some(End::Close));
+            return (Some(body), (!is_reusable).then_some(End::Close));
         }
         self.place.become_tunnel();
         let tunnel = head.extensions.remove().filter(|_| self.lent.is_none());
@@ -234,7 +234,7 @@ impl<'p> Conversation<'p> {
     }
 
     async fn end(&mut self, end: End) -> Option<RawConnection> {
-        let is_sending = self.reader.as_mut().is_some_and(|reader| !reader.is_silent());
+        let is_sending = self.reader.as_mut().is_some_and(|reader| !reader.is_idle());
         match end {
             End::Close if is_sending => self.linger(LINGER_BRIEFLY).await,
             End::Close => self.writer.close().await,
@@ -250,15 +250,15 @@ impl<'p> Conversation<'p> {
     /// Answers what is no request, and lingers.
     pub async fn refuse(&mut self, status: StatusCode, why: String) {
         let (head, body) = text::<Reply>(status, why).into_parts();
-        let terms = RequestTerms {
+        let info = RequestInfo {
             version: Version::HTTP_11,
             framing: Framing::Length(0),
-            keeps: false,
+            is_reusable: false,
             is_head: false,
-            asks_first: false,
+            expects_continue: false,
             takes_trailers: false,
         };
-        self.writer.response(&head, &body, terms);
+        self.writer.response(&head, &body, info);
         let mut body = Some(body);
         if poll_fn(|cx| self.writer.poll_message(cx, &mut body)).await.is_ok() {
             self.linger(LINGER_BRIEFLY).await;
@@ -278,21 +278,21 @@ impl<'p> Conversation<'p> {
 }
 
 /// What becomes of a connection on which no request can be read.
-fn refusal(why: &NoHead, reader: &Reader, client: &Client) -> End {
+fn refusal(why: &HeadError, reader: &Reader, client: &Client) -> End {
     let refuse = |why: &str| End::Refuse(StatusCode::BAD_REQUEST, why.into());
     let (read, is_first) = (reader.unread(), !client.has_requested());
     match why {
-        NoHead::Closed(_) if read.is_empty() => End::Close,
-        NoHead::Closed(_) => refuse("the request ended too early"),
-        NoHead::Unreadable(Unreadable::TooLong) => End::Refuse(
+        HeadError::Closed(_) if read.is_empty() => End::Close,
+        HeadError::Closed(_) => refuse("the request ended too early"),
+        HeadError::ParseError(ParseError::TooLong) => End::Refuse(
             StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
             "the head is too long: it may have 64 KiB and 100 headers".into(),
         ),
-        NoHead::Unreadable(_) if read.starts_with(b"PRI * HTTP/2") => {
+        HeadError::ParseError(_) if read.starts_with(b"PRI * HTTP/2") => {
             let switches = is_first && !client.is_secure;
             if switches { End::Http2 } else { refuse("this connection speaks HTTP/1.1") }
         }
-        NoHead::Unreadable(why) => {
+        HeadError::ParseError(why) => {
             // TLS begins so.
             if is_first && read.starts_with(&[0x16]) {
                 log::warn!(

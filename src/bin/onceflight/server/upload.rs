@@ -40,7 +40,7 @@ pub enum Reading {
         reader: Reader,
         back: oneshot::Sender<Reader>,
         /// The client, if it waits for a 100 (Continue).
-        asks_first: Option<Arc<Client>>,
+        expects_continue: Option<Arc<Client>>,
     },
     Http2 {
         body: Incoming,
@@ -59,8 +59,8 @@ impl Upload {
 impl Source for Upload {
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Polled {
         let frame = match &mut self.reading {
-            Some(Reading::Http1 { reader, asks_first, .. }) => {
-                if let Some(client) = asks_first.take() {
+            Some(Reading::Http1 { reader, expects_continue, .. }) => {
+                if let Some(client) = expects_continue.take() {
                     client.send_interim(client.latest(), StatusCode::CONTINUE, &HeaderMap::new());
                 }
                 reader.poll_frame(cx).map_err(Into::into)

@@ -7,7 +7,7 @@ use http::header::{CONNECTION, RETRY_AFTER};
 use http::{HeaderValue, Response, StatusCode};
 use onceflight::layers::Executed;
 
-use crate::http1::NoHead;
+use crate::http1::HeadError;
 use crate::net::Body;
 use crate::proxy::error_page::NoBackend;
 use crate::proxy::metrics::CoreCounts;
@@ -103,11 +103,11 @@ impl Failure {
     }
 }
 
-impl From<NoHead> for Failure {
-    fn from(why: NoHead) -> Self {
+impl From<HeadError> for Failure {
+    fn from(why: HeadError) -> Self {
         match why {
-            NoHead::Closed(error) => Self::Closed(error.to_string()),
-            NoHead::Unreadable(why) => Self::Broken(why.to_string()),
+            HeadError::Closed(error) => Self::Closed(error.to_string()),
+            HeadError::ParseError(why) => Self::Broken(why.to_string()),
         }
     }
 }

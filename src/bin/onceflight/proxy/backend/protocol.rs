@@ -21,7 +21,7 @@ use tokio::task::AbortHandle;
 
 use super::failure::Failure;
 use super::silence::{RequestBody, Sending, Silence};
-use crate::http1::{Framing, Reader, ResponseHead, Unsent, Writer};
+use crate::http1::{Framing, Reader, ResponseHead, SendError, Writer};
 use crate::net::body::poll_http2;
 use crate::net::{Endpoint, Polled, Stream};
 
@@ -79,7 +79,7 @@ impl Protocol {
                 let (parts, body) = response.into_parts();
                 *incoming = Some(body);
                 let framing = Framing::UntilClose;
-                Ok(ResponseHead { parts, framing, keeps: true, says_keep_alive: false })
+                Ok(ResponseHead { parts, framing, is_reusable: true, says_keep_alive: false })
             }
             Err(mut lost) => match lost.take_message() {
                 Some(unsent) => {
@@ -140,7 +140,7 @@ impl Protocol {
     /// Of an idle one. What a backend says between two responses would be taken for the next one.
     pub fn is_open(&mut self) -> bool {
         match self {
-            Self::Http1(http1) => http1.reader.is_silent(),
+            Self::Http1(http1) => http1.reader.is_idle(),
             Self::Http2(sender, ..) => !sender.is_closed(),
         }
     }
@@ -162,7 +162,7 @@ impl Http1 {
         let mut response = poll_fn(|cx| {
             if is_sent.is_none() {
                 match writer.poll_message(cx, &mut body) {
-                    Poll::Ready(Err(Unsent::Body(error))) => {
+                    Poll::Ready(Err(SendError::Body(error))) => {
                         return Poll::Ready(Err(Failure::cut(&*error)));
                     }
                     // A server may answer and close before it has read all. What can still be read is the answer.
@@ -195,9 +195,9 @@ impl Http1 {
             response.parts.extensions.insert(self.reader.raw_connection());
         }
         if is_sent.is_none() {
-            let is_refused = !response.keeps && response.parts.status.as_u16() >= 400;
+            let is_refused = !response.is_reusable && response.parts.status.as_u16() >= 400;
             self.refused = self.upload(body).filter(|_| is_refused);
-        } else if switches || !response.keeps || is_sent == Some(false) {
+        } else if switches || !response.is_reusable || is_sent == Some(false) {
             self.writer = None;
         }
         Ok(response)
@@ -208,7 +208,8 @@ impl Http1 {
         let (mut writer, stream) = (self.writer.take()?, self.stream.clone());
         stream.limit_writes(self.limit);
         let task = tokio::spawn(async move {
-            if let Err(Unsent::Body(_)) = poll_fn(|cx| writer.poll_message(cx, &mut body)).await {
+            if let Err(SendError::Body(_)) = poll_fn(|cx| writer.poll_message(cx, &mut body)).await
+            {
                 stream.cut();
             }
         });

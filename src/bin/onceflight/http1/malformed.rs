@@ -1,8 +1,9 @@
-//! Sees that no response loses a header that it can't do without.
+//! Checks that dropping the malformed headers of a response is safe.
 //!
-//! A header that can't be read, such as one with a control character, is left out, and the rest is read. Without these few, the
-//! response would end elsewhere, and its rest would answer the next request, or others would get what isn't for them. A response
-//! that loses a cookie goes on, for its own client.
+//! A malformed header, such as one with a control character, is normally dropped. Dropping a
+//! framing header would turn the rest of the body into the next response, and dropping a caching
+//! header could share a private response. A response that loses a cookie is still sent, but only to
+//! its own client.
 
 use http::HeaderName;
 
@@ -10,10 +11,10 @@ use super::syntax::is_text;
 
 const NEEDED: [&str; 4] = ["cache-control", "content-length", "transfer-encoding", "vary"];
 
-/// Whether a response with this head loses a cookie.
+/// Returns whether the head has a malformed `Set-Cookie` header.
 ///
 /// # Errors
-/// It loses one of those few.
+/// Fails if a framing or caching header is malformed.
 pub fn loses_cookie(head: &[u8]) -> Result<bool, String> {
     let (mut is_needed, mut is_cookie, mut loses_cookie) = (false, false, false);
     for (number, line) in head.split(|byte| *byte == b'\n').skip(1).enumerate() {
@@ -34,7 +35,7 @@ pub fn loses_cookie(head: &[u8]) -> Result<bool, String> {
     Ok(loses_cookie)
 }
 
-/// Whether a line begins with that name, whatever else is in between.
+/// Returns whether a line starts with `name`, ignoring characters that a name cannot contain.
 fn resembles(line: &[u8], name: &str) -> bool {
     let mut letters = line.iter().filter(|byte| byte.is_ascii_alphanumeric() || **byte == b'-');
     name.bytes().all(|byte| letters.next().is_some_and(|it| it.eq_ignore_ascii_case(&byte)))

@@ -1,15 +1,15 @@
-//! Names of headers pass as they were written: some programs know `SOAPAction` in no other spelling.
+//! Preserves the case of header names, since some programs recognise `SOAPAction` only as such.
 
 use http::HeaderName;
 use httparse::Header;
 
-/// In the extensions of a message. Its first half has the names, each behind a byte with its length. The second half is the same
-/// in lower case.
+/// A message extension with the original header names. The first half of the buffer has the names,
+/// each prefixed with a length byte. The second half is a lowercase copy.
 #[derive(Clone)]
-pub struct Spelling(Vec<u8>);
+pub struct HeaderCase(Vec<u8>);
 
-impl Spelling {
-    /// `None`: all are in lower case.
+impl HeaderCase {
+    /// Returns `None` if all names are lowercase.
     pub fn of(headers: &[Header<'_>]) -> Option<Self> {
         let names = || headers.iter().map(|header| header.name.as_bytes());
         names().flatten().find(|byte| byte.is_ascii_uppercase())?;
@@ -30,10 +30,10 @@ impl Spelling {
             (name.as_str().as_bytes(), self.0.split_at(self.0.len() / 2));
         let mut at = 0;
         while let Some(len) = written.get(at) {
-            let place = at + 1..at + 1 + usize::from(*len);
-            at = place.end;
-            if lower[place.clone()] == *name {
-                return Some(&written[place]);
+            let range = at + 1..at + 1 + usize::from(*len);
+            at = range.end;
+            if lower[range.clone()] == *name {
+                return Some(&written[range]);
             }
         }
         None
