@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::command::Failed;
 use crate::net::{Body, Endpoint};
-use crate::server::{Answer, Client, Handler, Server, text};
+use crate::server::{Client, Handler, ResponseFuture, Server, text};
 
 /// What the backend pretends to work for.
 const WORK: Duration = Duration::from_millis(700);
@@ -133,7 +133,7 @@ async fn shoot(proxy: &Endpoint, (path, order): Shot) -> Option<()> {
 
 /// The backend's work.
 impl Handler for Board {
-    fn answer(self: Arc<Self>, _: &Arc<Client>, request: Request<Body>) -> Answer {
+    fn respond(self: Arc<Self>, _: &Arc<Client>, request: Request<Body>) -> ResponseFuture {
         Box::pin(async move {
             self.0.send_modify(|counts| counts.backend += 1);
             sleep(WORK).await;

@@ -64,7 +64,7 @@ use super::metrics::{CoreCounts, Role};
 use super::problem::{self, OwnProblem};
 use super::{Proxy, report, target};
 use crate::net::Body;
-use crate::server::{Answer, Client, Handler, Reply, text};
+use crate::server::{Client, Handler, Reply, ResponseFuture, text};
 
 const ROLE: HeaderName = HeaderName::from_static("x-onceflight");
 const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
@@ -89,7 +89,11 @@ pub struct Core {
 }
 
 impl Handler for Core {
-    fn answer(self: Arc<Self>, client: &Arc<Client>, mut request: Request<Body>) -> Answer {
+    fn respond(
+        self: Arc<Self>,
+        client: &Arc<Client>,
+        mut request: Request<Body>,
+    ) -> ResponseFuture {
         let (began, client) = (Instant::now(), Arc::clone(client));
         let method = request.method().clone();
         // The layer ignores the key of a rare method, such as MKCOL. So only its `Execution` tells `backend/` that a key is executed.
@@ -117,11 +121,11 @@ impl Handler for Core {
         Box::pin(async move {
             let _unanswered = (!has_key && uri.is_some()).then(|| self.counts.unanswered.during());
             let (role, mut response) = match &mut waiting {
-                Waiting::WithoutKey(answer, seen) => {
-                    let Ok(mut response) = answer.await;
+                Waiting::WithoutKey(future, seen) => {
+                    let Ok(mut response) = future.await;
                     (self.after_layers(&mut response, seen.as_ref()).await, response)
                 }
-                Waiting::Boxed(answer) => answer.await,
+                Waiting::Boxed(future) => future.await,
             };
             if let Some(uri) = &uri {
                 report::request(&self.proxy, &client, (&method, uri), (role, &response), began);
@@ -183,10 +187,10 @@ impl Core {
         let preflight = preflight(&request).map(Box::new);
         // Another onceflight proxy in front says which attempt it makes.
         let is_from_proxy = request.headers().contains_key(ATTEMPT);
-        let answer = self.layers.clone().call(request);
+        let future = self.layers.clone().call(request);
         Waiting::Boxed(Box::pin(async move {
             let is_due = send_504.notified();
-            if let Either::Left((Ok(mut response), _)) = select(answer, pin!(is_due)).await {
+            if let Either::Left((Ok(mut response), _)) = select(future, pin!(is_due)).await {
                 return (self.after_layers(&mut response, seen.as_ref()).await, response);
             }
             Box::pin(self.too_slow(preflight, is_from_proxy)).await
@@ -204,7 +208,7 @@ impl Core {
         }
         let response = match observation {
             Some(observation) => observation.pass(&self.backend, request).await,
-            None => self.backend.answer(request).await,
+            None => self.backend.respond(request).await,
         };
         // A `Reply` has the body type of each of the two layers around it.
         (Role::Alone, response.map(|body| internal::passed(internal::passed(body))))

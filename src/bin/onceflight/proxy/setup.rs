@@ -28,7 +28,7 @@ use super::{Proxy, problem};
 use crate::command::{Failed, secret};
 use crate::net::Endpoint;
 use crate::net::tls::{self, Certificate};
-use crate::server::{ConnectionRoom, Server, ServerSettings, check_address, inherited, listen};
+use crate::server::{ConnectionLimit, Server, ServerSettings, check_address, inherited, listen};
 use crate::{journal, scope};
 
 /// How long a request without a key waits for another's response by default. It is longer than a long poll, or the backend would get each one twice.
@@ -68,7 +68,7 @@ pub fn start(options: &ProxyOptions, demo: Option<&Demo>) -> Result<(Server, Arc
         None => (options.backend.clone().unwrap_or_default(), "127.0.0.1:8080"),
     };
     let cores = thread::available_parallelism().map_or(1, usize::from);
-    let (room, other_files) = share_files(options.max_connections);
+    let (capacity, other_files) = share_files(options.max_connections);
     let certificates = certificates(options)?;
     let [for_clients, for_backend] = certificates.clone();
     let backend = Arc::new(backend(options, &url, for_backend, other_files / cores / 2)?);
@@ -116,7 +116,7 @@ pub fn start(options: &ProxyOptions, demo: Option<&Demo>) -> Result<(Server, Arc
         is_inherited,
         is_stopping: AtomicBool::new(false),
     });
-    let settings = ServerSettings { room, limit: options.client_timeout, tls };
+    let settings = ServerSettings { capacity, limit: options.client_timeout, tls };
     Ok((Server::start(listeners, &settings, || Arc::new(Core::new(&proxy)))?, proxy))
 }
 
@@ -159,7 +159,7 @@ fn backend(
 
 /// Raises the limit of file descriptors, and shares them out: the room for clients, and the rest. A quarter is for the backend and the
 /// store, which need some however few there are.
-fn share_files(most_clients: Option<usize>) -> (ConnectionRoom, usize) {
+fn share_files(most_clients: Option<usize>) -> (ConnectionLimit, usize) {
     let all = rlimit::increase_nofile_limit(u64::MAX).unwrap_or_else(|error| {
         log::warn!("the number of files can't be raised: {error}");
         1024
@@ -168,7 +168,7 @@ fn share_files(most_clients: Option<usize>) -> (ConnectionRoom, usize) {
     let others = (all / 4).max(64).min(all / 2);
     let clients = (all - others).max(1);
     let limited = most_clients.filter(|most| *most < clients);
-    (limited.map_or(ConnectionRoom::Files(clients), ConnectionRoom::For), others)
+    (limited.map_or(ConnectionLimit::Files(clients), ConnectionLimit::Fixed), others)
 }
 
 /// Where keys are kept, and for how long.

@@ -67,7 +67,7 @@ pub fn stop(options: &ProxyOptions, proxy: &Proxy, clients: &Connections) {
         // The next proxy starts when this one has ended. Until then, somebody has to serve those who come.
         log::info!("going, when those who are here now have left");
         // The rest of the time is for the newcomers.
-        clients.see_off(options.drain / 2);
+        clients.dismiss_current(options.drain / 2);
     }
     clients.stop();
     log::info!("stopping: what is in flight is finished first");

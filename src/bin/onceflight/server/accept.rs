@@ -1,4 +1,4 @@
-//! Lets clients in, and finds out what each speaks.
+//! Accepts connections, and detects their protocol.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -12,13 +12,13 @@ use http::StatusCode;
 use tokio::net::{TcpListener as Listener, TcpStream};
 use tokio::time::{sleep, timeout};
 
-use super::connections::{ConnectionPlace, Connections};
-use super::http1::Conversation;
+use super::connections::{ConnectionSlot, Connections};
+use super::http1::Http1Connection;
 use super::{Handler, ServerSettings, http2};
 use crate::http1::RawConnection;
 use crate::net::Stream;
 
-/// Lets clients in until it is to stop.
+/// Accepts connections until the server is stopped.
 pub async fn accept(
     listener: TcpListener,
     settings: &ServerSettings,
@@ -33,32 +33,32 @@ pub async fn accept(
     while let Either::Right(((stream, address), _)) =
         select(stopped.as_mut(), pin!(next(&listener))).await
     {
-        // A client that was accepted is served, also if the server stops meanwhile.
-        let place = Arc::new(connections.enter(address.ip(), settings.tls.is_some()).await);
+        // An accepted client is served even if the server stops in the meantime.
+        let slot = Arc::new(connections.enter(address.ip(), settings.tls.is_some()).await);
         let (tls, limit) = (settings.tls.clone(), settings.limit);
         let handler = Arc::clone(&handler);
         tokio::spawn(async move {
-            // Between the small writes of a stream, nobody waits for an acknowledgement.
+            // Nagle's algorithm would delay the small writes of a streamed response.
             let _ = stream.set_nodelay(true);
             let (stream, is_http2) = if let Some(tls) = tls {
-                let shaking = Box::pin(shake_hands(stream, &tls, &place, limit));
-                let Either::Left((Some(shaken), _)) =
-                    select(shaking, pin!(place.client.left())).await
+                let handshaking = Box::pin(handshake(stream, &tls, &slot, limit));
+                let Either::Left((Some(established), _)) =
+                    select(handshaking, pin!(slot.client.left())).await
                 else {
                     return;
                 };
-                shaken
+                established
             } else {
                 (stream.into(), false)
             };
             let http2 = if is_http2 {
                 Some(RawConnection { stream, read: Bytes::new() })
             } else {
-                Conversation::new(stream, &place, limit).serve(&handler).await
+                Http1Connection::new(stream, &slot, limit).serve(&handler).await
             };
-            // Thousands of connections may be idle. Those with HTTP/1 keep no room for this.
+            // The HTTP/2 future is boxed, so that idle HTTP/1 connections do not pay for its size.
             if let Some(connection) = http2 {
-                Box::pin(http2::converse(connection, &place, limit, handler)).await;
+                Box::pin(http2::serve(connection, &slot, limit, handler)).await;
             }
         });
     }
@@ -75,28 +75,28 @@ async fn next(listener: &Listener) -> (TcpStream, SocketAddr) {
                     log::warn!("no client can be let in: {error}");
                     has_warned = true;
                 }
-                // Out of file descriptors, most likely, and nothing tells when there is one again.
+                // The process is probably out of file descriptors, and must poll for a free one.
                 sleep(Duration::from_millis(20)).await;
             }
         }
     }
 }
 
-/// The beginning of TLS: the connection, and whether HTTP/2 is spoken on it.
-async fn shake_hands(
+/// Performs the TLS handshake. Returns the connection, and whether it uses HTTP/2.
+async fn handshake(
     stream: TcpStream,
     tls: &tokio_rustls::TlsAcceptor,
-    place: &ConnectionPlace,
+    slot: &ConnectionSlot,
     limit: Duration,
 ) -> Option<(Stream, bool)> {
-    let client = &place.client;
+    let client = &slot.client;
     let mut first = [0];
     if let Ok(Ok(1)) = timeout(limit, stream.peek(&mut first)).await
         && first[0].is_ascii_uppercase()
     {
         log::warn!("{} speaks plain HTTP to this port, which speaks HTTPS", client.address);
         let why = "this port speaks HTTPS: use https://".into();
-        Conversation::new(stream.into(), place, limit).refuse(StatusCode::BAD_REQUEST, why).await;
+        Http1Connection::new(stream.into(), slot, limit).reject(StatusCode::BAD_REQUEST, why).await;
         return None;
     }
     match timeout(limit, tls.accept(stream)).await {

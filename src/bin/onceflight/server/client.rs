@@ -1,11 +1,11 @@
-//! A connected client: the state that its connection's task shares with its requests, and with `Connections`.
+//! The state that a connection's task shares with its requests and with `Connections`.
 //!
-//! | a client is | while |
+//! | State | Meaning |
 //! |-|-|
-//! | busy | a request has begun, and its response hasn't ended |
-//! | quiet | it isn't busy. `tick` counts for how long, so that no request has to read the clock |
-//! | dismissed | its connection is to end as soon as no request can get lost |
-//! | probed | its response takes long, and its connection is to check whether it is still there |
+//! | busy | a request has started, and its response has not ended |
+//! | quiet | not busy; `tick` measures the duration, so that requests need not read the clock |
+//! | dismissed | the connection must close as soon as no request can be lost |
+//! | probed | a response is slow, and the connection must check whether the client is still there |
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed, Ordering::SeqCst};
@@ -16,31 +16,32 @@ use futures_util::task::AtomicWaker;
 use http::{HeaderMap, HeaderValue, StatusCode, Version};
 use parking_lot::Mutex;
 
-/// Interim heads that a client doesn't take are dropped past so many bytes.
-const UNSENT: usize = 64 << 10;
+/// Interim responses are dropped once this many bytes are unsent.
+const MAX_UNSENT_INTERIM: usize = 64 << 10;
 
 /// How often `tick` is called.
 pub const TICK: Duration = Duration::from_millis(500);
 
-/// A client that has just come has so long to send its first request: the way may be long, and TLS takes two turns.
-pub const NEWCOMER: Duration = Duration::from_secs(5);
+/// The time that a new client gets to send its first request, which allows for a distant client and
+/// the two round trips of TLS.
+pub const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A client that sends one request after the other doesn't pause for so long.
+/// A client that sends consecutive requests pauses for less than this.
 const PAUSE: Duration = Duration::from_secs(1);
 
 pub struct Client {
     pub address: IpAddr,
-    /// The same, as `X-Forwarded-For` has it.
+    /// The address as a value for `X-Forwarded-For`.
     pub name: HeaderValue,
     pub is_secure: bool,
-    /// Requests that have begun, and responses that have ended.
+    /// The numbers of started requests and of finished responses.
     begun: AtomicU32,
     ended: AtomicU32,
     is_dismissed: AtomicBool,
-    /// Its connection speaks another protocol, such as WebSocket.
+    /// The connection has been upgraded to another protocol, such as WebSocket.
     is_tunnel: AtomicBool,
-    turn_at_tick: AtomicU32,
-    /// The ticks since its turn has changed.
+    activity_at_tick: AtomicU32,
+    /// The number of ticks since `activity` last changed.
     quiet_ticks: AtomicU32,
     is_probed: AtomicBool,
     /// Wakes the connection's task.
@@ -49,12 +50,12 @@ pub struct Client {
     interim: Mutex<Interim>,
 }
 
-/// Interim responses (1xx), until the connection's task writes them.
+/// Interim responses (1xx) that the connection's task has yet to write.
 #[derive(Default)]
 struct Interim {
-    /// The number of the request that they are for, until its response begins.
+    /// The number of the current request, until its final response starts.
     open: Option<u32>,
-    /// That request's. HTTP/1.0 has no interim responses, and hyper sends none over HTTP/2.
+    /// The request's version. HTTP/1.0 has no interim responses, and hyper sends none over HTTP/2.
     version: Version,
     unsent: Vec<u8>,
 }
@@ -71,7 +72,7 @@ impl Client {
             ended: AtomicU32::new(0),
             is_dismissed: AtomicBool::new(false),
             is_tunnel: AtomicBool::new(false),
-            turn_at_tick: AtomicU32::new(0),
+            activity_at_tick: AtomicU32::new(0),
             quiet_ticks: AtomicU32::new(0),
             is_probed: AtomicBool::new(false),
             task: AtomicWaker::new(),
@@ -87,12 +88,12 @@ impl Client {
         (interim.open, interim.version) = (Some(number), version);
     }
 
-    /// The number of the request that began last.
+    /// Returns the number of the most recent request.
     pub fn latest(&self) -> u32 {
         self.begun.load(Relaxed)
     }
 
-    /// From here on, no interim response may come in between.
+    /// Blocks further interim responses for the current request.
     pub fn begin_response(&self) {
         self.interim.lock().open = None;
     }
@@ -101,8 +102,8 @@ impl Client {
         self.ended.fetch_add(1, SeqCst);
     }
 
-    /// Changes whenever a request begins or ends.
-    pub fn turn(&self) -> u32 {
+    /// Returns a counter that changes whenever a request starts or ends.
+    pub fn activity(&self) -> u32 {
         self.begun.load(Relaxed).wrapping_add(self.ended.load(Relaxed))
     }
 
@@ -122,7 +123,7 @@ impl Client {
         self.is_tunnel.load(Relaxed)
     }
 
-    /// Asks its connection to end after the request that is being served.
+    /// Requests that the connection close after the current request.
     pub fn dismiss(&self) {
         self.is_dismissed.store(true, Relaxed);
         self.task.wake();
@@ -132,13 +133,14 @@ impl Client {
         self.is_dismissed.load(Relaxed)
     }
 
-    /// Whether its connection can end now. Between two requests it can't: the next one may be on its way, and would be lost.
+    /// Returns whether a dismissed connection can close now. It cannot between two consecutive
+    /// requests, because the next one may be in flight and would be lost.
     pub fn can_leave(&self) -> bool {
-        let pause = if self.has_requested() { PAUSE } else { NEWCOMER };
+        let pause = if self.has_requested() { PAUSE } else { FIRST_REQUEST_TIMEOUT };
         self.is_dismissed() && (self.is_busy() || self.is_quiet_for(pause))
     }
 
-    /// Returns once its connection can end.
+    /// Completes once the connection can close.
     pub async fn left(&self) {
         std::future::poll_fn(|cx| {
             self.task.register(cx.waker());
@@ -147,10 +149,10 @@ impl Client {
         .await;
     }
 
-    /// Has the connection find out whether the client still waits for a response that takes long.
+    /// Advances the idle time, and probes a client that waits for a slow response.
     pub fn tick(&self) {
-        let turn = self.turn();
-        if self.turn_at_tick.swap(turn, Relaxed) != turn {
+        let activity = self.activity();
+        if self.activity_at_tick.swap(activity, Relaxed) != activity {
             self.quiet_ticks.store(0, Relaxed);
             return;
         }
@@ -162,12 +164,12 @@ impl Client {
         }
     }
 
-    /// Whether it has begun and got nothing for so long. `tick` counts the time.
+    /// Returns whether the connection has been idle for `time`, as measured by `tick`.
     pub fn is_quiet_for(&self, time: Duration) -> bool {
         !self.is_busy() && TICK * self.quiet_ticks.load(Relaxed) >= time
     }
 
-    /// Has the connection find out whether the client is still there.
+    /// Makes the connection's task check whether the client is still connected.
     pub fn probe(&self) {
         self.is_probed.store(true, Relaxed);
         self.task.wake();
@@ -177,12 +179,15 @@ impl Client {
         self.is_probed.load(Relaxed) && self.is_probed.swap(false, Relaxed)
     }
 
-    /// Sends an interim response ahead of that of the request with this number. Nobody waits for the client: what it
-    /// doesn't take is dropped.
+    /// Queues an interim response for the request with this number. This never blocks, and drops
+    /// the response if the client is not reading.
     pub fn send_interim(&self, number: u32, status: StatusCode, headers: &HeaderMap) {
         let mut interim = self.interim.lock();
         let is_open = interim.open == Some(number);
-        if !is_open || interim.version != Version::HTTP_11 || interim.unsent.len() > UNSENT {
+        if !is_open
+            || interim.version != Version::HTTP_11
+            || interim.unsent.len() > MAX_UNSENT_INTERIM
+        {
             return;
         }
         let reason = status.canonical_reason().unwrap_or_default();
@@ -200,9 +205,9 @@ impl Client {
         self.task.wake();
     }
 
-    /// Interim responses to be written before anything else.
+    /// Takes the queued interim responses, which must be written before anything else.
     pub fn take_interim(&self) -> Option<Vec<u8>> {
-        // Within the connection's task, or before it was woken.
+        // `Relaxed` suffices, since the flag is set in the connection's task or before waking it.
         let any = self.has_interim.load(Relaxed) && self.has_interim.swap(false, Relaxed);
         any.then(|| std::mem::take(&mut self.interim.lock().unsent))
     }
@@ -212,15 +217,15 @@ impl Client {
 mod tests {
     use super::*;
 
-    /// Else it is reset in the midst of its TLS handshake when a proxy takes the place of another.
+    /// Otherwise a restart of the proxy would reset clients during their TLS handshake.
     #[test]
-    fn a_client_that_has_just_come_can_send_its_request() {
+    fn dismissed_new_client_can_send_its_first_request() {
         let client = Client::new([127, 0, 0, 1].into(), true);
         client.dismiss();
         let wait = |time: Duration| {
             (0..time.as_millis() / TICK.as_millis()).for_each(|_| client.tick());
         };
-        wait(NEWCOMER.saturating_sub(TICK));
+        wait(FIRST_REQUEST_TIMEOUT.saturating_sub(TICK));
         assert!(!client.can_leave());
         wait(TICK);
         assert!(client.can_leave());

@@ -1,4 +1,4 @@
-//! The clients that are connected: room for more, and an end for all.
+//! The registry of open connections, which enforces their limit and shuts them down.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -12,26 +12,27 @@ use futures_util::future::select;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
 
-use super::client::{Client, NEWCOMER, TICK};
+use super::client::{Client, FIRST_REQUEST_TIMEOUT, TICK};
 
-/// While others wait to be let in, an idle client keeps its place for so long. Most load balancers ask for less.
+/// The keep-alive timeout while other clients wait for a slot. Most load balancers use less.
 const IDLE_WHEN_FULL: Duration = Duration::from_secs(75);
 
-/// How many may be connected.
+/// The maximum number of connections.
 #[derive(Clone, Copy, Debug)]
-pub enum ConnectionRoom {
-    /// So many; more wait until one has left.
-    For(usize),
-    /// So many, for want of file descriptors. Those that are idle, or become it, make room for more.
+pub enum ConnectionLimit {
+    /// A configured limit. Further clients wait until a connection closes.
+    Fixed(usize),
+    /// The limit from the number of file descriptors. Idle connections are closed to admit new
+    /// ones.
     Files(usize),
 }
 
 pub struct Connections {
-    room: ConnectionRoom,
+    capacity: ConnectionLimit,
     stopping: watch::Sender<bool>,
-    /// Listeners whose next client waits for room.
+    /// The number of listeners whose next client waits for a slot.
     waiting: AtomicUsize,
-    /// Signals when there may be room for them: a client has left, or has become idle.
+    /// Signals that a slot may be free, because a connection has closed or become idle.
     freed: watch::Sender<()>,
     state: Mutex<State>,
     changed: Condvar,
@@ -42,14 +43,14 @@ struct State {
     next: u64,
     open: BTreeMap<u64, Arc<Client>>,
     listeners: usize,
-    /// Whether the log has this lack of room.
+    /// Whether the current shortage has been logged.
     has_warned: bool,
 }
 
 impl Connections {
-    pub fn new(room: ConnectionRoom, listeners: usize) -> Self {
+    pub fn new(capacity: ConnectionLimit, listeners: usize) -> Self {
         Self {
-            room,
+            capacity,
             stopping: watch::Sender::new(false),
             waiting: AtomicUsize::new(0),
             freed: watch::Sender::new(()),
@@ -58,51 +59,51 @@ impl Connections {
         }
     }
 
-    /// Waits until there is room, or the server stops: then a client that was accepted is one of the last.
-    pub async fn enter(self: &Arc<Self>, address: IpAddr, is_secure: bool) -> ConnectionPlace {
-        if let Some(place) = self.try_enter(address, is_secure) {
-            return place;
+    /// Waits for a slot. When the server stops, accepted clients are admitted regardless.
+    pub async fn enter(self: &Arc<Self>, address: IpAddr, is_secure: bool) -> ConnectionSlot {
+        if let Some(slot) = self.try_enter(address, is_secure) {
+            return slot;
         }
         self.waiting.fetch_add(1, SeqCst);
-        // It keeps a signal until it is read: no client leaves unnoticed while this listener looks for room.
+        // The receiver retains a signal until it is read, so no wakeup is lost.
         let mut freed = self.freed.subscribe();
-        let place = loop {
-            if let Some(place) = self.try_enter(address, is_secure) {
-                break place;
+        let slot = loop {
+            if let Some(slot) = self.try_enter(address, is_secure) {
+                break slot;
             }
-            // The sender lives as long as this.
+            // `self` owns the sender, so this cannot fail.
             let _ = select(pin!(freed.changed()), pin!(self.stopped())).await;
         };
         self.waiting.fetch_sub(1, SeqCst);
-        place
+        slot
     }
 
-    fn try_enter(self: &Arc<Self>, address: IpAddr, is_secure: bool) -> Option<ConnectionPlace> {
-        let (ConnectionRoom::For(most) | ConnectionRoom::Files(most)) = self.room;
+    fn try_enter(self: &Arc<Self>, address: IpAddr, is_secure: bool) -> Option<ConnectionSlot> {
+        let (ConnectionLimit::Fixed(max) | ConnectionLimit::Files(max)) = self.capacity;
         let mut state = self.state.lock();
-        if state.open.len() >= most && !*watch::Sender::borrow(&self.stopping) {
-            if matches!(self.room, ConnectionRoom::Files(_)) {
-                state.make_room(most);
+        if state.open.len() >= max && !*watch::Sender::borrow(&self.stopping) {
+            if matches!(self.capacity, ConnectionLimit::Files(_)) {
+                state.evict(max);
             }
             return None;
         }
-        if state.open.len() < most - most / 8 {
+        if state.open.len() < max - max / 8 {
             state.has_warned = false;
         }
         state.next += 1;
         let id = state.next;
         let client = Arc::new(Client::new(address, is_secure));
         state.open.insert(id, Arc::clone(&client));
-        Some(ConnectionPlace { id, client, connections: Arc::clone(self) })
+        Some(ConnectionSlot { id, client, connections: Arc::clone(self) })
     }
 
-    /// How many are connected.
+    /// Returns the number of open connections.
     pub fn count(&self) -> usize {
         self.state.lock().open.len()
     }
 
-    /// Ticks for all clients, and never returns.
-    pub async fn keep_time(self: Arc<Self>) {
+    /// Ticks all clients forever.
+    pub async fn run_ticker(self: Arc<Self>) {
         loop {
             tokio::time::sleep(TICK).await;
             self.state.lock().open.values().for_each(|client| client.tick());
@@ -112,14 +113,15 @@ impl Connections {
                         client.dismiss();
                     }
                 });
-                self.freed.send_replace(()); // some may have been quiet for long enough
+                // Some connections may now have been idle for long enough to be evicted.
+                self.freed.send_replace(());
             }
         }
     }
 
-    /// Returns once it is to stop.
+    /// Completes once the server is stopping.
     pub async fn stopped(&self) {
-        // The sender lives as long as this.
+        // `self` owns the sender, so this cannot fail.
         let _ = self.stopping.subscribe().wait_for(|stopping| *stopping).await;
     }
 
@@ -128,7 +130,7 @@ impl Connections {
         self.changed.notify_all();
     }
 
-    /// Returns once nobody is let in, and all clients are dismissed.
+    /// Stops accepting, waits for the listeners to close, and dismisses all clients.
     pub fn stop(&self) {
         self.stopping.send_replace(true);
         let mut state = self.state.lock();
@@ -136,68 +138,71 @@ impl Connections {
         state.open.values().for_each(|client| client.dismiss());
     }
 
-    /// Has all leave who are connected now, and returns when they have, or after `most`. Others are let in meanwhile.
-    pub fn see_off(&self, most: Duration) {
+    /// Dismisses the current clients, and waits up to `max` for them to disconnect. New clients are
+    /// still accepted.
+    pub fn dismiss_current(&self, max: Duration) {
         let mut state = self.state.lock();
         let latest = state.next;
         state.open.values().for_each(|client| client.dismiss());
         let stays =
             |state: &mut State| state.open.range(..=latest).any(|(_, client)| !client.is_tunnel());
-        self.changed.wait_while_for(&mut state, stays, most);
+        self.changed.wait_while_for(&mut state, stays, max);
     }
 
-    /// Returns when all have left, or after `most`: how many are left then.
-    pub fn drain(&self, most: Duration) -> usize {
+    /// Waits up to `max` for all connections to close, and returns the number that remain.
+    pub fn drain(&self, max: Duration) -> usize {
         let mut state = self.state.lock();
-        // Another protocol has no end that could be waited for.
+        // Tunnels have no end to wait for.
         let left = |state: &State| state.open.values().filter(|it| !it.is_tunnel()).count();
-        self.changed.wait_while_for(&mut state, |state| left(state) > 0, most);
+        self.changed.wait_while_for(&mut state, |state| left(state) > 0, max);
         left(&state)
     }
 }
 
 impl State {
-    /// Asks some clients to leave: first those that have sent nothing for a while, then those that came first. If all are busy,
-    /// some leave after their responses. A tunnel has no end that it could be asked for.
-    fn make_room(&mut self, most: usize) {
+    /// Dismisses some clients: first those that have sent no request, then idle ones from the
+    /// oldest, and then busy ones, which close after their response. Tunnels cannot be dismissed.
+    fn evict(&mut self, max: usize) {
         if !self.has_warned {
             self.has_warned = true;
             log::warn!(
-                "{most} clients are connected, and this process may open no more files than that, except those that the \
+                "{max} clients are connected, and this process may open no more files than that, except those that the \
                  backend and the store need: idle clients are disconnected. Raise the limit: ulimit -n, or LimitNOFILE \
                  of systemd"
             );
         }
         let those = |busy: bool, asked: bool| {
             let clients = self.open.values().filter(|it| !it.is_dismissed() && !it.is_tunnel());
-            let is_new = |it: &Client| !it.has_requested() && !it.is_quiet_for(NEWCOMER);
+            let is_new =
+                |it: &Client| !it.has_requested() && !it.is_quiet_for(FIRST_REQUEST_TIMEOUT);
             clients.filter(move |it| {
                 it.is_busy() == busy && it.has_requested() == asked && !is_new(it)
             })
         };
         let first = those(false, false).chain(those(false, true)).chain(those(true, true));
-        first.take(1 + most / 64).for_each(|client| client.dismiss());
+        first.take(1 + max / 64).for_each(|client| client.dismiss());
     }
 }
 
-/// One connection; dropping it, by a panic too, gives its room back.
-pub struct ConnectionPlace {
+/// A connection's slot, which is released on drop, including during a panic.
+pub struct ConnectionSlot {
     id: u64,
     pub client: Arc<Client>,
     connections: Arc<Connections>,
 }
 
-impl ConnectionPlace {
-    /// Its connection speaks another protocol from here on.
+impl ConnectionSlot {
+    /// Marks the connection as upgraded to another protocol.
     pub fn become_tunnel(&self) {
         self.client.become_tunnel();
-        // `drain` has counted and gets this signal, or will count without this client.
+        // Taking the lock ensures that `drain` either gets the notification or counts without this
+        // client.
         drop(self.connections.state.lock());
         self.connections.changed.notify_all();
     }
 }
 
-impl Drop for ConnectionPlace {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.connections.state.lock().open.remove(&self.id);
         self.connections.freed.send_replace(());
@@ -205,14 +210,14 @@ impl Drop for ConnectionPlace {
     }
 }
 
-/// A request that is being served, until its response has ended or its client has left.
-pub struct Serving<P: Borrow<ConnectionPlace>>(pub P);
+/// A guard for a request in progress, until its response ends or its client disconnects.
+pub struct Serving<P: Borrow<ConnectionSlot>>(pub P);
 
-impl<P: Borrow<ConnectionPlace>> Drop for Serving<P> {
+impl<P: Borrow<ConnectionSlot>> Drop for Serving<P> {
     fn drop(&mut self) {
-        let ConnectionPlace { client, connections, .. } = self.0.borrow();
+        let ConnectionSlot { client, connections, .. } = self.0.borrow();
         client.end_response();
-        // Either this sees a listener that waits for room, or that listener sees an idle client.
+        // Either this check sees the waiting listener, or that listener sees the idle client.
         if connections.waiting.load(SeqCst) > 0 && !client.is_busy() {
             connections.freed.send_replace(());
         }
@@ -225,26 +230,26 @@ mod tests {
 
     use super::*;
 
-    /// Catches a client that isn't let in, since those who are asked to leave don't hear it.
+    /// A tunnel ignores dismissal, so choosing one would never free a slot.
     #[test]
-    fn a_tunnel_isnt_asked_to_make_room() {
-        let connections = Arc::new(Connections::new(ConnectionRoom::Files(2), 1));
+    fn tunnel_is_not_evicted() {
+        let connections = Arc::new(Connections::new(ConnectionLimit::Files(2), 1));
         let enter = || connections.try_enter([127, 0, 0, 1].into(), false);
         let (tunnel, idle) = (enter().unwrap(), enter().unwrap());
         tunnel.become_tunnel();
         assert!(enter().is_none());
         assert!(!idle.client.is_dismissed(), "its request may be on its way");
-        for _ in 0..=NEWCOMER.as_millis() / TICK.as_millis() {
+        for _ in 0..=FIRST_REQUEST_TIMEOUT.as_millis() / TICK.as_millis() {
             idle.client.tick();
         }
         assert!(enter().is_none());
         assert_eq!((tunnel.client.is_dismissed(), idle.client.is_dismissed()), (false, true));
     }
 
-    /// Else its connection is reset, with a request on its way.
+    /// Otherwise the client's connection would be reset with a request in flight.
     #[tokio::test]
-    async fn who_waits_for_room_is_let_in_when_the_server_stops() {
-        let connections = Arc::new(Connections::new(ConnectionRoom::For(1), 0));
+    async fn waiting_client_is_admitted_when_the_server_stops() {
+        let connections = Arc::new(Connections::new(ConnectionLimit::Fixed(1), 0));
         let enter = || connections.enter([127, 0, 0, 1].into(), false);
         let _first = enter().await;
         let mut second = pin!(enter());

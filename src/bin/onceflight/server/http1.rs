@@ -1,4 +1,4 @@
-//! A client with HTTP/1: one request after the other, all in the connection's task.
+//! Serves an HTTP/1 connection, one request at a time, within the connection's task.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -11,76 +11,76 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::client::Client;
-use super::connections::{ConnectionPlace, Serving};
+use super::connections::{ConnectionSlot, Serving};
 use super::upload::{Reading, Upload};
 use super::{Handler, IDLE, LINGER, MAX_HEAD, Reply, text};
 use crate::http1::{Framing, HeadError, ParseError, RawConnection, Reader, RequestInfo, Writer};
 use crate::net::{Body, IdleTimer, Stream};
 
-/// For how long a request is still read that isn't right from its beginning, and how long any client may be silent while it is
-/// read in vain.
+/// The lingering time after an invalid request, and the idle timeout during any lingering close.
 const LINGER_BRIEFLY: Duration = Duration::from_secs(2);
 
-/// After this time most clients that have left have refused what was sent to them.
+/// The time within which a disconnected client usually resets the connection after a write.
 const ROUND_TRIP: Duration = Duration::from_millis(50);
 
-pub struct Conversation<'p> {
-    place: &'p ConnectionPlace,
+pub struct Http1Connection<'p> {
+    slot: &'p ConnectionSlot,
     stream: Stream,
-    /// `None` while a request's body has it. Then it comes back by `lent`.
+    /// This is `None` while an upload has the reader, which then returns through `lent`.
     reader: Option<Reader>,
     lent: Option<oneshot::Receiver<Reader>>,
     writer: Writer,
-    /// How long the client may be silent within a request, and may take for a head.
+    /// The client's idle timeout within a request, which also limits the time to send a head.
     limit: Duration,
-    silence: IdleTimer,
-    /// Part of a head has come.
+    idle_timer: IdleTimer,
+    /// Part of a head has been received.
     in_head: bool,
-    /// A probe was sent to it during this request.
+    /// A probe has been sent during the current request.
     was_probed: bool,
 }
 
-/// How a conversation ends.
+/// How a connection ends.
 enum End {
-    /// All was said.
+    /// All responses are complete.
     Close,
-    /// The client is gone, or has got half a response.
+    /// The client has disconnected, or has received a partial response.
     Cut,
     /// The client is still sending.
     Linger(Duration),
-    Refuse(StatusCode, String),
-    /// The backend's connection goes on with the client's.
+    Reject(StatusCode, String),
+    /// The connection is joined to the backend's after a protocol upgrade.
     Tunnel(RawConnection),
     Http2,
 }
 
-impl<'p> Conversation<'p> {
-    pub fn new(stream: Stream, place: &'p ConnectionPlace, limit: Duration) -> Self {
+impl<'p> Http1Connection<'p> {
+    pub fn new(stream: Stream, slot: &'p ConnectionSlot, limit: Duration) -> Self {
         stream.limit_writes(limit);
         Self {
-            place,
+            slot,
             reader: Some(Reader::new(stream.clone(), MAX_HEAD)),
             lent: None,
             writer: Writer::new(stream.clone()),
             stream,
             limit,
-            silence: IdleTimer::default(),
+            idle_timer: IdleTimer::default(),
             in_head: false,
             was_probed: false,
         }
     }
 
-    /// Returns the connection if the client begins with HTTP/2, as those of gRPC do without TLS.
+    /// Serves requests. Returns the connection if the client sends the HTTP/2 preface, as cleartext
+    /// gRPC clients do.
     pub async fn serve(&mut self, handler: &Arc<dyn Handler>) -> Option<RawConnection> {
-        let client = &self.place.client;
+        let client = &self.slot.client;
         let end = loop {
-            // An idle connection keeps no room for an answer.
-            let (mut answer, info) = match poll_fn(|cx| self.poll_request(cx)).await {
-                Ok((request, info)) => (Arc::clone(handler).answer(client, request), info),
+            // The future is boxed, so that an idle connection reserves no memory for it.
+            let (mut future, info) = match poll_fn(|cx| self.poll_request(cx)).await {
+                Ok((request, info)) => (Arc::clone(handler).respond(client, request), info),
                 Err(end) => break end,
             };
-            let serving = Serving(self.place);
-            let begun = poll_fn(|cx| match answer.as_mut().poll(cx) {
+            let serving = Serving(self.slot);
+            let begun = poll_fn(|cx| match future.as_mut().poll(cx) {
                 Poll::Ready(response) => Poll::Ready(Ok(self.begin_response(response, info))),
                 Poll::Pending => self.poll_waiting(cx, info.version).map(Err),
             });
@@ -88,7 +88,7 @@ impl<'p> Conversation<'p> {
                 Ok(begun) => begun,
                 Err(end) => break end,
             };
-            drop(answer);
+            drop(future);
             let sent = poll_fn(|cx| match self.writer.poll_message(cx, &mut body) {
                 Poll::Pending if self.probe_if_due(cx).is_err() => Poll::Ready(false),
                 sent => sent.map(|sent| sent.is_ok()),
@@ -98,14 +98,15 @@ impl<'p> Conversation<'p> {
             }
             drop(serving);
             if let Some(lent) = self.lent.take() {
-                // The client may wait for this end of its response before it ends its upload.
+                // The client may wait for the end of the response before it ends its upload.
                 self.writer.close().await;
                 self.reader = lent.await.ok();
             }
             if !self.reader.as_mut().is_some_and(Reader::skip_body) {
                 break End::Linger(LINGER);
             }
-            // A client that was dismissed during its response doesn't know it. Its next request may be on its way.
+            // A client that was dismissed after the head was sent has not seen `Connection: close`,
+            // so its next request may already be in flight.
             if let Some(end) = end {
                 break end;
             }
@@ -117,18 +118,18 @@ impl<'p> Conversation<'p> {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Result<(Request<Body>, RequestInfo), End>> {
-        let client = &self.place.client;
+        let client = &self.slot.client;
         let Some(reader) = &mut self.reader else { return Poll::Ready(Err(End::Cut)) };
         reader.rest();
         let (head, info) = match reader.poll_request(cx) {
             Poll::Ready(Ok(head)) => head,
-            Poll::Ready(Err(why)) => return Poll::Ready(Err(refusal(&why, reader, client))),
+            Poll::Ready(Err(why)) => return Poll::Ready(Err(rejection(&why, reader, client))),
             Poll::Pending => {
                 let in_head = !reader.unread().is_empty();
-                return self.poll_silence(cx, in_head).map(Err);
+                return self.poll_idle(cx, in_head).map(Err);
             }
         };
-        self.silence.restart();
+        self.idle_timer.restart();
         (self.in_head, self.was_probed) = (false, false);
         client.begin_request(info.version);
         let expects_continue = info.expects_continue && !reader.has_ended();
@@ -146,31 +147,34 @@ impl<'p> Conversation<'p> {
         Poll::Ready(Ok((Request::from_parts(head, body), info)))
     }
 
-    /// Ready when no request is waited for any more. A head has its time as a whole.
-    fn poll_silence(&mut self, cx: &mut Context<'_>, in_head: bool) -> Poll<End> {
-        let client = &self.place.client;
+    /// Becomes ready when the connection stops waiting for a request. The timeout applies to a head
+    /// as a whole.
+    fn poll_idle(&mut self, cx: &mut Context<'_>, in_head: bool) -> Poll<End> {
+        let client = &self.slot.client;
         if in_head && !self.in_head {
             self.in_head = true;
-            self.silence.restart();
+            self.idle_timer.restart();
         }
         client.task.register(cx.waker());
         if !in_head && client.can_leave() {
             return Poll::Ready(End::Close);
         }
         let is_idle = !self.in_head && client.has_requested();
-        ready!(self.silence.poll(cx, if is_idle { self.limit.max(IDLE) } else { self.limit }));
+        ready!(self.idle_timer.poll(cx, if is_idle { self.limit.max(IDLE) } else { self.limit }));
         let late =
-            || End::Refuse(StatusCode::REQUEST_TIMEOUT, "the request came too slowly".into());
+            || End::Reject(StatusCode::REQUEST_TIMEOUT, "the request came too slowly".into());
         Poll::Ready(if in_head { late() } else { End::Close })
     }
 
-    /// Until the response begins, sends interim ones. Ready if the client has left.
+    /// Sends interim responses until the final one starts. Becomes ready if the client has
+    /// disconnected.
     fn poll_waiting(&mut self, cx: &mut Context<'_>, version: Version) -> Poll<End> {
-        let client = &self.place.client;
+        let client = &self.slot.client;
         match self.probe_if_due(cx) {
             Err(end) => return Poll::Ready(end),
-            // A client that has only ended its request looks like one that has left, until something is sent to it. A 100 (Continue)
-            // is nothing to the first, and resets the connection of the other. HTTP/1.0 has no such response.
+            // A half-closed client cannot be distinguished from a disconnected one until something
+            // is written. The former ignores a 100 (Continue), and the latter resets the
+            // connection. HTTP/1.0 has no interim responses.
             Ok(true) if !self.was_probed => {
                 self.was_probed = true;
                 if version == Version::HTTP_10 {
@@ -186,7 +190,8 @@ impl<'p> Conversation<'p> {
             }
             Ok(_) => {}
         }
-        // More is taken only when all is sent, so a client that reads nothing has a bounded store of them.
+        // Interim responses are taken only after a flush, which bounds the memory for a client that
+        // does not read.
         while ready!(self.writer.poll_flush(cx)).is_ok() {
             let Some(interim) = client.take_interim() else { return Poll::Pending };
             self.writer.put(&interim);
@@ -194,9 +199,10 @@ impl<'p> Conversation<'p> {
         Poll::Ready(End::Cut)
     }
 
-    /// Carries out a probe that `Client::probe` has asked for. `true`: the client has closed its side. An error: it has left.
+    /// Performs a probe that `Client::probe` has requested. Returns `true` if the client has
+    /// half-closed, and an error if it has disconnected.
     fn probe_if_due(&self, cx: &mut Context<'_>) -> Result<bool, End> {
-        let client = &self.place.client;
+        let client = &self.slot.client;
         client.task.register(cx.waker());
         if client.take_probe()
             && let Poll::Ready(has_ended) = self.stream.poll_end(cx)
@@ -206,13 +212,14 @@ impl<'p> Conversation<'p> {
         Ok(false)
     }
 
-    /// Returns the body, and how the connection ends behind it, if it does.
+    /// Queues the response head. Returns the body, and how the connection ends after it, if it
+    /// does.
     fn begin_response(
         &mut self,
         response: Response<Reply>,
         mut info: RequestInfo,
     ) -> (Option<Reply>, Option<End>) {
-        let client = &self.place.client;
+        let client = &self.slot.client;
         client.begin_response();
         if let Some(interim) = client.take_interim() {
             self.writer.put(&interim);
@@ -221,14 +228,14 @@ impl<'p> Conversation<'p> {
             info.is_reusable &= reader.skip_body();
             (self.reader, self.lent) = (Some(reader), None);
         }
-        // Whether an upload that goes on is read to its end, nobody knows yet.
+        // It is not yet known whether an upload in progress will be read completely.
         info.is_reusable &= self.lent.is_none() && !client.is_dismissed();
         let (mut head, body) = response.into_parts();
         let is_reusable = self.writer.response(&head, &body, info);
         if head.status != StatusCode::SWITCHING_PROTOCOLS {
             return (Some(body), (!is_reusable).then_some(End::Close));
         }
-        self.place.become_tunnel();
+        self.slot.become_tunnel();
         let tunnel = head.extensions.remove().filter(|_| self.lent.is_none());
         (None, Some(tunnel.map_or(End::Close, End::Tunnel)))
     }
@@ -239,16 +246,16 @@ impl<'p> Conversation<'p> {
             End::Close if is_sending => self.linger(LINGER_BRIEFLY).await,
             End::Close => self.writer.close().await,
             End::Cut => self.writer.cut(),
-            End::Linger(most) => self.linger(most).await,
-            End::Refuse(status, why) => self.refuse(status, why).await,
+            End::Linger(max) => self.linger(max).await,
+            End::Reject(status, why) => self.reject(status, why).await,
             End::Tunnel(backend) => self.reader.take()?.raw_connection().join(backend).await,
             End::Http2 => return Some(self.reader.take()?.raw_connection()),
         }
         None
     }
 
-    /// Answers what is no request, and lingers.
-    pub async fn refuse(&mut self, status: StatusCode, why: String) {
+    /// Rejects an invalid request, and performs a lingering close.
+    pub async fn reject(&mut self, status: StatusCode, why: String) {
         let (head, body) = text::<Reply>(status, why).into_parts();
         let info = RequestInfo {
             version: Version::HTTP_11,
@@ -265,35 +272,35 @@ impl<'p> Conversation<'p> {
         }
     }
 
-    /// Says that nothing more will be written, and reads what still comes, within bounds. To close on unread input is to
-    /// reset the connection, and a reset can overtake the last response (413 to a client in the midst of its body).
-    async fn linger(&mut self, most: Duration) {
+    /// Shuts down the write side, and drains the input for at most `max`. Closing with unread input
+    /// sends a reset, which can discard the last response, such as a 413 during an upload.
+    async fn linger(&mut self, max: Duration) {
         self.writer.close().await;
         let mut dropped = vec![0; 16 << 10];
         let reading = async {
             while let Ok(Ok(1..)) = timeout(LINGER_BRIEFLY, self.stream.read(&mut dropped)).await {}
         };
-        let _ = timeout(most, reading).await;
+        let _ = timeout(max, reading).await;
     }
 }
 
-/// What becomes of a connection on which no request can be read.
-fn refusal(why: &HeadError, reader: &Reader, client: &Client) -> End {
-    let refuse = |why: &str| End::Refuse(StatusCode::BAD_REQUEST, why.into());
+/// Decides how to end a connection whose next request cannot be read.
+fn rejection(why: &HeadError, reader: &Reader, client: &Client) -> End {
+    let reject = |why: &str| End::Reject(StatusCode::BAD_REQUEST, why.into());
     let (read, is_first) = (reader.unread(), !client.has_requested());
     match why {
         HeadError::Closed(_) if read.is_empty() => End::Close,
-        HeadError::Closed(_) => refuse("the request ended too early"),
-        HeadError::ParseError(ParseError::TooLong) => End::Refuse(
+        HeadError::Closed(_) => reject("the request ended too early"),
+        HeadError::ParseError(ParseError::TooLong) => End::Reject(
             StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
             "the head is too long: it may have 64 KiB and 100 headers".into(),
         ),
         HeadError::ParseError(_) if read.starts_with(b"PRI * HTTP/2") => {
             let switches = is_first && !client.is_secure;
-            if switches { End::Http2 } else { refuse("this connection speaks HTTP/1.1") }
+            if switches { End::Http2 } else { reject("this connection speaks HTTP/1.1") }
         }
         HeadError::ParseError(why) => {
-            // TLS begins so.
+            // A TLS handshake record starts with this byte.
             if is_first && read.starts_with(&[0x16]) {
                 log::warn!(
                     "{} speaks HTTPS to this port, which speaks plain HTTP: use http://, or give --tls-cert",
@@ -302,7 +309,7 @@ fn refusal(why: &HeadError, reader: &Reader, client: &Client) -> End {
             } else {
                 log::debug!("{}: not a request: {why}", client.address);
             }
-            refuse(&format!("not a request: {why}"))
+            reject(&format!("not a request: {why}"))
         }
     }
 }

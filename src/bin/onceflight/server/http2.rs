@@ -1,4 +1,4 @@
-//! A client with HTTP/2, which hyper speaks. Each of its requests is a task.
+//! Serves an HTTP/2 connection with hyper. Each request is a task.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -19,52 +19,53 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio::time::sleep;
 
-use super::connections::{ConnectionPlace, Serving};
+use super::connections::{ConnectionSlot, Serving};
 use super::upload::{Reading, Upload};
 use super::{Handler, IDLE, Reply};
 use crate::http1::RawConnection;
 use crate::net::{BoxError, IdleTimer, Polled};
 
-/// The longest head that is read, so that it can be refused alone. Past that, all requests of its connection end.
+/// Heads up to this size are read, so that only their stream is rejected. A larger head fails the
+/// whole connection.
 const MAX_HEAD_READ: u32 = 256 << 10;
 
-/// What one response may have unsent. A connection has hundreds of them.
+/// The send buffer of one response. A connection can have hundreds of them.
 const MAX_UNSENT: usize = 64 << 10;
 
-/// What one request may have unread, and all of a connection together. So an upload to a slow server leaves room
-/// for others.
+/// The flow-control windows of a stream and of the connection. The latter is larger, so that an
+/// upload to a slow backend does not block other streams.
 const MAX_UNREAD: u32 = 1 << 20;
 const MAX_UNREAD_TOGETHER: u32 = 4 << 20;
 
-/// How long a client that does nothing has to answer when the server takes its leave.
-const FAREWELL: Duration = Duration::from_secs(1);
+/// How long an idle client has to acknowledge a graceful shutdown.
+const GOAWAY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The same if it has got a response lately: the end of that may be on its way over a slow line, and is lost if the connection is
-/// closed first.
+/// The shutdown timeout after a recent response, whose last bytes may still be on a slow link and
+/// would be lost if the connection closed first.
 const LAST_BYTES: Duration = Duration::from_secs(30);
 
-/// Serves the connection until it ends. `limit`: how long the client may be silent.
-pub async fn converse(
+/// Serves the connection until it closes. `limit` is the client's idle timeout.
+pub async fn serve(
     connection: RawConnection,
-    place: &Arc<ConnectionPlace>,
+    slot: &Arc<ConnectionSlot>,
     limit: Duration,
     handler: Arc<dyn Handler>,
 ) {
-    let client = &place.client;
+    let client = &slot.client;
     connection.stream.limit_writes(limit);
     let service = service_fn(move |request: Request<Incoming>| {
         client.begin_request(request.version());
-        let serving = Serving(Arc::clone(place));
+        let serving = Serving(Arc::clone(slot));
         let moves = Arc::<AtomicBool>::default();
         let request = request.map(|body| {
             if body.is_end_stream() {
                 return Bytes::new().into();
             }
-            Upload::body(Reading::Http2 { body, answer_moves: Arc::clone(&moves) }, limit)
+            Upload::body(Reading::Http2 { body, response_progress: Arc::clone(&moves) }, limit)
         });
-        let answer = Arc::clone(&handler).answer(client, request);
+        let future = Arc::clone(&handler).respond(client, request);
         let reply = |body| Http2Reply { body, has_begun: false, error: None, moves, serving };
-        async move { Ok::<_, Infallible>(answer.await.map(reply)) }
+        async move { Ok::<_, Infallible>(future.await.map(reply)) }
     });
     let mut http2 = Builder::new(TokioExecutor::new());
     http2
@@ -75,45 +76,45 @@ pub async fn converse(
         .initial_connection_window_size(MAX_UNREAD_TOGETHER)
         .max_send_buf_size(MAX_UNSENT);
     let mut connection = pin!(http2.serve_connection(TokioIo::new(connection.open()), service));
-    let (mut turn, mut idleness, mut is_closing) = (0, IdleTimer::default(), false);
-    let conversing = poll_fn(|cx| {
+    let (mut activity, mut idleness, mut is_closing) = (0, IdleTimer::default(), false);
+    let serving = poll_fn(|cx| {
         client.task.register(cx.waker());
         if !is_closing && client.can_leave() {
-            // The client hears which of its requests were served: another may be on its way.
+            // GOAWAY reports which requests were processed, since another may be in flight.
             is_closing = true;
             connection.as_mut().graceful_shutdown();
         }
         let ended = connection.as_mut().poll(cx);
-        // Only requests count: an idle client answers pings forever.
-        if mem::replace(&mut turn, client.turn()) != turn {
+        // Only requests restart the timer, because an idle client responds to pings forever.
+        if mem::replace(&mut activity, client.activity()) != activity {
             idleness.restart();
         }
-        let most = if client.has_requested() { IDLE.max(limit) } else { limit };
-        if !client.is_busy() && !client.is_dismissed() && idleness.poll(cx, most).is_ready() {
+        let max = if client.has_requested() { IDLE.max(limit) } else { limit };
+        if !client.is_busy() && !client.is_dismissed() && idleness.poll(cx, max).is_ready() {
             client.dismiss();
         }
         ended
     });
     let unanswered = async {
         client.left().await;
-        sleep(FAREWELL).await;
+        sleep(GOAWAY_TIMEOUT).await;
         while client.has_requested() && !client.is_quiet_for(LAST_BYTES) {
-            sleep(FAREWELL).await;
+            sleep(GOAWAY_TIMEOUT).await;
         }
     };
-    select(pin!(conversing), pin!(unanswered)).await;
+    select(pin!(serving), pin!(unanswered)).await;
 }
 
-/// The body of a response. hyper drops a head that it hasn't sent yet when the body fails, and a client that hears nothing
-/// may think that nothing was done: so a body that breaks off at its beginning does so one turn later.
+/// A response body that delays an immediate error by one poll. hyper drops an unsent head when the
+/// body fails, and a client without any response may assume that nothing was executed.
 struct Http2Reply {
     body: Reply,
     has_begun: bool,
-    /// What it broke off with.
+    /// The delayed error.
     error: Option<BoxError>,
     moves: Arc<AtomicBool>,
     #[allow(dead_code, reason = "it is dropped with the body")]
-    serving: Serving<Arc<ConnectionPlace>>,
+    serving: Serving<Arc<ConnectionSlot>>,
 }
 
 impl Body for Http2Reply {

@@ -1,4 +1,4 @@
-//! One address, and a socket that listens to it for each core: the kernel deals the connections out.
+//! Binds one listening socket per core to an address. The kernel distributes the connections.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
@@ -8,11 +8,11 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::command::Failed;
 
-/// The kernel takes it for the most that it allows.
+/// The kernel caps this at its own maximum.
 const BACKLOG: i32 = i32::MAX;
 
-/// The socket that systemd listens on for this process, for so many to accept from. It stays open while one process takes the place of
-/// another, so no client is refused meanwhile.
+/// Returns `count` handles to the socket from systemd's socket activation, if there is one. That
+/// socket stays open across a restart, so no client is refused.
 pub fn inherited(count: usize) -> Result<Option<Vec<TcpListener>>, Failed> {
     let mut sockets = ListenFd::from_env();
     if sockets.len() > 1 {
@@ -25,7 +25,7 @@ pub fn inherited(count: usize) -> Result<Option<Vec<TcpListener>>, Failed> {
     Ok(Some(others.into_iter().chain([Ok(first)]).collect::<io::Result<_>>()?))
 }
 
-/// So many sockets at the address. `:8080` is that port of all interfaces, of IPv4 alone where there is no IPv6.
+/// Binds `count` sockets. `:8080` means all interfaces, over IPv4 only if IPv6 is unavailable.
 pub fn listen(address: &str, count: usize) -> Result<Vec<TcpListener>, Failed> {
     let bound = if address.starts_with(':') {
         bind(&format!("[::]{address}"), count)
@@ -36,7 +36,7 @@ pub fn listen(address: &str, count: usize) -> Result<Vec<TcpListener>, Failed> {
     bound.map_err(|error| unusable(address, &error))
 }
 
-/// Whether it is an address at all. A running proxy may have it.
+/// Validates an address without binding it, since a running proxy may be using it.
 pub fn check_address(address: &str) -> Result<(), Failed> {
     let host = if address.starts_with(':') { "0.0.0.0" } else { "" };
     format!("{host}{address}").to_socket_addrs().map(drop).map_err(|it| unusable(address, &it))
@@ -62,7 +62,8 @@ fn bind(address: &str, count: usize) -> io::Result<Vec<TcpListener>> {
     Err(last)
 }
 
-/// The first one is bound before it lets others share its address, so that it fails if another program is there.
+/// The first socket is bound without `SO_REUSEPORT`, so that binding fails if another program uses
+/// the address.
 fn bind_all(address: SocketAddr, count: usize) -> io::Result<Vec<TcpListener>> {
     let socket = |address: SocketAddr, shares: bool| {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;

@@ -1,15 +1,9 @@
-//! An HTTP server. It reads requests, gives each to a [`Handler`], and writes the responses. It knows nothing of keys or backends.
+//! An HTTP server that passes each request to a [`Handler`]. It knows nothing about keys or
+//! backends.
 //!
-//! | step | file | its one idea |
-//! |-|-|-|
-//! | 1 | `listen.rs` | each core has a thread, a runtime and a listening socket |
-//! | 2 | `accept.rs` | a new connection: TLS, and which version of HTTP |
-//! | | `connections.rs` | all that are connected: room for one more, and an end for all |
-//! | 3 | `http1.rs`, `http2.rs` | one connection, from its first request to its last |
-//! | | `client.rs` | what that connection shares with its requests |
-//! | | `upload.rs` | the body of a request |
-//!
-//! A connection stays on the thread that accepted it.
+//! Each core has a thread, a runtime and a listening socket. A connection stays on the thread that
+//! accepted it. `accept.rs` performs the TLS handshake and selects the HTTP version, and `http1.rs`
+//! or `http2.rs` then serves the connection.
 
 mod accept;
 mod client;
@@ -33,88 +27,88 @@ use tokio::runtime;
 use tokio_rustls::TlsAcceptor;
 
 pub use client::Client;
-pub use connections::{ConnectionRoom, Connections};
+pub use connections::{ConnectionLimit, Connections};
 pub use listen::{check_address, inherited, listen};
 
 use crate::command::Failed;
 use crate::net::Body;
 
-/// The longest head, in bytes.
+/// The maximum size of a request head in bytes.
 pub const MAX_HEAD: usize = 64 << 10;
 
-/// For how long a body is still read that nobody wants, so that its client gets the refusal.
+/// How long an unwanted request body is drained, so that the client receives the rejection.
 const LINGER: Duration = Duration::from_secs(30);
 
-/// How long a connection stays open on which nothing is asked. Cloudflare keeps its own for 900 s, load balancers for less, and
-/// a request that one of them sends on a connection that is just being closed fails.
+/// The keep-alive timeout. It exceeds Cloudflare's 900 s and the timeouts of load balancers,
+/// because a request that they send on a closing connection fails.
 const IDLE: Duration = Duration::from_secs(920);
 
-/// The body of a response, as it leaves the library's two layers. A box in place of this type would cost each response an allocation.
+/// A response body as the library's two layers produce it. Boxing it would cost an allocation per
+/// response.
 pub type Reply = layers::Body<layers::Body<Body>>;
 
-/// A response that is on its way.
-pub type Answer = Pin<Box<dyn Future<Output = Response<Reply>> + Send>>;
+pub type ResponseFuture = Pin<Box<dyn Future<Output = Response<Reply>> + Send>>;
 
-/// Answers the requests of one listener.
+/// Handles the requests of one listener.
 pub trait Handler: Send + Sync {
-    fn answer(self: Arc<Self>, client: &Arc<Client>, request: Request<Body>) -> Answer;
+    fn respond(self: Arc<Self>, client: &Arc<Client>, request: Request<Body>) -> ResponseFuture;
 }
 
-/// What a server allows.
 #[derive(Clone)]
 pub struct ServerSettings {
-    pub room: ConnectionRoom,
-    /// A client may be silent for so long, and may take as long for a head.
+    pub capacity: ConnectionLimit,
+    /// The client's idle timeout, which also limits the time to send a request head.
     pub limit: Duration,
     pub tls: Option<TlsAcceptor>,
 }
 
-/// Accepts until its connections are stopped. Dropping it changes nothing.
+/// A server that runs until its connections are stopped. Dropping it has no effect.
 pub struct Server {
-    /// The port is the real one when port 0 was asked for.
+    /// The bound address, with the actual port if port 0 was requested.
     pub address: SocketAddr,
     pub connections: Arc<Connections>,
 }
 
 impl Server {
-    /// Starts a thread for each listener. `make` makes its handler, within the thread's runtime.
+    /// Starts a thread for each listener. `make` creates the handler within that thread's runtime.
     pub fn start(
         listeners: Vec<TcpListener>,
         settings: &ServerSettings,
         make: impl Fn() -> Arc<dyn Handler>,
     ) -> io::Result<Self> {
         let address = listeners[0].local_addr()?;
-        let connections = Arc::new(Connections::new(settings.room, listeners.len()));
+        let connections = Arc::new(Connections::new(settings.capacity, listeners.len()));
         for (number, listener) in listeners.into_iter().enumerate() {
             let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
             let (settings, connections) = (settings.clone(), Arc::clone(&connections));
             if number == 0 {
-                runtime.spawn(Arc::clone(&connections).keep_time());
+                runtime.spawn(Arc::clone(&connections).run_ticker());
             }
             let handler = runtime.block_on(async { make() });
             thread::Builder::new().name("server".into()).spawn(move || {
                 runtime.block_on(accept::accept(listener, &settings, &connections, handler));
                 connections.listener_closed();
-                // What has begun goes on until the process ends.
+                // Tasks that have been spawned keep running until the process exits.
                 runtime.block_on(std::future::pending::<()>());
             })?;
         }
         Ok(Self { address, connections })
     }
 
-    /// One thread, without TLS, for so many clients.
+    /// Starts a single-threaded server without TLS for at most `clients` connections.
     pub fn small(
         address: &str,
         clients: usize,
         limit: Duration,
         handler: Arc<dyn Handler>,
     ) -> Result<Self, Failed> {
-        let settings = ServerSettings { room: ConnectionRoom::For(clients), limit, tls: None };
+        let settings =
+            ServerSettings { capacity: ConnectionLimit::Fixed(clients), limit, tls: None };
         Ok(Self::start(listen(address, 1)?, &settings, move || Arc::clone(&handler))?)
     }
 }
 
-/// A response of one line of text.
+/// Builds a response with one line of plain text.
 pub fn text<B: From<Bytes>>(status: StatusCode, line: impl Into<String>) -> Response<B> {
     let mut response = Response::new(Bytes::from(line.into() + "\n").into());
     *response.status_mut() = status;

@@ -1,11 +1,14 @@
-//! The body of a request, while it comes from the client.
+//! A request body that is streamed from the client.
 //!
-//! An upload's life with HTTP/1:
+//! With HTTP/1, an upload has these steps:
 //!
-//! 1. `server/http1.rs` reads the head. If the body has still to come, it lends its reader (`http1/reader.rs`) to an [`Upload`].
-//! 2. The first read sends 100 (Continue), if the client waits for that. A client that is silent for too long is cut off.
-//! 3. `proxy/backend/protocol.rs` writes the body to the backend. If the response begins first, a task writes the rest.
-//! 4. When the `Upload` is dropped, the reader goes back. The connection takes another request only if all of the body was read.
+//! 1. `server/http1.rs` reads the head. If the body is incomplete, it lends its reader to an
+//!    [`Upload`].
+//! 2. The first read sends 100 (Continue) if the client expects it. An idle client times out.
+//! 3. `proxy/backend/protocol.rs` writes the body to the backend. If the response starts first, a
+//!    task writes the rest.
+//! 4. Dropping the `Upload` returns the reader. The connection accepts another request only if the
+//!    body was read completely.
 
 use std::io;
 use std::sync::Arc;
@@ -27,11 +30,11 @@ use crate::net::body::poll_http2;
 use crate::net::{Body, IdleTimer, Polled, Source};
 
 pub struct Upload {
-    /// `None` only while it is dropped.
+    /// This is `None` only during `drop`.
     reading: Option<Reading>,
-    /// How long the client may be silent within it.
+    /// The idle timeout while the body is read.
     limit: Duration,
-    silence: IdleTimer,
+    idle_timer: IdleTimer,
 }
 
 pub enum Reading {
@@ -44,15 +47,15 @@ pub enum Reading {
     },
     Http2 {
         body: Incoming,
-        /// The client has got a part of its response since the last read. Then it may be silent.
-        answer_moves: Arc<AtomicBool>,
+        /// Set if response data was sent since the last read, which restarts the idle timeout.
+        response_progress: Arc<AtomicBool>,
     },
 }
 
 impl Upload {
     pub fn body(reading: Reading, limit: Duration) -> Body {
-        let silence = IdleTimer::default();
-        Body::Streaming(Box::new(Self { reading: Some(reading), limit, silence }))
+        let idle_timer = IdleTimer::default();
+        Body::Streaming(Box::new(Self { reading: Some(reading), limit, idle_timer }))
     }
 }
 
@@ -65,19 +68,19 @@ impl Source for Upload {
                 }
                 reader.poll_frame(cx).map_err(Into::into)
             }
-            Some(Reading::Http2 { body, answer_moves }) => {
-                if answer_moves.swap(false, Relaxed) {
-                    self.silence.restart();
+            Some(Reading::Http2 { body, response_progress }) => {
+                if response_progress.swap(false, Relaxed) {
+                    self.idle_timer.restart();
                 }
                 poll_http2(body, cx)
             }
             None => Poll::Ready(None),
         };
         if frame.is_ready() {
-            self.silence.restart();
+            self.idle_timer.restart();
             return frame;
         }
-        ready!(self.silence.poll(cx, self.limit));
+        ready!(self.idle_timer.poll(cx, self.limit));
         Poll::Ready(Some(Err(io::Error::from(io::ErrorKind::TimedOut).into())))
     }
 
@@ -101,7 +104,7 @@ impl Drop for Upload {
         match self.reading.take() {
             Some(Reading::Http1 { reader, back, .. }) => drop(back.send(reader)),
             Some(Reading::Http2 { mut body, .. }) if !body.is_end_stream() => {
-                // Once nobody reads it, the stream is reset, and some clients drop the answer with it.
+                // Dropping the body resets the stream, and some clients then discard the response.
                 let reading = async move { while let Some(Ok(_)) = body.frame().await {} };
                 tokio::spawn(timeout(LINGER, reading));
             }

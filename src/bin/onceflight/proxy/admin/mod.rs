@@ -22,7 +22,7 @@ use super::metrics::BOUNDS;
 use crate::command::Failed;
 use crate::net::Body;
 use crate::operate::names;
-use crate::server::{Answer, Client, Connections, Handler, Reply, Server, text};
+use crate::server::{Client, Connections, Handler, Reply, ResponseFuture, Server, text};
 use prometheus::Page;
 
 /// Names on the page.
@@ -60,7 +60,7 @@ pub fn serve(address: &str, proxy: &Arc<Proxy>, server: &Server) -> Result<Serve
 }
 
 impl Handler for Admin {
-    fn answer(self: Arc<Self>, _: &Arc<Client>, request: Request<Body>) -> Answer {
+    fn respond(self: Arc<Self>, _: &Arc<Client>, request: Request<Body>) -> ResponseFuture {
         let uri = request.uri().clone();
         Box::pin(async move { self.get(uri.path()).await })
     }

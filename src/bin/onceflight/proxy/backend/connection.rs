@@ -56,12 +56,12 @@ impl Connection {
         };
         let Exchange { requester, is_execution, limit, .. } = exchange;
         let mut send_504 = requester.as_ref().and_then(|it| it.send_504.as_ref());
-        let mut answer = pin!(protocol.send(head, body, silence, pass_interim));
+        let mut future = pin!(protocol.send(head, body, silence, pass_interim));
         poll_fn(|cx| {
-            if let Poll::Ready(answer) = answer.as_mut().poll(cx) {
+            if let Poll::Ready(future) = future.as_mut().poll(cx) {
                 let asks = |it: &ResponseHead| signs_in(&it.parts.headers, &WWW_AUTHENTICATE);
-                *is_personal |= answer.as_ref().is_ok_and(asks);
-                return Poll::Ready(answer);
+                *is_personal |= future.as_ref().is_ok_and(asks);
+                return Poll::Ready(future);
             }
             idle_timer.restart_at(silence.since());
             loop {

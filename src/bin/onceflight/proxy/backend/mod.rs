@@ -131,7 +131,7 @@ impl<B: HttpBody> Service<Request<B>> for BackendService {
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        Box::pin(self.0.answer(request).map(Ok))
+        Box::pin(self.0.respond(request).map(Ok))
     }
 }
 
@@ -142,7 +142,7 @@ impl BackendClient {
     }
 
     /// What can be done at once is, so that the future is small: it is moved, and each waiting request has one.
-    pub fn answer<B: HttpBody>(
+    pub fn respond<B: HttpBody>(
         self: &Arc<Self>,
         request: Request<B>,
     ) -> impl Future<Output = Response<Body>> + use<B> {

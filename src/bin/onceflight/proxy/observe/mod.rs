@@ -111,7 +111,7 @@ impl Observation {
         let mut write = OngoingWrite { observation: self, route: is_write.then(|| route(&head)) };
         let seen = self.see(&head, !http_body::Body::is_end_stream(&body));
         let visit = self.advice.see(&rules, &head);
-        let (head, body) = backend.answer(Request::from_parts(head, body)).await.into_parts();
+        let (head, body) = backend.respond(Request::from_parts(head, body)).await.into_parts();
         write.route.take_if(|_| head.status.is_client_error());
         drop(write);
         if let Some(seen) = seen {
