@@ -41,7 +41,7 @@ pub struct InspectArgs {
     pub json: bool,
     /// List the keys whose outcome is unknown
     ///
-    /// Their work may have been done, so nobody repeats it until an operator decides. The list
+    /// Their work may have been done, so it is not repeated until an operator decides. The list
     /// covers all scopes. Its first column has the flags for `evict`.
     #[arg(long)]
     pub unknown: bool,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use onceflight::store::{Record, RecordState};
 use serde_json::{Value, json};
 
-use super::chosen::{Chosen, soon};
+use super::selection::{Selection, deadline};
 use super::{DEFAULT_MAX, none, search, shorten};
 use crate::command::Failed;
 use crate::run::{Run, slot, timestamp};
@@ -22,22 +22,28 @@ const COLUMNS: [(&str, &str); 6] = [
     ("ENDED", "ended"),
 ];
 
-pub fn list(chosen: &Chosen, as_json: bool, out: &mut impl Write) -> Result<ExitCode, Failed> {
-    let mut keys = if let Some(keys) = chosen.records(|key| Ok(chosen.read(key)?.is_some()))? {
-        keys
-    } else {
-        let max = chosen.max.unwrap_or(DEFAULT_MAX);
-        let scopes = [slot::SCOPE.as_bytes()];
-        let mut records = search(|| chosen.store.some(&scopes, max.saturating_add(1), soon()))?;
-        shorten(&mut records, max);
-        records.into_iter().map(|record| record.key).collect()
-    };
+pub fn list(
+    selection: &Selection,
+    as_json: bool,
+    out: &mut impl Write,
+) -> Result<ExitCode, Failed> {
+    let mut keys =
+        if let Some(keys) = selection.records(|key| Ok(selection.read(key)?.is_some()))? {
+            keys
+        } else {
+            let max = selection.max.unwrap_or(DEFAULT_MAX);
+            let scopes = [slot::SCOPE.as_bytes()];
+            let mut records =
+                search(|| selection.store.some(&scopes, max.saturating_add(1), deadline()))?;
+            shorten(&mut records, max);
+            records.into_iter().map(|record| record.key).collect()
+        };
     keys.sort_by(|a, b| a.key().cmp(b.key()));
     let mut jobs = Vec::new();
     for key in &keys {
         // A store's list omits responses and checkpoints, which describe the run.
-        if let Some(record) = chosen.read(key)? {
-            jobs.push(describe(&chosen.place()?.told(key), &record));
+        if let Some(record) = selection.read(key)? {
+            jobs.push(describe(&selection.selector()?.display_key(key), &record));
         }
     }
     if as_json {
@@ -45,7 +51,7 @@ pub fn list(chosen: &Chosen, as_json: bool, out: &mut impl Write) -> Result<Exit
     } else if !jobs.is_empty() {
         print_table(&jobs, io::stdout().is_terminal(), out)?;
     }
-    Ok(if jobs.is_empty() { none(chosen) } else { ExitCode::SUCCESS })
+    Ok(if jobs.is_empty() { none(selection) } else { ExitCode::SUCCESS })
 }
 
 fn describe(key: &str, record: &Record) -> Value {

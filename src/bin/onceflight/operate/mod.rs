@@ -1,17 +1,9 @@
-//! `inspect`, `evict`, `purge`: looking into a store, whichever program writes it.
-//!
-//! | file | its one idea |
-//! |-|-|
-//! | `args.rs` | the flags |
-//! | `chosen.rs` | the store and the records that the flags select |
-//! | `jobs.rs` | the list of the jobs of `run` |
-//! | `names.rs` | what a record may be called, and how its key is printed |
-//! | `mod.rs` | what each command does with the records |
+//! The `inspect`, `evict` and `purge` commands, which work on the store of any program.
 
 mod args;
-mod chosen;
 mod jobs;
 pub mod names;
+mod selection;
 
 use std::any::Any;
 use std::io::{self, Write};
@@ -26,38 +18,38 @@ use crate::command::{Failed, require};
 use crate::run::{self, Run, slot};
 pub use args::commands;
 use args::{EvictArgs, InspectArgs, PurgeArgs};
-use chosen::{Chosen, Use, soon};
+use selection::{Selection, Use, deadline};
 
-/// So many records are listed or purged at once.
+/// The number of records that one request lists or purges.
 const BATCH: usize = 1000;
 
 /// Number of records that `inspect` lists without `--max`.
 const DEFAULT_MAX: usize = 100;
 
-/// Shows the records of a key, or those of a scope.
+/// Prints the records of a key, or lists those of a scope.
 pub fn inspect(args: InspectArgs) -> Result<ExitCode, Failed> {
     let purpose = if args.unknown { Use::ListUnknown } else { Use::Inspect };
-    let chosen = Chosen::new(args.records, purpose)?;
+    let selection = Selection::new(args.records, purpose)?;
     let mut out = io::stdout().lock();
     if args.unknown {
-        return list_unknown(&chosen, &mut out);
+        return list_unknown(&selection, &mut out);
     }
-    if chosen.is_of_jobs && (args.json || chosen.key.is_none()) {
-        return jobs::list(&chosen, args.json, &mut out);
+    if selection.is_of_jobs && (args.json || selection.key.is_none()) {
+        return jobs::list(&selection, args.json, &mut out);
     }
     require(!args.json, "--json lists only jobs; leave out --url, --path and --scope")?;
-    let failure = |key: &RecordKey| chosen.table(key.scope())?.last_failure(key.key());
-    let is_there = |key: &RecordKey| Ok(chosen.read(key)?.is_some() || failure(key)?.is_some());
-    let Some(keys) = chosen.records(is_there)? else { return list(&chosen, &mut out) };
+    let failure = |key: &RecordKey| selection.table(key.scope())?.last_failure(key.key());
+    let is_there = |key: &RecordKey| Ok(selection.read(key)?.is_some() || failure(key)?.is_some());
+    let Some(keys) = selection.records(is_there)? else { return list(&selection, &mut out) };
     for (number, key) in keys.iter().enumerate() {
-        let record = chosen.read(key)?;
-        if let Some(kept) = record.as_ref().and_then(|record| record.response.as_ref())
-            && chosen.response
+        let record = selection.read(key)?;
+        if let Some(stored) = record.as_ref().and_then(|record| record.response.as_ref())
+            && selection.response
         {
             if key.scope() == slot::SCOPE.as_bytes() {
-                return run::show_output(kept);
+                return run::show_output(stored);
             }
-            let response = chosen.http()?.replay(kept);
+            let response = selection.http()?.replay(stored);
             write!(out, "HTTP/1.1 {}\r\n", response.status())?;
             for (name, value) in response.headers() {
                 out.write_all(&[name.as_ref(), &b": "[..], value.as_bytes(), b"\r\n"].concat())?;
@@ -69,50 +61,50 @@ pub fn inspect(args: InspectArgs) -> Result<ExitCode, Failed> {
             writeln!(out)?;
         }
         if let Some(record) = &record {
-            describe(&chosen, key, record, &mut out)?;
+            describe(&selection, key, record, &mut out)?;
         }
         if let Some(text) = failure(key)? {
             writeln!(out, "last failure {}", text.escape_debug())?;
         }
     }
-    Ok(if keys.is_empty() { none(&chosen) } else { ExitCode::SUCCESS })
+    Ok(if keys.is_empty() { none(&selection) } else { ExitCode::SUCCESS })
 }
 
-fn list(chosen: &Chosen, out: &mut impl Write) -> Result<ExitCode, Failed> {
-    let max = chosen.max.unwrap_or(DEFAULT_MAX);
-    let place = chosen.place()?;
-    let (scopes, most) = (place.scopes(), max.saturating_add(1));
+fn list(selection: &Selection, out: &mut impl Write) -> Result<ExitCode, Failed> {
+    let max = selection.max.unwrap_or(DEFAULT_MAX);
+    let selector = selection.selector()?;
+    let (scopes, limit) = (selector.scopes(), max.saturating_add(1));
     let scopes: Vec<_> = scopes.iter().map(Vec::as_slice).collect();
-    let mut records = search(|| chosen.store.some(&scopes, most, soon()))?;
-    // The scopes have the keys of other hosts, too. So they are read page by page.
-    if records.iter().any(|record| !place.has(&record.key)) {
+    let mut records = search(|| selection.store.some(&scopes, limit, deadline()))?;
+    // The scopes contain keys of other hosts too, so they are filtered page by page.
+    if records.iter().any(|record| !selector.has(&record.key)) {
         records.clear();
         for scope in scopes {
             let (mut after, mut is_last) = (None, false);
-            while !is_last && records.len() < most {
-                let page = search(|| chosen.store.list(scope, after, BATCH, soon()))?;
+            while !is_last && records.len() < limit {
+                let page = search(|| selection.store.list(scope, after, BATCH, deadline()))?;
                 (after, is_last) = (page.last().map(|last| last.key.id()), page.len() < BATCH);
-                records.extend(page.into_iter().filter(|record| place.has(&record.key)));
+                records.extend(page.into_iter().filter(|record| selector.has(&record.key)));
             }
         }
     }
     shorten(&mut records, max);
     for record in &records {
-        // A list has no responses, and one may say that nobody knows what happened.
+        // Listings omit responses, and a stored response may report an unknown outcome.
         let whole = match record.state {
-            RecordState::Completed => chosen.read(&record.key)?,
+            RecordState::Completed => selection.read(&record.key)?,
             _ => None,
         };
-        let state = state(chosen, whole.as_ref().unwrap_or(record))?;
-        writeln!(out, "{}\t{state}", place.told(&record.key))?;
+        let state = state(selection, whole.as_ref().unwrap_or(record))?;
+        writeln!(out, "{}\t{state}", selector.display_key(&record.key))?;
     }
-    Ok(if records.is_empty() { none(chosen) } else { ExitCode::SUCCESS })
+    Ok(if records.is_empty() { none(selection) } else { ExitCode::SUCCESS })
 }
 
-/// The keys that wait for a decision, as `evict` takes them.
-fn list_unknown(chosen: &Chosen, out: &mut impl Write) -> Result<ExitCode, Failed> {
-    let max = chosen.max.unwrap_or(DEFAULT_MAX);
-    let mut found = chosen.table(b"")?.undecided(max.saturating_add(1))?;
+/// Lists the keys whose outcome is unknown, as flags for `evict`.
+fn list_unknown(selection: &Selection, out: &mut impl Write) -> Result<ExitCode, Failed> {
+    let max = selection.max.unwrap_or(DEFAULT_MAX);
+    let mut found = selection.table(b"")?.undecided(max.saturating_add(1))?;
     if found.is_empty() {
         eprintln!("nothing waits for a decision");
     }
@@ -132,7 +124,7 @@ fn list_unknown(chosen: &Chosen, out: &mut impl Write) -> Result<ExitCode, Faile
     Ok(ExitCode::SUCCESS)
 }
 
-/// Cuts a list of at most `max + 1` down to `max`, and says so.
+/// Truncates a list to `max` entries, and reports if there were more.
 fn shorten<T>(list: &mut Vec<T>, max: usize) {
     if list.len() > max {
         list.truncate(max);
@@ -140,7 +132,7 @@ fn shorten<T>(list: &mut Vec<T>, max: usize) {
     }
 }
 
-/// Searches the store, however long that takes. After a timeout, the store goes on where it stopped.
+/// Retries a search until it completes. After a timeout, the store resumes where it stopped.
 fn search(find: impl Fn() -> Result<Vec<Record>, Error>) -> Result<Vec<Record>, Error> {
     loop {
         match find() {
@@ -150,13 +142,16 @@ fn search(find: impl Fn() -> Result<Vec<Record>, Error>) -> Result<Vec<Record>, 
     }
 }
 
-/// Drops the records of a key: a proxy's, and that of the server behind it if they share the store.
+/// Deletes the records of a key, including both the proxy's and the backend's if they share the
+/// store.
 pub fn evict(args: EvictArgs) -> Result<ExitCode, Failed> {
-    let chosen = Chosen::new(args.records, if args.all { Use::EvictScope } else { Use::Evict })?;
+    let selection =
+        Selection::new(args.records, if args.all { Use::EvictScope } else { Use::Evict })?;
     if args.all {
-        let (table, mut count) = (chosen.table(b"")?, 0);
-        for (number, scope) in chosen.place()?.scopes().iter().enumerate() {
-            // Only a scope that isn't text is printed with escapes. Any other would be another tenant's.
+        let (table, mut count) = (selection.table(b"")?, 0);
+        for (number, scope) in selection.selector()?.scopes().iter().enumerate() {
+            // Only binary scopes are printed with escapes. An unescaped scope that is plain text
+            // would belong to another tenant.
             if number > 0 && str::from_utf8(scope).is_ok_and(|it| !it.contains(char::is_control)) {
                 continue;
             }
@@ -165,32 +160,33 @@ pub fn evict(args: EvictArgs) -> Result<ExitCode, Failed> {
         writeln!(io::stdout(), "{count} evicted")?;
         return Ok(ExitCode::SUCCESS);
     }
-    // A damaged record can't be read, and this command is the way out. A store that is away fails below.
-    let is_there = |key: &RecordKey| Ok(!matches!(chosen.read(key), Ok(None)));
-    let Some(keys) = chosen.records(is_there)? else {
+    // A corrupt record cannot be read, but must be evictable. An unavailable store fails below.
+    let is_there = |key: &RecordKey| Ok(!matches!(selection.read(key), Ok(None)));
+    let Some(keys) = selection.records(is_there)? else {
         return Err(Failed::Usage("--key is missing, or --all for a whole scope".into()));
     };
     let mut is_dropped = false;
     for key in &keys {
-        is_dropped |= chosen.table(key.scope())?.evict(key.key())?;
+        is_dropped |= selection.table(key.scope())?.evict(key.key())?;
     }
     if !is_dropped {
-        return Ok(none(&chosen));
+        return Ok(none(&selection));
     }
     writeln!(io::stdout(), "evicted")?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Drops what has expired, in batches, so that nobody waits for long. A file's store makes its own.
+/// Deletes expired records in batches, so that other clients are not blocked for long. SQLite
+/// batches by itself.
 pub fn purge(args: PurgeArgs) -> Result<ExitCode, Failed> {
-    let chosen = Chosen::new(args.records, Use::Purge)?;
-    let max = chosen.max.unwrap_or(usize::MAX);
-    let store: &dyn Any = &*chosen.store;
-    let most = if store.is::<SqliteStore>() { usize::MAX } else { BATCH };
+    let selection = Selection::new(args.records, Use::Purge)?;
+    let max = selection.max.unwrap_or(usize::MAX);
+    let store: &dyn Any = &*selection.store;
+    let limit = if store.is::<SqliteStore>() { usize::MAX } else { BATCH };
     let mut dropped = 0;
     while dropped < max {
         let left = max - dropped;
-        let count = chosen.store.purge(most.min(left), soon())?;
+        let count = selection.store.purge(limit.min(left), deadline())?;
         dropped += count;
         if count < BATCH.min(left) {
             break;
@@ -200,8 +196,8 @@ pub fn purge(args: PurgeArgs) -> Result<ExitCode, Failed> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn none(chosen: &Chosen) -> ExitCode {
-    if chosen.is_of_jobs {
+fn none(selection: &Selection) -> ExitCode {
+    if selection.is_of_jobs {
         eprintln!("there is no such record of a job; other keys need --url, --path or --scope");
     } else {
         eprintln!("there is no such record");
@@ -209,15 +205,15 @@ fn none(chosen: &Chosen) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// A record as an operator reads it, a line each property, with its key as `--key` takes it.
+/// Prints a record with one property per line, and its key in the form that `--key` accepts.
 fn describe(
-    chosen: &Chosen,
+    selection: &Selection,
     key: &RecordKey,
     record: &Record,
     out: &mut impl Write,
 ) -> Result<(), Failed> {
-    let state = state(chosen, record)?;
-    writeln!(out, "key          {}", chosen.place()?.told(key))?;
+    let state = state(selection, record)?;
+    writeln!(out, "key          {}", selection.selector()?.display_key(key))?;
     writeln!(out, "state        {state}")?;
     writeln!(out, "attempt      {}", record.attempt)?;
     writeln!(out, "fence        {}", record.epoch)?;
@@ -251,9 +247,9 @@ fn describe(
     Ok(())
 }
 
-fn state(chosen: &Chosen, record: &Record) -> Result<String, Error> {
-    if let Some(kept) = record.response.as_ref().filter(|kept| kept.status() == 409)
-        && chosen.http()?.replay(kept).extensions().get() == Some(&Problem::OutcomeUnknown)
+fn state(selection: &Selection, record: &Record) -> Result<String, Error> {
+    if let Some(stored) = record.response.as_ref().filter(|stored| stored.status() == 409)
+        && selection.http()?.replay(stored).extensions().get() == Some(&Problem::OutcomeUnknown)
     {
         return Ok("unknown: it may have been executed".into());
     }

@@ -1,10 +1,11 @@
-//! What records may be called, by what an operator knows; and how their keys are printed, so that the operator can copy them.
+//! Derives the possible record keys from an operator's flags, and formats keys so that they can be
+//! passed back as flags.
 //!
-//! | it is known | the record's scope, and its key |
+//! | Input | Scope and key of the record |
 //! |-|-|
-//! | what was asked for, and by whom | as `onceflight::http` names it, for a proxy and for a server; then as the first released build did |
-//! | a scope | these |
-//! | a name that a server's `name_of` has said | its 32 digits are the scope; the first released build had no scope, and took all of it for the key |
+//! | a request and its caller | as `onceflight::http` derives them for a proxy and for a server, and then in the legacy format |
+//! | a scope | as given |
+//! | the result of a server's `name_of` | the first 32 digits are the scope; the legacy format has an empty scope and the whole name as its key |
 
 use std::str;
 use std::sync::Arc;
@@ -16,47 +17,47 @@ use onceflight::{Error, IdempotencyTable};
 
 use crate::scope;
 
-/// Whose records are meant.
-pub enum RecordPlace {
+/// Selects records by scope or by HTTP request.
+pub enum Selector {
     Scope(Vec<u8>),
-    Asked(Box<AskedRequest>),
+    Request(Box<RequestSelector>),
 }
 
-/// A request as a client has sent it.
-pub struct AskedRequest {
+/// A request as the client sent it.
+pub struct RequestSelector {
     request: Request<()>,
-    /// Of a proxy, and of a server.
+    /// The naming rules of a proxy and of a server.
     rules: [Idempotency; 2],
 }
 
-impl AskedRequest {
-    /// The last three: as the proxy has them.
+impl RequestSelector {
+    /// The aliases, `unique_keys` and the secret must match the proxy's settings.
     pub fn new(
         store: &Arc<dyn Store>,
         request: Request<()>,
         caller: &[u8],
         (aliases, unique_keys, secret): (&[String], bool, [u8; 16]),
     ) -> Result<Self, Error> {
-        let former = former_principal(request.uri(), caller);
-        let rules = |principal: Vec<u8>, former: Vec<u8>, nobody: Vec<u8>| {
+        let legacy = legacy_principal(request.uri(), caller);
+        let rules = |principal: Vec<u8>, legacy: Vec<u8>, nobody: Vec<u8>| {
             let rules = Idempotency::builder().secret(secret).aliases(aliases);
             let rules = rules.nobody(nobody).unique_keys(unique_keys);
             let rules = rules.principal(move |_: &HeaderMap| principal.clone());
-            let rules = rules.former_principal(move |_| former.clone());
+            let rules = rules.former_principal(move |_| legacy.clone());
             Ok::<_, Error>(rules.over(IdempotencyTable::over(Arc::clone(store))?))
         };
-        let proxy = rules(scope::principal(caller), former, scope::principal(b""))?;
+        let proxy = rules(scope::principal(caller), legacy, scope::principal(b""))?;
         Ok(Self { request, rules: [proxy, rules(caller.into(), caller.into(), Vec::new())?] })
     }
 
-    /// What the host adds to a key.
+    /// Returns the suffix that the host adds to a key.
     fn at_host(&self) -> Vec<u8> {
         self.rules[0].records_of("", &self.request)[0].key().into()
     }
 }
 
-/// Without a host: of a proxy for which hosts counted for nothing.
-fn former_principal(target: &Uri, caller: &[u8]) -> Vec<u8> {
+/// Returns the legacy principal. A target without a host matches a proxy that ignored hosts.
+fn legacy_principal(target: &Uri, caller: &[u8]) -> Vec<u8> {
     let usual = if target.scheme_str() == Some("https") { scope::HTTPS } else { scope::HTTP };
     match target.authority() {
         Some(host) => scope::former_principal(host.as_str().as_bytes(), usual, caller),
@@ -64,41 +65,42 @@ fn former_principal(target: &Uri, caller: &[u8]) -> Vec<u8> {
     }
 }
 
-impl RecordPlace {
-    /// What the records of that key may be called.
+impl Selector {
+    /// Returns the candidate record keys for `key`.
     pub fn names(&self, key: &[u8]) -> Result<Vec<RecordKey>, Error> {
         match self {
             Self::Scope(scope) => {
-                let given = spelled(scope).into_iter().map(|scope| RecordKey::new(scope, key));
+                let given =
+                    interpretations(scope).into_iter().map(|scope| RecordKey::new(scope, key));
                 let in_key = split(key).filter(|_| scope.is_empty());
                 given.chain(in_key.map(|(scope, key)| RecordKey::new(scope, key))).collect()
             }
-            Self::Asked(asked) => {
+            Self::Request(query) => {
                 let Ok(text) = str::from_utf8(key) else { return Ok(Vec::new()) };
                 let mut names = Vec::new();
-                for rules in &asked.rules {
-                    names.extend(rules.records_of(text, &asked.request));
-                    // With its host, as it is printed where that isn't known.
-                    names.push(RecordKey::new(rules.scope_of(&asked.request), key)?);
+                for rules in &query.rules {
+                    names.extend(rules.records_of(text, &query.request));
+                    // The key may include its host, as it is printed when no host was given.
+                    names.push(RecordKey::new(rules.scope_of(&query.request), key)?);
                 }
                 Ok(names)
             }
         }
     }
 
-    /// If no host was said: the scopes in which tables find a key at whatever host, and what they call it.
+    /// If no host was given, returns the scopes and keys for a search across all hosts.
     pub fn hostless(&self, key: &[u8]) -> Vec<([u8; 16], Vec<u8>)> {
         match self {
             Self::Scope(scope) if scope.is_empty() => {
                 split(key).map(|(scope, key)| (scope, key.to_vec())).into_iter().collect()
             }
-            Self::Asked(asked) if asked.request.uri().authority().is_none() => {
+            Self::Request(query) if query.request.uri().authority().is_none() => {
                 let text = String::from_utf8_lossy(key);
                 let mut all = Vec::new();
-                for rules in &asked.rules {
-                    // That of a unique key is another one.
-                    let first = rules.records_of(&text, &asked.request).swap_remove(0);
-                    let own = (*rules.scope_of(&asked.request).as_bytes(), key.to_vec());
+                for rules in &query.rules {
+                    // A unique key has a different scope.
+                    let first = rules.records_of(&text, &query.request).swap_remove(0);
+                    let own = (*rules.scope_of(&query.request).as_bytes(), key.to_vec());
                     let first = first.scope().try_into().map(|scope| (scope, first.key().to_vec()));
                     let first =
                         first.ok().filter(|it| it.1.eq_ignore_ascii_case(key) && *it != own);
@@ -110,22 +112,23 @@ impl RecordPlace {
         }
     }
 
-    /// If a host was said: the same for customers whom the proxy knows by their cookies, which stand behind the host.
-    pub fn of_customers(&self, key: &[u8]) -> Option<([u8; 16], Vec<u8>)> {
-        let Self::Asked(asked) = self else { return None };
-        asked.request.uri().authority()?;
-        let host = asked.at_host();
+    /// If a host was given, returns the scope and key prefix for callers that the proxy identifies
+    /// by cookies. Their owner ID follows the host.
+    pub fn cookie_callers(&self, key: &[u8]) -> Option<([u8; 16], Vec<u8>)> {
+        let Self::Request(query) = self else { return None };
+        query.request.uri().authority()?;
+        let host = query.at_host();
         let at: &[u8] = if host.is_empty() { b"@" } else { &host };
-        Some((*asked.rules[0].scope_of(&asked.request).as_bytes(), [key, at].concat()))
+        Some((*query.rules[0].scope_of(&query.request).as_bytes(), [key, at].concat()))
     }
 
-    /// The scopes to list.
+    /// Returns the scopes to list.
     pub fn scopes(&self) -> Vec<Vec<u8>> {
         match self {
-            Self::Scope(scope) => spelled(scope),
-            Self::Asked(asked) => {
+            Self::Scope(scope) => interpretations(scope),
+            Self::Request(query) => {
                 let mut scopes: Vec<Vec<u8>> = Vec::new();
-                for name in asked.rules.iter().flat_map(|it| it.records_of("", &asked.request)) {
+                for name in query.rules.iter().flat_map(|it| it.records_of("", &query.request)) {
                     if !scopes.iter().any(|known| known == name.scope()) {
                         scopes.push(name.scope().into());
                     }
@@ -135,10 +138,10 @@ impl RecordPlace {
         }
     }
 
-    /// Whether a record of these scopes is meant. One scope has the keys of all hosts.
+    /// Returns whether a listed record matches the host, since one scope has the keys of all hosts.
     pub fn has(&self, name: &RecordKey) -> bool {
-        let Self::Asked(asked) = self else { return true };
-        let host = asked.at_host();
+        let Self::Request(query) = self else { return true };
+        let host = query.at_host();
         let of_customer = [&host, &b"@"[..]].concat();
         host.is_empty()
             || name.key().ends_with(&host)
@@ -146,15 +149,15 @@ impl RecordPlace {
             || !name.key().contains(&b'@')
     }
 
-    /// A record's key, as `--key` takes it beside the same flags.
-    pub fn told(&self, name: &RecordKey) -> String {
+    /// Formats a record's key as `--key` accepts it together with the same flags.
+    pub fn display_key(&self, name: &RecordKey) -> String {
         let key = match self {
-            Self::Scope(scope) if spelled(scope).iter().any(|it| it == name.scope()) => {
+            Self::Scope(scope) if interpretations(scope).iter().any(|it| it == name.scope()) => {
                 name.key().to_vec()
             }
             Self::Scope(_) => [hex(name.scope()).as_bytes(), name.key()].concat(),
-            Self::Asked(asked) => {
-                let host = asked.at_host();
+            Self::Request(query) => {
+                let host = query.at_host();
                 name.key().strip_suffix(&*host).unwrap_or(name.key()).to_vec()
             }
         };
@@ -166,7 +169,7 @@ pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
 }
 
-/// Text as it stands, and other bytes with escapes.
+/// Returns text unchanged, and other bytes with escapes.
 fn printed(bytes: &[u8]) -> String {
     match str::from_utf8(bytes) {
         Ok(text) if !text.chars().any(char::is_control) => text.into(),
@@ -174,24 +177,25 @@ fn printed(bytes: &[u8]) -> String {
     }
 }
 
-/// The scopes that somebody may mean who has given this one: it, and what it stands for if it was copied from here.
-fn spelled(scope: &[u8]) -> Vec<Vec<u8>> {
+/// Returns a scope as given, and unescaped in case it was copied from this program's output.
+fn interpretations(scope: &[u8]) -> Vec<Vec<u8>> {
     let copied = str::from_utf8(scope).ok().and_then(unescaped);
     [Some(scope.to_vec()), copied].into_iter().flatten().collect()
 }
 
-/// The options that name a record, whatever its scope, as a shell takes them.
+/// Returns the shell-quoted flags that select a record in any scope.
 pub fn options(name: &RecordKey) -> String {
     let scope = match printed(name.scope()) {
-        escaped if escaped.as_bytes() != name.scope() && name.scope().len() == 16 => String::new(), // a server's, whose digits begin the key
+        // A server's scope is printed as hex digits at the start of the key.
+        escaped if escaped.as_bytes() != name.scope() && name.scope().len() == 16 => String::new(),
         scope => scope,
     };
     let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
-    let key = RecordPlace::Scope(scope.clone().into()).told(name);
+    let key = Selector::Scope(scope.clone().into()).display_key(name);
     format!("--scope {} --key {}", quoted(&scope), quoted(&key))
 }
 
-/// The scope in the 32 digits that a name begins with, and the rest.
+/// Splits a name into the scope in its first 32 hex digits and the rest.
 fn split(name: &[u8]) -> Option<([u8; 16], &[u8])> {
     let (digits, key) = name.split_at_checked(32)?;
     let digits = str::from_utf8(digits).ok()?;
@@ -201,10 +205,10 @@ fn split(name: &[u8]) -> Option<([u8; 16], &[u8])> {
     Some((u128::from_str_radix(digits, 16).ok()?.to_be_bytes(), key))
 }
 
-/// What was printed with escapes, since not all of it is text.
-pub fn unescaped(told: &str) -> Option<Vec<u8>> {
+/// Reverses the escaping of `printed`. Returns `None` if there are no escapes or one is invalid.
+pub fn unescaped(display_key: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
-    let mut rest = told.bytes();
+    let mut rest = display_key.bytes();
     while let Some(byte) = rest.next() {
         bytes.push(match byte {
             b'\\' => match rest.next()? {
@@ -220,7 +224,7 @@ pub fn unescaped(told: &str) -> Option<Vec<u8>> {
             byte => byte,
         });
     }
-    told.contains('\\').then_some(bytes)
+    display_key.contains('\\').then_some(bytes)
 }
 
 #[cfg(test)]
@@ -228,18 +232,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_printed_can_be_copied() {
-        let place = RecordPlace::Scope(b"shop".to_vec());
-        for (key, told) in [
+    fn printed_keys_round_trip() {
+        let selector = Selector::Scope(b"shop".to_vec());
+        for (key, display_key) in [
             (&b"order 7"[..], "order 7"),
             (br#"a"b\c'd"#, r#"a"b\c'd"#),
             ("K\u{e4}se".as_bytes(), "K\u{e4}se"),
             (b"a\tb\n", r"a\tb\n"),
             (b"\0\xff\\'", r"\x00\xff\\\'"),
         ] {
-            assert_eq!(place.told(&RecordKey::new("shop", key).unwrap()), told);
-            let is_text = told.as_bytes() == key;
-            assert!(is_text || unescaped(told).as_deref() == Some(key), "{told}");
+            assert_eq!(selector.display_key(&RecordKey::new("shop", key).unwrap()), display_key);
+            let is_text = display_key.as_bytes() == key;
+            assert!(is_text || unescaped(display_key).as_deref() == Some(key), "{display_key}");
         }
     }
 
@@ -254,7 +258,7 @@ mod tests {
         }
     }
 
-    /// Catches orders that nobody can free, since their scope is a number or a hash.
+    /// Otherwise keys in a scope that is a number or a hash could not be evicted.
     #[test]
     fn a_scope_of_any_bytes_can_be_copied() {
         for scope in [&b"shop"[..], &7_u64.to_be_bytes(), &[0xf4; 32], b"a\\b", b"it's\n", b""] {
@@ -262,23 +266,23 @@ mod tests {
             let printed = printed(scope);
             let expected = format!("--scope '{}' --key 'order 7'", printed.replace('\'', r"'\''"));
             assert_eq!(options(&name), expected);
-            let place = RecordPlace::Scope(printed.into());
-            assert!(place.names(b"order 7").unwrap().contains(&name), "{expected}");
-            assert!(place.scopes().contains(&scope.to_vec()), "{expected}");
+            let selector = Selector::Scope(printed.into());
+            assert!(selector.names(b"order 7").unwrap().contains(&name), "{expected}");
+            assert!(selector.scopes().contains(&scope.to_vec()), "{expected}");
         }
     }
 
     #[test]
     fn a_servers_name_has_its_scope() {
         let name = b"f4c062cebd957d46837a48c7aacdfbf17@shop.example";
-        let place = RecordPlace::Scope(Vec::new());
-        let names = place.names(name).unwrap();
+        let selector = Selector::Scope(Vec::new());
+        let names = selector.names(name).unwrap();
         assert_eq!((names[0].scope(), names[0].key()), (&b""[..], &name[..]));
         assert_eq!((names[1].scope()[0], names[1].key()), (0xf4, &b"7@shop.example"[..]));
-        assert_eq!(place.told(&names[1]).as_bytes(), name);
-        assert_eq!(place.names(b"order 7").unwrap().len(), 1);
+        assert_eq!(selector.display_key(&names[1]).as_bytes(), name);
+        assert_eq!(selector.names(b"order 7").unwrap().len(), 1);
         assert_eq!(
-            place.hostless(&name[..33]),
+            selector.hostless(&name[..33]),
             [(*names[1].scope().first_chunk().unwrap(), b"7".to_vec())]
         );
     }

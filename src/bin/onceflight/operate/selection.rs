@@ -10,21 +10,21 @@ use onceflight::store::{self, Record, RecordKey, SqliteStore, Store};
 use onceflight::{Error, ErrorKind, IdempotencyTable};
 
 use super::args::RecordArgs;
-use super::names::{self, AskedRequest, RecordPlace};
+use super::names::{self, RequestSelector, Selector};
 use crate::command::{Failed, require, secret};
 use crate::run::slot;
 
-pub struct Chosen {
+pub struct Selection {
     pub store: Arc<dyn Store>,
-    place: Option<RecordPlace>,
+    selector: Option<Selector>,
     pub key: Option<String>,
     pub response: bool,
-    /// Whether the jobs of `run` are meant.
+    /// Whether the selection refers to the jobs of `run`.
     pub is_of_jobs: bool,
     pub max: Option<usize>,
 }
 
-/// What a command does with the records.
+/// The operation on the selected records.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Use {
     Inspect,
@@ -36,7 +36,7 @@ pub enum Use {
     Purge,
 }
 
-impl Chosen {
+impl Selection {
     pub fn new(args: RecordArgs, purpose: Use) -> Result<Self, Failed> {
         let RecordArgs { key, response, max, method, principal, aliases, unique_keys, .. } = args;
         let (target, mut scope) = (args.target.or(args.path), args.scope.map(String::into_bytes));
@@ -45,7 +45,7 @@ impl Chosen {
         let is_scope_alone = scope.is_some() && target.is_none() && key.is_none();
         require(!all || is_scope_alone, "--all drops a whole scope; give it --scope alone")?;
         let store = args.store.resolve()?;
-        // Where nobody is named, a key is that of a job, and the store may be the one that jobs have by default.
+        // Without a scope or a request, the key is a job's, and the store may be the default one.
         let is_of_jobs = !is_named && (key.is_some() || store.is_none() || purpose == Use::Inspect)
             || target.is_none() && scope.as_deref() == Some(slot::SCOPE.as_bytes());
         let store = match store {
@@ -62,7 +62,7 @@ impl Chosen {
             "--unknown lists the keys of all callers; leave out --url, --path, --scope and --key";
         require(!unknown || !is_named && key.is_none(), why)?;
         if purpose != Use::Purge && !unknown && !is_named && !is_of_jobs {
-            return Err(nobody_named());
+            return Err(no_selector());
         }
         // Opening the store would create the file, and hide a mistyped path.
         if let Some(path) = store.strip_prefix("sqlite:")
@@ -70,20 +70,20 @@ impl Chosen {
         {
             return Err(Failed::Run(format!("there is no file {path}").into()));
         }
-        // An operator who only looks may have no right to write.
+        // An operator who only inspects may lack write permission.
         let store: Arc<dyn Store> = match purpose {
             Use::Inspect | Use::ListUnknown if store.starts_with("sqlite:") => {
                 Arc::new(SqliteStore::open_to_read(&store)?)
             }
             _ => store::open(&store)?,
         };
-        let place = match target {
+        let selector = match target {
             Some(target) => {
                 let mut request = Request::new(());
                 (*request.method_mut(), *request.uri_mut()) = (method, target);
                 let rules = (&*aliases, unique_keys, secret()?);
-                Some(RecordPlace::Asked(
-                    AskedRequest::new(
+                Some(Selector::Request(
+                    RequestSelector::new(
                         &store,
                         request,
                         principal.unwrap_or_default().as_bytes(),
@@ -92,32 +92,32 @@ impl Chosen {
                     .into(),
                 ))
             }
-            None => scope.map(RecordPlace::Scope),
+            None => scope.map(Selector::Scope),
         };
-        Ok(Self { store, place, key, response, is_of_jobs, max })
+        Ok(Self { store, selector, key, response, is_of_jobs, max })
     }
 
-    pub fn place(&self) -> Result<&RecordPlace, Failed> {
-        self.place.as_ref().ok_or_else(nobody_named)
+    pub fn selector(&self) -> Result<&Selector, Failed> {
+        self.selector.as_ref().ok_or_else(no_selector)
     }
 
-    /// Those that `is_there` of the records that may be meant, if a key was given.
+    /// Returns the candidate records for which `is_there` holds, or `None` without `--key`.
     pub fn records(
         &self,
         is_there: impl Fn(&RecordKey) -> Result<bool, Error>,
     ) -> Result<Option<Vec<RecordKey>>, Failed> {
-        let place = self.place()?;
+        let selector = self.selector()?;
         let Some(key) = &self.key else { return Ok(None) };
-        // As it was given, before what it may stand for: a key may have quotes of its own.
+        // The literal key is tried first, because a key may itself contain quotes.
         for key in [Some(key.clone().into_bytes()), self.unquoted(key)?, names::unescaped(key)] {
             let Some(key) = key else { continue };
             let mut found = Vec::new();
-            for name in place.names(&key)? {
+            for name in selector.names(&key)? {
                 if !found.contains(&name) && is_there(&name)? {
                     found.push(name);
                 }
             }
-            for (scope, key) in place.hostless(&key) {
+            for (scope, key) in selector.hostless(&key) {
                 if !found.iter().any(|name| name.scope() == scope) {
                     let table = self.table(&scope)?;
                     let name = table.find(&key)?;
@@ -125,11 +125,11 @@ impl Chosen {
                 }
             }
             if found.is_empty()
-                && let Some((scope, key)) = place.of_customers(&key)
+                && let Some((scope, key)) = selector.cookie_callers(&key)
             {
                 let table = self.table(&scope)?;
                 match table.find(key) {
-                    // It can't list them.
+                    // This store cannot list records.
                     Err(error) if error.kind() == ErrorKind::Unsupported => {}
                     name => found.extend(table.look_up(name?.key())?.map(|record| record.key)),
                 }
@@ -141,7 +141,7 @@ impl Chosen {
         Ok(Some(Vec::new()))
     }
 
-    /// The key that a header with these quotes has.
+    /// Returns the key that a quoted `Idempotency-Key` value denotes.
     fn unquoted(&self, header: &str) -> Result<Option<Vec<u8>>, Error> {
         let request = Request::post("/").header("idempotency-key", header).body("");
         let request = request.ok().filter(|_| header.starts_with('"'));
@@ -149,7 +149,7 @@ impl Chosen {
         Ok(self.http()?.identify(&request).ok().flatten().map(|keyed| keyed.key.into_bytes()))
     }
 
-    /// The library's usual rules for HTTP, over the store.
+    /// Returns the library's default HTTP rules over the store.
     pub fn http(&self) -> Result<Idempotency, Error> {
         Ok(Idempotency::new(self.table(b"")?))
     }
@@ -159,7 +159,7 @@ impl Chosen {
     }
 
     pub fn read(&self, key: &RecordKey) -> Result<Option<Record>, Error> {
-        self.store.read(key, soon())
+        self.store.read(key, deadline())
     }
 }
 
@@ -167,11 +167,11 @@ fn no_store() -> Failed {
     Failed::Usage("--store URL is missing".into())
 }
 
-fn nobody_named() -> Failed {
+fn no_selector() -> Failed {
     Failed::Usage("whose key? --url, --path or --scope is missing, or the --key of a job".into())
 }
 
-/// How long the store may take over one answer.
-pub fn soon() -> Instant {
+/// Returns the deadline for one store request.
+pub fn deadline() -> Instant {
     Instant::now() + Duration::from_secs(10)
 }
