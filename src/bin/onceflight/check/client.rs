@@ -1,4 +1,4 @@
-//! Sends one request on a connection of its own, and reads the answer, or leaves before it comes.
+//! Sends each request on a new connection, and reads the response or disconnects early.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -15,29 +15,29 @@ use super::options::{CheckOptions, KEY};
 use crate::http1::Writer;
 use crate::net::BoxError;
 
-/// Of a body, in bytes: what comes behind isn't compared.
-const MOST: usize = 1 << 20;
+/// Only this many bytes of a body are compared.
+const MAX_BODY: usize = 1 << 20;
 
 pub struct CheckClient<'o>(pub &'o CheckOptions);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CheckAnswer {
+pub struct CheckResponse {
     pub status: StatusCode,
     pub body: Vec<u8>,
-    /// When the server wants to be asked again.
+    /// The delay from the `Retry-After` header.
     pub retry_after: Option<Duration>,
 }
 
-/// Why there is no answer, in words.
+/// A description of why there is no response.
 pub type Fault = String;
 
 impl CheckClient<'_> {
-    pub fn send(&self, key: Option<&str>, body: &[u8]) -> Result<CheckAnswer, Fault> {
-        self.within_time(async {
+    pub fn send(&self, key: Option<&str>, body: &[u8]) -> Result<CheckResponse, Fault> {
+        self.with_timeout(async {
             let (head, mut incoming) =
                 self.0.server.send(self.request(key, body)).await?.into_parts();
             let mut body = Vec::new();
-            while body.len() < MOST
+            while body.len() < MAX_BODY
                 && let Some(frame) = incoming.frame().await
             {
                 body.extend_from_slice(frame?.data_ref().map_or(b"", |data| data));
@@ -45,13 +45,13 @@ impl CheckClient<'_> {
             let retry_after = head.headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok());
             let retry_after = retry_after.and_then(|seconds| seconds.parse().ok());
             let retry_after = retry_after.map(Duration::from_secs);
-            Ok(CheckAnswer { status: head.status, body, retry_after })
+            Ok(CheckResponse { status: head.status, body, retry_after })
         })
     }
 
-    /// Closes the connection as soon as the request is sent, as a network does that fails.
-    pub fn send_and_leave(&self, key: &str, body: &[u8]) -> Result<(), Fault> {
-        self.within_time(async {
+    /// Closes the connection as soon as the request is sent, to simulate a network failure.
+    pub fn send_and_disconnect(&self, key: &str, body: &[u8]) -> Result<(), Fault> {
+        self.with_timeout(async {
             let (head, body) = self.request(Some(key), body).into_parts();
             let (mut writer, mut body) =
                 (Writer::new(self.0.server.dial(false).await?), Some(body));
@@ -63,8 +63,8 @@ impl CheckClient<'_> {
         })
     }
 
-    /// Each request has a runtime of its own, and its time.
-    fn within_time<T>(&self, work: impl Future<Output = Result<T, BoxError>>) -> Result<T, Fault> {
+    /// Runs a request on its own runtime, with the configured timeout.
+    fn with_timeout<T>(&self, work: impl Future<Output = Result<T, BoxError>>) -> Result<T, Fault> {
         let runtime = runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| error.to_string())?;
         match runtime.block_on(async { timeout(self.0.timeout, work).await }) {
@@ -92,8 +92,8 @@ impl CheckClient<'_> {
     }
 }
 
-/// The status, and how the body begins.
-impl fmt::Display for CheckAnswer {
+/// Formats the status and the start of the body.
+impl fmt::Display for CheckResponse {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const SHOWN: usize = 60;
         write!(f, "{}", self.status)?;

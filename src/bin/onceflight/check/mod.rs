@@ -1,14 +1,8 @@
-//! The command `check`: sends a server the repeated requests that networks, impatient people and parallel
-//! clients send, and says whether it executes each operation once.
+//! The `check` command, which sends retried and concurrent requests to a server, and reports
+//! whether it executes each operation once.
 //!
-//! | file | its one idea |
-//! |-|-|
-//! | `options.rs` | the command line |
-//! | `client.rs` | one request, and its answer |
-//! | `rules.rs` | what the answers say |
-//!
-//! The number of requests is fixed before the first one is sent, except for retries after a 409, and both the
-//! requests and the retries have a time limit.
+//! The number of requests is fixed in advance, except for a bounded number of retries after a 409.
+//! Every request has a timeout.
 
 mod client;
 mod options;
@@ -24,20 +18,20 @@ use std::time::Duration;
 use http::{Method, StatusCode};
 
 use crate::command::Failed;
-use client::{CheckAnswer, CheckClient, Fault};
+use client::{CheckClient, CheckResponse, Fault};
 pub use options::command;
 use options::{CheckArgs, CheckOptions};
-use rules::RuleVerdict;
+use rules::Evaluation;
 
-/// How often a retry is sent while the first request is in progress, and how long it waits before.
-const MOST_RETRIES: usize = 10;
-const LONGEST_PAUSE: Duration = Duration::from_secs(3);
+/// The maximum number of retries while the first request is in progress.
+const MAX_RETRIES: usize = 10;
+const MAX_PAUSE: Duration = Duration::from_secs(3);
 
 pub fn run(args: CheckArgs) -> Result<ExitCode, Failed> {
     let options = CheckOptions::new(args)?;
     let mut check = Check {
         client: CheckClient(&options),
-        verdict: RuleVerdict::new(&options.method),
+        evaluation: Evaluation::new(&options.method),
         operations: 0,
     };
     check.all()?;
@@ -47,57 +41,57 @@ pub fn run(args: CheckArgs) -> Result<ExitCode, Failed> {
 
 struct Check<'o> {
     client: CheckClient<'o>,
-    verdict: RuleVerdict,
-    /// How many a server has executed that executes each key once.
+    evaluation: Evaluation,
+    /// The number of operations that a correct server has executed so far.
     operations: usize,
 }
 
 impl Check<'_> {
     fn all(&mut self) -> Result<(), Failed> {
         let CheckOptions { url, method, parallel, .. } = self.client.0;
-        let most = parallel + 6 + MOST_RETRIES;
+        let max = parallel + 6 + MAX_RETRIES;
         writeln!(
             io::stdout(),
-            "This sends REAL requests to {url}, {most} at most. The server executes them.\n"
+            "This sends REAL requests to {url}, {max} at most. The server executes them.\n"
         )?;
-        self.in_a_row()?;
-        self.at_once()?;
+        self.sequential()?;
+        self.concurrent()?;
         self.lost()?;
         if matches!(*method, Method::POST | Method::PATCH) {
-            let answer = self.send(None, &self.client.0.body)?;
-            tell("without a key", &answer)?;
-            self.operations += usize::from(answer.status.is_success());
-            self.verdict.without_key(&answer);
+            let response = self.send(None, &self.client.0.body)?;
+            print_row("without a key", &response)?;
+            self.operations += usize::from(response.status.is_success());
+            self.evaluation.without_key(&response);
         }
         Ok(())
     }
 
-    /// Once, the same again, and another body under the same key.
-    fn in_a_row(&mut self) -> Result<(), Failed> {
+    /// Sends a request, repeats it, and then reuses its key with another body.
+    fn sequential(&mut self) -> Result<(), Failed> {
         let CheckOptions { body, other_body, .. } = self.client.0;
         let key = key()?;
         let first = self.send(Some(&key), body)?;
-        tell("once", &first)?;
+        print_row("once", &first)?;
         if !first.status.is_success() {
             let why = "the request has to succeed before anything can be said about repeating it";
             return Err(Failed::Run(why.into()));
         }
         self.operations += 1;
-        self.verdict.first(&first);
+        self.evaluation.first(&first);
         let again = self.send(Some(&key), body)?;
         compare("the same again", &first, &again)?;
-        self.verdict.repeated(&first, &again);
+        self.evaluation.repeated(&first, &again);
         let reused = self.send(Some(&key), other_body)?;
-        tell("another body, the same key", &reused)?;
-        self.verdict.reused(&first, &reused);
+        print_row("another body, the same key", &reused)?;
+        self.evaluation.reused(&first, &reused);
         Ok(())
     }
 
-    fn at_once(&mut self) -> Result<(), Failed> {
+    fn concurrent(&mut self) -> Result<(), Failed> {
         let CheckOptions { body, parallel, .. } = self.client.0;
         let (key, together) = (key()?, Barrier::new(*parallel));
         let client = &self.client;
-        let answers: Vec<_> = thread::scope(|scope| {
+        let responses: Vec<_> = thread::scope(|scope| {
             let send = || {
                 together.wait();
                 client.send(Some(&key), body)
@@ -106,42 +100,42 @@ impl Check<'_> {
             clients.into_iter().map(|it| it.join().expect("no client panics")).collect()
         });
         self.operations += 1;
-        let mut told: Vec<(String, usize)> = Vec::new();
-        for answer in &answers {
-            let text = answer.as_ref().map_or_else(Fault::clone, CheckAnswer::to_string);
-            match told.iter_mut().find(|(known, _)| *known == text) {
+        let mut tally: Vec<(String, usize)> = Vec::new();
+        for response in &responses {
+            let text = response.as_ref().map_or_else(Fault::clone, CheckResponse::to_string);
+            match tally.iter_mut().find(|(known, _)| *known == text) {
                 Some((_, count)) => *count += 1,
-                None => told.push((text, 1)),
+                None => tally.push((text, 1)),
             }
         }
-        for (text, count) in told {
-            tell(&format!("{count} of {parallel} at once"), &text)?;
+        for (text, count) in tally {
+            print_row(&format!("{count} of {parallel} at once"), &text)?;
         }
-        self.verdict.at_once(&answers);
+        self.evaluation.concurrent(&responses);
         Ok(())
     }
 
-    /// A connection that is lost before the answer, and a retry. The retry is repeated, since one answer alone
-    /// doesn't show whether it was kept.
+    /// Disconnects before the response, and retries. The retry is sent twice, because one response
+    /// does not show whether it was stored.
     fn lost(&mut self) -> Result<(), Failed> {
         let (key, body) = (key()?, &self.client.0.body);
-        self.client.send_and_leave(&key, body).map_err(|fault| self.failed(&fault))?;
-        tell("a lost connection", &"no answer, as was wanted")?;
+        self.client.send_and_disconnect(&key, body).map_err(|fault| self.failed(&fault))?;
+        print_row("a lost connection", &"no answer, as was wanted")?;
         self.operations += 1;
         let mut retry = self.send(Some(&key), body)?;
-        for _ in 1..MOST_RETRIES {
+        for _ in 1..MAX_RETRIES {
             if retry.status != StatusCode::CONFLICT {
                 break;
             }
-            tell("its retry", &retry)?;
+            print_row("its retry", &retry)?;
             let pause = retry.retry_after.unwrap_or(Duration::from_secs(1));
-            thread::sleep(pause.min(LONGEST_PAUSE));
+            thread::sleep(pause.min(MAX_PAUSE));
             retry = self.send(Some(&key), body)?;
         }
-        tell("its retry", &retry)?;
+        print_row("its retry", &retry)?;
         let again = self.send(Some(&key), body)?;
         compare("the retry again", &retry, &again)?;
-        self.verdict.repeated(&retry, &again);
+        self.evaluation.repeated(&retry, &again);
         Ok(())
     }
 
@@ -152,19 +146,19 @@ impl Check<'_> {
             "\nA server that executes each operation once has executed {count} now."
         )?;
         for (rules, against) in [
-            ("created-then-ok", &self.verdict.created_then_ok.0),
-            ("draft standard", &self.verdict.draft.0),
+            ("created-then-ok", &self.evaluation.created_then_ok.0),
+            ("draft standard", &self.evaluation.draft.0),
         ] {
-            let verdict = if against.is_empty() { "followed" } else { "not followed" };
-            writeln!(io::stdout(), "{rules}: {verdict}")?;
+            let evaluation = if against.is_empty() { "followed" } else { "not followed" };
+            writeln!(io::stdout(), "{rules}: {evaluation}")?;
             for why in against {
                 writeln!(io::stdout(), "  {why}")?;
             }
         }
-        Ok(self.verdict.is_good())
+        Ok(self.evaluation.is_good())
     }
 
-    fn send(&self, key: Option<&str>, body: &[u8]) -> Result<CheckAnswer, Failed> {
+    fn send(&self, key: Option<&str>, body: &[u8]) -> Result<CheckResponse, Failed> {
         self.client.send(key, body).map_err(|fault| self.failed(&fault))
     }
 
@@ -173,18 +167,18 @@ impl Check<'_> {
     }
 }
 
-fn tell(what: &str, answer: &dyn Display) -> io::Result<()> {
-    writeln!(io::stdout(), "{what:28}{answer}")
+fn print_row(what: &str, response: &dyn Display) -> io::Result<()> {
+    writeln!(io::stdout(), "{what:28}{response}")
 }
 
-/// Says in what an answer differs from the one before.
-fn compare(what: &str, first: &CheckAnswer, again: &CheckAnswer) -> io::Result<()> {
+/// Prints a response, and how it differs from the first one.
+fn compare(what: &str, first: &CheckResponse, again: &CheckResponse) -> io::Result<()> {
     let same = if first.status == again.status { "the same" } else { "another" };
     let body = if first.body == again.body { "the same" } else { "another" };
-    tell(what, &format!("{again} ({same} status, {body} body)"))
+    print_row(what, &format!("{again} ({same} status, {body} body)"))
 }
 
-/// A new key: a random UUID.
+/// Generates a random UUID.
 fn key() -> Result<String, Failed> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(|error| Failed::Run(error.to_string().into()))?;

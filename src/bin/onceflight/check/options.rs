@@ -14,8 +14,8 @@ use crate::text;
 
 pub const KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
-/// The most requests at once.
-const MOST_PARALLEL: usize = 100;
+/// The maximum number of concurrent requests.
+const MAX_PARALLEL: usize = 100;
 
 const AFTER_HELP: &str = "\
 Example:
@@ -105,7 +105,7 @@ impl CheckOptions {
         let takes_key =
             [Method::POST, Method::PATCH, Method::PUT, Method::DELETE].contains(&method);
         require(takes_key, "--method: keys are for POST, PATCH, PUT and DELETE")?;
-        require((2..=MOST_PARALLEL).contains(&parallel), "--parallel: from 2 to 100 requests")?;
+        require((2..=MAX_PARALLEL).contains(&parallel), "--parallel: from 2 to 100 requests")?;
         require(!timeout.is_zero(), "--timeout: no answer arrives within 0")?;
         let other_body = other_body.map_or_else(|| changed(&body), String::into_bytes);
         require(other_body != body, "--other-body: it has to differ from the body")?;
@@ -117,7 +117,7 @@ impl CheckOptions {
     }
 }
 
-/// A URL as people type it: `localhost:8080/orders` is one.
+/// Parses a URL whose scheme is optional, as in `localhost:8080/orders`.
 fn target(text: &str) -> Result<(String, Endpoint), Failed> {
     let whole = if text.contains("://") { text.into() } else { format!("http://{text}") };
     let server =
@@ -146,10 +146,11 @@ fn file(path: &str) -> Result<Vec<u8>, Failed> {
     read.map_err(|error| Failed::Usage(format!("--body-file: {path}: {error}")))
 }
 
-/// The same body with another last value: `{"cents":100}` is `{"cents":101}`, and `to=ada` is `to=adb`.
+/// Changes the last value of a body: `{"cents":100}` becomes `{"cents":101}`, and `to=ada` becomes
+/// `to=adb`.
 fn changed(body: &[u8]) -> Vec<u8> {
     let before = |mark: &[u8]| body.windows(mark.len()).position(|window| window == mark);
-    // Names stand behind the last value of XML, and a boundary behind that of a multipart body.
+    // The last value is followed by closing tags in XML, and by a boundary in multipart.
     let end = match body {
         [b'<', ..] => before(b"</"),
         [b'-', b'-', ..] => before(b"\r\n--"),
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_url_is_taken_as_people_type_it() {
+    fn url_scheme_is_optional() {
         let target = |text| target(text).ok().map(|(_, server)| server.target.to_string());
         assert_eq!(target("localhost:80/a?b").as_deref(), Some("/a?b"));
         assert_eq!(target("http://[::1]:80").as_deref(), Some("/"));

@@ -1,31 +1,31 @@
-//! What a server's answers say about two sets of rules, which differ in a few points.
+//! Evaluates a server's responses against two conventions, which differ in a few points.
 //!
-//! | a POST or PATCH | created-then-ok | draft standard |
+//! | A POST or PATCH | created-then-ok | draft standard |
 //! |-|-|-|
 //! | succeeds for the first time | 201 | any success |
-//! | is repeated | 200, the same body | the same status and body |
-//! | is repeated while the first is in progress | 409, or the first one's response | the same |
-//! | comes with another body under the same key | isn't executed | 422 |
+//! | is repeated | 200 with the same body | the same status and body |
+//! | is repeated while the first is in progress | 409, or the first response | 409, or the first response |
+//! | reuses a key with another body | is not executed | 422 |
 //! | has no key | 400 | 400, unless keys are optional |
 //!
 //! The draft standard is draft-ietf-httpapi-idempotency-key-header-07.
 
 use http::{Method, StatusCode};
 
-use super::client::{CheckAnswer, Fault};
+use super::client::{CheckResponse, Fault};
 
-/// What speaks against either set of rules.
-pub struct RuleVerdict {
-    /// Whether the method's success is 201 at first, and 200 when it is repeated.
+/// The violations of each convention.
+pub struct Evaluation {
+    /// Whether the method returns 201 at first, and 200 when it is repeated.
     creates: bool,
-    pub created_then_ok: Reasons,
-    pub draft: Reasons,
+    pub created_then_ok: Violations,
+    pub draft: Violations,
 }
 
-impl RuleVerdict {
+impl Evaluation {
     pub fn new(method: &Method) -> Self {
         let creates = matches!(*method, Method::POST | Method::PATCH);
-        Self { creates, created_then_ok: Reasons::default(), draft: Reasons::default() }
+        Self { creates, created_then_ok: Violations::default(), draft: Violations::default() }
     }
 
     pub fn is_good(&self) -> bool {
@@ -37,13 +37,13 @@ impl RuleVerdict {
         self.draft.add(why);
     }
 
-    pub fn first(&mut self, first: &CheckAnswer) {
+    pub fn first(&mut self, first: &CheckResponse) {
         if self.creates && first.status != StatusCode::CREATED {
             self.created_then_ok.add(format!("the first success is {}, not 201", code(first)));
         }
     }
 
-    pub fn repeated(&mut self, first: &CheckAnswer, again: &CheckAnswer) {
+    pub fn repeated(&mut self, first: &CheckResponse, again: &CheckResponse) {
         if !again.status.is_success() {
             return self.neither(format!("a repeated request is answered {}", code(again)));
         }
@@ -60,8 +60,8 @@ impl RuleVerdict {
         }
     }
 
-    /// Another body under the key of `first`.
-    pub fn reused(&mut self, first: &CheckAnswer, reused: &CheckAnswer) {
+    /// Evaluates the response to another body with the key of `first`.
+    pub fn reused(&mut self, first: &CheckResponse, reused: &CheckResponse) {
         let status = code(reused);
         let executed = reused.status.is_success() && reused.body != first.body;
         if executed || reused.status.is_server_error() {
@@ -71,14 +71,14 @@ impl RuleVerdict {
         }
     }
 
-    pub fn at_once(&mut self, answers: &[Result<CheckAnswer, Fault>]) {
+    pub fn concurrent(&mut self, responses: &[Result<CheckResponse, Fault>]) {
         let mut successes = Vec::new();
-        for answer in answers {
-            match answer {
-                Ok(answer) if answer.status.is_success() => successes.push(answer),
-                Ok(answer) if answer.status == StatusCode::CONFLICT => {}
-                Ok(answer) => {
-                    self.neither(format!("one of several at once is {}, not 409", code(answer)));
+        for response in responses {
+            match response {
+                Ok(response) if response.status.is_success() => successes.push(response),
+                Ok(response) if response.status == StatusCode::CONFLICT => {}
+                Ok(response) => {
+                    self.neither(format!("one of several at once is {}, not 409", code(response)));
                 }
                 Err(fault) => {
                     self.neither(format!("one of several at once has no answer: {fault}"));
@@ -88,7 +88,7 @@ impl RuleVerdict {
         let Some(first) = successes.first() else {
             return self.neither("none of several at once succeeds".into());
         };
-        if successes.iter().any(|answer| answer.body != first.body) {
+        if successes.iter().any(|response| response.body != first.body) {
             let why = "several at once have different responses, so more than one was executed";
             return self.neither(why.into());
         }
@@ -99,12 +99,12 @@ impl RuleVerdict {
         }
     }
 
-    pub fn without_key(&mut self, answer: &CheckAnswer) {
-        if answer.status == StatusCode::BAD_REQUEST {
+    pub fn without_key(&mut self, response: &CheckResponse) {
+        if response.status == StatusCode::BAD_REQUEST {
             return;
         }
-        let why = format!("a request without a key is {}, not 400", code(answer));
-        if answer.status.is_success() {
+        let why = format!("a request without a key is {}, not 400", code(response));
+        if response.status.is_success() {
             self.created_then_ok.add(why);
         } else {
             self.neither(why);
@@ -112,12 +112,12 @@ impl RuleVerdict {
     }
 }
 
-/// The reasons against one set of rules.
+/// The violations of one convention.
 #[derive(Default)]
-pub struct Reasons(pub Vec<String>);
+pub struct Violations(pub Vec<String>);
 
-impl Reasons {
-    /// The same may show more than once.
+impl Violations {
+    /// Adds a violation unless it is already listed.
     fn add(&mut self, why: String) {
         if !self.0.contains(&why) {
             self.0.push(why);
@@ -125,6 +125,6 @@ impl Reasons {
     }
 }
 
-fn code(answer: &CheckAnswer) -> u16 {
-    answer.status.as_u16()
+fn code(response: &CheckResponse) -> u16 {
+    response.status.as_u16()
 }
