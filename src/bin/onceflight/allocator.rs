@@ -1,28 +1,30 @@
-//! Has glibc's allocator give the memory of a burst back to the system. By itself it keeps most of it.
+//! Makes glibc's allocator return memory to the system after a burst. By default it keeps most of
+//! it.
 
 use std::thread;
 use std::time::Duration;
 
-/// Blocks from this size on go back as soon as they are freed. By itself, glibc raises this bound to 32 MiB.
-const LARGE: libc::c_int = 1 << 20;
+/// Blocks of at least this size are unmapped when freed. By default, glibc raises this threshold to
+/// as much as 32 MiB.
+const MMAP_THRESHOLD: libc::c_int = 1 << 20;
 
-/// So much free memory stays at the end of a heap, or each request would ask the system for it anew.
-const SPARE: libc::c_int = 4 << 20;
+/// The free memory that stays at the top of a heap, which avoids system calls for each request.
+const TRIM_THRESHOLD: libc::c_int = 4 << 20;
 
-/// So often the free pages between smaller blocks go back.
-const PAUSE: Duration = Duration::from_secs(10);
+/// The interval at which free pages between smaller blocks are released.
+const TRIM_INTERVAL: Duration = Duration::from_secs(10);
 
-/// To be called before there is a second thread.
-pub fn give_memory_back() {
+/// Configures the allocator. This must be called before a second thread starts.
+pub fn release_unused_memory() {
     // SAFETY: these change settings, which no other thread reads yet.
     unsafe {
-        libc::mallopt(libc::M_MMAP_THRESHOLD, LARGE);
-        libc::mallopt(libc::M_TRIM_THRESHOLD, SPARE);
+        libc::mallopt(libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD);
+        libc::mallopt(libc::M_TRIM_THRESHOLD, TRIM_THRESHOLD);
     }
-    // The proxy works without this thread, too.
+    // The thread is optional, so a failure to spawn it is ignored.
     let _ = thread::Builder::new().name("onceflight-trim".into()).spawn(|| {
         loop {
-            thread::sleep(PAUSE);
+            thread::sleep(TRIM_INTERVAL);
             // SAFETY: it takes the allocator's locks, and touches only free memory.
             unsafe { libc::malloc_trim(0) };
         }

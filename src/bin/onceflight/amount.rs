@@ -1,4 +1,4 @@
-//! Times and sizes as people type them.
+//! Parses durations and sizes.
 
 use std::time::Duration;
 
@@ -21,12 +21,12 @@ const SIZES: &[(&[&str], f64)] = &[
     (&["g", "gb", "gib"], 1024.0 * 1024.0 * 1024.0),
 ];
 
-/// `30` (seconds), `500ms`, `1.5s`, `5 min`, `1h30m`, `7d`, `2w`.
+/// Parses a duration such as `30` (seconds), `500ms`, `1.5s`, `5 min`, `1h30m`, `7d` or `2w`.
 pub fn time(text: &str) -> Result<Duration, String> {
     time_in("s", text)
 }
 
-/// The same for a flag that ends with `-ms`, where a number alone means milliseconds.
+/// Parses a duration for a flag that ends with `-ms`, where a bare number means milliseconds.
 pub fn milliseconds(text: &str) -> Result<Duration, String> {
     reject_thousands_separator(text)?;
     time_in("ms", text)
@@ -61,7 +61,7 @@ fn reject_thousands_separator(text: &str) -> Result<(), String> {
     }
 }
 
-/// `16777216` (bytes), `512k`, `16M`, `1.5 GiB`.
+/// Parses a size such as `16777216` (bytes), `512k`, `16M` or `1.5 GiB`.
 pub fn size(text: &str) -> Result<usize, String> {
     if let Ok(bytes) = text.parse() {
         return Ok(bytes);
@@ -81,7 +81,7 @@ pub fn size(text: &str) -> Result<usize, String> {
     if fits { Ok(bytes as usize) } else { Err("that is more than this machine can have".into()) }
 }
 
-/// Numbers, each with its unit, added up.
+/// Adds up a sequence of numbers with units.
 fn sum(text: &str, units: &[(&[&str], f64)]) -> Option<f64> {
     let mut rest = text.trim();
     let mut sum = None;
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_taken_as_people_type_them() {
+    fn durations_accept_common_spellings() {
         for (text, ms) in [
             ("30", 30_000),
             ("0", 0),
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_taken_as_people_type_them() {
+    fn sizes_accept_common_spellings() {
         for (text, bytes) in [
             ("16777216", 16 << 20),
             ("18446744073709551615", usize::MAX),

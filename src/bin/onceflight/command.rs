@@ -11,26 +11,26 @@ use onceflight::store::{Claim, Token};
 
 use crate::text;
 
-/// Why a command didn't do its work.
+/// The error of a command.
 #[derive(Debug)]
 pub enum Failed {
-    /// The command line can't be understood: exit code 2.
+    /// The command line is invalid. The exit code is 2, or 125 for `run`.
     Usage(String),
-    /// Anything else: exit code 1.
+    /// Any other failure. The exit code is 1.
     Run(Box<dyn Error>),
 }
 
 impl Failed {
-    /// Says where on the command line, or in a file of flags, the mistake is.
-    pub fn at(self, place: &str) -> Self {
+    /// Prefixes a usage error with its location, such as a line of a settings file.
+    pub fn at(self, location: &str) -> Self {
         match self {
-            Self::Usage(why) => Self::Usage(format!("{place}: {why}")),
+            Self::Usage(why) => Self::Usage(format!("{location}: {why}")),
             Self::Run(_) => self,
         }
     }
 }
 
-/// The command line is wrong unless this holds.
+/// Returns a usage error unless the condition holds.
 pub fn require(holds: bool, otherwise: &str) -> Result<(), Failed> {
     if holds { Ok(()) } else { Err(Failed::Usage(otherwise.into())) }
 }
@@ -83,8 +83,8 @@ impl From<std::io::Error> for Failed {
     }
 }
 
-/// A setting that has no place on a command line, where everybody on the machine can read it: `ONCEFLIGHT_STORE`, say, or the credential
-/// `onceflight.store` of a systemd service.
+/// Reads a setting that must not appear on the command line, where other users could see it. For
+/// `store`, the sources are `ONCEFLIGHT_STORE` and the systemd credential `onceflight.store`.
 fn confidential(name: &str) -> Result<Option<String>, Failed> {
     let variable = format!("ONCEFLIGHT_{}", name.to_ascii_uppercase());
     if let Some(text) = env::var_os(&variable) {
@@ -96,7 +96,7 @@ fn confidential(name: &str) -> Result<Option<String>, Failed> {
     if file.exists() { line_of(&file).map(Some) } else { Ok(None) }
 }
 
-/// The only line of a file.
+/// Reads a file with one line, without surrounding whitespace.
 fn line_of(file: &Path) -> Result<String, Failed> {
     let text = text::read(file).and_then(|text| String::from_utf8(text).map_err(io::Error::other));
     let text = text.map_err(|error| Failed::Usage(format!("{}: {error}", file.display())))?;
@@ -132,7 +132,7 @@ impl StoreArgs {
     }
 }
 
-/// What callers and payloads are hashed with in a store: all that look into one need the same.
+/// Returns the key for hashing callers and payloads. All users of a store need the same one.
 pub fn secret() -> Result<[u8; 16], Failed> {
     let Some(text) = confidential("secret")? else { return Ok(Fingerprint::PUBLIC_KEY) };
     let digits =
@@ -143,7 +143,7 @@ pub fn secret() -> Result<[u8; 16], Failed> {
     }
 }
 
-/// A claim on a record of the program's own, which is gone when its lease ends. Its caller waits for nobody.
+/// Returns a non-waiting claim on an internal record, which is deleted when its lease expires.
 pub fn claim_for(token: Token, lease: Duration) -> Claim<'static> {
     let (lease, keep) = (Some(lease), Some(Duration::ZERO));
     Claim { token, fingerprint: None, lease, keep, take_over: true, watch: false, following: None }

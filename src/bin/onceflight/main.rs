@@ -1,22 +1,8 @@
-//! `onceflight`: makes commands and identical HTTP requests run once, and has what operators need beside that.
+//! The `onceflight` program, which deduplicates jobs and HTTP requests.
 //!
-//! | command | folder | its one idea |
-//! |-|-|-|
-//! | `run` | `run/` | any command, once |
-//! | `proxy` | `proxy/` | identical requests reach a server once |
-//! | `check` | `check/` | whether a server executes repeated requests once |
-//! | `inspect`, `evict`, `purge` | `operate/` | looking into a store |
-//!
-//! | they stand on | its one idea |
-//! |-|-|
-//! | `server/` | an HTTP server with a runtime for each core |
-//! | `http1/` | HTTP/1 on a connection, for clients and for the backend |
-//! | `net/` | connections, with TLS or without, and bodies |
-//! | `command.rs`, `amount.rs`, `text.rs` | flags, times and sizes, and files, as people write them |
-//! | `manual.rs` | the generated man page and shell completions |
-//! | `scope.rs` | how the proxy names a caller in the store, and operators find it |
-//! | `journal.rs` | the log |
-//! | `allocator.rs` | memory goes back to the system |
+//! The subcommands are in `run/`, `proxy/`, `check/` and `operate/` (`inspect`, `evict` and
+//! `purge`). The proxy is built on `server/`, which uses the codec in `http1/` and the connections
+//! in `net/`.
 
 #![deny(unsafe_code)]
 
@@ -27,7 +13,7 @@ mod amount;
 mod check;
 mod command;
 mod http1;
-mod journal;
+mod logging;
 mod manual;
 mod net;
 mod operate;
@@ -104,7 +90,7 @@ fn main() -> ExitCode {
         Failed::Usage(message) => (message, usage_code),
     };
     if logs_json() {
-        journal::fail(message);
+        logging::fail(message);
     } else if code == usage_code {
         eprintln!("onceflight {name}: {message}\nFor more information, try '--help'.");
     } else {
@@ -118,13 +104,13 @@ fn main() -> ExitCode {
 fn dispatch(matches: &ArgMatches, arguments: &[OsString]) -> Result<ExitCode, Failed> {
     let (name, matches) = matches.subcommand().expect("clap requires a subcommand");
     if name != "proxy" {
-        journal::start_warnings(name);
+        logging::start_warnings(name);
     }
     match name {
         "run" => run::run(FromArgMatches::from_arg_matches(matches)?),
         "proxy" => {
             #[cfg(all(target_os = "linux", target_env = "gnu"))]
-            allocator::give_memory_back();
+            allocator::release_unused_memory();
             proxy::run(arguments)
         }
         "check" => check::run(FromArgMatches::from_arg_matches(matches)?),

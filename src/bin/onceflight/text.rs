@@ -1,4 +1,4 @@
-//! Text files as editors save them.
+//! Reads text files, and handles byte order marks.
 
 use std::path::Path;
 use std::{fs, io};
@@ -7,7 +7,7 @@ pub fn read(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
     fs::read(path).and_then(plain)
 }
 
-/// The text without the byte-order mark that some editors put before it. Nothing that reads the text expects one.
+/// Strips a UTF-8 byte order mark, which parsers do not expect, and rejects UTF-16.
 pub fn plain(mut text: Vec<u8>) -> io::Result<Vec<u8>> {
     match text[..] {
         [0xff, 0xfe, _, 0, ..] | [0xfe, 0xff, 0, ..] => {
@@ -21,7 +21,7 @@ pub fn plain(mut text: Vec<u8>) -> io::Result<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
-    /// The tests of certificates have the marks.
+    /// The certificate tests cover real byte order marks.
     #[test]
     fn a_body_that_only_begins_like_utf_16_stays_as_it_is() {
         assert_eq!(super::plain(b"\xff\xfe\xff\xff".to_vec()).unwrap(), b"\xff\xfe\xff\xff");

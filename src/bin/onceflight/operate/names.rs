@@ -60,7 +60,7 @@ impl RequestSelector {
 fn legacy_principal(target: &Uri, caller: &[u8]) -> Vec<u8> {
     let usual = if target.scheme_str() == Some("https") { scope::HTTPS } else { scope::HTTP };
     match target.authority() {
-        Some(host) => scope::former_principal(host.as_str().as_bytes(), usual, caller),
+        Some(host) => scope::legacy_principal(host.as_str().as_bytes(), usual, caller),
         None => caller.into(),
     }
 }

@@ -91,7 +91,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::command::Failed;
-use crate::journal;
+use crate::logging;
 use crate::net::tls::Certificate;
 use options::ProxyOptions;
 pub use options::command;
@@ -135,7 +135,7 @@ impl Proxy {
 /// Runs the proxy with the arguments after `proxy`.
 pub fn run(arguments: &[OsString]) -> Result<ExitCode, Failed> {
     let options = ProxyOptions::parse(arguments)?;
-    journal::start(options.verbose, options.explain, options.logs_json());
+    logging::start(options.verbose, options.explain, options.logs_json());
     options.log();
     if options.check {
         return setup::check(&options).map(|()| ExitCode::SUCCESS);
@@ -156,9 +156,9 @@ fn serve(arguments: &[OsString], options: &ProxyOptions) -> Result<ExitCode, Fai
     let demo = options.backend.is_none().then(demo::Demo::start).transpose()?;
     let (server, proxy) = setup::start(options, demo.as_ref())?;
     let admin = options.admin.as_ref().map(|at| admin::serve(at, &proxy, &server)).transpose()?;
-    journal::announce("listening on", server.address, options.logs_json())?;
+    logging::announce("listening on", server.address, options.logs_json())?;
     if let Some(admin) = &admin {
-        journal::announce("admin on", admin.address, options.logs_json())?;
+        logging::announce("admin on", admin.address, options.logs_json())?;
     }
 
     let as_promised = demo.as_ref().map_or(Ok(true), |demo| demo.run(server.address))?;

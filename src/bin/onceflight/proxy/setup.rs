@@ -29,7 +29,7 @@ use crate::command::{Failed, secret};
 use crate::net::Endpoint;
 use crate::net::tls::{self, Certificate};
 use crate::server::{ConnectionLimit, Server, ServerSettings, check_address, inherited, listen};
-use crate::{journal, scope};
+use crate::{logging, scope};
 
 /// How long a request without a key waits for another's response by default. It is longer than a long poll, or the backend would get each one twice.
 const PAGE_WAIT: Duration = Duration::from_secs(60);
@@ -56,7 +56,7 @@ pub fn check(options: &ProxyOptions) -> Result<(), Failed> {
     if !file.is_some_and(is_new) {
         idempotency(options)?;
     }
-    journal::print_settings(options.to_lines(), options.logs_json())?;
+    logging::print_settings(options.to_lines(), options.logs_json())?;
     log::info!("the settings are valid");
     Ok(())
 }
@@ -233,7 +233,7 @@ fn idempotency(options: &ProxyOptions) -> Result<Idempotency, Failed> {
         .unique_keys(options.unique_keys)
         .former_principal(move |headers| {
             let (caller, host) = (former_caller(headers), all_of(headers, &HOST));
-            if one_host { caller } else { scope::former_principal(&host, usual, &caller) }
+            if one_host { caller } else { scope::legacy_principal(&host, usual, &caller) }
         })
         .aliases(&options.aliases)
         .ignore_fields(&options.ignored_fields)

@@ -1,4 +1,4 @@
-//! What is logged: on stderr, a line each, with its time, as text or as JSON.
+//! Logs to stderr, one timestamped line per entry, as text or JSON.
 
 use std::collections::HashSet;
 use std::io::{self, Write};
@@ -12,7 +12,8 @@ use log::{Level, LevelFilter, Record};
 use parking_lot::Mutex;
 use serde_json::Map;
 
-/// From here on the log is written. `RUST_LOG` chooses more finely than `verbose`. `explains`: why requests weren't joined.
+/// Installs the logger. `RUST_LOG` overrides `verbose`. `explains` also logs why requests were not
+/// coalesced.
 pub fn start(verbose: bool, explains: bool, json: bool) {
     let usual = if verbose { "debug" } else { "info" };
     let choice = env_logger::Env::default().default_filter_or(usual);
@@ -52,7 +53,7 @@ pub fn print_settings(lines: Vec<String>, json: bool) -> io::Result<()> {
     writeln!(io::stdout(), "{}", serde_json::Value::Object(object))
 }
 
-/// Says on stdout where something listens, whatever is logged: programs read that.
+/// Prints a listening address on stdout regardless of the log level, because scripts parse it.
 pub fn announce(what: &str, address: SocketAddr, json: bool) -> io::Result<()> {
     let mut line = format!("{what} {address}");
     if json {
@@ -63,7 +64,7 @@ pub fn announce(what: &str, address: SocketAddr, json: bool) -> io::Result<()> {
     writeln!(io::stdout(), "{line}")
 }
 
-/// Says as JSON why the program ends, whether the log has started or not.
+/// Prints a fatal error as JSON, even if the logger is not installed.
 pub fn fail(why: String) {
     let _ = writeln!(io::stderr(), "{}", serde_json::Value::Object(entry(Level::Error, why)));
 }
@@ -94,7 +95,7 @@ fn entry(level: Level, message: String) -> Map<String, serde_json::Value> {
 
 fn fields(record: &Record<'_>) -> Map<String, serde_json::Value> {
     let mut fields = Fields(Map::new());
-    // The fields are ours, and none of them fails.
+    // The visitor never fails.
     let _ = record.key_values().visit(&mut fields);
     fields.0
 }
