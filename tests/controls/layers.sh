@@ -56,6 +56,6 @@ control stream-reset proxy connections::an_upload_by_http_2_that_is_refused_is_t
 control lost-at-the-end proxy backend::an_order_takes_no_connection_that_the_backend_may_be_closing \
     src/bin/onceflight/proxy/backend/pool.rs 's/let lasts = .*?;/let lasts = true;/'
 control late-from-the-start proxy backend::each_request_has_the_backends_time_for_itself \
-    src/bin/onceflight/proxy/backend/connection.rs 's/silence\.restart\(\);( \/\/ each request)/if silence.since().is_none() { silence.restart() }$1/'
+    src/bin/onceflight/proxy/backend/connection.rs 's/(full timeout\.\s+)activity\.restart\(\);/$1if activity.since().is_none() { activity.restart() }/'
 control stream-crowded proxy connections::an_upload_by_http_2_that_nobody_reads_stops_no_other \
     src/bin/onceflight/server/http2.rs 's/MAX_UNREAD: u32 = 1 << 20/MAX_UNREAD: u32 = 64 << 20/'

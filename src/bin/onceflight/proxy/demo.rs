@@ -1,8 +1,7 @@
-//! The demonstration: a slow backend of its own, a crowd of clients, and the count that matters.
+//! The demonstration: a slow built-in backend, many clients, and a count of backend requests.
 //!
-//! Requests and responses are real HTTP over loopback. The backend takes a while for each request,
-//! and during a round it also waits until the whole crowd has arrived at the proxy: so the numbers
-//! are the same on a slow machine.
+//! The traffic is real HTTP over loopback. During a round, the backend also waits until all clients
+//! have reached the proxy, so that the counts are the same on a slow machine.
 
 use std::io::{self, IsTerminal, Write};
 use std::net::SocketAddr;
@@ -22,26 +21,26 @@ use crate::command::Failed;
 use crate::net::{Body, Endpoint};
 use crate::server::{Client, Handler, ResponseFuture, Server, text};
 
-/// What the backend pretends to work for.
+/// The simulated processing time of the backend.
 const WORK: Duration = Duration::from_millis(700);
 
 const KEY: &str = "idempotency-key";
 
-/// A round whose crowd isn't complete by then goes on without it.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// A round stops waiting for missing clients after this time.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What one client of a round sends: a path, and to POST to it, a key and a body.
-type Shot = (String, Option<(String, String)>);
+/// One client's request: a path, and for a POST, a key and a body.
+type DemoRequest = (String, Option<(String, String)>);
 
-/// The slow backend, and what everybody counts.
+/// The slow backend and the shared counters.
 pub struct Demo {
     pub board: Arc<Board>,
     pub backend: SocketAddr,
-    /// The clients'.
+    /// The runtime for the clients.
     runtime: Runtime,
 }
 
-/// What has happened in this round so far.
+/// The counts of the current round.
 #[derive(Clone, Copy, Default)]
 struct Counts {
     expected: usize,
@@ -59,16 +58,15 @@ impl Demo {
     /// Starts the backend on a free port.
     pub fn start() -> Result<Self, Failed> {
         let board = Arc::new(Board::default());
-        let backend =
-            Server::small("127.0.0.1:0", 1024, PATIENCE, Arc::clone(&board) as _)?.address;
+        let backend = Server::small("127.0.0.1:0", 1024, TIMEOUT, Arc::clone(&board) as _)?.address;
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         Ok(Self { board, backend, runtime })
     }
 
-    /// All rounds; false if the backend saw more requests than there are different ones.
+    /// Runs all rounds. Returns `false` if a request failed or was not deduplicated.
     pub fn run(&self, proxy: SocketAddr) -> io::Result<bool> {
-        let get = |path: String| -> Shot { (path, None) };
-        let order = |n: usize| -> Shot {
+        let get = |path: String| -> DemoRequest { (path, None) };
+        let order = |n: usize| -> DemoRequest {
             let (key, item) =
                 if n.is_multiple_of(2) { ("order-1", "tea") } else { ("order-2", "coffee") };
             ("/orders".into(), Some((key.into(), format!("a cup of {item}"))))
@@ -76,7 +74,7 @@ impl Demo {
         let report = || (0..64).map(|_| get("/report".into())).collect();
         let pages = (0..60).map(|n| get(format!("/page/{}", n % 3))).collect();
         let orders = || (0..64).map(order).collect();
-        let rounds: [(&str, Vec<Shot>, usize); 5] = [
+        let rounds: [(&str, Vec<DemoRequest>, usize); 5] = [
             ("64 clients GET the same URL", report(), 1),
             ("once more: those responses were shared, and not kept", report(), 1),
             ("60 clients GET three URLs", pages, 3),
@@ -84,25 +82,25 @@ impl Demo {
             ("they all try again, and get the responses that were kept", orders(), 0),
         ];
         let mut as_promised = true;
-        for (number, (title, shots, different)) in rounds.into_iter().enumerate() {
+        for (number, (title, requests, different)) in rounds.into_iter().enumerate() {
             writeln!(io::stdout(), "\nround {}: {title}", number + 1)?;
-            let counts = self.round(proxy, &shots)?;
+            let counts = self.round(proxy, &requests)?;
             as_promised &= counts.backend == different && counts.failed == 0;
         }
         Ok(as_promised)
     }
 
-    fn round(&self, proxy: SocketAddr, shots: &[Shot]) -> io::Result<Counts> {
-        let expected = shots.len();
+    fn round(&self, proxy: SocketAddr, requests: &[DemoRequest]) -> io::Result<Counts> {
+        let expected = requests.len();
         self.board.0.send_replace(Counts { expected, ..Counts::default() });
         let client =
             Arc::new(Endpoint::new(&format!("http://{proxy}"), None).map_err(io::Error::other)?);
         let counts = self.runtime.block_on(async {
-            for shot in shots {
-                let (client, shot) = (Arc::clone(&client), shot.clone());
+            for request in requests {
+                let (client, request) = (Arc::clone(&client), request.clone());
                 let board = Arc::clone(&self.board);
                 tokio::spawn(async move {
-                    let ok = timeout(PATIENCE, shoot(&client, shot)).await == Ok(Some(()));
+                    let ok = timeout(TIMEOUT, send(&client, request)).await == Ok(Some(()));
                     board.0.send_modify(|counts| {
                         counts.answered += 1;
                         counts.failed += usize::from(!ok);
@@ -111,14 +109,14 @@ impl Demo {
             }
             self.board.show().await
         })?;
-        // Nobody holds the backend up after its round, so that curl finds it slow and nothing else.
+        // After a round, the backend must not wait for other clients, so that curl works normally.
         self.board.0.send_modify(|counts| counts.expected = 0);
         Ok(counts)
     }
 }
 
-/// One client: a request, the whole response.
-async fn shoot(proxy: &Endpoint, (path, order): Shot) -> Option<()> {
+/// Sends one request, and reads the whole response.
+async fn send(proxy: &Endpoint, (path, order): DemoRequest) -> Option<()> {
     let request = Request::builder().uri(path).header(HOST, &proxy.authority);
     let request = match order {
         None => request.body(Full::default()),
@@ -131,14 +129,14 @@ async fn shoot(proxy: &Endpoint, (path, order): Shot) -> Option<()> {
     response.into_body().collect().await.ok().filter(|_| is_right).map(drop)
 }
 
-/// The backend's work.
+/// The board is also the backend.
 impl Handler for Board {
     fn respond(self: Arc<Self>, _: &Arc<Client>, request: Request<Body>) -> ResponseFuture {
         Box::pin(async move {
             self.0.send_modify(|counts| counts.backend += 1);
             sleep(WORK).await;
             let mut counts = self.0.subscribe();
-            let _ = timeout(PATIENCE, counts.wait_for(|now| now.arrived >= now.expected)).await;
+            let _ = timeout(TIMEOUT, counts.wait_for(|now| now.arrived >= now.expected)).await;
             let line = format!("the backend's answer to {} {}", request.method(), request.uri());
             text(StatusCode::OK, line)
         })
@@ -146,20 +144,20 @@ impl Handler for Board {
 }
 
 impl Board {
-    /// Counts the clients that have arrived at the proxy, and those that wait there.
+    /// Counts the clients that have reached the proxy, and those that wait there.
     pub fn count(&self, step: Step, request: &Parts) {
         self.0.send_modify(|counts| match step {
             Step::Asks | Step::Waits => {
                 counts.arrived += 1;
                 counts.waiting += 1;
             }
-            // It had asked the store before, and needn't wait after all.
+            // The request was counted as waiting when it queried the store.
             Step::Leads | Step::Replays if request.headers.contains_key(KEY) => counts.waiting -= 1,
             Step::Leads | Step::Replays | Step::Alone => counts.arrived += 1,
         });
     }
 
-    /// Shows the counts until the round is over: in place on a terminal; elsewhere one line at its end.
+    /// Prints the counts: live on a terminal, and otherwise as one line at the end of the round.
     async fn show(&self) -> io::Result<Counts> {
         let mut out = io::stdout();
         let live = out.is_terminal();
@@ -177,7 +175,7 @@ impl Board {
                 write!(out, "{now}")?;
                 out.flush()?;
             }
-            // The sender is this board's.
+            // `self` owns the sender, so this cannot fail.
             let _ = counts.changed().await;
         }
     }
@@ -186,7 +184,7 @@ impl Board {
 impl std::fmt::Display for Counts {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { expected, arrived, waiting, backend, answered, failed } = self;
-        // Short enough to be rewritten in place on a terminal of 80 columns.
+        // The line fits into 80 columns, so that it can be rewritten in place.
         write!(f, "  {arrived} arrived, {waiting} waited; ")?;
         write!(f, "{backend} of {expected} reached the backend; {answered} answered")?;
         if *failed > 0 {
@@ -196,7 +194,7 @@ impl std::fmt::Display for Counts {
     }
 }
 
-/// What to type while it goes on serving.
+/// Prints commands to try while the demonstration keeps serving.
 pub fn invite(proxy: SocketAddr) -> io::Result<()> {
     let mut out = io::stdout();
     writeln!(out, "\nTry it (Ctrl-C ends it):")?;

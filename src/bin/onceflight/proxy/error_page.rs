@@ -1,4 +1,4 @@
-//! `--error-page`: what browsers get in place of the proxy's line of text, when the backend gives no response.
+//! The `--error-page`, which browsers get instead of plain text when the backend does not respond.
 
 use bytes::Bytes;
 use http::{HeaderValue, Response};
@@ -9,7 +9,7 @@ use crate::command::Failed;
 use crate::server::Reply;
 use crate::text;
 
-/// In the extensions of such a line.
+/// A response extension that marks the plain-text error.
 #[derive(Clone, Copy)]
 pub struct NoBackend;
 
@@ -26,7 +26,7 @@ impl ErrorPage {
         *self.0.lock() = new.0.into_inner();
     }
 
-    /// Puts the page into a response, if that is the proxy's line, and its request has asked for HTML.
+    /// Replaces the plain-text error with the page if the request accepts HTML.
     pub fn show(&self, accept: Option<&HeaderValue>, response: &mut Response<Reply>) {
         if response.extensions().get::<NoBackend>().is_some()
             && accept.is_some_and(|accept| accept.to_str().is_ok_and(|it| it.contains("text/html")))

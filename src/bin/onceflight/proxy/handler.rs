@@ -1,44 +1,48 @@
-//! The way of one request through the proxy, and what its client gets. The *role* is what `X-Onceflight` says.
+//! Routes a request through the proxy. The *role* is the value of `X-Onceflight`.
 //!
-//! | request | way | role |
+//! | Request | Route | Role |
 //! |-|-|-|
 //! | invalid | gets 400 or 431 | `refused` |
-//! | a GET that asks for another protocol, such as WebSocket | straight to the backend. After a 101, the server joins both connections | `alone` |
-//! | with `--observe` | straight to the backend, and is counted | `alone` |
-//! | a POST, PATCH, PUT or DELETE with a key | `IdempotencyLayer` decides | see below |
-//! | a method of `--coalesce`: by default, GET or HEAD | `CoalesceLayer` joins identical ones. `src/layers/coalesce/mod.rs` says who gets the response, and who asks again | `led` for the first, `shared` for the others, `replayed` within `--window-ms`; `alone` if the response can't be shared |
+//! | a GET with an upgrade, such as WebSocket | directly to the backend; after a 101, the connections are joined | `alone` |
+//! | with `--observe` | directly to the backend, and is counted | `alone` |
+//! | a POST, PATCH, PUT or DELETE with a key | `IdempotencyLayer` | see below |
+//! | a method of `--coalesce`, by default GET or HEAD | `CoalesceLayer`; see `src/layers/coalesce/mod.rs` | `led` for the first, `shared` for the others, `replayed` within `--window-ms`, or `alone` if the response cannot be shared |
 //! | any other | through both layers to the backend | `alone` |
 //!
-//! # With a key
+//! # Requests with a key
 //!
-//! `cookies/mod.rs` says whose key it is. The layer reads the whole body, and claims the key:
+//! `cookies/mod.rs` describes how keys are scoped. The layer buffers the body, and claims the key:
 //!
-//! | the key | the client gets | role |
+//! | The key | The client gets | Role |
 //! |-|-|-|
 //! | is invalid, or is missing under `--require-key` | 400 | `refused` |
-//! | can't be claimed: the body is too large; memory is used up, or the store is down | 413; 503 | `refused` |
-//! | has another payload; has another client's response | 422; 409 | `refused` |
+//! | comes with too large a body | 413 | `refused` |
+//! | cannot be claimed, because memory is exhausted or the store is down | 503 | `refused` |
+//! | was used with another payload | 422 | `refused` |
+//! | has another client's response | 409 | `refused` |
 //! | has a response | that response | `replayed` |
-//! | is in progress | its response; after `--wait-ms`, 409 | `shared` or `replayed`; `refused` |
-//! | is *held*: it may have been executed | 409, until an operator frees it. Without `--at-most-once`, also until `--ttl` ends, unless its proxy died | `refused` |
-//! | is free | see below | `led`, even if the backend can't be reached |
+//! | is in progress | its response, or 409 after `--wait-ms` | `shared` or `replayed`, or `refused` |
+//! | is *blocked*, because it may have been executed | 409 until an operator evicts it; without `--at-most-once`, only until `--ttl` ends, unless its proxy died | `refused` |
+//! | is free | see below | `led`, even if the backend is unreachable |
 //!
-//! The execution goes on if its client leaves. The layer collects a response with a length before the client gets any of it.
+//! The execution continues if its client disconnects. The layer buffers a response with a known
+//! length before sending any of it.
 //!
-//! | the backend | the client gets | the key then |
+//! | The backend | The client gets | The key then |
 //! |-|-|-|
-//! | answers 2xx or 3xx | that response | has the response |
-//! | answers 4xx | that response | is free |
-//! | answers 500 | that response | is free for the same payload; with `--at-most-once`, held |
-//! | answers as a gateway without a response, such as 502 or 504 | that response | is held |
-//! | can't be reached | 502 | is free |
-//! | closes before its head | 502 | is held |
-//! | is silent for `--backend-timeout-ms` | 504 | stays in progress. It gets a late response, or is held at last |
-//! | breaks off in the body of a success | 502; or a cut connection, if the response has begun | answers retries with 409; is held if the body could still have reported a failure, as in gRPC, GraphQL or events |
-//! | sends a success longer than `--max-body` | that response | answers retries with 409 |
+//! | returns 2xx or 3xx | that response | has the response |
+//! | returns 4xx | that response | is free |
+//! | returns 500 | that response | is free for the same payload, or blocked with `--at-most-once` |
+//! | returns a gateway error such as 502 or 504 | that response | is blocked |
+//! | is unreachable | 502 | is free |
+//! | closes before its head | 502 | is blocked |
+//! | is idle for `--backend-timeout-ms` | 504 | stays in progress until a late response arrives, or is eventually blocked |
+//! | truncates the body of a success | 502, or an aborted connection if the response has started | rejects retries with 409; is blocked if the body could still have reported a failure, as in gRPC, GraphQL or events |
+//! | sends a success longer than `--max-body` | that response | rejects retries with 409 |
 //!
-//! With `--take-over`, a retry is executed in place of each "held". `src/http/answer/verdict.rs` has the exceptions to the first four rows, such as
-//! a redirect to a login, and `settlement.rs` beside it says what is stored.
+//! With `--take-over`, a retry is executed wherever the key would be blocked. `src/http/answer/`
+//! has the exceptions to the first four rows, such as a redirect to a login page, and decides which
+//! responses are stored.
 
 use std::future::ready;
 use std::pin::{Pin, pin};
@@ -58,8 +62,8 @@ use tower_service::Service;
 
 use super::backend::rewrite::{ATTEMPT, restore_reason};
 use super::backend::{BackendClient, BackendService, Requester};
-use super::cookies::{Badge, SeenRequest};
-use super::headers::{end_to_end, join_cookies, key_of, set_upgrade, upgrade_of};
+use super::cookies::{ClientId, SeenRequest};
+use super::headers::{join_cookies, key_of, remove_hop_by_hop, set_upgrade, upgrade_of};
 use super::metrics::{CoreCounts, Role};
 use super::problem::{self, OwnProblem};
 use super::{Proxy, report, target};
@@ -72,15 +76,16 @@ const KEEP: HeaderName = HeaderName::from_static(internal::KEEP);
 
 type Layers = IdempotencyService<CoalesceService<BackendService>>;
 
-type Answered = (Role, Response<Reply>);
+type Handled = (Role, Response<Reply>);
 
-/// A request that waits for its response. It is small, since it is moved. The usual kind needs no box.
+/// A pending response. The enum is kept small because it is moved, and the common variant needs no
+/// allocation.
 enum Waiting {
     WithoutKey(<Layers as Service<Request<Body>>>::Future, Option<SeenRequest>),
-    Boxed(Pin<Box<dyn Future<Output = Answered> + Send>>),
+    Boxed(Pin<Box<dyn Future<Output = Handled> + Send>>),
 }
 
-/// The proxy on one core.
+/// The per-core state of the proxy.
 pub struct Core {
     proxy: Arc<Proxy>,
     counts: Arc<CoreCounts>,
@@ -96,7 +101,8 @@ impl Handler for Core {
     ) -> ResponseFuture {
         let (began, client) = (Instant::now(), Arc::clone(client));
         let method = request.method().clone();
-        // The layer ignores the key of a rare method, such as MKCOL. So only its `Execution` tells `backend/` that a key is executed.
+        // The layer ignores the key of an uncommon method such as MKCOL, so `backend/` relies on
+        // the `Execution` extension instead of this flag.
         let has_key = !method.is_safe() && key_of(request.headers()).is_some();
         let accept = request.headers().get(ACCEPT).cloned();
         let checked = if target::is_too_long(&request) {
@@ -145,7 +151,7 @@ impl Core {
         Self { proxy: Arc::clone(proxy), counts, layers, backend }
     }
 
-    /// Sends a valid request on its way.
+    /// Dispatches a valid request.
     fn start(
         self: &Arc<Self>,
         client: &Arc<Client>,
@@ -153,11 +159,11 @@ impl Core {
         has_key: bool,
     ) -> Waiting {
         let protocol = upgrade_of(&request);
-        let badges = prepare(&mut request, client);
+        let id_cookies = prepare(&mut request, client);
         if protocol.is_some() || self.proxy.observation.is_some() {
             return Waiting::Boxed(Box::pin(Arc::clone(self).past_layers(request, protocol)));
         }
-        let seen = self.proxy.cookies.on_request(&mut request, client, badges, has_key);
+        let seen = self.proxy.cookies.on_request(&mut request, client, id_cookies, has_key);
         if has_key {
             Arc::clone(self).with_key(request, seen)
         } else {
@@ -166,7 +172,7 @@ impl Core {
     }
 
     fn without_key(&self, mut request: Request<Body>, seen: Option<SeenRequest>) -> Waiting {
-        // The layer traces only the methods that it joins.
+        // The layer traces only the methods that it coalesces.
         if let Some(tracer) = &self.proxy.tracer
             && !self.proxy.coalesce.identity_now().coalesces(request.method())
         {
@@ -177,15 +183,15 @@ impl Core {
         Waiting::WithoutKey(self.layers.clone().call(request), seen)
     }
 
-    /// The client gets the layers' response or a 504, whichever comes first. The 504 comes from outside the layers, so the execution
-    /// goes on as if its client had left.
+    /// Returns the layers' response or a 504, whichever comes first. The 504 is generated outside
+    /// the layers, so the execution continues as if the client had disconnected.
     fn with_key(self: Arc<Self>, mut request: Request<Body>, seen: Option<SeenRequest>) -> Waiting {
         let send_504 = Arc::<Notify>::default();
         if let Some(requester) = request.extensions_mut().get_mut::<Requester>() {
             requester.send_504 = Some(Arc::clone(&send_504));
         }
         let preflight = preflight(&request).map(Box::new);
-        // Another onceflight proxy in front says which attempt it makes.
+        // A downstream onceflight proxy sends its attempt number.
         let is_from_proxy = request.headers().contains_key(ATTEMPT);
         let future = self.layers.clone().call(request);
         Waiting::Boxed(Box::pin(async move {
@@ -201,7 +207,7 @@ impl Core {
         self: Arc<Self>,
         mut request: Request<Body>,
         protocol: Option<HeaderValue>,
-    ) -> Answered {
+    ) -> Handled {
         let observation = self.proxy.observation.as_ref().filter(|_| protocol.is_none());
         if let Some(protocol) = protocol {
             set_upgrade(request.headers_mut(), protocol);
@@ -210,17 +216,17 @@ impl Core {
             Some(observation) => observation.pass(&self.backend, request).await,
             None => self.backend.respond(request).await,
         };
-        // A `Reply` has the body type of each of the two layers around it.
+        // A `Reply` is wrapped in the body types of both layers.
         (Role::Alone, response.map(|body| internal::passed(internal::passed(body))))
     }
 
-    /// The 504 for a request with a key.
-    async fn too_slow(&self, preflight: Option<Box<Request<()>>>, is_from_proxy: bool) -> Answered {
+    /// Builds the 504 for a request with a key.
+    async fn too_slow(&self, preflight: Option<Box<Request<()>>>, is_from_proxy: bool) -> Handled {
         let why = "The backend is still executing this request";
         let mut response = OwnProblem::InProgress.response(StatusCode::GATEWAY_TIMEOUT, why);
         let headers = response.headers_mut();
         self.backend.allow_origin(preflight, headers).await;
-        // A gateway in front would take the status for an unknown outcome.
+        // Without these headers, a downstream gateway would treat the outcome as unknown.
         headers.insert(RETRY_AFTER, Defaults::PROXY.retry_after.as_secs().into());
         if is_from_proxy {
             headers.insert(KEEP, HeaderValue::from_static("no"));
@@ -228,7 +234,7 @@ impl Core {
         (Role::Led, response)
     }
 
-    /// What a response of the layers gets. Returns how they came to it.
+    /// Post-processes a response from the layers, and returns its role.
     async fn after_layers(
         &self,
         response: &mut Response<Reply>,
@@ -243,7 +249,7 @@ impl Core {
         role
     }
 
-    /// What each response gets, however it has come about.
+    /// Applies the changes that every response needs.
     fn finish(
         &self,
         client: &Client,
@@ -252,27 +258,27 @@ impl Core {
         response: &mut Response<Reply>,
     ) {
         self.proxy.error_page.show(accept.as_ref(), response);
-        problem::for_people(self.proxy.keys.idempotency(), accept, response);
+        problem::for_browser(self.proxy.keys.idempotency(), accept, response);
         let (status, headers) = (response.status(), response.headers_mut());
         headers.insert(ROLE, HeaderValue::from_static(role.name()));
         if let Some(status) = role.cache_status() {
             headers.append(CACHE_STATUS, HeaderValue::from_static(status));
         }
-        // Its body may not have been read, and then the connection can't go on.
+        // The request body may be unread, in which case the connection cannot be reused.
         let unread = [StatusCode::BAD_REQUEST, StatusCode::PAYLOAD_TOO_LARGE];
         if role == Role::Refused && unread.contains(&status) {
             headers.insert(CONNECTION, HeaderValue::from_static("close"));
         }
         let switches = status == StatusCode::SWITCHING_PROTOCOLS;
         if self.proxy.is_stopping.load(Relaxed) && !self.proxy.is_inherited && !switches {
-            // A load balancer that keeps its connection would go on using this proxy.
+            // A load balancer would otherwise keep using its connection to this proxy.
             client.dismiss();
         }
     }
 }
 
-/// Takes the headers of the client's connection off a request, and says in its extensions who asks. Returns its badges, which the backend
-/// mustn't get.
+/// Removes the hop-by-hop headers, and records the client in the extensions. Returns the client-ID
+/// cookies, which are removed because the backend must not see them.
 fn prepare(request: &mut Request<Body>, client: &Arc<Client>) -> Option<HeaderValue> {
     let takes_trailers = list(request.headers(), &TE).iter().any(|it| it == "trailers");
     let (client, number, extensions) =
@@ -280,9 +286,9 @@ fn prepare(request: &mut Request<Body>, client: &Arc<Client>) -> Option<HeaderVa
     extensions.insert(if client.is_secure { Scheme::HTTPS } else { Scheme::HTTP });
     extensions.insert(Requester { client, number, takes_trailers, send_504: None });
     let headers = request.headers_mut();
-    end_to_end(headers);
+    remove_hop_by_hop(headers);
     join_cookies(headers);
-    let badges = Badge::take(headers);
+    let id_cookies = ClientId::take(headers);
     headers.remove(EXPECT);
-    badges
+    id_cookies
 }

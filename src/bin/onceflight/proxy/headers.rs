@@ -1,4 +1,4 @@
-//! Headers that a proxy takes out, and those that it puts in.
+//! The headers that the proxy removes and adds.
 
 use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, HOST, UPGRADE, VIA};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Version};
@@ -11,26 +11,26 @@ pub const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for")
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 pub const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
-/// The idempotency key. Many clients say it by the second name.
+/// Returns the idempotency key. Many clients use the `X-` name.
 pub fn key_of(headers: &HeaderMap) -> Option<&HeaderValue> {
     static NAMES: [HeaderName; 2] =
         [HeaderName::from_static("idempotency-key"), HeaderName::from_static("x-idempotency-key")];
     NAMES.iter().find_map(|name| headers.get(name))
 }
 
-/// Takes out what concerns one connection only: the headers that are made for that, and those that
-/// `Connection` names. The others keep their order, which `HeaderMap::remove` would change.
-pub fn end_to_end(headers: &mut HeaderMap) {
-    if !headers.keys().any(is_of_one_hop) {
+/// Removes the hop-by-hop headers, including those that `Connection` names. The remaining headers
+/// keep their order, which `HeaderMap::remove` would change.
+pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
+    if !headers.keys().any(is_hop_by_hop) {
         return;
     }
     let named = list(headers, &CONNECTION);
-    // Without Host a request would be another one, and without its length too.
+    // Removing `Host` or `Content-Length` would change the meaning of the request.
     let is_named = |name: &HeaderName| {
         named.iter().any(|it| it.eq_ignore_ascii_case(name.as_str()))
             && ![HOST, CONTENT_LENGTH].contains(name)
     };
-    let others = headers.iter().filter(|(name, _)| !is_of_one_hop(name) && !is_named(name));
+    let others = headers.iter().filter(|(name, _)| !is_hop_by_hop(name) && !is_named(name));
     let mut kept = HeaderMap::with_capacity(headers.len());
     for (name, value) in others {
         kept.append(name, value.clone());
@@ -38,7 +38,7 @@ pub fn end_to_end(headers: &mut HeaderMap) {
     *headers = kept;
 }
 
-fn is_of_one_hop(name: &HeaderName) -> bool {
+fn is_hop_by_hop(name: &HeaderName) -> bool {
     matches!(
         name.as_str(),
         "connection"
@@ -52,8 +52,9 @@ fn is_of_one_hop(name: &HeaderName) -> bool {
     )
 }
 
-/// The protocol that a client wants to go on with, such as WebSocket. HTTP/2 isn't one: a client that offers it takes the answer as it
-/// is. So does one whose request may be executed: it goes through the layers, without its offer.
+/// Returns the protocol that a client wants to upgrade to, such as WebSocket. An `h2c` offer is
+/// ignored, since such clients accept a normal response. So is the offer of a request that needs
+/// deduplication, which must pass through the layers.
 pub fn upgrade_of<B>(request: &Request<B>) -> Option<HeaderValue> {
     let headers = request.headers();
     let protocol = headers.get(UPGRADE)?;
@@ -64,14 +65,13 @@ pub fn upgrade_of<B>(request: &Request<B>) -> Option<HeaderValue> {
     (can_switch && key_of(headers).is_none() && asks && !is_http2).then(|| protocol.clone())
 }
 
-/// Puts back the two headers of one hop that offer another protocol, or agree to it.
+/// Restores the two hop-by-hop headers that request or confirm an upgrade.
 pub fn set_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
     headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
     headers.insert(UPGRADE, protocol);
 }
 
-/// HTTP/2 may have each cookie on a line of its own. One line has them all for keys, for scopes and for the backend (RFC 9113,
-/// 8.2.3).
+/// Joins the separate `Cookie` fields that HTTP/2 allows into one (RFC 9113, 8.2.3).
 pub fn join_cookies(headers: &mut HeaderMap) {
     let lines = headers.get_all(COOKIE);
     let all = || lines.iter().map(HeaderValue::as_bytes);
@@ -82,21 +82,21 @@ pub fn join_cookies(headers: &mut HeaderMap) {
     }
 }
 
-/// Whether credentials or a challenge are of a kind that signs in a connection, with all that comes on it later.
-pub fn signs_in(headers: &HeaderMap, name: &HeaderName) -> bool {
+/// Returns whether credentials or a challenge use a scheme that authenticates the whole connection.
+pub fn authenticates_connection(headers: &HeaderMap, name: &HeaderName) -> bool {
     list(headers, name).iter().any(|member| {
         let scheme = member.split(' ').next().unwrap_or_default();
         ["ntlm", "negotiate"].iter().any(|known| scheme.eq_ignore_ascii_case(known))
     })
 }
 
-/// Whether a message is of gRPC itself, which needs HTTP/2. `application/grpc-web` doesn't.
+/// Returns whether a message is gRPC, which requires HTTP/2. `application/grpc-web` does not.
 pub fn is_grpc(headers: &HeaderMap) -> bool {
     let kind = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
     matches!(kind.strip_prefix(b"application/grpc"), Some([] | [b'+' | b';', ..]))
 }
 
-/// Whether the client speaks HTTPS, to this proxy or to one in front of it.
+/// Returns whether the client uses HTTPS, to this proxy or to a downstream one.
 pub fn is_https(headers: &HeaderMap, client: &Client) -> bool {
     let first = |name| headers.get(name)?.to_str().ok()?.split(',').next();
     let is_pair = |pair: &str| pair.trim().eq_ignore_ascii_case("proto=https");
@@ -105,17 +105,17 @@ pub fn is_https(headers: &HeaderMap, client: &Client) -> bool {
         || first(FORWARDED).is_some_and(|hop| hop.split(';').any(is_pair))
 }
 
-/// Which headers tell the backend how a request came.
+/// Selects the forwarding headers that are sent to the backend.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HopHeaders {
-    /// `Forwarded`, in place of the three `X-Forwarded-…`.
+    /// Sends `Forwarded` instead of the three `X-Forwarded-*` headers.
     pub forwarded: bool,
     pub via: bool,
 }
 
 impl HopHeaders {
-    /// The client is added to what proxies in front have said, on a line of its own. The scheme and the host that clients use
-    /// are theirs to say, if there are any.
+    /// Appends the client's address as a new header line. A scheme and host that downstream proxies
+    /// have set are preserved.
     pub fn add(self, headers: &mut HeaderMap, client: &Client) {
         let scheme = if client.is_secure { "https" } else { "http" };
         if self.forwarded {

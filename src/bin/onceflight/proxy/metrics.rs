@@ -1,4 +1,4 @@
-//! What the proxy counts. Each core has counters of its own, and `admin/` adds them up.
+//! The proxy's metrics. Each core has its own counters, which `admin/` sums.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::busiest::Busiest;
 
-/// How a response came about, as `X-Onceflight` says it.
+/// How a response was produced, as reported in `X-Onceflight`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     Led,
@@ -34,7 +34,7 @@ impl Role {
         }
     }
 
-    /// The same as all caches say it (RFC 9211). A refusal comes from none.
+    /// Returns the `Cache-Status` value (RFC 9211). A rejection has none.
     pub const fn cache_status(self) -> Option<&'static str> {
         match self {
             Self::Led => Some("onceflight; fwd=miss"),
@@ -49,7 +49,7 @@ impl Role {
 /// The upper bounds of the histogram's buckets, in milliseconds.
 pub const BOUNDS: [u64; 12] = [1, 2, 5, 10, 25, 50, 100, 250, 1_000, 2_500, 10_000, 60_000];
 
-/// It is written without an order among the counters.
+/// A counter with relaxed ordering.
 #[derive(Default)]
 pub struct Counter(AtomicU64);
 
@@ -58,7 +58,7 @@ impl Counter {
         self.0.fetch_add(1, Relaxed);
     }
 
-    /// Counts one more until the result is dropped.
+    /// Increments the counter until the guard is dropped.
     pub fn during(&self) -> During<'_> {
         self.add();
         During(self)
@@ -77,18 +77,18 @@ impl Drop for During<'_> {
 #[derive(Default)]
 pub struct CoreCounts {
     pub roles: [Counter; Role::ALL.len()],
-    /// By status, which has three digits.
+    /// Responses, indexed by their three-digit status.
     pub statuses: Vec<Counter>,
-    /// How many took no longer than each bound and longer than the one before; the last has no bound.
+    /// The non-cumulative latency buckets. The last one is unbounded.
     pub took: [Counter; BOUNDS.len() + 1],
     pub took_micros: Counter,
     pub backend_requests: Counter,
-    /// Requests that the backend gave no response to.
+    /// Backend failures by cause.
     pub unreachable: Counter,
     pub slow: Counter,
     pub broken: Counter,
     pub store_errors: Counter,
-    /// Requests without a key that have no response yet, and those of them that are at the backend.
+    /// Pending requests without a key, and the subset of them that is at the backend.
     pub unanswered: Counter,
     pub at_backend: Counter,
 }
@@ -103,13 +103,13 @@ impl CoreCounts {
     }
 }
 
-/// All that is counted.
+/// The metrics of all cores.
 #[derive(Default)]
 pub struct Metrics {
     cores: Mutex<Vec<Arc<CoreCounts>>>,
-    /// Refusals, by the name of their problem.
+    /// Rejections by problem name.
     pub problems: Mutex<BTreeMap<&'static str, u64>>,
-    /// What was shared or replayed most.
+    /// The requests that were shared or replayed most often.
     pub busiest: Busiest,
 }
 
@@ -121,7 +121,7 @@ impl Metrics {
         counts
     }
 
-    /// Of all cores.
+    /// Sums a counter over all cores.
     pub fn sum(&self, counter: impl Fn(&CoreCounts) -> &Counter) -> u64 {
         self.cores.lock().iter().map(|counts| counter(counts).0.load(Relaxed)).sum()
     }
@@ -130,13 +130,13 @@ impl Metrics {
         Role::ALL.map(|role| (role.name(), self.sum(|counts| &counts.roles[role as usize])))
     }
 
-    /// Requests without a key: those at the backend, and those that wait for another.
+    /// Returns how many requests without a key are at the backend, and how many wait for another.
     pub fn now(&self) -> [u64; 2] {
         let at_backend = self.sum(|counts| &counts.at_backend);
         [at_backend, self.sum(|counts| &counts.unanswered).saturating_sub(at_backend)]
     }
 
-    /// How many requests took no longer than each bound, and how many there were.
+    /// Returns the cumulative latency buckets. The last one is the total.
     pub fn took(&self) -> [u64; BOUNDS.len() + 1] {
         let mut total = 0;
         std::array::from_fn(|bucket| {

@@ -1,61 +1,47 @@
-//! The command `proxy`: a reverse proxy around the library's two layers. The layers decide which requests run once. This folder
-//! adds what only a proxy needs.
+//! The `proxy` command: a reverse proxy built on the library's two layers, which decide which
+//! requests are deduplicated.
 //!
 //! ```text
 //! client → server/ → handler.rs → IdempotencyLayer → CoalesceLayer → backend/ → the backend
-//!                                 with a key: once   without: joined
+//!                                 with a key         without a key
 //! ```
 //!
-//! There is one [`Proxy`], which all cores share. Each core has a [`handler::Core`], with its own connections to the backend and its own
-//! counters. A request stays on the core that accepted its connection. To read on, begin with `handler.rs`, which has all routes
-//! and outcomes.
+//! All cores share one [`Proxy`]. Each core has a [`handler::Core`] with its own backend
+//! connections and counters, and a request stays on the core that accepted its connection.
+//! `handler.rs` lists all routes and outcomes, and is the best place to start reading.
 //!
-//! | the way of a request | its one idea |
-//! |-|-|
-//! | `handler.rs` | calls the following, in this order |
-//! | `target.rs`, `headers.rs` | the request is checked, and loses the headers of the client's connection |
-//! | `cookies/` | if it has a key: whose key that is |
-//! | the library's `src/layers/idempotency.rs`, `execution.rs` | with a key: it is refused, replayed, or executed |
-//! | the library's `src/layers/coalesce/` | without a key: it joins an identical request, or leads |
-//! | `backend/` | if the layers let it pass, it is sent. `observe/` takes the place of the layers under `--observe` |
-//! | `problem.rs`, `error_page.rs` | what the proxy answers by itself |
-//! | `report.rs` | the log, and the counters of `metrics.rs` and `busiest.rs` |
+//! The proxy and the layers communicate through extensions:
 //!
-//! The proxy and the layers talk by extensions:
-//!
-//! | extension | of the | set by | read by | says |
+//! | Extension | On the | Set by | Read by | Content |
 //! |-|-|-|-|-|
-//! | `Requester` | request | `handler.rs` | `backend/`, `options.rs` | which client asks |
-//! | `Scheme` | request | `handler.rs` | the layers | whether it came by HTTPS |
+//! | `Requester` | request | `handler.rs` | `backend/`, `options.rs` | the client |
+//! | `Scheme` | request | `handler.rs` | the layers | HTTP or HTTPS |
 //! | `Caller` | request | `cookies/` | `IdempotencyLayer` | the session and the owner |
-//! | `Execution` | request | `IdempotencyLayer` | `backend/rewrite.rs` | it executes a key, with this fence and attempt |
+//! | `Execution` | request | `IdempotencyLayer` | `backend/rewrite.rs` | the fence and attempt of a keyed request |
 //! | `Executed` | response | `backend/failure.rs` | `IdempotencyLayer` | whether a failed request may have been executed |
-//! | `onceflight::Role` | response | the layers | `report.rs` | what `X-Onceflight` will say |
-//! | `Problem`, `Error` | response | the layers | `report.rs`, `problem.rs` | why they refused it, or what the store failed with |
-//! | `RecordKey` | response | `IdempotencyLayer` | `report.rs` | which held key waits for an operator |
+//! | `onceflight::Role` | response | the layers | `report.rs` | the value for `X-Onceflight` |
+//! | `Problem`, `Error` | response | the layers | `report.rs`, `problem.rs` | the cause of a rejection, or the store's error |
+//! | `RecordKey` | response | `IdempotencyLayer` | `report.rs` | the blocked key that needs an operator |
 //!
-//! | the life of the process | its one idea |
-//! |-|-|
-//! | `mod.rs` | calls the following, in this order |
-//! | `options.rs`, `values.rs` | the flags and their values |
-//! | `settings.rs`, `settings_file.rs`, `recipes.txt` | flags from files and recipes |
-//! | `setup.rs` | they become a `Proxy` and its server |
-//! | `admin/` | a second server shows the counters to operators |
-//! | `demo.rs` | without `--backend`: a slow backend and a crowd of clients |
-//! | `signals.rs` | a reload, and the end |
+//! # Design decisions
 //!
-//! # Why it is as it is
-//!
-//! - Each core has its own runtime and listening socket, since moving a request between threads costs more than all else that the proxy
-//!   does. The cores share keys, requests in progress and the count of memory.
-//! - The proxy speaks HTTP/1 itself, so that one task serves both connections of a request. hyper would need two, and speaks only HTTP/2
-//!   here.
-//! - The proxy writes lengths and chunks anew, so a client and the backend can't disagree about where a message ends.
-//! - An execution without an answer isn't repeated by default, since the backend can't recognise a repetition.
-//! - The client's 504 comes from outside the layers, so the execution goes on and its late response is kept.
-//! - A client that has closed its side gets a 100, since only a write shows whether it has left.
-//! - A connection to the backend carries one request at a time, even with HTTP/2, so no request waits for a free stream.
-//! - The program has glibc give free memory back. The libraries don't, since their host has chosen its allocator.
+//! - Each core has its own runtime and listening socket, because moving a request between threads
+//!   costs more than all other work of the proxy. The cores share keys, in-flight requests and the
+//!   memory budget.
+//! - The proxy implements HTTP/1 itself, so that one task serves both connections of a request.
+//!   hyper would need two, and is used only for HTTP/2.
+//! - The proxy regenerates all framing, so a client and the backend cannot disagree about where a
+//!   message ends.
+//! - An execution without a response is not repeated by default, because the backend cannot
+//!   recognise a repetition.
+//! - The client's 504 is generated outside the layers, so the execution continues and its late
+//!   response is stored.
+//! - A half-closed client gets a 100 (Continue), because only a write reveals whether it has
+//!   disconnected.
+//! - A backend connection carries one request at a time, even with HTTP/2, so no request waits for
+//!   a free stream.
+//! - The program makes glibc release free memory. The libraries do not, because the allocator is
+//!   their host's choice.
 
 mod admin;
 mod backend;
@@ -96,29 +82,29 @@ use crate::net::tls::Certificate;
 use options::ProxyOptions;
 pub use options::command;
 
-/// What all cores share.
+/// The state that all cores share.
 struct Proxy {
-    /// For requests with a key, and for those without.
+    /// The layer for requests with a key. `coalesce` handles those without one.
     keys: IdempotencyLayer,
     coalesce: CoalesceLayer,
-    /// What the bodies in both layers take.
+    /// The memory budget for the bodies in both layers.
     memory: Memory,
     cookies: cookies::CallerCookies,
     backend: Arc<backend::Backend>,
     metrics: metrics::Metrics,
     tracer: Option<Tracer>,
-    /// With `--observe`.
+    /// Present with `--observe`.
     observation: Option<observe::Observation>,
-    /// For clients, and for the backend.
+    /// The server certificate and the client certificate for the backend, for reloading.
     certificates: Vec<Arc<Certificate>>,
     error_page: error_page::ErrorPage,
-    /// Whether systemd listens for this proxy, and for the next one.
+    /// Whether the listening socket comes from systemd and outlives this process.
     is_inherited: bool,
-    /// It has got the signal to stop.
+    /// Set once a shutdown signal has been received.
     is_stopping: AtomicBool,
 }
 
-/// Gets every step of every request, for the log's trace and for the demonstration.
+/// Receives every step of every request, for trace logging and for the demonstration.
 type Tracer = Box<dyn Fn(Step, &Parts) + Send + Sync>;
 
 impl Proxy {
@@ -126,7 +112,7 @@ impl Proxy {
         self.keys.idempotency().table()
     }
 
-    /// What `--observe` has counted.
+    /// Returns the counts of `--observe`.
     fn observed(&self) -> observe::Counts {
         self.observation.as_ref().map(|it| it.counts.lock().clone()).unwrap_or_default()
     }
@@ -148,10 +134,10 @@ pub fn wants_json(arguments: &[OsString]) -> bool {
     ProxyOptions::wants_json(arguments)
 }
 
-/// Serves until a signal ends that.
+/// Serves until a shutdown signal arrives.
 fn serve(arguments: &[OsString], options: &ProxyOptions) -> Result<ExitCode, Failed> {
     let in_terminal = io::stdin().is_terminal();
-    // Before anything is served, so that no signal finds us unprepared.
+    // The handlers are installed before serving starts, so that no signal is missed.
     let mut incoming = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
     let demo = options.backend.is_none().then(demo::Demo::start).transpose()?;
     let (server, proxy) = setup::start(options, demo.as_ref())?;
@@ -166,7 +152,7 @@ fn serve(arguments: &[OsString], options: &ProxyOptions) -> Result<ExitCode, Fai
         if demo.is_some() {
             demo::invite(server.address)?;
         }
-        // A terminal that is closed sends the same signal as an operator who wants a reload.
+        // Closing the terminal also sends SIGHUP, and must stop the proxy instead of reloading it.
         let is_reload =
             |signal: &i32| *signal == SIGHUP && (!in_terminal || io::stdin().is_terminal());
         for _ in incoming.forever().take_while(is_reload) {

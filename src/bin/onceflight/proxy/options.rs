@@ -257,7 +257,7 @@ pub struct ProxyOptions {
     /// early when a response can be shared again.
     #[arg(long = "apart-ms", value_name = "MS", value_parser = milliseconds)]
     #[arg(default_value = "600000", help_heading = COALESCING)]
-    pub apart: Duration,
+    pub hit_for_pass: Duration,
 
     /// How long a request waits for another request's response
     ///

@@ -1,5 +1,5 @@
-//! Problem documents (RFC 9457) that the layers can't make: what went wrong at the backend, and what the proxy's operator can
-//! do about it.
+//! Problem documents (RFC 9457) that the layers cannot generate: backend failures, and remedies
+//! that involve the proxy's flags.
 
 use std::any::Any;
 
@@ -12,10 +12,11 @@ use onceflight::store::MemoryStore;
 
 use crate::server::Reply;
 
-/// How an operator frees a key if nobody knows whether its request was executed.
-pub const WAY_OUT: &str = "`onceflight evict` frees a key in a --store. With --take-over, the proxy executes such requests again";
+/// The remedy for a key whose outcome is unknown.
+pub const REMEDY: &str = "`onceflight evict` frees a key in a --store. With --take-over, the proxy executes such requests again";
 
-/// Which limit has refused a request. Whatever a table refuses has its error beside it.
+/// Describes the limit that rejected a request. A rejection by a table always has an error, so one
+/// without an error comes from the memory budget.
 pub fn limit(error: Option<&Error>) -> String {
     match error {
         Some(error) => error.to_string().replace("max_in_flight", "--max-in-flight"),
@@ -25,7 +26,7 @@ pub fn limit(error: Option<&Error>) -> String {
 
 const DOCUMENT: &str = "application/problem+json";
 
-/// A problem by the last part of its type, which never changes.
+/// Builds a problem document. `name` is the last part of its type, and must stay stable.
 fn document(status: StatusCode, name: &str, title: &str, detail: &str) -> Bytes {
     let document = serde_json::json!({
         "type": format!("urn:onceflight:problem:{name}"),
@@ -36,7 +37,7 @@ fn document(status: StatusCode, name: &str, title: &str, detail: &str) -> Bytes 
     document.to_string().into()
 }
 
-/// What only a proxy can say to a request with a key.
+/// A problem that the proxy itself reports for a request with a key.
 #[derive(Clone, Copy)]
 pub enum OwnProblem {
     RequestInvalid,
@@ -46,9 +47,9 @@ pub enum OwnProblem {
     InProgress,
 }
 
-/// In the extensions of such a document: people get the page of this problem in its place.
+/// A response extension that selects the HTML page for browsers.
 #[derive(Clone)]
-struct ToPeople(Problem);
+struct BrowserPage(Problem);
 
 impl OwnProblem {
     pub fn response<B: From<Bytes>>(self, status: StatusCode, why: &str) -> Response<B> {
@@ -87,14 +88,18 @@ impl OwnProblem {
         *response.status_mut() = status;
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(DOCUMENT));
         response.headers_mut().insert("onceflight-problem", HeaderValue::from_static(name));
-        response.extensions_mut().insert(ToPeople(like));
+        response.extensions_mut().insert(BrowserPage(like));
         response
     }
 }
 
-/// Puts a page in the place of a document of the proxy's own, if a request with this `Accept` prefers HTML.
-pub fn for_people(keys: &Idempotency, accept: Option<HeaderValue>, response: &mut Response<Reply>) {
-    let Some(ToPeople(like)) = response.extensions().get() else { return };
+/// Replaces one of the proxy's documents with a page if `Accept` prefers HTML.
+pub fn for_browser(
+    keys: &Idempotency,
+    accept: Option<HeaderValue>,
+    response: &mut Response<Reply>,
+) {
+    let Some(BrowserPage(like)) = response.extensions().get() else { return };
     let page = keys.refusal_to(&HeaderMap::from_iter(accept.map(|it| (ACCEPT, it))), like);
     let kind = page.headers()[CONTENT_TYPE].clone();
     if kind != DOCUMENT {
@@ -108,11 +113,12 @@ pub fn replace_body(response: &mut Response<Reply>, kind: HeaderValue, body: Byt
     *response.body_mut() = body.into();
 }
 
-/// Rewrites a document of the layers if the proxy's operator can do something about the problem.
+/// Rewrites a document of the layers if the proxy's operator can fix the problem.
 pub fn for_operator(response: &mut Response<Reply>, store: &dyn Any) {
     let Some(problem) = response.extensions().get::<Problem>() else { return };
     if response.headers().get(CONTENT_TYPE).is_none_or(|kind| kind != DOCUMENT) {
-        return; // it is a page for people
+        // The response is an HTML page.
+        return;
     }
     let (title, detail) = match problem {
         Problem::Overloaded if store.downcast_ref().is_some_and(MemoryStore::is_full) => (
@@ -140,7 +146,7 @@ pub fn for_operator(response: &mut Response<Reply>, store: &dyn Any) {
             "It is unknown whether the request was executed",
             format!(
                 "An earlier request with this key may have been executed, so the proxy doesn't execute it again. Check its \
-                 effect. Only if it had none, send the request with a new key. For the proxy's operator: {WAY_OUT}."
+                 effect. Only if it had none, send the request with a new key. For the proxy's operator: {REMEDY}."
             ),
         ),
         _ => return,

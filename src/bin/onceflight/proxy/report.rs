@@ -1,4 +1,4 @@
-//! What the log and the counters get of each request.
+//! Logs and counts each request.
 
 use std::any::Any;
 use std::time::Instant;
@@ -13,8 +13,9 @@ use super::{Proxy, problem};
 use crate::operate::names;
 use crate::server::{Client, Reply};
 
-/// Reads what the layers have noted in the extensions of a response, and reports their errors and refusals. Only a `Problem` of the
-/// layers is a refusal. A `Failure` of the backend has the role of the request that met it, even if nothing was sent.
+/// Derives the role from a response's extensions, and reports errors and rejections. Only a
+/// `Problem` from the layers is a rejection. A backend `Failure` keeps the role of its request,
+/// even if nothing was sent.
 pub fn role(proxy: &Proxy, counts: &CoreCounts, noted: &Extensions) -> Role {
     let (error, refusal) = (noted.get::<Error>(), noted.get::<Problem>());
     let overloaded = || log::warn!("a request with a key is refused: {}", problem::limit(error));
@@ -41,7 +42,7 @@ pub fn role(proxy: &Proxy, counts: &CoreCounts, noted: &Extensions) -> Role {
     }
 }
 
-/// A valid request has its response.
+/// Reports the response to a valid request.
 pub fn request(
     proxy: &Proxy,
     client: &Client,
@@ -50,11 +51,11 @@ pub fn request(
     began: Instant,
 ) {
     if matches!(role, Role::Shared | Role::Replayed) {
-        // A query may have secrets.
+        // The query is omitted because it may contain secrets.
         proxy.metrics.busiest.count(&format!("{method} {}", uri.path()));
     }
     if let Some(key) = response.extensions().get::<RecordKey>() {
-        let way_out = if (&**proxy.table().store() as &dyn Any).is::<MemoryStore>() {
+        let remedy = if (&**proxy.table().store() as &dyn Any).is::<MemoryStore>() {
             "Its key is free after a restart of the proxy. With a --store, `onceflight evict` frees it".into()
         } else {
             format!(
@@ -63,7 +64,7 @@ pub fn request(
             )
         };
         log::warn!(
-            "{method} {} was answered 409: nobody knows whether an earlier request with its key was executed. {way_out}",
+            "{method} {} was answered 409: nobody knows whether an earlier request with its key was executed. {remedy}",
             uri.path()
         );
     }

@@ -31,13 +31,14 @@ use crate::net::tls::{self, Certificate};
 use crate::server::{ConnectionLimit, Server, ServerSettings, check_address, inherited, listen};
 use crate::{logging, scope};
 
-/// How long a request without a key waits for another's response by default. It is longer than a long poll, or the backend would get each one twice.
+/// The default `--wait-ms` for requests without a key. It must exceed a typical long poll, or the
+/// backend would receive each one twice.
 const PAGE_WAIT: Duration = Duration::from_secs(60);
 
-/// The most idle connections to the backend, on each core.
-const MOST_IDLE: usize = 512;
+/// The maximum number of idle backend connections per core.
+const MAX_IDLE: usize = 512;
 
-/// `--check`: does what a start does, up to listening.
+/// Implements `--check`, which performs every step of a start except listening.
 pub fn check(options: &ProxyOptions) -> Result<(), Failed> {
     let Some(url) = &options.backend else {
         return Err(Failed::Usage("--check: there is no --backend".into()));
@@ -47,7 +48,7 @@ pub fn check(options: &ProxyOptions) -> Result<(), Failed> {
     ErrorPage::read(options.error_page.as_ref())?;
     options.listen.iter().chain(&options.admin).try_for_each(|address| check_address(address))?;
     secret()?;
-    // A store's file is left for the proxy to make, which may run as another user.
+    // A new SQLite file is not created, because the proxy may run as another user.
     let file = options.store.as_ref().and_then(|url| url.strip_prefix("sqlite:")).map(Path::new);
     let is_new = |file: &Path| {
         let is_plain = !["?", ":", "//", "\r"].iter().any(|it| file.to_string_lossy().contains(it));
@@ -61,7 +62,7 @@ pub fn check(options: &ProxyOptions) -> Result<(), Failed> {
     Ok(())
 }
 
-/// From here on, clients are served.
+/// Builds the proxy, and starts serving.
 pub fn start(options: &ProxyOptions, demo: Option<&Demo>) -> Result<(Server, Arc<Proxy>), Failed> {
     let (url, usual_address) = match demo {
         Some(demo) => (format!("http://{}", demo.backend), "127.0.0.1:0"),
@@ -85,7 +86,7 @@ pub fn start(options: &ProxyOptions, demo: Option<&Demo>) -> Result<(Server, Arc
     let mut coalesce = CoalesceLayer::new()
         .identity(options.identity.clone())
         .window(options.window)
-        .apart(options.apart)
+        .apart(options.hit_for_pass)
         .patience(move || tokio::time::sleep(wait))
         .max_in_flight(options.max_in_flight)
         .max_body(options.max_body)
@@ -120,7 +121,7 @@ pub fn start(options: &ProxyOptions, demo: Option<&Demo>) -> Result<(Server, Arc
     Ok((Server::start(listeners, &settings, || Arc::new(Core::new(&proxy)))?, proxy))
 }
 
-/// For clients, and for the backend.
+/// Loads the server certificate, and the client certificate for the backend.
 fn certificates(options: &ProxyOptions) -> Result<[Option<Arc<Certificate>>; 2], Failed> {
     let read = |flags, certificate: &Option<String>, key: &Option<String>| {
         let files = certificate.as_ref().zip(key.as_ref());
@@ -137,7 +138,7 @@ fn backend(
     options: &ProxyOptions,
     url: &str,
     certificate: Option<Arc<Certificate>>,
-    most_idle: usize,
+    max_idle: usize,
 ) -> Result<Backend, Failed> {
     let wrong = |why: String| Failed::Usage(format!("--backend: {why}"));
     let endpoint = Endpoint::new(url, certificate).map_err(wrong)?;
@@ -148,7 +149,7 @@ fn backend(
         prefix: endpoint.target.path().trim_end_matches('/').into(),
         endpoint,
         limit: options.backend_timeout,
-        most_idle: most_idle.clamp(1, MOST_IDLE),
+        max_idle: max_idle.clamp(1, MAX_IDLE),
         hop_headers: HopHeaders { forwarded: options.forwarded, via: options.via },
         host: options.backend_host.clone(),
         keep_alive: Default::default(),
@@ -157,9 +158,9 @@ fn backend(
     })
 }
 
-/// Raises the limit of file descriptors, and shares them out: the room for clients, and the rest. A quarter is for the backend and the
-/// store, which need some however few there are.
-fn share_files(most_clients: Option<usize>) -> (ConnectionLimit, usize) {
+/// Raises the file descriptor limit, and divides it between clients and the rest. The backend and
+/// the store get a quarter, with a minimum for low limits.
+fn share_files(max_clients: Option<usize>) -> (ConnectionLimit, usize) {
     let all = rlimit::increase_nofile_limit(u64::MAX).unwrap_or_else(|error| {
         log::warn!("the number of files can't be raised: {error}");
         1024
@@ -167,11 +168,11 @@ fn share_files(most_clients: Option<usize>) -> (ConnectionLimit, usize) {
     let all = usize::try_from(all).unwrap_or(usize::MAX);
     let others = (all / 4).max(64).min(all / 2);
     let clients = (all - others).max(1);
-    let limited = most_clients.filter(|most| *most < clients);
+    let limited = max_clients.filter(|max| *max < clients);
     (limited.map_or(ConnectionLimit::Files(clients), ConnectionLimit::Fixed), others)
 }
 
-/// Where keys are kept, and for how long.
+/// Opens the table for idempotency keys.
 fn table(options: &ProxyOptions) -> Result<IdempotencyTable, Failed> {
     let expired = if options.take_over { OnLeaseExpired::TakeOver } else { OnLeaseExpired::Hold };
     let table = IdempotencyTable::builder()
@@ -180,9 +181,9 @@ fn table(options: &ProxyOptions) -> Result<IdempotencyTable, Failed> {
         .max_response_len(options.max_body)
         .on_lease_expired(expired);
     let url = options.shared_store();
-    // Memory that is full refuses new keys, so there they have to expire.
-    let is_for_good = options.at_most_once && options.explicit_ttl.is_none() && url.is_some();
-    let table = if is_for_good { table } else { table.ttl(options.ttl()) };
+    // A full memory store rejects new keys, so its records must expire.
+    let never_expires = options.at_most_once && options.explicit_ttl.is_none() && url.is_some();
+    let table = if never_expires { table } else { table.ttl(options.ttl()) };
     let table = if let Some(url) = url {
         table.open_late(url)?
     } else {
@@ -198,19 +199,19 @@ fn table(options: &ProxyOptions) -> Result<IdempotencyTable, Failed> {
     } else {
         log::info!(
             "a request whose execution got no answer isn't executed again, but answered 409. {}",
-            problem::WAY_OUT
+            problem::REMEDY
         );
     }
     Ok(table)
 }
 
-/// What becomes of requests with a key. `cookies/mod.rs` says whose key it is.
+/// Builds the rules for requests with a key. `cookies/mod.rs` describes how keys are scoped.
 fn idempotency(options: &ProxyOptions) -> Result<Idempotency, Failed> {
     let table = table(options)?;
     let must = options.require_key || options.created_then_ok;
     let header = options.scope_header();
     let caller = move |headers: &HeaderMap| all_of(headers, &header);
-    let former_caller = caller.clone();
+    let legacy_caller = caller.clone();
     let one_host = options.aliases.iter().any(|host| host == "*");
     let usual = if options.tls_cert.is_some() { scope::HTTPS } else { scope::HTTP };
     let mut rules = Idempotency::builder();
@@ -232,7 +233,7 @@ fn idempotency(options: &ProxyOptions) -> Result<Idempotency, Failed> {
         .nobody(scope::principal(b""))
         .unique_keys(options.unique_keys)
         .former_principal(move |headers| {
-            let (caller, host) = (former_caller(headers), all_of(headers, &HOST));
+            let (caller, host) = (legacy_caller(headers), all_of(headers, &HOST));
             if one_host { caller } else { scope::legacy_principal(&host, usual, &caller) }
         })
         .aliases(&options.aliases)
@@ -244,13 +245,13 @@ fn idempotency(options: &ProxyOptions) -> Result<Idempotency, Failed> {
         .over(table))
 }
 
-/// The header's value. Several of them are one list, as everywhere in HTTP.
+/// Returns all values of a header as one comma-separated list.
 fn all_of(headers: &HeaderMap, name: &HeaderName) -> Vec<u8> {
     let values: Vec<_> = headers.get_all(name).iter().map(http::HeaderValue::as_bytes).collect();
     values.join(&b", "[..])
 }
 
-/// `None` if nothing would read the steps of requests.
+/// Returns `None` unless trace logging or the demonstration needs the steps of requests.
 fn tracer(demo: Option<&Demo>) -> Option<impl Fn(Step, &Parts) + Clone + Send + Sync + use<>> {
     let board = demo.map(|demo| Arc::clone(&demo.board));
     let is_wanted = board.is_some() || log::log_enabled!(log::Level::Trace);

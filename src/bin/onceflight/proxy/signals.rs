@@ -1,13 +1,16 @@
-//! What signals have a running proxy do: read its settings again, and end.
+//! Reload and graceful shutdown.
 //!
-//! A reload replaces the certificates, the error page, and the `Identity` that says which requests without a key are the same. It never
-//! changes whose key it is: for keys, `--count-cookie` stays as it was at the start.
+//! A reload replaces the certificates, the error page, and the `Identity` for requests without a
+//! key. It never changes how keys are scoped, so for keys, `--count-cookie` keeps its initial
+//! value.
 //!
-//! | at the end | for how long | readiness |
-//! |-|-|-|
-//! | it goes on answering, and asks each client to connect anew | `--shutdown-delay-ms` | 503 |
-//! | it lets nobody in, and finishes what is in flight | `--drain-ms` | 503 |
-//! | it hands the store the responses that clients have and the store hasn't | the rest of `--drain-ms` | 503 |
+//! Readiness is 503 throughout the shutdown, which has three phases:
+//!
+//! | Phase | Timeout |
+//! |-|-|
+//! | keep serving, and close each connection after its response | `--shutdown-delay-ms` |
+//! | stop accepting, and finish the requests in flight | `--drain-ms` |
+//! | store the responses that clients have already received | the rest of `--drain-ms` |
 
 use std::ffi::OsString;
 use std::sync::atomic::Ordering::Relaxed;
@@ -22,10 +25,10 @@ use super::options::ProxyOptions;
 use crate::command::Failed;
 use crate::server::Connections;
 
-/// Nothing tells when the store has taken a response.
+/// The store's progress is polled at this interval.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Reads all files again, and says what has changed and needs a restart.
+/// Reloads all files, and logs the changes that need a restart.
 pub fn reload(arguments: &[OsString], running: &ProxyOptions, proxy: &Proxy) {
     match read_again(arguments, proxy) {
         Ok(options) => {
@@ -54,7 +57,7 @@ fn read_again(arguments: &[OsString], proxy: &Proxy) -> Result<ProxyOptions, Fai
     Ok(options)
 }
 
-/// Returns when the process may end.
+/// Shuts down gracefully, and returns when the process may exit.
 pub fn stop(options: &ProxyOptions, proxy: &Proxy, clients: &Connections) {
     proxy.is_stopping.store(true, Relaxed);
     if !options.shutdown_delay.is_zero() {
@@ -64,9 +67,9 @@ pub fn stop(options: &ProxyOptions, proxy: &Proxy, clients: &Connections) {
     let began = Instant::now();
     let left = || options.drain.saturating_sub(began.elapsed());
     if proxy.is_inherited {
-        // The next proxy starts when this one has ended. Until then, somebody has to serve those who come.
+        // The next proxy starts only after this one exits, so new clients must still be served.
         log::info!("going, when those who are here now have left");
-        // The rest of the time is for the newcomers.
+        // The other half of the time is reserved for those new clients.
         clients.dismiss_current(options.drain / 2);
     }
     clients.stop();
@@ -75,9 +78,9 @@ pub fn stop(options: &ProxyOptions, proxy: &Proxy, clients: &Connections) {
     if busy > 0 {
         return log::warn!("stopped, with {busy} requests still busy");
     }
-    // The table keeps a lead until the store has its response, and goes on trying by itself.
+    // The table retries a failed write by itself, and counts the lead as in flight until then.
     let unsaved = || proxy.table().stats().in_flight;
-    // Executions go on without their clients.
+    // Executions continue after their clients disconnect.
     while proxy.keys.finished().now_or_never().is_none() {
         if left().is_zero() {
             return log::warn!("stopped, with {} requests still busy", unsaved());

@@ -1,4 +1,4 @@
-//! Whether a request can be passed on, and to which host and path.
+//! Validates and normalizes a request's host and target.
 
 use std::net::Ipv6Addr;
 
@@ -10,7 +10,8 @@ use super::headers::FORWARDED_PROTO;
 use crate::net::Body;
 use crate::server::{Client, MAX_HEAD};
 
-/// HTTP/1 has refused such a head before. Over HTTP/2, the connection has other requests, which go on.
+/// Returns whether an HTTP/2 head exceeds the limit. The HTTP/1 reader enforces it earlier, but an
+/// HTTP/2 connection must stay open for its other requests.
 pub fn is_too_long<B>(request: &Request<B>) -> bool {
     let len = |(name, value): (&HeaderName, &HeaderValue)| name.as_str().len() + value.len() + 4;
     request.version() == Version::HTTP_2
@@ -53,7 +54,7 @@ pub fn normalize(
             request.headers_mut().entry(FORWARDED_PROTO).or_insert(https);
         }
     } else if !has_host {
-        // The backend gets this one, so keys and coalescing go by it, too.
+        // The backend gets this host, so keys and coalescing use it too.
         request.headers_mut().insert(HOST, usual.clone());
     }
     if request.method() == Method::CONNECT || !request.uri().path().starts_with('/') {
@@ -91,7 +92,7 @@ fn is_valid_host(value: &[u8]) -> bool {
     }
 }
 
-/// `http://host?x=1` asks for `/?x=1`.
+/// Returns the path and query, which is `/?x=1` for `http://host?x=1`.
 fn path_of(uri: &Uri) -> Option<PathAndQuery> {
     match uri.query() {
         Some(query) if !uri.path_and_query()?.as_str().starts_with('/') => {

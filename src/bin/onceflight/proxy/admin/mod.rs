@@ -1,6 +1,7 @@
-//! What operators ask, on an address of its own: a page, `/metrics`, `/livez`, and `/healthz`, which is 503 from the signal to stop on.
+//! The admin server: a status page, `/metrics`, `/livez`, and `/healthz`, which returns 503 once
+//! shutdown has started.
 //!
-//! `page.html` asks for `/status.json` and `/unknown.json`. `prometheus.rs` writes `/metrics`.
+//! `page.html` fetches `/status.json` and `/unknown.json`.
 
 mod prometheus;
 
@@ -25,20 +26,20 @@ use crate::operate::names;
 use crate::server::{Client, Connections, Handler, Reply, ResponseFuture, Server, text};
 use prometheus::Page;
 
-/// Names on the page.
+/// The number of most frequent requests on the page.
 const BUSIEST: usize = 20;
 
-/// Keys on the page.
+/// The maximum number of undecided keys on the page.
 const UNKNOWN: usize = 100;
 
-/// Keys that are counted for the metrics.
+/// The maximum number of undecided keys that the metrics count.
 const COUNTED: usize = 1000;
 
 /// How long the metrics wait for the store.
 const COUNTING: Duration = Duration::from_secs(2);
 
-/// The latest count of the keys that wait for a decision. The store has to look for them, and spends a twentieth of its time on
-/// that at most.
+/// The cached number of undecided keys. Counting needs a scan, which is limited to a twentieth of
+/// the store's time.
 #[derive(Default)]
 struct Count {
     keys: Option<usize>,
@@ -47,12 +48,12 @@ struct Count {
 
 struct Admin {
     proxy: Arc<Proxy>,
-    /// The proxy's.
+    /// The connections of the proxy's main server.
     clients: Arc<Connections>,
     count: Arc<Mutex<Count>>,
 }
 
-/// Serves until the process ends.
+/// Starts the admin server, which runs until the process exits.
 pub fn serve(address: &str, proxy: &Arc<Proxy>, server: &Server) -> Result<Server, Failed> {
     let (proxy, clients) = (Arc::clone(proxy), Arc::clone(&server.connections));
     let admin = Arc::new(Admin { proxy, clients, count: Arc::default() });
@@ -82,7 +83,7 @@ impl Admin {
             "/metrics" => {
                 let undecided = timeout(COUNTING, self.undecided()).await.ok().flatten();
                 let mut page = Page(String::new());
-                // Writing to a string can't fail.
+                // Writing to a string cannot fail.
                 let _ = page.write(&self.proxy, self.clients.count(), undecided);
                 content("text/plain; version=0.0.4; charset=utf-8", page.0)
             }
@@ -100,7 +101,7 @@ impl Admin {
         }
     }
 
-    /// How many keys wait for a decision. A count that takes long goes on, and the next caller gets it.
+    /// Counts the undecided keys. A slow count continues in the background for the next caller.
     async fn undecided(&self) -> Option<usize> {
         let (proxy, mut count) =
             (Arc::clone(&self.proxy), Arc::clone(&self.count).lock_owned().await);
@@ -115,7 +116,7 @@ impl Admin {
         counting.await.ok()?
     }
 
-    /// The keys that wait for a decision. Other requests don't wait for the store meanwhile.
+    /// Lists the undecided keys on a blocking thread, so that other requests are not delayed.
     async fn unknown(&self) -> Value {
         let proxy = Arc::clone(&self.proxy);
         let one = |it: Undecided| {
@@ -130,7 +131,7 @@ impl Admin {
         }
     }
 
-    /// What the page shows. It escapes all text by itself.
+    /// Returns the data for the page, which escapes all text itself.
     fn status(&self) -> Value {
         let (metrics, keyed) = (&self.proxy.metrics, self.proxy.table().stats());
         let ([in_flight, waiting], [took @ .., total]) = (metrics.now(), metrics.took());

@@ -1,4 +1,4 @@
-//! `/metrics`: the counters, as Prometheus reads them.
+//! Renders `/metrics` in the Prometheus text format.
 
 use std::fmt::{self, Display, Write};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::proxy::observe::WOULD;
 pub struct Page(pub String);
 
 impl Page {
-    /// `undecided`: the keys that wait for a decision, if the store has said.
+    /// Writes all metrics. `undecided` is `None` if the store did not respond.
     pub fn write(
         &mut self,
         proxy: &Proxy,

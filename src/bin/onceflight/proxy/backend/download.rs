@@ -1,4 +1,5 @@
-//! The body of the backend's response. At its end, the connection goes back to the pool. Dropped before that, it closes.
+//! The backend's response body. Reading it to the end returns the connection to the pool, and
+//! dropping it earlier closes the connection.
 
 use std::io;
 use std::sync::Arc;
@@ -16,17 +17,17 @@ use crate::proxy::headers::is_grpc;
 struct Download {
     connection: Box<Connection>,
     pool: Arc<Pool>,
-    /// How long the backend may be silent within it.
+    /// The idle timeout while the body is read.
     limit: Duration,
 }
 
-/// The body of the response whose head has come on this connection.
+/// Returns the body of the response whose head was just read from this connection.
 pub fn body(mut on: Box<Connection>, pool: &Arc<Pool>, head: &HeaderMap, limit: Duration) -> Body {
     if let Some(all) = on.protocol.take_body() {
         pool.keep(on);
         return all.into();
     }
-    // Events come when there are some.
+    // Event streams and gRPC calls may be idle indefinitely.
     let limit = if is_endless(head) || is_grpc(head) { Duration::MAX } else { limit };
     on.idle_timer.restart();
     Body::Streaming(Box::new(Download { connection: on, pool: Arc::clone(pool), limit }))

@@ -1,4 +1,4 @@
-//! Why the backend gave no response, and whether it may have executed the request.
+//! Backend failures, and whether the request may have been executed.
 
 use std::error::Error;
 use std::{fmt, io, iter};
@@ -15,19 +15,20 @@ use crate::proxy::problem::OwnProblem;
 
 #[derive(Debug)]
 pub enum Failure {
-    /// This process may open no more files.
+    /// The process is out of file descriptors.
     NoFiles(io::Error),
-    /// No connection came about.
+    /// Connecting failed.
     Unreachable(io::Error),
-    /// The connection was closed before any of the request was sent, as by a server that is just starting behind a load balancer.
+    /// The connection closed before any of the request was sent, as happens while a server starts
+    /// behind a load balancer.
     NeverSent,
-    /// It was silent for too long.
+    /// The backend timed out.
     Slow,
-    /// It closed before its response.
+    /// The backend closed the connection before responding.
     Closed(String),
-    /// What it said isn't HTTP.
+    /// The response is not valid HTTP.
     Broken(String),
-    /// The client didn't send all of its request.
+    /// The client's request body is incomplete.
     Cut { is_slow: bool },
 }
 
@@ -50,14 +51,14 @@ impl Failure {
         if error.is_parse() { Self::Broken(why) } else { Self::Closed(why) }
     }
 
-    /// The body of the request broke off with this.
+    /// Classifies an error from the request body.
     pub fn cut(error: &(dyn Error + 'static)) -> Self {
         let causes = iter::successors(Some(error), |&error| error.source());
         let mut causes = causes.filter_map(|error| error.downcast_ref::<io::Error>());
         Self::Cut { is_slow: causes.any(|error| error.kind() == io::ErrorKind::TimedOut) }
     }
 
-    /// Counts it and logs it, unless it is the client's fault.
+    /// Counts and logs the failure, unless the client caused it.
     pub fn count(&self, counts: &CoreCounts) {
         match self {
             Self::Cut { .. } => return,
@@ -68,7 +69,7 @@ impl Failure {
         log::warn!("{self}");
     }
 
-    /// What the client and the layers get in place of the backend's response. Its `Executed` decides what becomes of a key.
+    /// Builds the error response. Its `Executed` extension decides whether a key is released.
     pub fn response(&self, is_execution: bool) -> Response<Body> {
         let (status, executed) = match self {
             Self::NoFiles(_) => (StatusCode::SERVICE_UNAVAILABLE, Executed::No),
@@ -95,7 +96,7 @@ impl Failure {
         let headers = response.headers_mut();
         match self {
             Self::NoFiles(_) => headers.insert(RETRY_AFTER, HeaderValue::from_static("1")),
-            // Nobody knows where the next request begins.
+            // The start of the next request is unknown.
             Self::Cut { .. } => headers.insert(CONNECTION, HeaderValue::from_static("close")),
             _ => None,
         };

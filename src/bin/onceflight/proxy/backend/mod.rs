@@ -1,28 +1,19 @@
-//! The backend, as the inner service of the layers. Each request gets a response, if only one that says what went wrong.
+//! The backend client, which is the inner service of the layers. It is infallible: a failure
+//! becomes an error response.
 //!
-//! | step | file | its one idea |
+//! A request that may have reached the backend is retried only if it is *safe*: a GET, HEAD or
+//! OPTIONS without a body. A retry always uses a new connection. [`should_retry`] decides:
+//!
+//! | Failure | On a reused connection | On a new connection |
 //! |-|-|-|
-//! | 1 | `rewrite.rs` | the client's head becomes the backend's; later, the same for the response |
-//! | 2 | `mod.rs` | which connection a request takes, and when it is sent again |
-//! | | `pool.rs`, `outage.rs` | the idle connections; how long to wait for a backend that refuses new ones |
-//! | 3 | `connection.rs` | the request is sent, and the head of its response is awaited |
-//! | | `silence.rs` | for how long the backend has been silent meanwhile |
-//! | | `protocol.rs` | the bytes, by HTTP/1 or HTTP/2 |
-//! | 4 | `download.rs` | the response's body, after which the connection is idle again |
-//! | or | `failure.rs` | why there is no response, and whether the request may have been executed |
-//!
-//! A request that may have reached the backend is sent again only if it is *safe*: a GET, HEAD or OPTIONS without a body. A further try
-//! always takes a new connection. [`sends_again`] decides:
-//!
-//! | the failure | on a reused connection | on a new connection |
-//! |-|-|-|
-//! | `NeverSent` | again | once more, if it waits for a restart |
-//! | `Closed` | again, if it is safe | once more, if it waits for a restart |
-//! | `Broken` | again, if it is safe | fails |
-//! | any other | fails | fails |
+//! | `NeverSent` | retry | retry once, if the request waits for a restart |
+//! | `Closed` | retry if safe | retry once, if the request waits for a restart |
+//! | `Broken` | retry if safe | fail |
+//! | any other | fail | fail |
 //!
 //! A client's safe request *waits for a restart* of the backend, unless `--restart-wait-ms` is 0.
 
+mod activity;
 mod connection;
 mod download;
 mod failure;
@@ -30,7 +21,6 @@ mod outage;
 mod pool;
 mod protocol;
 pub mod rewrite;
-mod silence;
 
 use std::convert::Infallible;
 use std::io;
@@ -53,71 +43,71 @@ use super::headers::HopHeaders;
 use super::metrics::CoreCounts;
 use crate::net::{Body, Endpoint};
 use crate::server::Client;
+use activity::RequestBody;
 use connection::Connection;
 use failure::Failure;
 pub use outage::Outage;
 use pool::{KeepAlive, Pool};
-use silence::RequestBody;
 
-/// How long a connection may take to come about.
-const CONNECTING: Duration = Duration::from_secs(30);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long the backend may take to say which origins may read a response that isn't its own. That response waits meanwhile.
-const PREFLIGHT: Duration = Duration::from_secs(1);
+/// The timeout for the CORS preflight that the proxy sends while one of its own responses waits.
+const PREFLIGHT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What all cores know of the backend.
+/// The backend's configuration and state, shared by all cores.
 pub struct Backend {
     pub endpoint: Endpoint,
-    /// Comes before each target; doesn't end in a slash.
+    /// The path prefix for each target, without a trailing slash.
     pub prefix: String,
-    /// It may be silent for so long.
+    /// The backend's idle timeout.
     pub limit: Duration,
     pub hop_headers: HopHeaders,
-    /// The `Host` that it gets, in place of the client's.
+    /// The `Host` to send instead of the client's.
     pub host: Option<HeaderValue>,
-    /// How many idle connections each core may keep.
-    pub most_idle: usize,
-    /// With HTTP/1.1, and with HTTP/2.
+    /// The maximum number of idle connections per core.
+    pub max_idle: usize,
+    /// The keep-alive state for HTTP/1.1 and for HTTP/2.
     pub keep_alive: [Arc<KeepAlive>; 2],
-    /// It speaks only HTTP/2.
+    /// Whether all requests use HTTP/2.
     pub is_http2: bool,
     pub outage: Outage,
 }
 
-/// The client of a request. It passes the layers in the request's extensions. A preflight of the proxy's own has none.
+/// A request extension that identifies the client. The proxy's own preflights have none.
 #[derive(Clone)]
 pub struct Requester {
     pub client: Arc<Client>,
-    /// Of the client's request.
+    /// The request's sequence number on the client's connection.
     pub number: u32,
     pub takes_trailers: bool,
-    /// For a request with a key: has `handler.rs` answer 504, when the backend has been silent for too long. The execution goes on.
+    /// For a request with a key, this makes `handler.rs` respond with 504 when the backend times
+    /// out. The execution continues.
     pub send_504: Option<Arc<Notify>>,
 }
 
-/// What is known of a request while it is at the backend.
+/// The context of a request while it is at the backend.
 struct Exchange {
     requester: Option<Requester>,
-    /// It executes a key: `IdempotencyLayer` has given it an `Execution`.
+    /// Whether `IdempotencyLayer` has attached an `Execution`.
     is_execution: bool,
     is_http2: bool,
-    /// It asks for another protocol.
+    /// Whether the request asks for a protocol upgrade.
     upgrades: bool,
-    /// How long the backend may be silent.
+    /// The backend's idle timeout for this request.
     limit: Duration,
-    /// The `Host` that the backend got, if its redirects have to be rewritten.
+    /// The `Host` that was sent, if redirects must be rewritten.
     host: Option<HeaderValue>,
 }
 
-/// The backend with the connections of one core.
+/// The backend client of one core, with its connection pools.
 pub struct BackendClient {
     backend: Arc<Backend>,
     counts: Arc<CoreCounts>,
-    /// For HTTP/1.1, and for HTTP/2.
+    /// The pools for HTTP/1.1 and for HTTP/2.
     pools: [Arc<Pool>; 2],
 }
 
-/// The same for the layers, which clone their inner service for each request.
+/// A cheaply cloneable `Service`, since the layers clone their inner service for each request.
 #[derive(Clone)]
 pub struct BackendService(pub Arc<BackendClient>);
 
@@ -137,11 +127,12 @@ impl<B: HttpBody> Service<Request<B>> for BackendService {
 
 impl BackendClient {
     pub fn new(backend: &Arc<Backend>, counts: &Arc<CoreCounts>) -> Arc<Self> {
-        let pools = backend.keep_alive.each_ref().map(|it| Pool::new(backend.most_idle, it));
+        let pools = backend.keep_alive.each_ref().map(|it| Pool::new(backend.max_idle, it));
         Arc::new(Self { backend: Arc::clone(backend), counts: Arc::clone(counts), pools })
     }
 
-    /// What can be done at once is, so that the future is small: it is moved, and each waiting request has one.
+    /// Forwards a request. Synchronous work happens before the future is created, which keeps the
+    /// future small. It is moved, and every waiting request has one.
     pub fn respond<B: HttpBody>(
         self: &Arc<Self>,
         request: Request<B>,
@@ -160,7 +151,7 @@ impl BackendClient {
             };
             failure.count(&this.counts);
             let mut response = failure.response(exchange.is_execution);
-            // A backend that can't be reached answers no preflight, either.
+            // An unreachable backend would not respond to a preflight either.
             if !matches!(
                 failure,
                 Failure::Unreachable(_) | Failure::NeverSent | Failure::NoFiles(_)
@@ -171,17 +162,19 @@ impl BackendClient {
         }
     }
 
-    /// Lets a page of another origin read a response that is the proxy's own, if the backend grants that (CORS).
+    /// Adds CORS headers to a response of the proxy's own, if the backend's preflight allows it.
     pub async fn allow_origin(&self, preflight: Option<Box<Request<()>>>, headers: &mut HeaderMap) {
         let Some(preflight) = preflight else { return };
         let (mut head, ()) = preflight.into_parts();
         let exchange = rewrite::request(&self.backend, &mut head, true);
-        if let Ok(Ok(response)) = timeout(PREFLIGHT, self.send(&head, None, &exchange)).await {
+        if let Ok(Ok(response)) =
+            timeout(PREFLIGHT_TIMEOUT, self.send(&head, None, &exchange)).await
+        {
             grant(&response, headers);
         }
     }
 
-    /// Sends a request on an idle connection or a new one, and once more if that can't execute it twice.
+    /// Sends a request on an idle or new connection, and retries if that cannot execute it twice.
     async fn send(
         &self,
         head: &Parts,
@@ -194,9 +187,10 @@ impl BackendClient {
             && [Method::GET, Method::HEAD, Method::OPTIONS].contains(&head.method);
         let waits = may_resend && exchange.requester.is_some() && self.backend.outage.is_bridged();
         let pool = &self.pools[usize::from(exchange.is_http2)];
-        // HTTP/2 says when it closes a connection, so any request may reuse one.
+        // HTTP/2 announces its shutdown with GOAWAY, so any request may reuse a connection.
         let mut idle = pool.take(may_resend || exchange.is_http2);
-        // Once more if it is lost, since a restart may have cut it off. Not more often: it may be what ends the backend.
+        // A restart may have interrupted the request, so it gets one retry. It gets no more,
+        // because the request itself may be crashing the backend.
         let mut has_extra_try = waits;
         loop {
             let is_reused = idle.is_some();
@@ -227,20 +221,20 @@ impl BackendClient {
             {
                 pool.keep_alive.doubt();
             }
-            if !sends_again(&failure, is_reused, may_resend, has_extra_try) {
+            if !should_retry(&failure, is_reused, may_resend, has_extra_try) {
                 return Err(failure);
             }
-            // Only a new connection uses it up.
+            // Only a failure on a new connection consumes the retry.
             has_extra_try &= is_reused;
         }
     }
 
-    /// `waits`: for a restart of the backend.
+    /// Opens a connection. With `waits`, this retries while the backend restarts.
     async fn connect(&self, exchange: &Exchange, waits: bool) -> Result<Box<Connection>, Failure> {
         let Backend { endpoint, outage, limit, .. } = &*self.backend;
         loop {
             let connecting = Connection::new(endpoint, exchange.is_http2, *limit);
-            let connected = timeout(exchange.limit.min(CONNECTING), connecting).await;
+            let connected = timeout(exchange.limit.min(CONNECT_TIMEOUT), connecting).await;
             let error = match connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
                 Ok(connection) => {
                     outage.end();
@@ -256,8 +250,8 @@ impl BackendClient {
     }
 }
 
-/// The table at the head of this file.
-fn sends_again(failure: &Failure, is_reused: bool, may_resend: bool, has_extra_try: bool) -> bool {
+/// Implements the table in the module documentation.
+fn should_retry(failure: &Failure, is_reused: bool, may_resend: bool, has_extra_try: bool) -> bool {
     match failure {
         Failure::NeverSent if is_reused => true,
         Failure::Closed(_) | Failure::Broken(_) if is_reused => may_resend,

@@ -1,5 +1,5 @@
-//! A backend that refuses connections may be restarting, so GETs wait for it. The limit counts from the outage's beginning: once the
-//! backend has been away for longer, nobody waits, and clients don't pile up.
+//! Lets GETs wait for a backend that refuses connections, since it may be restarting. The limit
+//! counts from the start of the outage, so that clients do not pile up during a long one.
 
 use std::io;
 use std::time::Duration;
@@ -7,12 +7,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Between two tries. Nothing tells when a server is back.
+/// The interval between connection attempts.
 const PAUSE: Duration = Duration::from_millis(100);
 
 pub struct Outage {
     limit: Duration,
-    /// The first refusal and the latest one.
+    /// The times of the first and the most recent refused connection.
     refusals: Mutex<Option<[Instant; 2]>>,
 }
 
@@ -21,27 +21,29 @@ impl Outage {
         Self { limit, refusals: Mutex::default() }
     }
 
-    /// Whether requests wait for the backend at all.
+    /// Returns whether requests wait for the backend at all.
     pub fn is_bridged(&self) -> bool {
         !self.limit.is_zero()
     }
 
-    /// A connection has come about.
+    /// Records a successful connection.
     pub fn end(&self) {
         *self.refusals.lock() = None;
     }
 
-    /// A connection was refused. After which pause to try again, if at all.
+    /// Records a failed connection. Returns the delay before the next attempt, or `None` to give
+    /// up.
     pub fn pause(&self, error: &io::Error) -> Option<Duration> {
         use io::ErrorKind::{ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof};
-        // A Unix socket's file is gone meanwhile. A wrong certificate stays wrong.
+        // `NotFound` is a missing Unix socket. Other errors, such as a bad certificate, are
+        // permanent.
         let restarts = [ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof];
         if !restarts.contains(&error.kind()) || !self.is_bridged() {
             return None;
         }
         let now = Instant::now();
         let mut refusals = self.refusals.lock();
-        // If nobody has asked for long, it may have been back in between.
+        // After a long time without attempts, the backend may have recovered in between.
         let known = refusals.filter(|[_, latest]| now - *latest < self.limit.saturating_add(PAUSE));
         let since = known.map_or(now, |[since, _]| since);
         *refusals = Some([since, now]);

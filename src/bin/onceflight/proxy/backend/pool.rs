@@ -1,9 +1,10 @@
-//! Connections to the backend that wait for their next request.
+//! The pool of idle backend connections.
 //!
-//! One that the backend is just closing looks alive until it is written to. A request that then gets no response may have been
-//! executed or not. A safe one is sent once more, on a new connection. Any other isn't. So it only takes a connection that was
-//! in use a moment ago, and only if the backend is known to keep connections: some servers close each one a while after the
-//! response, and don't say so.
+//! A connection that the backend is closing appears alive until it is written to, and a request
+//! that is lost this way may or may not have been executed. A safe request is retried on a new
+//! connection. Any other request cannot be retried, so it reuses only a recently used connection,
+//! and only if the backend is known to support keep-alive. Some servers close each connection
+//! shortly after the response without announcing it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -14,45 +15,46 @@ use tokio::time::{Instant, sleep};
 
 use super::Connection;
 
-/// Servers close what is idle after some seconds, the quickest after two.
+/// The maximum idle time for an unsafe request. The shortest common keep-alive timeout is 2 s.
 const FRESH: Duration = Duration::from_secs(1);
 
-/// So many connections are kept while requests that aren't safe may not use them.
-const FEW: usize = 8;
+/// The pool's capacity until keep-alive is confirmed.
+const UNCONFIRMED_CAPACITY: usize = 8;
 
-/// How long a lost request counts against the backend. It may only have been restarted.
+/// How long a lost request counts against keep-alive. The backend may merely have restarted.
 const REMEMBERED: Duration = Duration::from_secs(60);
 
-/// Connections without a request, the one that was used last at the end.
+/// Idle connections, with the most recently used one last.
 pub struct Pool {
     connections: Mutex<Vec<(Instant, Box<Connection>)>>,
-    most: usize,
+    max: usize,
     pub keep_alive: Arc<KeepAlive>,
 }
 
-/// Whether the backend keeps connections.
+/// Tracks whether the backend supports keep-alive.
 #[derive(Default)]
 pub struct KeepAlive {
     keeps: AtomicBool,
-    /// When a request was lost on a connection that was kept.
+    /// When a request was last lost on a reused connection.
     lost: Mutex<Option<Instant>>,
 }
 
 impl KeepAlive {
-    /// It has said so, or has answered again on the same connection.
+    /// Records that the backend announced keep-alive, or responded on a reused connection.
     pub fn confirm(&self) {
         if !self.keeps.load(Relaxed) {
             self.keeps.store(true, Relaxed);
         }
     }
 
-    /// A request was lost on a connection that was kept.
+    /// Records that a request was lost on a reused connection.
     pub fn doubt(&self) {
         *self.lost.lock() = Some(Instant::now());
         self.keeps.store(false, Relaxed);
     }
 
-    /// A connection has been idle for a while, and is still open. The backend may also be busy after its response.
+    /// Records that an idle connection has stayed open. This is weak evidence, since the backend
+    /// may just be busy after its response.
     fn seems_to_keep(&self) {
         if self.lost.lock().is_none_or(|lost| lost.elapsed() > REMEMBERED) {
             self.confirm();
@@ -61,10 +63,11 @@ impl KeepAlive {
 }
 
 impl Pool {
-    /// Keeps so many connections at most. Nobody reads an idle one, so a task drops those that the backend has closed.
-    pub fn new(most: usize, keep_alive: &Arc<KeepAlive>) -> Arc<Self> {
+    /// Creates a pool for at most `max` connections. Idle connections are not read, so a task
+    /// periodically drops those that the backend has closed.
+    pub fn new(max: usize, keep_alive: &Arc<KeepAlive>) -> Arc<Self> {
         let keep_alive = Arc::clone(keep_alive);
-        let pool = Arc::new(Self { connections: Mutex::default(), most, keep_alive });
+        let pool = Arc::new(Self { connections: Mutex::default(), max, keep_alive });
         let weak = Arc::downgrade(&pool);
         tokio::spawn(async move {
             while let Some(pool) = weak.upgrade() {
@@ -76,7 +79,8 @@ impl Pool {
         pool
     }
 
-    /// The connection that was used last, if it is still there. `takes_any`: it does no harm if the backend is just closing it.
+    /// Takes the most recently used open connection. `takes_any` is set if the request tolerates a
+    /// connection that the backend is closing.
     pub fn take(&self, takes_any: bool) -> Option<Box<Connection>> {
         let mut idle = self.connections.lock();
         if !self.keep_alive.keeps.load(Relaxed) {
@@ -96,18 +100,22 @@ impl Pool {
         }
     }
 
-    /// For the next request.
+    /// Returns a connection to the pool if it is reusable.
     pub fn keep(&self, mut connection: Box<Connection>) {
         if !connection.protocol.rest() || connection.is_personal {
             return;
         }
         connection.idle_timer.rest();
-        let most = if self.keep_alive.keeps.load(Relaxed) { self.most } else { self.most.min(FEW) };
+        let max = if self.keep_alive.keeps.load(Relaxed) {
+            self.max
+        } else {
+            self.max.min(UNCONFIRMED_CAPACITY)
+        };
         let mut idle = self.connections.lock();
-        if idle.len() >= most {
+        if idle.len() >= max {
             drop_closed(&mut idle);
         }
-        if idle.len() < most {
+        if idle.len() < max {
             idle.push((Instant::now(), connection));
         }
     }

@@ -1,7 +1,7 @@
-//! A request and its response as bytes, by HTTP/1 or HTTP/2.
+//! Sends a request and receives its response over HTTP/1 or HTTP/2.
 //!
-//! With HTTP/1, the connection is read and written by the task that waits for the response. Only an upload that outlasts the response's head
-//! gets a task: a backend may answer while it reads.
+//! With HTTP/1, the task that waits for the response also drives the connection. An upload gets its
+//! own task only if it outlasts the response head, since a backend may respond while it reads.
 
 use std::future::poll_fn;
 use std::io;
@@ -19,33 +19,34 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2::SendRequest;
 use tokio::task::AbortHandle;
 
+use super::activity::{Activity, RequestBody, Sending};
 use super::failure::Failure;
-use super::silence::{RequestBody, Sending, Silence};
 use crate::http1::{Framing, Reader, ResponseHead, SendError, Writer};
 use crate::net::body::poll_http2;
 use crate::net::{Endpoint, Polled, Stream};
 
-/// The longest head of a response over HTTP/1, in bytes.
+/// The maximum size of an HTTP/1 response head in bytes.
 const MAX_HEAD: usize = 512 << 10;
 
-/// Interim responses ahead of one response. Each says that there is more to come, and there has to be an end.
-const MOST_INTERIM: u32 = 64;
+/// The maximum number of interim responses. Each restarts the timeout, so they must be bounded.
+const MAX_INTERIM: u32 = 64;
 
 #[allow(clippy::large_enum_variant, reason = "it lies in a box, and most are of the larger kind")]
 pub enum Protocol {
     Http1(Http1),
-    /// With the body of the latest response.
+    /// The last field is the body of the current response.
     Http2(SendRequest<Sending>, Scheme, Option<Incoming>),
 }
 
 pub struct Http1 {
     stream: Stream,
     reader: Reader,
-    /// `None`: no other request may follow.
+    /// This is `None` once the connection cannot be reused.
     writer: Option<Writer>,
-    /// How long the backend may take nothing of an upload once it has answered. Before that, `Silence` counts.
+    /// The write timeout for an upload after the response has started. Until then, `Activity`
+    /// applies.
     limit: Duration,
-    /// An upload that the backend has refused. It ends with the response.
+    /// An upload that the backend has rejected. It is aborted when the response ends.
     refused: Option<AbortHandle>,
 }
 
@@ -60,19 +61,19 @@ impl Protocol {
         Ok(Self::Http1(Http1 { stream, reader, writer, limit, refused: None }))
     }
 
-    /// Sends a request, and returns the head of its response. `NeverSent`: the body is still there.
+    /// Sends a request, and returns the response head. After `NeverSent`, `body` is still intact.
     pub async fn send(
         &mut self,
         head: &Parts,
         body: &mut Option<RequestBody>,
-        silence: &Arc<Silence>,
+        activity: &Arc<Activity>,
         on_interim: impl Fn(response::Parts),
     ) -> Result<ResponseHead, Failure> {
         let (sender, scheme, incoming) = match self {
-            Self::Http1(http1) => return http1.send(head, body, silence, on_interim).await,
+            Self::Http1(http1) => return http1.send(head, body, activity, on_interim).await,
             Self::Http2(sender, scheme, incoming) => (sender, scheme, incoming),
         };
-        let sending = Sending { body: body.take(), silence: Arc::clone(silence) };
+        let sending = Sending { body: body.take(), activity: Arc::clone(activity) };
         let request = for_http2(head, scheme, sending);
         match Box::pin(sender.try_send_request(request)).await {
             Ok(response) => {
@@ -91,7 +92,7 @@ impl Protocol {
         }
     }
 
-    /// The next frame of the response's body.
+    /// Polls the next frame of the response body.
     pub fn poll_frame(&mut self, cx: &mut Context<'_>) -> Polled {
         match self {
             Self::Http1(http1) => http1.reader.poll_frame(cx).map_err(Into::into),
@@ -100,7 +101,7 @@ impl Protocol {
         }
     }
 
-    /// All of that body, if it is there.
+    /// Takes the whole response body if it is already buffered.
     pub fn take_body(&mut self) -> Option<Bytes> {
         match self {
             Self::Http1(http1) => http1.reader.take_body(),
@@ -108,7 +109,7 @@ impl Protocol {
         }
     }
 
-    /// Whether that body was read to its end.
+    /// Returns whether the response body has been read completely.
     pub fn has_ended(&self) -> bool {
         match self {
             Self::Http1(http1) => http1.reader.has_ended(),
@@ -123,7 +124,7 @@ impl Protocol {
         }
     }
 
-    /// Its response is over. Whether another request may follow.
+    /// Resets the connection after a response. Returns whether it can be reused.
     pub fn rest(&mut self) -> bool {
         match self {
             Self::Http1(http1) => {
@@ -137,7 +138,8 @@ impl Protocol {
         }
     }
 
-    /// Of an idle one. What a backend says between two responses would be taken for the next one.
+    /// Returns whether an idle connection is usable. Unexpected data disqualifies it, because it
+    /// would be parsed as the next response.
     pub fn is_open(&mut self) -> bool {
         match self {
             Self::Http1(http1) => http1.reader.is_idle(),
@@ -151,12 +153,12 @@ impl Http1 {
         &mut self,
         head: &Parts,
         body: &mut Option<RequestBody>,
-        silence: &Arc<Silence>,
+        activity: &Arc<Activity>,
         on_interim: impl Fn(response::Parts),
     ) -> Result<ResponseHead, Failure> {
         let Some(writer) = &mut self.writer else { return Err(Failure::NeverSent) };
         let mut body =
-            body.take().map(|it| Sending { body: Some(it), silence: Arc::clone(silence) });
+            body.take().map(|it| Sending { body: Some(it), activity: Arc::clone(activity) });
         writer.request(head, body.as_ref());
         let (mut is_sent, mut interim) = (None, 0);
         let mut response = poll_fn(|cx| {
@@ -165,11 +167,13 @@ impl Http1 {
                     Poll::Ready(Err(SendError::Body(error))) => {
                         return Poll::Ready(Err(Failure::cut(&*error)));
                     }
-                    // A server may answer and close before it has read all. What can still be read is the answer.
+                    // A server may respond and close before it has read the whole request, so a
+                    // write error does not prevent reading the response.
                     Poll::Ready(sent) => {
                         (is_sent, body) = (Some(sent.is_ok()), None);
                         if sent.is_err() {
-                            silence.restart(); // the client isn't waited for any more
+                            // The proxy no longer waits for the client.
+                            activity.restart();
                         }
                     }
                     Poll::Pending => {}
@@ -182,7 +186,7 @@ impl Http1 {
                     return Poll::Ready(Ok(response));
                 }
                 interim += 1;
-                if interim > MOST_INTERIM {
+                if interim > MAX_INTERIM {
                     let why = "its interim responses have no end";
                     return Poll::Ready(Err(Failure::Broken(why.into())));
                 }
@@ -203,7 +207,7 @@ impl Http1 {
         Ok(response)
     }
 
-    /// Has the rest of a request sent, however fast its response is read.
+    /// Spawns a task that sends the rest of the request, independently of the response.
     fn upload(&mut self, mut body: Option<Sending>) -> Option<AbortHandle> {
         let (mut writer, stream) = (self.writer.take()?, self.stream.clone());
         stream.limit_writes(self.limit);
@@ -218,7 +222,7 @@ impl Http1 {
 }
 
 impl Drop for Http1 {
-    /// An upload may keep the connection open, but not for a response that nobody reads.
+    /// An upload may keep the connection open, unless the response was abandoned.
     fn drop(&mut self) {
         if let Some(upload) = &self.refused {
             upload.abort();
@@ -229,7 +233,7 @@ impl Drop for Http1 {
     }
 }
 
-/// HTTP/2 says the host in the URL.
+/// Moves `Host` into the URI, as HTTP/2 requires.
 fn for_http2<B>(head: &Parts, scheme: &Scheme, body: B) -> Request<B> {
     let whole_url = || {
         let url =

@@ -1,7 +1,7 @@
-//! What the proxy changes in the head of a request on its way to the backend, and in the head of the response.
+//! Rewrites request heads for the backend, and response heads for the client.
 //!
-//! Two changes come earlier: `prepare` in `handler.rs` takes headers out, and for a key `src/layers/execution.rs` sets
-//! `Accept-Encoding: identity`.
+//! Two changes happen earlier: `prepare` in `handler.rs` removes headers, and the idempotency layer
+//! sets `Accept-Encoding: identity` for a request with a key.
 
 use http::header::{CONTENT_LENGTH, HOST, LOCATION, TE, UPGRADE};
 use http::{
@@ -12,17 +12,18 @@ use hyper::ext::ReasonPhrase;
 use onceflight::http::Execution;
 use onceflight::layers::internal;
 
-use super::{Backend, Exchange, Failure, PREFLIGHT, Requester};
-use crate::proxy::headers::{end_to_end, is_grpc, set_upgrade};
+use super::{Backend, Exchange, Failure, PREFLIGHT_TIMEOUT, Requester};
+use crate::proxy::headers::{is_grpc, remove_hop_by_hop, set_upgrade};
 
-/// Of the execution of a key: what a resource can refuse earlier ones by, and whether an earlier one was lost.
+/// The fence lets a resource reject earlier executions of a key, and the attempt number shows
+/// whether an earlier execution was lost.
 const FENCE: HeaderName = HeaderName::from_static("onceflight-fence");
 pub const ATTEMPT: HeaderName = HeaderName::from_static(internal::ATTEMPT);
 
-/// A status and the backend's own reason phrase, on their way through the record of a key, which has only headers.
+/// Carries a status and a custom reason phrase through the store, which keeps only headers.
 const REASON: HeaderName = HeaderName::from_static("onceflight-reason");
 
-/// Turns the client's head into the backend's. `is_empty`: the request has no body.
+/// Rewrites a request head for the backend. `is_empty` is set if there is no body.
 pub(super) fn request(backend: &Backend, head: &mut request::Parts, is_empty: bool) -> Exchange {
     let requester = head.extensions.remove::<Requester>();
     let execution = head.extensions.remove::<Execution>();
@@ -35,7 +36,7 @@ pub(super) fn request(backend: &Backend, head: &mut request::Parts, is_empty: bo
     {
         head.uri = uri;
     }
-    // Without a length, an empty body of these is taken for a mistake by many servers.
+    // Many servers reject these methods without a `Content-Length`.
     if is_empty && [Method::POST, Method::PUT, Method::PATCH].contains(&head.method) {
         headers.insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
     }
@@ -60,28 +61,32 @@ pub(super) fn request(backend: &Backend, head: &mut request::Parts, is_empty: bo
         is_execution: execution.is_some(),
         is_http2: is_call || backend.is_http2 && !upgrades,
         upgrades,
-        limit: if requester.is_some() { backend.limit } else { backend.limit.min(PREFLIGHT) },
+        limit: if requester.is_some() {
+            backend.limit
+        } else {
+            backend.limit.min(PREFLIGHT_TIMEOUT)
+        },
         host: if rewrites { headers.get(HOST).cloned() } else { None },
         requester,
     }
 }
 
-/// Turns the backend's head into the client's.
+/// Rewrites a response head for the client.
 pub(super) fn response(
     backend: &Backend,
     head: &mut response::Parts,
     exchange: &Exchange,
 ) -> Result<(), Failure> {
-    // A client's connection goes on, whatever the backend speaks.
+    // The client's connection stays persistent even if the backend uses HTTP/1.0.
     head.version = Version::HTTP_11;
     let switches = head.status == StatusCode::SWITCHING_PROTOCOLS;
     if switches && !exchange.upgrades {
         return Err(Failure::Broken("it switches protocols, and wasn't asked to".into()));
     }
     let protocol = head.headers.get(UPGRADE).filter(|_| switches).cloned();
-    end_to_end(&mut head.headers);
+    remove_hop_by_hop(&mut head.headers);
     if let Some(host) = &exchange.host {
-        stay_here(&mut head.headers, host, backend);
+        rewrite_location(&mut head.headers, host, backend);
     }
     if exchange.is_execution
         && let Some(reason) = head.extensions.remove::<ReasonPhrase>()
@@ -96,7 +101,7 @@ pub(super) fn response(
     Ok(())
 }
 
-/// Behind the layers: takes the reason phrase out of its header, unless the record or a rule gave the response another status.
+/// Restores the reason phrase from its header, unless the layers have changed the status.
 pub fn restore_reason<B>(response: &mut Response<B>) {
     if let Some(line) = response.headers_mut().remove(REASON)
         && let Some(rest) = line.as_bytes().strip_prefix(response.status().as_str().as_bytes())
@@ -106,9 +111,9 @@ pub fn restore_reason<B>(response: &mut Response<B>) {
     }
 }
 
-/// A backend that redirects to itself, by the name that it got, redirects to the proxy, where paths have no prefix. With a name of its
-/// own, clients don't know the backend by that.
-fn stay_here(headers: &mut HeaderMap, host: &HeaderValue, backend: &Backend) {
+/// Rewrites a redirect from the backend to itself so that it points to the proxy. This removes the
+/// path prefix, and also the host if `--backend-host` hides it from clients.
+fn rewrite_location(headers: &mut HeaderMap, host: &HeaderValue, backend: &Backend) {
     let here = headers.get(LOCATION).and_then(|target| {
         let target = target.to_str().ok()?;
         let rest = target.strip_prefix("http://").or_else(|| target.strip_prefix("https://"));
@@ -120,7 +125,7 @@ fn stay_here(headers: &mut HeaderMap, host: &HeaderValue, backend: &Backend) {
             .strip_prefix(&backend.prefix)
             .filter(|rest| rest.is_empty() || rest.starts_with(['/', '?', '#']))
             .unwrap_or(path);
-        // Two slashes would begin with a host.
+        // A leading `//` would be parsed as a host.
         if !path.starts_with('/') || path.starts_with("//") || below.starts_with("//") {
             return None;
         }

@@ -1,19 +1,21 @@
-//! When a response gives a badge, replaces it, or clears it.
+//! Decides when a response sets, replaces or clears the client ID.
 //!
-//! A [`SessionChange`] is what the response's `Set-Cookie` does to the session. A *login* is a change of the session on a page where
-//! people log in or out (`logins.rs`). A badge is *tied* if `--caller-cookie` is set: it then counts only beside one session.
-//! [`SessionChange::decide`] takes the first row that fits:
+//! A [`SessionChange`] is the effect of the response's `Set-Cookie` on the session. A *login* is a
+//! session change on a login or logout page (`logins.rs`). With `--caller-cookie`, a client ID is
+//! *tied*: it is valid only with one session. [`SessionChange::decide`] applies the first matching
+//! row:
 //!
-//! | the response | action | the client then finds |
+//! | The response | Action | The client then finds |
 //! |-|-|-|
-//! | may be kept by a cache for others, and the client has no tied badge | none | what its badge finds, if it has one |
-//! | sets a cookie of the session, at a login | `Replace` | none of its keys: somebody else may sit there now |
-//! | sets one, and the client has a tied badge | `SetAgain` | all its keys |
-//! | sets one that changes the session, and the client has no badge | `GiveFirst` | for a while, also the keys of the session before |
-//! | only clears such cookies, and leaves no session or is a login | `Clear` | none of the badge's keys |
-//! | any other | none | what its badge finds, if it has one |
+//! | is publicly cacheable, and the client has no tied ID | none | the keys of its ID, if it has one |
+//! | sets a session cookie at a login | `Replace` | none of its keys, since the user may have changed |
+//! | sets one, and the client has a tied ID | `SetAgain` | all its keys |
+//! | changes the session, and the client has no ID | `GiveFirst` | also the previous session's keys, for a limited time |
+//! | only clears session cookies, and leaves no session or is a login | `Clear` | none of the ID's keys |
+//! | does anything else | none | the keys of its ID, if it has one |
 //!
-//! A client may not get its badge (`need.rs`), or may not keep it. So the proxy also remembers which session followed which.
+//! A client may not receive an ID (`need.rs`), or may not store it. The proxy therefore also
+//! remembers the predecessors of each session.
 
 use std::time::SystemTime;
 
@@ -22,8 +24,9 @@ use http::{HeaderMap, HeaderValue};
 use onceflight::layers::internal::list;
 use onceflight::{Fingerprint, Role};
 
-use super::badge::{
-    BADGE, Badge, MAX_AGE, MOST_EARLIER, Owner, REMEMBERED, SPARE, now, prefix, spares,
+use super::client_id::{
+    COOKIE_NAME, ClientId, EARLIER_OWNER_TTL, MAX_AGE, MAX_EARLIER, Owner, SPARE, now, prefix,
+    spares,
 };
 use super::{CallerCookies, NO_SESSION, SeenRequest, Session, is_named, pair, pairs, parts};
 
@@ -31,16 +34,16 @@ struct SessionChange<'r> {
     seen: &'r SeenRequest,
     before: Session,
     after: Session,
-    /// The first `Set-Cookie` that sets a cookie of the session, and the first that clears one.
+    /// The first `Set-Cookie` that sets a session cookie, and the first that clears one.
     set: Option<&'r HeaderValue>,
     cleared: Option<&'r HeaderValue>,
     is_login: bool,
-    /// The one that the client has.
-    badge: Option<Badge>,
+    /// The client's current ID.
+    client_id: Option<ClientId>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum BadgeAction {
+enum CookieAction {
     Replace,
     SetAgain,
     GiveFirst,
@@ -48,32 +51,33 @@ enum BadgeAction {
 }
 
 impl SessionChange<'_> {
-    fn decide(&self, has_caller_cookie: bool, is_cacheable: bool) -> Option<BadgeAction> {
-        let is_tied = self.badge.is_some() && has_caller_cookie;
-        let needs_first = self.badge.is_none() && self.after != self.before;
+    fn decide(&self, has_caller_cookie: bool, is_cacheable: bool) -> Option<CookieAction> {
+        let is_tied = self.client_id.is_some() && has_caller_cookie;
+        let needs_first = self.client_id.is_none() && self.after != self.before;
         let has_left = self.after == NO_SESSION || self.is_login;
         match (self.set, self.cleared) {
-            // A cache that keeps a tied badge gives the session away, too.
+            // A cache that stores a tied ID leaks the session cookie anyway.
             _ if is_cacheable && !is_tied => None,
-            (Some(_), _) if self.is_login => Some(BadgeAction::Replace),
-            // Any other badge stays by itself, and a late response mustn't bring it back after a login.
-            (Some(_), _) if is_tied => Some(BadgeAction::SetAgain),
-            (Some(_), _) if needs_first => Some(BadgeAction::GiveFirst),
-            (None, Some(_)) if has_left => Some(BadgeAction::Clear),
+            (Some(_), _) if self.is_login => Some(CookieAction::Replace),
+            // An untied ID persists by itself, and a late response must not restore it after a
+            // login.
+            (Some(_), _) if is_tied => Some(CookieAction::SetAgain),
+            (Some(_), _) if needs_first => Some(CookieAction::GiveFirst),
+            (None, Some(_)) if has_left => Some(CookieAction::Clear),
             _ => None,
         }
     }
 }
 
 impl CallerCookies {
-    /// Remembers how a response changes the session, and returns the proxy's own cookies for it.
+    /// Records how a response changes the session, and returns the proxy's cookies for it.
     pub(super) fn issue(&self, seen: &SeenRequest, response: &HeaderMap) -> Vec<HeaderValue> {
         if !response.contains_key(SET_COOKIE) {
             return Vec::new();
         }
         let change = self.change(seen, response);
-        let owner = self.owner(change.before, seen.badges.as_ref());
-        if change.badge.is_none() && change.cleared.is_none() && change.after != change.before {
+        let owner = self.owner(change.before, seen.id_cookies.as_ref());
+        if change.client_id.is_none() && change.cleared.is_none() && change.after != change.before {
             self.remember_earlier_owners(change.after, (!change.is_login).then_some(owner));
         }
         let action = change.decide(self.caller_cookie.is_some(), is_cacheable(response));
@@ -96,52 +100,61 @@ impl CallerCookies {
                 cleared = cleared.or(of_session);
             }
         }
-        let (after, badge) = (self.session(&cookies), self.badge(seen.badges.as_ref(), before));
+        let (after, client_id) =
+            (self.session(&cookies), self.client_id(seen.id_cookies.as_ref(), before));
         let is_login =
             after != before && self.logins.contains(seen, response.contains_key(LOCATION));
-        SessionChange { seen, before, after, set, cleared, is_login, badge }
+        SessionChange { seen, before, after, set, cleared, is_login, client_id }
     }
 
-    /// The cookie with the badge, those that clear old spares, and a new spare.
-    fn write(&self, action: BadgeAction, change: &SessionChange) -> Option<Vec<HeaderValue>> {
+    /// Returns the client-ID cookie, the cookies that clear old spares, and a new spare.
+    fn write(&self, action: CookieAction, change: &SessionChange) -> Option<Vec<HeaderValue>> {
         let SessionChange { seen, before, .. } = *change;
-        let (badge, is_other_client) = match action {
-            BadgeAction::Replace => (Badge::draw(None), true),
-            BadgeAction::SetAgain => (change.badge.clone(), false),
-            BadgeAction::GiveFirst => (self.first_badge(before, seen), false),
-            BadgeAction::Clear => (None, true),
+        let (client_id, is_other_client) = match action {
+            CookieAction::Replace => (ClientId::generate(None), true),
+            CookieAction::SetAgain => (change.client_id.clone(), false),
+            CookieAction::GiveFirst => (self.first_client_id(before, seen), false),
+            CookieAction::Clear => (None, true),
         };
-        // The spares of a client without a session are of an earlier visit.
+        // The spares of a client without a session belong to an earlier visit.
         let is_new_visit = before == NO_SESSION;
-        let old = spares(seen.badges.as_ref().filter(|_| is_other_client || is_new_visit));
+        let old = spares(seen.id_cookies.as_ref().filter(|_| is_other_client || is_new_visit));
         let old = old.filter_map(|(name, _)| spare_cookie(name, "", seen));
-        let spare = badge.as_ref().filter(|_| action == BadgeAction::GiveFirst && is_new_visit);
-        let spare = spare.and_then(|badge| {
-            let name = format!("{SPARE}{:08x}", prefix(self.owner_id(badge.number.to_be_bytes())));
-            spare_cookie(name.as_bytes(), &badge.write(), seen)
+        let spare =
+            client_id.as_ref().filter(|_| action == CookieAction::GiveFirst && is_new_visit);
+        let spare = spare.and_then(|client_id| {
+            let name =
+                format!("{SPARE}{:08x}", prefix(self.owner_id(client_id.number.to_be_bytes())));
+            spare_cookie(name.as_bytes(), &client_id.write(), seen)
         });
-        Some([self.badge_cookie(badge, change)?].into_iter().chain(old).chain(spare).collect())
+        Some([self.id_cookie(client_id, change)?].into_iter().chain(old).chain(spare).collect())
     }
 
-    /// Gives a client its badge, beside a cookie of the site. With `--caller-cookie` it goes wherever that goes, and lasts as long. `None`: it
-    /// is cleared.
-    fn badge_cookie(&self, badge: Option<Badge>, change: &SessionChange) -> Option<HeaderValue> {
+    /// Builds the client-ID cookie, or clears it for `None`. With `--caller-cookie`, it has the
+    /// scope and lifetime of the site's cookie.
+    fn id_cookie(
+        &self,
+        client_id: Option<ClientId>,
+        change: &SessionChange,
+    ) -> Option<HeaderValue> {
         let site = change.set.or(change.cleared)?;
-        let lasts = if badge.is_none() { 0 } else { MAX_AGE };
-        let text = badge.map(|badge| Badge { beside: prefix(change.after.0), ..badge }.write());
+        let lasts = if client_id.is_none() { 0 } else { MAX_AGE };
+        let text = client_id.map(|client_id| {
+            ClientId { session_prefix: prefix(change.after.0), ..client_id }.write()
+        });
         let text = text.unwrap_or_default();
         let cookie = match &self.caller_cookie {
-            Some(name) => format!("{BADGE}-{}={text}; HttpOnly", name.trim_end_matches('*')),
-            None => format!("{BADGE}={text}; Path=/; HttpOnly; Max-Age={lasts}"),
+            Some(name) => format!("{COOKIE_NAME}-{}={text}; HttpOnly", name.trim_end_matches('*')),
+            None => format!("{COOKIE_NAME}={text}; Path=/; HttpOnly; Max-Age={lasts}"),
         };
-        // It has the attributes of the site's cookie, except these.
+        // The cookie copies all attributes of the site's cookie except these.
         let own = ["httponly", "path", "domain", "expires", "max-age"];
         let own = if self.caller_cookie.is_some() { &own[..1] } else { &own[..] };
         let mut cookie = cookie.into_bytes();
         for part in parts(site).skip(1) {
             let (name, value) = pair(part);
             if name.eq_ignore_ascii_case(b"samesite") && value.eq_ignore_ascii_case(b"strict") {
-                // A customer who comes back from the bank has to have it.
+                // The cookie must also be sent when a user returns from a payment provider.
                 cookie.extend_from_slice(b"; SameSite=Lax");
             } else if !own.iter().any(|it| name.eq_ignore_ascii_case(it.as_bytes())) {
                 cookie.push(b';');
@@ -158,27 +171,29 @@ impl CallerCookies {
         HeaderValue::from_bytes(&cookie).ok()
     }
 
-    /// The first badge of a client. Several responses may be on their way to one that had its cookie before the proxy came, and each gives it the
-    /// same badge. A short cookie, such as `guest`, may be that of many.
-    fn first_badge(&self, session: Session, seen: &SeenRequest) -> Option<Badge> {
+    /// Creates a client's first ID. A client whose session predates the proxy may have several
+    /// responses in flight, so its ID is derived from the session. That is unsafe for a short
+    /// cookie such as `guest`, which many clients may share.
+    fn first_client_id(&self, session: Session, seen: &SeenRequest) -> Option<ClientId> {
         let is_personal = |(name, value): &(&[u8], &[u8])| {
             self.caller_cookie.as_ref().is_some_and(|it| is_named(name, it)) && value.len() >= 16
         };
         let is_personal = pairs(seen.cookies.as_ref()).iter().any(is_personal);
-        let lasts = if seen.has_key || is_personal { self.ttl } else { REMEMBERED };
+        let lasts = if seen.has_key || is_personal { self.ttl } else { EARLIER_OWNER_TTL };
         let until = now().saturating_add(lasts.as_secs().try_into().unwrap_or(u32::MAX));
         let earlier = Some((session, until));
         if !is_personal {
-            return Badge::draw(earlier);
+            return ClientId::generate(earlier);
         }
         let hash = Fingerprint::keyed(&self.secret, [&b"first badge"[..], &session.0]);
-        Some(Badge { number: u128::from_be_bytes(*hash.as_bytes()), beside: 0, earlier })
+        Some(ClientId { number: u128::from_be_bytes(*hash.as_bytes()), session_prefix: 0, earlier })
     }
 
-    /// A client without a badge has this session now, and was that owner. If several clients have the session, it finds only what all would.
+    /// Records the previous owner of a client that has no ID and now has the session `after`. If
+    /// several clients share that session, only their common owners are kept.
     fn remember_earlier_owners(&self, after: Session, owner: Option<Owner>) {
         let mut earlier = owner.map_or(Vec::new(), |owner| [&[owner.id], &*owner.earlier].concat());
-        earlier.truncate(MOST_EARLIER);
+        earlier.truncate(MAX_EARLIER);
         let known = self.earlier_owners.run(&after, || earlier.clone());
         let Some(known) = known.ok().filter(|it| it.role != Role::Led) else { return };
         let both: Vec<_> = known.value.iter().filter(|id| earlier.contains(id)).copied().collect();
@@ -189,7 +204,7 @@ impl CallerCookies {
     }
 }
 
-/// Sets a spare, until the browser closes. Without a text it is cleared.
+/// Builds a spare that lasts until the browser closes. An empty `text` clears it.
 fn spare_cookie(name: &[u8], text: &str, seen: &SeenRequest) -> Option<HeaderValue> {
     let ends = if text.is_empty() { "; Max-Age=0" } else { "" };
     let secure = if seen.is_https { "; Secure" } else { "" };
@@ -197,7 +212,7 @@ fn spare_cookie(name: &[u8], text: &str, seen: &SeenRequest) -> Option<HeaderVal
     HeaderValue::from_bytes(&[name, rest.as_bytes()].concat()).ok()
 }
 
-/// Whether a cache may give this response to others, with its cookies.
+/// Returns whether a shared cache may store this response, including its cookies.
 fn is_cacheable(response: &HeaderMap) -> bool {
     let said = list(response, &CACHE_CONTROL);
     let has = |names: &[&str]| {
@@ -207,7 +222,7 @@ fn is_cacheable(response: &HeaderMap) -> bool {
     has(&["public", "s-maxage", "max-age"]) && !has(&["private", "no-store", "no-cache"])
 }
 
-/// Whether a `Set-Cookie` has the client forget its cookie.
+/// Returns whether a `Set-Cookie` deletes its cookie.
 fn clears(set: &HeaderValue) -> bool {
     let mut parts = parts(set).map(pair);
     let is_empty = parts.next().is_none_or(|(_, value)| [&b""[..], b"\"\""].contains(&value));
@@ -236,7 +251,7 @@ mod tests {
     use super::*;
     use crate::proxy::options::ProxyOptions;
 
-    /// Else a customer who orders all day takes ever more memory with each session.
+    /// Otherwise a long-lived client would use more memory with every session.
     #[test]
     fn only_the_latest_sessions_of_a_client_are_remembered() {
         let store: Arc<dyn Store> = Arc::new(MemoryStore::new());

@@ -1,34 +1,36 @@
-//! The pages where people log in or out, by their paths.
+//! Recognises login and logout pages by their paths.
 //!
-//! `--login-pages` changes two lists:
+//! `--login-pages` affects two lists:
 //!
-//! | list | decides | the flag |
+//! | List | Decides | The flag |
 //! |-|-|-|
-//! | [`FORMS`] | where a client gets another badge | adds to it |
-//! | `LOGIN` in `src/http/rules.rs`, and in the flag's help | which redirects free a key (`src/http/answer/redirect.rs`) | replaces it (`setup.rs`) |
+//! | [`FORMS`] | where a client ID is replaced | extends it |
+//! | `LOGIN` in `src/http/rules.rs`, also quoted in the flag's help | which redirects release a key | replaces it (`setup.rs`) |
 
 use super::SeenRequest;
 
-/// Parts of the paths of login forms. A client that only gets the form keeps its badge.
+/// Path segments of login forms. A client that only fetches the form keeps its client ID.
 const FORMS: &str = "login signin signon";
 
-/// Parts of paths, or whole ones, where a GET logs people in or out. The client gets a new badge there, and a retry of its last order is
-/// executed again. So `/payment/callback` isn't one. They are written as [`spelled`] returns them.
+/// Path segments or whole paths at which a GET logs a user in or out, in the form that
+/// [`normalize`] returns. The client ID is replaced there, so a retry of the last order would be
+/// executed again. For that reason the list must not match `/payment/callback`.
 const BY_GET: &str = "logout oauth oauth2 signout sso /auth";
 
-/// The login forms.
+/// The normalized paths of the login forms.
 pub struct LoginPages(Vec<String>);
 
 impl LoginPages {
-    /// With the forms that the operator has named.
+    /// Combines the default forms with the configured ones.
     pub fn new(named: &[String]) -> Self {
-        Self(FORMS.split(' ').chain(named.iter().map(String::as_str)).map(spelled).collect())
+        Self(FORMS.split(' ').chain(named.iter().map(String::as_str)).map(normalize).collect())
     }
 
-    /// Whether people log in or out by this request.
+    /// Returns whether this request logs a user in or out.
     pub fn contains(&self, seen: &SeenRequest, redirects: bool) -> bool {
         let path = seen.target.path();
-        let parts: Vec<_> = path.split('/').map(spelled).filter(|part| !part.is_empty()).collect();
+        let parts: Vec<_> =
+            path.split('/').map(normalize).filter(|part| !part.is_empty()).collect();
         let words: Vec<_> = path.split(['/', '-', '_', '.']).map(str::to_ascii_lowercase).collect();
         let is_one = |known: &str| match known.strip_prefix('/') {
             Some(_) => path.trim_end_matches('/') == known.trim_end_matches('/'),
@@ -36,7 +38,7 @@ impl LoginPages {
         };
         let is_version =
             |part: &str| part.strip_prefix('v').is_some_and(|it| it.parse::<u8>().is_ok());
-        // Two letters are a language.
+        // A segment of two letters is a language code.
         let leads = |part: &&str| {
             ["api", "users", "account", "admin"].contains(part)
                 || part.len() == 2
@@ -44,9 +46,10 @@ impl LoginPages {
         };
         let page: Vec<_> = parts.iter().map(String::as_str).skip_while(leads).collect();
         let is_usual = match page[..] {
-            // `GET /sessions` may be talks at a conference, and who books one has a key. `/apple-pay/session` is a payment's.
+            // `/sessions` may list conference talks, and booking one has a key.
+            // `/apple-pay/session` belongs to a payment.
             ["session" | "sessions"] => seen.writes && !seen.has_key,
-            // Where another site sends its users back: `/auth/google/callback`.
+            // This matches OAuth callbacks such as `/auth/google/callback`.
             ["auth", ref rest @ ..] => rest.contains(&"callback"),
             _ => false,
         };
@@ -55,8 +58,8 @@ impl LoginPages {
     }
 }
 
-/// One spelling for a part of a path: `Log-in.php` is `login`. A whole path stays as it is.
-fn spelled(page: &str) -> String {
+/// Normalizes a path segment, so that `Log-in.php` becomes `login`. A whole path is unchanged.
+fn normalize(page: &str) -> String {
     if page.starts_with('/') {
         return page.to_owned();
     }

@@ -1,40 +1,35 @@
-//! Whose key it is. It matters since two customers may send the same key, such as `1`.
+//! Scopes idempotency keys to callers, since two users may send the same key, such as `1`.
 //!
-//! A key holds for one method, path and host (or the hosts of `--alias`): anywhere else it is another key. Three things can say who
-//! sends it:
+//! A key is valid for one method, path and host (or the hosts of `--alias`). Three values can
+//! identify its caller:
 //!
-//! | word | means | a request has none if |
+//! | Term | Definition | Absent if |
 //! |-|-|-|
-//! | *principal* | the header `Authorization`, or that of `--scope-header` | it lacks that header |
-//! | *session* | a hash of the cookie of `--caller-cookie`; without the flag, of all cookies except those of analytics | it lacks such cookies; or it has a principal, and the flag isn't set |
-//! | *badge* | the proxy's own cookie, which stays when the site replaces the session | it has no session, or has got no badge for it |
+//! | *principal* | the `Authorization` header, or that of `--scope-header` | the header is missing |
+//! | *session* | a hash of the cookie of `--caller-cookie`, or by default of all cookies except analytics | those cookies are missing, or there is a principal and the flag is not set |
+//! | *client ID* | the proxy's own cookie, which survives when the site replaces the session | there is no session, or no client ID was issued for it |
 //!
-//! A key is *unique* if it is a UUID of version 4 or 7, or with `--unique-keys`. The first row that fits decides:
+//! A key is *unique* if it is a version 4 or 7 UUID, or with `--unique-keys`. The first matching
+//! row applies:
 //!
-//! | the key | the request has | the key belongs to | its response goes to | any other client with that key |
+//! | Key | The request has | The key is scoped to | The response is replayed to | Another client with that key |
 //! |-|-|-|-|-|
-//! | unique | a principal or a session | all clients | the same principal and session | gets 409 `carried-out` in place of it |
-//! | unique | neither | all clients | clients with neither, and the same cookies except those of analytics | gets 409 `carried-out` in place of it |
-//! | other | a badge | the principal, if any, with the badge | the same | has a key of its own |
-//! | other | a session | the principal, if any, with the session | the same | has a key of its own |
-//! | other | a principal | the principal | the same | has a key of its own |
-//! | other | none of these | all such clients together | the same | has a key of its own |
+//! | unique | a principal or a session | all clients | the same principal and session | gets 409 `carried-out` |
+//! | unique | neither | all clients | clients with neither, and the same cookies except analytics | gets 409 `carried-out` |
+//! | other | a client ID | the principal, if any, and the client ID | that scope | has its own key |
+//! | other | a session | the principal, if any, and the session | that scope | has its own key |
+//! | other | a principal | the principal | that scope | has its own key |
+//! | other | none of these | all anonymous clients together | that scope | has its own key |
 //!
-//! The badge or the session in rows 3 and 4 is the key's *owner*. A retry also looks under its client's earlier owners (`badge.rs`).
+//! The client ID or session in rows 3 and 4 is the key's *owner*. A retry is also looked up under
+//! its client's earlier owners (`client_id.rs`).
 //!
-//! This folder finds the session and the owner, and gives them to the layers as a `Caller`. `setup.rs` gives them the principal. The
-//! library then names the record: `src/http/name/unique.rs` for rows 1 and 2, `src/http/name/mod.rs` for the others. With `--old-names`, no
-//! key is unique, and no owner counts. With `--scope-header Cookie`, all cookies are the principal, and there is no session.
-//!
-//! | when | file | its one idea |
-//! |-|-|-|
-//! | request | `mod.rs` | the session |
-//! | | `badge.rs` | what a badge is, and which owner a request has |
-//! | response | `issue.rs` | when a response gives a badge, replaces it, or clears it |
-//! | | `logins.rs` | the pages where it is replaced, since somebody else may sit there now |
-//! | both | `need.rs` | a site whose keys are all unique gets no badges |
+//! This module passes the session and the owner to the layers as a `Caller`, and `setup.rs`
+//! provides the principal. `src/http/name/` then derives the record key. With `--old-names`, no key
+//! is unique and owners are ignored. With `--scope-header Cookie`, all cookies form the principal,
+//! and there is no session.
 
-mod badge;
+mod client_id;
 mod issue;
 mod logins;
 mod need;
@@ -50,58 +45,59 @@ use onceflight::layers::internal::{Caller, is_random_uuid};
 use onceflight::store::Store;
 use onceflight::{DedupTable, Fingerprint};
 
-pub use badge::Badge;
+pub use client_id::ClientId;
 
 use super::headers::{is_https, key_of};
 use super::options::ProxyOptions;
 use crate::server::Client;
-use badge::{Owner, OwnerId, REMEMBERED, is_badge};
+use client_id::{EARLIER_OWNER_TTL, Owner, OwnerId, is_id_cookie};
 use logins::LoginPages;
-use need::BadgeNeed;
+use need::ClientIdNeed;
 
-/// The hash of the cookies that say who is logged in.
+/// The hash of the cookies that identify the logged-in user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Session([u8; 16]);
 
 const NO_SESSION: Session = Session([0; 16]);
 
 pub struct CallerCookies {
-    /// A `*` at its end stands for anything. `None`: all cookies except those of analytics.
+    /// A trailing `*` is a wildcard. `None` selects all cookies except analytics.
     caller_cookie: Option<String>,
-    /// Has the principal.
+    /// The header that contains the principal.
     scope_header: HeaderName,
     secret: [u8; 16],
-    /// Whether all keys are unique, or none is. `None`: UUIDs are.
+    /// Whether all keys or none are unique. With `None`, UUIDs are.
     unique_keys: Option<bool>,
-    /// Whether proxies of an earlier build may have the same records.
+    /// Whether older proxies may share the records.
     has_shared_store: bool,
-    /// Knows which cookies are of analytics, and which of those `--count-cookie` counts. A reload doesn't replace it: sessions would
-    /// change, and a retry would be executed again.
+    /// Classifies analytics cookies, subject to `--count-cookie`. A reload does not replace it,
+    /// because sessions would change and retries would be executed again.
     rules_at_start: Identity,
     logins: LoginPages,
-    /// How long keys are kept.
+    /// The TTL of keys.
     ttl: Duration,
-    /// Of clients without a badge: the owners that they were before they had this session.
+    /// The earlier owners of each session, for clients without a client ID.
     earlier_owners: DedupTable<Session, Vec<OwnerId>>,
-    need: BadgeNeed,
+    need: ClientIdNeed,
     has_advised: AtomicBool,
 }
 
-/// What is left of a request when its response comes.
+/// The parts of a request that are needed when its response arrives.
 pub struct SeenRequest {
     cookies: Option<HeaderValue>,
     target: Uri,
     writes: bool,
     has_key: bool,
     is_https: bool,
-    badges: Option<HeaderValue>,
+    id_cookies: Option<HeaderValue>,
 }
 
 impl CallerCookies {
     pub fn new(options: &ProxyOptions, secret: [u8; 16], store: &Arc<dyn Store>) -> Self {
         let has_shared_store = options.shared_store().is_some();
         let may_need = has_shared_store && (options.old_names || !options.unique_keys);
-        let earlier_owners = DedupTable::builder().completed_ttl(REMEMBERED).max_completed(1 << 18);
+        let earlier_owners =
+            DedupTable::builder().completed_ttl(EARLIER_OWNER_TTL).max_completed(1 << 18);
         Self {
             caller_cookie: options.caller_cookie.clone(),
             scope_header: options.scope_header(),
@@ -112,17 +108,18 @@ impl CallerCookies {
             logins: LoginPages::new(options.login_pages.as_deref().unwrap_or_default()),
             ttl: options.ttl(),
             earlier_owners: earlier_owners.build(),
-            need: BadgeNeed::new(options.badges, may_need.then(|| Arc::clone(store)), &secret),
+            need: ClientIdNeed::new(options.badges, may_need.then(|| Arc::clone(store)), &secret),
             has_advised: AtomicBool::new(false),
         }
     }
 
-    /// Before a request is passed on. If it has a key, the layers learn whose it is. `None`: the cookies don't matter.
+    /// Inspects a request, and attaches its `Caller` if it has a key. Returns `None` if cookies do
+    /// not identify the caller.
     pub fn on_request<B>(
         &self,
         request: &mut Request<B>,
         client: &Client,
-        badges: Option<HeaderValue>,
+        id_cookies: Option<HeaderValue>,
         has_key: bool,
     ) -> Option<SeenRequest> {
         let headers = request.headers();
@@ -138,31 +135,32 @@ impl CallerCookies {
                 self.advise(cookies.as_ref(), session);
             }
             if session != NO_SESSION {
-                // Earlier builds have named a unique key's record by its owner, too.
+                // Older releases scoped unique keys by owner too.
                 let owner = if is_unique && !self.has_shared_store {
                     Owner::default()
                 } else {
-                    self.owner(session, badges.as_ref())
+                    self.owner(session, id_cookies.as_ref())
                 };
                 request.extensions_mut().insert(Caller::new(session.0, &owner.id, &owner.earlier));
             }
         }
         let (target, writes) = (request.uri().clone(), !request.method().is_safe());
-        Some(SeenRequest { cookies, target, writes, has_key, is_https, badges })
+        Some(SeenRequest { cookies, target, writes, has_key, is_https, id_cookies })
     }
 
-    /// Before a response is sent: if it changes the session, it gives the client a badge, if any client needs one.
+    /// Issues a client ID if the response changes the session and client IDs are in use.
     pub async fn on_response(&self, seen: &SeenRequest, response: &mut HeaderMap) {
         if seen.has_key {
             self.need.saved().await;
         }
         let cookies = self.issue(seen, response);
-        if !cookies.is_empty() && (seen.badges.is_some() || Box::pin(self.need.exists()).await) {
+        if !cookies.is_empty() && (seen.id_cookies.is_some() || Box::pin(self.need.exists()).await)
+        {
             response.extend(cookies.into_iter().map(|cookie| (SET_COOKIE, cookie)));
         }
     }
 
-    /// It must agree with `is_unique` in `src/http/name/unique.rs`, which the layer asks later.
+    /// This must agree with `is_unique` in `src/http/name/unique.rs`, which the layer calls later.
     fn is_unique(&self, headers: &HeaderMap) -> bool {
         self.unique_keys.unwrap_or_else(|| {
             let key = key_of(headers).map(HeaderValue::as_bytes).unwrap_or_default().trim_ascii();
@@ -171,7 +169,8 @@ impl CallerCookies {
         })
     }
 
-    /// Whether the request can have a session. Without `--caller-cookie`, a principal is enough.
+    /// Returns whether the request can have a session. Without `--caller-cookie`, a principal takes
+    /// precedence.
     fn cookies_matter(&self, headers: &HeaderMap) -> bool {
         self.scope_header != COOKIE
             && (self.caller_cookie.is_some() || !headers.contains_key(&self.scope_header))
@@ -180,7 +179,7 @@ impl CallerCookies {
     fn is_of_session(&self, name: &[u8]) -> bool {
         match &self.caller_cookie {
             Some(cookie) => is_named(name, cookie),
-            None => self.rules_at_start.may_tell_callers(name) && !is_badge(name),
+            None => self.rules_at_start.may_tell_callers(name) && !is_id_cookie(name),
         }
     }
 
@@ -194,7 +193,7 @@ impl CallerCookies {
         Session(*Fingerprint::keyed(&self.secret, [&b"value"[..], &counted.join(&b';')]).as_bytes())
     }
 
-    /// Logs once that `--caller-cookie` is missing, or names a cookie that the client lacks.
+    /// Warns once if `--caller-cookie` is missing, or names a cookie that the client lacks.
     fn advise(&self, cookies: Option<&HeaderValue>, session: Session) {
         let is_odd = self.caller_cookie.is_some() == (session == NO_SESSION);
         if !is_odd || cookies.is_none() || self.has_advised.load(Relaxed) {
@@ -220,7 +219,7 @@ impl CallerCookies {
     }
 }
 
-/// Whether `--caller-cookie` means a cookie of this name.
+/// Returns whether a cookie's name matches the pattern of `--caller-cookie`.
 pub fn is_named(name: &[u8], cookie: &str) -> bool {
     match cookie.strip_suffix('*') {
         Some(beginning) => name.starts_with(beginning.as_bytes()),
@@ -228,12 +227,12 @@ pub fn is_named(name: &[u8], cookie: &str) -> bool {
     }
 }
 
-/// The cookies of a request.
+/// Splits a `Cookie` header into names and values.
 fn pairs(cookies: Option<&HeaderValue>) -> Vec<(&[u8], &[u8])> {
     cookies.into_iter().flat_map(parts).filter(|it| !it.trim_ascii().is_empty()).map(pair).collect()
 }
 
-/// Of `Cookie` or `Set-Cookie`.
+/// Splits a `Cookie` or `Set-Cookie` value at semicolons.
 fn parts(line: &HeaderValue) -> impl Iterator<Item = &[u8]> + Clone {
     line.as_bytes().split(|&byte| byte == b';')
 }

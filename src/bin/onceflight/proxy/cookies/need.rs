@@ -1,7 +1,7 @@
-//! Whether clients need badges: they do once a key has come that isn't unique.
+//! Tracks whether client IDs are needed, which is the case once a non-unique key has been seen.
 //!
-//! That key may have come to another proxy, or before a restart. So a record in the store says it, and a proxy that doesn't know of one
-//! looks for it before it withholds a badge.
+//! That key may have reached another proxy, or arrived before a restart. A marker record in the
+//! store therefore holds the flag, and a proxy reads it before omitting a client ID.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -15,72 +15,76 @@ use tokio::task::spawn_blocking;
 use crate::command::claim_for;
 
 /// How long a response waits for the store.
-const PATIENCE: Duration = Duration::from_secs(1);
+const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// For so long, no page waits for a store that has failed.
+/// After a store failure, responses skip the read for this long.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// So often the record is written, while such keys come: the store may have lost it.
-const AGAIN: Duration = Duration::from_secs(60);
+/// The marker is rewritten at this interval while non-unique keys arrive, in case the store has
+/// lost it.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The record lasts as long as a badge.
-const KEPT: Duration = Duration::from_secs(super::badge::MAX_AGE as u64);
+/// The marker lasts as long as a client ID.
+const MARKER_TTL: Duration = Duration::from_secs(super::client_id::MAX_AGE as u64);
 
-pub struct BadgeNeed {
+pub struct ClientIdNeed {
     is_known: AtomicBool,
-    /// `None`: no other process has these keys, or all keys are unique.
-    record: Option<Arc<NeedRecord>>,
-    /// When the record was written. It is locked during a write.
+    /// This is `None` if the store is not shared, or if all keys are unique.
+    record: Option<Arc<Marker>>,
+    /// The time of the last write. The lock is held during a write.
     written: Arc<Mutex<Option<Instant>>>,
-    /// It is locked during a read.
+    /// The lock is held during a read.
     last_read: Mutex<LastRead>,
 }
 
-struct NeedRecord {
+struct Marker {
     store: Arc<dyn Store>,
     key: RecordKey,
 }
 
 #[derive(Default)]
 struct LastRead {
-    /// It counts for the responses that were ready before this time.
+    /// The read is valid for responses that were ready before this instant.
     counts_until: Option<Instant>,
-    /// Whether the store has ever said that it has no such record.
+    /// Whether the store has ever reported the marker as absent.
     was_absent: bool,
 }
 
-impl BadgeNeed {
-    /// `is_known`: the operator asks for badges. Sites with one store and two secrets have a record each.
+impl ClientIdNeed {
+    /// `is_known` is set by `--badges`. Sites that share a store but not a secret have separate
+    /// markers.
     pub fn new(is_known: bool, store: Option<Arc<dyn Store>>, secret: &[u8; 16]) -> Self {
         let name = Fingerprint::keyed(secret, [b"badges"]).to_string();
         let record = store.zip(RecordKey::new("onceflight-proxy", name).ok());
         Self {
             is_known: AtomicBool::new(is_known),
-            record: record.map(|(store, key)| Arc::new(NeedRecord { store, key })),
+            record: record.map(|(store, key)| Arc::new(Marker { store, key })),
             written: Arc::default(),
             last_read: Mutex::default(),
         }
     }
 
-    /// A key has come that isn't unique. The record is written while its request is executed.
+    /// Records that a non-unique key has arrived. The marker is written concurrently with the
+    /// request's execution.
     pub fn raise(&self) {
         self.is_known.store(true, Relaxed);
         let Some(record) = &self.record else { return };
         let Ok(mut written) = Arc::clone(&self.written).try_lock_owned() else { return };
-        if written.is_none_or(|at| at.elapsed() > AGAIN) {
+        if written.is_none_or(|at| at.elapsed() > REFRESH_INTERVAL) {
             let record = Arc::clone(record);
             spawn_blocking(move || *written = record.write().ok().map(|()| Instant::now()));
         }
     }
 
-    /// Waits for the write that [`raise`](Self::raise) has begun.
+    /// Waits for the write that [`raise`](Self::raise) has started.
     pub async fn saved(&self) {
         if self.record.is_some() {
             drop(self.written.lock().await);
         }
     }
 
-    /// Responses that wait together share one read. If the store has never answered, a badge is the smaller harm.
+    /// Returns whether client IDs are needed. Concurrent callers share one read. If the store has
+    /// never responded, this returns `true`, because an unnecessary cookie is the smaller harm.
     pub async fn exists(&self) -> bool {
         let Some(record) = self.record.as_ref().filter(|_| !self.is_known.load(Relaxed)) else {
             return self.is_known.load(Relaxed);
@@ -89,7 +93,7 @@ impl BadgeNeed {
         let mut last = self.last_read.lock().await;
         if last.counts_until.is_none_or(|until| until <= ready) {
             let (record, sent) = (Arc::clone(record), Instant::now());
-            let read = spawn_blocking(move || record.store.read(&record.key, sent + PATIENCE));
+            let read = spawn_blocking(move || record.store.read(&record.key, sent + STORE_TIMEOUT));
             last.counts_until = Some(match read.await {
                 Ok(Ok(found)) => {
                     self.is_known.fetch_or(found.is_some(), Relaxed);
@@ -103,14 +107,14 @@ impl BadgeNeed {
     }
 }
 
-impl NeedRecord {
+impl Marker {
     fn write(&self) -> Result<(), Error> {
-        let (token, deadline) = (Token::draw()?, Instant::now() + PATIENCE);
-        // If this process dies before it completes, the record still counts, and waits for no operator.
-        let claim = claim_for(token, KEPT);
+        let (token, deadline) = (Token::draw()?, Instant::now() + STORE_TIMEOUT);
+        // If this process dies before completing, the marker is still valid and needs no operator.
+        let claim = claim_for(token, MARKER_TTL);
         if let Claimed::Lead(grant) = self.store.claim(&self.key, &claim, deadline)? {
             let (held, empty) = (Held { token, epoch: grant.epoch }, Response::new(0, b""));
-            let _ = self.store.complete(&self.key, held, &empty, KEPT, deadline)?;
+            let _ = self.store.complete(&self.key, held, &empty, MARKER_TTL, deadline)?;
         }
         Ok(())
     }

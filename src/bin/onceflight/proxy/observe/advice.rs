@@ -1,8 +1,10 @@
-//! Which cookies, headers and parameters keep visitors apart, and whether their pages were equal.
+//! Finds the cookies, headers and parameters that prevent coalescing, and whether they affect
+//! pages.
 //!
-//! Two requests for one path that are under way together, and differ in some names, are *apart* by these names. Two responses to such
-//! requests are a *pair*. A pair is equal if it differs only where two responses to the same visitor differ, too: in nonces. Only
-//! names and hashes are kept, and no values.
+//! Two concurrent requests for one path that differ in some names are *split* by those names. Their
+//! two responses form a *pair*. A pair is equal if it differs only in nonces, which are the
+//! positions where two responses to the same visitor differ too. Only names and hashes are
+//! retained, never values.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
@@ -23,32 +25,32 @@ use onceflight::layers::Identity;
 use onceflight::layers::internal::{is_endless, list};
 use parking_lot::Mutex;
 
-use super::words::{LONGEST, Spot, Words};
+use super::words::{MAX_PAGE_LEN, Spot, Words};
 use crate::net::{Body, Polled, Source};
 use crate::proxy::cookies::is_named;
 
-/// So many paths, names and places of nonces are known. Of what doesn't fit, nothing is advised.
+/// Limits on the tracked paths, names and nonce positions. Anything beyond them gets no advice.
 const PAGES: usize = 256;
 const NAMES: usize = 1024;
 const NONCES: usize = 4096;
 
-/// Of each path: so many requests under way, sets of names, and pages to compare the next one with.
+/// Per-path limits on in-flight requests and name sets, and on the pages kept for comparison.
 const KINDS: usize = 64;
 const SAMPLES: usize = 4;
 
-/// So many bodies are collected at once.
+/// The maximum number of bodies that are buffered concurrently.
 const COLLECTED: usize = 64;
 
-/// After this time, the site itself may have changed a page.
+/// Older samples are not compared, because the site may have changed the page.
 const RECENT: Duration = Duration::from_secs(60);
 
-/// `cookie`, `header` or `parameter`, and its name.
+/// A kind (`cookie`, `header` or `parameter`) and a name.
 pub type Name = (&'static str, String);
 pub type Names = BTreeSet<Name>;
 
-/// What counts of a request.
+/// The parts of a request that affect coalescing.
 struct Visitor {
-    /// Its host, and the types and languages that it accepts, hashed.
+    /// A hash of the host and of the preferred type and language.
     wants: u64,
     parts: BTreeSet<(Name, u64)>,
 }
@@ -61,7 +63,7 @@ impl Visitor {
 
 #[derive(Default)]
 pub struct Advice {
-    /// Of `--caller-cookie`.
+    /// The value of `--caller-cookie`.
     login: Option<String>,
     hasher: RandomState,
     collected: AtomicUsize,
@@ -72,35 +74,36 @@ pub struct Advice {
 pub struct Findings {
     pub pages: BTreeMap<String, Page>,
     pub names: BTreeMap<Name, Known>,
-    /// Where two answers to the same visitor differed.
+    /// The positions at which two responses to the same visitor differed.
     pub nonces: BTreeSet<Spot>,
 }
 
 #[derive(Default)]
 pub struct Known {
-    /// Why it must count, whatever pages are compared.
+    /// The reason why this name must never be ignored.
     pub counts: Option<&'static str>,
-    /// `--public` alone has it not count.
+    /// `--public` alone makes the proxy ignore this name.
     pub is_implied: bool,
-    /// The operator ignores it already.
+    /// The configuration already ignores this name.
     pub is_given: bool,
 }
 
 #[derive(Default)]
 pub struct Page {
     visits: u64,
-    under_way: Vec<Arc<Visitor>>,
+    in_flight: Vec<Arc<Visitor>>,
     samples: Vec<Sample>,
-    /// Of all its requests.
+    /// The names in all requests for this page.
     pub names: Names,
-    /// Requests that would have joined another if these names didn't count.
-    pub apart: BTreeMap<Names, u64>,
-    /// Pairs of answers, by what their requests differed in, and where they differed. `None`: widely.
+    /// The number of requests that would have been coalesced if each set of names were ignored.
+    pub split: BTreeMap<Names, u64>,
+    /// Response pairs, keyed by the names in which their requests differed and the positions at
+    /// which they differed. `None` means too many positions.
     pub pairs: BTreeMap<(Names, Option<BTreeSet<Spot>>), u64>,
-    /// There were more names, or kinds of pairs, than are kept.
+    /// The page exceeded the limit on names or on kinds of pairs.
     pub is_unclear: bool,
-    /// Its server doesn't say that it is for all.
-    pub needs_word: bool,
+    /// The backend does not mark the page as public.
+    pub needs_public: bool,
 }
 
 struct Sample {
@@ -109,13 +112,13 @@ struct Sample {
     at: Instant,
 }
 
-/// A request that is under way.
+/// An in-flight request.
 pub struct Visit {
     advice: Arc<Advice>,
     path: String,
     visitor: Arc<Visitor>,
-    /// What keeps it from joining the one under way that is most like it.
-    apart: Option<Names>,
+    /// The names that separate this request from the most similar one in flight.
+    split: Option<Names>,
 }
 
 impl Advice {
@@ -125,7 +128,7 @@ impl Advice {
 
     pub fn see(self: &Arc<Self>, rules: &Identity, request: &Parts) -> Visit {
         let named = |kind, name: &[u8]| (kind, name.escape_ascii().to_string());
-        // What the operator ignores tells visitors apart, too: `--public` would give them each other's pages.
+        // Ignored names distinguish visitors too, and `--public` would share pages across them.
         let mut strict = rules.strict();
         let counted = strict.counted(request).into_iter();
         let parts =
@@ -157,33 +160,34 @@ impl Advice {
             }
         }
         let page = (request.method == Method::GET).then(|| findings.visited(&path)).flatten();
-        let apart = page.and_then(|page| {
-            let others = page.under_way.iter().filter(|other| other.wants == wants);
-            let apart = others.map(|other| visitor.differences(other)).min_by_key(Names::len);
+        let split = page.and_then(|page| {
+            let others = page.in_flight.iter().filter(|other| other.wants == wants);
+            let split = others.map(|other| visitor.differences(other)).min_by_key(Names::len);
             page.is_unclear |= page.names.len() >= KINDS;
             if !page.is_unclear {
                 page.names.extend(visitor.parts.iter().map(|(name, _)| name.clone()));
             }
-            if page.under_way.len() < KINDS {
-                page.under_way.push(Arc::clone(&visitor));
+            if page.in_flight.len() < KINDS {
+                page.in_flight.push(Arc::clone(&visitor));
             }
-            apart
+            split
         });
-        Visit { advice: Arc::clone(self), path, visitor, apart }
+        Visit { advice: Arc::clone(self), path, visitor, split }
     }
 }
 
 impl Findings {
     fn known(&mut self, name: &Name) -> Option<&mut Known> {
-        let has_room = self.names.len() < NAMES || self.names.contains_key(name);
-        has_room.then(|| self.names.entry(name.clone()).or_default())
+        let has_capacity = self.names.len() < NAMES || self.names.contains_key(name);
+        has_capacity.then(|| self.names.entry(name.clone()).or_default())
     }
 
-    /// Robots ask for many paths once. Those make room, since nothing is known of them.
+    /// Counts a visit. At capacity, this evicts the least visited path without findings, since
+    /// crawlers request many paths only once.
     fn visited(&mut self, path: &str) -> Option<&mut Page> {
         if self.pages.len() >= PAGES && !self.pages.contains_key(path) {
             let idle =
-                self.pages.iter().filter(|(_, it)| it.under_way.is_empty() && it.pairs.is_empty());
+                self.pages.iter().filter(|(_, it)| it.in_flight.is_empty() && it.pairs.is_empty());
             let least = idle.min_by_key(|(_, page)| page.visits)?.0.clone();
             self.pages.remove(&least);
         }
@@ -209,7 +213,7 @@ impl Findings {
             if let Some(found) = new.words.differences(&sample.words)
                 && self.nonces.len() < NONCES
             {
-                // Any other word may be the name of one who has logged out, or the number of things in a basket.
+                // Other differing words may be real content, such as a user name or a cart size.
                 self.nonces.extend(found.random);
             }
         }
@@ -221,14 +225,14 @@ impl Findings {
                 page.is_unclear = true;
             }
         }
-        // The first ones stay, so that their visitors are known when they come again.
+        // The oldest samples stay, so that their visitors are recognised when they return.
         page.samples.truncate(SAMPLES - 1);
         page.samples.push(new);
     }
 }
 
 impl Visit {
-    /// Its response is there. Returns what wants the body, if that can be compared.
+    /// Records the response. Returns a collector for its body if the page can be compared.
     pub fn end(
         self,
         rules: &Identity,
@@ -239,9 +243,9 @@ impl Visit {
         let is_private = list(headers, &CACHE_CONTROL)
             .iter()
             .any(|it| it.to_ascii_lowercase().starts_with("private"));
-        // Logins are forms, or redirects back from another site.
+        // A login is a form submission, or a redirect back from another site.
         let may_log_in = !request.method.is_safe() || headers.contains_key(LOCATION);
-        let joins = self.apart.as_ref().and_then(|names| joins(rules, names, request, response));
+        let joins = self.split.as_ref().and_then(|names| joins(rules, names, request, response));
 
         let mut findings = self.advice.findings.lock();
         for set in headers.get_all(SET_COOKIE).iter().filter(|_| may_log_in) {
@@ -253,11 +257,11 @@ impl Visit {
             findings.must_count(name, "an answer with it was private");
         }
         let page = findings.pages.get_mut(&self.path).filter(|_| request.method == Method::GET)?;
-        if let (Some(names), Some(needs_word)) = (&self.apart, joins)
-            && (page.apart.len() < KINDS || page.apart.contains_key(names))
+        if let (Some(names), Some(needs_public)) = (&self.split, joins)
+            && (page.split.len() < KINDS || page.split.contains_key(names))
         {
-            *page.apart.entry(names.clone()).or_default() += 1;
-            page.needs_word |= needs_word;
+            *page.split.entry(names.clone()).or_default() += 1;
+            page.needs_public |= needs_public;
         }
         drop(findings);
 
@@ -280,12 +284,13 @@ impl Visit {
 impl Drop for Visit {
     fn drop(&mut self) {
         if let Some(page) = self.advice.findings.lock().pages.get_mut(&self.path) {
-            page.under_way.retain(|visitor| !Arc::ptr_eq(visitor, &self.visitor));
+            page.in_flight.retain(|visitor| !Arc::ptr_eq(visitor, &self.visitor));
         }
     }
 }
 
-/// Whether a response would need `--public` to be shared, if these names were ignored. `None`: that wouldn't help, or isn't needed.
+/// Returns whether sharing the response would also need `--public` if these names were ignored.
+/// Returns `None` if ignoring them would not help or is unnecessary.
 fn joins(
     rules: &Identity,
     names: &Names,
@@ -307,14 +312,14 @@ fn joins(
     rules.shares_for(request, response).map(|_| true)
 }
 
-/// What has come of a page that can be compared.
+/// The buffered part of a page that will be compared.
 pub struct Collected {
     visit: Visit,
     is_zipped: bool,
     bytes: Vec<u8>,
 }
 
-/// A body on its way to the client, and its copy, until that is too long.
+/// A body that is copied while it is sent to the client, until the copy exceeds the limit.
 struct Copying(Body, Option<Collected>);
 
 impl Collected {
@@ -333,7 +338,7 @@ impl Source for Copying {
         if let Some(bytes) = frame.iter().flatten().find_map(Frame::data_ref) {
             self.1.take_if(|page| {
                 page.bytes.extend_from_slice(bytes);
-                page.bytes.len() > LONGEST
+                page.bytes.len() > MAX_PAGE_LEN
             });
         }
         Poll::Ready(frame)

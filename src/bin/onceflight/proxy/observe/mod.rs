@@ -1,11 +1,4 @@
-//! `--observe`: every request is passed on as it is, and what could have been spared is counted.
-//!
-//! | file | its one idea |
-//! |-|-|
-//! | `mod.rs` | which requests would have joined another, or got a replay |
-//! | `advice.rs` | which cookies, headers and parameters keep visitors apart, and whether their pages were equal |
-//! | `words.rs` | whether two pages are equal |
-//! | `settings.rs` | the flags that follow from it |
+//! Implements `--observe`, which forwards every request and counts the possible savings.
 
 mod advice;
 mod settings;
@@ -28,54 +21,55 @@ use super::options::ProxyOptions;
 use crate::net::Body;
 use advice::Advice;
 
-/// Routes that are told apart; what comes later is counted as one.
+/// The maximum number of distinct routes. Further routes share one entry.
 const ROUTES: usize = 200;
 
-/// What a request would have done. `part`: writes to this route kept so many GETs from joining an earlier one.
+/// The possible outcomes of a request. `part` counts the GETs that a write to this route kept from
+/// joining an earlier GET.
 pub const WOULD: [&str; 3] = ["join", "replay", "part"];
 const JOIN: usize = 0;
 const REPLAY: usize = 1;
 const PART: usize = 2;
 
-/// By route, in the order of [`WOULD`].
+/// The counts of each route, in the order of [`WOULD`].
 pub type Counts = BTreeMap<String, [u64; WOULD.len()]>;
 
-/// Tables in which nothing is kept but that there was something.
+/// Simulates deduplication with tables that store no responses.
 pub struct Observation {
     idempotency: Arc<Idempotency>,
     layer: CoalesceLayer,
     window: Duration,
     gets: DedupTable<Fingerprint, ()>,
-    /// The same, if writes didn't matter.
+    /// Like `gets`, but ignoring writes.
     without_writes: DedupTable<Fingerprint, ()>,
     keys: DedupTable<Fingerprint, ()>,
-    /// How many have succeeded, and the route of the latest one.
+    /// The number of successful writes, and the route of the most recent one.
     writes: AtomicU64,
     written: Mutex<String>,
     advice: Arc<Advice>,
     pub counts: Mutex<Counts>,
 }
 
-/// A write, which counts when it is dropped.
+/// A guard that counts a write when it is dropped.
 struct OngoingWrite<'o> {
     observation: &'o Observation,
-    /// `None`: the request is no write, or was refused.
+    /// This is `None` if the request is not a write, or was rejected.
     route: Option<String>,
 }
 
-/// A request that was passed on. Only its response shows whether others may have it.
+/// A forwarded request. Only its response shows whether it could have been shared.
 struct PassedRequest<'o> {
     observation: &'o Observation,
     request: Parts,
     keyed: Option<Keyed>,
-    place: Place<'o>,
-    without_writes: Option<Place<'o>>,
+    position: Position<'o>,
+    without_writes: Option<Position<'o>>,
 }
 
-/// Among those that are the same.
-enum Place<'o> {
+/// A request's position among identical requests.
+enum Position<'o> {
     First(Lead<'o, Fingerprint, ()>),
-    /// It would have waited, or got a response that was kept.
+    /// The request would have waited, or received a cached response.
     Later(usize),
 }
 
@@ -99,7 +93,7 @@ impl Observation {
         }
     }
 
-    /// Passes a request on, and notes what it and its response show.
+    /// Forwards a request, and records it and its response.
     pub async fn pass(
         &self,
         backend: &Arc<BackendClient>,
@@ -124,7 +118,7 @@ impl Observation {
         Response::from_parts(head, body)
     }
 
-    /// The settings that would spare the backend more, as a file for `--config`.
+    /// Returns a file for `--config` with settings that would save more backend requests.
     pub fn settings(&self) -> String {
         let observed = self.counts.lock().clone();
         let parted = observed.into_iter().map(|(route, counts)| (route, counts[PART]));
@@ -132,36 +126,36 @@ impl Observation {
         self.advice.settings(&parted.collect::<Vec<_>>())
     }
 
-    /// Finds a request's place, if the proxy would do something about it.
+    /// Registers a request if the proxy would deduplicate it.
     fn see(&self, request: &Parts, has_body: bool) -> Option<PassedRequest<'_>> {
         let request = Request::from_parts(request.clone(), []);
-        // What the proxy would refuse isn't counted.
+        // Requests that the proxy would reject are not counted.
         let keyed = self.idempotency.identify(&request).ok()?;
         let record =
             keyed.as_ref().map(|it| self.idempotency.records_of(&it.key, &request).remove(0));
         let (request, _) = request.into_parts();
         let rules = self.layer.identity_now();
-        let (place, without_writes) = if let Some(record) = record {
-            (Place::of(&self.keys, Fingerprint::of([record.scope(), record.key()]))?, None)
+        let (position, without_writes) = if let Some(record) = record {
+            (Position::of(&self.keys, Fingerprint::of([record.scope(), record.key()]))?, None)
         } else if rules.coalesces(&request.method) && !has_body {
             let writes = if request.method.is_safe() { self.writes.load(Relaxed) } else { 0 };
             let key = rules.key(&request, b"");
             let name = Fingerprint::of([&key.as_bytes()[..], &writes.to_le_bytes()]);
-            (Place::of(&self.gets, name)?, Place::of(&self.without_writes, key))
+            (Position::of(&self.gets, name)?, Position::of(&self.without_writes, key))
         } else {
             return None;
         };
-        Some(PassedRequest { observation: self, request, keyed, place, without_writes })
+        Some(PassedRequest { observation: self, request, keyed, position, without_writes })
     }
 
     fn count(&self, route: String, would: usize) {
         let mut observed = self.counts.lock();
-        let has_room = observed.len() < ROUTES || observed.contains_key(&route);
-        observed.entry(if has_room { route } else { "others".into() }).or_default()[would] += 1;
+        let has_capacity = observed.len() < ROUTES || observed.contains_key(&route);
+        observed.entry(if has_capacity { route } else { "others".into() }).or_default()[would] += 1;
     }
 }
 
-impl<'o> Place<'o> {
+impl<'o> Position<'o> {
     fn of(table: &'o DedupTable<Fingerprint, ()>, name: Fingerprint) -> Option<Self> {
         Some(match table.try_begin(&name).ok()? {
             TryBegin::Lead(lead) => Self::First(lead),
@@ -181,33 +175,33 @@ impl Drop for OngoingWrite<'_> {
 }
 
 impl PassedRequest<'_> {
-    /// Its response is there. What may be replayed counts from here on.
+    /// Records the response. From now on, a replayable response counts for later requests.
     fn settle(self, response: &response::Parts) {
-        let Self { observation, request, keyed, place, without_writes } = self;
+        let Self { observation, request, keyed, position, without_writes } = self;
         let is_keyed = keyed.is_some();
         let fresh = observation.layer.identity_now().shares_for(&request, response);
         let is_kept = keyed.is_some_and(|keyed| {
             let response = Response::from_parts(response.clone(), []);
             observation.idempotency.keep_of(&keyed, &response) == Keep::Response
         });
-        match (without_writes, &place) {
-            (Some(Place::First(lead)), _) => drop(lead.cancel()),
-            (Some(Place::Later(_)), Place::First(_)) if fresh.is_some() => {
+        match (without_writes, &position) {
+            (Some(Position::First(lead)), _) => drop(lead.cancel()),
+            (Some(Position::Later(_)), Position::First(_)) if fresh.is_some() => {
                 let route = observation.written.lock().clone();
                 observation.count(route, PART);
             }
             _ => {}
         }
-        // Nobody overtakes a lead that has no lease.
-        let _ = match place {
-            Place::First(lead) if is_keyed && is_kept => lead.complete(()).is_ok(),
-            Place::First(lead) => match fresh {
+        // A lead without a lease cannot be superseded, so the result is ignored.
+        let _ = match position {
+            Position::First(lead) if is_keyed && is_kept => lead.complete(()).is_ok(),
+            Position::First(lead) => match fresh {
                 Some(time) if !is_keyed => {
                     lead.complete_for((), time.min(observation.window)).is_ok()
                 }
                 _ => lead.cancel().is_ok(),
             },
-            Place::Later(would) => {
+            Position::Later(would) => {
                 if is_keyed || fresh.is_some() {
                     observation.count(route(&request), would);
                 }
@@ -217,7 +211,7 @@ impl PassedRequest<'_> {
     }
 }
 
-/// The method and the path, with `*` for each part that has a digit: identifiers.
+/// Returns the method and the path. Segments with a digit are probably IDs, and become `*`.
 fn route(request: &Parts) -> String {
     let names = |part: &str| part.bytes().any(|byte| byte.is_ascii_digit());
     let parts = request.uri.path().split('/');

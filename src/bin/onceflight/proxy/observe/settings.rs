@@ -1,17 +1,18 @@
-//! The flags that follow from what was observed, as a file for `--config`, with the figures behind each.
+//! Turns the observations into a file for `--config`, with the figures behind each setting.
 //!
-//! What is ignored counts again wherever a page isn't public. So a page that differed isn't called public, and a name is refused
-//! only if it may be a login, or if it mostly changed the page.
+//! An ignored name still matters on pages that are not public. A page that differed is therefore
+//! never marked as public, and a name is excluded only if it may be a login or usually changed the
+//! page.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 
 use super::advice::{Advice, Findings, Name, Names, Page};
 
-/// So many pairs of answers have to be equal before anything is advised.
+/// The number of equal response pairs that any advice requires.
 const PAIRS: u64 = 3;
 
-/// Requests that a flag would save, and pairs of answers.
+/// The requests that a flag would save, and the compared response pairs.
 #[derive(Clone, Copy, Default)]
 struct Figures {
     saved: u64,
@@ -30,10 +31,10 @@ impl fmt::Display for Figures {
 }
 
 impl Advice {
-    /// `parted`: the routes of writes, and how many GETs each has kept from joining.
+    /// `parted` lists the routes of writes, with the number of GETs that each kept from joining.
     pub fn settings(&self, parted: &[(String, u64)]) -> String {
         let mut text = String::new();
-        // Writing to a string can't fail.
+        // Writing to a string cannot fail.
         let _ = self.findings.lock().write(&mut text, parted);
         text
     }
@@ -84,18 +85,19 @@ impl Findings {
         Ok(())
     }
 
-    /// Whether a difference in these names says something about that one. Beside a login, it doesn't.
+    /// Returns whether a difference in `names` is evidence about `name`. It is not if a login
+    /// cookie differs too.
     fn blames(&self, names: &Names, name: &Name) -> bool {
         let is_open = |other| self.names.get(other).is_some_and(|it| it.counts.is_none());
         names.contains(name) && (!is_open(name) || names.iter().all(is_open))
     }
 
-    /// Why a name has to count.
+    /// Returns the reason why a name must not be ignored.
     fn objection(&self, name: &Name, figures: Figures) -> Option<&'static str> {
-        // Clients choose names, and each is to be one word of a file.
+        // Clients control these names, and each must be a single word in the file.
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         let is_word = !name.1.is_empty() && name.1.bytes().all(is_plain);
-        // A session may change the basket and not the blog. A parameter is a part of the page's name.
+        // A cookie may affect the cart but not the blog, whereas a parameter identifies the page.
         let tolerated = if name.0 == "cookie" { figures.equal } else { 0 };
         self.names[name]
             .counts
@@ -104,7 +106,7 @@ impl Findings {
             .or((!is_word).then_some("its name is unusual"))
     }
 
-    /// Of these pages, and the requests whose differences `matter`.
+    /// Sums the figures of these pages, for the requests whose differences satisfy `matter`.
     fn figures<'p>(
         &self,
         pages: impl IntoIterator<Item = &'p Page>,
@@ -112,8 +114,8 @@ impl Findings {
     ) -> Figures {
         let mut figures = Figures::default();
         for page in pages {
-            let apart = page.apart.iter().filter(|(names, _)| matter(names));
-            figures.saved += apart.map(|(_, count)| count).sum::<u64>();
+            let split = page.split.iter().filter(|(names, _)| matter(names));
+            figures.saved += split.map(|(_, count)| count).sum::<u64>();
             figures.different += u64::from(page.is_unclear);
             for ((_, spots), count) in page.pairs.iter().filter(|((names, _), _)| matter(names)) {
                 let is_equal = spots.as_ref().is_some_and(|spots| spots.is_subset(&self.nonces));
@@ -123,26 +125,27 @@ impl Findings {
         figures
     }
 
-    /// Whether the pairs of a page speak for all that `--public` would share at its path.
+    /// Returns whether a page's pairs cover everything that `--public` would share at its path.
     fn is_known(&self, page: &Page, ignored: &Names) -> bool {
         page.names.iter().all(|name| {
             if ignored.contains(name) {
                 let has_varied = |names: &Names| names.contains(name) && names.is_subset(ignored);
                 return self.figures([page], has_varied).equal > 0;
             }
-            // A parameter that counts may choose any page of the site.
+            // A parameter that is not ignored may select any page of the site.
             name.0 != "parameter" && self.names.get(name).is_some_and(|it| !it.is_given)
         })
     }
 
-    /// The paths to call public if those names are ignored: a whole folder, if several pages in it were seen, and all were equal.
+    /// Returns the paths to mark as public if those names are ignored. A whole directory qualifies
+    /// if several of its pages were seen and all were equal.
     fn public(&self, ignored: &Names) -> Vec<(String, Figures)> {
         let of = |pages: &[&Page]| self.figures(pages.iter().copied(), |it| it.is_subset(ignored));
         let is_advised = |pages: &[&Page]| {
             let Figures { saved, equal, different } = of(pages);
             let is_equal = equal >= PAIRS && different == 0;
             let is_known = pages.iter().all(|page| self.is_known(page, ignored));
-            saved > 0 && is_equal && is_known && pages.iter().any(|it| it.needs_word)
+            saved > 0 && is_equal && is_known && pages.iter().any(|it| it.needs_public)
         };
         let mut folders: BTreeMap<&str, Vec<(&String, &Page)>> = BTreeMap::new();
         // A `*` in a path would be a pattern.

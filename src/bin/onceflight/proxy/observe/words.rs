@@ -1,4 +1,5 @@
-//! A page as a row of hashed words, so that two pages can be compared and neither is kept.
+//! Represents a page as a sequence of word hashes, so that pages can be compared without storing
+//! them.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
@@ -6,42 +7,47 @@ use std::io::Read;
 
 use flate2::read::MultiGzDecoder;
 
-/// Longer pages aren't compared, in bytes.
-pub const LONGEST: usize = 1 << 20;
+/// The maximum size in bytes of a page that is compared.
+pub const MAX_PAGE_LEN: usize = 1 << 20;
 
-/// A place in a page is known by so many words before it.
+/// The number of preceding words that identify a position in a page.
 const CONTEXT: usize = 4;
 
-/// Set in the hash of a word that may be a nonce.
+/// This bit is set in the hash of a word that may be a nonce.
 const LOOKS_RANDOM: u32 = 1;
 
-/// A place in a page, also in other pages of the site.
+/// A position in a page, which is comparable across the pages of a site.
 pub type Spot = [u32; CONTEXT];
 
 pub struct Words(Vec<u32>);
 
-/// Where two pages differ.
+/// The positions at which two pages differ.
 pub struct Differences {
     pub all: BTreeSet<Spot>,
-    /// Those where both have what may be a nonce: a long word with a digit, and no token.
+    /// The positions where both pages have a possible nonce: a long word with a digit that is not a
+    /// token.
     pub random: BTreeSet<Spot>,
 }
 
-/// Whether a value follows that the browser sends back. That may be new each time, and still belong to one session.
+/// Returns whether this word precedes a token that the browser sends back. Such a token may change
+/// on every response and still belong to one session.
 fn announces_token(word: &[u8]) -> bool {
     let has = |part: &[u8]| word.windows(part.len()).any(|it| it.eq_ignore_ascii_case(part));
     word.eq_ignore_ascii_case(b"value") || has(b"srf") || has(b"token")
 }
 
 impl Words {
-    /// `None`: it is too long, or its gzip is broken.
+    /// Returns `None` if the page is too long, or its gzip encoding is invalid.
     pub fn of(body: &[u8], is_zipped: bool, hasher: &RandomState) -> Option<Self> {
         let mut unpacked = Vec::new();
         if is_zipped {
-            MultiGzDecoder::new(body).take(LONGEST as u64 + 1).read_to_end(&mut unpacked).ok()?;
+            MultiGzDecoder::new(body)
+                .take(MAX_PAGE_LEN as u64 + 1)
+                .read_to_end(&mut unpacked)
+                .ok()?;
         }
         let text =
-            Some(if is_zipped { &unpacked } else { body }).filter(|it| it.len() <= LONGEST)?;
+            Some(if is_zipped { &unpacked } else { body }).filter(|it| it.len() <= MAX_PAGE_LEN)?;
         let words = text.split(|byte| byte.is_ascii_whitespace() || b"<>\"'=&,;".contains(byte));
         let mut since_token = CONTEXT;
         let hash = |word: &[u8]| {
@@ -54,9 +60,9 @@ impl Words {
         Some(Self(words.filter(|word| !word.is_empty()).map(hash).collect()))
     }
 
-    /// `None`: one page has more words, or they differ in more places than nonces have.
+    /// Returns `None` if the word counts differ, or if there are too many differences for nonces.
     pub fn differences(&self, other: &Self) -> Option<Differences> {
-        const MOST: usize = 64;
+        const MAX_DIFFERENCES: usize = 64;
         let (mut all, mut random) = (BTreeSet::new(), BTreeSet::new());
         let mut spot = Spot::default();
         for (ours, theirs) in self.0.iter().zip(&other.0) {
@@ -66,11 +72,11 @@ impl Words {
                     random.insert(spot);
                 }
             }
-            if all.len() > MOST {
+            if all.len() > MAX_DIFFERENCES {
                 return None;
             }
             spot.rotate_left(1);
-            // What stands behind a nonce is at another place than the nonce.
+            // The position after a nonce must differ from the nonce's own position.
             spot[CONTEXT - 1] = if ours == theirs { *ours } else { 0 };
         }
         (self.0.len() == other.0.len()).then_some(Differences { all, random })

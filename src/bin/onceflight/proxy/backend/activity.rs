@@ -1,7 +1,8 @@
-//! For how long the backend has been silent over a request.
+//! Tracks the backend's last activity during a request, for the idle timeout.
 //!
-//! The time begins with the request, and anew with each part of it that is sent and with each interim response. It doesn't run
-//! while the proxy waits for the client, which has a limit of its own.
+//! The timeout starts with the request, and restarts with each body frame that is sent and with
+//! each interim response. It is paused while the proxy waits for the client, which has its own
+//! timeout.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,14 +15,14 @@ use tokio::time::Instant;
 
 use crate::net::{BoxError, Polled};
 
-/// The body of a request, whichever layers it has passed.
+/// A type-erased request body.
 pub type RequestBody = Pin<Box<dyn Body<Data = Bytes, Error = BoxError> + Send>>;
 
-/// Since when. `None`: the client has still to send a part of the request.
+/// The time of the last activity, or `None` while the proxy waits for the client's body.
 #[derive(Default)]
-pub struct Silence(Mutex<Option<Instant>>);
+pub struct Activity(Mutex<Option<Instant>>);
 
-impl Silence {
+impl Activity {
     pub fn restart(&self) {
         *self.0.lock() = Some(Instant::now());
     }
@@ -31,10 +32,10 @@ impl Silence {
     }
 }
 
-/// The body of a request, which keeps that time while it is sent.
+/// A request body that updates the `Activity` as it is sent.
 pub struct Sending {
     pub body: Option<RequestBody>,
-    pub silence: Arc<Silence>,
+    pub activity: Arc<Activity>,
 }
 
 impl Body for Sending {
@@ -44,7 +45,7 @@ impl Body for Sending {
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
         let frame = body.as_mut().poll_frame(cx);
-        *self.silence.0.lock() = frame.is_ready().then(Instant::now);
+        *self.activity.0.lock() = frame.is_ready().then(Instant::now);
         frame
     }
 

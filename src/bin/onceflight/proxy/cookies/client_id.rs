@@ -1,0 +1,189 @@
+//! The client-ID cookie, and the owner of a key that is not unique.
+//!
+//! The session alone cannot be the owner, because sites replace cookies at any time, and a retry
+//! would then be executed again. The proxy therefore sets a client ID next to the site's cookie
+//! (`issue.rs`), and hides it from the site. For example:
+//!
+//! 1. Ada's first page sets the cookie `sid=1`. The proxy adds the client ID `B`.
+//! 2. She orders with the key `7`, whose owner is `B`.
+//! 3. The response is lost. Another page replaces her cookie with `sid=2`, and `B` stays.
+//! 4. She retries with `sid=2` and `B`, and gets the stored response.
+//! 5. Bob logs in on her computer. The proxy replaces `B`, so his key `7` is separate.
+//!
+//! A retry is looked up under its owner and its earlier owners:
+//!
+//! | The request has | Owner | Earlier owners |
+//! |-|-|-|
+//! | no session | anonymous | none |
+//! | a session and a client ID | the client ID | for a first client ID and a limited time: the previous session, or else anonymous and the spares |
+//! | only a session | the session | for ten minutes: the sessions that responses of this process replaced with this one |
+//!
+//! On a first visit, concurrent responses may each set a client ID, and the last one overwrites the
+//! others. Each is therefore also set as a *spare*, in a cookie with a distinct name.
+//!
+//! A client ID is unguessable, so Bob never gets Ada's response. It lives in the browser, so Ada's
+//! retry is found after a restart, and by any proxy with the same store.
+
+use std::time::{Duration, SystemTime};
+
+use http::header::COOKIE;
+use http::{HeaderMap, HeaderValue};
+use onceflight::Fingerprint;
+
+use super::{CallerCookies, NO_SESSION, Session, pair, pairs, parts};
+
+/// The name of the client-ID cookie. The name of `--caller-cookie` is appended, since proxies on
+/// the same host may use different ones.
+pub const COOKIE_NAME: &str = "onceflight";
+
+/// The name prefix of spares.
+pub const SPARE: &str = "onceflight-first-";
+
+/// How long a client without a client ID can find the keys of its earlier sessions.
+pub const EARLIER_OWNER_TTL: Duration = Duration::from_secs(600);
+
+/// The longest lifetime that browsers allow. The site's cookie may last as long, and a client ID
+/// without a session is ignored.
+pub const MAX_AGE: u32 = 400 * 24 * 60 * 60;
+
+/// The maximum number of earlier owners. Each costs a store request.
+pub const MAX_EARLIER: usize = 8;
+
+/// An owner as it appears in record keys. All zeros means anonymous.
+pub type OwnerId = [u8; 16];
+
+/// The owner of a client's keys. The default is anonymous.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Owner {
+    pub id: OwnerId,
+    /// The owners under which the client may have sent keys before.
+    pub earlier: Vec<OwnerId>,
+}
+
+/// A client ID. The cookie has the fields in hex: 32 and 8 digits, and then 32 and 8 more if there
+/// is an earlier session.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClientId {
+    /// A secret that only the client knows.
+    pub(super) number: u128,
+    /// The prefix of the session that this ID was issued with. With `--caller-cookie`, the ID is
+    /// valid only with that session, since another user may have logged in without the proxy.
+    pub(super) session_prefix: u32,
+    /// The session under which the client may have sent keys, and its expiry in seconds since 1970.
+    pub(super) earlier: Option<(Session, u32)>,
+}
+
+impl ClientId {
+    /// Removes all client-ID cookies from a request, and returns them.
+    pub fn take(headers: &mut HeaderMap) -> Option<HeaderValue> {
+        let cookies = headers.get(COOKIE)?;
+        let all = parts(cookies).map(<[u8]>::trim_ascii);
+        let is_id_cookie = |it: &&[u8]| is_id_cookie(pair(it).0);
+        all.clone().find(is_id_cookie)?;
+        let (id_cookies, others): (Vec<_>, Vec<_>) = all.partition(is_id_cookie);
+        let id_cookies = HeaderValue::from_bytes(&id_cookies.join(&b"; "[..])).ok();
+        match HeaderValue::from_bytes(&others.join(&b"; "[..])) {
+            Ok(others) if !others.is_empty() => headers.insert(COOKIE, others),
+            _ => headers.remove(COOKIE),
+        };
+        id_cookies
+    }
+
+    fn read(text: &str) -> Option<Self> {
+        let digits = |from: usize| u128::from_str_radix(text.get(from..from + 32)?, 16).ok();
+        let few = |from: usize| u32::from_str_radix(text.get(from..from + 8)?, 16).ok();
+        let earlier = match text.len() {
+            40 => None,
+            80 => Some((Session(digits(40)?.to_be_bytes()), few(72)?)),
+            _ => return None,
+        };
+        Some(Self { number: digits(0)?, session_prefix: few(32)?, earlier })
+    }
+
+    pub fn write(&self) -> String {
+        let earlier = self
+            .earlier
+            .map(|(it, until)| format!("{:032x}{until:08x}", u128::from_be_bytes(it.0)));
+        format!("{:032x}{:08x}{}", self.number, self.session_prefix, earlier.unwrap_or_default())
+    }
+
+    /// Returns the earlier session unless it has expired.
+    fn earlier_session(&self) -> Option<Session> {
+        self.earlier.filter(|(_, until)| *until > now()).map(|(session, _)| session)
+    }
+
+    /// Generates a random client ID.
+    pub(super) fn generate(earlier: Option<(Session, u32)>) -> Option<Self> {
+        let mut number = [0; 16];
+        getrandom::fill(&mut number).ok()?;
+        Some(Self { number: u128::from_be_bytes(number), session_prefix: 0, earlier })
+    }
+}
+
+/// Returns whether this is the name of a client-ID cookie from any proxy.
+pub fn is_id_cookie(name: &[u8]) -> bool {
+    name.strip_prefix(COOKIE_NAME.as_bytes()).is_some_and(|rest| rest.is_empty() || rest[0] == b'-')
+}
+
+/// Returns the names and values of a client's spares.
+pub fn spares(id_cookies: Option<&HeaderValue>) -> impl Iterator<Item = (&[u8], &[u8])> {
+    pairs(id_cookies).into_iter().filter(|(name, _)| name.starts_with(SPARE.as_bytes()))
+}
+
+/// Returns the current time in seconds since 1970.
+pub fn now() -> u32 {
+    let passed = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    u32::try_from(passed.as_secs()).unwrap_or(u32::MAX)
+}
+
+impl CallerCookies {
+    /// Returns the owner, given the cookies from [`ClientId::take`]. A session without a client ID
+    /// is recorded as in use, so that it inherits nothing from another client that later gets the
+    /// same session.
+    pub(super) fn owner(&self, session: Session, id_cookies: Option<&HeaderValue>) -> Owner {
+        if session == NO_SESSION {
+            return Owner::default();
+        }
+        let Some(client_id) = self.client_id(id_cookies, session) else {
+            let earlier = self.earlier_owners.run(&session, Vec::new).map(|known| known.value);
+            return Owner { id: self.owner_id(session.0), earlier: earlier.unwrap_or_default() };
+        };
+        let before = client_id.earlier_session();
+        let spares = spares(id_cookies.filter(|_| before == Some(NO_SESSION)))
+            .filter_map(|(_, text)| ClientId::read(str::from_utf8(text).ok()?))
+            .filter(|it| it.number != client_id.number && it.earlier_session().is_some());
+        let spares = spares.map(|it| it.number.to_be_bytes()).take(MAX_EARLIER);
+        let earlier = spares.chain(before.map(|it| it.0)).map(|it| self.owner_id(it)).collect();
+        Owner { id: self.owner_id(client_id.number.to_be_bytes()), earlier }
+    }
+
+    /// Hashes a session or a client ID. Record keys appear in logs, and must not allow a reader to
+    /// forge the cookie.
+    pub(super) fn owner_id(&self, owner: [u8; 16]) -> OwnerId {
+        let hash = || *Fingerprint::keyed(&self.secret, [&b"client"[..], &owner]).as_bytes();
+        if owner == NO_SESSION.0 { OwnerId::default() } else { hash() }
+    }
+
+    /// Returns the client ID that is valid with this session, if there is one.
+    pub(super) fn client_id(
+        &self,
+        id_cookies: Option<&HeaderValue>,
+        session: Session,
+    ) -> Option<ClientId> {
+        let id_cookies = pairs(id_cookies.filter(|_| session != NO_SESSION));
+        id_cookies.into_iter().find_map(|(name, text)| {
+            let client_id = ClientId::read(str::from_utf8(text).ok()?)?;
+            let is_own = match &self.caller_cookie {
+                // The name is ignored, because older releases used one name for all client IDs.
+                Some(_) => client_id.session_prefix == prefix(session.0),
+                None => name == COOKIE_NAME.as_bytes(),
+            };
+            is_own.then_some(client_id)
+        })
+    }
+}
+
+/// Returns the first 32 bits of a hash.
+pub fn prefix(hash: [u8; 16]) -> u32 {
+    u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]])
+}
