@@ -46,11 +46,13 @@ fn result_is_stored_if_the_record_was_lost_after_the_last_heartbeat() {
 
 #[test]
 fn followers_let_the_leader_restore_a_lost_record() {
-    let site = Site::shared();
-    let flags = "--key k --lease 1h";
+    // Postgres notifies all followers of the eviction, so their claims race with each other.
+    let site = Site::over_server("POSTGRES");
+    let key = site.dir.display();
+    let flags = &format!("--key {key} --lease 1h");
     let leader = site.leader("a", flags, GATED);
-    let followers = ["a", "b"].map(|machine| site.follower(machine, flags, GATED));
-    site.shell("$PROGRAM evict --key k").is(0, "evicted\n");
+    let followers = ["a", "b", "c", "d", "e"].map(|machine| site.follower(machine, flags, GATED));
+    site.shell(&format!("$PROGRAM evict --key {key}")).is(0, "evicted\n");
     for follower in &followers {
         follower.says("waiting for the leader to restore it");
     }

@@ -194,8 +194,9 @@ impl Waiter<'_> {
         if self.must_forget {
             self.forget()?;
         }
+        // A record without a run is another follower's grant, which is about to be released.
         if self.reclaim_deadline.is_some_and(|deadline| Instant::now() < deadline)
-            && store.read(key, self.deadline(STORE_TIMEOUT))?.is_none()
+            && self.last_run()?.is_none()
         {
             return Ok(Step::Again(CLAIM_INTERVAL.min(options.lease / 4)));
         }
@@ -253,7 +254,7 @@ impl Waiter<'_> {
         // a healthy leader, so that leader gets one lease to claim the key again.
         if has_waited && grant.attempt == 1 && self.leader_may_reclaim() {
             let _ = release_grant()?;
-            self.reclaim_deadline = Some(after(options.lease));
+            self.reclaim_deadline.get_or_insert_with(|| after(options.lease));
             if options.verbose {
                 notify("the store has lost the job's record; waiting for the leader to restore it");
             }
@@ -287,7 +288,7 @@ impl Waiter<'_> {
     /// Returns whether the followed run may still be alive, and has not yet had its time to restore
     /// a lost record. The record of a run that `--anew` has invalidated disappears by design.
     fn leader_may_reclaim(&self) -> bool {
-        self.reclaim_deadline.is_none()
+        self.reclaim_deadline.is_none_or(|deadline| Instant::now() < deadline)
             && self.run.as_ref().is_some_and(|run| Some(run.epoch) >= self.following)
             && self.spool.as_ref().is_none_or(SpoolReader::has_leader)
     }
