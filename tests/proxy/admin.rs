@@ -95,7 +95,7 @@ fn health_is_ok_until_it_stops() {
     let client = crowd(1, move |_| get(&url));
     backend.wait_for(1);
     proxy.signal("TERM");
-    proxy.wait_for_line("INFO: stopping: what is in flight is finished first");
+    proxy.wait_for_line("INFO: stopping: finishing the requests in flight");
     assert_eq!(health(&proxy), 503);
     backend.release();
     assert_eq!(all(client)[0].status, 200);

@@ -70,7 +70,7 @@ fn a_server_that_ignores_keys_is_found_out() {
             "created-then-ok: not followed",
             "draft standard: not followed",
             "  a repeated request has another response, so it was executed again",
-            "  several at once have different responses, so more than one was executed",
+            "  concurrent requests have different responses, so more than one was executed",
             "  a request without a key is 201, not 400",
         ],
     );
@@ -91,7 +91,7 @@ fn a_request_that_fails_by_itself_is_sent_once() {
     let dead = Dead::new();
     let (code, said) = check(&dead.url, &[]);
     assert_eq!(code, Some(1));
-    assert!(said.contains(&format!("{} gave no answer: ", dead.url)), "{said}");
+    assert!(said.contains(&format!("{} did not respond: ", dead.url)), "{said}");
 }
 
 #[test]

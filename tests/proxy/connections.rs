@@ -142,7 +142,7 @@ fn an_upload_by_http_2_that_stalls_ends() {
     let client = client.unwrap();
     let said = String::from_utf8_lossy(&client.stdout);
     let errors = String::from_utf8_lossy(&client.stderr);
-    assert_eq!(said, "the request came too slowly\n", "{errors}");
+    assert_eq!(said, "timed out reading the request\n", "{errors}");
     assert_eq!(ended.recv_timeout(LIMIT), Ok(()));
 }
 

@@ -67,7 +67,7 @@ fn a_rollout_refuses_nobody() {
     assert!(!balancer.say(request).response().contains("connection: close"));
     assert_eq!(probes(&proxy), [200, 200]);
     proxy.signal("TERM");
-    proxy.wait_for(|line| line.contains("until then, all are answered"));
+    proxy.wait_for(|line| line.contains("requests are served until then"));
     assert_eq!(probes(&proxy), [503, 200]);
     for mut client in [balancer, Client::of(&proxy)] {
         let said = client.say(request).rest();

@@ -41,7 +41,7 @@ fn a_proxy_that_stops_waits_for_a_late_response() {
     let mut proxy = Proxy::before(&backend, &flags);
     assert_eq!(pay(&proxy.url("/"), "1", "tea").status, 504);
     proxy.signal("TERM");
-    proxy.wait_for_line("INFO: stopping: what is in flight is finished first");
+    proxy.wait_for_line("INFO: stopping: finishing the requests in flight");
     backend.release();
     assert_eq!(proxy.exit().code(), Some(0));
     let next = Proxy::before(&backend, &flags);

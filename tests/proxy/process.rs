@@ -11,7 +11,7 @@ use crate::keyed::pay;
 use crate::raw::Client;
 use crate::server::text;
 
-const STOPPING: &str = "INFO: stopping: what is in flight is finished first";
+const STOPPING: &str = "INFO: stopping: finishing the requests in flight";
 
 #[test]
 fn sigterm_lets_what_is_in_flight_be_answered() {
@@ -141,7 +141,7 @@ fn a_wrong_command_line_is_explained() {
     for (wrong, explained) in [
         (&["proxy", "--nonsense"][..], "unexpected argument '--nonsense'"),
         (&["proxy", "--bakend", "x"], "a similar argument exists: '--backend'"),
-        (&["proxy", "--backend", "ftp://127.0.0.1"], "--backend: it has to be http://"),
+        (&["proxy", "--backend", "ftp://127.0.0.1"], "--backend: expected http://"),
         (&["proxy", "--backend", "http://127.0.0.1:90000"], "--backend: 90000 is no port"),
         (&["proxy", "--backend", "http://[::1]:90a0/shop"], "--backend: "),
         (&["proxy", "--backend-host", "http://x"], "'--backend-host <HOST>': expected a host"),
@@ -171,7 +171,7 @@ fn a_wrong_command_line_is_explained() {
         (&["proxy", "--max-body", "1000000000"], "--max-body-memory must be at least twice"),
         (&["proxy", "extra"], "extra"),
         (&["check"], "<URL>"),
-        (&["check", "ftp://127.0.0.1/"], "it has to be http://"),
+        (&["check", "ftp://127.0.0.1/"], "expected http://"),
         (&["check", "127.0.0.1", "--method", "GET"], "--method: keys are for"),
         (&["check", "127.0.0.1", "--parallel", "101"], "--parallel: from 2 to 100"),
         (&["check", "127.0.0.1", "--header", "a"], "expected 'NAME: VALUE'"),

@@ -83,10 +83,10 @@ fn an_outage_that_is_longer_than_the_lease_repeats_nothing() {
     let (leader, follower) = (site.leader("a", "--lease 5s", GATED), site.follower("b", "", GATED));
     servers.order("redis", "kill");
     leader.signal(libc::SIGSTOP); // so that the follower is the first to ask afterwards
-    follower.says("the store is away");
+    follower.says("the store is unavailable");
     pass(Duration::from_secs(5));
     servers.order("redis", "start");
-    follower.says("the store answers again");
+    follower.says("the store is available again");
     leader.signal(libc::SIGCONT);
     site.open_gate();
     leader.end().is(0, "begin 1\nend 1\n").was_quiet();

@@ -78,7 +78,7 @@ pub fn size(text: &str) -> Result<usize, String> {
         clippy::cast_sign_loss,
         reason = "it fits, and has no sign"
     )]
-    if fits { Ok(bytes as usize) } else { Err("that is more than this machine can have".into()) }
+    if fits { Ok(bytes as usize) } else { Err("the size is too large".into()) }
 }
 
 /// Adds up a sequence of numbers with units.

@@ -88,7 +88,7 @@ impl From<std::io::Error> for Failed {
 fn confidential(name: &str) -> Result<Option<String>, Failed> {
     let variable = format!("ONCEFLIGHT_{}", name.to_ascii_uppercase());
     if let Some(text) = env::var_os(&variable) {
-        let wrong = |_| Failed::Usage(format!("{variable} isn't text"));
+        let wrong = |_| Failed::Usage(format!("{variable} is not valid UTF-8"));
         return text.into_string().map(Some).map_err(wrong);
     }
     let Some(folder) = env::var_os("CREDENTIALS_DIRECTORY") else { return Ok(None) };

@@ -72,7 +72,7 @@ impl CheckClient<'_> {
                 let why = error.source().map_or(String::new(), |source| format!(": {source}"));
                 format!("{error}{why}")
             }),
-            Err(_) => Err("it took too long".into()),
+            Err(_) => Err("the request timed out".into()),
         }
     }
 

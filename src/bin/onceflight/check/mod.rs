@@ -73,7 +73,7 @@ impl Check<'_> {
         let first = self.send(Some(&key), body)?;
         print_row("once", &first)?;
         if !first.status.is_success() {
-            let why = "the request has to succeed before anything can be said about repeating it";
+            let why = "the request has to succeed before its repetition can be checked";
             return Err(Failed::Run(why.into()));
         }
         self.operations += 1;
@@ -120,7 +120,7 @@ impl Check<'_> {
     fn lost(&mut self) -> Result<(), Failed> {
         let (key, body) = (key()?, &self.client.0.body);
         self.client.send_and_disconnect(&key, body).map_err(|fault| self.failed(&fault))?;
-        print_row("a lost connection", &"no answer, as was wanted")?;
+        print_row("a lost connection", &"no response, as intended")?;
         self.operations += 1;
         let mut retry = self.send(Some(&key), body)?;
         for _ in 1..MAX_RETRIES {
@@ -163,7 +163,7 @@ impl Check<'_> {
     }
 
     fn failed(&self, fault: &Fault) -> Failed {
-        Failed::Run(format!("{} gave no answer: {fault}", self.client.0.url).into())
+        Failed::Run(format!("{} did not respond: {fault}", self.client.0.url).into())
     }
 }
 

@@ -106,9 +106,9 @@ impl CheckOptions {
             [Method::POST, Method::PATCH, Method::PUT, Method::DELETE].contains(&method);
         require(takes_key, "--method: keys are for POST, PATCH, PUT and DELETE")?;
         require((2..=MAX_PARALLEL).contains(&parallel), "--parallel: from 2 to 100 requests")?;
-        require(!timeout.is_zero(), "--timeout: no answer arrives within 0")?;
+        require(!timeout.is_zero(), "--timeout must be longer than 0")?;
         let other_body = other_body.map_or_else(|| changed(&body), String::into_bytes);
-        require(other_body != body, "--other-body: it has to differ from the body")?;
+        require(other_body != body, "--other-body must differ from the body")?;
         if matches!(body.first(), Some(b'{' | b'[')) {
             let json = HeaderValue::from_static("application/json");
             headers.entry(CONTENT_TYPE).or_insert(json);

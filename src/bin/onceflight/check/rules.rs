@@ -78,23 +78,23 @@ impl Evaluation {
                 Ok(response) if response.status.is_success() => successes.push(response),
                 Ok(response) if response.status == StatusCode::CONFLICT => {}
                 Ok(response) => {
-                    self.neither(format!("one of several at once is {}, not 409", code(response)));
+                    self.neither(format!("a concurrent request is {}, not 409", code(response)));
                 }
                 Err(fault) => {
-                    self.neither(format!("one of several at once has no answer: {fault}"));
+                    self.neither(format!("a concurrent request has no response: {fault}"));
                 }
             }
         }
         let Some(first) = successes.first() else {
-            return self.neither("none of several at once succeeds".into());
+            return self.neither("no concurrent request succeeds".into());
         };
         if successes.iter().any(|response| response.body != first.body) {
-            let why = "several at once have different responses, so more than one was executed";
+            let why = "concurrent requests have different responses, so more than one was executed";
             return self.neither(why.into());
         }
         let created = successes.iter().filter(|it| it.status == StatusCode::CREATED).count();
         if self.creates && created > 1 {
-            let why = format!("{created} of several at once are 201, not one");
+            let why = format!("{created} concurrent requests are 201, not one");
             self.created_then_ok.add(why);
         }
     }

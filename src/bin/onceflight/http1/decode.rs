@@ -95,7 +95,7 @@ impl Decoder {
                         return Ok((!trailers.is_empty()).then(|| Frame::trailers(trailers)));
                     }
                     *left -= line.len() + 2;
-                    let (name, value) = trailer(&line).ok_or("a trailer can't be read")?;
+                    let (name, value) = trailer(&line).ok_or("a trailer is malformed")?;
                     trailers.try_append(name, value).map_err(|_| "there are too many trailers")?;
                 }
             }
@@ -106,7 +106,11 @@ impl Decoder {
 /// Takes a line of at most `max` bytes, and returns it without its CRLF.
 fn line(read: &mut Bytes, max: usize) -> Result<Option<Bytes>, &'static str> {
     let Some(end) = memchr::memchr(b'\n', &read[..read.len().min(max)]) else {
-        return if read.len() < max { Ok(None) } else { Err("a line of the body is too long") };
+        return if read.len() < max {
+            Ok(None)
+        } else {
+            Err("a chunk header or trailer is too long")
+        };
     };
     if !read[..end].strip_suffix(b"\r").is_some_and(is_text) {
         return Err("a line of the body has a control character, or doesn't end in CRLF");

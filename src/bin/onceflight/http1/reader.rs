@@ -93,7 +93,7 @@ impl<S: AsyncRead + Unpin> Reader<S> {
         cx: &mut Context<'_>,
         parse: impl Fn(&mut Bytes) -> Result<Option<H>, ParseError>,
     ) -> Poll<Result<H, HeadError>> {
-        assert!(self.has_ended(), "the rest of a body would be taken for a head");
+        assert!(self.has_ended(), "the previous body must be consumed first");
         loop {
             // Some programs send an empty line after a body.
             while let [b'\n', rest @ ..] | [b'\r', b'\n', rest @ ..] = &self.read[..] {

@@ -256,7 +256,7 @@ impl Writer {
             _ if data.is_empty() => return,
             Framing::Length(left) => match left.checked_sub(data.len() as u64) {
                 Some(rest) => *left = rest,
-                None => return self.abort("the body is longer than its head says".into()),
+                None => return self.abort("the body is longer than its Content-Length".into()),
             },
             Framing::Chunks => {
                 let _ = write!(self.small, "{:X}\r\n", data.len());
@@ -274,7 +274,7 @@ impl Writer {
 
     fn end(&mut self, trailers: Option<&HeaderMap>) {
         match self.framing {
-            Framing::Length(_) => self.abort("the body is shorter than its head says".into()),
+            Framing::Length(_) => self.abort("the body is shorter than its Content-Length".into()),
             Framing::Chunks => {
                 self.put(b"0\r\n");
                 for (name, value) in trailers.into_iter().flatten() {

@@ -45,7 +45,7 @@ impl http_body::Body for Body {
         let source = match &mut *self {
             Self::Whole(bytes) if bytes.is_empty() => return Poll::Ready(None),
             Self::Whole(bytes) => return Poll::Ready(Some(Ok(Frame::data(mem::take(bytes))))),
-            Self::Cut => return Poll::Ready(Some(Err("the body has broken off".into()))),
+            Self::Cut => return Poll::Ready(Some(Err("the body is truncated".into()))),
             Self::Streaming(source) => source,
         };
         let frame = ready!(source.poll_frame(cx));

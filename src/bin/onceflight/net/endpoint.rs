@@ -55,7 +55,7 @@ impl Endpoint {
     /// Fails if the URL is invalid, or if no trusted CA is found.
     pub fn new(url: &str, ours: Option<Arc<Certificate>>) -> Result<Self, String> {
         if ours.is_some() && !url.to_ascii_lowercase().starts_with("https://") {
-            return Err("it has to be https:// to be shown a certificate".into());
+            return Err("a client certificate requires an https:// URL".into());
         }
         // nginx writes `http://unix:/run/site.sock`. `http://unix:80` is a host of that name.
         let rest = url.split_once("://unix:").filter(|(_, rest)| rest.starts_with(['/', '.']));
@@ -70,7 +70,7 @@ impl Endpoint {
         let (path, target) = socket.split_once(':').unwrap_or((socket, ""));
         let target = if target.is_empty() { "/" } else { target };
         let target = target.parse().ok().filter(|_| target.starts_with('/') && !path.is_empty());
-        let target = target.ok_or("it has to be unix:/PATH, or unix:/PATH:/PREFIX")?;
+        let target = target.ok_or("expected unix:/PATH or unix:/PATH:/PREFIX")?;
         SockAddr::unix(path).map_err(|error| format!("{path}: {error}"))?;
         let authority = HeaderValue::from_static("localhost");
         Ok(Self { address: Address::Socket(path.into()), authority, target, tls: None })
@@ -81,14 +81,14 @@ impl Endpoint {
         let authority = url.authority().filter(|authority| !authority.host().is_empty());
         let (Some(scheme @ ("http" | "https")), Some(authority)) = (url.scheme_str(), authority)
         else {
-            return Err("it has to be http://HOST[:PORT][/PATH], https://, or unix:/PATH".into());
+            return Err("expected http://HOST[:PORT][/PATH], https://, or unix:/PATH".into());
         };
         if authority.as_str().contains('@') {
-            return Err("it can't have a user".into());
+            return Err("the URL must not contain a user name".into());
         }
         let port = authority.as_str()[authority.host().len()..].trim_start_matches(':');
         if !port.is_empty() && authority.port_u16().is_none_or(|port| port == 0) {
-            return Err(format!("{port} is no port: ports are 1 to 65535"));
+            return Err(format!("{port} is not a port; expected 1 to 65535"));
         }
         let host = authority.host().trim_start_matches('[').trim_end_matches(']').to_owned();
         let tls = if scheme == "https" {

@@ -81,7 +81,7 @@ fn certified(flags: &str, certificate: &str, key: &str) -> Result<CertifiedKey, 
     let text = read(key).map_err(wrong_key)?;
     if text.windows(9).any(|word| word == b"ENCRYPTED") {
         return Err(format!(
-            "{flags}-key: {key} has a passphrase; write the key without one by openssl pkey -in {key}"
+            "{flags}-key: {key} has a passphrase; remove it with openssl pkey -in {key}"
         ));
     }
     let secret = PrivateKeyDer::from_pem_slice(&text).map_err(wrong_key)?;

@@ -116,7 +116,7 @@ fn list_unknown(selection: &Selection, out: &mut impl Write) -> Result<ExitCode,
         let why = match (note, last_failure) {
             (Some(note), Some(failure)) if note != failure => format!("{note}: {failure}"),
             (Some(text), _) | (_, Some(text)) => text.clone(),
-            (None, None) => "its process said nothing".into(),
+            (None, None) => "no failure was recorded".into(),
         };
         let (key, since) = (names::options(key), since.unwrap_or_default());
         writeln!(out, "{key}\t{since}attempt {attempt}\t{}", why.escape_debug())?;
@@ -256,11 +256,11 @@ fn state(selection: &Selection, record: &Record) -> Result<String, Error> {
     Ok(match (record.state, record.lease_left) {
         (RecordState::InProgress, Some(Duration::ZERO)) => "lost: it may have been executed".into(),
         (RecordState::InProgress, Some(left)) => {
-            format!("in progress, safe for {} if nobody renews it", seconds(left))
+            format!("in progress, lease expires in {}", seconds(left))
         }
         (RecordState::InProgress, None) => "in progress".into(),
         (RecordState::Completed, _) => "completed".into(),
-        (RecordState::Released, _) => "cancelled, with something left for the next attempt".into(),
+        (RecordState::Released, _) => "cancelled, with state kept for the next attempt".into(),
     })
 }
 

@@ -137,7 +137,7 @@ impl Handler for Board {
             sleep(WORK).await;
             let mut counts = self.0.subscribe();
             let _ = timeout(TIMEOUT, counts.wait_for(|now| now.arrived >= now.expected)).await;
-            let line = format!("the backend's answer to {} {}", request.method(), request.uri());
+            let line = format!("the backend's response to {} {}", request.method(), request.uri());
             text(StatusCode::OK, line)
         })
     }

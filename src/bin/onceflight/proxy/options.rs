@@ -507,7 +507,7 @@ impl ProxyOptions {
             let names = self.settings.values(flag);
             if !names.is_empty() {
                 log::warn!(
-                    "--{flag} {}: that may say who asks. Visitors who differ in it share a page \
+                    "--{flag} {}: that may identify the user. Visitors who differ in it share a page \
                      only if the backend says Cache-Control: public, or --public names the page",
                     names.join(", ")
                 );

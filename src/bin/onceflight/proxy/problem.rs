@@ -127,7 +127,7 @@ pub fn for_operator(response: &mut Response<Reply>, store: &dyn Any) {
                 .into(),
         ),
         Problem::Overloaded => (
-            "There is no room for the request",
+            "The proxy has no capacity for the request",
             format!(
                 "Nothing was executed: {}. Send it again later, with the same key.",
                 limit(response.extensions().get())
@@ -136,7 +136,7 @@ pub fn for_operator(response: &mut Response<Reply>, store: &dyn Any) {
         Problem::ResponseNotKept(status) => (
             "The request was executed, but its response wasn't kept",
             format!(
-                "The request was executed, with the status {}. Its response broke off, was a stream of events, was too large, or staff have \
+                "The request was executed, with the status {}. Its response was truncated, was a stream of events, was too large, or an operator has \
                  settled the request or dropped the response. Look up the result, and don't send the request again. For the proxy's \
                  operator: --max-body, --max-body-memory and --max-kept limit what is kept, and the log says if one of them was reached.",
                 status.as_u16()

@@ -18,13 +18,13 @@ use crate::server::{Client, Reply};
 /// even if nothing was sent.
 pub fn role(proxy: &Proxy, counts: &CoreCounts, noted: &Extensions) -> Role {
     let (error, refusal) = (noted.get::<Error>(), noted.get::<Problem>());
-    let overloaded = || log::warn!("a request with a key is refused: {}", problem::limit(error));
+    let overloaded = || log::warn!("a request with a key was rejected: {}", problem::limit(error));
     match error.map(|error| (error.kind(), error)) {
         Some((ErrorKind::Store, error)) => {
             counts.store_errors.add();
             log::error!("{error}");
         }
-        Some((ErrorKind::Stale, error)) => log::warn!("an execution was overtaken: {error}"),
+        Some((ErrorKind::Stale, error)) => log::warn!("an execution was superseded: {error}"),
         Some((ErrorKind::Invalid, error)) => log::warn!("{error}"),
         Some((ErrorKind::Overloaded, _)) => overloaded(),
         None if refusal == Some(&Problem::Overloaded) => overloaded(),
@@ -64,7 +64,7 @@ pub fn request(
             )
         };
         log::warn!(
-            "{method} {} was answered 409: nobody knows whether an earlier request with its key was executed. {remedy}",
+            "{method} {} was answered 409: it is unknown whether an earlier request with its key was executed. {remedy}",
             uri.path()
         );
     }

@@ -143,7 +143,7 @@ fn backend(
     let wrong = |why: String| Failed::Usage(format!("--backend: {why}"));
     let endpoint = Endpoint::new(url, certificate).map_err(wrong)?;
     if endpoint.target.query().is_some() {
-        return Err(wrong("it can't have a query".into()));
+        return Err(wrong("the URL must not contain a query".into()));
     }
     Ok(Backend {
         prefix: endpoint.target.path().trim_end_matches('/').into(),
@@ -162,7 +162,7 @@ fn backend(
 /// the store get a quarter, with a minimum for low limits.
 fn share_files(max_clients: Option<usize>) -> (ConnectionLimit, usize) {
     let all = rlimit::increase_nofile_limit(u64::MAX).unwrap_or_else(|error| {
-        log::warn!("the number of files can't be raised: {error}");
+        log::warn!("cannot raise the file descriptor limit: {error}");
         1024
     });
     let all = usize::try_from(all).unwrap_or(usize::MAX);
@@ -195,10 +195,12 @@ fn table(options: &ProxyOptions) -> Result<IdempotencyTable, Failed> {
         log::warn!("a key is kept for {ttl:?} only (--ttl). A later retry is executed again");
     }
     if options.take_over {
-        log::info!("a request whose execution got no answer is executed again when it is repeated");
+        log::info!(
+            "a request whose execution got no response is executed again when it is retried"
+        );
     } else {
         log::info!(
-            "a request whose execution got no answer isn't executed again, but answered 409. {}",
+            "a request whose execution got no response is not executed again; its retries get 409. {}",
             problem::REMEDY
         );
     }

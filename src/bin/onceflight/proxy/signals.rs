@@ -61,19 +61,19 @@ fn read_again(arguments: &[OsString], proxy: &Proxy) -> Result<ProxyOptions, Fai
 pub fn stop(options: &ProxyOptions, proxy: &Proxy, clients: &Connections) {
     proxy.is_stopping.store(true, Relaxed);
     if !options.shutdown_delay.is_zero() {
-        log::info!("going in {:?}: until then, all are answered", options.shutdown_delay);
+        log::info!("stopping in {:?}; requests are served until then", options.shutdown_delay);
         thread::sleep(options.shutdown_delay);
     }
     let began = Instant::now();
     let left = || options.drain.saturating_sub(began.elapsed());
     if proxy.is_inherited {
         // The next proxy starts only after this one exits, so new clients must still be served.
-        log::info!("going, when those who are here now have left");
+        log::info!("stopping once the current clients have disconnected");
         // The other half of the time is reserved for those new clients.
         clients.dismiss_current(options.drain / 2);
     }
     clients.stop();
-    log::info!("stopping: what is in flight is finished first");
+    log::info!("stopping: finishing the requests in flight");
     let busy = clients.drain(left());
     if busy > 0 {
         return log::warn!("stopped, with {busy} requests still busy");
@@ -88,13 +88,15 @@ pub fn stop(options: &ProxyOptions, proxy: &Proxy, clients: &Connections) {
         thread::sleep(PAUSE);
     }
     if unsaved() > 0 {
-        log::info!("waiting for the store, which hasn't taken all responses");
+        log::info!("waiting for the store to accept the remaining responses");
     }
     while unsaved() > 0 && !left().is_zero() {
         thread::sleep(PAUSE);
     }
     match unsaved() {
         0 => log::info!("stopped"),
-        lost => log::warn!("stopped, and the store lacks {lost} responses that clients have got"),
+        lost => {
+            log::warn!("stopped, and the store lacks {lost} responses that clients have received");
+        }
     }
 }

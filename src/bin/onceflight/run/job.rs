@@ -191,9 +191,9 @@ fn not_started(options: &Options, error: &io::Error) -> Exit {
     }
     let is_file = std::path::Path::new(options.program()).is_file();
     let hint = match (is_file, name.contains('/')) {
-        (true, true) => "its first line names a program that isn't there".into(),
+        (true, true) => "the interpreter in its first line does not exist".into(),
         (true, false) => format!("write ./{name}"),
-        _ if name.contains([' ', '=']) => "for a line of the shell, write sh -c 'LINE'".into(),
+        _ if name.contains([' ', '=']) => "for a shell command, write sh -c 'LINE'".into(),
         (false, true) => "there is no such file".into(),
         (false, false) => "it isn't in PATH".into(),
     };

@@ -68,7 +68,7 @@ impl Head {
     pub const LEN: usize = 13;
 
     pub fn encode(kind: u8, at: u64, content: &[u8], to: &mut Vec<u8>) {
-        let len = u32::try_from(content.len()).expect("pieces are short");
+        let len = u32::try_from(content.len()).expect("chunks are at most 64 KiB");
         to.push(kind);
         to.extend(at.to_le_bytes());
         to.extend(len.to_le_bytes());
@@ -187,7 +187,7 @@ impl Printer {
             let missing = chunk.at - self.shown;
             self.has_gap = true;
             notify(format_args!(
-                "{missing} bytes of output are left out here: the store has its beginning and end"
+                "{missing} bytes of output are left out here, because the store keeps only the beginning and end"
             ));
         }
         let to = if chunk.stream == Stream::Out { &self.out } else { &self.err };
@@ -218,7 +218,7 @@ impl Printer {
     pub fn reset_output(&mut self) {
         (self.stdout_len, self.has_gap) = (0, false);
         if std::mem::take(&mut self.shown) > 0 {
-            notify("that run has no result; the output begins anew");
+            notify("that run has no result; the output restarts");
         }
     }
 }

@@ -26,7 +26,7 @@ pub fn zone(name: &str) -> Result<TimeZone, String> {
     match name {
         "UTC" | "utc" => Ok(TimeZone::utc()),
         "localtime" => {
-            Err("machines may differ in that; name a zone, such as Europe/Berlin".into())
+            Err("local time may differ between machines; name a zone, such as Europe/Berlin".into())
         }
         _ => TimeZone::from_posix_tz(name).map_err(|_| {
             "this machine has no such zone; write it like Europe/Berlin, and install tzdata".into()

@@ -50,7 +50,7 @@ impl Run {
             command: is_compared.then(|| slot::command_hash(options, &id)),
             id,
             epoch: held.epoch,
-            host: whoami::hostname().unwrap_or_else(|_| "a machine without a name".into()),
+            host: whoami::hostname().unwrap_or_else(|_| "unknown host".into()),
             process: std::process::id().into(),
             invoked_at: options.invoked_at,
             since: options::now(),

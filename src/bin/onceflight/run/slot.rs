@@ -79,7 +79,7 @@ pub(super) fn make_private(directory: &Path) -> io::Result<()> {
 pub fn default_store() -> io::Result<String> {
     let file = state_directory()?.join("run.db");
     let text = file.to_str().ok_or_else(|| {
-        io::Error::other(format!("{} isn't text; set XDG_STATE_HOME", file.display()))
+        io::Error::other(format!("{} is not valid UTF-8; set XDG_STATE_HOME", file.display()))
     })?;
     Ok(format!("sqlite:{text}"))
 }
@@ -93,7 +93,7 @@ pub(super) fn open_store(options: &Options) -> Result<Arc<dyn Store>, Error> {
     let directory = state_directory().map_err(failed)?;
     make_private(&directory).map_err(|error| {
         let way_out = "set XDG_STATE_HOME, or add --store";
-        Error::store(format!("{} can't be made: {error}; {way_out}", directory.display()))
+        Error::store(format!("{} cannot be created: {error}; {way_out}", directory.display()))
     })?;
     store::open(&default_store().map_err(failed)?)
 }

@@ -224,7 +224,7 @@ impl Waiter<'_> {
         if was_unavailable {
             self.recovered_at = Some(Instant::now());
             if options.verbose {
-                notify("the store answers again");
+                notify("the store is available again");
             }
         }
         match claimed {
@@ -264,7 +264,7 @@ impl Waiter<'_> {
             options.at_most_once || self.run.as_ref().is_some_and(|run| run.at_most_once);
         if has_waited && grant.attempt == 1 && at_most_once {
             let _ = release_grant();
-            let why = "the store has nothing any more of the run that this command has waited for; check what it has done";
+            let why = "the store has lost the record of the run that this command was waiting for; check whether it took effect";
             return fail(exit::UNKNOWN, why);
         }
         let last = Run::named_in(grant.checkpoint.as_deref());
@@ -459,7 +459,7 @@ impl Waiter<'_> {
     /// Handles a store failure while following. Returns the pause before the next claim.
     fn on_outage(&mut self, error: &Error) -> Result<Duration, NoLead> {
         if self.options.verbose && self.unavailable_since.is_none() {
-            notify(format_args!("goes on waiting, though the store is away: {error}"));
+            notify(format_args!("still waiting, although the store is unavailable: {error}"));
         }
         let outage = self.unavailable_since.get_or_insert_with(Instant::now).elapsed();
         if outage < self.options.outage_timeout()

@@ -27,7 +27,7 @@ pub async fn accept(
 ) {
     let listener = match Listener::from_std(listener) {
         Ok(listener) => listener,
-        Err(error) => return log::error!("no client can be let in: {error}"),
+        Err(error) => return log::error!("cannot accept connections: {error}"),
     };
     let mut stopped = pin!(connections.stopped());
     while let Either::Right(((stream, address), _)) =
@@ -72,7 +72,7 @@ async fn next(listener: &Listener) -> (TcpStream, SocketAddr) {
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
                 if !has_warned {
-                    log::warn!("no client can be let in: {error}");
+                    log::warn!("cannot accept connections: {error}");
                     has_warned = true;
                 }
                 // The process is probably out of file descriptors, and must poll for a free one.
@@ -105,7 +105,7 @@ async fn handshake(
             Some((Stream::tls(stream), is_http2))
         }
         Ok(Err(error)) => {
-            log::debug!("{}: no TLS connection: {error}", client.address);
+            log::debug!("{}: TLS handshake failed: {error}", client.address);
             None
         }
         Err(_) => None,

@@ -166,7 +166,7 @@ impl State {
         if !self.has_warned {
             self.has_warned = true;
             log::warn!(
-                "{max} clients are connected, and this process may open no more files than that, except those that the \
+                "{max} clients are connected, which uses all file descriptors except those that the \
                  backend and the store need: idle clients are disconnected. Raise the limit: ulimit -n, or LimitNOFILE \
                  of systemd"
             );

@@ -162,7 +162,7 @@ impl<'p> Http1Connection<'p> {
         let is_idle = !self.in_head && client.has_requested();
         ready!(self.idle_timer.poll(cx, if is_idle { self.limit.max(IDLE) } else { self.limit }));
         let late =
-            || End::Reject(StatusCode::REQUEST_TIMEOUT, "the request came too slowly".into());
+            || End::Reject(StatusCode::REQUEST_TIMEOUT, "timed out reading the request".into());
         Poll::Ready(if in_head { late() } else { End::Close })
     }
 

@@ -18,16 +18,16 @@ impl Page {
         undecided: Option<usize>,
     ) -> fmt::Result {
         let (metrics, keyed) = (&proxy.metrics, proxy.table().stats());
-        self.family("requests_total", "Requests answered, by how.", "role", metrics.roles())?;
+        self.family("requests_total", "Responses, by role.", "role", metrics.roles())?;
         let statuses = (100..1000).map(|status| (status, metrics.sum(|it| &it.statuses[status])));
         let statuses = statuses.filter(|(_, count)| *count > 0);
-        self.family("responses_total", "Requests answered, by status.", "status", statuses)?;
+        self.family("responses_total", "Responses, by status.", "status", statuses)?;
         if let Some(keys) = undecided {
-            let help = "Keys that wait for a decision: nobody knows whether they were executed.";
+            let help = "Keys whose outcome is unknown and that need an operator's decision.";
             self.single("undecided_keys", help, keys)?;
         }
         let problems = metrics.problems.lock().clone();
-        self.family("problems_total", "Requests refused, by why.", "type", problems)?;
+        self.family("problems_total", "Rejected requests, by problem type.", "type", problems)?;
         let requests = metrics.sum(|it| &it.backend_requests);
         self.single("backend_requests_total", "Requests to the backend.", requests)?;
         let failures = [
@@ -38,17 +38,22 @@ impl Page {
         let help = "Requests that the backend gave no response to.";
         self.family("backend_failures_total", help, "reason", failures)?;
         let errors = metrics.sum(|it| &it.store_errors);
-        self.single("store_errors_total", "Requests that the store failed.", errors)?;
+        self.single("store_errors_total", "Requests that failed because of the store.", errors)?;
         let [in_flight, waiting] = metrics.now();
         let kinds = |coalesced, keyed| [("coalesced", coalesced), ("keyed", keyed)];
-        self.family("in_flight", "Executions now.", "kind", kinds(in_flight, keyed.in_flight))?;
+        self.family(
+            "in_flight",
+            "Executions in flight.",
+            "kind",
+            kinds(in_flight, keyed.in_flight),
+        )?;
         let help = "Requests that wait for another.";
         self.family("waiting", help, "kind", kinds(waiting, keyed.waiting))?;
         let help = "Executions of a key whose earlier one was lost.";
         self.single("takeovers_total", help, keyed.takeovers)?;
         let help = "Responses kept by --window-ms.";
         self.single("window_bytes", help, proxy.coalesce.window_bytes())?;
-        self.single("body_bytes", "Memory taken by bodies.", proxy.memory.used())?;
+        self.single("body_bytes", "Memory used by buffered bodies.", proxy.memory.used())?;
         self.single("connections", "Clients connected.", clients)?;
         self.observed(proxy)?;
         self.histogram(proxy)

@@ -37,7 +37,7 @@ impl Source for Download {
     fn poll_frame(&mut self, cx: &mut Context<'_>) -> Polled {
         let Poll::Ready(frame) = self.connection.protocol.poll_frame(cx) else {
             ready!(self.connection.idle_timer.poll(cx, self.limit));
-            let why = "the backend is silent in the midst of its response";
+            let why = "the backend timed out during its response body";
             log::warn!("{why}");
             return Poll::Ready(Some(Err(io::Error::new(io::ErrorKind::TimedOut, why).into())));
         };

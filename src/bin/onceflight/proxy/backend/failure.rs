@@ -127,7 +127,7 @@ impl fmt::Display for Failure {
             Self::Closed(why) | Self::Broken(why) => {
                 write!(f, "the backend gave no response: {why}")
             }
-            Self::Cut { is_slow: true } => f.write_str("the request came too slowly"),
+            Self::Cut { is_slow: true } => f.write_str("timed out reading the request"),
             Self::Cut { is_slow: false } => f.write_str("the request ended too early"),
         }
     }

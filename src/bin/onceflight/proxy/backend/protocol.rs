@@ -31,7 +31,10 @@ const MAX_HEAD: usize = 512 << 10;
 /// The maximum number of interim responses. Each restarts the timeout, so they must be bounded.
 const MAX_INTERIM: u32 = 64;
 
-#[allow(clippy::large_enum_variant, reason = "it lies in a box, and most are of the larger kind")]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "it is boxed, and the larger variant is the common one"
+)]
 pub enum Protocol {
     Http1(Http1),
     /// The last field is the body of the current response.
@@ -187,7 +190,7 @@ impl Http1 {
                 }
                 interim += 1;
                 if interim > MAX_INTERIM {
-                    let why = "its interim responses have no end";
+                    let why = "too many interim responses";
                     return Poll::Ready(Err(Failure::Broken(why.into())));
                 }
                 on_interim(response.parts);

@@ -208,12 +208,12 @@ impl CallerCookies {
         let names = names.join(", ");
         match &self.caller_cookie {
             None => log::warn!(
-                "whose key it is, all cookies say together ({names}). If a page changes one of them, a retry may be executed again: say by \
-                 --caller-cookie NAME which one says who is logged in"
+                "keys are scoped by all cookies together ({names}). If a page changes one of them, a retry may be executed again: use \
+                 --caller-cookie NAME to name the login cookie"
             ),
             Some(cookie) => log::warn!(
-                "a key came with the cookies {names}, and without {cookie}, which --caller-cookie names. If that isn't the cookie that says who \
-                 is logged in, customers with the same key get each other's answers"
+                "a key came with the cookies {names}, and without {cookie}, which --caller-cookie names. If that is not the login \
+                 cookie, users with the same key get each other's responses"
             ),
         }
     }

@@ -254,7 +254,7 @@ impl Visit {
             findings.must_count(&name, "it may have come from a login");
         }
         for (name, _) in self.visitor.parts.iter().filter(|_| is_private) {
-            findings.must_count(name, "an answer with it was private");
+            findings.must_count(name, "a response with it was private");
         }
         let page = findings.pages.get_mut(&self.path).filter(|_| request.method == Method::GET)?;
         if let (Some(names), Some(needs_public)) = (&self.split, joins)
