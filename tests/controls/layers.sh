@@ -51,11 +51,11 @@ broken stream-ended readers::no_reader_depends_on_another coalesce/reader.rs \
     's/let wakes_all = Waker::from\(Arc::clone\(&self\.fetch\)\);(\s+let polling = Polling\(&self\);\s+let polled)/let wakes_all = cx.waker().clone();$1/'
 broken stream-woken readers::nobody_is_woken_in_vain coalesce/reader.rs 's/if was_woken/if false/'
 broken stream-unbounded readers::who_is_too_far_behind_is_cut_off_alone_and_delays_nobody coalesce/buffer.rs 's/while !self\.fits\(len, most\.saturating_mul\(BEHIND\)\) && self\.cut\(\) \{\}//'
-control stream-reset proxy connections::an_upload_by_http_2_that_is_refused_is_told_why \
+control stream-reset proxy connections::rejected_http_2_upload_receives_its_response \
     src/bin/onceflight/server/upload.rs 's/if !body\.is_end_stream\(\) =>/if false =>/'
-control lost-at-the-end proxy backend::an_order_takes_no_connection_that_the_backend_may_be_closing \
+control lost-at-the-end proxy backend::unsafe_request_avoids_connections_that_may_be_closing \
     src/bin/onceflight/proxy/backend/pool.rs 's/let lasts = .*?;/let lasts = true;/'
-control late-from-the-start proxy backend::each_request_has_the_backends_time_for_itself \
+control late-from-the-start proxy backend::backend_timeout_restarts_for_each_request \
     src/bin/onceflight/proxy/backend/connection.rs 's/(full timeout\.\s+)activity\.restart\(\);/$1if activity.since().is_none() { activity.restart() }/'
-control stream-crowded proxy connections::an_upload_by_http_2_that_nobody_reads_stops_no_other \
+control stream-crowded proxy connections::unread_http_2_upload_blocks_no_other_stream \
     src/bin/onceflight/server/http2.rs 's/MAX_UNREAD: u32 = 1 << 20/MAX_UNREAD: u32 = 64 << 20/'

@@ -1,4 +1,4 @@
-//! Client sessions: a retry is answered again and executed once.
+//! Client sessions: a retried request is executed once, and its response is replayed.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -18,7 +18,7 @@ const ANSWERS: [&str; 2] = [
     r#"{"src":"n1","dest":"c1","body":{"type":"write_ok","in_reply_to":2,"msg_id":1}}"#,
 ];
 
-/// The node after the sample, as it is printed, without a newline at its end.
+/// Returns the node after it has processed the printed sample, which has no final newline.
 fn started() -> Node {
     static NODE: LazyLock<PathBuf> = LazyLock::new(|| example::build("maelstrom_kv"));
     let mut node = Node::start(&NODE, &[]);
@@ -27,7 +27,7 @@ fn started() -> Node {
     node
 }
 
-/// The reply's body without its numbers.
+/// Sends a request, and returns the reply's body without its message IDs.
 fn ask(node: &mut Node, client: &str, seq: u64, mut request: Value) -> Value {
     request["client_id"] = client.into();
     request["seq"] = seq.into();

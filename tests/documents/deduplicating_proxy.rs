@@ -109,7 +109,7 @@ fn after_the_response_the_key_is_free() {
 }
 
 #[test]
-fn headers_that_affect_the_response_keep_requests_apart() {
+fn headers_that_affect_the_response_prevent_coalescing() {
     let backend = Backend::held();
     let proxy = Proxy::before(&backend, &[]);
     let url = proxy.url("/hot");

@@ -1,5 +1,5 @@
-//! An HTTP client that sends identical requests once: while one is in flight the others wait for its response, and
-//! for a moment after they still get it.
+//! An HTTP client sends identical requests once. Duplicates wait for the request in flight, and get
+//! its response for a short time afterwards.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -16,13 +16,13 @@ fn agent(terms: impl FnOnce(Builder) -> Builder) -> (Agent, Coalesce) {
     (agent.into(), coalesce)
 }
 
-/// The backend's answer: the number of the request, and what it was.
+/// Responds with the request's number and content.
 fn charge(agent: &Agent, url: &str, body: &str, wish: Wish) -> String {
     let mut response = agent.post(url).extension(wish).send(body).unwrap();
     response.body_mut().read_to_string().unwrap()
 }
 
-/// Sends so many identical requests; lets the backend answer once all but the first wait.
+/// Sends identical requests concurrently, and releases the backend once all duplicates wait.
 fn at_once(backend: &Backend, coalesce: &Coalesce, count: u64, send: impl Fn() -> String + Sync) {
     backend.hold();
     let before = backend.seen();
@@ -41,7 +41,7 @@ fn at_once(backend: &Backend, coalesce: &Coalesce, count: u64, send: impl Fn() -
     assert_eq!(backend.seen(), before + 1);
 }
 
-/// How it works: the first is sent, the others wait, and all have its response.
+/// The first request is sent, the others wait, and all get its response.
 #[test]
 fn s1_identical_requests_in_flight_are_sent_once() {
     let backend = Backend::held();
@@ -65,7 +65,7 @@ fn s2_method_url_and_body_say_which_requests_are_identical() {
     assert_eq!(backend.seen(), 4, "another method");
 }
 
-/// Nothing is left of a request once its time is over.
+/// A request's entry is removed when it expires.
 #[test]
 fn s3_what_was_tracked_is_removed() {
     let backend = Backend::held();
@@ -79,8 +79,8 @@ fn s3_what_was_tracked_is_removed() {
     }
 }
 
-/// The use cases: the second click of a double click comes when the first was answered. If it is of the same
-/// visitor, it finds the response for up to 500 ms; on a machine that took longer it clicks again.
+/// The second click of a double click arrives after the first response. For the same visitor, it
+/// gets that response for up to 500 ms. The test retries if the machine was slower.
 #[test]
 fn s4_the_second_click_of_a_double_click_finds_the_response() {
     let backend = Backend::held();
@@ -98,7 +98,7 @@ fn s4_the_second_click_of_a_double_click_finds_the_response() {
     }
 }
 
-/// Where the document has no visitors, equal isn't the same: three taps on "+1", or carts for three people.
+/// Without a visitor, equal requests may be distinct operations, such as three taps on "+1".
 #[test]
 fn s4_without_a_visitor_only_requests_in_flight_are_joined() {
     let backend = Backend::held();
@@ -110,7 +110,7 @@ fn s4_without_a_visitor_only_requests_in_flight_are_joined() {
     assert_eq!(backend.seen(), 3);
 }
 
-/// Globally on or off, by request, and with a key of one's own.
+/// Deduplication can be configured globally, per request, and with a custom key.
 #[test]
 fn s5_it_is_configured_globally_and_by_request() {
     let backend = Backend::held();
@@ -124,7 +124,8 @@ fn s5_it_is_configured_globally_and_by_request() {
     assert_eq!(send("100", custom()), send("200", custom()));
 }
 
-/// The functions, on the table under the client: hash, deduplicate with its four results, complete, cancel.
+/// The underlying table offers hashing, deduplication with four outcomes, completion and
+/// cancellation.
 #[test]
 fn s6_each_function_has_its_counterpart() {
     let hash = |body: &str| {

@@ -1,5 +1,5 @@
-//! Idempotency keys: a client generates a key for each operation, and however often the request is sent, the server
-//! executes it once.
+//! Idempotency keys: a client generates a key for each operation, and however often the request is
+//! sent, the server executes it once.
 
 use std::env;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -19,7 +19,7 @@ fn shop() -> Backend {
     Backend::start(|nth, _| text(StatusCode::CREATED, format!("order {nth}")))
 }
 
-/// The harness has it wait for minutes, so the preset's own wait is given again.
+/// Restores the preset's wait, which the harness overrides with several minutes.
 fn proxy(backend: &Backend, store: &str) -> Proxy {
     Proxy::before(backend, &["--created-then-ok", "--wait-ms", "0", "--store", store])
 }
@@ -54,7 +54,8 @@ fn s2_get_put_and_delete_need_no_key_and_post_does() {
     assert_eq!(backend.seen(), 3);
 }
 
-/// A retry after a timeout, a double click, and parallel requests to different instances of the server.
+/// A retry after a timeout, a double click, and parallel requests to different instances of the
+/// server.
 #[test]
 fn s3_whatever_causes_a_duplicate_it_is_executed_once() {
     let (backend, scratch) = (shop(), Scratch::new());
@@ -89,7 +90,7 @@ fn s4_and_s7_each_step_has_its_status() {
     assert_eq!((again.status, again.body), (200, first.body.clone()), "completed");
 }
 
-/// The sample, on a table over SQL: what `add_to_cart` returned, or why it can't be told.
+/// The sample on an SQL table. Returns the result of `add_to_cart`, or why there is none.
 fn add_item_to_cart(
     table: &IdempotencyTable,
     (user, item, key): (&str, &str, &str),
@@ -141,7 +142,7 @@ fn s5_an_item_is_added_to_a_cart_once() {
     assert_eq!(retry.unwrap(), "in stock");
 }
 
-/// The lock is the key's own: another key doesn't wait for it.
+/// Locks are per key, so a request with another key does not wait.
 #[test]
 fn s6_requests_with_other_keys_are_not_held_up() {
     let (backend, scratch) = (shop(), Scratch::new());
@@ -159,7 +160,7 @@ fn s6_requests_with_other_keys_are_not_held_up() {
     assert_eq!((all(held)[0].status, all(other)[0].status), (201, 201));
 }
 
-/// Over every store whose server is there: under `scripts/servers.sh run` Redis and Memcached are.
+/// Runs over every available store. `scripts/servers.sh run` provides Redis and Memcached.
 #[test]
 fn s8_all_instances_over_one_store_know_a_key() {
     let scratch = Scratch::new();

@@ -1,5 +1,5 @@
-//! What the product promises to do by default, subject by subject, as a user would try it: each module
-//! runs its subject's sample exactly as it is printed, then checks one statement after the other.
+//! Tests the documented default behaviour from a user's point of view. Each module runs its sample
+//! exactly as printed, and then checks each statement.
 
 #[path = "../support/example.rs"]
 mod example;

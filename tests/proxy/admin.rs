@@ -1,4 +1,4 @@
-//! What operators see: metrics and health.
+//! Metrics and health endpoints.
 
 use hyper::StatusCode;
 
@@ -6,7 +6,7 @@ use crate::harness::{Backend, Dead, Proxy, all, crowd, get};
 use crate::keyed::pay;
 use crate::server::text;
 
-/// The value of a line of the metrics.
+/// Returns the value of a metric.
 pub fn metric(proxy: &Proxy, name: &str) -> u64 {
     let reply = get(&proxy.admin_url("/metrics"));
     assert_eq!(reply.header("content-type"), "text/plain; version=0.0.4; charset=utf-8");
@@ -16,7 +16,7 @@ pub fn metric(proxy: &Proxy, name: &str) -> u64 {
 }
 
 #[test]
-fn metrics_count_requests_by_how_they_were_answered() {
+fn metrics_count_requests_by_role() {
     let backend = Backend::held();
     let proxy = Proxy::before(&backend, &["--admin", "127.0.0.1:0", "--window-ms", "600000"]);
     let url = proxy.url("/");
@@ -50,9 +50,9 @@ fn metrics_count_requests_by_how_they_were_answered() {
     }
 }
 
-/// Else a panel of the dashboard stays empty.
+/// A missing metric would leave a panel of the dashboard empty.
 #[test]
-fn the_dashboard_asks_for_metrics_that_there_are() {
+fn dashboard_queries_only_existing_metrics() {
     const DASHBOARD: &str = include_str!("../../docs/grafana.json");
     let backend = Backend::start(|_, _| text(StatusCode::OK, ""));
     let proxy = Proxy::before(&backend, &["--admin", "127.0.0.1:0"]);
@@ -60,13 +60,13 @@ fn the_dashboard_asks_for_metrics_that_there_are() {
         pay(&proxy.url("/orders"), "1", body);
     }
     let page = String::from_utf8(get(&proxy.admin_url("/metrics")).body).unwrap();
-    let told: Vec<_> = page.lines().filter_map(|line| line.split(['{', ' ']).next()).collect();
+    let reported: Vec<_> = page.lines().filter_map(|line| line.split(['{', ' ']).next()).collect();
     let is_part = |character: char| character.is_ascii_alphanumeric() || character == '_';
     let words = DASHBOARD.split(|character| !is_part(character));
     let names: Vec<_> = words.filter(|word| word.starts_with("onceflight_")).collect();
     assert!(!names.is_empty());
     for name in names {
-        assert!(told.contains(&name), "no {name} in {page}");
+        assert!(reported.contains(&name), "no {name} in {page}");
     }
 }
 
@@ -104,7 +104,7 @@ fn health_is_ok_until_it_stops() {
 
 /// `page.py` looks at the page in a browser.
 #[test]
-fn the_page_asks_for_what_it_shows() {
+fn status_page_fetches_its_data() {
     let backend = Backend::start(|_, _| text(StatusCode::OK, ""));
     let proxy = Proxy::before(&backend, &["--admin", "127.0.0.1:0"]);
     for _ in 0..3 {

@@ -28,7 +28,8 @@ fn shop() -> Backend {
     })
 }
 
-/// Six visitors at once, and then each of them again. `N` in the target and the cookies is the visitor's number.
+/// Sends six concurrent visitors, and then each of them again. `N` in the target and the cookies is
+/// replaced with the visitor's number.
 fn visit(shop: &Backend, proxy: &Proxy, target: &str, cookies: &'static str) {
     let url = proxy.url(target);
     let one = move |number: usize| {
@@ -53,7 +54,7 @@ fn flags(settings: &str) -> Vec<&str> {
 }
 
 #[test]
-fn what_keeps_visitors_of_equal_pages_apart_is_advised_and_works() {
+fn advice_names_irrelevant_differences_and_works() {
     let shop = shop();
     let mut proxy = Proxy::before(&shop, &OBSERVE);
     for target in ["/blog/tea", "/blog/milk?from=N", "/basket"] {
@@ -90,7 +91,7 @@ fn what_keeps_visitors_of_equal_pages_apart_is_advised_and_works() {
 }
 
 #[test]
-fn a_cookie_of_a_login_or_of_a_private_answer_is_never_advised() {
+fn login_and_private_cookies_are_never_advised() {
     let shop = shop();
     let proxy = Proxy::before(&shop, &OBSERVE);
     ask(Request::post(proxy.url("/login")).body("ada").unwrap());
@@ -141,7 +142,7 @@ fn the_cost_of_writes_is_shown_by_their_route() {
 }
 
 #[test]
-fn one_word_chooses_a_recipe() {
+fn recipe_is_selected_by_name() {
     let check = |name| run(&["proxy", "--check", "--backend", "unix:/a", "--recipe", name]);
     let said = String::from_utf8(check("joomla").stderr).unwrap();
     let names = said.split_once("expected one of ").unwrap().1.lines().next().unwrap();

@@ -1,4 +1,4 @@
-//! Backends that are dead, slow, or say more than can be shared.
+//! Backends that are down or slow, or whose responses are too large to share.
 
 use std::io::{Read, Write};
 use std::sync::{Arc, mpsc};
@@ -24,7 +24,7 @@ fn a_dead_backend_is_502_and_the_next_request_tries_again() {
         assert_eq!((reply.status, reply.role()), (502, "led"));
     }
 
-    // This one answers half a response, then hangs up: what has come is passed on, and its end isn't made up.
+    // This backend closes halfway through its response, which must be forwarded as truncated.
     let url = scripted(|_, mut stream| {
         read_head(&mut stream);
         stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\nhalf").unwrap();
@@ -39,7 +39,7 @@ fn a_slow_backend_is_504() {
     let proxy = Proxy::before(&backend, &["--backend-timeout-ms", "200"]);
     assert_eq!(get(&proxy.url("/")).status, 504);
 
-    // Slow in the middle of the body: it says that 100 bytes come, and sends 4.
+    // This backend declares 100 bytes, sends 4, and stalls.
     let url = scripted(|_, mut stream| {
         read_head(&mut stream);
         stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\nhalf").unwrap();
@@ -49,9 +49,9 @@ fn a_slow_backend_is_504() {
     assert!(Client::of(&proxy).say(GET).rest().ends_with("\r\n\r\nhalf"));
 }
 
-/// Catches a GET that is answered 504 at once: its connection knows of an earlier request's body, or of an interim response to it.
+/// The timer of an earlier request on the same connection must not cause an immediate 504.
 #[test]
-fn each_request_has_the_backends_time_for_itself() {
+fn backend_timeout_restarts_for_each_request() {
     let url = scripted(|number, mut stream| {
         while let head = read_head(&mut stream)
             && !head.is_empty()
@@ -80,7 +80,7 @@ fn each_request_has_the_backends_time_for_itself() {
 
 /// Events come when there are some.
 #[test]
-fn a_stream_of_events_may_be_quiet() {
+fn event_stream_has_no_idle_timeout() {
     let url = scripted(|_, mut stream| {
         read_head(&mut stream);
         stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n").unwrap();
@@ -112,9 +112,9 @@ fn a_backend_may_have_a_host_of_its_own() {
     );
 }
 
-/// It isn't silent as long as it says that there is more to come.
+/// A backend that sends interim responses is not idle.
 #[test]
-fn a_backend_that_takes_its_time_and_says_so_isnt_504() {
+fn interim_responses_restart_the_backend_timeout() {
     let url = scripted(|_, mut stream| {
         read_head(&mut stream);
         for _ in 0..4 {
@@ -152,15 +152,15 @@ fn a_response_over_the_limit_goes_whole_to_each_caller_and_is_not_shared() {
 }
 
 #[test]
-fn what_is_told_beforehand_not_to_be_shared_is_passed_on_as_it_comes() {
+fn unshareable_response_is_streamed() {
     for header in ["content-length: 9", "content-type: text/event-stream"] {
-        let (go_on, told) = mpsc::channel();
-        let told = Mutex::new(told);
+        let (go_on, reported) = mpsc::channel();
+        let reported = Mutex::new(reported);
         let url = scripted(move |_, mut stream| {
             read_head(&mut stream);
             write!(stream, "HTTP/1.1 200 OK\r\n{header}\r\n\r\none ").unwrap();
             for part in ["two ", "3"] {
-                told.lock().recv_timeout(LIMIT).expect("the part before has arrived");
+                reported.lock().recv_timeout(LIMIT).expect("the part before has arrived");
                 stream.write_all(part.as_bytes()).unwrap();
             }
         });
@@ -179,7 +179,7 @@ fn what_is_told_beforehand_not_to_be_shared_is_passed_on_as_it_comes() {
     }
 }
 
-/// A proxy, and what its backend says on each connection before it hangs up.
+/// Returns a proxy, and the bytes that its backend sends on each connection before closing.
 fn saying() -> (Proxy, Arc<Mutex<String>>) {
     let says = Arc::<Mutex<String>>::default();
     let answer = Arc::clone(&says);
@@ -213,7 +213,7 @@ fn every_way_to_end_a_body_is_understood() {
 }
 
 #[test]
-fn a_response_that_could_be_read_two_ways_is_502() {
+fn ambiguous_response_is_502() {
     let (proxy, says) = saying();
     for response in [
         "HTTP/1.1 200 OK\r\ncontent-length: 5\r\ncontent-length: 6\r\n\r\nhello!",
@@ -231,7 +231,7 @@ fn a_response_that_could_be_read_two_ways_is_502() {
 }
 
 #[test]
-fn a_response_without_a_body_tells_the_length_that_it_was_given() {
+fn bodyless_response_keeps_its_content_length() {
     let url = scripted(|_, mut stream| {
         for status in ["200 OK", "304 Not Modified"] {
             read_head(&mut stream);
@@ -243,7 +243,8 @@ fn a_response_without_a_body_tells_the_length_that_it_was_given() {
     let proxy = Proxy::start(&["--backend", &url]);
     let head = "HEAD / HTTP/1.1\r\nhost: x\r\n\r\n";
     let get = "GET / HTTP/1.1\r\nhost: x\r\n\r\n";
-    // All three on one connection, here and behind: the end of each is told without a body.
+    // All three requests use one connection on each side, so the framing must be right without a
+    // body.
     let said = Client::of(&proxy).say([head, get, get].concat()).finish();
     let responses: Vec<_> = said.split_terminator("\r\n\r\n").collect();
     let [head, unchanged, empty] = responses[..] else { panic!("{said}") };
@@ -253,7 +254,7 @@ fn a_response_without_a_body_tells_the_length_that_it_was_given() {
 }
 
 #[test]
-fn a_safe_request_is_sent_again_if_its_kept_connection_was_just_closed() {
+fn safe_request_is_retried_if_a_pooled_connection_closes() {
     let url = scripted(|_, mut stream| {
         read_head(&mut stream);
         stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok").unwrap();
@@ -268,7 +269,7 @@ fn a_safe_request_is_sent_again_if_its_kept_connection_was_just_closed() {
 }
 
 #[test]
-fn a_backend_with_http_1_0_leaves_its_clients_their_connection() {
+fn http_1_0_backend_does_not_close_client_connections() {
     let url = scripted(|_, mut stream| {
         let end = if read_head(&mut stream).contains("/a") { "content-length: 2\r\n" } else { "" };
         write!(stream, "HTTP/1.0 200 OK\r\n{end}\r\nok").unwrap();
@@ -282,7 +283,7 @@ fn a_backend_with_http_1_0_leaves_its_clients_their_connection() {
 }
 
 #[test]
-fn a_connection_on_which_somebody_is_signed_in_is_for_nobody_else() {
+fn authenticated_connection_is_not_pooled() {
     let url = scripted(|number, mut stream| {
         loop {
             let head = read_head(&mut stream);
@@ -311,8 +312,8 @@ fn a_connection_on_which_somebody_is_signed_in_is_for_nobody_else() {
     }
 }
 
-/// How many connections a backend gets for these requests, which say it after each response that it makes on one, and the statuses.
-/// Again, if it took so long that a connection counts as old.
+/// Returns the number of backend connections for these requests, and their statuses. The backend
+/// sends `says` with each response. This repeats if a connection became too old meanwhile.
 fn connections(says: &'static str, answers: usize, requests: [&str; 3]) -> (usize, [String; 3]) {
     loop {
         let (count, connections) = mpsc::channel();
@@ -336,15 +337,16 @@ fn connections(says: &'static str, answers: usize, requests: [&str; 3]) -> (usiz
 }
 
 #[test]
-fn a_kept_connection_is_used_again() {
+fn pooled_connection_is_reused() {
     let all_answered = ["200", "200", "200"].map(str::to_owned);
     assert_eq!(connections("", 3, [GET, GET, POST]), (1, all_answered.clone()));
     assert_eq!(connections("connection: Keep-Alive\r\n", 3, [POST; 3]), (1, all_answered));
 }
 
-/// As uWSGI does: it closes when the application has done what comes after a response. An order that is sent meanwhile is lost.
+/// Like uWSGI, this backend closes some time after its response, and loses a request that is sent
+/// meanwhile.
 #[test]
-fn an_order_takes_no_connection_that_the_backend_may_be_closing() {
+fn unsafe_request_avoids_connections_that_may_be_closing() {
     assert_eq!(connections("", 1, [POST; 3]), (3, ["200", "200", "200"].map(str::to_owned)));
 }
 
@@ -360,7 +362,7 @@ fn a_redirect_stays_at_the_proxy() {
     let url = format!("{}/shop", backend.url);
     for flags in [&[][..], &["--backend-host", "api.example.com"]] {
         let proxy = Proxy::start(&[&["--backend", &url], flags].concat());
-        for (target, told) in [
+        for (target, reported) in [
             ("http://HOST/shop/login?a", "http://HOST/login?a"),
             ("https://HOST/shop", "https://HOST/"),
             ("/shop/login", "/login"),
@@ -374,11 +376,11 @@ fn a_redirect_stays_at_the_proxy() {
         ] {
             let request = Request::get(proxy.url("/")).header("x-target", target);
             let reply = ask(request.body(String::new()).unwrap());
-            let told = match flags {
-                [] => told.replace("HOST", &proxy.address),
-                _ => told.replace("http://HOST", "").replace("https://HOST", ""),
+            let reported = match flags {
+                [] => reported.replace("HOST", &proxy.address),
+                _ => reported.replace("http://HOST", "").replace("https://HOST", ""),
             };
-            assert_eq!(reply.header("location"), told, "{target}");
+            assert_eq!(reply.header("location"), reported, "{target}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Two proxies in a row: the inner one knows what became of a key, and the outer one believes it.
+//! Two chained proxies, where the outer one adopts the inner one's decision about a key.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -11,14 +11,14 @@ use crate::harness::{Backend, Proxy, Scratch, read_head, run, scripted, wait_unt
 use crate::keyed::{HOST, pay, problem};
 use crate::server::text;
 
-/// The outer proxy and the inner one.
+/// Returns the outer and the inner proxy.
 fn chain(backend: &str, flags: &[&str]) -> (Proxy, Proxy) {
     let inner = Proxy::start(&[&["--backend", backend], flags].concat());
     let outer = Proxy::start(&["--backend", &inner.url("")]);
     (outer, inner)
 }
 
-/// Else the outer one takes the 504 for an unknown outcome, and the late response is lost to the client.
+/// The outer proxy must not treat the 504 as an unknown outcome, or the late response is lost.
 #[test]
 fn a_late_response_gets_through_two_proxies() {
     let backend = Backend::held();
@@ -34,9 +34,10 @@ fn a_late_response_gets_through_two_proxies() {
     assert_eq!(backend.seen(), 1);
 }
 
-/// Else an operator would have to free the key at both, and a client that has corrected its request would be refused.
+/// Otherwise an operator would have to evict the key twice, and a corrected request would be
+/// rejected.
 #[test]
-fn a_refusal_of_the_inner_proxy_isnt_kept_by_the_outer_one() {
+fn outer_proxy_does_not_store_an_inner_rejection() {
     let requests = Arc::new(AtomicUsize::new(0));
     let backend = scripted({
         let requests = Arc::clone(&requests);
@@ -67,7 +68,7 @@ fn a_refusal_of_the_inner_proxy_isnt_kept_by_the_outer_one() {
 
 /// Of one response, the application has said how long it is for.
 #[test]
-fn what_the_application_says_holds_at_both_proxies() {
+fn keep_header_applies_at_both_proxies() {
     let backend = Backend::start(|nth, _| {
         let mut response = text(StatusCode::OK, nth.to_string());
         response.headers_mut().insert("onceflight-keep", "no".parse().unwrap());
@@ -80,9 +81,9 @@ fn what_the_application_says_holds_at_both_proxies() {
     }
 }
 
-/// Else the outer one answers by a failure for as long as it keeps responses, although the next request would be executed.
+/// A stored failure would be replayed although the inner proxy would execute the next request.
 #[test]
-fn a_failure_that_was_shared_by_the_inner_proxy_isnt_kept_by_the_outer_one() {
+fn outer_proxy_does_not_store_a_shared_inner_failure() {
     let backend = Backend::start(|nth, _| {
         let status = if nth == 1 { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::CREATED };
         let mut response = text(status, nth.to_string());
@@ -103,9 +104,9 @@ fn a_failure_that_was_shared_by_the_inner_proxy_isnt_kept_by_the_outer_one() {
     assert_eq!((retry.status, &retry.body[..]), (201, &b"2\n"[..]));
 }
 
-/// Else it is kept for longer than the application has said.
+/// Storing the replay would extend the TTL that the application has set.
 #[test]
-fn a_replay_of_the_inner_proxy_isnt_kept_by_the_outer_one() {
+fn outer_proxy_does_not_store_an_inner_replay() {
     let backend = Backend::held();
     backend.release();
     let scratch = Scratch::new();

@@ -1,4 +1,4 @@
-//! `onceflight check`, against the proxy, whose keys count, and against servers that know nothing of them.
+//! `onceflight check` against the proxy, and against servers that ignore keys.
 
 use std::io::Write;
 use std::process::Stdio;
@@ -13,7 +13,7 @@ fn creating() -> Backend {
     Backend::start(|nth, _| text(StatusCode::CREATED, format!("order {nth}")))
 }
 
-/// The exit code, and what it says.
+/// Runs `check`, and returns its exit code and output.
 fn check(url: &str, flags: &[&str]) -> (Option<i32>, String) {
     let output = run(&[&["check", url, "--body", r#"{"cents":100}"#][..], flags].concat());
     (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
@@ -60,7 +60,7 @@ fn a_server_that_replays_follows_the_draft_standard() {
 }
 
 #[test]
-fn a_server_that_ignores_keys_is_found_out() {
+fn server_that_ignores_keys_fails() {
     let backend = creating();
     let (code, said) = check(&backend.url, &["--parallel", "2"]);
     assert_eq!(code, Some(1), "{said}");

@@ -1,5 +1,5 @@
-//! GET and HEAD without a key: who joins whom, and what is shared. The rules are in `tests/layers`. Here are the flags, and what only a
-//! proxy can get wrong.
+//! Coalescing of requests without a key. `tests/layers` covers the rules, and this module covers
+//! the flags and proxy-specific behaviour.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -59,9 +59,9 @@ fn a_thousand_at_once_are_one_execution_with_a_key_or_without() {
     assert_eq!(backend.seen(), 2);
 }
 
-/// Else a client gets the page that was meant for another address.
+/// Otherwise a client would get the page for another address.
 #[test]
-fn clients_are_told_apart_by_their_address_if_that_counts() {
+fn counted_client_address_prevents_coalescing() {
     for (flags, steps) in [
         (&[][..], (1, 2, 0, 0)),
         (&["--count-header", "X-Forwarded-For"], (2, 1, 0, 0)),
@@ -80,7 +80,7 @@ fn clients_are_told_apart_by_their_address_if_that_counts() {
 }
 
 #[test]
-fn past_its_wait_a_request_asks_again() {
+fn follower_is_forwarded_after_its_wait_timeout() {
     let backend = Backend::held();
     let proxy = Proxy::before(&backend, &["--wait-ms", "100"]);
     let url = proxy.url("/");
@@ -107,7 +107,7 @@ fn the_window_replays_a_response_without_a_body() {
 }
 
 #[test]
-fn a_5xx_is_shared_with_those_who_wait_and_not_kept() {
+fn a_5xx_is_shared_with_followers_and_not_cached() {
     let backend = Backend::start(|nth, _| {
         let status =
             if nth == 1 { StatusCode::INTERNAL_SERVER_ERROR } else { StatusCode::NOT_FOUND };
@@ -130,7 +130,7 @@ fn a_5xx_is_shared_with_those_who_wait_and_not_kept() {
 }
 
 #[test]
-fn requests_are_apart_for_as_long_as_is_said() {
+fn hit_for_pass_lasts_for_the_configured_time() {
     let backend = Backend::start(|_, _| {
         let mut response = text(StatusCode::OK, "");
         response.headers_mut().insert("cache-control", "private".parse().unwrap());
@@ -146,7 +146,7 @@ fn requests_are_apart_for_as_long_as_is_said() {
     }
 }
 
-/// The backend says to each page of another origin what it may do.
+/// The backend's preflight response depends on the origin.
 #[test]
 fn preflight_requests_reach_the_backend_each() {
     let backend = Backend::start(|_, request| {
@@ -174,7 +174,7 @@ fn preflight_requests_reach_the_backend_each() {
     assert_eq!(backend.seen(), 3);
 }
 
-/// The proxy leaves out what it can't read, and the page was made for that session.
+/// The proxy drops the malformed cookie, but the page belongs to that session.
 #[test]
 fn a_response_whose_cookie_cant_be_read_is_not_shared() {
     let url = scripted(|_, mut stream: TcpStream| {

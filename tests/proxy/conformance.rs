@@ -1,4 +1,4 @@
-//! The suite that every server with idempotency keys is put to, with the proxy as the server.
+//! Runs the idempotency conformance suite against the proxy.
 
 use std::env;
 use std::process::Command;
@@ -16,7 +16,7 @@ fn conforms(flags: &[&str]) {
     assert!(output.status.success(), "{}", output.status);
 }
 
-/// Over a server of `scripts/servers.sh`.
+/// Runs the suite over a server from `scripts/servers.sh`.
 fn conforms_over(variable: &str) {
     let store = env::var(variable)
         .unwrap_or_else(|_| panic!("no {variable}: run this under `scripts/servers.sh run`"));

@@ -1,4 +1,4 @@
-//! Clients that stay, that leave, and that make room for others.
+//! Client connections: keep-alive, disconnects and eviction.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -20,7 +20,7 @@ use crate::server::text;
 /// Of a thousand clients at once, most would wait a second for their connection.
 #[cfg(target_os = "linux")]
 #[test]
-fn as_many_clients_can_knock_at_once_as_the_system_allows() {
+fn listen_backlog_is_the_system_maximum() {
     let backend = Backend::start(|_, _| text(StatusCode::OK, ""));
     let proxy = Proxy::before(&backend, &[]);
     let port = proxy.url("").rsplit_once(':').unwrap().1.to_owned();
@@ -30,15 +30,15 @@ fn as_many_clients_can_knock_at_once_as_the_system_allows() {
         return;
     };
     let listed = String::from_utf8(listed.stdout).unwrap();
-    let most = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
+    let max = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
     assert!(!listed.is_empty());
     for socket in listed.lines() {
-        assert_eq!(socket.split_whitespace().nth(2), Some(most.trim()), "{socket}");
+        assert_eq!(socket.split_whitespace().nth(2), Some(max.trim()), "{socket}");
     }
 }
 
 #[test]
-fn idle_clients_make_room_where_files_run_out() {
+fn idle_clients_are_evicted_at_the_descriptor_limit() {
     let backend = Backend::start(|_, _| text(StatusCode::OK, ""));
     let scratch = Scratch::new();
     let store = scratch.store();
@@ -54,9 +54,9 @@ fn idle_clients_make_room_where_files_run_out() {
     assert!(metric(&proxy, "onceflight_connections") <= 96);
 }
 
-/// Catches a client that is never let in, since all others were busy when it came.
+/// A client must be admitted eventually, even if all others were busy when it connected.
 #[test]
-fn clients_that_become_idle_make_room_where_files_run_out() {
+fn clients_that_become_idle_are_evicted_at_the_descriptor_limit() {
     let backend = Backend::held();
     let proxy = Proxy::with_files(160, &["--backend", &backend.url]);
     let ask = |client: &mut Client, path: &str| {
@@ -92,8 +92,8 @@ fn clients_that_become_idle_make_room_where_files_run_out() {
     assert!(one_more.response().starts_with("HTTP/1.1 200 "));
 }
 
-/// A client with HTTP/2 that sends these frames, and answers pings, but not for ever. Says what it was answered, or how the
-/// proxy took its leave.
+/// An HTTP/2 client that sends the given frames, and acknowledges pings for a limited time. It
+/// prints the response, or how the proxy closed the connection.
 const HTTP_2: &str = r"
 import socket, sys
 host, port = sys.argv[1].split(':')
@@ -125,7 +125,7 @@ fn an_idle_client_with_http_2_is_disconnected_though_it_answers_pings() {
     assert_eq!(said, "PING GOAWAY\n", "{}", String::from_utf8_lossy(&client.stderr));
 }
 
-/// Else it holds a connection to the backend for as long as it answers pings.
+/// Otherwise the client could hold a backend connection by acknowledging pings.
 #[test]
 fn an_upload_by_http_2_that_stalls_ends() {
     let (events, ended) = mpsc::channel();
@@ -146,9 +146,9 @@ fn an_upload_by_http_2_that_stalls_ends() {
     assert_eq!(ended.recv_timeout(LIMIT), Ok(()));
 }
 
-/// Catches a response that is cut off while its client has sent only a part of its request, and listens.
+/// The response must not be aborted while the client reads it with its request unfinished.
 #[test]
-fn a_client_with_http_2_may_be_silent_while_its_response_comes() {
+fn http_2_upload_may_be_idle_while_the_response_progresses() {
     let url = scripted(move |_, mut stream: TcpStream| {
         read_head(&mut stream);
         stream.write_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n").unwrap();
@@ -167,9 +167,9 @@ fn a_client_with_http_2_may_be_silent_while_its_response_comes() {
     assert_eq!(String::from_utf8_lossy(&said).matches("tick").count(), 6);
 }
 
-/// Catches a client that hears nothing of a refusal: its stream was reset while the answer was on its way.
+/// Resetting the stream while the rejection is in flight would hide it from the client.
 #[test]
-fn an_upload_by_http_2_that_is_refused_is_told_why() {
+fn rejected_http_2_upload_receives_its_response() {
     let authority = Authority::new();
     let (certificate, key) = authority.issue("DNS:localhost");
     let [certificate, key] = [&certificate, &key].map(|path| path.to_str().unwrap());
@@ -190,9 +190,9 @@ fn an_upload_by_http_2_that_is_refused_is_told_why() {
     }
 }
 
-/// Catches an upload that waits for another one's backend.
+/// An upload must not wait for the backend of another stream.
 #[test]
-fn an_upload_by_http_2_that_nobody_reads_stops_no_other() {
+fn unread_http_2_upload_blocks_no_other_stream() {
     let authority = Authority::new();
     let (certificate, key) = authority.issue("DNS:localhost");
     let [certificate, key] = [&certificate, &key].map(|path| path.to_str().unwrap());
@@ -228,28 +228,29 @@ fn an_upload_by_http_2_that_nobody_reads_stops_no_other() {
     assert!(read.is_ok() && said == *b"done");
 }
 
-/// So long that the other upload is stuck before this one ends.
+/// This is large enough for the other upload to stall first.
 const SHORT: u64 = 24 << 20;
 
-/// A backend that answers nobody, and tells when a request has come (`true`) and when its connection has ended.
+/// Starts a backend that never responds. It reports each request with `true`, and the end of its
+/// connection with `false`.
 fn silent() -> (String, Receiver<bool>) {
-    let (events, told) = mpsc::channel();
+    let (events, reported) = mpsc::channel();
     let url = scripted(move |_, mut stream: TcpStream| {
         read_head(&mut stream);
         events.send(true).unwrap();
         let _ = stream.read(&mut [0]);
         let _ = events.send(false);
     });
-    (url, told)
+    (url, reported)
 }
 
-/// As a client without TLS: `the_backend_hears_when_the_last_client_has_left`.
+/// As a client without TLS: `last_client_disconnect_reaches_the_backend`.
 #[test]
-fn the_backend_hears_when_a_client_with_tls_has_left() {
+fn tls_client_disconnect_reaches_the_backend() {
     let authority = Authority::new();
     let (certificate, key) = authority.issue("DNS:localhost");
     let [certificate, key] = [&certificate, &key].map(|path| path.to_str().unwrap());
-    let (url, told) = silent();
+    let (url, reported) = silent();
     let proxy = Proxy::start(&["--backend", &url, "--tls-cert", certificate, "--tls-key", key]);
     for protocol in ["--http1.1", "--http2"] {
         let mut client = Command::new("curl")
@@ -257,16 +258,16 @@ fn the_backend_hears_when_a_client_with_tls_has_left() {
             .stderr(Stdio::null())
             .spawn()
             .expect("curl");
-        assert_eq!(told.recv_timeout(LIMIT), Ok(true), "{protocol}");
+        assert_eq!(reported.recv_timeout(LIMIT), Ok(true), "{protocol}");
         client.kill().unwrap();
         client.wait().unwrap();
-        assert_eq!(told.recv_timeout(LIMIT), Ok(false), "{protocol}");
+        assert_eq!(reported.recv_timeout(LIMIT), Ok(false), "{protocol}");
     }
 }
 
-/// Catches a client that hears nothing of work that was done: the response broke off before its head was sent.
+/// Without the head, the client would not learn that the request was executed.
 #[test]
-fn a_response_that_breaks_off_at_once_has_its_head() {
+fn head_is_sent_if_the_body_fails_immediately() {
     let url = scripted(|_, mut stream| {
         read_head(&mut stream);
         stream.write_all(b"HTTP/1.1 201 Created\r\ncontent-length: 5\r\n\r\n").unwrap();
@@ -281,7 +282,7 @@ fn a_response_that_breaks_off_at_once_has_its_head() {
 
 /// curl sends them as they are typed.
 #[test]
-fn a_url_with_a_character_that_cant_be_read_is_told_how_to_write_it() {
+fn invalid_url_character_is_rejected_with_its_encoding() {
     let backend = Backend::start(|_, request| text(StatusCode::OK, request.uri().to_string()));
     let proxy = Proxy::before(&backend, &[]);
     let ask = |target: &str| {

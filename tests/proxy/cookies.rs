@@ -1,4 +1,4 @@
-//! Whose key it is, where people are known by cookies.
+//! Key scoping for callers that are identified by cookies.
 
 mod unique;
 
@@ -13,7 +13,7 @@ use crate::server::text;
 
 const BY_SID: [&str; 2] = ["--caller-cookie", "sid"];
 
-/// Says how often it was asked to execute something, and sets the cookies that the request asks for.
+/// Starts a backend that reports its execution count, and sets the requested cookies.
 fn shop() -> Backend {
     Backend::start(|nth, request| {
         let mut response = text(StatusCode::CREATED, nth.to_string());
@@ -30,14 +30,14 @@ fn shop() -> Backend {
     })
 }
 
-/// With this cookie; the answer sets that one. Empty: none.
+/// Sends a request with the cookie `has`, whose response sets `gets`. Either may be empty.
 fn send(request: hyper::http::request::Builder, [has, gets]: [&str; 2]) -> Reply {
     let headers = [("cookie", has), ("x-set", gets)].into_iter().filter(|it| !it.1.is_empty());
     let request = headers.fold(request, |it, (name, value)| it.header(name, value));
     ask(request.header("host", HOST).body("").unwrap())
 }
 
-/// The order with that key: how it was answered.
+/// Places an order with this key, and returns its role.
 fn order(proxy: &Proxy, key: &str, cookies: [&str; 2]) -> String {
     let request = Request::post(proxy.url("/orders")).header("idempotency-key", key);
     let reply = send(request, cookies);
@@ -113,7 +113,7 @@ fn two_customers_with_one_key_order_twice() {
 }
 
 #[test]
-fn a_reload_doesnt_change_whose_key_it_is() {
+fn reload_does_not_change_key_scopes() {
     let (backend, scratch) = (shop(), Scratch::new());
     let (file, ada) = (scratch.file(), ["sid=ada; _ga=1", ""]);
     for [at_start, later] in [["", "count-cookie _ga"], ["count-cookie _ga", ""]] {
@@ -132,13 +132,14 @@ fn a_reload_doesnt_change_whose_key_it_is() {
 
 /// As Flask and Rails do, whose cookie has the session's content.
 #[test]
-fn a_key_is_found_when_an_answer_has_replaced_the_cookie() {
+fn key_is_found_after_a_response_replaces_the_cookie() {
     let backend = shop();
     let scratch = Scratch::new();
     let stored = ["--store", &scratch.store()];
     for flags in [&[][..], &BY_SID, &stored] {
         let proxy = Proxy::before(&backend, flags);
-        // By the answer to the key, which is the first cookie for a guest; then by that to another request.
+        // By the answer to the key, which is the first cookie for a guest; then by that to another
+        // request.
         assert_eq!(order(&proxy, "1", ["", "sid=a; path=/"]), "led");
         assert_eq!(order(&proxy, "1", ["sid=a", ""]), "replayed");
         assert_eq!(order(&proxy, "2", ["sid=a", "sid=b"]), "led");
@@ -198,7 +199,7 @@ fn a_browser_finds_its_keys_whatever_becomes_of_its_cookies() {
 
 /// A login may be another server's.
 #[test]
-fn a_badge_counts_beside_its_own_value() {
+fn tied_client_id_is_valid_only_with_its_session() {
     let backend = shop();
     let proxy = Proxy::before(&backend, &BY_SID);
     let mut browser = Browser::default();
@@ -209,9 +210,9 @@ fn a_badge_counts_beside_its_own_value() {
     assert_eq!(browser.order(&proxy, "1", ""), "replayed");
 }
 
-/// On the day that the proxy comes, all customers who are logged in are such.
+/// This applies to every logged-in user on the day that the proxy is introduced.
 #[test]
-fn answers_on_their_way_give_a_customer_one_badge() {
+fn concurrent_responses_issue_the_same_client_id() {
     let backend = shop();
     let proxy = Proxy::before(&backend, &BY_SID);
     assert_eq!(order(&proxy, "0", ["", ""]), "led");
@@ -232,7 +233,7 @@ fn a_caller_cookie_that_never_comes_is_named() {
 }
 
 #[test]
-fn a_customer_gets_the_own_answer_though_others_have_the_key() {
+fn customers_with_the_same_key_get_their_own_responses() {
     let backend = shop();
     let proxy = Proxy::before(&backend, &BY_SID);
     let mut ada = Browser::default();
@@ -244,7 +245,7 @@ fn a_customer_gets_the_own_answer_though_others_have_the_key() {
 }
 
 #[test]
-fn a_badge_lasts_as_long_as_the_sites_cookie() {
+fn client_id_lasts_as_long_as_the_session_cookie() {
     let backend = shop();
     let proxy = Proxy::before(&backend, &BY_SID);
     let count = |reply: &Reply| reply.headers.get_all("set-cookie").iter().count();
@@ -256,13 +257,16 @@ fn a_badge_lasts_as_long_as_the_sites_cookie() {
         "sid=a; Path=/shop; Max-Age=60; Secure; httponly; SameSite=None; Domain=shop.example";
     let reply = send(Request::get(proxy.url("/")), ["", site]);
     let cookies: Vec<_> = reply.headers.get_all("set-cookie").iter().collect();
-    let (badge, rest) = cookies[1].to_str().unwrap().split_once(';').unwrap();
-    assert_eq!((cookies[0].to_str().unwrap(), badge.len()), (site, "onceflight-sid=".len() + 80));
+    let (client_id, rest) = cookies[1].to_str().unwrap().split_once(';').unwrap();
+    assert_eq!(
+        (cookies[0].to_str().unwrap(), client_id.len()),
+        (site, "onceflight-sid=".len() + 80)
+    );
     assert_eq!(
         rest,
         " HttpOnly; Path=/shop; Max-Age=60; Secure; SameSite=None; Domain=shop.example"
     );
-    // Who has no value needs none, and neither does who keeps it. A cache would give it to others.
+    // A missing or unchanged cookie needs no client ID, and a cache would leak one.
     for (cookies, cached) in [
         (["", "lang=de"], "no-cache"),
         (["sid=a", "sid=a"], "no-cache"),
@@ -274,7 +278,7 @@ fn a_badge_lasts_as_long_as_the_sites_cookie() {
 }
 
 #[test]
-fn a_guest_whose_first_cookie_comes_with_another_answer_orders_once() {
+fn guest_orders_once_if_another_response_sets_the_first_cookie() {
     let (backend, scratch) = (shop(), Scratch::new());
     for flags in [&[][..], &BY_SID, &["--store", &scratch.store()]] {
         let proxy = Proxy::before(&backend, flags);
@@ -289,9 +293,9 @@ fn a_guest_whose_first_cookie_comes_with_another_answer_orders_once() {
     }
 }
 
-/// Whoever comes back from the bank may click again.
+/// A user who returns from the payment provider may click again.
 #[test]
-fn only_logins_come_between_a_client_and_its_keys() {
+fn only_a_login_separates_a_client_from_its_keys() {
     let backend = shop();
     let proxy = Proxy::before(&backend, &BY_SID);
     assert_eq!(order(&proxy, "1", ["sid=a", ""]), "led");
@@ -307,7 +311,7 @@ fn only_logins_come_between_a_client_and_its_keys() {
     assert_eq!(order(&proxy, "1", ["sid=f", ""]), "led");
 }
 
-/// What it knows of a customer who orders all day was each key with each value.
+/// Memory must not grow with the product of a customer's keys and sessions.
 #[cfg(target_os = "linux")]
 #[test]
 fn a_customer_with_many_orders_takes_little_memory() {
@@ -342,7 +346,7 @@ fn a_key_is_found_that_was_sent_with_a_cookie_just_replaced() {
 }
 
 #[test]
-fn nobody_finds_the_keys_of_somebody_else() {
+fn clients_never_find_other_clients_keys() {
     let backend = shop();
     let scratch = Scratch::new();
     let store = scratch.store();
@@ -351,13 +355,13 @@ fn nobody_finds_the_keys_of_somebody_else() {
     for flags in [&own[..], &stored] {
         let proxy = Proxy::before(&backend, flags);
         let door = if flags == own { "/enter" } else { "/account/login.php" };
-        // Whoever knew the cookie before the login finds nothing of the customer's, and the customer nothing of theirs.
+        // A client that knew the cookie before the login shares no keys with the customer.
         assert_eq!(order(&proxy, "1", ["sid=guest", ""]), "led");
         send(Request::post(proxy.url(door)), ["sid=guest", "sid=ada"]);
         assert_eq!(order(&proxy, "1", ["sid=ada", ""]), "led");
         assert_eq!(order(&proxy, "2", ["sid=ada", "sid=ada2"]), "led");
         assert_eq!(order(&proxy, "2", ["sid=guest", ""]), "led");
-        // After a logout, somebody else sits there.
+        // After a logout, another user may be at the computer.
         visit(&proxy, "/logout", ["sid=ada2", "sid=next"]);
         assert_eq!(order(&proxy, "2", ["sid=next", ""]), "led");
         visit(&proxy, "/", ["sid=ada2", "sid=; Max-Age=0"]);
@@ -398,9 +402,9 @@ fn a_guest_doesnt_find_the_keys_of_an_expired_customer() {
     }
 }
 
-/// The log and `inspect` print what records are called.
+/// The log and `inspect` print record keys.
 #[test]
-fn the_name_of_a_record_makes_no_badge() {
+fn client_id_cannot_be_forged_from_a_record_key() {
     let (backend, scratch) = (shop(), Scratch::new());
     let store = scratch.store();
     let proxy = Proxy::before(&backend, &["--store", &store]);
@@ -411,13 +415,13 @@ fn the_name_of_a_record_makes_no_badge() {
     let name = &listed[listed.find(&format!("1@{HOST}@")).expect(&listed)..];
     let id: String = name[HOST.len() + 3..].chars().take_while(char::is_ascii_hexdigit).collect();
     assert_eq!(id.len(), 32, "{listed}");
-    let badge = format!("sid=eve; onceflight={:032x}{:08x}{id}{:08x}", 7, 0, u32::MAX);
-    assert_eq!(order(&proxy, "1", [&badge, ""]), "led");
-    let badge = format!("sid=eve; onceflight={id}{:08x}", 0);
-    assert_eq!(order(&proxy, "1", [&badge, ""]), "led");
+    let client_id = format!("sid=eve; onceflight={:032x}{:08x}{id}{:08x}", 7, 0, u32::MAX);
+    assert_eq!(order(&proxy, "1", [&client_id, ""]), "led");
+    let client_id = format!("sid=eve; onceflight={id}{:08x}", 0);
+    assert_eq!(order(&proxy, "1", [&client_id, ""]), "led");
 }
 
-/// Nobody needs to know a customer's cookie for that.
+/// The operator does not need the customer's cookie.
 #[test]
 fn the_key_of_a_customer_is_evicted_by_its_url() {
     let backend = shop();
@@ -426,8 +430,8 @@ fn the_key_of_a_customer_is_evicted_by_its_url() {
     let proxy = Proxy::before(&backend, &["--store", &store]);
     let url = format!("http://{HOST}/orders");
     let by_url = ["--url", &url, "--key", "1"];
-    let operate = |verb: &str, flags: &[&str]| {
-        let output = run(&[&[verb, "--store", &store][..], flags].concat());
+    let operate = |subcommand: &str, flags: &[&str]| {
+        let output = run(&[&[subcommand, "--store", &store][..], flags].concat());
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };
     order(&proxy, "1", ["sid=ada", "sid=ada2"]);
@@ -444,7 +448,7 @@ fn the_key_of_a_customer_is_evicted_by_its_url() {
 
 /// Rails and Flask give a new cookie with each page that looks into the session.
 #[test]
-fn a_look_at_the_login_page_repeats_no_order() {
+fn viewing_the_login_page_repeats_no_order() {
     let backend = shop();
     for flags in [&["--login-pages", "my-account"][..], &BY_SID] {
         let proxy = Proxy::before(&backend, flags);
@@ -454,7 +458,7 @@ fn a_look_at_the_login_page_repeats_no_order() {
         ada.visit(&proxy, "/login", "sid=c");
         ada.visit(&proxy, "/my-account", "sid=d");
         assert_eq!(ada.order(&proxy, "1", ""), "replayed", "{flags:?}");
-        // A link in a mail, which logs in whoever follows it.
+        // This simulates a login link in an email.
         ada.send(Request::get(proxy.url("/login/7")).header("x-to", "/"), "sid=e");
         assert_eq!(ada.order(&proxy, "1", ""), "led", "{flags:?}");
     }
@@ -478,7 +482,7 @@ fn the_session_of_a_payment_is_no_login() {
 
 /// As Passport, Devise and Auth.js name the pages to which others send their users back.
 #[test]
-fn a_login_at_another_site_begins_anew() {
+fn oauth_login_starts_a_new_key_scope() {
     let backend = shop();
     let proxy = Proxy::before(&backend, &BY_SID);
     let mut browser = Browser::default();
@@ -492,7 +496,7 @@ fn a_login_at_another_site_begins_anew() {
 }
 
 #[test]
-fn two_applications_at_one_host_leave_each_other_their_badges() {
+fn two_applications_on_one_host_keep_separate_client_ids() {
     let backend = shop();
     let shop = Proxy::before(&backend, &BY_SID);
     let forum = Proxy::before(&backend, &["--caller-cookie", "forum"]);
@@ -503,9 +507,9 @@ fn two_applications_at_one_host_leave_each_other_their_badges() {
     assert_eq!(ada.order(&forum, "2", ""), "led");
     assert_eq!(ada.order(&shop, "2", ""), "replayed");
     assert_eq!(ada.order(&forum, "2", ""), "replayed");
-    // Builds before this one named all badges alike.
-    let badge = ada.0.remove("onceflight-sid").unwrap();
-    ada.0.insert("onceflight".into(), badge);
+    // Older releases used one name for all client IDs.
+    let client_id = ada.0.remove("onceflight-sid").unwrap();
+    ada.0.insert("onceflight".into(), client_id);
     assert_eq!(ada.order(&shop, "2", ""), "replayed");
 }
 
@@ -522,7 +526,7 @@ fn customers_have_their_own_keys_though_pages_ignore_their_cookie() {
 
 /// That of `WordPress` ends in a hash of the site's address.
 #[test]
-fn the_cookie_may_be_named_by_its_beginning() {
+fn caller_cookie_may_be_a_prefix() {
     let proxy = Proxy::before(&shop(), &["--caller-cookie", "logged_in_*"]);
     for (cookies, role) in [
         ("logged_in_5c01=ada; theme=dark", "led"),
@@ -534,7 +538,7 @@ fn the_cookie_may_be_named_by_its_beginning() {
 }
 
 #[test]
-fn a_badge_has_same_site_and_over_https_is_secure() {
+fn client_id_has_same_site_and_is_secure_over_https() {
     let proxy = Proxy::before(&shop(), &[]);
     order(&proxy, "1", ["", ""]);
     for (name, value, end) in [
@@ -543,13 +547,13 @@ fn a_badge_has_same_site_and_over_https_is_secure() {
         ("forwarded", "for=192.0.2.1;proto=https", "; SameSite=Lax; Secure"),
     ] {
         let reply = send(Request::get(proxy.url("/")).header(name, value), ["", "sid=a"]);
-        let badge = reply.headers.get_all("set-cookie").iter().next_back().unwrap();
-        assert!(badge.to_str().unwrap().ends_with(end), "{badge:?}");
+        let client_id = reply.headers.get_all("set-cookie").iter().next_back().unwrap();
+        assert!(client_id.to_str().unwrap().ends_with(end), "{client_id:?}");
     }
 }
 
 #[test]
-fn a_late_answer_brings_no_earlier_badge_back() {
+fn late_response_does_not_restore_an_old_client_id() {
     let backend = shop();
     let proxy = Proxy::before(&backend, &[]);
     let mut ada = Browser::default();
@@ -565,7 +569,7 @@ fn a_late_answer_brings_no_earlier_badge_back() {
 
 /// Two pages were asked for without cookies, and the slow one is answered after the order.
 #[test]
-fn a_slow_answer_of_the_first_visit_repeats_no_order() {
+fn slow_response_on_a_first_visit_repeats_no_order() {
     let backend = shop();
     for flags in [&[][..], &BY_SID] {
         for late in ["sid=b", "lang=de"] {

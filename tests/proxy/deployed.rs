@@ -1,4 +1,4 @@
-//! The proxy where it stands: in Kubernetes, behind nginx, and before an operator who changes its settings.
+//! Deployment scenarios: Kubernetes rollouts, nginx in front, and changed settings.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -19,14 +19,14 @@ use crate::keyed::{pay, problem};
 use crate::raw::Client;
 use crate::server::text;
 
-/// What stands behind the first `name` in the manual's deployment.
+/// Returns the value after the first `name` in the manual's deployment.
 fn deployed(name: &str) -> &'static str {
     let manual = include_str!("../../docs/proxy.md");
     let deployment = manual.split_once("kind: Deployment").unwrap().1;
     deployment.split_once(name).expect(name).1.lines().next().unwrap().trim()
 }
 
-/// The path of a probe, which asks the admin address.
+/// Returns the path of a probe on the admin address.
 fn probe(name: &str) -> &'static str {
     let (path, port) =
         deployed(name).split_once("path: ").unwrap().1.split_once(", port: ").unwrap();
@@ -34,9 +34,10 @@ fn probe(name: &str) -> &'static str {
     path
 }
 
-/// Plays the kubelet, with the manual's flags and probes. Only the addresses are others, and the delay has no end.
+/// Plays the kubelet, with the manual's flags and probes. Only the addresses are others, and the
+/// delay has no end.
 #[test]
-fn a_rollout_refuses_nobody() {
+fn rollout_rejects_no_request() {
     let scratch = Scratch::new();
     let socket = scratch.file();
     let site = UnixListener::bind(&socket).unwrap();
@@ -85,8 +86,8 @@ fn a_rollout_refuses_nobody() {
 
 /// nginx speaks HTTP/1.0 unless it is set otherwise.
 #[test]
-fn the_backend_hears_when_a_client_with_http_1_0_has_left() {
-    let (sender, heard) = mpsc::channel();
+fn http_1_0_client_disconnect_reaches_the_backend() {
+    let (sender, received) = mpsc::channel();
     let url = scripted(move |_, mut stream| {
         read_head(&mut stream);
         sender.send("request").unwrap();
@@ -96,13 +97,13 @@ fn the_backend_hears_when_a_client_with_http_1_0_has_left() {
     let proxy = Proxy::start(&["--backend", &url]);
     let mut nginx = Client::of(&proxy);
     nginx.say("GET /report HTTP/1.0\r\nhost: x\r\nconnection: close\r\n\r\n");
-    assert_eq!(heard.recv_timeout(LIMIT), Ok("request"));
+    assert_eq!(received.recv_timeout(LIMIT), Ok("request"));
     drop(nginx);
-    assert_eq!(heard.recv_timeout(LIMIT), Ok("end"));
+    assert_eq!(received.recv_timeout(LIMIT), Ok("end"));
 }
 
 #[test]
-fn a_client_with_http_1_0_that_says_no_more_gets_its_whole_response() {
+fn half_closed_http_1_0_client_gets_its_whole_response() {
     let backend = Backend::held();
     let proxy = Proxy::before(&backend, &[]);
     let mut client = Client::of(&proxy);
@@ -114,7 +115,7 @@ fn a_client_with_http_1_0_that_says_no_more_gets_its_whole_response() {
 }
 
 #[test]
-fn settings_are_checked_beside_a_running_proxy_and_nothing_is_made() {
+fn check_works_beside_a_running_proxy_and_creates_nothing() {
     let (scratch, dead) = (Scratch::new(), Dead::new());
     let running = Proxy::start(&["--backend", &dead.url]);
     let store = scratch.store();
@@ -210,7 +211,7 @@ fn the_stores_files_are_for_their_user_alone() {
     }
 }
 
-/// A way to the tests' Redis that carries nothing while it is cut. Its URL.
+/// Starts a relay to Redis that forwards nothing while `is_cut` is set, and returns its URL.
 fn redis_behind(is_cut: &Arc<AtomicBool>) -> String {
     let url = env::var("ONCEFLIGHT_TEST_REDIS").expect("run this under `scripts/servers.sh run`");
     let redis = url.rsplit(['@']).next().unwrap().trim_start_matches("redis://");
@@ -241,7 +242,7 @@ fn redis_behind(is_cut: &Arc<AtomicBool>) -> String {
 }
 
 #[test]
-fn at_its_end_the_proxy_waits_for_redis_to_take_a_response_that_a_client_has() {
+fn shutdown_waits_for_redis_to_store_a_delivered_response() {
     let is_cut = Arc::<AtomicBool>::default();
     let store = redis_behind(&is_cut);
     let backend = Backend::held();

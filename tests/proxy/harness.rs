@@ -1,4 +1,4 @@
-//! What the tests stand on: a backend that can be held, the proxy's process, and clients.
+//! The test harness: a backend that can be held, the proxy's process, and clients.
 
 use std::io::{BufRead, BufReader, Read};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -17,10 +17,10 @@ use socket2::{Domain, Socket, Type};
 
 use crate::server::{serve, text};
 
-/// Far more than anything here takes; whoever waits longer waits for something that won't come.
+/// The timeout for every wait, which only a hung test reaches.
 pub const LIMIT: Duration = Duration::from_secs(60);
 
-/// A server that counts its requests and, while it is held, answers none.
+/// A server that counts its requests, and does not respond while it is held.
 pub struct Backend {
     pub url: String,
     gate: Arc<Gate>,
@@ -34,7 +34,7 @@ struct Gate {
 }
 
 struct GateState {
-    /// How many may pass; more are held.
+    /// The number of requests that may pass. Later ones are held.
     open_to: usize,
     seen: usize,
 }
@@ -58,7 +58,7 @@ impl Backend {
         Self { url: format!("http://{address}"), gate }
     }
 
-    /// Says what it was asked; holds everybody back until it is released.
+    /// Starts a held backend that echoes each request.
     pub fn held() -> Self {
         let backend = Self::start(|nth, request| {
             let body = String::from_utf8_lossy(request.body());
@@ -71,7 +71,7 @@ impl Backend {
         backend
     }
 
-    /// From now on it answers nobody.
+    /// Holds all requests from now on.
     pub fn hold(&self) {
         self.let_pass(0);
     }
@@ -80,7 +80,7 @@ impl Backend {
         self.let_pass(usize::MAX);
     }
 
-    /// Answers those that came first, this many since it was started.
+    /// Releases the first `count` requests since the backend started.
     pub fn let_pass(&self, count: usize) {
         self.gate.state.lock().open_to = count;
         self.gate.changed.notify_all();
@@ -90,7 +90,7 @@ impl Backend {
         self.gate.state.lock().seen
     }
 
-    /// Returns when this many requests have been there.
+    /// Waits until this many requests have arrived.
     pub fn wait_for(&self, count: usize) {
         let mut state = self.gate.state.lock();
         let waited =
@@ -99,8 +99,8 @@ impl Backend {
     }
 }
 
-/// A backend that says what it is told to: each connection is given to `converse`, on a thread of its own,
-/// with its number, from 1. Its URL.
+/// Starts a scripted backend, and returns its URL. `converse` gets each connection and its number,
+/// starting at 1, on a new thread.
 pub fn scripted(converse: impl Fn(usize, TcpStream) + Send + Sync + 'static) -> String {
     listen(Arc::new(converse))
 }
@@ -117,7 +117,7 @@ fn listen(converse: Arc<dyn Fn(usize, TcpStream) + Send + Sync>) -> String {
     url
 }
 
-/// A backend that refuses every connection: its address is taken, and nobody listens.
+/// A backend that refuses all connections, because its socket is bound but not listening.
 pub struct Dead {
     pub url: String,
     #[allow(dead_code, reason = "it keeps the address")]
@@ -133,7 +133,7 @@ impl Dead {
     }
 }
 
-/// Reads the head of a request, which is all of one without a body. Empty: the proxy hung up.
+/// Reads a request head. The result is empty if the proxy has disconnected.
 pub fn read_head(stream: &mut TcpStream) -> String {
     let mut head = Vec::new();
     let mut byte = [0];
@@ -167,7 +167,7 @@ impl Proxy {
         Self::with(None, backend, flags)
     }
 
-    /// With a variable of its environment.
+    /// Starts a proxy with an additional environment variable.
     pub fn with(variable: Option<(&str, &str)>, backend: &Backend, flags: &[&str]) -> Self {
         Self::spawn(variable, &[&["--backend", &backend.url][..], flags].concat())
     }
@@ -176,20 +176,20 @@ impl Proxy {
         Self::spawn(None, flags)
     }
 
-    /// One that may open so many files.
-    pub fn with_files(most: u32, flags: &[&str]) -> Self {
+    /// Starts a proxy with a file descriptor limit.
+    pub fn with_files(max: u32, flags: &[&str]) -> Self {
         let mut shell = Command::new("sh");
         let program = env!("CARGO_BIN_EXE_onceflight");
-        shell.args(["-c", &format!("ulimit -n {most}; exec \"$0\" \"$@\""), program]);
+        shell.args(["-c", &format!("ulimit -n {max}; exec \"$0\" \"$@\""), program]);
         Self::run(piped(&mut shell), flags)
     }
 
-    /// Without flags that say otherwise no time limit of its own comes before [`LIMIT`].
+    /// Starts a proxy whose timeouts exceed [`LIMIT`], unless the flags override them.
     pub fn spawn(variable: Option<(&str, &str)>, flags: &[&str]) -> Self {
         Self::run(command(&[]).envs(variable), flags)
     }
 
-    /// One that logs only what its flags ask for.
+    /// Starts a proxy without trace logging.
     pub fn quiet(flags: &[&str]) -> Self {
         Self::spawn(Some(("RUST_LOG", "info")), flags)
     }
@@ -216,7 +216,7 @@ impl Proxy {
             stderr.lines().map_while(Result::ok).map(timeless).try_for_each(|it| lines.send(it))
         });
         let mut stdout = BufReader::new(child.stdout.take().unwrap());
-        let mut told = |what: &str| {
+        let mut reported = |what: &str| {
             let mut line = String::new();
             stdout.read_line(&mut line).unwrap();
             if flags.contains(&"json") {
@@ -225,8 +225,8 @@ impl Proxy {
             }
             line.strip_prefix(what).expect(what).trim_end().to_owned()
         };
-        let address = told("listening on ");
-        let admin = flags.contains(&"--admin").then(|| told("admin on "));
+        let address = reported("listening on ");
+        let admin = flags.contains(&"--admin").then(|| reported("admin on "));
         Self { address, admin, child, stderr: receiver }
     }
 
@@ -238,12 +238,12 @@ impl Proxy {
         format!("http://{}{target}", self.address)
     }
 
-    /// Returns once it has said that on stderr.
+    /// Waits until the proxy has logged this line.
     pub fn wait_for_line(&self, line: &str) {
         self.wait_for(|said| said == line);
     }
 
-    /// The next line on stderr that is one of these.
+    /// Returns the next log line that matches.
     pub fn wait_for(&self, is_one: impl Fn(&str) -> bool) -> String {
         loop {
             let line = self.stderr.recv_timeout(LIMIT).expect("another line on stderr");
@@ -253,21 +253,21 @@ impl Proxy {
         }
     }
 
-    /// What the next so many steps were: how many lead, wait, replay, ask alone.
+    /// Reads `count` steps, and returns how many lead, wait, replay and bypass.
     pub fn steps(&self, count: usize) -> (usize, usize, usize, usize) {
         let lines: Vec<_> = (0..count).map(|_| self.step()).collect();
         let of = |step| lines.iter().filter(|line| line.starts_with(step)).count();
         (of("Leads "), of("Waits "), of("Replays "), of("Alone "))
     }
 
-    /// Returns when so many requests with a key have asked the store.
+    /// Waits until `count` requests with a key have queried the store.
     pub fn wait_for_asks(&self, count: usize) {
         for _ in 0..count {
             while !self.step().starts_with("Asks ") {}
         }
     }
 
-    /// The next step of whichever request.
+    /// Returns the next step of any request.
     pub fn step(&self) -> String {
         loop {
             let line = self.stderr.recv_timeout(LIMIT).expect("another step on stderr");
@@ -283,7 +283,7 @@ impl Proxy {
         assert!(sent.success());
     }
 
-    /// How many bytes of its memory are in the machine's.
+    /// Returns the resident memory in bytes.
     #[cfg(target_os = "linux")]
     pub fn resident(&self) -> usize {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
@@ -291,7 +291,7 @@ impl Proxy {
         line.trim().trim_end_matches(" kB").parse::<usize>().unwrap() * 1024
     }
 
-    /// Ends it as a crash does.
+    /// Kills the proxy, to simulate a crash.
     pub fn kill(mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
@@ -301,10 +301,10 @@ impl Proxy {
         self.end().0
     }
 
-    /// Returns when it has ended: how, and what it said of late.
+    /// Waits for the exit, and returns the status and the remaining log lines.
     pub fn end(&mut self) -> (ExitStatus, Vec<String>) {
         let mut said = Vec::new();
-        // The end of stderr is the end of the process; its channel has a time limit, `wait` hasn't.
+        // Stderr closes when the process exits, and unlike `wait`, its channel supports a timeout.
         loop {
             match self.stderr.recv_timeout(LIMIT) {
                 Ok(line) => said.push(line),
@@ -324,7 +324,7 @@ impl Drop for Proxy {
     }
 }
 
-/// A directory of its own, gone at the end.
+/// A temporary directory that is removed on drop.
 pub struct Scratch(PathBuf);
 
 impl Scratch {
@@ -337,7 +337,7 @@ impl Scratch {
         Self(path)
     }
 
-    /// A store in it.
+    /// Returns the URL of an SQLite store in the directory.
     pub fn store(&self) -> String {
         format!("sqlite:{}", self.file())
     }
@@ -368,7 +368,7 @@ pub fn piped(command: &mut Command) -> &mut Command {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped())
 }
 
-/// A response, all of it.
+/// A fully read response.
 pub struct Reply {
     pub status: u16,
     pub headers: HeaderMap,
@@ -402,7 +402,7 @@ pub fn ask(request: Request<impl ureq::AsSendBody>) -> Reply {
         .timeout_recv_response(Some(LIMIT))
         .timeout_recv_body(Some(LIMIT))
         .timeout_send_body(Some(LIMIT))
-        // A debug build fills them byte by byte.
+        // The buffers are small because a debug build initialises them byte by byte.
         .input_buffer_size(8 << 10)
         .output_buffer_size(2 << 10)
         .build()
@@ -423,12 +423,12 @@ where
     (0..count).map(one).collect()
 }
 
-/// The box has a thread's code compiled once for all tests.
+/// Boxing the closure compiles the thread code once for all tests.
 fn in_thread(client: Box<dyn FnOnce() -> Reply + Send>) -> JoinHandle<Reply> {
     thread::spawn(client)
 }
 
-/// For what no event tells.
+/// Polls a condition that has no event.
 #[track_caller]
 pub fn wait_until(what: &str, mut is_there: impl FnMut() -> bool) {
     let began = Instant::now();

@@ -1,4 +1,4 @@
-//! What the proxy speaks: limits, and headers of one hop.
+//! Body limits and hop-by-hop headers.
 
 use std::io::Write;
 use std::sync::mpsc;
@@ -24,10 +24,10 @@ fn a_request_with_a_key_over_the_limit_is_413_and_never_reaches_the_backend() {
     let head = |len| {
         format!("POST / HTTP/1.1\r\nhost: x\r\nidempotency-key: \"2\"\r\ncontent-length: {len}\r\n")
     };
-    // Who asks before sending is refused before sending.
+    // A client that expects 100 (Continue) is rejected before it sends the body.
     let mut client = Client::of(&proxy);
     assert_eq!(client.say(head(1001) + "expect: 100-continue\r\n\r\n").hear(12), "HTTP/1.1 413");
-    // Who sends all of it before it reads isn't cut off, however much it is.
+    // A client that sends the whole body before reading is not reset, whatever the size.
     let len = 64 << 20;
     let mut client = Client::of(&proxy);
     client.0.write_all((head(len) + "\r\n").as_bytes()).unwrap();
@@ -44,7 +44,7 @@ fn a_request_with_a_key_over_the_limit_is_413_and_never_reaches_the_backend() {
 }
 
 #[test]
-fn headers_of_one_hop_stay_on_it() {
+fn hop_by_hop_headers_are_not_forwarded() {
     let (sender, receiver) = mpsc::channel();
     let backend = Backend::start(move |_, request| {
         sender.send(request.headers().clone()).unwrap();

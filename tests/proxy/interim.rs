@@ -1,4 +1,4 @@
-//! Interim responses (1xx): who gets them, when, and that they have an end.
+//! Forwarding and limits of interim responses (1xx).
 
 use std::io::{Read, Write};
 use std::iter;
@@ -14,7 +14,7 @@ use crate::raw::Client;
 const HINT: &str = "HTTP/1.1 103 Early Hints\r\nlink: </style.css>\r\n\r\n";
 const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
 
-/// A proxy whose backend answers with these bytes.
+/// Starts a proxy whose backend responds with these bytes.
 fn saying(answer: &'static str) -> Proxy {
     let url = scripted(move |_, mut stream| {
         while !read_head(&mut stream).is_empty() {
@@ -24,14 +24,14 @@ fn saying(answer: &'static str) -> Proxy {
     Proxy::start(&["--backend", &url])
 }
 
-/// A proxy whose backend sends a hint, and the response when it is told to.
+/// Starts a proxy whose backend sends an early hint, and the response on a signal.
 fn hinting() -> (Proxy, mpsc::Sender<()>) {
-    let (go_on, told) = mpsc::channel();
-    let told = Mutex::new(told);
+    let (go_on, reported) = mpsc::channel();
+    let reported = Mutex::new(reported);
     let url = scripted(move |_, mut stream| {
         read_head(&mut stream);
         stream.write_all(HINT.as_bytes()).unwrap();
-        told.lock().recv_timeout(LIMIT).expect("the hint has arrived");
+        reported.lock().recv_timeout(LIMIT).expect("the hint has arrived");
         stream.write_all(OK.as_bytes()).unwrap();
     });
     (Proxy::start(&["--backend", &url]), go_on)
@@ -42,7 +42,7 @@ fn request(line: &str) -> String {
 }
 
 #[test]
-fn a_hint_is_there_before_the_response() {
+fn early_hint_arrives_before_the_response() {
     let keyed = "POST / HTTP/1.1\r\nhost: x\r\nidempotency-key: \"1\"\r\nconnection: close\r\n\r\n";
     for request in [request("GET /"), request("OPTIONS /"), request("POST /"), keyed.into()] {
         let (proxy, go_on) = hinting();
@@ -56,7 +56,7 @@ fn a_hint_is_there_before_the_response() {
 }
 
 #[test]
-fn it_is_for_the_client_whose_request_reached_the_backend() {
+fn interim_response_goes_only_to_the_leader() {
     let (proxy, go_on) = hinting();
     let mut first = Client::of(&proxy);
     assert_eq!(first.say(request("GET /")).hear(HINT.len()), HINT);
@@ -80,7 +80,7 @@ fn it_is_for_the_client_whose_request_reached_the_backend() {
 }
 
 #[test]
-fn each_of_several_is_passed_on_without_what_is_of_one_hop() {
+fn interim_responses_are_forwarded_without_hop_by_hop_headers() {
     let proxy = saying(
         "HTTP/1.1 100 Continue\r\n\r\n\
          HTTP/1.1 102 Processing\r\nconnection: x-hop\r\nx-hop: 1\r\nkeep-alive: 1\r\nx-end: 1\r\n\r\n\
@@ -102,7 +102,7 @@ fn each_of_several_is_passed_on_without_what_is_of_one_hop() {
 }
 
 #[test]
-fn http_1_0_has_none() {
+fn http_1_0_client_gets_no_interim_response() {
     let proxy = saying(concat!(
         "HTTP/1.1 103 Early Hints\r\n\r\n",
         "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"
@@ -112,7 +112,7 @@ fn http_1_0_has_none() {
 }
 
 #[test]
-fn a_row_without_end_is_502() {
+fn endless_interim_responses_are_502() {
     let (ended, end) = mpsc::channel();
     let ended = Arc::new(Mutex::new(ended));
     let url = scripted(move |_, mut stream: TcpStream| {
@@ -132,12 +132,12 @@ fn a_row_without_end_is_502() {
 }
 
 #[test]
-fn who_asks_before_sending_is_answered_by_the_proxy_and_the_backend_never_is() {
+fn expect_continue_is_handled_by_the_proxy() {
     let (heads, got) = mpsc::channel();
     let url = scripted(move |_, mut stream| {
         heads.send(read_head(&mut stream)).unwrap();
         stream.read_exact(&mut [0; 2]).unwrap();
-        // A backend that goes by what it wasn't asked.
+        // This backend sends 417 although it has received no `Expect` header.
         let refusal =
             "HTTP/1.1 417 Expectation Failed\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
         stream.write_all(refusal.as_bytes()).unwrap();

@@ -1,5 +1,5 @@
-//! Requests with an `Idempotency-Key`, before a backend that knows nothing of it. The rules are in `conformance.rs`. Here are
-//! the flags and defaults that it doesn't use, and what only a proxy can get wrong.
+//! Requests with an `Idempotency-Key` to a backend that ignores it. `conformance.rs` covers the
+//! rules, and this module covers the remaining flags and proxy-specific behaviour.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -11,20 +11,20 @@ use crate::harness::{Backend, Dead, Proxy, Reply, Scratch, all, ask, crowd, read
 use crate::raw::Client;
 use crate::server::text;
 
-/// What clients call the backend.
+/// The backend's public host name.
 pub const HOST: &str = "shop.example";
 
-/// A POST with that key, which is quoted here.
+/// Sends a POST with this key in quotes.
 pub fn pay(url: &str, key: &str, body: &str) -> Reply {
     ask(order(url, key).body(body.to_owned()).unwrap())
 }
 
-/// Whichever proxy is asked, the host is the one that clients know.
+/// Builds a request with the public host, whichever proxy it goes to.
 fn order(url: &str, key: &str) -> hyper::http::request::Builder {
     Request::post(url).header("host", HOST).header("idempotency-key", format!("\"{key}\""))
 }
 
-/// Says which execution it was: its number, its attempt, what was sent.
+/// Starts a backend that echoes the execution's number, attempt and body.
 fn counting() -> Backend {
     Backend::start(|nth, request| {
         let attempt = request.headers().get("onceflight-attempt");
@@ -34,7 +34,7 @@ fn counting() -> Backend {
     })
 }
 
-/// The last part of a problem's type.
+/// Returns the last part of a problem's type.
 pub fn problem(reply: &Reply) -> String {
     assert_eq!(reply.header("content-type"), "application/problem+json");
     let body: serde_json::Value = serde_json::from_slice(&reply.body).unwrap();
@@ -44,7 +44,7 @@ pub fn problem(reply: &Reply) -> String {
 }
 
 #[test]
-fn another_header_may_say_who_calls() {
+fn scope_header_identifies_the_caller() {
     let proxy = Proxy::before(&counting(), &["--scope-header", "X-Tenant"]);
     let role = |who| {
         let request = order(&proxy.url("/orders"), "1").header("x-tenant", who);
@@ -86,7 +86,7 @@ fn the_same_key_at_another_host_is_another() {
         let said = at(&proxy, host);
         assert!(said.ends_with(answer), "{host}: {said}");
     }
-    // A URL as target says the host, whatever Host says; without any it is the backend's own.
+    // An absolute target overrides `Host`. Without either, the backend's host is used.
     let say = |request: String| Client::of(&proxy).say(request).rest();
     let key = "idempotency-key: \"1\"\r\nconnection: close\r\n\r\n";
     let said = say(format!("POST http://b.example/ HTTP/1.1\r\nhost: a.example\r\n{key}"));
@@ -112,9 +112,9 @@ fn the_same_key_at_another_host_is_another() {
     assert_eq!(backend.seen(), 7);
 }
 
-/// nginx, Envoy and Heroku say so after their server has read the request, and may still be at it.
+/// nginx, Envoy and Heroku send these statuses while their backend may still be working.
 #[test]
-fn what_a_gateway_got_no_answer_to_is_executed_again_only_if_that_is_wanted() {
+fn gateway_failure_is_repeated_only_with_take_over() {
     let backend = Backend::start(|_, request| {
         let status: u16 = request.uri().path()[1..4].parse().unwrap();
         let mut response = text(StatusCode::from_u16(status).unwrap(), "");
@@ -149,7 +149,7 @@ fn what_a_gateway_got_no_answer_to_is_executed_again_only_if_that_is_wanted() {
 }
 
 #[test]
-fn the_fence_grows_and_is_nobody_elses_to_say() {
+fn fence_grows_and_cannot_be_set_by_clients() {
     let backend = Backend::start(|nth, request| {
         let fence = request.headers().get_all("onceflight-fence");
         let fences: Vec<_> = fence.iter().map(|it| it.to_str().unwrap().to_owned()).collect();
@@ -169,7 +169,7 @@ fn the_fence_grows_and_is_nobody_elses_to_say() {
 }
 
 #[test]
-fn a_request_that_cant_be_passed_on_is_refused_by_a_problem_document() {
+fn invalid_keyed_request_gets_a_problem_document() {
     let backend = counting();
     let proxy = Proxy::before(&backend, &[]);
     let without_host = "POST / HTTP/1.1\r\nidempotency-key: 1\r\ncontent-length: 0\r\n\r\n";
@@ -197,7 +197,7 @@ fn a_backend_that_was_never_reached_frees_the_key() {
 }
 
 #[test]
-fn a_backend_that_hangs_up_may_have_executed_and_is_asked_once_only() {
+fn request_is_not_repeated_after_the_backend_disconnects() {
     let requests = Arc::new(AtomicUsize::new(0));
     let url = scripted({
         let requests = Arc::clone(&requests);
@@ -229,7 +229,7 @@ fn keys_outlive_the_proxy_in_a_store() {
     let flags = ["--store", &store, "--lease", "300ms", "--take-over"];
     let first = Proxy::before(&backend, &flags);
     assert_eq!(pay(&first.url("/"), "1", "tea").body, b"1: attempt 1, tea\n");
-    // One that is killed in the midst of an execution leaves it to whoever asks next.
+    // A proxy that is killed during an execution leaves the key to the next request.
     backend.hold();
     Client::of(&first)
         .say(format!("POST / HTTP/1.1\r\nhost: {HOST}\r\nidempotency-key: \"2\"\r\n\r\n"));

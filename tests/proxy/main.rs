@@ -1,9 +1,10 @@
-//! `onceflight proxy` and the operators' commands, run as a user runs them: processes of their own, and
-//! real sockets on both sides of the proxy.
+//! Tests the proxy and the operator commands as separate processes, with real sockets on both
+//! sides.
 //!
-//! Nothing here is slept for. The backend records each request and, while it is *held*, answers
-//! none; the proxy says on stderr what each request does (`--verbose`), and says that it waits only
-//! once it has joined. So a test knows that everybody is in place before it lets the backend go.
+//! The tests wait for events instead of sleeping. The backend records each request, and does not
+//! respond while it is *held*. The proxy logs each request's steps, and logs a wait only after the
+//! request has joined. A test therefore knows that all requests are in place before it releases the
+//! backend.
 
 mod admin;
 mod advice;
@@ -11,34 +12,34 @@ mod advice;
 #[allow(dead_code, reason = "shared")]
 mod authority;
 mod backend;
-mod behind;
+mod backend_connections;
+mod backend_kinds;
 mod chain;
 mod check;
 mod coalesced;
 mod conformance;
 mod connections;
 mod cookies;
+mod cors;
 mod deployed;
-mod ends;
+mod forwarding;
 mod harness;
 mod http;
 mod interim;
 mod keyed;
-mod line;
 mod malformed;
 mod memory;
 mod operate;
-mod operated;
-mod origins;
 mod outcomes;
-mod passed;
 mod process;
 #[path = "../support/random.rs"]
 #[allow(dead_code, reason = "shared")]
 mod random;
 mod raw;
+mod reload;
 mod server;
 mod settings;
 mod tenants;
 mod tls;
+mod truncation;
 mod visitors;

@@ -1,5 +1,5 @@
-//! Requests that no client would send, thousands of them: whatever comes, the proxy answers or closes,
-//! with no status but those it says it has, and goes on.
+//! Sends thousands of malformed requests. The proxy must respond with a documented status or close
+//! the connection, and keep running.
 
 use std::thread;
 
@@ -10,11 +10,11 @@ use crate::random::Random;
 use crate::raw::Client;
 use crate::server::text;
 
-/// What a run begins with; a failure names its own.
+/// The random seeds. A failure reports its seed.
 const SEEDS: std::ops::Range<u64> = 0..4;
 const REQUESTS: u64 = 400;
 
-/// Pieces of requests, right ones and wrong ones.
+/// Valid and invalid request fragments.
 const METHODS: &[&str] =
     &["GET", "HEAD", "POST", "PUT", "DELETE", "PATCH", "OPTIONS", "G\0T", "get", ""];
 const TARGETS: &[&str] =
@@ -67,20 +67,20 @@ const BODIES: &[&str] = &[
     "\0\0\0\0\0",
 ];
 
-/// What the proxy says by itself, and what the backend says.
+/// The statuses that the proxy or the backend may return.
 const STATED: [u16; 8] = [200, 100, 400, 408, 409, 413, 422, 431];
 
-/// Put together at random: a seed is all there is to say of a run.
+/// A request generator that is fully determined by its seed.
 struct Requests(Random);
 
 impl Requests {
-    fn any<'p>(&mut self, pieces: &[&'p str]) -> &'p str {
-        pieces[self.0.index(pieces.len())]
+    fn any<'p>(&mut self, chunks: &[&'p str]) -> &'p str {
+        chunks[self.0.index(chunks.len())]
     }
 
     /// The first of them, as a rule.
-    fn mostly<'p>(&mut self, pieces: &[&'p str]) -> &'p str {
-        if self.0.one_in(4) { self.any(pieces) } else { pieces[0] }
+    fn mostly<'p>(&mut self, chunks: &[&'p str]) -> &'p str {
+        if self.0.one_in(4) { self.any(chunks) } else { chunks[0] }
     }
 
     /// From the pieces; one of four has some of its bytes changed, cut out or doubled.
@@ -137,7 +137,7 @@ fn nothing_that_is_sent_makes_it_panic_hang_or_fail() {
     assert!(!said.iter().any(|line| line.contains("panicked")), "{said:?}");
 }
 
-/// How many requests the backend answered, and how many were refused.
+/// Returns how many requests the backend served, and how many were rejected.
 fn run(proxy: &str, seed: u64) -> (usize, usize) {
     let (mut answered, mut refused) = (0, 0);
     let mut requests = Requests(Random(seed));

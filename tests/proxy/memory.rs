@@ -1,5 +1,4 @@
-//! `--max-body-memory`: what all bodies together may take, who is refused or served otherwise past it, and
-//! that it comes back.
+//! `--max-body-memory`: the budget for all bodies, the behaviour at the limit, and its release.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::mpsc::{self, Sender};
@@ -16,17 +15,18 @@ use crate::server::text;
 
 const MB: usize = 1_000_000;
 
-/// Two bodies of 1 MB fit; but a quarter is for the responses of keys.
+/// Two bodies of 1 MB fit, but a quarter of the budget is reserved for keyed responses.
 const FLAGS: [&str; 6] =
     ["--max-body", "1000000", "--max-body-memory", "2000000", "--admin", "127.0.0.1:0"];
 
-/// Answers /held when it is told to, and any other path at once: with so many bytes as the query says.
+/// Starts a backend that responds with as many bytes as the query specifies. `/held` waits for a
+/// signal.
 fn holding() -> (Backend, Sender<()>) {
-    let (go_on, told) = mpsc::channel();
-    let told = Mutex::new(told);
+    let (go_on, reported) = mpsc::channel();
+    let reported = Mutex::new(reported);
     let backend = Backend::start(move |nth, request| {
         if request.uri().path() == "/held" {
-            told.lock().recv_timeout(LIMIT).expect("it is told to go on");
+            reported.lock().recv_timeout(LIMIT).expect("it is told to go on");
         }
         match request.uri().query() {
             Some(len) => Response::new(vec![b'y'; len.parse().unwrap()].into()),
@@ -40,12 +40,12 @@ fn used(proxy: &Proxy) -> usize {
     usize::try_from(metric(proxy, "onceflight_body_bytes")).unwrap()
 }
 
-/// Returns when that much is used. The proxy finds out by itself that a client has left.
+/// Waits until this much memory is in use. The proxy detects disconnects asynchronously.
 fn wait_for_use(proxy: &Proxy, bytes: usize) {
     wait_until(&format!("a use of {bytes} bytes"), || used(proxy) == bytes);
 }
 
-/// A client that has sent a request with a key and of that length, but for its last byte.
+/// Returns a client that has sent a keyed request of this length except for its last byte.
 fn hog(proxy: &Proxy, len: usize) -> Client {
     let before = used(proxy);
     let mut client = Client::of(proxy);
@@ -59,7 +59,7 @@ fn hog(proxy: &Proxy, len: usize) -> Client {
 }
 
 #[test]
-fn past_it_large_bodies_are_refused_and_large_responses_streamed() {
+fn at_the_limit_large_requests_are_rejected_and_large_responses_streamed() {
     let (backend, _) = holding();
     let proxy = Proxy::before(&backend, &FLAGS);
     assert_eq!(get(&proxy.url("/?800000")).role(), "led");
@@ -90,7 +90,7 @@ fn past_it_large_bodies_are_refused_and_large_responses_streamed() {
 }
 
 #[test]
-fn who_waits_for_a_response_that_finds_no_room_asks_alone() {
+fn followers_of_an_unbuffered_response_are_forwarded() {
     let (backend, go_on) = holding();
     let proxy = Proxy::before(&backend, &FLAGS);
     let _hog = hog(&proxy, MB);
@@ -107,7 +107,7 @@ fn who_waits_for_a_response_that_finds_no_room_asks_alone() {
 }
 
 #[test]
-fn when_it_is_spent_no_key_is_begun_and_the_rest_is_for_what_has_begun() {
+fn exhausted_budget_rejects_new_keys_and_serves_started_ones() {
     let (backend, go_on) = holding();
     let proxy = Proxy::before(&backend, &FLAGS);
     let targets = [250_000, 250_000, 600_000].map(|len| format!("/held?{len}"));
@@ -128,7 +128,7 @@ fn when_it_is_spent_no_key_is_begun_and_the_rest_is_for_what_has_begun() {
     assert_eq!((refused.header("retry-after"), refused.role()), ("1", "refused"));
     assert_eq!(backend.seen(), 3);
     assert_eq!(metric(&proxy, "onceflight_problems_total{type=\"overloaded\"}"), 1);
-    // What has no key goes its way.
+    // A request without a key is not affected.
     assert_eq!(ask(Request::post(proxy.url("/")).body("tea").unwrap()).role(), "alone");
     assert_eq!(get(&proxy.url("/?60000")).role(), "led");
 
@@ -150,7 +150,7 @@ fn when_it_is_spent_no_key_is_begun_and_the_rest_is_for_what_has_begun() {
 }
 
 #[test]
-fn a_replay_that_finds_no_room_is_for_later() {
+fn replay_without_memory_is_retryable() {
     let (backend, _) = holding();
     let proxy = Proxy::before(&backend, &FLAGS);
     let url = proxy.url("/?800000");
@@ -186,7 +186,7 @@ fn clients_that_leave_midway_leave_nothing_behind() {
     wait_until("its end", || metric(&proxy, "onceflight_in_flight{kind=\"keyed\"}") == 0);
     wait_for_use(&proxy, 0);
 
-    // In the midst of a response: who led, who joined, and whose response is a replay.
+    // A leader, a follower and a replayed client each disconnect during the response.
     let mut readers: Vec<_> = (0..3).map(|_| Client::of(&proxy)).collect();
     for reader in &mut readers {
         reader.say(&get);
@@ -204,7 +204,7 @@ fn clients_that_leave_midway_leave_nothing_behind() {
     wait_for_use(&proxy, 0);
 }
 
-/// How many of three GETs lead, and how many wait; what else was said before doesn't count.
+/// Returns how many of three GETs lead and how many wait, ignoring earlier steps.
 fn steps_of_gets(proxy: &Proxy) -> (usize, usize) {
     let (mut leads, mut waits) = (0, 0);
     while leads + waits < 3 {
@@ -216,7 +216,7 @@ fn steps_of_gets(proxy: &Proxy) -> (usize, usize) {
 }
 
 #[test]
-fn what_the_window_keeps_has_a_quarter_at_most() {
+fn window_uses_at_most_a_quarter_of_the_budget() {
     let (backend, _go_on) = holding();
     let proxy = Proxy::before(&backend, &[&FLAGS[..], &["--window-ms", "600000"]].concat());
     for page in 0..10 {
@@ -231,25 +231,29 @@ fn what_the_window_keeps_has_a_quarter_at_most() {
 }
 
 #[test]
-fn without_a_store_new_keys_are_refused_when_those_kept_take_too_much() {
+fn full_memory_store_rejects_new_keys() {
     let backend = Backend::start(|nth, _| Response::new(nth.to_string().repeat(30_000).into()));
     let proxy = Proxy::before(&backend, &["--max-kept", "200000"]);
     // The seventh response doesn't fit beside the six that are kept.
-    let told: Vec<_> = (0..8).map(|key| pay(&proxy.url("/"), &key.to_string(), "tea")).collect();
-    assert!(told[..7].iter().all(|reply| reply.status == 200));
-    assert_eq!(503, told[7].status);
-    assert_eq!(("overloaded", "1"), (problem(&told[7]).as_str(), told[7].header("retry-after")));
-    assert!(String::from_utf8_lossy(&told[7].body).contains("--max-kept"));
+    let reported: Vec<_> =
+        (0..8).map(|key| pay(&proxy.url("/"), &key.to_string(), "tea")).collect();
+    assert!(reported[..7].iter().all(|reply| reply.status == 200));
+    assert_eq!(503, reported[7].status);
+    assert_eq!(
+        ("overloaded", "1"),
+        (problem(&reported[7]).as_str(), reported[7].header("retry-after"))
+    );
+    assert!(String::from_utf8_lossy(&reported[7].body).contains("--max-kept"));
     proxy.wait_for(|line| line.contains("--max-kept") && line.contains("200000"));
     assert_eq!(backend.seen(), 7);
     let again = pay(&proxy.url("/"), "0", "tea");
-    assert_eq!((again.status, again.role(), &again.body), (200, "replayed", &told[0].body));
+    assert_eq!((again.status, again.role(), &again.body), (200, "replayed", &reported[0].body));
 }
 
-/// Catches an allocator that keeps what it was given: the copies on the way, and the bodies of those who were answered.
+/// The allocator must not retain the temporary copies or the bodies of finished requests.
 #[cfg(target_os = "linux")]
 #[test]
-fn after_a_burst_only_what_is_kept_takes_memory() {
+fn memory_is_released_after_a_burst() {
     const COUNT: usize = 8;
     const LEN: usize = 4 * MB;
     let backend = Backend::start(|_, _| Response::new(vec![b'y'; LEN].into()));
@@ -266,9 +270,10 @@ fn after_a_burst_only_what_is_kept_takes_memory() {
     assert_eq!(pay(&proxy.url("/"), "0", "tea").role(), "replayed");
 }
 
-/// Of a response that finds no room, the retry is refused, and both the refusal and the log name the limit.
+/// Of a response that finds no room, the retry is refused, and both the refusal and the log name
+/// the limit.
 #[test]
-fn a_response_that_isnt_kept_names_its_limit() {
+fn unstored_response_names_its_limit() {
     let backend = Backend::start(|_, request| {
         let len = request.uri().query().unwrap().parse().unwrap();
         Response::new(vec![b'y'; len].into())

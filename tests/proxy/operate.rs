@@ -1,4 +1,4 @@
-//! `onceflight inspect`, `evict` and `purge`, over the store of a proxy that is at work.
+//! `inspect`, `evict` and `purge` on the store of a running proxy.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -12,15 +12,15 @@ use crate::harness::{Backend, Proxy, Scratch, ask, command, get, run};
 use crate::keyed::{HOST, pay};
 use crate::server::text;
 
-/// Runs a command over that store: its exit code, and what it says.
-fn operate(verb: &str, store: &str, flags: &[&str]) -> (Option<i32>, String) {
-    let output = run(&[&[verb, "--store", store][..], flags].concat());
+/// Runs a command on the store, and returns its exit code and output.
+fn operate(subcommand: &str, store: &str, flags: &[&str]) -> (Option<i32>, String) {
+    let output = run(&[&[subcommand, "--store", store][..], flags].concat());
     let said = [output.stdout, output.stderr].concat();
     (output.status.code(), String::from_utf8(said).unwrap())
 }
 
 #[test]
-fn a_key_is_found_by_who_asked_for_what_shown_and_evicted() {
+fn key_is_inspected_and_evicted_by_caller_and_url() {
     let scratch = Scratch::new();
     let store = scratch.store();
     let backend = Backend::start(|nth, _| text(StatusCode::CREATED, format!("order {nth}")));
@@ -49,12 +49,12 @@ fn a_key_is_found_by_who_asked_for_what_shown_and_evicted() {
     let second = ["--method", "PUT", "--url", &orders, "--principal", "Bearer ada"];
     assert_eq!(operate("inspect", &store, &second), (Some(0), "k-2\tcompleted\n".into()));
 
-    for (verb, nobody) in [
+    for (subcommand, nobody) in [
         ("inspect", &second[..4]),
         ("inspect", &["--url", "http://other.example/orders", "--key", "k-1"]),
         ("evict", &["--url", &format!("http://{HOST}/other"), "--key", "k-1"]),
     ] {
-        let (code, said) = operate(verb, &store, nobody);
+        let (code, said) = operate(subcommand, &store, nobody);
         assert_eq!((code, said.as_str()), (Some(1), "there is no such record\n"));
     }
     assert_eq!(pay(&proxy.url("/orders?now"), "k-1", "tea").role(), "replayed");
@@ -84,7 +84,7 @@ fn a_server_behind_the_proxy_may_share_its_store() {
         let proxy = Proxy::before(&backend, &["--store", &store, flag]);
         let order = || String::from_utf8(pay(&proxy.url("/orders"), key, "tea").body).unwrap();
         assert_eq!([order(), order()], [first, first]);
-        // Else the server replays what the proxy has forgotten.
+        // Otherwise the server would replay the response that the proxy has evicted.
         let (url, path) = (format!("http://{HOST}/orders"), ["--path", "/orders", "--key", key]);
         let found = operate("inspect", &store, &path).1;
         assert_eq!(found.matches("state        completed").count(), 2, "{found}");
@@ -94,9 +94,9 @@ fn a_server_behind_the_proxy_may_share_its_store() {
     }
 }
 
-/// `name_of` says so, in Python and in C.
+/// `name_of` returns this name in Python and in C.
 #[test]
-fn a_key_is_found_by_the_name_that_a_server_says() {
+fn key_is_found_by_the_result_of_name_of() {
     let scratch = Scratch::new();
     let store = scratch.store();
     let server = Idempotency::new(onceflight::IdempotencyTable::open(&store).unwrap());
@@ -151,7 +151,7 @@ fn a_key_with_quotes_of_its_own_is_found_before_one_without() {
 }
 
 #[test]
-fn an_execution_that_goes_on_and_one_that_was_lost_are_told_apart() {
+fn live_and_lost_executions_are_distinguished() {
     let scratch = Scratch::new();
     let store = scratch.store();
     let backend = Backend::start(|nth, _| {
@@ -173,9 +173,9 @@ fn an_execution_that_goes_on_and_one_that_was_lost_are_told_apart() {
     assert!(said.contains("state        lost: it may have been executed\n"), "{said}");
 }
 
-/// Catches an operator who is told that an order was completed, though nobody knows that, and who can't free it.
+/// An order with an unknown outcome must not be shown as completed, and must be evictable.
 #[test]
-fn what_waits_for_a_decision_is_listed_as_evict_takes_it() {
+fn undecided_keys_are_listed_as_evict_flags() {
     for flags in [&[][..], &["--at-most-once"]] {
         let scratch = Scratch::new();
         let store = scratch.store();
@@ -215,10 +215,9 @@ fn what_waits_for_a_decision_is_listed_as_evict_takes_it() {
     }
 }
 
-/// Catches an operator who frees a key as the log says, and hears that there is none: since the order, its customer has got
-/// another cookie, or the first one.
+/// The logged flags must find the record even if the customer's cookie has changed since the order.
 #[test]
-fn the_log_names_a_stuck_key_as_its_record_is_called() {
+fn log_names_a_blocked_key_by_its_record_key() {
     let scratch = Scratch::new();
     let store = scratch.store();
     let backend = Backend::start(|_, request| {
@@ -247,7 +246,7 @@ fn the_log_names_a_stuck_key_as_its_record_is_called() {
 }
 
 #[test]
-fn what_has_expired_is_purged() {
+fn expired_records_are_purged() {
     let scratch = Scratch::new();
     let store = scratch.store();
     let backend = Backend::start(|_, _| text(StatusCode::OK, ""));
@@ -297,11 +296,11 @@ fn a_secret_hides_callers_and_is_needed_to_find_them() {
 }
 
 #[test]
-fn what_is_missing_is_said() {
+fn missing_arguments_are_reported() {
     let scratch = Scratch::new();
     let store = scratch.store();
     drop(onceflight::store::open(&store).unwrap()); // makes the file
-    for (verb, flags, missing) in [
+    for (subcommand, flags, missing) in [
         ("inspect", &["--path", "/"][..], "--store URL is missing"),
         ("evict", &["--store", &store], "--url, --path or --scope is missing"),
         ("evict", &["--store", &store, "--path", "/"], "--key is missing"),
@@ -310,10 +309,10 @@ fn what_is_missing_is_said() {
         ("purge", &["--max", "some"], "some"),
         ("purge", &["--store", "nowhere:x"], "there is no store for this URL"),
     ] {
-        let output = run(&[&[verb][..], flags].concat());
+        let output = run(&[&[subcommand][..], flags].concat());
         let said = String::from_utf8(output.stderr).unwrap();
-        assert_eq!(output.status.code(), Some(2), "{verb} {flags:?}: {said}");
-        assert!(said.contains(missing), "{verb} {flags:?}: {said}");
+        assert_eq!(output.status.code(), Some(2), "{subcommand} {flags:?}: {said}");
+        assert!(said.contains(missing), "{subcommand} {flags:?}: {said}");
     }
 }
 
@@ -322,11 +321,11 @@ fn a_mistyped_path_makes_no_file() {
     let scratch = Scratch::new();
     let store = scratch.store();
     let key = ["--path", "/", "--key", "1"];
-    for (verb, flags) in [("inspect", &key[..]), ("evict", &key), ("purge", &[])] {
-        let (code, said) = operate(verb, &store, flags);
-        assert_eq!(code, Some(1), "{verb}: {said}");
-        assert!(said.contains("there is no file"), "{verb}: {said}");
-        assert!(!Path::new(store.strip_prefix("sqlite:").unwrap()).exists(), "{verb}");
+    for (subcommand, flags) in [("inspect", &key[..]), ("evict", &key), ("purge", &[])] {
+        let (code, said) = operate(subcommand, &store, flags);
+        assert_eq!(code, Some(1), "{subcommand}: {said}");
+        assert!(said.contains("there is no file"), "{subcommand}: {said}");
+        assert!(!Path::new(store.strip_prefix("sqlite:").unwrap()).exists(), "{subcommand}");
     }
 }
 
@@ -347,7 +346,7 @@ fn a_list_says_when_there_is_more() {
 
 /// As `onceflight inspect … | head` does.
 #[test]
-fn a_reader_that_leaves_is_no_error() {
+fn closed_stdout_is_no_error() {
     let scratch = Scratch::new();
     let store = scratch.store();
     let backend = Backend::start(|_, _| text(StatusCode::OK, ""));
@@ -361,7 +360,7 @@ fn a_reader_that_leaves_is_no_error() {
     assert_eq!((output.status.code(), &*output.stderr), (Some(0), &b""[..]));
 }
 
-/// Catches a site that is down because its store starts after the proxy.
+/// A site must stay up if its store starts after the proxy.
 #[test]
 fn a_store_that_is_not_there_yet_stops_no_request_without_a_key() {
     let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();

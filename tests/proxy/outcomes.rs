@@ -1,4 +1,4 @@
-//! What becomes of a key whose execution got no answer, or a late one; and of what can't be limited otherwise.
+//! Keys whose execution got a late response or none, `--observe`, and the access log.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::raw::Client;
 use crate::server::text;
 
 #[test]
-fn a_late_response_is_for_whoever_asks_again() {
+fn late_response_is_replayed_to_a_retry() {
     let backend = Backend::held();
     let proxy = Proxy::before(&backend, &["--backend-timeout-ms", "100"]);
     let url = proxy.url("/orders");
@@ -50,7 +50,7 @@ fn a_proxy_that_stops_waits_for_a_late_response() {
 }
 
 #[test]
-fn what_got_no_answer_is_executed_again_only_if_that_is_wanted() {
+fn execution_without_a_response_is_repeated_only_with_take_over() {
     for (flags, second) in [(&[][..], None), (&["--take-over"][..], Some("2"))] {
         let requests = Arc::new(AtomicUsize::new(0));
         let url = scripted({
@@ -83,7 +83,7 @@ fn what_got_no_answer_is_executed_again_only_if_that_is_wanted() {
 }
 
 #[test]
-fn an_operator_chooses_what_answers_say() {
+fn flags_configure_how_responses_are_classified() {
     let backend = Backend::start(|_, request| {
         let asked = request.uri().query().unwrap_or_default();
         let (status, to) = asked.split_once('=').unwrap_or((asked, ""));
@@ -106,9 +106,9 @@ fn an_operator_chooses_what_answers_say() {
     }
 }
 
-/// With its proxy, an execution loses everybody who could have heard its answer.
+/// The response of an execution is lost when its proxy dies.
 #[test]
-fn what_a_killed_proxy_had_executed_is_executed_again_only_if_that_is_wanted() {
+fn execution_of_a_killed_proxy_is_repeated_only_with_take_over() {
     for (flag, status) in [("--via", 409), ("--take-over", 200)] {
         let (scratch, backend) = (Scratch::new(), Backend::held());
         let store = scratch.store();
@@ -126,7 +126,7 @@ fn what_a_killed_proxy_had_executed_is_executed_again_only_if_that_is_wanted() {
 }
 
 #[test]
-fn observing_changes_nothing_and_counts_what_could_be_spared() {
+fn observe_forwards_everything_and_counts_savings() {
     let backend = Backend::held();
     let proxy = Proxy::before(&backend, &["--observe", "--admin", "127.0.0.1:0"]);
     let url = proxy.url("/report/17");
@@ -147,7 +147,7 @@ fn observing_changes_nothing_and_counts_what_could_be_spared() {
 }
 
 #[test]
-fn what_the_proxy_would_not_share_is_not_counted_as_spared() {
+fn observe_does_not_count_unshareable_responses() {
     let backend = Backend::start(|nth, _| {
         let mut response = text(StatusCode::OK, nth.to_string());
         response.headers_mut().insert("cache-control", "private, no-store".parse().unwrap());
@@ -162,9 +162,10 @@ fn what_the_proxy_would_not_share_is_not_counted_as_spared() {
     assert!(!String::from_utf8_lossy(&page).contains("GET /me"));
 }
 
-/// Each case: requests one after the other, all answered so; and how many the proxy would have replayed.
+/// Each case: requests one after the other, all answered so; and how many the proxy would have
+/// replayed.
 #[test]
-fn what_is_observed_is_what_the_proxy_would_do() {
+fn observe_matches_the_behaviour_of_the_proxy() {
     const KEYED: &str = "idempotency-key";
     let quoted = ("POST /a", "a.example", "\"1\"");
     for (status, requests, replays) in [

@@ -1,4 +1,4 @@
-//! The process: its command line, its end, its demonstration.
+//! The command line, shutdown and the demonstration.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -14,7 +14,7 @@ use crate::server::text;
 const STOPPING: &str = "INFO: stopping: finishing the requests in flight";
 
 #[test]
-fn sigterm_lets_what_is_in_flight_be_answered() {
+fn sigterm_finishes_requests_in_flight() {
     let backend = Backend::held();
     let mut proxy = Proxy::before(&backend, &[]);
     let mut idle = TcpStream::connect(&proxy.address).unwrap();
@@ -142,7 +142,7 @@ fn a_wrong_command_line_is_explained() {
         (&["proxy", "--nonsense"][..], "unexpected argument '--nonsense'"),
         (&["proxy", "--bakend", "x"], "a similar argument exists: '--backend'"),
         (&["proxy", "--backend", "ftp://127.0.0.1"], "--backend: expected http://"),
-        (&["proxy", "--backend", "http://127.0.0.1:90000"], "--backend: 90000 is no port"),
+        (&["proxy", "--backend", "http://127.0.0.1:90000"], "--backend: 90000 is not a port"),
         (&["proxy", "--backend", "http://[::1]:90a0/shop"], "--backend: "),
         (&["proxy", "--backend-host", "http://x"], "'--backend-host <HOST>': expected a host"),
         (&["proxy", "--store", "sqlite:/tmp/shop.db\r"], "Windows line ends"),
@@ -193,7 +193,7 @@ fn a_wrong_command_line_is_explained() {
     assert!(String::from_utf8(output.stderr).unwrap().contains(&address));
 }
 
-/// Its cores share an address, and nobody else does.
+/// Only the cores of one proxy may share an address.
 #[test]
 fn a_second_proxy_at_the_same_address_doesnt_start() {
     let backend = Dead::new();
@@ -203,7 +203,7 @@ fn a_second_proxy_at_the_same_address_doesnt_start() {
 }
 
 #[test]
-fn help_and_version_are_told() {
+fn help_and_version_are_printed() {
     for (asked, said) in [
         (&["--help"][..], "Usage: onceflight <COMMAND>"),
         (&["--version"], concat!("onceflight ", env!("CARGO_PKG_VERSION"))),

@@ -1,4 +1,4 @@
-//! What a client says, byte for byte, and what it is answered: framing, targets, connections.
+//! Byte-level tests of framing, request targets and connection handling.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -22,7 +22,7 @@ use crate::authority::Authority;
 use crate::harness::{Backend, LIMIT, Proxy};
 use crate::server::text;
 
-/// A client that says what it is told to.
+/// A client that sends raw bytes.
 pub struct Client(pub TcpStream);
 
 impl Client {
@@ -46,12 +46,12 @@ impl Client {
     }
 
     pub fn say(&mut self, bytes: impl AsRef<[u8]>) -> &mut Self {
-        // What is refused at its beginning may be closed before its end.
+        // A request that is rejected early may be closed before it is written completely.
         let _ = self.0.write_all(bytes.as_ref());
         self
     }
 
-    /// Says that nothing more comes, and hears all to the end.
+    /// Half-closes the connection, and reads until EOF.
     pub fn finish(&mut self) -> String {
         let _ = self.0.shutdown(Shutdown::Write);
         self.rest()
@@ -92,8 +92,8 @@ impl Client {
     }
 }
 
-/// A backend that tells what it got.
-fn telling() -> Backend {
+/// Starts a backend that echoes each request.
+fn echoing() -> Backend {
     Backend::start(|_, request| {
         let body = String::from_utf8_lossy(request.body());
         let host = request.headers()["host"].to_str().unwrap();
@@ -102,8 +102,8 @@ fn telling() -> Backend {
 }
 
 #[test]
-fn framing_that_can_be_read_two_ways_is_refused_and_the_connection_closed() {
-    let backend = telling();
+fn ambiguous_framing_is_rejected_and_closes_the_connection() {
+    let backend = echoing();
     let proxy = Proxy::before(&backend, &[]);
     let smuggled = "GET /smuggled HTTP/1.1\r\nhost: x\r\n\r\n";
     for (what, head, body) in [
@@ -152,11 +152,11 @@ fn framing_that_can_be_read_two_ways_is_refused_and_the_connection_closed() {
     assert_eq!(backend.seen(), 0);
 }
 
-/// Chunks count more than a length beside them. Who has gone by the length takes what follows for another request, so
-/// nothing that follows is one.
+/// Chunked encoding overrides a length. An intermediary that used the length would see another
+/// request in the following bytes, so they must not be served.
 #[test]
-fn behind_a_body_with_two_lengths_there_is_no_other_request() {
-    let backend = telling();
+fn no_request_is_read_after_a_body_with_two_lengths() {
+    let backend = echoing();
     let proxy = Proxy::before(&backend, &[]);
     let smuggled = "GET /smuggled HTTP/1.1\r\nhost: x\r\n\r\n";
     for lengths in [
@@ -175,8 +175,8 @@ fn behind_a_body_with_two_lengths_there_is_no_other_request() {
 }
 
 #[test]
-fn what_is_no_request_is_400() {
-    let backend = telling();
+fn malformed_request_is_400() {
+    let backend = echoing();
     let proxy = Proxy::before(&backend, &[]);
     for request in [
         "nonsense\r\n\r\n",
@@ -200,7 +200,7 @@ fn what_is_no_request_is_400() {
         assert!(said.starts_with("HTTP/1.1 400 Bad Request\r\n"), "{request}: {said}");
         assert!(!said.ends_with("\r\n\r\n"), "{request}: it doesn't say why");
     }
-    // Who says no more in the midst of a request may listen still; who says nothing at all isn't told of it.
+    // A client that half-closes within a request gets an error. One that sends nothing gets none.
     for cut in [
         "GET / HTTP/1.1\r\nho",
         "POST / HTTP/1.1\r\nhost: x\r\ncontent-length: 9\r\n\r\nfour",
@@ -214,8 +214,8 @@ fn what_is_no_request_is_400() {
 }
 
 #[test]
-fn heads_have_a_longest_one() {
-    let backend = telling();
+fn head_size_is_limited() {
+    let backend = echoing();
     let proxy = Proxy::before(&backend, &[]);
     let long = format!("GET / HTTP/1.1\r\nhost: x\r\nx-long: {}\r\n\r\n", "y".repeat(70_000));
     let many = format!("GET / HTTP/1.1\r\nhost: x\r\n{}\r\n", "x-many: y\r\n".repeat(200));
@@ -230,7 +230,7 @@ fn heads_have_a_longest_one() {
     assert_eq!(backend.seen(), 0);
 }
 
-/// A proxy, and a connection with HTTP/2 to it, whose client takes a kilobyte of a response before it reads that.
+/// Returns a proxy, and an HTTP/2 connection to it with a 1 KiB flow-control window.
 async fn by_http_2(backend: &Backend) -> (Proxy, SendRequest<Empty<Bytes>>) {
     let authority = Authority::new();
     let (certificate, key) = authority.issue("DNS:localhost");
@@ -252,8 +252,8 @@ async fn by_http_2(backend: &Backend) -> (Proxy, SendRequest<Empty<Bytes>>) {
 }
 
 #[test]
-fn over_http_2_a_head_that_is_too_long_is_refused_alone() {
-    let backend = telling();
+fn oversized_http_2_head_fails_only_its_stream() {
+    let backend = echoing();
     backend.hold();
     Runtime::new().unwrap().block_on(async {
         let (_proxy, client) = by_http_2(&backend).await;
@@ -273,7 +273,7 @@ fn over_http_2_a_head_that_is_too_long_is_refused_alone() {
     assert_eq!(backend.seen(), 2);
 }
 
-/// Catches a download that is cut off: the proxy has passed it on, and its client hasn't got it yet.
+/// Shutdown must not truncate a download that the client has not received yet.
 #[test]
 fn a_proxy_that_stops_waits_for_a_slow_download_by_http_2() {
     let backend = Backend::start(|_, _| Response::new(vec![b'y'; 4 << 10].into()));
@@ -291,15 +291,15 @@ fn a_proxy_that_stops_waits_for_a_slow_download_by_http_2() {
 }
 
 #[test]
-fn a_slow_client_is_408_and_a_silent_one_is_closed() {
-    let backend = telling();
+fn slow_client_gets_408_and_idle_client_is_closed() {
+    let backend = echoing();
     let proxy = Proxy::before(&backend, &["--client-timeout-ms", "200"]);
     assert_eq!(Client::of(&proxy).rest(), "");
     for slow in ["GET / HTT", "POST / HTTP/1.1\r\nhost: x\r\ncontent-length: 9\r\n\r\nfour"] {
         let said = Client::of(&proxy).say(slow).rest();
         assert!(said.starts_with("HTTP/1.1 408 "), "{said}");
     }
-    // Never silent for long, and never done: what counts is the head as a whole.
+    // The client is never idle for long, but the timeout applies to the head as a whole.
     let mut drip = Client::of(&proxy);
     let mut stream = drip.0.try_clone().unwrap();
     let dripping = std::thread::spawn(move || {
@@ -315,8 +315,8 @@ fn a_slow_client_is_408_and_a_silent_one_is_closed() {
 }
 
 #[test]
-fn chunks_are_put_together() {
-    let backend = telling();
+fn chunked_body_is_reassembled() {
+    let backend = echoing();
     let proxy = Proxy::before(&backend, &[]);
     let mut client = Client::of(&proxy);
     let head = "POST /a HTTP/1.1\r\nhost: x\r\ntransfer-encoding: Chunked\r\n\r\n";
@@ -331,7 +331,7 @@ fn chunks_are_put_together() {
 
 #[test]
 fn host_header_is_validated() {
-    let backend = telling();
+    let backend = echoing();
     let proxy = Proxy::before(&backend, &[]);
     let valid =
         ["x", "Shop.example.:8080", "my_app:", "10.0.0.1", "[::1]:80", "%C3%A4.example", ""];
@@ -367,8 +367,8 @@ async fn cleartext_http_2_accepts_and_forwards_the_https_scheme() {
 }
 
 #[test]
-fn a_url_as_target_says_the_host() {
-    let backend = telling();
+fn absolute_target_sets_the_host() {
+    let backend = echoing();
     let proxy = Proxy::before(&backend, &[]);
     let request = "GET http://y.example:81/a?b HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
     let said = Client::of(&proxy).say(request).rest();
@@ -376,8 +376,8 @@ fn a_url_as_target_says_the_host() {
 }
 
 #[test]
-fn http_1_0_is_spoken_and_goes_on_if_asked_to() {
-    let backend = telling();
+fn http_1_0_supports_keep_alive() {
+    let backend = echoing();
     let proxy = Proxy::before(&backend, &[]);
     let once = "GET /once HTTP/1.0\r\nhost: x\r\n\r\n";
     let said = Client::of(&proxy).say(once).rest();

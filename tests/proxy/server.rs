@@ -1,5 +1,5 @@
-//! The tests' backend speaks HTTP by another implementation than the proxy: hyper, over blocking sockets,
-//! a thread a connection. It is never stopped.
+//! The test backend. It uses hyper over blocking sockets, with a thread per connection, so that its
+//! HTTP implementation is independent of the proxy's. It is never stopped.
 
 use std::convert::Infallible;
 use std::io::{self, Read, Write};
@@ -16,10 +16,10 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 
-/// It is no type parameter, or hyper would be compiled anew for each test.
+/// A trait object avoids compiling hyper again for each test.
 type Handler = dyn Fn(Request<Bytes>) -> Response<Bytes> + Send + Sync;
 
-/// Serves `handler`, and says where.
+/// Serves `handler`, and returns the address.
 pub fn serve(handler: Arc<Handler>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -53,7 +53,7 @@ pub fn text(status: StatusCode, line: impl Into<String>) -> Response<Bytes> {
     response
 }
 
-/// A socket for hyper whose every call finishes.
+/// A blocking socket for hyper, whose calls never return `Pending`.
 struct Blocking(TcpStream);
 
 impl hyper::rt::Read for Blocking {
@@ -63,8 +63,8 @@ impl hyper::rt::Read for Blocking {
         mut into: ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
         let mut buffer = [0; 16 * 1024];
-        let room = buffer.len().min(into.remaining());
-        let read = self.0.read(&mut buffer[..room])?;
+        let len = buffer.len().min(into.remaining());
+        let read = self.0.read(&mut buffer[..len])?;
         into.put_slice(&buffer[..read]);
         Poll::Ready(Ok(()))
     }

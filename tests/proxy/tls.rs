@@ -1,4 +1,4 @@
-//! TLS, to clients and to the backend, and what happens if one side speaks it and the other doesn't.
+//! TLS to clients and to the backend, including a peer that does not use it.
 
 use std::io::Read;
 use std::path::Path;
@@ -16,8 +16,8 @@ fn text_of(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-/// Says how its client came to the proxy.
-fn telling() -> Backend {
+/// Starts a backend that reports how the client connected to the proxy.
+fn echoing() -> Backend {
     Backend::start(|_, request| {
         let scheme = request.headers()["x-forwarded-proto"].to_str().unwrap();
         text(StatusCode::OK, format!("{scheme} to {}", request.headers()["host"].to_str().unwrap()))
@@ -29,7 +29,7 @@ fn clients_speak_https_and_http_2_and_a_backend_may_too() {
     let authority = Authority::new();
     let (certificate, key) = authority.issue("DNS:localhost,IP:127.0.0.1");
     let trusted = authority.certificate();
-    let backend = telling();
+    let backend = echoing();
     let flags = ["--tls-cert", text_of(&certificate), "--tls-key", text_of(&key)];
     let proxy = Proxy::before(&backend, &flags);
     let port = proxy.address.rsplit(':').next().unwrap();
@@ -55,7 +55,7 @@ fn clients_speak_https_and_http_2_and_a_backend_may_too() {
     let said = String::from_utf8(reply.body).unwrap();
     assert!(reply.status == 502 && said.contains("invalid peer certificate"), "{said}");
 
-    // What `openssl req -x509` makes by default.
+    // `openssl req -x509` creates a CA certificate by default.
     let key = trusted.with_extension("key");
     let flags = ["--tls-cert", text_of(&trusted), "--tls-key", text_of(&key)];
     let self_signed = Proxy::before(&backend, &flags);
@@ -67,12 +67,12 @@ fn clients_speak_https_and_http_2_and_a_backend_may_too() {
 }
 
 #[test]
-fn a_proxy_that_stops_waits_for_no_silent_client() {
+fn shutdown_does_not_wait_for_idle_clients() {
     let authority = Authority::new();
     let (certificate, key) = authority.issue("DNS:localhost");
     let mut flags = vec!["--tls-cert", text_of(&certificate), "--tls-key", text_of(&key)];
     flags.extend(["--drain-ms", "600000", "--admin", "127.0.0.1:0"]);
-    let mut proxy = Proxy::before(&telling(), &flags);
+    let mut proxy = Proxy::before(&echoing(), &flags);
     let _before_the_handshake = Client::of(&proxy);
     let after_it = "import socket, ssl, sys\n\
         context = ssl._create_unverified_context()\n\
@@ -98,8 +98,8 @@ fn a_proxy_that_stops_waits_for_no_silent_client() {
 }
 
 #[test]
-fn who_speaks_the_other_one_is_told_so_at_once_and_the_log_names_it() {
-    let backend = telling();
+fn tls_mismatch_is_reported_immediately_and_logged() {
+    let backend = echoing();
     let plain = Proxy::before(&backend, &[]);
     // How a handshake begins.
     let said = Client::of(&plain).say(b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03").rest();

@@ -1,4 +1,4 @@
-//! A dozen visitors ask for one slow page of a site that behaves like `WordPress`: how many requests reach it.
+//! Counts the backend requests when a dozen visitors load one slow page of a site like `WordPress`.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -12,7 +12,8 @@ const VISITORS: usize = 12;
 
 type Headers = Vec<(&'static str, String)>;
 
-/// Guests' pages say nothing about caches. A plugin begins a session below `/shop/`, which has PHP say `no-store`.
+/// Guest pages have no caching headers. A plugin starts a session below `/shop/`, so PHP sends
+/// `no-store` there.
 fn site() -> Backend {
     Backend::start(|nth, request| {
         let said = |name| request.headers().get(name).map_or("", |it| it.to_str().unwrap());
@@ -45,7 +46,7 @@ fn visit(url: &str, headers: Headers) -> Reply {
     ask(request.body(()).unwrap())
 }
 
-/// How many requests reach the site for this crowd, and what each visitor reads.
+/// Returns the number of backend requests for these visitors, and each visitor's page.
 fn burst(
     site: &Backend,
     proxy: &Proxy,
@@ -104,7 +105,7 @@ fn mixed(number: usize) -> Headers {
 }
 
 #[test]
-fn a_usual_mixture_is_one_for_each_language_and_encoding() {
+fn typical_visitors_cause_one_request_per_language_and_encoding() {
     let site = site();
     let (reached, replies) = burst(&site, &Proxy::before(&site, &[]), "/tea/", mixed);
     assert_eq!(reached, 3);
@@ -135,7 +136,7 @@ fn sessions_and_consent_dont_count_on_public_pages() {
 
 /// It doesn't matter which of them comes first.
 #[test]
-fn on_a_public_page_nobody_gets_anothers_session_or_a_members_page() {
+fn public_page_leaks_no_session_or_member_page() {
     let visitor = |number| match number {
         0..3 => vec![],
         3..6 => {
@@ -157,13 +158,13 @@ fn on_a_public_page_nobody_gets_anothers_session_or_a_members_page() {
 }
 
 #[test]
-fn an_ignored_login_mixes_up_nobody_and_the_log_says_why() {
+fn ignored_login_cookie_leaks_no_page_and_is_logged() {
     let shop = Backend::start(|_, request| {
         Response::new(request.headers()["cookie"].as_bytes().to_vec().into())
     });
     let proxy = Proxy::before(&shop, &["--ignore-cookie", "connect.sid"]);
     proxy.wait_for(|line| {
-        line.starts_with("WARN: --ignore-cookie connect.sid: that may say who asks")
+        line.starts_with("WARN: --ignore-cookie connect.sid: that may identify the user")
     });
     let customer = |number| vec![("cookie", format!("connect.sid={number}"))];
     for (number, reply) in burst(&shop, &proxy, "/basket", customer).1.iter().enumerate() {
@@ -175,7 +176,7 @@ fn an_ignored_login_mixes_up_nobody_and_the_log_says_why() {
 }
 
 #[test]
-fn the_log_names_what_keeps_two_requests_apart_and_no_value() {
+fn explain_logs_differing_names_without_values() {
     let site = Backend::held();
     let proxy = Proxy::quiet(&["--backend", &site.url, "--explain"]);
     let url = proxy.url("/tea");

@@ -1,4 +1,4 @@
-//! A directory with jobs, and commands that are started in it.
+//! A temporary directory in which tests start commands and control their jobs.
 
 use std::cell::Cell;
 use std::fs::{self, File};
@@ -14,10 +14,11 @@ use crate::patience::PATIENCE;
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_onceflight");
 pub const FAKETIME: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/faketime.sh");
 
-/// Each job begins with this. It counts its runs in `$run`, and `gate` waits until the test opens it.
+/// The prefix of each job. It counts runs in `$run`, and defines `gate`, which blocks until the
+/// test opens the gate.
 const PRELUDE: &str = "echo >>runs; run=$(wc -l <runs); gate() { flock -s gate true; }";
 
-/// The same gate for a job with traps. A shell runs them only between two commands.
+/// A polling gate for jobs with traps, which a shell runs only between commands.
 pub const GATE_WITH_TRAPS: &str = "until flock -sn gate true; do sleep 0.05; done";
 
 pub const GATED: &str = "echo begin $run; gate; echo end $run";
@@ -26,12 +27,12 @@ pub struct Site {
     pub dir: PathBuf,
     pub store: Option<String>,
     started: Cell<u32>,
-    /// It is locked while it is closed.
+    /// The gate is closed while this file is locked.
     gate: File,
 }
 
 impl Site {
-    /// Its commands have no `--store`.
+    /// Creates a site whose commands use the default store.
     pub fn new() -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let (count, now) =
@@ -52,13 +53,14 @@ impl Site {
         site
     }
 
-    /// One of the servers that all tests share. Jobs of two sites differ by their directory, but not by a `--key`.
+    /// Uses a server that all tests share. The jobs of two sites differ by their directory, but
+    /// equal `--key` values collide.
     pub fn over_server(name: &str) -> Self {
         let url = env::var(format!("ONCEFLIGHT_TEST_{name}"));
         Self::over(&url.expect("run this under `scripts/servers.sh run`"))
     }
 
-    /// Its machines share a file.
+    /// Creates a site whose machines share an SQLite file.
     pub fn shared() -> Self {
         Self::over("sqlite:jobs.db")
     }
@@ -79,7 +81,8 @@ impl Site {
         self.read("runs").len()
     }
 
-    /// Any program, as on that machine. No signal is ignored, however the tests were started.
+    /// Builds a command for a simulated machine. Signal dispositions are reset, regardless of how
+    /// the tests were started.
     pub fn command(&self, machine: &str, program: &str) -> Command {
         let mut command = Command::new("env");
         command.args(["--default-signal", program]).current_dir(&self.dir).stdin(Stdio::null());
@@ -89,7 +92,7 @@ impl Site {
         command
     }
 
-    /// `onceflight run` with these flags, and a script as its job.
+    /// Builds `onceflight run` with these flags, and a script as its job.
     pub fn job(&self, machine: &str, flags: &str, script: &str) -> Command {
         let mut command = self.command(machine, PROGRAM);
         command.arg("run").args(flags.split_whitespace());
@@ -108,7 +111,7 @@ impl Site {
         self.spawn(&mut self.job(machine, flags, script))
     }
 
-    /// Returns when its job has begun.
+    /// Starts a command, and waits until its job has started.
     pub fn leader(&self, machine: &str, flags: &str, script: &str) -> Started {
         let before = self.runs();
         let leader = self.start(machine, flags, script);
@@ -116,7 +119,7 @@ impl Site {
         leader
     }
 
-    /// Returns when it has met the run in progress.
+    /// Starts a command, and waits until it has found the run in progress.
     pub fn follower(&self, machine: &str, flags: &str, script: &str) -> Started {
         let follower = self.start(machine, &format!("--verbose {flags}"), script);
         follower.says("onceflight run: ");
@@ -133,7 +136,7 @@ impl Site {
         self.spawn(script.env("SHELL", "/bin/sh").args(["-qec", line, "/dev/null"]))
     }
 
-    /// A line of the shell, in which `$PROGRAM` is onceflight.
+    /// Runs a shell line in which `$PROGRAM` is onceflight.
     pub fn shell(&self, line: &str) -> Ended {
         self.spawn(self.command("a", "sh").args(["-c", line])).end()
     }
@@ -162,13 +165,13 @@ impl Started {
         wait_until(text, || fs::read_to_string(&self.err).unwrap().contains(text));
     }
 
-    /// To onceflight alone.
+    /// Signals onceflight, but not its job.
     pub fn signal(&self, signal: i32) {
         // SAFETY: it touches no memory.
         unsafe { libc::kill(self.child.id().cast_signed(), signal) };
     }
 
-    /// As if its machine were lost.
+    /// Kills the process group, to simulate a lost machine.
     pub fn kill(self) {
         drop(self);
     }
@@ -218,7 +221,7 @@ impl Ended {
     }
 }
 
-/// Looks less often the longer it has waited: some tests wait for seconds.
+/// Polls a condition with backoff, since some tests wait for seconds.
 #[track_caller]
 pub fn wait_until(what: &str, mut is_there: impl FnMut() -> bool) {
     let began = Instant::now();
@@ -230,7 +233,7 @@ pub fn wait_until(what: &str, mut is_there: impl FnMut() -> bool) {
     }
 }
 
-/// Whether the process with this number, as a job has written it, is gone but for its parent's notice.
+/// Returns whether the process with this ID has exited, even if it has not been reaped.
 pub fn is_gone(process: &str) -> bool {
     let about = fs::read_to_string(format!("/proc/{}/stat", process.trim()));
     about.map_or(true, |about| about.contains(") Z "))

@@ -1,4 +1,4 @@
-//! The table "Failures" of `docs/run-once.md`: machines and stores are killed.
+//! Kills machines and stores, to test the "Failures" table of `docs/run-once.md`.
 
 use std::time::Duration;
 use std::{env, thread};
@@ -9,7 +9,7 @@ use crate::random::Random;
 use crate::servers::Servers;
 
 #[test]
-fn after_a_lost_machine_one_takes_over_and_says_so() {
+fn follower_takes_over_after_a_lost_machine() {
     let site = Site::shared();
     let leader = site.leader("a", "--lease 2s", GATED);
     let followers = ["a", "b", "c"].map(|machine| site.follower(machine, "", GATED));
@@ -22,7 +22,7 @@ fn after_a_lost_machine_one_takes_over_and_says_so() {
 }
 
 #[test]
-fn with_at_most_once_nobody_takes_over() {
+fn at_most_once_prevents_takeover() {
     let site = Site::shared();
     let flags = "--key k --at-most-once --lease 1s";
     let (leader, follower) = (site.leader("a", flags, GATED), site.follower("b", flags, GATED));
@@ -62,7 +62,7 @@ fn at_most_once_binds_over_every_server() {
 }
 
 #[test]
-fn a_leader_that_was_overtaken_stops_its_job() {
+fn superseded_leader_stops_its_job() {
     // No file: a process that is paused in the midst of a write would keep its lock.
     let site = Site::over_server("POSTGRES");
     let paused = site.leader("a", "--lease 2s", GATED);
@@ -94,7 +94,7 @@ fn an_outage_that_is_longer_than_the_lease_repeats_nothing() {
 }
 
 #[test]
-fn if_the_store_stays_away_only_this_machine_gets_the_result() {
+fn only_local_followers_get_the_result_during_a_long_outage() {
     let servers = Servers::start("redis", &[]);
     let site = Site::over(&servers.url);
     let leader = site.leader("a", "--lease 4s", GATED);
@@ -110,7 +110,7 @@ fn number(variable: &str, usual: u64) -> u64 {
     env::var(variable).map_or(usual, |text| text.parse().expect("a number"))
 }
 
-/// One of four commands is killed at any moment, whether it leads or waits, or else the store is.
+/// Kills the store or one of four commands, leader or follower, at a random time.
 #[test]
 fn at_any_moment() {
     let seed = number("ONCEFLIGHT_SEED", 1);

@@ -1,5 +1,5 @@
-//! `onceflight run` as a process, with real jobs, signals and stores. Two state directories stand for two machines; `machines.sh` has real
-//! cron on two networks.
+//! Tests `onceflight run` as a process, with real jobs, signals and stores. Separate state
+//! directories simulate machines. `machines.sh` uses real cron on two networks.
 
 #[path = "../support/patience.rs"]
 #[allow(dead_code, reason = "shared")]
@@ -13,7 +13,6 @@ mod servers;
 
 mod anew;
 mod capture;
-mod citizen;
 mod command_line;
 mod harness;
 mod inspect;
@@ -22,4 +21,5 @@ mod outages;
 mod overlap;
 mod recipes;
 mod results;
+mod signals_and_tty;
 mod waiting;

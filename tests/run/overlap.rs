@@ -1,4 +1,4 @@
-//! Commands that overlap run once, and all get the same.
+//! Overlapping commands run the job once, and all get the same result.
 
 use std::fs;
 
@@ -32,7 +32,7 @@ fn over_every_server() {
 }
 
 #[test]
-fn a_crowd_that_finds_no_store_makes_one() {
+fn concurrent_commands_create_the_default_store() {
     let site = Site::new();
     let crowd: Vec<_> = (0..12).map(|_| site.start("a", "--verbose", GATED)).collect();
     for one in &crowd {
@@ -91,7 +91,7 @@ fn piped_input_runs_by_itself_unless_it_has_a_key() {
 }
 
 #[test]
-fn piped_input_doesnt_override_a_promise() {
+fn piped_input_without_a_key_is_rejected_with_once_a_or_at_most_once() {
     let site = Site::new();
     for flag in ["--once-a day", "--at-most-once"] {
         let refused = site.shell(&format!("echo one | $PROGRAM run {flag} cat"));
@@ -128,7 +128,7 @@ fn large_binary_output_is_whole_here_and_shortened_elsewhere() {
 }
 
 #[test]
-fn a_store_that_takes_less_gets_less() {
+fn output_is_truncated_to_the_store_limit() {
     let site = Site::over_server("MEMCACHED");
     let job = "seq 400000";
     site.run("--ttl 1h", job).was_quiet();
@@ -138,7 +138,7 @@ fn a_store_that_takes_less_gets_less() {
     assert_eq!(site.runs(), 1);
 }
 
-/// Catches a follower that shows the next run, or runs the job itself, because its own result is gone from the store.
+/// A follower whose result has left the store must not replay the next run or run the job itself.
 #[test]
 fn a_slow_follower_here_gets_the_run_that_it_has_waited_for() {
     let site = Site::new();
@@ -154,7 +154,7 @@ fn a_slow_follower_here_gets_the_run_that_it_has_waited_for() {
 }
 
 #[test]
-fn a_job_that_starts_itself_is_refused() {
+fn recursive_job_is_rejected() {
     let site = Site::new();
     let inner = format!("{PROGRAM} run --key other -- {PROGRAM} run --key k -- true");
     site.run("--key k", &inner).is(125, "").said("would wait for the job that has started it");

@@ -1,4 +1,5 @@
-//! The recipes of `docs/run-once.md`: each one's command, as it is printed, in the surroundings that its starter gives it.
+//! Runs each recipe of `docs/run-once.md` as printed, in the environment that its scheduler
+//! provides.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +11,7 @@ use crate::harness::{FAKETIME, PROGRAM, Site, Started};
 
 const PAGE: &str = include_str!("../../docs/run-once.md");
 
-/// What follows `beginning` in its line, with the paths of the test.
+/// Returns the rest of the line after `beginning`, with the test's paths substituted.
 fn recipe(site: &Site, beginning: &str) -> String {
     let line = PAGE.lines().find_map(|line| line.trim().strip_prefix(beginning)).expect(beginning);
     site.write(".onceflight-store", "sqlite:jobs.db\n");
@@ -19,7 +20,7 @@ fn recipe(site: &Site, beginning: &str) -> String {
     line.replace("/usr/bin/onceflight", PROGRAM).replace("/opt/", "./")
 }
 
-/// With hardly any variables, and at noon, so that no day ends meanwhile.
+/// Uses a minimal environment, and a clock at noon so that the day does not change.
 fn bare(site: &Site, variables: &[&str]) -> Command {
     static TO_NOON: LazyLock<String> = LazyLock::new(|| {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();

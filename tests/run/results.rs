@@ -1,8 +1,8 @@
-//! Which results stay, and what people do with jobs.
+//! Result caching, and the flags that control it.
 
 use crate::harness::{FAKETIME, GATED, PROGRAM, Site, is_gone};
 
-/// Runs a job on a machine whose clock says that, in UTC. The store is a server, with a clock of its own.
+/// Runs a job with a fake UTC clock. The store is a server with its own clock.
 fn at(site: &Site, time: &str, flags: &str, script: &str) -> std::process::Command {
     let mut command = site.command("a", FAKETIME);
     command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").arg(format!("{time} UTC")).arg(PROGRAM);
@@ -31,9 +31,9 @@ fn once_a_day_goes_by_one_zone_on_all_machines() {
         .is(0, "3\n");
 }
 
-/// Catches two machines that both drop yesterday's result, the second one in the midst of today's run.
+/// If two machines invalidated yesterday's result, the second would invalidate today's run.
 #[test]
-fn a_crowd_in_a_new_period_runs_once() {
+fn concurrent_commands_in_a_new_period_run_once() {
     let site = Site::over_server("POSTGRES");
     site.spawn(&mut at(&site, "2026-05-07 03:00", "--once-a day", COUNT)).end().is(0, "1\n");
     let next = |_| site.spawn(&mut at(&site, "2026-05-08 03:00", "--once-a day", COUNT));
@@ -43,7 +43,7 @@ fn a_crowd_in_a_new_period_runs_once() {
 }
 
 #[test]
-fn a_lost_run_holds_up_its_own_period_only() {
+fn lost_run_blocks_only_its_own_period() {
     let site = Site::over_server("POSTGRES");
     let job =
         "echo >>runs; [ $(wc -l <runs) = 1 ] && kill -TERM $PPID && exec sleep 600; echo done";
@@ -112,7 +112,7 @@ fn a_damaged_record_can_be_evicted() {
 }
 
 #[test]
-fn a_failure_stays_unless_it_is_to_be_retried() {
+fn failure_is_cached_unless_retry_failed_is_set() {
     let site = Site::new();
     let job = "echo $run; exit 7";
     site.run("--key kept", job).is(7, "1\n").was_quiet();
@@ -142,7 +142,7 @@ fn skip_doesnt_wait_and_anew_does() {
 }
 
 #[test]
-fn a_command_that_skips_takes_no_result_away() {
+fn skip_does_not_invalidate_a_result() {
     let site = Site::new();
     let leader = site.leader("a", "--key k", GATED);
     site.run("--key k --skip --anew", GATED).is(0, "");
@@ -164,7 +164,7 @@ fn the_time_limit_stops_all_of_the_job() {
 }
 
 #[test]
-fn a_killed_job_is_a_result_for_those_who_wait() {
+fn followers_get_the_result_of_a_killed_job() {
     let site = Site::shared();
     let job = "gate; kill -KILL $$";
     let (leader, follower) = (site.leader("a", "--key k", job), site.follower("b", "--key k", job));
@@ -185,7 +185,7 @@ fn a_script_whose_program_is_killed_has_a_result() {
 }
 
 #[test]
-fn without_its_store_it_runs_only_if_asked() {
+fn job_runs_without_the_store_only_with_anyway() {
     let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let site = Site::over(&format!("postgres://ada:sesame@{}/jobs", server.local_addr().unwrap()));
     std::thread::spawn(move || server.incoming().for_each(drop)); // it hangs up on everybody
@@ -195,7 +195,7 @@ fn without_its_store_it_runs_only_if_asked() {
 }
 
 #[test]
-fn what_is_wrong_is_said_and_nothing_runs() {
+fn invalid_command_line_is_reported_and_runs_nothing() {
     let site = Site::new();
     for (flags, said) in [
         ("--once-a fortnight", "a period is"),

@@ -1,4 +1,4 @@
-//! Keys that name their operation.
+//! Unique keys, which identify their operation regardless of the caller.
 
 use hyper::{Request, Response, StatusCode};
 
@@ -9,7 +9,7 @@ use crate::server::text;
 
 const KEY: &str = "019b57a2-93be-7d07-81c4-0e5b7d28f936";
 
-/// How the order was answered, or the name of its problem.
+/// Places an order, and returns its role or the name of its problem.
 fn order(proxy: &Proxy, key: &str, cookies: &str) -> String {
     let request = Request::post(proxy.url("/orders")).header("idempotency-key", key);
     let reply = send(request, [cookies, ""]);
@@ -33,9 +33,9 @@ fn an_order_is_executed_once_whatever_becomes_of_the_cookies() {
     }
 }
 
-/// A badge outlasts a logout on a page whose name says nothing.
+/// A client ID survives a logout on a page that is not recognised as one.
 #[test]
-fn a_badge_reads_no_answer_to_a_unique_key() {
+fn client_id_does_not_grant_the_response_to_a_unique_key() {
     let scratch = Scratch::new();
     let proxy = Proxy::before(&shop(), &["--store", &scratch.store()]);
     let mut browser = Browser::default();
@@ -47,7 +47,7 @@ fn a_badge_reads_no_answer_to_a_unique_key() {
 }
 
 #[test]
-fn a_site_with_unique_keys_gets_no_cookie_of_ours() {
+fn site_with_unique_keys_gets_no_client_id() {
     let (backend, scratch) = (shop(), Scratch::new());
     let store = scratch.store();
     let quoted = format!("\"{KEY}\"");
@@ -62,22 +62,23 @@ fn a_site_with_unique_keys_gets_no_cookie_of_ours() {
     }
 }
 
-/// Proxies that know a UUID only with its caller find the order by the badge.
+/// Older proxies scope a UUID by caller, and need the client ID to find the order.
 #[test]
-fn for_an_update_a_site_with_unique_keys_gets_badges() {
+fn badges_flag_issues_client_ids_despite_unique_keys() {
     let scratch = Scratch::new();
     let start =
         |flags: &[&str]| Proxy::before(&shop(), &[flags, &["--store", &scratch.store()]].concat());
-    for (flags, has_badge) in [(&["--badges"][..], true), (&[], false)] {
+    for (flags, has_client_id) in [(&["--badges"][..], true), (&[], false)] {
         let mut ada = Browser::default();
         ada.visit(&start(flags), "/", "sid=a");
-        assert_eq!(ada.cookies().contains("onceflight="), has_badge);
+        assert_eq!(ada.cookies().contains("onceflight="), has_client_id);
     }
 }
 
-/// The page comes through a proxy that has never seen a key: one that ran before the order, or one that starts after it.
+/// The page comes through a proxy that has never seen a key: one that ran before the order, or one
+/// that starts after it.
 #[test]
-fn all_proxies_of_a_store_give_badges_once_a_key_is_not_unique() {
+fn all_proxies_issue_client_ids_after_a_non_unique_key() {
     for flags in [&[][..], &BY_SID] {
         let (backend, scratch) = (shop(), Scratch::new());
         let store = scratch.store();
@@ -97,10 +98,10 @@ fn all_proxies_of_a_store_give_badges_once_a_key_is_not_unique() {
 
 /// Another cookie may be a guest's session.
 #[test]
-fn without_the_callers_cookie_all_cookies_say_who_reads() {
+fn all_cookies_identify_the_reader_without_the_caller_cookie() {
     let proxy = Proxy::before(&shop(), &BY_SID);
-    let told = ["cart=1", "cart=2", "cart=1; _ga=2"].map(|cookies| order(&proxy, KEY, cookies));
-    assert_eq!(told, ["led", "carried-out", "replayed"]);
+    let reported = ["cart=1", "cart=2", "cart=1; _ga=2"].map(|cookies| order(&proxy, KEY, cookies));
+    assert_eq!(reported, ["led", "carried-out", "replayed"]);
 }
 
 #[test]
@@ -109,8 +110,8 @@ fn an_operator_frees_a_unique_key_without_knowing_its_caller() {
     let scratch = Scratch::new();
     let (store, url) = (scratch.store(), format!("http://{HOST}/orders"));
     let proxy = Proxy::before(&backend, &["--store", &store, "--at-most-once"]);
-    let operate = |verb: &str, flags: &[&str]| {
-        let output = run(&[&[verb, "--store", &store][..], flags].concat());
+    let operate = |subcommand: &str, flags: &[&str]| {
+        let output = run(&[&[subcommand, "--store", &store][..], flags].concat());
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };
     let pay = || {
@@ -128,8 +129,8 @@ fn an_operator_frees_a_unique_key_without_knowing_its_caller() {
     }
 }
 
-/// The server draws the key. The form's page says `private`, as our template tags do; or it says nothing; or the operator has called it
-/// public.
+/// The server generates the key. The form's page is `private`, as with the template tags, or has no
+/// caching header, or is configured as public.
 #[test]
 fn visitors_who_load_a_form_at_once_place_an_order_each() {
     for (cached, flags) in

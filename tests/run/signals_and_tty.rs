@@ -1,4 +1,4 @@
-//! Signals, terminals, pipes and programs in the background are as without onceflight.
+//! Signals, terminals, pipes and background processes behave as they do without onceflight.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -57,7 +57,7 @@ fn the_job_dies_with_onceflight() {
 }
 
 #[test]
-fn what_nohup_ignores_the_job_ignores() {
+fn ignored_signals_are_inherited_by_the_job() {
     let site = Site::new();
     let job = "echo ready; flock -s gate true; kill -HUP $$; echo alive";
     let leader = site.spawn(site.command("a", "nohup").args([PROGRAM, "run", "sh", "-c", job]));
@@ -68,7 +68,7 @@ fn what_nohup_ignores_the_job_ignores() {
 }
 
 #[test]
-fn in_a_terminal_the_job_has_one_with_its_size_and_keys() {
+fn job_gets_a_terminal_with_size_and_keyboard_signals() {
     let site = Site::new();
     let job = "trap 'echo interrupted; exit 4' INT; [ -t 1 ] && [ -t 2 ] && stty size <&1
         read -r name; echo hello $name; while :; do sleep 0.05; done";
@@ -86,7 +86,7 @@ fn in_a_terminal_the_job_has_one_with_its_size_and_keys() {
 }
 
 #[test]
-fn a_reader_that_has_enough_changes_nothing_for_the_job() {
+fn closed_reader_does_not_affect_the_job() {
     for (begin, code) in [("", 0), ("", 3), ("trap '' PIPE;", 0)] {
         let site = Site::new();
         site.write("job", &format!("echo >>runs; {begin} seq 30000; exit {code}"));
@@ -99,7 +99,7 @@ fn a_reader_that_has_enough_changes_nothing_for_the_job() {
     Site::new().shell(line).is(0, "").said("time limit");
 }
 
-/// Its leader writes both streams to a pipe that nobody reads yet.
+/// Starts a leader that writes both streams to a pipe with no reader yet.
 fn unread_leader(site: &Site, flags: &str, job: &str) -> (Started, File) {
     site.shell("mkfifo pipe").is(0, "");
     site.write("job", &format!("echo >>runs; {job}"));
@@ -171,7 +171,7 @@ fn a_full_disk_is_an_error_and_others_get_the_output() {
 }
 
 #[test]
-fn a_server_that_the_job_starts_lives_on_and_holds_nobody_up() {
+fn daemon_started_by_the_job_survives_and_blocks_no_command() {
     let site = Site::new();
     site.run("", "{ gate; echo late; echo yes >alive; } & echo started").is(0, "started\n");
     site.open_gate();

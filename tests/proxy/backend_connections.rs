@@ -1,4 +1,4 @@
-//! Connections to the backend that never carried a request, wait for a client, hang, or are idle.
+//! Backend connections that close early, wait for a client, hang, or are idle.
 
 use std::io::{Read, Write};
 use std::net::Shutdown;
@@ -14,7 +14,7 @@ use crate::server::text;
 /// As a port does whose server is just starting behind a load balancer. Its key was held.
 #[test]
 fn a_connection_that_closes_before_the_request_is_sent_executes_nothing() {
-    let (sender, heard) = mpsc::channel();
+    let (sender, received) = mpsc::channel();
     let url = scripted(move |_, mut stream| {
         let _ = stream.shutdown(Shutdown::Write);
         sender.send(stream.read(&mut [0]).unwrap_or(0)).unwrap();
@@ -23,7 +23,7 @@ fn a_connection_that_closes_before_the_request_is_sent_executes_nothing() {
     // Sometimes the request is quicker.
     for key in (1..=1000).map(|key: u32| key.to_string()) {
         assert_eq!(pay(&proxy.url("/"), &key, "tea").status, 502);
-        if heard.recv_timeout(LIMIT).unwrap() == 0 {
+        if received.recv_timeout(LIMIT).unwrap() == 0 {
             assert_eq!(pay(&proxy.url("/"), &key, "tea").status, 502, "it may be sent again");
             return;
         }
@@ -33,7 +33,7 @@ fn a_connection_that_closes_before_the_request_is_sent_executes_nothing() {
 
 /// Its client has a time limit of its own.
 #[test]
-fn a_client_that_pauses_in_its_upload_isnt_the_backends_silence() {
+fn paused_upload_does_not_trigger_the_backend_timeout() {
     let url = scripted(|_, mut stream| {
         if read_head(&mut stream).starts_with("POST") {
             stream.read_exact(&mut [0; 4]).unwrap();
@@ -53,7 +53,7 @@ fn a_client_that_pauses_in_its_upload_isnt_the_backends_silence() {
 
 /// It would keep its file for ever.
 #[test]
-fn an_execution_that_hangs_comes_to_an_end() {
+fn hung_execution_eventually_times_out() {
     let (left, leaves) = mpsc::channel();
     let url = scripted(move |_, mut stream| {
         read_head(&mut stream);
@@ -93,20 +93,20 @@ fn idle_connections_to_the_backend_leave_files_for_clients() {
 
 /// A server may execute a request as soon as it has the head.
 #[test]
-fn a_request_whose_chunks_are_wrong_from_the_start_isnt_sent() {
-    let (sender, heard) = mpsc::channel();
+fn request_with_an_invalid_first_chunk_is_not_forwarded() {
+    let (sender, received) = mpsc::channel();
     let url = scripted(move |_, mut stream| sender.send(stream.read(&mut [0]).unwrap()).unwrap());
     let proxy = Proxy::start(&["--backend", &url]);
     for body in ["tea", "3\r\nteapot"] {
         let start = "POST / HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n";
         let said = Client::of(&proxy).say([start, body].concat()).rest();
         assert!(said.starts_with("HTTP/1.1 400 "), "{said}");
-        assert_eq!(heard.recv_timeout(LIMIT), Ok(0), "{body}");
+        assert_eq!(received.recv_timeout(LIMIT), Ok(0), "{body}");
     }
 }
 
 #[test]
-fn what_a_backend_says_behind_a_response_answers_no_other_request() {
+fn bytes_after_a_response_are_not_used_for_another_request() {
     let url = scripted(|number, mut stream| {
         let answer = |text| format!("HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n{text}");
         while !read_head(&mut stream).is_empty() {
@@ -124,7 +124,7 @@ fn what_a_backend_says_behind_a_response_answers_no_other_request() {
 /// A server that stops may wait for that.
 #[test]
 fn an_idle_connection_that_the_backend_has_ended_is_closed() {
-    let (sender, heard) = mpsc::channel();
+    let (sender, received) = mpsc::channel();
     let url = scripted(move |_, mut stream| {
         read_head(&mut stream);
         stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").unwrap();
@@ -133,5 +133,5 @@ fn an_idle_connection_that_the_backend_has_ended_is_closed() {
     });
     let proxy = Proxy::start(&["--backend", &url]);
     assert_eq!(get(&proxy.url("/")).status, 200);
-    assert_eq!(heard.recv_timeout(LIMIT), Ok(0));
+    assert_eq!(received.recv_timeout(LIMIT), Ok(0));
 }

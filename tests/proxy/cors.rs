@@ -1,4 +1,4 @@
-//! Which pages may read what the proxy says itself: the backend decides that for each origin (CORS).
+//! CORS headers on the proxy's own responses, which follow the backend's preflight.
 
 use std::io::Write;
 
@@ -6,7 +6,7 @@ use hyper::Request;
 
 use crate::harness::{Proxy, ask, read_head, scripted};
 
-/// Answers nothing but preflight requests. `/slow` stays open, and all else is hung up on.
+/// Starts a backend that responds only to preflights. It stalls on `/slow`, and otherwise closes.
 fn granting(allowed: &'static str) -> String {
     scripted(move |_, mut stream| {
         loop {
@@ -27,7 +27,7 @@ fn granting(allowed: &'static str) -> String {
 }
 
 #[test]
-fn an_origin_that_the_backend_allows_can_read_what_went_wrong() {
+fn allowed_origin_can_read_proxy_errors() {
     let allowed = "https://shop.example";
     let proxy = Proxy::start(&["--backend", &granting(allowed), "--backend-timeout-ms", "1000"]);
     for (method, path, key, status) in [

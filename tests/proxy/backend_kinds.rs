@@ -1,4 +1,4 @@
-//! The kinds of servers behind the proxy: on Unix sockets, with only HTTP/2, with client certificates, and in the midst of a restart.
+//! Backends on Unix sockets, with only HTTP/2, with client certificates, and during a restart.
 
 use std::convert::Infallible;
 use std::io::{BufRead, BufReader, Write};
@@ -25,7 +25,7 @@ use tokio_rustls::TlsAcceptor;
 use crate::authority::Authority;
 use crate::harness::{Dead, LIMIT, Proxy, Scratch, all, ask, crowd, get, read_head, scripted};
 
-/// Answers each request with its first line.
+/// Responds to each request with its first line.
 fn listen_at(socket: &str) {
     let listener = UnixListener::bind(socket).unwrap();
     thread::spawn(move || {
@@ -55,21 +55,21 @@ fn a_unix_socket_is_written_as_for_nginx() {
 }
 
 #[test]
-fn gets_wait_for_a_site_that_restarts_and_orders_dont() {
+fn only_gets_wait_for_a_restarting_backend() {
     let scratch = Scratch::new();
     let socket = scratch.file();
     let proxy =
         Proxy::start(&["--backend", &format!("unix:{socket}"), "--restart-wait-ms", "600000"]);
     let url = proxy.url("/a");
     let visitor = crowd(1, move |_| get(&url));
-    proxy.wait_for(|line| line.starts_with("WARN: the backend is away"));
+    proxy.wait_for(|line| line.starts_with("WARN: the backend is unavailable"));
     assert_eq!(ask(Request::post(proxy.url("/orders")).body("tea").unwrap()).status, 502);
     listen_at(&socket);
     assert_eq!(all(visitor)[0].body, b"GET /a HTTP/1.1");
 }
 
 #[test]
-fn a_get_that_the_backend_cuts_off_is_sent_once_more_and_no_third_time() {
+fn interrupted_get_is_retried_exactly_once() {
     let url = scripted(|number, mut stream| {
         read_head(&mut stream);
         if number % 3 == 2 {
@@ -82,7 +82,7 @@ fn a_get_that_the_backend_cuts_off_is_sent_once_more_and_no_third_time() {
 }
 
 #[test]
-fn past_the_limit_browsers_get_the_operators_page() {
+fn browsers_get_the_error_page_after_the_restart_wait() {
     let (scratch, dead) = (Scratch::new(), Dead::new());
     let file = scratch.file();
     fs::write(&file, "<h1>Back soon</h1>").unwrap();
@@ -104,7 +104,7 @@ fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-/// Speaks only HTTP/2. It says what it was asked, and ends with the trailers of gRPC. Its port.
+/// Starts an HTTP/2-only backend that echoes the request with gRPC trailers, and returns its port.
 fn only_http2(tls: Option<TlsAcceptor>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();

@@ -1,4 +1,4 @@
-//! What operators change while a site is visited: the certificate, the rules, the program itself.
+//! Changes under traffic: certificate renewal, settings reloads and restarts.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Lines};
@@ -48,7 +48,7 @@ fn a_renewed_certificate_is_served_without_a_restart() {
 }
 
 #[test]
-fn flags_may_stand_in_a_file_that_is_read_again() {
+fn settings_file_is_reloaded() {
     let scratch = Scratch::new();
     let file = scratch.file();
     fs::write(&file, "# of the shop\nignore-cookie visits\n--window-ms=0\nforwarded\n").unwrap();
@@ -79,7 +79,8 @@ fn flags_may_stand_in_a_file_that_is_read_again() {
     );
 }
 
-/// Only a request's first line is changed: neither the rest of a body that the backend didn't want to read, nor another protocol.
+/// Only a request's first line is changed: neither the rest of a body that the backend didn't want
+/// to read, nor another protocol.
 #[test]
 fn quotes_elsewhere_stay_as_they_are() {
     let url = crate::harness::scripted(|_, mut stream| {
@@ -116,7 +117,7 @@ for _ in range(4):
     proxy.wait()
 ";
 
-/// It, where it listens, and what is said on stderr.
+/// Returns the simulated systemd, its address, and its stderr.
 fn systemd(flags: &[&str]) -> (Child, String, Lines<BufReader<ChildStderr>>) {
     let mut systemd = Command::new("python3");
     systemd.args(["-c", SYSTEMD, env!("CARGO_BIN_EXE_onceflight"), "proxy"]).args(flags);
@@ -129,7 +130,7 @@ fn systemd(flags: &[&str]) -> (Child, String, Lines<BufReader<ChildStderr>>) {
 }
 
 #[test]
-fn an_update_refuses_nobody() {
+fn socket_activated_restart_rejects_no_request() {
     let backend = Backend::start(|_, _| text(StatusCode::OK, "page"));
     let (mut systemd, address, mut lines) = systemd(&["--backend", &backend.url]);
     let (ends, answers) = (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default());
@@ -141,7 +142,8 @@ fn an_update_refuses_nobody() {
                 let (mut client, mut is_new) = (Client::at(&address), true);
                 while !ends.load(Relaxed) {
                     let said = client.say("GET / HTTP/1.1\r\nhost: x\r\n\r\n").next_response();
-                    // On a busy machine, a visitor may pause for long enough to be taken for idle. Any client asks again then.
+                    // On a busy machine, a visitor may pause for long enough to be taken for idle.
+                    // Any client asks again then.
                     assert!(said.is_some() || !is_new, "a new connection gets no answer");
                     if let Some(said) = &said {
                         assert!(said.starts_with("HTTP/1.1 200 "), "{said}");
@@ -170,9 +172,9 @@ fn an_update_refuses_nobody() {
     systemd.wait().unwrap();
 }
 
-/// Somebody has a long download open.
+/// One client keeps a long download open.
 #[test]
-fn who_comes_during_an_update_has_time_too() {
+fn clients_that_arrive_during_a_restart_are_served() {
     let backend = Backend::held();
     let flags = ["--backend", &backend.url, "--drain-ms", "4000"];
     let (mut systemd, address, mut lines) = systemd(&flags);
@@ -186,7 +188,7 @@ fn who_comes_during_an_update_has_time_too() {
     let _long = ask("/long");
     backend.wait_for(1);
     systemd.stdin.take(); // it needs no line to go on
-    wait_for("INFO: going, ");
+    wait_for("INFO: stopping once ");
     let mut newcomer = ask("/new");
     backend.wait_for(2);
     wait_for("INFO: stopping: ");
@@ -196,7 +198,7 @@ fn who_comes_during_an_update_has_time_too() {
 }
 
 #[test]
-fn secrets_neednt_stand_on_the_command_line() {
+fn secrets_can_come_from_outside_the_command_line() {
     let (scratch, backend) = (Scratch::new(), Backend::start(|_, _| text(StatusCode::OK, "paid")));
     let file = scratch.file().replace("keys.db", "store");
     fs::write(&file, format!("{}\n", scratch.store())).unwrap();
@@ -217,7 +219,7 @@ fn secrets_neednt_stand_on_the_command_line() {
 }
 
 #[test]
-fn caches_on_the_way_are_told_what_happened() {
+fn cache_status_reports_the_role() {
     let backend = Backend::start(|_, _| {
         let mut response = text(StatusCode::OK, "page");
         response.headers_mut().insert("cache-status", "origin; hit".parse().unwrap());

@@ -1,4 +1,5 @@
-//! Messages that end early, or while the other direction goes on. Nobody takes half of one for the whole.
+//! Messages that are truncated, or that end while the other direction continues. A partial message
+//! must never appear complete.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -8,17 +9,17 @@ use std::thread;
 use crate::harness::{LIMIT, Proxy, read_head, scripted};
 use crate::raw::Client;
 
-/// More than the sockets hold.
+/// This exceeds the socket buffers.
 const LEN: usize = 32 << 20;
 
-/// A proxy, and the connections that it makes to its backend.
-fn by_hand(flags: &[&str]) -> (Proxy, Receiver<TcpStream>) {
+/// Returns a proxy, and a receiver for its backend connections.
+fn scripted_proxy(flags: &[&str]) -> (Proxy, Receiver<TcpStream>) {
     let (sender, streams) = mpsc::channel();
     let url = scripted(move |_, stream| sender.send(stream).unwrap());
     (Proxy::start(&[&["--backend", &url], flags].concat()), streams)
 }
 
-/// The next of them, which gets a head and says this.
+/// Reads a head from the next backend connection, and responds with these bytes.
 fn answer(streams: &Receiver<TcpStream>, bytes: &str) -> TcpStream {
     let mut stream = streams.recv_timeout(LIMIT).unwrap();
     read_head(&mut stream);
@@ -26,20 +27,20 @@ fn answer(streams: &Receiver<TcpStream>, bytes: &str) -> TcpStream {
     stream
 }
 
-/// Returns what it has read.
+/// Reads until `end`, and returns the text.
 fn until(stream: &mut TcpStream, end: &[u8]) -> String {
-    let (mut heard, mut byte) = (Vec::new(), [0]);
+    let (mut received, mut byte) = (Vec::new(), [0]);
     stream.set_read_timeout(Some(LIMIT)).unwrap();
-    while !heard.ends_with(end) {
+    while !received.ends_with(end) {
         stream.read_exact(&mut byte).unwrap();
-        heard.push(byte[0]);
+        received.push(byte[0]);
     }
-    String::from_utf8_lossy(&heard).into()
+    String::from_utf8_lossy(&received).into()
 }
 
 #[test]
 fn a_response_without_a_length_isnt_whole_when_its_upload_breaks_off() {
-    let (proxy, streams) = by_hand(&[]);
+    let (proxy, streams) = scripted_proxy(&[]);
     let mut client = Client::of(&proxy);
     client.say("POST / HTTP/1.1\r\nhost: x\r\ncontent-length: 4\r\n\r\nab");
     let _backend = answer(&streams, "HTTP/1.0 200 OK\r\n\r\nhalf");
@@ -51,7 +52,7 @@ fn a_response_without_a_length_isnt_whole_when_its_upload_breaks_off() {
 /// Only the write of the upload meets the reset: the proxy doesn't read while its client doesn't.
 #[test]
 fn a_response_without_a_length_isnt_whole_when_its_connection_was_reset() {
-    let (proxy, streams) = by_hand(&[]);
+    let (proxy, streams) = scripted_proxy(&[]);
     let mut client = Client::of(&proxy);
     client.say(format!("POST / HTTP/1.1\r\nhost: x\r\ncontent-length: {LEN}\r\n\r\nab"));
     let mut backend = answer(&streams, "HTTP/1.0 200 OK\r\n\r\n");
@@ -66,7 +67,7 @@ fn a_response_without_a_length_isnt_whole_when_its_connection_was_reset() {
 
 #[test]
 fn a_client_with_http_1_0_is_reset_when_its_response_breaks_off() {
-    let (proxy, streams) = by_hand(&[]);
+    let (proxy, streams) = scripted_proxy(&[]);
     let mut client = Client::of(&proxy);
     client.say("GET / HTTP/1.0\r\n\r\n");
     let backend =
@@ -81,7 +82,7 @@ fn a_client_with_http_1_0_is_reset_when_its_response_breaks_off() {
 
 #[test]
 fn a_client_with_http_1_0_is_reset_when_the_proxy_ends_within_its_response() {
-    let (mut proxy, streams) = by_hand(&["--drain-ms", "50"]);
+    let (mut proxy, streams) = scripted_proxy(&["--drain-ms", "50"]);
     let mut client = Client::of(&proxy);
     client.say("GET / HTTP/1.0\r\n\r\n");
     let _backend =
@@ -94,8 +95,8 @@ fn a_client_with_http_1_0_is_reset_when_the_proxy_ends_within_its_response() {
 }
 
 #[test]
-fn an_upload_ends_with_its_refusal_though_the_backend_stays() {
-    let (proxy, streams) = by_hand(&[]);
+fn rejected_upload_ends_although_the_backend_stays_connected() {
+    let (proxy, streams) = scripted_proxy(&[]);
     let mut client = Client::of(&proxy);
     client.0.set_write_timeout(Some(LIMIT)).unwrap();
     client.say(format!("POST / HTTP/1.1\r\nhost: x\r\ncontent-length: {LEN}\r\n\r\n"));
@@ -106,8 +107,8 @@ fn an_upload_ends_with_its_refusal_though_the_backend_stays() {
 }
 
 #[test]
-fn a_tunnel_ends_when_its_client_takes_nothing() {
-    let (proxy, streams) = by_hand(&["--client-timeout-ms", "1000"]);
+fn tunnel_closes_when_its_client_stops_reading() {
+    let (proxy, streams) = scripted_proxy(&["--client-timeout-ms", "1000"]);
     let mut client = Client::of(&proxy);
     client.say("GET / HTTP/1.1\r\nhost: x\r\nconnection: upgrade\r\nupgrade: a\r\n\r\n");
     let mut backend = answer(&streams, "HTTP/1.1 101 Yes\r\nupgrade: a\r\n\r\n");
@@ -118,7 +119,7 @@ fn a_tunnel_ends_when_its_client_takes_nothing() {
 
 /// Many clients read nothing before they have sent all.
 #[test]
-fn an_upload_goes_on_while_nobody_reads_its_response() {
+fn upload_continues_while_its_response_is_unread() {
     let url = scripted(|_, mut stream| {
         read_head(&mut stream);
         let mut upload = stream.try_clone().unwrap().take(LEN as u64);
@@ -136,7 +137,7 @@ fn an_upload_goes_on_while_nobody_reads_its_response() {
     assert!(client.response().ends_with("y!"));
 }
 
-/// With HTTP/1.0, only the end of the connection says where such a response ends.
+/// With HTTP/1.0, only closing the connection delimits such a response.
 #[test]
 fn a_response_ends_though_its_upload_goes_on() {
     let url = scripted(|_, mut stream| {
@@ -178,18 +179,18 @@ fn a_proxy_that_stops_during_a_response_answers_the_next_request() {
     assert!(last.contains("connection: close\r\n") && last.ends_with("ab"), "{last}");
 }
 
-/// A frame of HTTP/2 on the first stream.
+/// Encodes an HTTP/2 frame for the first stream.
 fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
     [&[0, 0, u8::try_from(payload.len()).unwrap(), kind, flags, 0, 0, 0, 1], payload].concat()
 }
 
 const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
 
-/// Its reset says `NO_ERROR`, and nothing says how long the body was to be.
+/// The stream is reset with `NO_ERROR`, and has no declared length.
 #[test]
-fn half_a_body_by_http_2_isnt_taken_for_a_whole_one() {
+fn partial_http_2_body_is_not_treated_as_complete() {
     let reset = frame(3, 0, &[0; 4]);
-    let (proxy, streams) = by_hand(&[]);
+    let (proxy, streams) = scripted_proxy(&[]);
     let mut client = Client::of(&proxy);
     client.say("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").say(SETTINGS);
     // POST http://x/
@@ -199,7 +200,7 @@ fn half_a_body_by_http_2_isnt_taken_for_a_whole_one() {
     client.say(&reset);
     assert_eq!(Client(backend).rest(), "", "no last chunk");
 
-    let (proxy, streams) = by_hand(&["--backend-http2"]);
+    let (proxy, streams) = scripted_proxy(&["--backend-http2"]);
     let mut client = Client::of(&proxy);
     client.say("GET / HTTP/1.1\r\nhost: x\r\n\r\n");
     let mut backend = streams.recv_timeout(LIMIT).unwrap();

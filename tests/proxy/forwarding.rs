@@ -1,4 +1,4 @@
-//! What a proxy has to pass on besides bodies, and what it adds.
+//! Forwarding of upgrades, trailers, reason phrases and headers.
 
 use std::io::{Read, Write};
 use std::sync::mpsc;
@@ -36,8 +36,8 @@ fn a_web_socket_is_passed_on_and_ends_with_either_side() {
         head += &client.hear(1);
     }
     assert!(head.starts_with("HTTP/1.1 101 ") && head.contains("upgrade: websocket\r\n"), "{head}");
-    for (said, heard) in [("ping", "PING"), ("pong", "PONG")] {
-        assert_eq!(client.say(said).hear(4), heard);
+    for (said, received) in [("ping", "PING"), ("pong", "PONG")] {
+        assert_eq!(client.say(said).hear(4), received);
     }
     assert_eq!(client.finish(), "");
 
@@ -51,7 +51,7 @@ fn a_web_socket_is_passed_on_and_ends_with_either_side() {
 }
 
 #[test]
-fn a_client_that_offers_http_2_or_cant_switch_is_answered_as_it_asked() {
+fn h2c_and_impossible_upgrades_are_ignored() {
     let backend = Backend::start(|_, request| {
         text(StatusCode::OK, request.headers().contains_key("upgrade").to_string())
     });
@@ -66,7 +66,7 @@ fn a_client_that_offers_http_2_or_cant_switch_is_answered_as_it_asked() {
 
 /// It isn't a way past the layers: an order stays one order.
 #[test]
-fn a_request_that_may_be_executed_goes_without_its_offer_of_another_protocol() {
+fn upgrade_is_removed_from_a_deduplicated_request() {
     let backend = Backend::start(|nth, request| {
         text(StatusCode::CREATED, format!("{nth} {}", request.headers().contains_key("upgrade")))
     });
@@ -132,7 +132,7 @@ fn a_get_keeps_its_body_however_it_is_framed() {
     }
 }
 
-/// Catches `200 CREATED`, and `502 CREATED` for a response that was lost.
+/// This guards against `200 CREATED`, and `502 CREATED` for a lost response.
 #[test]
 fn a_reason_phrase_belongs_to_its_status() {
     let url = scripted(|nth, mut stream| {
@@ -182,7 +182,7 @@ fn trailers_and_reasons_are_passed_on_with_a_key_too() {
 }
 
 #[test]
-fn the_backend_is_told_who_asks_for_what() {
+fn backend_gets_forwarding_headers() {
     let (heads, got) = mpsc::channel();
     let url = scripted(move |_, mut stream| {
         heads.send(read_head(&mut stream)).unwrap();
@@ -206,7 +206,7 @@ fn the_backend_is_told_who_asks_for_what() {
         assert!(said.lines().any(|it| it == line), "{line}: {said}");
     }
     assert!(!said.contains("via: "), "{said}");
-    // What a proxy in front has said stays.
+    // The headers of a downstream proxy are preserved.
     let before = "GET / HTTP/1.1\r\nhost: y\r\nx-forwarded-for: 198.51.100.1\r\nx-forwarded-proto: https\r\n\r\n";
     let said = head(&[], before);
     let hops: Vec<_> = said.lines().filter_map(|it| it.strip_prefix("x-forwarded-for: ")).collect();
@@ -218,9 +218,9 @@ fn the_backend_is_told_who_asks_for_what() {
     assert!(said.contains("via: 1.1 onceflight\r\n") && !said.contains("x-forwarded"), "{said}");
 }
 
-/// As nginx does. A response that isn't read here would leave a key whose outcome nobody knows.
+/// nginx accepts these too. Rejecting one would leave its key with an unknown outcome.
 #[test]
-fn a_response_that_can_be_read_in_one_way_is_read() {
+fn unambiguous_malformed_response_is_accepted() {
     let many = "x-many: y\r\n".repeat(300);
     let answers = [
         "content-length: 2\r\ncontent-length: 2\r\n\r\nok".to_owned(),
@@ -250,7 +250,7 @@ fn a_response_that_can_be_read_in_one_way_is_read() {
             let right = said.starts_with("HTTP/1.1 201 ")
                 && said.contains(&format!("x-onceflight: {role}\r\n"));
             assert!(right && said.contains("ok"), "{number}: {said}");
-            // It is sent as a whole, and so shows what was taken for the body.
+            // A replay is sent in one write, so it shows which bytes were parsed as the body.
             assert!(role != "replayed" || said.ends_with("\r\n\r\nok"), "{number}: {said}");
         }
     }
@@ -292,7 +292,7 @@ fn a_backend_may_refuse_before_it_has_read_all() {
 }
 
 #[test]
-fn headers_keep_their_order_when_those_of_one_hop_go() {
+fn headers_keep_their_order_when_hop_by_hop_ones_are_removed() {
     let url = scripted(|_, mut stream| {
         read_head(&mut stream);
         let head = "connection: close, x-hop\r\nx-hop: 0\r\nx-a: 1\r\nx-b: 2\r\nx-c: 3\r\ncontent-length: 0";
@@ -305,8 +305,8 @@ fn headers_keep_their_order_when_those_of_one_hop_go() {
 
 /// Before there is a response, and after.
 #[test]
-fn the_backend_hears_when_the_last_client_has_left() {
-    let (left, told) = mpsc::channel();
+fn last_client_disconnect_reaches_the_backend() {
+    let (left, reported) = mpsc::channel();
     let url = scripted(move |_, mut stream| {
         if read_head(&mut stream).contains("/endless") {
             let start = "HTTP/1.1 200 OK\r\ncontent-type: application/x-ndjson\r\n\r\n{}\n";
@@ -324,9 +324,9 @@ fn the_backend_hears_when_the_last_client_has_left() {
     let [stays, leaves, mut endless] = clients;
     assert_eq!(endless.hear(12), "HTTP/1.1 200");
     drop(leaves);
-    assert!(told.try_recv().is_err());
+    assert!(reported.try_recv().is_err());
     drop(endless);
-    assert_eq!(told.recv_timeout(LIMIT).unwrap(), 0);
+    assert_eq!(reported.recv_timeout(LIMIT).unwrap(), 0);
     drop(stays);
-    assert_eq!(told.recv_timeout(LIMIT).unwrap(), 0);
+    assert_eq!(reported.recv_timeout(LIMIT).unwrap(), 0);
 }
