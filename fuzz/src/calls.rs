@@ -1,5 +1,5 @@
-//! Any calls: every answer is that of the naive model of the tests, and a snapshot at any moment is the
-//! same table.
+//! Compares a session table with the tests' reference model over arbitrary calls, and checks that a
+//! snapshot at any point restores the same table.
 
 #![no_main]
 
@@ -12,7 +12,7 @@ mod model;
 use calls::Call;
 use libfuzzer_sys::arbitrary::{self, Arbitrary};
 use libfuzzer_sys::fuzz_target;
-use model::{Model, Numbers, Terms};
+use model::{Model, OwnedRequest, SessionLimits};
 use onceflight::SessionTable;
 
 #[derive(Arbitrary, Debug)]
@@ -27,8 +27,8 @@ struct Limits {
 }
 
 impl Limits {
-    fn terms(&self) -> Terms {
-        Terms {
+    fn session_limits(&self) -> SessionLimits {
+        SessionLimits {
             max_sessions: u32::from(self.max_sessions) % 8 + 1,
             window: u32::from(self.window) % 64 + 1,
             timeout: self.timeout.map_or(u64::MAX, |timeout| u64::from(timeout) + 1),
@@ -40,14 +40,14 @@ impl Limits {
     }
 }
 
-/// Numbers count from what the model has: far ones are no more than one case each.
+/// Numbers are offsets from the model's state, since distant values all behave alike.
 #[derive(Arbitrary, Debug)]
 enum Step {
-    Begin(Asked, i8),
+    Begin(RequestInput, i8),
     Record { status: i32, len: u8 },
-    RecordAnother(Asked),
+    RecordAnother(RequestInput),
     Register { client: u8, nonce: u8, later: i8 },
-    Peek(Asked),
+    Peek(RequestInput),
     KeepAlive { client: u8, life: i8, later: i8 },
     Unregister { client: u8 },
     Expire { later: u8 },
@@ -55,7 +55,7 @@ enum Step {
 }
 
 #[derive(Arbitrary, Debug)]
-struct Asked {
+struct RequestInput {
     client: u8,
     life: i8,
     ahead: i8,
@@ -65,8 +65,9 @@ struct Asked {
 
 fuzz_target!(|input: (Limits, Vec<Step>)| {
     let (limits, steps) = input;
-    let terms = limits.terms();
-    let (mut table, mut model, mut last) = (terms.table(), Model::new(terms), None);
+    let session_limits = limits.session_limits();
+    let (mut table, mut model, mut last) =
+        (session_limits.table(), Model::new(session_limits), None);
     for step in steps {
         let Some(call) = call(&step, &model, last.as_ref()) else {
             if !model.is_open() {
@@ -76,29 +77,29 @@ fuzz_target!(|input: (Limits, Vec<Step>)| {
             }
             continue;
         };
-        if let Call::Begin(numbers, _) = &call {
-            last = Some(numbers.clone());
+        if let Call::Begin(request, _) = &call {
+            last = Some(request.clone());
         }
-        assert_eq!(call.of_model(&mut model), call.of_table(&mut table), "{call:?}");
+        assert_eq!(call.apply_to_model(&mut model), call.apply_to_table(&mut table), "{call:?}");
         assert!(table.sessions().eq(model.sessions()), "{call:?}");
         assert_eq!(table.now_ms(), model.now());
         assert_eq!(table.response_bytes(), model.bytes() as u64);
     }
 });
 
-fn call(step: &Step, model: &Model, last: Option<&Numbers>) -> Option<Call> {
+fn call(step: &Step, model: &Model, last: Option<&OwnedRequest>) -> Option<Call> {
     let now = |later: i8| model.now().saturating_add_signed(later.into());
     Some(match step {
-        Step::Begin(asked, later) => Call::Begin(asked.numbers(model), now(*later)),
+        Step::Begin(input, later) => Call::Begin(input.request(model), now(*later)),
         Step::Record { status, len } => {
             let data = vec![b'd'; (*len).into()];
             Call::Record(last?.clone(), *status, data)
         }
-        Step::RecordAnother(asked) => Call::Record(asked.numbers(model), 0, vec![]),
+        Step::RecordAnother(input) => Call::Record(input.request(model), 0, vec![]),
         Step::Register { client, nonce, later } => {
             Call::Register(vec![*client], vec![*nonce], now(*later))
         }
-        Step::Peek(asked) => Call::Peek(asked.numbers(model)),
+        Step::Peek(input) => Call::Peek(input.request(model)),
         Step::KeepAlive { client, life, later } => {
             let incarnation = incarnation(model, &[*client], *life);
             Call::KeepAlive(vec![*client], incarnation, now(*later))
@@ -109,8 +110,8 @@ fn call(step: &Step, model: &Model, last: Option<&Numbers>) -> Option<Call> {
     })
 }
 
-impl Asked {
-    fn numbers(&self, model: &Model) -> Numbers {
+impl RequestInput {
+    fn request(&self, model: &Model) -> OwnedRequest {
         let client = vec![self.client];
         let there = model.sessions().find(|session| session.client == client);
         let floor = there.map_or(1, |session| session.floor);
@@ -124,11 +125,11 @@ impl Asked {
         };
         let incarnation = incarnation(model, &client, self.life);
         let digest = self.digest.map(|digest| [u8::from(digest); 16]);
-        Numbers { client, incarnation, seq, ack, digest }
+        OwnedRequest { client, incarnation, seq, ack, digest }
     }
 }
 
-/// `i8::MIN`: none, the implicit form.
+/// `i8::MIN` selects the implicit form, which has no incarnation.
 fn incarnation(model: &Model, client: &[u8], life: i8) -> u64 {
     let there = model.sessions().find(|session| session.client == client);
     let there = there.map_or(0, |session| session.incarnation);

@@ -1,8 +1,7 @@
-//! Any bytes, with a seal that is theirs: a snapshot that is read and written the same, or an error; and
-//! a table that was read takes any calls.
+//! Restores a session table from arbitrary bytes. Restoring must either fail with a format error,
+//! or produce a table that round-trips and accepts arbitrary calls.
 //!
-//! The fuzzer can't guess a hash, nor should it have to find the version. So both are put right, and what
-//! follows is its own.
+//! The fuzzer cannot guess a checksum, so the target adds a valid header and checksum to its input.
 
 #![no_main]
 
@@ -14,7 +13,7 @@ use onceflight::session::{SessionBegin, SessionRequest};
 use onceflight::{ErrorKind, SessionTable};
 use siphasher::sip::SipHasher24;
 
-/// What is done with a table that was read. Numbers count from what a session has.
+/// An operation on a restored table. Numbers are offsets from the session's state.
 #[derive(Arbitrary, Debug)]
 enum Step {
     Begin { session: u8, life: i8, ahead: i8, ack: i8, digest: Option<[u8; 16]>, len: u8 },
@@ -28,34 +27,35 @@ enum Step {
 fuzz_target!(|input: (Vec<Step>, &[u8])| {
     let (steps, body) = input;
     let _ = SessionTable::restore(body);
-    let bytes = sealed(body);
+    let bytes = with_checksum(body);
     let mut table = match SessionTable::restore(&bytes) {
         Ok(table) => table,
         Err(error) => return assert_eq!(ErrorKind::Format, error.kind()),
     };
     let written = table.freeze().unwrap().to_bytes();
-    // A session that has expired is read, and not written.
+    // Expired sessions are read but not written.
     assert!(written == bytes || written.len() < bytes.len(), "it was written otherwise");
     assert_eq!(written, SessionTable::restore(&written).unwrap().freeze().unwrap().to_bytes());
     for step in steps {
-        take(&mut table, &step);
+        apply(&mut table, &step);
     }
-    table.expire(0).unwrap(); // frees the memory of those that had expired
+    // This frees the memory of expired sessions.
+    table.expire(0).unwrap();
     let bytes = table.freeze().unwrap().to_bytes();
     let restored = SessionTable::restore(&bytes).expect("what was written can be read");
     assert_eq!(bytes, restored.freeze().unwrap().to_bytes());
     assert_eq!(table.response_bytes(), restored.response_bytes());
 });
 
-fn sealed(body: &[u8]) -> Vec<u8> {
+fn with_checksum(body: &[u8]) -> Vec<u8> {
     let mut bytes = [b"1flight\n", &1_u32.to_le_bytes()[..], body].concat();
-    let mut seal = SipHasher24::new();
-    seal.write(&bytes);
-    bytes.extend(seal.finish().to_le_bytes());
+    let mut checksum = SipHasher24::new();
+    checksum.write(&bytes);
+    bytes.extend(checksum.finish().to_le_bytes());
     bytes
 }
 
-fn take(table: &mut SessionTable, step: &Step) {
+fn apply(table: &mut SessionTable, step: &Step) {
     let find = |number: u8| {
         let session = table.sessions().nth(number.into())?;
         Some((session.client.to_vec(), session.incarnation, session.floor))

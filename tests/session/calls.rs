@@ -3,19 +3,19 @@
 use onceflight::session::SessionBegin;
 use onceflight::{Error, ErrorKind, Response, SessionTable};
 
-use crate::model::{Model, ModelResponse, Numbers, Terms};
+use crate::model::{Model, ModelResponse, OwnedRequest, SessionLimits};
 
 #[derive(Clone, Debug)]
 pub enum Call {
     Register(Vec<u8>, Vec<u8>, u64),
-    Begin(Numbers, u64),
-    Record(Numbers, i32, Vec<u8>),
-    Peek(Numbers),
+    Begin(OwnedRequest, u64),
+    Record(OwnedRequest, i32, Vec<u8>),
+    Peek(OwnedRequest),
     KeepAlive(Vec<u8>, u64, u64),
     Unregister(Vec<u8>),
     UnregisterIncarnation(Vec<u8>, u64),
-    PeekRequest(Numbers),
-    SetLimits(Terms),
+    PeekRequest(OwnedRequest),
+    SetLimits(SessionLimits),
     Expire(u64),
 }
 
@@ -74,7 +74,7 @@ fn to_model_response(response: Option<&Response>) -> ModelResponse {
 }
 
 impl Call {
-    pub fn of_model(&self, model: &mut Model) -> Outcome {
+    pub fn apply_to_model(&self, model: &mut Model) -> Outcome {
         match self {
             Self::Register(client, nonce, now) => {
                 Outcome::of(model.register(client, nonce, *now), Outcome::Incarnation)
@@ -94,12 +94,12 @@ impl Call {
                 Outcome::of(model.unregister_incarnation(client, *incarnation), |()| Outcome::Done)
             }
             Self::PeekRequest(it) => Outcome::of(model.peek_request(it), Outcome::Known),
-            Self::SetLimits(terms) => Outcome::of(model.set_limits(*terms), |()| Outcome::Limits),
+            Self::SetLimits(limits) => Outcome::of(model.set_limits(*limits), |()| Outcome::Limits),
             Self::Expire(now) => Outcome::of(model.expire(*now), Outcome::Expired),
         }
     }
 
-    pub fn of_table(&self, table: &mut SessionTable) -> Outcome {
+    pub fn apply_to_table(&self, table: &mut SessionTable) -> Outcome {
         match self {
             Self::Register(client, nonce, now) => {
                 Outcome::of(table.register(client, nonce, *now), Outcome::Incarnation)
@@ -133,8 +133,8 @@ impl Call {
             Self::PeekRequest(it) => Outcome::of(table.peek_request(&it.request()), |known| {
                 Outcome::Known(to_model_response(known.as_ref()))
             }),
-            Self::SetLimits(terms) => {
-                Outcome::of(table.set_limits(terms.limits()), |()| Outcome::Limits)
+            Self::SetLimits(limits) => {
+                Outcome::of(table.set_limits(limits.limits()), |()| Outcome::Limits)
             }
             Self::Expire(now) => Outcome::of(table.expire(*now), Outcome::Expired),
         }

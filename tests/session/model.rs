@@ -12,7 +12,7 @@ use onceflight::session::{Builder, SessionInfo, SessionRequest};
 use siphasher::sip::SipHasher24;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Terms {
+pub struct SessionLimits {
     pub max_sessions: u32,
     pub window: u32,
     pub timeout: u64,
@@ -22,7 +22,7 @@ pub struct Terms {
     pub refuse_when_full: bool,
 }
 
-impl Terms {
+impl SessionLimits {
     pub fn table(&self) -> SessionTable {
         self.limits().build().expect("valid limits")
     }
@@ -40,7 +40,7 @@ impl Terms {
 }
 
 pub struct Model {
-    terms: Terms,
+    limits: SessionLimits,
     clock: u64,
     registrations: u64,
     /// Whether clients are issued tagged incarnations. `None` before the first request, during
@@ -50,7 +50,7 @@ pub struct Model {
     counted: u64,
     /// Least recently used first.
     sessions: Vec<Session>,
-    open: Option<Numbers>,
+    open: Option<OwnedRequest>,
 }
 
 struct Session {
@@ -72,7 +72,7 @@ struct Reply {
 
 /// An owned [`SessionRequest`] whose fields the model can read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Numbers {
+pub struct OwnedRequest {
     pub client: Vec<u8>,
     pub incarnation: u64,
     pub seq: u64,
@@ -80,7 +80,7 @@ pub struct Numbers {
     pub digest: Option<[u8; 16]>,
 }
 
-impl Numbers {
+impl OwnedRequest {
     pub fn request(&self) -> SessionRequest<'_> {
         let request = SessionRequest::new(&self.client, self.incarnation, self.seq).ack(self.ack);
         self.digest.map_or(request, |digest| request.digest(digest))
@@ -91,9 +91,9 @@ impl Numbers {
 pub type ModelResponse = Option<(i32, Vec<u8>)>;
 
 impl Model {
-    pub fn new(terms: Terms) -> Self {
+    pub fn new(limits: SessionLimits) -> Self {
         Self {
-            terms,
+            limits,
             clock: 0,
             registrations: 0,
             tagged: None,
@@ -120,14 +120,14 @@ impl Model {
         Ok(self.issued(numbers))
     }
 
-    pub fn begin(&mut self, request: &Numbers, now: u64) -> Result<ModelResponse, ErrorKind> {
-        let Numbers { client, seq, ack, .. } = request;
+    pub fn begin(&mut self, request: &OwnedRequest, now: u64) -> Result<ModelResponse, ErrorKind> {
+        let OwnedRequest { client, seq, ack, .. } = request;
         self.closed()?;
         if client.len() > 255 || *seq == 0 || *seq == u64::MAX || ack > seq {
             return Err(Malformed);
         }
         self.advance(now);
-        let window = u64::from(self.terms.window);
+        let window = u64::from(self.limits.window);
         let session = match self.find(client) {
             Some(at) => {
                 self.check_and_observe(at, request.incarnation)?;
@@ -156,21 +156,21 @@ impl Model {
 
     pub fn record(
         &mut self,
-        request: &Numbers,
+        request: &OwnedRequest,
         status: i32,
         data: &[u8],
     ) -> Result<ModelResponse, ErrorKind> {
-        let name = |of: &Numbers| (of.client.clone(), of.incarnation, of.seq);
+        let name = |of: &OwnedRequest| (of.client.clone(), of.incarnation, of.seq);
         let open = self.open.take_if(|open| name(open) == name(request)).ok_or(Invalid)?;
         let at = self.find(&open.client).expect("an open entry's session");
-        let capacity = self.terms.max_bytes.saturating_sub(self.bytes());
+        let capacity = self.limits.max_bytes.saturating_sub(self.bytes());
         let session = &mut self.sessions[at];
-        let fits = data.len() <= self.terms.max_response_len
-            && data.len() <= self.terms.max_session_bytes.saturating_sub(session.bytes())
-            && (data.len() <= capacity || !self.terms.refuse_when_full);
+        let fits = data.len() <= self.limits.max_response_len
+            && data.len() <= self.limits.max_session_bytes.saturating_sub(session.bytes())
+            && (data.len() <= capacity || !self.limits.refuse_when_full);
         let cached = fits.then(|| data.to_vec());
         session.replies.insert(open.seq, Reply { status, data: cached, digest: open.digest });
-        while self.bytes() > self.terms.max_bytes {
+        while self.bytes() > self.limits.max_bytes {
             self.sessions.remove(0);
         }
         if fits { Ok(Some((status, data.to_vec()))) } else { Err(TooLarge) }
@@ -188,7 +188,7 @@ impl Model {
         };
         let session = &self.sessions[found];
         self.check_incarnation(session, incarnation)?;
-        match session.lookup(seq, self.terms.window.into()) {
+        match session.lookup(seq, self.limits.window.into()) {
             Ok(Some(reply)) => reply.response().map(Some),
             Ok(None) | Err(WindowFull) => Ok(None),
             Err(kind) => Err(kind),
@@ -196,7 +196,7 @@ impl Model {
     }
 
     /// Like `peek`, but also compares the digest.
-    pub fn peek_request(&self, request: &Numbers) -> Result<ModelResponse, ErrorKind> {
+    pub fn peek_request(&self, request: &OwnedRequest) -> Result<ModelResponse, ErrorKind> {
         let known = self.peek(&request.client, request.incarnation, request.seq);
         let session = self.find(&request.client).map(|at| &self.sessions[at]);
         let reply = session.and_then(|session| session.replies.get(&request.seq));
@@ -244,18 +244,18 @@ impl Model {
         Ok(())
     }
 
-    pub fn set_limits(&mut self, terms: Terms) -> Result<(), ErrorKind> {
+    pub fn set_limits(&mut self, limits: SessionLimits) -> Result<(), ErrorKind> {
         self.closed()?;
         let exceeds = |model: &Self| {
-            model.sessions.len() > terms.max_sessions as usize || model.bytes() > terms.max_bytes
+            model.sessions.len() > limits.max_sessions as usize || model.bytes() > limits.max_bytes
         };
-        if terms.refuse_when_full && exceeds(self) && terms != self.terms {
+        if limits.refuse_when_full && exceeds(self) && limits != self.limits {
             return Err(Invalid);
         }
         while exceeds(self) {
             self.sessions.remove(0);
         }
-        self.terms = terms;
+        self.limits = limits;
         self.advance(0);
         Ok(())
     }
@@ -329,7 +329,7 @@ impl Model {
 
     fn advance(&mut self, now: u64) {
         self.clock = self.clock.max(now);
-        let (clock, timeout) = (self.clock, self.terms.timeout);
+        let (clock, timeout) = (self.clock, self.limits.timeout);
         self.sessions.retain(|session| clock - session.last_used < timeout);
     }
 
@@ -346,8 +346,8 @@ impl Model {
     }
 
     fn admit(&mut self, client: &[u8], nonce: Option<&[u8]>) -> Result<&mut Session, ErrorKind> {
-        if self.sessions.len() == self.terms.max_sessions as usize {
-            if self.terms.refuse_when_full {
+        if self.sessions.len() == self.limits.max_sessions as usize {
+            if self.limits.refuse_when_full {
                 return Err(Overloaded);
             }
             self.sessions.remove(0);

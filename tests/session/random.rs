@@ -15,7 +15,7 @@ use onceflight::SessionTable;
 use onceflight::session::Snapshot;
 
 use crate::calls::{Call, Outcome};
-use crate::model::{Model, ModelResponse, Numbers, Terms};
+use crate::model::{Model, ModelResponse, OwnedRequest, SessionLimits};
 use crate::rows::Rows;
 use crate::support::{Calls, Random, seed};
 
@@ -114,10 +114,10 @@ impl Tables {
                 None => client.call(random, &self.model),
             };
             let context = |label: &str| format!("call {at}, {call:?}: {label}");
-            let outcome = call.of_model(&mut self.model);
+            let outcome = call.apply_to_model(&mut self.model);
             let tables = [&mut self.alone, &mut self.restored, &mut self.loaded, &mut self.shared];
             for (table, name) in tables.into_iter().zip(["alone", "restored", "loaded", "shared"]) {
-                let real = call.of_table(table);
+                let real = call.apply_to_table(table);
                 if real != outcome {
                     return Err(context(&format!("{name}: {real:?}, the model {outcome:?}")));
                 }
@@ -206,10 +206,10 @@ impl Tables {
     }
 }
 
-fn random_limits(random: &mut Random) -> Terms {
+fn random_limits(random: &mut Random) -> SessionLimits {
     let window = *random.of(&[1, 2, 3, 4, 5, 8, 17, 64]);
     let max_session_bytes = *random.of(&[0, 8, 20, 1000]);
-    Terms {
+    SessionLimits {
         max_sessions: *random.of(&[1, 2, 3, 6, 50]),
         window,
         timeout: *random.of(&[1, 10, 40, u64::MAX]),
@@ -223,7 +223,7 @@ fn random_limits(random: &mut Random) -> Terms {
 /// Generates calls that are mostly valid and otherwise nearly valid.
 struct Client {
     names: Vec<Vec<u8>>,
-    open: Option<Numbers>,
+    open: Option<OwnedRequest>,
     /// A sequence number that requests occasionally jump to, to cover large values.
     first: u64,
     /// All entries so far.
@@ -326,7 +326,7 @@ impl Client {
         }
     }
 
-    fn request(&self, random: &mut Random, model: &Model, client: Vec<u8>) -> Numbers {
+    fn request(&self, random: &mut Random, model: &Model, client: Vec<u8>) -> OwnedRequest {
         let incarnation = Self::incarnation(random, model, &client);
         let current = model.sessions().find(|session| session.client == client);
         let floor = current.map_or(1, |session| session.floor);
@@ -347,7 +347,7 @@ impl Client {
             1 => Some([2; 16]),
             _ => None,
         };
-        Numbers { client, incarnation, seq, ack, digest }
+        OwnedRequest { client, incarnation, seq, ack, digest }
     }
 
     fn data(random: &mut Random) -> Vec<u8> {
