@@ -30,7 +30,7 @@ c_builds=c11:static cpp_builds=c++17:static
 static="$libraries/libonceflight.a $(cat "$root/packaging/static-libs")"
 shared="-L$work -lonceflight -Wl,-rpath,$work -lpthread"
 c_tests="basics objects cache limits misuse lifetime queue keys sessions sessions_handle forked"
-cpp_tests="raii cache sessions_raii ending"
+cpp_tests="raii cache panics sessions_raii ending"
 durable_tests="c/durable c/durable_leases c/durable_queue cpp/durable_raii c/durable_processes"
 urls="memory: sqlite:$work/durable.db" more_urls=
 linkage=static # of the durable programs, and of the examples' client

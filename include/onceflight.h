@@ -696,8 +696,9 @@ int32_t onceflight_stale(const onceflight_table *table, onceflight_lead lead,
 /// `main`, for up to 8 seconds. The plugin that contains `destroy` stays loaded; see
 /// onceflight_keep_loaded.
 ///
-/// After an error, the caller still owns the object. `*followers` is as in
-/// onceflight_complete_counted.
+/// After an error, the caller still owns the object. The exception is ONCEFLIGHT_E_PANIC: the
+/// library may then have cached or destroyed the object, so the caller must not destroy it.
+/// `*followers` is as in onceflight_complete_counted.
 ///
 /// @retval ONCEFLIGHT_E_INVALID The table has a store.
 int32_t onceflight_complete_object(const onceflight_table *table, onceflight_lead lead,
@@ -719,8 +720,8 @@ void *onceflight_response_object(const onceflight_response *response);
 
 /// Like onceflight_insert, but caches an object.
 ///
-/// `object`, `destroy` and `weight` are as in onceflight_complete_object_for. After an error, the
-/// caller still owns the object.
+/// `object`, `destroy` and `weight` are as in onceflight_complete_object_for. After an error other
+/// than ONCEFLIGHT_E_PANIC, the caller still owns the object.
 int32_t onceflight_insert_object(const onceflight_table *table, const uint8_t *key, size_t key_len,
                                  void *object, void (*destroy)(void *object), size_t weight);
 

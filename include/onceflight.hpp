@@ -10,7 +10,9 @@
 ///
 /// #include <atomic>
 /// #include <iostream>
+/// #include <string>
 /// #include <thread>
+/// #include <vector>
 ///
 /// int main()
 /// {
@@ -1509,6 +1511,15 @@ struct Shared {
     std::shared_ptr<const void> object;
 };
 
+/// Gives up ownership of an object that was passed to a C function, unless that function rejected
+/// it. After a panic the library may have destroyed the object, so a leak is the only safe choice.
+inline std::int32_t transfer(std::unique_ptr<Shared> &object, std::int32_t code) noexcept
+{
+    if (code == ONCEFLIGHT_OK || code == ONCEFLIGHT_E_PANIC)
+        static_cast<void>(object.release());
+    return code;
+}
+
 /// The form in which followers receive a failure of the work.
 using Failure = std::conditional_t<ONCEFLIGHT_EXCEPTIONS, std::exception_ptr, Error>;
 
@@ -1793,9 +1804,7 @@ Fallible<Result<Object>> Table::run_object(Key &&request, const char *caller, co
     std::uint64_t followers = 0;
     const auto code = onceflight_complete_object_for(lead.table_.get(), lead.id_, shared.get(), detail::Shared::destroy,
                                                      made.ttl_ms_, made.weight_, &followers);
-    if (code == ONCEFLIGHT_OK)
-        static_cast<void>(shared.release());
-    ONCEFLIGHT_LET(ran, finish(lead, code, 0, followers));
+    ONCEFLIGHT_LET(ran, finish(lead, detail::transfer(shared, code), 0, followers));
     return Result<Object>(ran, std::move(made.object_));
 }
 
@@ -1840,8 +1849,7 @@ inline void Table::fail(Lead &lead, std::string_view text, std::unique_ptr<detai
     auto code = abandon(text.size());
     if (code == ONCEFLIGHT_E_TOO_LARGE)
         code = abandon(0);
-    if (lead.noted(code) == ONCEFLIGHT_OK)
-        static_cast<void>(failure.release());
+    lead.noted(detail::transfer(failure, code));
     if (followers > 0)
         onceflight_keep_loaded(caller);
 }
@@ -1898,10 +1906,9 @@ Fallible<void> Table::insert(std::string_view key, Value &&value, [[maybe_unused
     } else {
         ONCEFLIGHT_TRY(detail::check(onceflight_keep_loaded(caller)));
         auto shared = detail::Shared::of(std::make_shared<const Object>(std::forward<Value>(value)));
-        ONCEFLIGHT_TRY(detail::check(onceflight_insert_object(handle_.get(), detail::bytes(key), key.size(), shared.get(),
-                                                              detail::Shared::destroy, weight)));
-        static_cast<void>(shared.release());
-        return Fallible<void>();
+        const auto code = onceflight_insert_object(handle_.get(), detail::bytes(key), key.size(), shared.get(),
+                                                   detail::Shared::destroy, weight);
+        return detail::check(detail::transfer(shared, code));
     }
 }
 

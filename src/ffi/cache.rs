@@ -78,8 +78,8 @@ pub unsafe extern "C" fn onceflight_insert(
 
 /// Like onceflight_insert, but caches an object.
 ///
-/// `object`, `destroy` and `weight` are as in onceflight_complete_object_for. After an error, the
-/// caller still owns the object.
+/// `object`, `destroy` and `weight` are as in onceflight_complete_object_for. After an error other
+/// than ONCEFLIGHT_E_PANIC, the caller still owns the object.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_insert_object(
     table: *const onceflight_table,

@@ -20,8 +20,9 @@ use crate::response::{Object, Response};
 /// `main`, for up to 8 seconds. The plugin that contains `destroy` stays loaded; see
 /// onceflight_keep_loaded.
 ///
-/// After an error, the caller still owns the object. `*followers` is as in
-/// onceflight_complete_counted.
+/// After an error, the caller still owns the object. The exception is ONCEFLIGHT_E_PANIC: the
+/// library may then have cached or destroyed the object, so the caller must not destroy it.
+/// `*followers` is as in onceflight_complete_counted.
 ///
 /// @retval ONCEFLIGHT_E_INVALID The table has a store.
 #[unsafe(no_mangle)]
