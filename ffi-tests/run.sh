@@ -29,7 +29,7 @@ flags="$warnings -g1 -O1 -I$root/include"
 c_builds=c11:static cpp_builds=c++17:static
 static="$libraries/libonceflight.a $(cat "$root/packaging/static-libs")"
 shared="-L$work -lonceflight -Wl,-rpath,$work -lpthread"
-c_tests="basics objects cache limits misuse lifetime queue keys sessions sessions_handle forked"
+c_tests="basics objects cache limits http_limits misuse lifetime queue keys sessions sessions_handle forked"
 cpp_tests="raii cache panics sessions_raii ending"
 durable_tests="c/durable c/durable_leases c/durable_queue cpp/durable_raii c/durable_processes"
 urls="memory: sqlite:$work/durable.db" more_urls=
@@ -56,7 +56,7 @@ case $how in
 core)
     flags+=" -O0 -DCORE_BUILD"
     c_builds="c99:shared c11:static" cpp_builds=c++17:shared linkage=shared
-    c_tests="core_build $c_tests" durable_tests=
+    c_tests="core_build ${c_tests/ http_limits}" durable_tests=
     ;;
 user-thread)
     flags+=" -O0 -fsanitize=thread"

@@ -94,6 +94,48 @@ static void rejected_insert_changes_nothing(void)
     onceflight_table_free(uncached);
 }
 
+/* An object whose destructor inserts into the table that is dropping it. */
+typedef struct reentrant {
+    const onceflight_table *table;
+    int destroyed;
+    int32_t code;
+} reentrant;
+
+static void insert_on_destruction(void *object)
+{
+    reentrant *self = (reentrant *)object;
+    self->destroyed++;
+    self->code = onceflight_insert(self->table, BYTES("inner"), 200, BYTES("body"));
+}
+
+static void destructor_may_insert_during_replace_evict_and_clear(void)
+{
+    onceflight_table *table =
+        table_with(onceflight_options_set_completed_ttl_ms, HOUR_MS, onceflight_options_set_max_completed, 1);
+    int step;
+    for (step = 0; step < 3; step++) {
+        reentrant object = {NULL, 0, ONCEFLIGHT_PENDING};
+        object.table = table;
+        EXPECT(ONCEFLIGHT_OK, onceflight_insert_object(table, BYTES("key"), &object, insert_on_destruction, 0));
+        EXPECT(ONCEFLIGHT_OK, step == 0   ? onceflight_insert(table, BYTES("key"), 200, BYTES("new"))
+                              : step == 1 ? onceflight_insert(table, BYTES("other"), 200, BYTES("new"))
+                                          : onceflight_clear(table));
+        REQUIRE(object.destroyed == 1);
+        CHECK(object.code == ONCEFLIGHT_OK && stats_of(table).completed == 1);
+    }
+    onceflight_table_free(table);
+}
+
+static void closed_table_leaves_the_object_to_its_caller(void)
+{
+    onceflight_table *table = caching_table(ONCEFLIGHT_DEFAULT);
+    int destroyed = 0;
+    EXPECT(ONCEFLIGHT_OK, onceflight_table_close(table));
+    EXPECT(ONCEFLIGHT_E_CLOSED, onceflight_insert_object(table, BYTES("key"), &destroyed, count_destruction, 0));
+    onceflight_table_free(table);
+    CHECK(destroyed == 0);
+}
+
 static void object_has_its_own_weight_and_ttl(void)
 {
     onceflight_table *table = caching_table(10000);
@@ -133,6 +175,8 @@ int main(void)
     RUN(clear_removes_cached_and_running_results);
     RUN(inserted_object_is_destroyed_when_replaced_or_cleared);
     RUN(rejected_insert_changes_nothing);
+    RUN(destructor_may_insert_during_replace_evict_and_clear);
+    RUN(closed_table_leaves_the_object_to_its_caller);
     RUN(object_has_its_own_weight_and_ttl);
     RUN(no_refresh_takes_the_stale_response_but_leads_a_vacant_key);
     return check_done("cache");
