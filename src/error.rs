@@ -1,14 +1,15 @@
-//! One public [`Error`], told apart by its [`kind`](Error::kind).
+//! The crate's [`Error`] type and its [kinds](ErrorKind).
 //!
-//! An error is cheap to clone, so that every follower of a flight can have it. Its text says what happened and what to do. A program
-//! decides by the kind. The C ABI maps each kind to one code, in one exhaustive match.
+//! An error is cheap to clone, so that every follower of a flight can receive it. Its message
+//! states the cause and the remedy, and programs branch on its kind. The C ABI maps each kind to
+//! one code, and takes the description of that code from this module.
 
 use std::borrow::Cow;
 use std::convert::Infallible;
 use std::fmt;
 use std::sync::Arc;
 
-/// What went wrong, or why there is no response.
+/// The category of an [`Error`].
 ///
 /// ```
 /// use onceflight::{DedupTable, ErrorKind};
@@ -24,103 +25,108 @@ use std::sync::Arc;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// An argument can't be used as it is.
+    /// An argument is invalid.
     Invalid,
-    /// The caller's time was up, and the leader was still working. The leader goes on.
+    /// The caller's timeout expired while the leader was still working. The leader continues.
     Timeout,
-    /// This lead was settled before, or another leader has taken over. Nothing was changed.
+    /// The lead was already settled, or another leader has taken over. Nothing was changed.
     Stale,
-    /// The leader cancelled, and the table is set to fail all followers then ([`OnCancel::FailAll`](crate::OnCancel)).
+    /// The leader cancelled, and the table's policy is [`OnCancel::FailAll`](crate::OnCancel).
     Cancelled,
-    /// The key is in use with another fingerprint: the same key, another payload.
+    /// The key is in use with another fingerprint, which means another payload.
     Mismatch,
-    /// The wait would never end: the thread would wait for itself, directly or through other threads.
+    /// The thread would wait for itself, directly or through other threads.
     WouldDeadlock,
-    /// A limit of the table is reached: keys in flight, or followers of this key.
+    /// The table has reached its limit on keys in flight, or on followers of this key.
     Overloaded,
-    /// The key, the response or the checkpoint is larger than the table allows.
+    /// The key, the response or the checkpoint exceeds a size limit.
     TooLarge,
-    /// The table, or the queue, is closed.
+    /// The table or the queue is closed.
     Closed,
-    /// The process forked, and this object was made by the parent.
+    /// The object was created by the parent process, before a fork.
     Forked,
-    /// The store failed or can't be reached. After a `begin` with this error, no work was started.
+    /// The store failed or is unreachable. A `begin` that returns this has not started any work.
     Store,
-    /// An earlier attempt may have taken effect, and the table is set not to repeat it ([`OnLeaseExpired::Hold`](crate::OnLeaseExpired)).
+    /// An earlier attempt may have taken effect, so [`OnLeaseExpired::Hold`](crate::OnLeaseExpired)
+    /// has blocked the key.
     Unknown,
-    /// The work was done, but its response wasn't kept: it was too large, or couldn't be written as bytes.
+    /// The work was done, but its response was too large to store or could not be serialized.
     NotKept,
-    /// This build lacks the feature.
+    /// This build, or this kind of table, does not support the operation.
     Unsupported,
-    /// There is no such session: it has expired, was ended or dropped, or never existed.
+    /// The session has expired, was ended or evicted, or never existed.
     Expired,
-    /// A later incarnation of this client has registered.
+    /// A newer incarnation of this client has registered.
     Fenced,
-    /// The client has acknowledged this sequence number, so its response is gone.
+    /// The client has acknowledged this sequence number, so its response was discarded.
     SeqStale,
-    /// The client has too many requests without an acknowledgement. Nothing was executed.
+    /// The client has too many unacknowledged requests. Nothing was executed.
     WindowFull,
     /// The sequence number is in use with another payload.
     Conflict,
-    /// The request contradicts itself. Nothing was executed.
+    /// The session request is inconsistent. Nothing was executed.
     Malformed,
-    /// The snapshot is damaged, or has a version that this library doesn't know.
+    /// The snapshot is corrupt or has an unknown version.
     Format,
 }
 
-impl ErrorKind {
-    /// The text of an error without details.
-    const fn text(self) -> &'static str {
-        match self {
-            Self::Invalid => "invalid argument",
-            Self::Timeout => {
-                "another caller is still working on this key; wait longer, or try again with the same key"
+/// Defines the default message of each kind once, for both Rust and `onceflight_strerror`.
+macro_rules! messages {
+    ($($kind:ident: $text:literal,)*) => {
+        impl ErrorKind {
+            /// Returns the message of an error that has none of its own.
+            const fn text(self) -> &'static str {
+                match self {
+                    $(Self::$kind => $text,)*
+                }
             }
-            Self::Stale => {
-                "this lead was settled before, or another leader has taken over; nothing was changed; don't do the work again"
-            }
-            Self::Cancelled => "the leader cancelled; begin again",
-            Self::Mismatch => {
-                "this key was used with another payload (fingerprint); for the earlier result, send the earlier payload; only new work needs a new key"
-            }
-            Self::WouldDeadlock => {
-                "this wait would never end: the thread would wait for itself, directly or through others; don't begin a key within its own work"
-            }
-            Self::Overloaded => "a limit of the table is reached; raise it, or try again later",
-            Self::TooLarge => "larger than the table allows; make it smaller, or raise the limit",
-            Self::Closed => "the table or queue is closed; open a new one",
-            Self::Forked => {
-                "this was made by the parent process, before a fork; open a new one in the child"
-            }
-            Self::Store => "the store failed or can't be reached; try again later",
-            Self::Unknown => {
-                "an earlier attempt may have taken effect; check, then begin again with `recover`, or remove the key (`forget`, over a store `evict`)"
-            }
-            Self::NotKept => {
-                "the work was done, but its response wasn't kept; look for its effect, and don't do the work again"
-            }
-            Self::Unsupported => "this build lacks the feature; use one that has it",
-            Self::Expired => {
-                "there is no such session, and it is unknown which of its requests were executed; check the state, then register again"
-            }
-            Self::Fenced => {
-                "a client with the same name has registered since; stop, or register again"
-            }
-            Self::SeqStale => {
-                "the client has acknowledged this sequence number, so its response is gone; use a new number for a new request"
-            }
-            Self::WindowFull => {
-                "the client has too many requests without an acknowledgement; acknowledge earlier responses, then send this request again"
-            }
-            Self::Conflict => {
-                "this sequence number is in use with another payload; a new request needs a new one"
-            }
-            Self::Malformed => "the request contradicts itself; nothing was executed; correct it",
-            Self::Format => {
-                "this snapshot is damaged, or has a version that this library doesn't know; use another one, or upgrade"
+
+            /// Returns the same message with a terminating NUL.
+            #[cfg(feature = "capi-core")]
+            pub(crate) const fn text_with_nul(self) -> &'static str {
+                match self {
+                    $(Self::$kind => concat!($text, "\0"),)*
+                }
             }
         }
-    }
+    };
+}
+
+messages! {
+    Invalid: "invalid argument",
+    Timeout: "another caller is still working on this key; wait longer, or try again with the \
+        same key",
+    Stale: "this lead was already settled, or another leader has taken over; nothing was changed; \
+        don't do the work again",
+    Cancelled: "the leader cancelled; begin again",
+    Mismatch: "this key was used with another payload (fingerprint); for the earlier result, send \
+        the earlier payload; only new work needs a new key",
+    WouldDeadlock: "this wait would never end: the thread would wait for itself, directly or \
+        through other threads; don't begin a key within its own work",
+    Overloaded: "the table has reached a limit; raise it, or try again later",
+    TooLarge: "the key, response or checkpoint is larger than the table allows; make it smaller, \
+        or raise the limit; if it is a response, don't do the work again",
+    Closed: "the table or queue is closed; open a new one",
+    Forked: "this object was created by the parent process, before a fork; open a new one in the \
+        child",
+    Store: "the store failed or can't be reached; try again later",
+    Unknown: "an earlier attempt may have taken effect; check its effect, then begin again with \
+        `recover`, or remove the key (`forget` in memory, `evict` with a store)",
+    NotKept: "the work was done, but its response wasn't kept; look up its effect, and don't do \
+        the work again",
+    Unsupported: "this build or this kind of table doesn't support the operation; use one that \
+        has the feature",
+    Expired: "there is no such session, so it is unknown which of its requests were executed; \
+        check the state, then register again",
+    Fenced: "a client with the same name has registered since; stop, or register again",
+    SeqStale: "the client has acknowledged this sequence number, so its response is gone; use a \
+        new number for a new request",
+    WindowFull: "the client has too many unacknowledged requests; acknowledge earlier responses, \
+        then send this request again",
+    Conflict: "this sequence number is in use with another payload; a new request needs a new one",
+    Malformed: "the request is inconsistent, so nothing was executed; correct it",
+    Format: "the snapshot is damaged or has an unknown version; use another one, or upgrade \
+        onceflight",
 }
 
 impl fmt::Display for ErrorKind {
@@ -129,7 +135,8 @@ impl fmt::Display for ErrorKind {
     }
 }
 
-/// Why a call has no outcome. Its text says what happened and what to do; [`kind`](Self::kind) is for programs.
+/// The error of a failed call. Its message states the cause and the remedy. Use
+/// [`kind`](Self::kind) to handle it in code.
 ///
 /// ```
 /// use onceflight::{DedupTable, ErrorKind};
@@ -142,17 +149,18 @@ impl fmt::Display for ErrorKind {
 /// ```
 ///
 /// If a store's driver or the operating system caused the error, that error is its
-/// [`source`](std::error::Error::source). Two errors are equal if their kinds and texts are.
+/// [`source`](std::error::Error::source). Two errors are equal if their kinds and messages are.
 #[derive(Clone, Debug)]
 pub struct Error {
     kind: ErrorKind,
     detail: Detail,
-    /// Of `not_kept`; or [`AWAY`]. (Not an `Option`: it stands where there was padding, and errors are returned on fast paths.)
+    /// The leader's status for `NotKept`, or `UNAVAILABLE` or `FULL` for `Store`. A plain integer
+    /// fits into the struct's padding, which keeps errors small on fast paths.
     status: i32,
 }
 
-/// The text and the source of an error. Errors are returned on fast paths, so the rare variant with
-/// a source is behind a pointer and does not enlarge the others.
+/// The message and the source of an error. Errors are returned on fast paths, so the rare variant
+/// with a source is behind a pointer and does not enlarge the others.
 #[derive(Clone, Debug)]
 enum Detail {
     None,
@@ -169,10 +177,10 @@ struct Caused {
     source: std::panic::AssertUnwindSafe<Arc<dyn std::error::Error + Send + Sync>>,
 }
 
-/// The status of an error that says that there is no server, or not yet.
+/// Marks a store error whose server is unreachable or still starting.
 #[cfg(feature = "store")]
-const AWAY: i32 = 1;
-/// The same if a server takes no more connections.
+const UNAVAILABLE: i32 = 1;
+/// Marks a store error whose server has reached its connection limit.
 #[cfg(feature = "store")]
 const FULL: i32 = 2;
 
@@ -181,13 +189,14 @@ impl Error {
         Self { kind, detail: Detail::Text(detail.into()), status: 0 }
     }
 
-    /// An error of kind [`Store`](ErrorKind::Store): for implementations of [`Store`](crate::store::Store).
+    /// Creates an error of kind [`Store`](ErrorKind::Store), for implementations of
+    /// [`Store`](crate::store::Store).
     #[cfg(feature = "store")]
     pub fn store(detail: impl Into<Cow<'static, str>>) -> Self {
         Self::new(ErrorKind::Store, detail)
     }
 
-    /// Attaches the driver's error as the [`source`](std::error::Error::source): for
+    /// Attaches the driver's error as the [`source`](std::error::Error::source), for
     /// implementations of [`Store`](crate::store::Store).
     #[cfg(feature = "store")]
     #[must_use]
@@ -210,18 +219,19 @@ impl Error {
         Self { kind, detail: Detail::Caused(Arc::new(caused)), status }
     }
 
-    /// The same if no server answers: it may be starting.
+    /// Creates a store error for a server that does not respond. It may be starting.
     #[cfg(feature = "servers")]
     pub(crate) fn away(detail: impl Into<Cow<'static, str>>) -> Self {
-        Self { status: AWAY, ..Self::store(detail) }
+        Self { status: UNAVAILABLE, ..Self::store(detail) }
     }
 
+    /// Returns whether the server was unreachable or had no connection to spare.
     #[cfg(feature = "store")]
     pub(crate) fn is_away(&self) -> bool {
-        self.kind == ErrorKind::Store && matches!(self.status, AWAY | FULL)
+        self.kind == ErrorKind::Store && matches!(self.status, UNAVAILABLE | FULL)
     }
 
-    /// The same if a server takes no more connections: it may have room in a moment.
+    /// Creates a store error for a server at its connection limit. A retry may soon succeed.
     #[cfg(any(feature = "servers", all(test, feature = "sqlite")))]
     pub(crate) fn full(detail: impl Into<Cow<'static, str>>) -> Self {
         Self { status: FULL, ..Self::store(detail) }
@@ -232,18 +242,19 @@ impl Error {
         self.kind == ErrorKind::Store && self.status == FULL
     }
 
-    /// The work was done, with that status, but its response wasn't kept.
+    /// Creates the error for work that completed with `status`, but whose response was not stored.
     pub(crate) fn not_kept(status: i32) -> Self {
         let detail = format!("{} (its status was {status})", ErrorKind::NotKept);
         Self { status, ..Self::new(ErrorKind::NotKept, detail) }
     }
 
-    /// What went wrong, for a program to decide by.
+    /// Returns the category of this error.
     pub const fn kind(&self) -> ErrorKind {
         self.kind
     }
 
-    /// The status that the leader gave, if the kind is [`NotKept`](ErrorKind::NotKept) and the table is over a store.
+    /// Returns the leader's status if the kind is [`NotKept`](ErrorKind::NotKept) and the table has
+    /// a store.
     pub const fn status(&self) -> Option<i32> {
         if matches!(self.kind, ErrorKind::NotKept) && !matches!(self.detail, Detail::None) {
             Some(self.status)
@@ -252,13 +263,13 @@ impl Error {
         }
     }
 
-    /// Adds the cause that only programs in Rust can have.
+    /// Adds advice about rayon to a deadlock error. It applies only to Rust callers.
     #[cold]
     pub(crate) fn for_rust(self) -> Self {
         if self != ErrorKind::WouldDeadlock.into() {
             return self;
         }
-        let advice = "if the work is parallel by rayon, put `onceflight::isolate` (feature `rayon`) around it";
+        let advice = "if the work uses rayon, wrap it in `onceflight::isolate` (feature `rayon`)";
         Self::new(self.kind, format!("{self}; {advice}"))
     }
 
@@ -271,7 +282,7 @@ impl Error {
         }
     }
 
-    /// Returns the error's own text, if it has one beside that of its kind.
+    /// Returns the error's own message, or `None` if it uses the default of its kind.
     fn detail(&self) -> Option<&str> {
         match &self.detail {
             Detail::None => None,
@@ -352,7 +363,7 @@ impl std::error::Error for Error {
 pub enum RunError<E> {
     /// The work has failed. All callers that waited for it share this error.
     Work(Arc<E>),
-    /// The table has refused this caller, or its time was up.
+    /// The table rejected this caller, or the caller's timeout expired.
     Table(Error),
 }
 
@@ -404,7 +415,7 @@ impl<E: fmt::Debug + fmt::Display> std::error::Error for RunError<E> {
     }
 }
 
-/// What a refused call gives back is its error, too.
+/// Implements the error traits for a type that returns a rejected lead with its `error` field.
 macro_rules! refusal {
     ($refused:ty $(; $($generics:tt)+)?) => {
         impl$(<$($generics)+>)? From<$refused> for $crate::error::Error {
@@ -438,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_completion_is_an_error_like_any_other() {
+    fn rejected_completion_converts_to_a_boxed_error() {
         fn late(table: &DedupTable<u8, u8>) -> Result<(), Box<dyn std::error::Error + '_>> {
             let Begin::Lead(lead) = table.begin(&1)? else { panic!("a vacant key") };
             lead.renew(std::time::Duration::from_nanos(1))?;

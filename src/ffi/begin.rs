@@ -33,10 +33,10 @@ pub unsafe extern "C" fn onceflight_begin(
     response: *mut *mut onceflight_response,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call. The caller frees the table only once this call is blocked in `wait`,
-        // where nothing reads it.
+        // SAFETY: the caller's pointers are valid. The table may be freed only once this call is
+        // blocked in `wait`, which does not access it.
         let (outs, table) = unsafe { (Outs::reset(lead, response)?, table_ref(table)?) };
-        // SAFETY: the caller's key, for this call.
+        // SAFETY: the caller's key is readable during this call.
         let key = unsafe { key_bytes(table.lengths(), key, key_len, "key") }?;
         let hash = match table.begin_fast(key, 0) {
             Ok(arrived) => return Ok(outs.put(arrived)),
@@ -58,7 +58,7 @@ pub unsafe extern "C" fn onceflight_begin_event(
     if event.is_null() {
         return CallFailure::null("event").report();
     }
-    // SAFETY: the same contract, and the fields of the caller's event.
+    // SAFETY: the caller's pointers, including those in the event, are valid during this call.
     unsafe {
         let (lead, response) = (&raw mut (*event).lead, &raw mut (*event).response);
         onceflight_begin(table, key, key_len, 0, lead, response)
@@ -74,7 +74,7 @@ pub unsafe extern "C" fn onceflight_begin_request(
     response: *mut *mut onceflight_response,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call.
+        // SAFETY: the caller's pointers are valid during this call.
         let outs = unsafe { Outs::reset(lead, response) }?;
         // SAFETY: as above.
         if let Some(plain) = unsafe { onceflight_request::if_plain(request) } {
@@ -89,9 +89,10 @@ pub unsafe extern "C" fn onceflight_begin_request(
                 return Ok(outs.put(arrived));
             }
         }
-        // SAFETY: the caller frees the table only once this call is blocked in `wait`, where nothing reads it.
+        // SAFETY: the caller frees the table only once this call is blocked in `wait`, where
+        // nothing reads it.
         let (next, timeout) = unsafe { start(table, request) }?;
-        // `next` needs nothing of the table, which may be freed now.
+        // `next` does not borrow the table, which may be freed from here on.
         Ok(outs.put(next.wait(timeout)?))
     })
 }
@@ -105,10 +106,10 @@ unsafe fn start(
     table: *const onceflight_table,
     request: *const onceflight_request,
 ) -> Result<(Next, Duration), CallFailure> {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller upholds this function's safety contract.
     let table = unsafe { table_ref(table) }?;
     table.check_fork()?;
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller upholds this function's safety contract.
     let parsed = unsafe { parse(request, table.lengths()) }?;
     Ok((table.backend().begin(&parsed)?, parsed.timeout))
 }
@@ -137,13 +138,13 @@ impl Outs {
     /// Zeroes both out-parameters, even if the other one is NULL.
     ///
     /// # Safety
-    /// Each is NULL or the caller's to write, until the call returns.
+    /// Each pointer is NULL or writable until the call returns.
     #[inline(always)]
     pub unsafe fn reset(
         lead: *mut onceflight_lead,
         response: *mut *mut onceflight_response,
     ) -> Result<Self, CallFailure> {
-        // SAFETY: not NULL where it is written, and the caller's promise.
+        // SAFETY: each pointer is checked for NULL, and the caller guarantees that it is writable.
         unsafe {
             if !lead.is_null() {
                 lead.write(0);
@@ -164,7 +165,7 @@ impl Outs {
     #[inline(always)]
     pub fn put(self, arrived: Arrived<Response>) -> i32 {
         let (code, lead, response) = outcome(arrived);
-        // SAFETY: `reset` found both writable.
+        // SAFETY: `reset` has checked both pointers, which stay writable until the call returns.
         unsafe {
             self.lead.write(lead);
             self.response.write(response);

@@ -72,57 +72,74 @@ pub const ONCEFLIGHT_E_MALFORMED: i32 = -25;
 /// The snapshot is corrupt or has an unknown version.
 pub const ONCEFLIGHT_E_FORMAT: i32 = -26;
 
-/// Generates the lookup of each code's name and description. The constants are defined separately,
-/// because cbindgen does not expand macros.
-macro_rules! describe {
-    ($($name:ident: $text:literal,)*) => {
+/// Generates the conversions between codes, names, descriptions and error kinds. The constants are
+/// defined separately, because cbindgen does not expand macros.
+macro_rules! codes {
+    (c_only { $($own:ident: $text:literal,)* } kinds { $($code:ident: $kind:ident,)* }) => {
+        /// Returns the name and the description of a code.
         fn describe(code: i32) -> (&'static CStr, &'static CStr) {
-            match code {
-                $($name => (c_str(concat!(stringify!($name), "\0")), c_str(concat!($text, "\0"))),)*
-                _ => (c"ONCEFLIGHT_UNKNOWN_CODE", c"unknown code; it may be from a newer version of onceflight"),
+            let (name, text) = match code {
+                $($own => (concat!(stringify!($own), "\0"), concat!($text, "\0")),)*
+                $($code => (concat!(stringify!($code), "\0"), ErrorKind::$kind.text_with_nul()),)*
+                _ => (
+                    "ONCEFLIGHT_UNKNOWN_CODE\0",
+                    "unknown code; it may be from a newer version of onceflight\0",
+                ),
+            };
+            (c_str(name), c_str(text))
+        }
+
+        fn code_of(kind: ErrorKind) -> i32 {
+            match kind {
+                $(ErrorKind::$kind => $code,)*
             }
         }
     };
 }
 
-describe! {
-    ONCEFLIGHT_OK: "done",
-    ONCEFLIGHT_LEAD: "do the work, then settle with the lead",
-    ONCEFLIGHT_SHARED: "waited for another caller, and got its response",
-    ONCEFLIGHT_REPLAYED: "got a response that was kept",
-    ONCEFLIGHT_PENDING: "the outcome arrives on the queue",
-    ONCEFLIGHT_BYPASS: "the leader declined to share its result: do your own work, and settle nothing",
-    ONCEFLIGHT_REFUSED: "an HTTP request is refused: send the response",
-    ONCEFLIGHT_E_NULL: "a pointer that must not be NULL is NULL",
-    ONCEFLIGHT_E_INVALID: "an argument can't be used as it is",
-    ONCEFLIGHT_E_PANIC: "a bug in onceflight: please report it",
-    ONCEFLIGHT_E_TIMEOUT: "another caller is still working on this key; try again with the same key",
-    ONCEFLIGHT_E_STALE: "this lead was settled before, or another leader has taken over",
-    ONCEFLIGHT_E_CANCELLED: "the leader cancelled; begin again",
-    ONCEFLIGHT_E_MISMATCH: "the key was used with another payload (fingerprint); for the earlier result, send the earlier payload; only new work needs a new key",
-    ONCEFLIGHT_E_WOULD_DEADLOCK: "this wait would never end, because the thread would wait for itself; don't begin a key within its own work",
-    ONCEFLIGHT_E_OVERLOADED: "a limit of the table is reached; raise it, or try again later",
-    ONCEFLIGHT_E_TOO_LARGE: "longer than a limit allows; raise the limit, or shorten the key. If this is about a response, the work was done: don't do it again",
-    ONCEFLIGHT_E_CLOSED: "the table or queue is closed; open a new one",
-    ONCEFLIGHT_E_FORKED: "this was made by the parent process, before a fork; open a new one in the child",
-    ONCEFLIGHT_E_STORE: "the store failed or can't be reached; try again later",
-    ONCEFLIGHT_E_UNKNOWN: "an earlier attempt may have taken effect; check, then begin with ONCEFLIGHT_RECOVER",
-    ONCEFLIGHT_E_BUFFER: "the buffer is too small; the size needed is in *size",
-    ONCEFLIGHT_E_UNSUPPORTED: "this build lacks the feature; use one that has it",
-    ONCEFLIGHT_E_NOT_KEPT: "the work was done, but its response wasn't kept; look for its effect, and don't do the work again",
-    ONCEFLIGHT_E_EXPIRED: "there is no such session, so it is unknown which of its requests were executed; check the state, then register again",
-    ONCEFLIGHT_E_FENCED: "a client with the same name has registered since; this one may send no more requests",
-    ONCEFLIGHT_E_SEQ_STALE: "the client has acknowledged this sequence number, so its response is gone; a new request needs a new number",
-    ONCEFLIGHT_E_WINDOW_FULL: "the client has too many requests without an acknowledgement; acknowledge earlier responses, then send this request again",
-    ONCEFLIGHT_E_CONFLICT: "the sequence number is in use with another payload; a new request needs a new number",
-    ONCEFLIGHT_E_MALFORMED: "the request contradicts itself; correct it",
-    ONCEFLIGHT_E_FORMAT: "the snapshot is damaged, or has a version that this library doesn't know; use another one, or upgrade",
+codes! {
+    c_only {
+        ONCEFLIGHT_OK: "done",
+        ONCEFLIGHT_LEAD: "do the work, then settle the lead",
+        ONCEFLIGHT_SHARED: "waited for the leader and received its response",
+        ONCEFLIGHT_REPLAYED: "received a cached or stored response",
+        ONCEFLIGHT_PENDING: "the outcome will arrive on the queue",
+        ONCEFLIGHT_BYPASS: "the leader declined to share its result; do the work yourself, and \
+            settle nothing",
+        ONCEFLIGHT_REFUSED: "the HTTP request is rejected; send the response",
+        ONCEFLIGHT_E_NULL: "a required pointer is NULL",
+        ONCEFLIGHT_E_PANIC: "a bug in onceflight: please report it",
+        ONCEFLIGHT_E_BUFFER: "the buffer is too small; the required size is in *size",
+    }
+    kinds {
+        ONCEFLIGHT_E_INVALID: Invalid,
+        ONCEFLIGHT_E_TIMEOUT: Timeout,
+        ONCEFLIGHT_E_STALE: Stale,
+        ONCEFLIGHT_E_CANCELLED: Cancelled,
+        ONCEFLIGHT_E_MISMATCH: Mismatch,
+        ONCEFLIGHT_E_WOULD_DEADLOCK: WouldDeadlock,
+        ONCEFLIGHT_E_OVERLOADED: Overloaded,
+        ONCEFLIGHT_E_TOO_LARGE: TooLarge,
+        ONCEFLIGHT_E_CLOSED: Closed,
+        ONCEFLIGHT_E_FORKED: Forked,
+        ONCEFLIGHT_E_STORE: Store,
+        ONCEFLIGHT_E_UNKNOWN: Unknown,
+        ONCEFLIGHT_E_NOT_KEPT: NotKept,
+        ONCEFLIGHT_E_UNSUPPORTED: Unsupported,
+        ONCEFLIGHT_E_EXPIRED: Expired,
+        ONCEFLIGHT_E_FENCED: Fenced,
+        ONCEFLIGHT_E_SEQ_STALE: SeqStale,
+        ONCEFLIGHT_E_WINDOW_FULL: WindowFull,
+        ONCEFLIGHT_E_CONFLICT: Conflict,
+        ONCEFLIGHT_E_MALFORMED: Malformed,
+        ONCEFLIGHT_E_FORMAT: Format,
+    }
 }
 
 const fn c_str(text: &'static str) -> &'static CStr {
     match CStr::from_bytes_with_nul(text.as_bytes()) {
         Ok(text) => text,
-        Err(_) => panic!("the macro ends each text with its only NUL"),
+        Err(_) => panic!("each text ends with its only NUL"),
     }
 }
 
@@ -138,8 +155,8 @@ impl CallFailure {
         Self { code, detail: detail.into() }
     }
 
-    pub(super) fn null(what: &'static str) -> Self {
-        Self::new(ONCEFLIGHT_E_NULL, format!("{what} is NULL"))
+    pub(super) fn null(argument: &'static str) -> Self {
+        Self::new(ONCEFLIGHT_E_NULL, format!("{argument} is NULL"))
     }
 
     pub(super) fn invalid(detail: impl Into<Cow<'static, str>>) -> Self {
@@ -167,32 +184,6 @@ impl From<ErrorKind> for CallFailure {
 impl From<Error> for CallFailure {
     fn from(error: Error) -> Self {
         Self { code: code_of(error.kind()), detail: error.into_detail() }
-    }
-}
-
-fn code_of(kind: ErrorKind) -> i32 {
-    match kind {
-        ErrorKind::Invalid => ONCEFLIGHT_E_INVALID,
-        ErrorKind::Timeout => ONCEFLIGHT_E_TIMEOUT,
-        ErrorKind::Stale => ONCEFLIGHT_E_STALE,
-        ErrorKind::Cancelled => ONCEFLIGHT_E_CANCELLED,
-        ErrorKind::Mismatch => ONCEFLIGHT_E_MISMATCH,
-        ErrorKind::WouldDeadlock => ONCEFLIGHT_E_WOULD_DEADLOCK,
-        ErrorKind::Overloaded => ONCEFLIGHT_E_OVERLOADED,
-        ErrorKind::TooLarge => ONCEFLIGHT_E_TOO_LARGE,
-        ErrorKind::Closed => ONCEFLIGHT_E_CLOSED,
-        ErrorKind::Forked => ONCEFLIGHT_E_FORKED,
-        ErrorKind::Store => ONCEFLIGHT_E_STORE,
-        ErrorKind::Unknown => ONCEFLIGHT_E_UNKNOWN,
-        ErrorKind::NotKept => ONCEFLIGHT_E_NOT_KEPT,
-        ErrorKind::Unsupported => ONCEFLIGHT_E_UNSUPPORTED,
-        ErrorKind::Expired => ONCEFLIGHT_E_EXPIRED,
-        ErrorKind::Fenced => ONCEFLIGHT_E_FENCED,
-        ErrorKind::SeqStale => ONCEFLIGHT_E_SEQ_STALE,
-        ErrorKind::WindowFull => ONCEFLIGHT_E_WINDOW_FULL,
-        ErrorKind::Conflict => ONCEFLIGHT_E_CONFLICT,
-        ErrorKind::Malformed => ONCEFLIGHT_E_MALFORMED,
-        ErrorKind::Format => ONCEFLIGHT_E_FORMAT,
     }
 }
 
@@ -261,7 +252,7 @@ pub extern "C" fn onceflight_err_name(code: i32) -> *const c_char {
 /// @retval ONCEFLIGHT_E_BUFFER The buffer is too small, and nothing was written.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_last_error(buffer: *mut c_char, size: *mut usize) -> i32 {
-    // SAFETY: the caller's buffer and size.
+    // SAFETY: the caller's buffer has `*size` writable bytes.
     let write = |detail: &str| unsafe { write_text(detail, buffer, size) };
     let written = DETAIL.try_with(|detail| detail.try_borrow().map(|detail| write(&detail)));
     match written {
@@ -274,13 +265,13 @@ pub unsafe extern "C" fn onceflight_last_error(buffer: *mut c_char, size: *mut u
 /// return.
 ///
 /// # Safety
-/// `size` is NULL or the caller's to read and write, and `buffer` has `*size` bytes.
+/// `size` is NULL, or readable and writable, and `buffer` has `*size` bytes.
 pub(super) unsafe fn write_text(text: &str, buffer: *mut c_char, size: *mut usize) -> i32 {
     if size.is_null() {
         return ONCEFLIGHT_E_NULL;
     }
     let needed = text.len() + 1;
-    // SAFETY: not NULL, and the caller's to read and write.
+    // SAFETY: `size` is not NULL, and the caller guarantees that it is readable and writable.
     let capacity = unsafe { size.replace(needed) };
     if capacity < needed {
         return ONCEFLIGHT_E_BUFFER;
@@ -288,7 +279,7 @@ pub(super) unsafe fn write_text(text: &str, buffer: *mut c_char, size: *mut usiz
     if buffer.is_null() {
         return ONCEFLIGHT_E_NULL;
     }
-    // SAFETY: the buffer has `capacity` bytes, which is enough; ours doesn't overlap it.
+    // SAFETY: the buffer has at least `needed` bytes, and does not overlap `text`.
     unsafe {
         std::ptr::copy_nonoverlapping(text.as_ptr(), buffer.cast(), text.len());
         buffer.add(text.len()).write(0);
@@ -322,7 +313,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_panic_becomes_a_code_and_leaves_its_text() {
+    fn strerror_matches_the_rust_message() {
+        for kind in [ErrorKind::Invalid, ErrorKind::TooLarge, ErrorKind::Format] {
+            assert_eq!(describe(code_of(kind)).1.to_str().unwrap(), kind.to_string());
+        }
+    }
+
+    #[test]
+    fn panic_is_reported_with_its_message() {
         let hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(|_| {}));
         let code = entry(|| panic!("on purpose"));

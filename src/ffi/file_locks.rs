@@ -1,25 +1,28 @@
-//! Lets the C library's copy of SQLite and another copy in the same process, such as that of Python's `sqlite3`, use one file.
+//! Lets two copies of SQLite in one process share a file: the C library's, and another such as that
+//! of Python's `sqlite3`.
 //!
-//! SQLite takes a file's locks for its process. Two copies in one process are one owner to the system: neither keeps the
-//! other out, and as soon as one closes a descriptor of the file, the locks of both are gone. So this copy gets other system
-//! calls:
+//! SQLite uses POSIX locks, which belong to the process. Two copies therefore do not exclude each
+//! other, and when either closes a descriptor of the file, both lose their locks. This module
+//! replaces four system calls in the library's copy:
 //!
-//! | call | here |
+//! | Call | Replacement |
 //! |-|-|
-//! | `fcntl` | a lock belongs to an open file description: it keeps the other copy out, and outlasts whatever that closes |
-//! | `close` | would drop the other copy's locks, so the descriptor is kept until nobody has any lock on the file |
-//! | `open` | takes a kept descriptor of the file first |
-//! | `mmap` | the child of a fork doesn't get the mapping, which would keep the file open there, and its locks |
+//! | `fcntl` | Takes description locks, which exclude the other copy and survive its `close` |
+//! | `close` | Is deferred until the file has no locks, because it would drop the other copy's |
+//! | `open` | Reuses a descriptor whose `close` was deferred |
+//! | `mmap` | Keeps the mapping from a forked child, where it would keep the file's locks alive |
 //!
-//! SQLite locks by one descriptor of a file and unlocks by another. So the first descriptor of each file is its *carrier*: it
-//! has the locks of all. A carrier isn't closed before SQLite has closed every descriptor of its file.
+//! SQLite may lock through one descriptor of a file and unlock through another, so all locks are
+//! taken on the file's first descriptor, its *lock descriptor*. That stays open until SQLite has
+//! closed every descriptor of the file.
 //!
-//! The child of a fork inherits the descriptors, and would keep the locks of a parent that was killed. So it closes them first of
-//! all. No fork falls into a call here, since the fork takes the lock.
+//! A forked child closes the inherited descriptors immediately, because they would keep the locks
+//! of a killed parent alive. The fork handlers hold the mutex, so no fork interrupts a call that
+//! changes the registry.
 //!
-//! Lock order: SQLite's own locks → this one, a leaf.
+//! Lock order: SQLite's own locks, then this module's mutex, which is a leaf.
 
-#![allow(unsafe_code)] // SQLite takes its system calls as C functions
+#![allow(unsafe_code)] // SQLite takes its system calls as C functions.
 
 use std::cell::RefCell;
 use std::ffi::{CStr, OsStr, c_char, c_int, c_void};
@@ -36,14 +39,14 @@ use rusqlite::ffi::sqlite3_vfs_find;
 
 use crate::platform::sync::{AtomicBool, Mutex, MutexGuard, thread_local};
 
-static OPEN: Mutex<Open> = Mutex::new(Open { installed: false, files: Vec::new() });
+static REGISTRY: Mutex<Registry> = Mutex::new(Registry { installed: false, files: Vec::new() });
 
 thread_local! {
-    /// The lock, from just before a fork until just after it.
-    static FORKING: RefCell<Option<MutexGuard<'static, Open>>> = const { RefCell::new(None) };
+    /// Holds the guard of `REGISTRY` while this thread forks.
+    static FORKING: RefCell<Option<MutexGuard<'static, Registry>>> = const { RefCell::new(None) };
 }
 
-struct Open {
+struct Registry {
     installed: bool,
     /// Regular files that this copy of SQLite has opened.
     files: Vec<OpenFile>,
@@ -52,47 +55,48 @@ struct Open {
 struct OpenFile {
     device: u64,
     inode: u64,
-    /// At least one, and the first is the carrier.
+    /// Never empty. The first one is the lock descriptor.
     descriptors: Vec<Descriptor>,
 }
 
 struct Descriptor {
-    number: c_int,
+    fd: c_int,
     /// `O_RDONLY` or `O_RDWR`.
     access: c_int,
-    /// SQLite has closed it.
-    kept: bool,
+    /// Whether SQLite has closed the descriptor, which is still open in the kernel.
+    is_closed: bool,
 }
 
-/// To be called before this copy of SQLite opens a file for the first time, and as often as one likes. Nothing happens where the
-/// copy isn't this library's alone, or the system has no such locks.
+/// Replaces the system calls. This must precede the first file that SQLite opens, and is
+/// idempotent. It does nothing if SQLite is shared with other code, or if the kernel has no open
+/// file description locks.
 pub(super) fn install() {
-    static WATCHING_FORKS: AtomicBool = AtomicBool::new(false);
+    static HAS_FORK_HANDLERS: AtomicBool = AtomicBool::new(false);
 
-    if !WATCHING_FORKS.swap(true, Ordering::Relaxed) {
-        // SAFETY: the handlers live as long as the library. The child's only closes descriptors, which is safe in the child of a
-        // threaded process.
+    if !HAS_FORK_HANDLERS.swap(true, Ordering::Relaxed) {
+        // SAFETY: the handlers live as long as the library. The child's handler only closes
+        // descriptors, which is async-signal-safe.
         unsafe { libc::pthread_atfork(Some(before_fork), Some(in_parent), Some(in_child)) };
     }
-    let mut open = OPEN.lock();
-    if !mem::replace(&mut open.installed, true) && is_own_copy() && has_description_locks() {
+    let mut registry = REGISTRY.lock();
+    if !mem::replace(&mut registry.installed, true) && is_own_copy() && has_description_locks() {
         replace_calls();
     }
 }
 
-/// Whether SQLite is a part of this shared library. A copy that belongs to the program, or to a library of the system's, has other
-/// users, whose open files these calls wouldn't know.
+/// Returns whether SQLite is linked into this shared library. A copy in the program or in a system
+/// library has other users, whose open files would be missing from the registry.
 fn is_own_copy() -> bool {
     let library = module(install as *const c_void);
-    // SAFETY: asks for a number.
+    // SAFETY: `getauxval` has no preconditions.
     let program = module(unsafe { libc::getauxval(libc::AT_ENTRY) } as *const c_void);
     library.is_some() && library != program && library == module(sqlite3_vfs_find as *const c_void)
 }
 
-/// Where the program or library begins that has this address.
+/// Returns the base address of the program or library that contains `address`.
 fn module(address: *const c_void) -> Option<usize> {
     let mut found = MaybeUninit::<libc::Dl_info>::uninit();
-    // SAFETY: the address is only looked for, and if it is found, `found` is filled in.
+    // SAFETY: `dladdr` does not dereference the address, and initializes `found` on success.
     let base = unsafe {
         (libc::dladdr(address, found.as_mut_ptr()) != 0).then(|| found.assume_init().dli_fbase)
     };
@@ -100,10 +104,10 @@ fn module(address: *const c_void) -> Option<usize> {
 }
 
 fn has_description_locks() -> bool {
-    // No lock of anybody's is on it that closing it again could drop.
+    // The root directory has no POSIX locks that closing it could drop.
     File::open("/").is_ok_and(|file| {
         let mut lock = whole_file(F_RDLCK);
-        // SAFETY: an open descriptor, and a lock to fill in.
+        // SAFETY: the descriptor is open, and `lock` is writable.
         unsafe { libc::fcntl(file.as_raw_fd(), F_OFD_GETLK, &raw mut lock) == 0 }
     })
 }
@@ -115,8 +119,8 @@ fn replace_calls() {
     type Fcntl = unsafe extern "C" fn(c_int, c_int, *mut libc::flock) -> c_int;
     type Mmap =
         unsafe extern "C" fn(*mut c_void, usize, c_int, c_int, c_int, libc::off_t) -> *mut c_void;
-    // SAFETY: SQLite calls each by the type that it has here; see `fcntl` for the one that is variadic. Nobody uses this copy yet,
-    // so nobody reads the pointers that are written.
+    // SAFETY: SQLite calls each function with the type given here; see `fcntl` for the variadic
+    // one. This copy is not in use yet, so no other thread reads the pointers.
     unsafe {
         let vfs = sqlite3_vfs_find(ptr::null());
         let Some(set) = vfs.as_ref().and_then(|vfs| vfs.xSetSystemCall) else { return };
@@ -128,58 +132,60 @@ fn replace_calls() {
 }
 
 unsafe extern "C" fn open(path: *const c_char, flags: c_int, mode: c_int) -> c_int {
-    let mut open = OPEN.lock();
+    let mut registry = REGISTRY.lock();
     let access = flags & libc::O_ACCMODE;
-    // SAFETY: SQLite gives a path that ends with a zero.
+    // SAFETY: SQLite passes a NUL-terminated path.
     let name = OsStr::from_bytes(unsafe { CStr::from_ptr(path) }.to_bytes());
     if flags & libc::O_EXCL == 0
         && let Ok(found) = fs::symlink_metadata(name)
-        && let Some(file) = open.file(found.dev(), found.ino())
-        // SQLite closes the numbers of the standard streams again, and asks for another.
-        && let Some(kept) = file.descriptors.iter_mut().find(|it| it.kept && it.access == access && it.number > 2)
+        && let Some(file) = registry.file(found.dev(), found.ino())
+        // SQLite rejects the descriptors of the standard streams, and would retry forever.
+        && let Some(reused) = file.descriptors.iter_mut().find(|it| it.is_closed && it.access == access && it.fd > 2)
     {
-        kept.kept = false;
-        return kept.number;
+        reused.is_closed = false;
+        return reused.fd;
     }
-    // SAFETY: the same call.
-    let number = unsafe { libc::open(path, flags, mode) };
-    if let Some((device, inode)) = regular_file(number) {
-        let descriptor = Descriptor { number, access, kept: false };
-        match open.file(device, inode) {
+    // SAFETY: the arguments are SQLite's own.
+    let fd = unsafe { libc::open(path, flags, mode) };
+    if let Some((device, inode)) = regular_file(fd) {
+        let descriptor = Descriptor { fd, access, is_closed: false };
+        match registry.file(device, inode) {
             Some(file) => file.descriptors.push(descriptor),
-            None => open.files.push(OpenFile { device, inode, descriptors: vec![descriptor] }),
+            None => registry.files.push(OpenFile { device, inode, descriptors: vec![descriptor] }),
         }
     }
-    number
+    fd
 }
 
-unsafe extern "C" fn close(number: c_int) -> c_int {
-    let mut open = OPEN.lock();
-    let mut descriptors = open.files.iter_mut().flat_map(|file| &mut file.descriptors);
-    let Some(closed) = descriptors.find(|it| it.number == number) else {
-        // SAFETY: the same call. It is no regular file, so it has no locks of the other copy's.
-        return unsafe { libc::close(number) };
+unsafe extern "C" fn close(fd: c_int) -> c_int {
+    let mut registry = REGISTRY.lock();
+    let mut descriptors = registry.files.iter_mut().flat_map(|file| &mut file.descriptors);
+    let Some(closed) = descriptors.find(|it| it.fd == fd) else {
+        // SAFETY: the argument is SQLite's own. The other copy locks only regular files.
+        return unsafe { libc::close(fd) };
     };
-    closed.kept = true;
-    // Those of earlier calls, too: the other copy may have closed them by now.
-    open.files.retain(|file| !file.close_if_unlocked());
+    closed.is_closed = true;
+    // Files from earlier calls are retried too, because the other copy may have unlocked them.
+    registry.files.retain(|file| !file.close_if_unlocked());
     0
 }
 
-/// SQLite calls it as a variadic function, as `fcntl` is. On 64-bit Linux a third argument is passed in the same place either way.
-unsafe extern "C" fn fcntl(number: c_int, command: c_int, argument: *mut libc::flock) -> c_int {
+/// SQLite calls this as a variadic function. On 64-bit Linux, the third argument is passed in the
+/// same register either way.
+unsafe extern "C" fn fcntl(fd: c_int, command: c_int, argument: *mut libc::flock) -> c_int {
     let command = match command {
         libc::F_GETLK => F_OFD_GETLK,
         libc::F_SETLK => F_OFD_SETLK,
         libc::F_SETLKW => F_OFD_SETLKW,
-        // SAFETY: the same call.
-        other => return unsafe { libc::fcntl(number, other, argument) },
+        // SAFETY: the arguments are SQLite's own.
+        other => return unsafe { libc::fcntl(fd, other, argument) },
     };
-    let carrier = OPEN.lock().carrier(number);
-    // SAFETY: these commands come with a lock. The carrier stays open, since SQLite has `number` open.
+    let locking = REGISTRY.lock().lock_descriptor(fd);
+    // SAFETY: these commands take a `flock`. The lock descriptor stays open, because SQLite has
+    // `fd` open.
     unsafe {
-        (*argument).l_pid = 0; // these locks want it, and SQLite leaves it as it was
-        libc::fcntl(carrier, command, argument)
+        (*argument).l_pid = 0; // Description locks require 0, and SQLite does not set it.
+        libc::fcntl(locking, command, argument)
     }
 }
 
@@ -188,12 +194,13 @@ unsafe extern "C" fn mmap(
     length: usize,
     protection: c_int,
     flags: c_int,
-    number: c_int,
+    fd: c_int,
     offset: libc::off_t,
 ) -> *mut c_void {
-    // SAFETY: the same call, and then what it has mapped. No child uses a table of its parent's.
+    // SAFETY: the arguments are SQLite's own, and `madvise` gets the new mapping. A child never
+    // uses its parent's tables, so it does not need the mapping.
     unsafe {
-        let mapped = libc::mmap(address, length, protection, flags, number, offset);
+        let mapped = libc::mmap(address, length, protection, flags, fd, offset);
         if mapped != libc::MAP_FAILED {
             libc::madvise(mapped, length, libc::MADV_DONTFORK);
         }
@@ -201,40 +208,39 @@ unsafe extern "C" fn mmap(
     }
 }
 
-/// Device and inode; `None`: something else, or not open.
-fn regular_file(number: c_int) -> Option<(u64, u64)> {
+/// Returns the device and inode, or `None` unless the descriptor is an open regular file.
+fn regular_file(fd: c_int) -> Option<(u64, u64)> {
     let mut found = MaybeUninit::<libc::stat>::uninit();
-    // SAFETY: if the call succeeds, `found` is filled in.
-    let found =
-        unsafe { (libc::fstat(number, found.as_mut_ptr()) == 0).then(|| found.assume_init()) }?;
+    // SAFETY: `fstat` initializes `found` on success.
+    let found = unsafe { (libc::fstat(fd, found.as_mut_ptr()) == 0).then(|| found.assume_init()) }?;
     (found.st_mode & libc::S_IFMT == libc::S_IFREG).then_some((found.st_dev, found.st_ino))
 }
 
-impl Open {
+impl Registry {
     fn file(&mut self, device: u64, inode: u64) -> Option<&mut OpenFile> {
         self.files.iter_mut().find(|file| (file.device, file.inode) == (device, inode))
     }
 
-    /// The descriptor that has the locks of this one's file.
-    fn carrier(&self, number: c_int) -> c_int {
-        let has = |file: &&OpenFile| file.descriptors.iter().any(|it| it.number == number);
-        self.files.iter().find(has).map_or(number, |file| file.descriptors[0].number)
+    /// Returns the descriptor that holds the locks of the file behind `fd`.
+    fn lock_descriptor(&self, fd: c_int) -> c_int {
+        let has = |file: &&OpenFile| file.descriptors.iter().any(|it| it.fd == fd);
+        self.files.iter().find(has).map_or(fd, |file| file.descriptors[0].fd)
     }
 }
 
 impl OpenFile {
-    /// If SQLite has closed all of its descriptors, this releases their locks, and closes them unless somebody else has a lock on
-    /// the file.
+    /// Once SQLite has closed all descriptors of the file, releases their locks, and closes them
+    /// unless another owner has a lock on it. Returns whether they were closed.
     fn close_if_unlocked(&self) -> bool {
-        if self.descriptors.iter().any(|it| !it.kept) {
+        if self.descriptors.iter().any(|it| !it.is_closed) {
             return false;
         }
-        // With the whole file locked, nobody can lock any of it before the carrier is closed, as the last one.
+        // Locking the whole file excludes new locks until the lock descriptor is closed last.
         let unlocked = self.lock(F_WRLCK);
         if unlocked {
-            // SAFETY: SQLite uses them no more, and they are forgotten here.
+            // SAFETY: SQLite has closed the descriptors, and the caller discards this entry.
             self.descriptors.iter().rev().for_each(|it| unsafe {
-                libc::close(it.number);
+                libc::close(it.fd);
             });
         } else {
             self.lock(F_UNLCK);
@@ -244,21 +250,21 @@ impl OpenFile {
 
     fn lock(&self, kind: c_int) -> bool {
         let lock = whole_file(kind);
-        // SAFETY: an open descriptor, and a lock.
-        unsafe { libc::fcntl(self.descriptors[0].number, F_OFD_SETLK, &raw const lock) == 0 }
+        // SAFETY: the descriptor is open, and `lock` is initialized.
+        unsafe { libc::fcntl(self.descriptors[0].fd, F_OFD_SETLK, &raw const lock) == 0 }
     }
 }
 
-#[allow(clippy::cast_possible_truncation)] // 0, 1 or 2
+#[allow(clippy::cast_possible_truncation)] // The lock types are 0, 1 and 2.
 fn whole_file(kind: c_int) -> libc::flock {
-    // SAFETY: it consists of numbers. Zeros are a range from the start to the end, whatever that will be.
+    // SAFETY: a `flock` consists of integers. A zero start and length cover the whole file.
     let mut lock: libc::flock = unsafe { mem::zeroed() };
     lock.l_type = kind as libc::c_short;
     lock
 }
 
 extern "C" fn before_fork() {
-    let _ = FORKING.try_with(|forking| forking.replace(Some(OPEN.lock())));
+    let _ = FORKING.try_with(|forking| forking.replace(Some(REGISTRY.lock())));
 }
 
 extern "C" fn in_parent() {
@@ -267,12 +273,12 @@ extern "C" fn in_parent() {
 
 extern "C" fn in_child() {
     let _ = FORKING.try_with(|forking| {
-        if let Some(mut open) = forking.take() {
-            // Not freed: nothing may be allocated or freed here.
-            let inherited = ManuallyDrop::new(mem::take(&mut open.files));
+        if let Some(mut registry) = forking.take() {
+            // The list is leaked, because a fork handler must not use the allocator.
+            let inherited = ManuallyDrop::new(mem::take(&mut registry.files));
             for descriptor in inherited.iter().flat_map(|file| &file.descriptors) {
-                // SAFETY: no table of the parent's is used or closed here, so nothing asks for its descriptors.
-                unsafe { libc::close(descriptor.number) };
+                // SAFETY: a child never uses or closes its parent's tables, which own these.
+                unsafe { libc::close(descriptor.fd) };
             }
         }
     });

@@ -91,9 +91,9 @@ pub struct onceflight_http_options {
     pub unique_keys: u64,
 }
 
-// SAFETY: repr(C), struct_size first, integers and raw pointers only.
+// SAFETY: the struct is `repr(C)`, begins with its size, and has only integers and pointers.
 unsafe impl Versioned for onceflight_http_options {
-    const FIRST: usize = std::mem::offset_of!(Self, strict_keys) + size_of::<u32>(); // without padding
+    const MIN_SIZE: usize = std::mem::offset_of!(Self, strict_keys) + size_of::<u32>();
 }
 
 /// Creates the rules. `options` may be NULL, for the defaults.
@@ -103,12 +103,12 @@ pub unsafe extern "C" fn onceflight_http_new(
     http: *mut *mut onceflight_http,
 ) -> i32 {
     entry(|| {
-        // SAFETY: NULL, or the caller's to write.
+        // SAFETY: the pointer is NULL or writable.
         let out = unsafe { Out::reset(http, std::ptr::null_mut(), "http") }?;
-        // SAFETY: NULL, or the caller's options, for this call.
+        // SAFETY: the options are NULL or valid during this call.
         let rules = if options.is_null() { Rules::default() } else { unsafe { rules(options) }? };
-        let made = onceflight_http { rules, callers: LatestCallers::default() };
-        out.put(Box::into_raw(Box::new(made)));
+        let created = onceflight_http { rules, callers: LatestCallers::default() };
+        out.put(Box::into_raw(Box::new(created)));
         Ok(ONCEFLIGHT_OK)
     })
 }
@@ -136,9 +136,9 @@ pub struct onceflight_http_defaults {
     pub finish_within_ms: u64,
 }
 
-// SAFETY: repr(C), struct_size first, integers only.
+// SAFETY: the struct is `repr(C)`, begins with its size, and has only integers.
 unsafe impl Versioned for onceflight_http_defaults {
-    const FIRST: usize = size_of::<Self>();
+    const MIN_SIZE: usize = size_of::<Self>();
 }
 
 /// Returns the defaults for a kind of server.
@@ -148,7 +148,7 @@ pub unsafe extern "C" fn onceflight_http_defaults_of(
     defaults: *mut onceflight_http_defaults,
 ) -> i32 {
     entry(|| {
-        // SAFETY: NULL, or the caller's to write.
+        // SAFETY: the pointer is NULL or writable.
         let out = unsafe { OutFields::reset(defaults, "defaults") }?;
         let it = match server {
             ONCEFLIGHT_HTTP_MIDDLEWARE => Defaults::MIDDLEWARE,
@@ -176,7 +176,7 @@ pub unsafe extern "C" fn onceflight_http_defaults_of(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_free(http: *mut onceflight_http) {
     if !http.is_null() {
-        // SAFETY: it came from `onceflight_http_new`, and the caller gives it up.
+        // SAFETY: the box came from `onceflight_http_new`, and the caller transfers it.
         drop(unsafe { Box::from_raw(http) });
     }
 }
@@ -189,12 +189,12 @@ unsafe fn rules(options: *const onceflight_http_options) -> Result<Rules, CallFa
         retry_after_ms: ONCEFLIGHT_DEFAULT,
         ..Versioned::zeroed()
     };
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller upholds this function's safety contract.
     let options = unsafe { read(options, init, "options") }?;
-    // SAFETY: the caller's promise.
-    let text = |text: *const c_char, what: &'static str| unsafe { optional(text, what) };
+    // SAFETY: the caller upholds this function's safety contract.
+    let text = |text: *const c_char, argument: &'static str| unsafe { optional(text, argument) };
     let mut rules = Rules::default();
-    // SAFETY: the caller's promise; bytes have no alignment.
+    // SAFETY: the caller guarantees that the bytes are valid, and they need no alignment.
     if let Some(secret) = unsafe { options.secret.cast::<[u8; 16]>().as_ref() } {
         rules.secret = *secret;
     }
@@ -239,14 +239,14 @@ unsafe fn rules(options: *const onceflight_http_options) -> Result<Rules, CallFa
 /// As for `text`.
 pub(super) unsafe fn optional<'a>(
     from: *const c_char,
-    what: &'static str,
+    argument: &'static str,
 ) -> Result<Option<&'a str>, CallFailure> {
     if from.is_null() {
         return Ok(None);
     }
-    // SAFETY: the caller's promise.
-    let read = unsafe { text(from, what) }?.to_str();
-    read.map(Some).map_err(|_| CallFailure::invalid(format!("{what} isn't UTF-8")))
+    // SAFETY: the caller upholds this function's safety contract.
+    let read = unsafe { text(from, argument) }?.to_str();
+    read.map(Some).map_err(|_| CallFailure::invalid(format!("{argument} isn't UTF-8")))
 }
 
 pub(super) fn status(code: i32) -> Result<StatusCode, CallFailure> {
@@ -260,7 +260,7 @@ pub(super) fn status(code: i32) -> Result<StatusCode, CallFailure> {
 pub(super) unsafe fn http_ref<'a>(
     http: *const onceflight_http,
 ) -> Result<&'a onceflight_http, CallFailure> {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller upholds this function's safety contract.
     unsafe { http.as_ref() }.ok_or_else(|| CallFailure::null("http"))
 }
 
@@ -269,7 +269,7 @@ pub(super) unsafe fn http_ref<'a>(
 /// # Safety
 /// As for `text`.
 pub(super) unsafe fn method<'a>(name: *const c_char) -> Result<&'a str, CallFailure> {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller upholds this function's safety contract.
     unsafe { optional(name, "method") }?.ok_or_else(|| CallFailure::null("method"))
 }
 
@@ -283,7 +283,7 @@ pub(super) fn parsed(method: &str) -> Method {
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_http_requirement(method: *const c_char) -> i32 {
     entry(|| {
-        // SAFETY: the caller's text, for this call.
+        // SAFETY: the caller's string is valid during this call.
         let method = unsafe { self::method(method) }?;
         Ok(match Requirement::usual(&parsed(method)) {
             Requirement::Off => ONCEFLIGHT_HTTP_OFF,
@@ -311,14 +311,14 @@ pub(super) fn code_of(keep: Keep) -> i32 {
 /// Runs a call that may produce a reply, and returns its code.
 ///
 /// # Safety
-/// As for `http_ref`; `response` is NULL or the caller's to write.
-pub(super) unsafe fn replying(
+/// As for `http_ref`; `response` is NULL or writable.
+pub(super) unsafe fn with_reply(
     http: *const onceflight_http,
     response: *mut *mut onceflight_response,
     call: impl FnOnce(&onceflight_http, Out<*mut onceflight_response>) -> Result<i32, CallFailure>,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller upholds this function's safety contract.
         let (out, http) =
             unsafe { (Out::reset(response, std::ptr::null_mut(), "response")?, http_ref(http)?) };
         call(http, out)

@@ -63,24 +63,26 @@ pub(super) struct HttpName<'a>(NonNull<onceflight_http_name>, PhantomData<&'a ()
 /// Borrows a field of an `HttpName`.
 macro_rules! field {
     ($name:expr, $field:ident) => {
-        // SAFETY: `read` has checked the size for the fields before `operation_len`, and `is_unique` and `note` do for the others.
+        // SAFETY: `read` has checked the size for the fields before `operation_len`, and
+        // `is_unique` and `note` do for the others.
         unsafe { &(*$name.0.as_ptr()).$field }
     };
 }
 
 impl<'a> HttpName<'a> {
     /// # Safety
-    /// `name` is NULL, or was written by `onceflight_http_identify`, and lives as long as the result.
+    /// `name` is NULL, or was written by `onceflight_http_identify`, and lives as long as the
+    /// result.
     pub unsafe fn read(name: *const onceflight_http_name) -> Result<Option<Self>, CallFailure> {
         let Some(name) = NonNull::new(name.cast_mut()) else { return Ok(None) };
         let name = Self(name, PhantomData);
         let fits = |len: &usize| (DIGITS..=544).contains(len);
-        let is_whole = *field!(name, struct_size)
+        let is_valid = *field!(name, struct_size)
             >= std::mem::offset_of!(onceflight_http_name, operation_len)
             && fits(field!(name, name_len))
             && (!name.is_unique()
                 || fits(field!(name, operation_len)) && *field!(name, marked_len) <= 40);
-        if !is_whole {
+        if !is_valid {
             return Err(CallFailure::invalid(
                 "http_name wasn't written by onceflight_http_identify",
             ));

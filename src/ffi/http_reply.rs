@@ -9,7 +9,7 @@ use super::code::{
     ONCEFLIGHT_E_NOT_KEPT, ONCEFLIGHT_E_OVERLOADED, ONCEFLIGHT_E_TIMEOUT, ONCEFLIGHT_E_TOO_LARGE,
     ONCEFLIGHT_E_UNKNOWN, ONCEFLIGHT_E_WOULD_DEADLOCK, ONCEFLIGHT_OK, entry,
 };
-use super::http::{http_ref, method, onceflight_http, parsed, replying};
+use super::http::{http_ref, method, onceflight_http, parsed, with_reply};
 use super::http_request::{HttpRequest, onceflight_http_request};
 use super::key::bytes;
 use super::response::{borrow, onceflight_response};
@@ -40,9 +40,9 @@ pub unsafe extern "C" fn onceflight_http_replay(
     kept: *const onceflight_response,
     response: *mut *mut onceflight_response,
 ) -> i32 {
-    // SAFETY: the caller's pointers, for this call.
+    // SAFETY: the caller's pointers are valid during this call.
     unsafe {
-        replying(http, response, |http, out| {
+        with_reply(http, response, |http, out| {
             let method = self::method(method)?;
             let kept = borrow(kept).ok_or_else(|| CallFailure::null("kept"))?;
             let kept = (kept.status(), kept.data());
@@ -61,9 +61,9 @@ pub unsafe extern "C" fn onceflight_http_replay_for(
     kept: *const onceflight_response,
     response: *mut *mut onceflight_response,
 ) -> i32 {
-    // SAFETY: the caller's pointers, for this call.
+    // SAFETY: the caller's pointers are valid during this call.
     unsafe {
-        replying(http, response, |http, out| {
+        with_reply(http, response, |http, out| {
             let request = HttpRequest::read(request)?;
             let kept = borrow(kept).ok_or_else(|| CallFailure::null("kept"))?;
             let reply = replay(&http.rules, &request, (kept.status(), kept.data()));
@@ -82,9 +82,9 @@ pub unsafe extern "C" fn onceflight_http_replay_stored(
     len: usize,
     response: *mut *mut onceflight_response,
 ) -> i32 {
-    // SAFETY: the caller's pointers, for this call.
+    // SAFETY: the caller's pointers are valid during this call.
     unsafe {
-        replying(http, response, |http, out| {
+        with_reply(http, response, |http, out| {
             let request = HttpRequest::read(request)?;
             let reply = replay(&http.rules, &request, (status, bytes(data, len, "data")?));
             Ok(out.put_reply(&reply, ONCEFLIGHT_OK))
@@ -107,9 +107,9 @@ pub unsafe extern "C" fn onceflight_http_refuse(
     reason: i32,
     response: *mut *mut onceflight_response,
 ) -> i32 {
-    // SAFETY: the caller's pointers, for this call.
+    // SAFETY: the caller's pointers are valid during this call.
     unsafe {
-        replying(http, response, |http, out| {
+        with_reply(http, response, |http, out| {
             let reply = http.rules.refusal(&Recipient::default(), &problem(reason)?);
             Ok(out.put_reply(&reply, ONCEFLIGHT_OK))
         })
@@ -125,9 +125,9 @@ pub unsafe extern "C" fn onceflight_http_refuse_for(
     reason: i32,
     response: *mut *mut onceflight_response,
 ) -> i32 {
-    // SAFETY: the caller's pointers, for this call.
+    // SAFETY: the caller's pointers are valid during this call.
     unsafe {
-        replying(http, response, |http, out| {
+        with_reply(http, response, |http, out| {
             let to = HttpRequest::read(request)?.received.recipient;
             Ok(out.put_reply(&http.rules.refusal(&to, &problem(reason)?), ONCEFLIGHT_OK))
         })
@@ -154,7 +154,7 @@ fn problem(reason: i32) -> Result<Problem, CallFailure> {
         ..0 => of(ErrorKind::Store),
         _ => {
             return Err(CallFailure::invalid(format!(
-                "{reason} isn't a reason to refuse a request; pass an error of onceflight_begin"
+                "{reason} isn't a reason to reject a request; pass an error of onceflight_begin"
             )));
         }
     })
@@ -169,7 +169,7 @@ pub unsafe extern "C" fn onceflight_http_first_status(
     status: i32,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call.
+        // SAFETY: the caller's pointers are valid during this call.
         let (rules, method) = unsafe { (&http_ref(http)?.rules, self::method(method)?) };
         Ok(rules.first_status(&parsed(method), super::http::status(status)?).as_u16().into())
     })

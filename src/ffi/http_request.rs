@@ -5,7 +5,7 @@ use std::ffi::{CStr, c_char};
 use super::code::{CallFailure, ONCEFLIGHT_BYPASS, ONCEFLIGHT_OK, ONCEFLIGHT_REFUSED};
 use super::http::{
     ONCEFLIGHT_HTTP_OFF, ONCEFLIGHT_HTTP_OPTIONAL, ONCEFLIGHT_HTTP_REQUIRED, ONCEFLIGHT_HTTP_USUAL,
-    method, onceflight_http, optional, parsed, replying,
+    method, onceflight_http, optional, parsed, with_reply,
 };
 use super::http_name::onceflight_http_name;
 use super::key::{bytes, text};
@@ -91,14 +91,14 @@ pub struct onceflight_http_request {
     pub is_verified: u64,
 }
 
-// SAFETY: repr(C), struct_size first, integers and raw pointers only.
+// SAFETY: the struct is `repr(C)`, begins with its size, and has only integers and pointers.
 unsafe impl Versioned for onceflight_http_request {
-    const FIRST: usize = std::mem::offset_of!(Self, host);
+    const MIN_SIZE: usize = std::mem::offset_of!(Self, host);
 }
 
-// SAFETY: repr(C), struct_size first, integers and bytes only.
+// SAFETY: the struct is `repr(C)`, begins with its size, and has only integers and bytes.
 unsafe impl Versioned for onceflight_http_name {
-    const FIRST: usize = std::mem::offset_of!(Self, name_len);
+    const MIN_SIZE: usize = std::mem::offset_of!(Self, name_len);
 }
 
 /// Validates a request's headers before its body is read.
@@ -123,7 +123,7 @@ pub unsafe extern "C" fn onceflight_http_check(
     let struct_size = size_of::<onceflight_http_request>();
     let request =
         onceflight_http_request { struct_size, method, key, key_len, ..Versioned::zeroed() };
-    // SAFETY: the caller's pointers, for this call.
+    // SAFETY: the caller's pointers are valid during this call.
     unsafe {
         onceflight_http_check_for(http, requirement, &raw const request, content_length, response)
     }
@@ -141,9 +141,9 @@ pub unsafe extern "C" fn onceflight_http_check_for(
     content_length: *const c_char,
     response: *mut *mut onceflight_response,
 ) -> i32 {
-    // SAFETY: the caller's pointers, for this call.
+    // SAFETY: the caller's pointers are valid during this call.
     unsafe {
-        replying(http, response, |http, refusal| {
+        with_reply(http, response, |http, refusal| {
             let HttpRequest { key, received, .. } = HttpRequest::read(request)?;
             let to = &received.recipient;
             let requirement = match requirement {
@@ -165,7 +165,7 @@ pub unsafe extern "C" fn onceflight_http_check_for(
                 (_, Some(key)) => {
                     let length = optional(content_length, "content_length")?.unwrap_or_default();
                     key::read(key, http.rules.strict)
-                        .and_then(|_| check_length(&http.rules, length))
+                        .and_then(|_| check_content_length(&http.rules, length))
                         .map(|()| ONCEFLIGHT_OK)
                 }
             };
@@ -186,17 +186,17 @@ pub unsafe extern "C" fn onceflight_http_identify(
     name: *mut onceflight_http_name,
     response: *mut *mut onceflight_response,
 ) -> i32 {
-    // SAFETY: the caller's pointers, for this call.
+    // SAFETY: the caller's pointers are valid during this call.
     unsafe {
-        replying(http, response, |http, refusal| {
+        with_reply(http, response, |http, refusal| {
             let out = OutFields::reset(name, "name")?;
             let request = HttpRequest::read(request)?;
-            let mut made = onceflight_http_name::zeroed();
-            if let Err(problem) = http.name(&request, &mut made) {
+            let mut created = onceflight_http_name::zeroed();
+            if let Err(problem) = http.name(&request, &mut created) {
                 let reply = http.rules.refusal(&request.received.recipient, &problem);
                 return Ok(refusal.put_reply(&reply, ONCEFLIGHT_REFUSED));
             }
-            out.put(&made);
+            out.put(&created);
             Ok(ONCEFLIGHT_OK)
         })
     }
@@ -207,7 +207,7 @@ pub(super) struct HttpRequest<'a> {
     /// The `Idempotency-Key` header, if there is one.
     pub key: Option<&'a [u8]>,
     pub received: ReceivedRequest<'a>,
-    former_principal: Option<&'a [u8]>,
+    legacy_principal: Option<&'a [u8]>,
     body_len: usize,
 }
 
@@ -215,41 +215,42 @@ impl HttpRequest<'_> {
     /// # Safety
     /// As for `read`, and its bytes are readable while the result lives.
     pub unsafe fn read(request: *const onceflight_http_request) -> Result<Self, CallFailure> {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller upholds this function's safety contract.
         let it = unsafe { read(request, Versioned::zeroed(), "request") }?;
-        // SAFETY: the caller's promise.
-        let some = |data: *const u8, len, what| unsafe {
-            bytes(data, len, what).map(|bytes| (!data.is_null()).then_some(bytes))
+        // SAFETY: the caller upholds this function's safety contract.
+        let optional = |data: *const u8, len, argument| unsafe {
+            bytes(data, len, argument).map(|bytes| (!data.is_null()).then_some(bytes))
         };
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller upholds this function's safety contract.
         let scheme = unsafe { text(it.scheme, "scheme") }.ok().map(CStr::to_bytes);
-        let content_type = some(it.content_type, it.content_type_len, "content_type")?;
-        let accept = some(it.accept, it.accept_len, "accept")?;
-        let origin = some(it.origin, it.origin_len, "origin")?;
+        let content_type = optional(it.content_type, it.content_type_len, "content_type")?;
+        let accept = optional(it.accept, it.accept_len, "accept")?;
+        let origin = optional(it.origin, it.origin_len, "origin")?;
         let content_encoding =
-            some(it.content_encoding, it.content_encoding_len, "content_encoding")?;
-        let former_principal =
-            some(it.former_principal, it.former_principal_len, "former_principal")?;
+            optional(it.content_encoding, it.content_encoding_len, "content_encoding")?;
+        let legacy_principal =
+            optional(it.former_principal, it.former_principal_len, "former_principal")?;
         Ok(Self {
-            key: some(it.key, it.key_len, "key")?,
+            key: optional(it.key, it.key_len, "key")?,
             received: ReceivedRequest {
-                // SAFETY: the caller's promise.
+                // SAFETY: the caller upholds this function's safety contract.
                 method: unsafe { method(it.method) }?,
-                host: some(it.host, it.host_len, "host")?,
+                host: optional(it.host, it.host_len, "host")?,
                 scheme,
-                path: some(it.path, it.path_len, "path")?.unwrap_or_default(),
+                path: optional(it.path, it.path_len, "path")?.unwrap_or_default(),
                 path_is_decoded: it.path_is_decoded != 0,
-                query: some(it.query, it.query_len, "query")?,
-                principal: some(it.principal, it.principal_len, "principal")?.unwrap_or_default(),
+                query: optional(it.query, it.query_len, "query")?,
+                principal: optional(it.principal, it.principal_len, "principal")?
+                    .unwrap_or_default(),
                 is_verified: it.is_verified != 0,
                 caller: None,
-                cookies: some(it.cookie, it.cookie_len, "cookie")?.unwrap_or_default().into(),
+                cookies: optional(it.cookie, it.cookie_len, "cookie")?.unwrap_or_default().into(),
                 content_type,
                 content_encoding,
-                payload: some(it.payload, it.payload_len, "payload")?.unwrap_or_default(),
+                payload: optional(it.payload, it.payload_len, "payload")?.unwrap_or_default(),
                 recipient: Recipient::new(it.is_from_proxy != 0, [accept, origin, content_type]),
             },
-            former_principal,
+            legacy_principal,
             body_len: it.body_len,
         })
     }
@@ -262,7 +263,7 @@ impl onceflight_http {
         name: &mut onceflight_http_name,
     ) -> Result<(), Problem> {
         let rules = &self.rules;
-        let HttpRequest { key, received, former_principal, body_len } = request;
+        let HttpRequest { key, received, legacy_principal, body_len } = request;
         let key = key::read(key.unwrap_or_default(), rules.strict)?;
         check_len(rules, *body_len)?;
         let names = rules.names(&key, received);
@@ -295,7 +296,7 @@ impl onceflight_http {
             name.marked_fingerprint[..name.marked_len].copy_from_slice(&operation.fingerprint);
             name.operation_len = put(&mut name.operation, &operation.scope, &operation.key);
         }
-        for principal in [Some(received.principal), *former_principal].into_iter().flatten() {
+        for principal in [Some(received.principal), *legacy_principal].into_iter().flatten() {
             let scope = rules.scope(principal, received.method, received.path);
             name.former_scopes[name.former_count as usize] = *scope.as_bytes();
             name.former_count += 1;
@@ -314,7 +315,7 @@ fn put(name: &mut [u8], scope: &Fingerprint, key: &str) -> usize {
     text.len()
 }
 
-fn check_length(rules: &Rules, content_length: &str) -> Result<(), Problem> {
+fn check_content_length(rules: &Rules, content_length: &str) -> Result<(), Problem> {
     if content_length.is_empty() {
         return Ok(());
     }
@@ -325,6 +326,6 @@ fn check_length(rules: &Rules, content_length: &str) -> Result<(), Problem> {
 }
 
 fn check_len(rules: &Rules, len: usize) -> Result<(), Problem> {
-    let most = rules.max_request;
-    if len > most { Err(Problem::RequestTooLarge { len, most }) } else { Ok(()) }
+    let max = rules.max_request;
+    if len > max { Err(Problem::RequestTooLarge { len, most: max }) } else { Ok(()) }
 }

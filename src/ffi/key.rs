@@ -19,40 +19,41 @@ pub struct onceflight_slice {
 /// Returns the caller's bytes. NULL is allowed if the length is 0.
 ///
 /// # Safety
-/// `data` points to `len` bytes that nobody writes while the slice lives.
+/// `data` points to `len` bytes that are not modified while the slice lives.
 #[inline]
 pub(super) unsafe fn bytes<'a>(
     data: *const u8,
     len: usize,
-    what: &'static str,
+    argument: &'static str,
 ) -> Result<&'a [u8], CallFailure> {
     if len == 0 {
         return Ok(&[]);
     }
     if data.is_null() {
-        return Err(CallFailure::null(what));
+        return Err(CallFailure::null(argument));
     }
     if isize::try_from(len).is_err() {
         return Err(CallFailure::invalid(format!(
-            "the length of {what} is larger than any memory; is it negative?"
+            "the length of {argument} is larger than any memory; is it negative?"
         )));
     }
-    // SAFETY: not NULL, no longer than an allocation can be, and the caller's promise.
+    // SAFETY: the pointer is not NULL, the size is at most `isize::MAX`, and the caller guarantees
+    // that the memory is readable.
     Ok(unsafe { std::slice::from_raw_parts(data, len) })
 }
 
 /// Returns the caller's text.
 ///
 /// # Safety
-/// `text` is NULL or ends with a NUL, and nobody writes it while the slice lives.
+/// `text` is NULL or ends with a NUL, and is not modified while the slice lives.
 pub(super) unsafe fn text<'a>(
     text: *const c_char,
-    what: &'static str,
+    argument: &'static str,
 ) -> Result<&'a CStr, CallFailure> {
     if text.is_null() {
-        return Err(CallFailure::null(what));
+        return Err(CallFailure::null(argument));
     }
-    // SAFETY: not NULL, and the caller's promise.
+    // SAFETY: the pointer is not NULL, and the caller guarantees that it is valid.
     Ok(unsafe { CStr::from_ptr(text) })
 }
 
@@ -61,29 +62,30 @@ pub(super) unsafe fn text<'a>(
 pub(super) unsafe fn slices<'a>(
     slices: *const onceflight_slice,
     count: usize,
-    what: &'static str,
+    argument: &'static str,
 ) -> Result<Vec<&'a [u8]>, CallFailure> {
     if count == 0 {
         return Ok(Vec::new());
     }
     if slices.is_null() {
-        return Err(CallFailure::null(what));
+        return Err(CallFailure::null(argument));
     }
     if count > isize::MAX as usize / size_of::<onceflight_slice>() {
         return Err(CallFailure::invalid(format!(
-            "the number of {what} is larger than any memory; is it negative?"
+            "the number of {argument} is larger than any memory; is it negative?"
         )));
     }
-    // SAFETY: not NULL, no longer than an allocation can be, and the caller's promise.
+    // SAFETY: the pointer is not NULL, the size is at most `isize::MAX`, and the caller guarantees
+    // that the memory is readable.
     let slices = unsafe { std::slice::from_raw_parts(slices, count) };
-    // SAFETY: the caller's promise.
-    slices.iter().map(|slice| unsafe { bytes(slice.data, slice.len, what) }).collect()
+    // SAFETY: the caller upholds this function's safety contract.
+    slices.iter().map(|slice| unsafe { bytes(slice.data, slice.len, argument) }).collect()
 }
 
 /// # Safety
 /// `secret` is NULL or points to 16 bytes.
 unsafe fn read_secret(secret: *const u8) -> Option<[u8; 16]> {
-    // SAFETY: the caller's promise; bytes have no alignment.
+    // SAFETY: the caller guarantees that the bytes are valid, and they need no alignment.
     unsafe { secret.cast::<[u8; 16]>().as_ref() }.copied()
 }
 
@@ -109,7 +111,7 @@ pub unsafe extern "C" fn onceflight_request_key(
     key: *mut u8,
 ) -> i32 {
     entry(|| {
-        // SAFETY: this function's contract, stated in the header, is what each helper asks for.
+        // SAFETY: the header's rules for pointers cover the requirements of each helper.
         let (out, method, url, headers, body, chosen) = unsafe {
             (
                 Out::reset(key.cast(), [0_u8; 16], "key")?,
@@ -129,8 +131,9 @@ pub unsafe extern "C" fn onceflight_request_key(
             }
         }
         request.body(body);
-        let made = chosen.map_or_else(|| request.finish(), |secret| request.finish_with(&secret));
-        out.put(*made.as_bytes());
+        let created =
+            chosen.map_or_else(|| request.finish(), |secret| request.finish_with(&secret));
+        out.put(*created.as_bytes());
         Ok(ONCEFLIGHT_OK)
     })
 }
@@ -147,7 +150,7 @@ pub unsafe extern "C" fn onceflight_fingerprint(
     fingerprint: *mut u8,
 ) -> i32 {
     entry(|| {
-        // SAFETY: this function's contract, stated in the header, is what each helper asks for.
+        // SAFETY: the header's rules for pointers cover the requirements of each helper.
         let (out, fields, secret) = unsafe {
             let out = Out::reset(fingerprint.cast(), [0_u8; 16], "fingerprint")?;
             (out, slices(fields, count, "fields")?, read_secret(secret))

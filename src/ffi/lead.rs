@@ -28,9 +28,9 @@ pub struct onceflight_lead_info {
     pub checkpoint: *mut onceflight_response,
 }
 
-// SAFETY: repr(C), struct_size first, integers and a raw pointer.
+// SAFETY: the struct is `repr(C)`, begins with its size, and has only integers and pointers.
 unsafe impl Versioned for onceflight_lead_info {
-    const FIRST: usize = size_of::<Self>();
+    const MIN_SIZE: usize = size_of::<Self>();
 }
 
 /// Returns the fence, the attempt number and the checkpoint of an unsettled lead.
@@ -41,7 +41,7 @@ pub unsafe extern "C" fn onceflight_lead_details(
     info: *mut onceflight_lead_info,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call.
+        // SAFETY: the caller's pointers are valid during this call.
         let (out, table) = unsafe { (OutFields::reset(info, "info")?, table_ref(table)?) };
         let LeadDetails { fence, attempt, checkpoint } = table.backend().details(lead)?;
         let checkpoint =
@@ -60,7 +60,7 @@ pub unsafe extern "C" fn onceflight_followers(
 ) -> u64 {
     let mut followers = 0;
     entry(|| {
-        // SAFETY: NULL, or the caller's table, for this call.
+        // SAFETY: the table is NULL or valid during this call.
         if let Ok(table) = unsafe { table_ref(table) } {
             followers = table.backend().followers(lead) as u64;
         }
@@ -78,10 +78,10 @@ pub unsafe extern "C" fn onceflight_renew(
     lease_ms: u64,
 ) -> i32 {
     if lease_ms == 0 {
-        return CallFailure::invalid("a lease of 0 ms would be over at once").report();
+        return CallFailure::invalid("a lease of 0 ms would expire immediately").report();
     }
     let lease = (lease_ms != ONCEFLIGHT_DEFAULT).then(|| duration(lease_ms));
-    // SAFETY: the caller's table, for this call.
+    // SAFETY: the caller's table is valid during this call.
     unsafe { with_backend(table, |backend| backend.renew(lead, lease)) }
 }
 
@@ -95,9 +95,9 @@ pub unsafe extern "C" fn onceflight_checkpoint(
     len: usize,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's table, for this call.
+        // SAFETY: the caller's table is valid during this call.
         let table = unsafe { table_ref(table) }?;
-        // SAFETY: the caller's bytes, for this call.
+        // SAFETY: the caller's bytes are readable during this call.
         let data = unsafe { limited_bytes(table, data, len, "data") }?;
         table.backend().checkpoint(lead, data)?;
         Ok(ONCEFLIGHT_OK)
@@ -116,9 +116,9 @@ pub unsafe extern "C" fn onceflight_set_failure(
     len: usize,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's table, for this call.
+        // SAFETY: the caller's table is valid during this call.
         let table = unsafe { table_ref(table) }?;
-        // SAFETY: the caller's bytes, for this call.
+        // SAFETY: the caller's bytes are readable during this call.
         let text = unsafe { bytes(text, len, "text") }?;
         table.backend().set_failure(lead, &String::from_utf8_lossy(text))?;
         Ok(ONCEFLIGHT_OK)
@@ -134,7 +134,7 @@ pub unsafe extern "C" fn onceflight_last_failure(
     text: *mut *mut onceflight_response,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call.
+        // SAFETY: the caller's pointers are valid during this call.
         let (out, table) =
             unsafe { (Out::reset(text, std::ptr::null_mut(), "text")?, table_ref(table)?) };
         if let Some(failure) = table.backend().last_failure(lead)? {

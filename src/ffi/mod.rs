@@ -6,12 +6,12 @@
 //!
 //! | Modules | Contents | Feature |
 //! |-|-|-|
-//! | `table`, `begin`, `lead`, `settle`, `stale`, `stored`, `stats` | Blocking calls | `capi-core` |
+//! | `table`, `begin`, `lead`, `settle`, `stale`, `record`, `stats` | Core calls | `capi-core` |
 //! | `cache`, `object` | `get`, `insert` and `clear`; shared objects | `capi-core` |
 //! | `queue`, `queue_event`, `settle_async` | Calls for event loops | `capi-core` |
-//! | `many`, `sessions`, `key`, `events` | Batches, sessions, keys and the log | `capi-core` |
-//! | `operate`, `sql`, `steps` | Operator calls; SQL for the caller's transaction | any store |
-//! | `http`, `http_request`, `http_answer`, `http_reply` | `Idempotency-Key` rules | `capi` |
+//! | `batch`, `sessions`, `key`, `logging` | Batches, sessions, keys and the log | `capi-core` |
+//! | `admin`, `sql`, `sql_steps` | Operator calls; SQL for the caller's transaction | any store |
+//! | `http`, `http_request`, `http_settle`, `http_reply` | `Idempotency-Key` rules | `capi` |
 //! | `backend` | One interface for in-memory and store-backed tables | |
 //! | `code`, `out`, `request`, `response`, `options`, `http_name` | Shared types | |
 //! | `header` | The header's generator and template, which `build.rs` uses | `header` |
@@ -31,32 +31,34 @@
 #![allow(clippy::missing_safety_doc)] // The header states the contract once, at its top.
 #![allow(clippy::doc_markdown)] // Doxygen links C names only without backticks.
 
+#[cfg(feature = "store")]
+mod admin;
 mod backend;
+mod batch;
 mod begin;
 mod cache;
 mod code;
-mod events;
+mod compat;
 #[cfg(all(feature = "sqlite", target_os = "linux", target_pointer_width = "64"))]
 mod file_locks;
 #[cfg(feature = "capi")]
 mod http;
-#[cfg(feature = "capi")]
-mod http_answer;
 mod http_name;
 #[cfg(feature = "capi")]
 mod http_reply;
 #[cfg(feature = "capi")]
 mod http_request;
+#[cfg(feature = "capi")]
+mod http_settle;
 mod key;
 mod lead;
-mod many;
+mod logging;
 mod object;
-#[cfg(feature = "store")]
-mod operate;
 mod options;
 mod out;
 mod queue;
 mod queue_event;
+mod record;
 mod request;
 mod response;
 mod sessions;
@@ -64,30 +66,30 @@ mod settle;
 mod settle_async;
 #[cfg(feature = "store")]
 mod sql;
+#[cfg(feature = "store")]
+mod sql_steps;
 mod stale;
 mod stats;
-#[cfg(feature = "store")]
-mod steps;
-mod stored;
 mod table;
-mod turn;
 
 pub use self::http_name::*;
-#[cfg(feature = "capi")]
-pub use self::{http::*, http_answer::*, http_reply::*, http_request::*};
 #[cfg(feature = "store")]
-pub use self::{operate::*, sql::*, steps::*};
+pub use self::{admin::*, sql::*, sql_steps::*};
+#[cfg(feature = "capi")]
+pub use self::{http::*, http_reply::*, http_request::*, http_settle::*};
+pub use batch::*;
 pub use begin::*;
 pub use cache::*;
 pub use code::*;
-pub use events::*;
+pub use compat::*;
 pub use key::*;
 pub use lead::*;
-pub use many::*;
+pub use logging::*;
 pub use object::*;
 pub use options::*;
 pub use queue::*;
 pub use queue_event::*;
+pub use record::*;
 pub use request::*;
 pub use response::*;
 pub use sessions::*;
@@ -95,6 +97,4 @@ pub use settle::*;
 pub use settle_async::*;
 pub use stale::*;
 pub use stats::*;
-pub use stored::*;
 pub use table::*;
-pub use turn::*;

@@ -81,12 +81,12 @@ pub unsafe extern "C" fn onceflight_abandon_with_object(
     followers: *mut u64,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the same contract.
+        // SAFETY: the caller follows the header's rules for pointers.
         let (out, table) = unsafe { (Out::reset(followers, 0, "followers")?, table_ref(table)?) };
         if object.is_null() {
             return Err(CallFailure::null("object"));
         }
-        // SAFETY: the caller's bytes, for this call.
+        // SAFETY: the caller's bytes are readable during this call.
         let data = unsafe { limited_bytes(table, data, len, "data") }?;
         let memory = table.for_objects()?;
         let response = Response::with_object(status, data, Object { at: object, destroy });
@@ -118,7 +118,7 @@ fn keep_loaded(code: *const c_void) -> Result<(), CallFailure> {
     if dylib::keep(code) {
         return Ok(());
     }
-    let detail = "the loader can't keep this plugin, so its objects can't be shared: a dlclose would take their code away";
+    let detail = "this plugin can't be kept loaded, so its objects can't be shared: dlclose would unmap their destructors";
     Err(Error::new(ErrorKind::Unsupported, detail).into())
 }
 

@@ -66,7 +66,7 @@ impl onceflight_options {
     /// Overrides the defaults in `config` with the options that were set.
     pub(super) fn apply_to(&self, mut config: TableConfig) -> TableConfig {
         for (name, &value) in &self.0 {
-            let _ = apply(&mut config, name, value); // it was accepted before
+            let _ = apply(&mut config, name, value); // `set` has validated the value.
         }
         TableConfig { scope: self.1.clone(), ..config }
     }
@@ -88,14 +88,14 @@ fn apply(config: &mut TableConfig, name: &str, value: u64) -> Result<(), CallFai
         "completed_ttl_ms" => (config.ttl, config.is_ttl_set) = (duration(value), true),
         "stale_for_ms" => config.staleness.stale_for = span(duration(value)),
         "renew_before_ms" => config.staleness.renew_before = span(duration(value)),
-        "lease_ms" => config.lease = some_time(value)?,
+        "lease_ms" => config.lease = nonzero_duration(value)?,
         "heartbeat" => config.heartbeat = choose("1 or 0")?,
-        "max_lead_ms" => config.max_lead = some_time(value)?,
-        "offer_ms" => config.offer = some_time(value)?,
-        "log_wait_after_ms" => config.log_wait_after = some_time(value)?,
-        "store_timeout_ms" => config.store_timeout = some_time(value)?,
+        "max_lead_ms" => config.max_lead = nonzero_duration(value)?,
+        "offer_ms" => config.offer = nonzero_duration(value)?,
+        "log_wait_after_ms" => config.log_wait_after = nonzero_duration(value)?,
+        "store_timeout_ms" => config.store_timeout = nonzero_duration(value)?,
         "open_timeout_ms" => config.open_timeout = Some(duration(value)),
-        "open_late" => _ = choose("1 or 0")?, // see `opens_late`
+        "open_late" => _ = choose("1 or 0")?, // `opens_late` reads it.
         "max_in_flight" if value == 0 => {
             return Err(CallFailure::invalid(
                 "with a limit of 0 every call would fail; pass ONCEFLIGHT_FOREVER for no limit",
@@ -125,10 +125,10 @@ fn apply(config: &mut TableConfig, name: &str, value: u64) -> Result<(), CallFai
 }
 
 /// Converts a duration that must not be zero.
-fn some_time(ms: u64) -> Result<Duration, CallFailure> {
+fn nonzero_duration(ms: u64) -> Result<Duration, CallFailure> {
     if ms == 0 {
         return Err(CallFailure::invalid(
-            "a time of 0 ms would be over at once; pass ONCEFLIGHT_FOREVER for no limit",
+            "a duration of 0 ms would expire immediately; pass ONCEFLIGHT_FOREVER for no limit",
         ));
     }
     Ok(duration(ms))
@@ -144,7 +144,7 @@ pub extern "C" fn onceflight_options_new() -> *mut onceflight_options {
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_options_free(options: *mut onceflight_options) {
     if !options.is_null() {
-        // SAFETY: it came from `onceflight_options_new`, and the caller gives it up.
+        // SAFETY: the box came from `onceflight_options_new`, and the caller transfers it.
         drop(unsafe { Box::from_raw(options) });
     }
 }
@@ -158,7 +158,7 @@ pub unsafe extern "C" fn onceflight_options_set_scope(
     len: usize,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's bytes; and NULL, or options that no other thread uses.
+        // SAFETY: the caller's pointers are valid, and no other thread uses the options.
         let (scope, options) = unsafe { (bytes(scope, len, "scope")?, options.as_mut()) };
         if len > MAX_SCOPE {
             let detail =
@@ -173,7 +173,7 @@ pub unsafe extern "C" fn onceflight_options_set_scope(
 /// Sets one option.
 pub(super) unsafe fn set(options: *mut onceflight_options, name: &str, value: u64) -> i32 {
     entry(|| {
-        // SAFETY: NULL, or options that the caller hasn't freed and that no other thread uses.
+        // SAFETY: `options` is NULL or live, and no other thread uses it.
         let options = unsafe { options.as_mut() }.ok_or_else(|| CallFailure::null("options"))?;
         let is_default = value == ONCEFLIGHT_DEFAULT;
         // The value 1 is valid for every option, so it checks only the name.
@@ -197,9 +197,9 @@ pub unsafe extern "C" fn onceflight_options_set(
     value: u64,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's text.
+        // SAFETY: the caller's string is valid during this call.
         let name = unsafe { text(name, "name") }?.to_string_lossy();
-        // SAFETY: the caller's pointer, as `set` wants it.
+        // SAFETY: `options` is NULL or live, and no other thread uses it.
         Ok(unsafe { set(options, &name, value) })
     })
 }
@@ -213,7 +213,7 @@ pub unsafe extern "C" fn onceflight_options_set_completed_ttl_ms(
     options: *mut onceflight_options,
     value: u64,
 ) -> i32 {
-    // SAFETY: the caller's pointer, as `set` wants it.
+    // SAFETY: `options` is NULL or live, and no other thread uses it.
     unsafe { set(options, "completed_ttl_ms", value) }
 }
 
@@ -225,7 +225,7 @@ pub unsafe extern "C" fn onceflight_options_set_lease_ms(
     options: *mut onceflight_options,
     value: u64,
 ) -> i32 {
-    // SAFETY: the caller's pointer, as `set` wants it.
+    // SAFETY: `options` is NULL or live, and no other thread uses it.
     unsafe { set(options, "lease_ms", value) }
 }
 
@@ -236,7 +236,7 @@ pub unsafe extern "C" fn onceflight_options_set_log_wait_after_ms(
     options: *mut onceflight_options,
     value: u64,
 ) -> i32 {
-    // SAFETY: the caller's pointer, as `set` wants it.
+    // SAFETY: `options` is NULL or live, and no other thread uses it.
     unsafe { set(options, "log_wait_after_ms", value) }
 }
 
@@ -248,7 +248,7 @@ pub unsafe extern "C" fn onceflight_options_set_heartbeat(
     options: *mut onceflight_options,
     value: u64,
 ) -> i32 {
-    // SAFETY: the caller's pointer, as `set` wants it.
+    // SAFETY: `options` is NULL or live, and no other thread uses it.
     unsafe { set(options, "heartbeat", value) }
 }
 
@@ -258,7 +258,7 @@ pub unsafe extern "C" fn onceflight_options_set_max_lead_ms(
     options: *mut onceflight_options,
     value: u64,
 ) -> i32 {
-    // SAFETY: the caller's pointer, as `set` wants it.
+    // SAFETY: `options` is NULL or live, and no other thread uses it.
     unsafe { set(options, "max_lead_ms", value) }
 }
 
@@ -269,7 +269,7 @@ pub unsafe extern "C" fn onceflight_options_set_offer_ms(
     options: *mut onceflight_options,
     value: u64,
 ) -> i32 {
-    // SAFETY: the caller's pointer, as `set` wants it.
+    // SAFETY: `options` is NULL or live, and no other thread uses it.
     unsafe { set(options, "offer_ms", value) }
 }
 
@@ -280,7 +280,7 @@ pub unsafe extern "C" fn onceflight_options_set_store_timeout_ms(
     options: *mut onceflight_options,
     value: u64,
 ) -> i32 {
-    // SAFETY: the caller's pointer, as `set` wants it.
+    // SAFETY: `options` is NULL or live, and no other thread uses it.
     unsafe { set(options, "store_timeout_ms", value) }
 }
 
@@ -291,7 +291,7 @@ pub unsafe extern "C" fn onceflight_options_set_open_timeout_ms(
     options: *mut onceflight_options,
     value: u64,
 ) -> i32 {
-    // SAFETY: the caller's pointer, as `set` wants it.
+    // SAFETY: `options` is NULL or live, and no other thread uses it.
     unsafe { set(options, "open_timeout_ms", value) }
 }
 
@@ -304,7 +304,7 @@ pub unsafe extern "C" fn onceflight_options_set_open_late(
     options: *mut onceflight_options,
     value: u64,
 ) -> i32 {
-    // SAFETY: the caller's pointer, as `set` wants it.
+    // SAFETY: `options` is NULL or live, and no other thread uses it.
     unsafe { set(options, "open_late", value) }
 }
 
@@ -314,7 +314,7 @@ pub unsafe extern "C" fn onceflight_options_set_max_in_flight(
     options: *mut onceflight_options,
     value: u64,
 ) -> i32 {
-    // SAFETY: the caller's pointer, as `set` wants it.
+    // SAFETY: `options` is NULL or live, and no other thread uses it.
     unsafe { set(options, "max_in_flight", value) }
 }
 
@@ -324,7 +324,7 @@ pub unsafe extern "C" fn onceflight_options_set_max_waiters(
     options: *mut onceflight_options,
     value: u64,
 ) -> i32 {
-    // SAFETY: the caller's pointer, as `set` wants it.
+    // SAFETY: `options` is NULL or live, and no other thread uses it.
     unsafe { set(options, "max_waiters", value) }
 }
 
@@ -335,7 +335,7 @@ pub unsafe extern "C" fn onceflight_options_set_max_completed(
     options: *mut onceflight_options,
     value: u64,
 ) -> i32 {
-    // SAFETY: the caller's pointer, as `set` wants it.
+    // SAFETY: `options` is NULL or live, and no other thread uses it.
     unsafe { set(options, "max_completed", value) }
 }
 
@@ -346,7 +346,7 @@ pub unsafe extern "C" fn onceflight_options_set_max_completed_bytes(
     options: *mut onceflight_options,
     value: u64,
 ) -> i32 {
-    // SAFETY: the caller's pointer, as `set` wants it.
+    // SAFETY: `options` is NULL or live, and no other thread uses it.
     unsafe { set(options, "max_completed_bytes", value) }
 }
 
@@ -356,7 +356,7 @@ pub unsafe extern "C" fn onceflight_options_set_max_key_len(
     options: *mut onceflight_options,
     value: u64,
 ) -> i32 {
-    // SAFETY: the caller's pointer, as `set` wants it.
+    // SAFETY: `options` is NULL or live, and no other thread uses it.
     unsafe { set(options, "max_key_len", value) }
 }
 
@@ -369,7 +369,7 @@ pub unsafe extern "C" fn onceflight_options_set_max_response_len(
     options: *mut onceflight_options,
     value: u64,
 ) -> i32 {
-    // SAFETY: the caller's pointer, as `set` wants it.
+    // SAFETY: `options` is NULL or live, and no other thread uses it.
     unsafe { set(options, "max_response_len", value) }
 }
 
@@ -379,7 +379,7 @@ pub unsafe extern "C" fn onceflight_options_set_on_cancel(
     options: *mut onceflight_options,
     value: u64,
 ) -> i32 {
-    // SAFETY: the caller's pointer, as `set` wants it.
+    // SAFETY: `options` is NULL or live, and no other thread uses it.
     unsafe { set(options, "on_cancel", value) }
 }
 
@@ -390,7 +390,7 @@ pub unsafe extern "C" fn onceflight_options_set_on_lease_expired(
     options: *mut onceflight_options,
     value: u64,
 ) -> i32 {
-    // SAFETY: the caller's pointer, as `set` wants it.
+    // SAFETY: `options` is NULL or live, and no other thread uses it.
     unsafe { set(options, "on_lease_expired", value) }
 }
 
@@ -407,6 +407,6 @@ pub unsafe extern "C" fn onceflight_options_set_at_most_once(
     options: *mut onceflight_options,
     value: u64,
 ) -> i32 {
-    // SAFETY: the caller's pointer, as `set` wants it.
+    // SAFETY: `options` is NULL or live, and no other thread uses it.
     unsafe { set(options, "at_most_once", value) }
 }

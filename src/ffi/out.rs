@@ -7,22 +7,22 @@ pub(super) struct Out<T>(*mut T);
 
 impl<T> Out<T> {
     /// # Safety
-    /// `place` is NULL or the caller's to write, until the call returns.
+    /// `place` is NULL or writable until the call returns.
     pub unsafe fn reset(
         place: *mut T,
         nothing: T,
-        what: &'static str,
+        argument: &'static str,
     ) -> Result<Self, CallFailure> {
         if place.is_null() {
-            return Err(CallFailure::null(what));
+            return Err(CallFailure::null(argument));
         }
-        // SAFETY: not NULL, and the caller's promise.
+        // SAFETY: the pointer is not NULL, and the caller guarantees that it is valid.
         unsafe { place.write(nothing) };
         Ok(Self(place))
     }
 
     pub fn put(self, value: T) {
-        // SAFETY: `reset` found it writable.
+        // SAFETY: `reset` has checked the pointer, which stays writable until the call returns.
         unsafe { self.0.write(value) };
     }
 }

@@ -1,16 +1,17 @@
-//! Outcomes for event loops, which watch one file descriptor.
+//! The event queue, which delivers outcomes to an event loop through one file descriptor.
 //!
-//! | a wait is | in `State` | what happens next |
+//! | A wait is | In `State` | Next step |
 //! |-|-|-|
-//! | waiting | in `waits`, with its follower | the flight wakes it, and it is ready |
-//! | ready | also in `ready` | a thread in `CompletionQueue::next` takes the follower and polls it |
-//! | polled | in `waits`, without its follower | there is an event; or it waits again, if the offer to it has lapsed |
+//! | waiting | in `waits`, with its follower | The flight wakes it, which makes it ready |
+//! | ready | also in `ready` | `CompletionQueue::next` takes its follower and polls it |
+//! | polled | in `waits`, without its follower | It yields an event, or waits if its offer expired |
 //!
-//! The pipe contains one byte while `ready` isn't empty, so the reader's file descriptor is readable. Some event loops read
-//! that byte. So reading never blocks here, and the byte is written again if events are left.
+//! The pipe contains one byte while `ready` is not empty, so that its descriptor is readable. Some
+//! event loops consume that byte. The queue therefore reads the pipe without blocking, and writes
+//! the byte again if events remain.
 //!
-//! Lock order: the queue's mutex → that of a flight's waiters. Followers are polled and dropped with the queue unlocked, since
-//! that locks the table.
+//! Lock order: the queue's mutex, then that of a flight's waiters. Followers are polled and dropped
+//! with the queue unlocked, because both operations lock the table.
 
 use std::collections::BTreeMap;
 use std::io::{PipeReader, PipeWriter, Read, Write};
@@ -95,7 +96,7 @@ impl CompletionQueue {
     }
 
     /// Returns the id of a new wait, and its waker.
-    pub(super) fn announce(self: &Arc<Self>, tag: u64) -> (WaitId, Arc<dyn Waker>) {
+    pub(super) fn register(self: &Arc<Self>, tag: u64) -> (WaitId, Arc<dyn Waker>) {
         let wait = (tag, self.state.lock().number());
         (wait, Arc::new(QueueWaker { queue: Arc::downgrade(self), wait }))
     }
@@ -104,11 +105,11 @@ impl CompletionQueue {
     fn ready(&self, wait: WaitId) {
         let mut state = self.state.lock();
         let number = state.number();
-        let Some(here) = state.waits.get_mut(&wait) else { return };
-        if here.follower.is_none() || here.ready.is_some() {
+        let Some(entry) = state.waits.get_mut(&wait) else { return };
+        if entry.follower.is_none() || entry.ready.is_some() {
             return;
         }
-        here.ready = Some(number);
+        entry.ready = Some(number);
         state.ready.insert(number, wait);
         self.signal(&mut state);
         drop(state);
@@ -124,7 +125,7 @@ impl CompletionQueue {
     }
 
     /// Updates the pipe after a wait has left `ready`. It stays readable if other waits are ready.
-    fn signal_others(&self, state: &mut MutexGuard<'_, State>) {
+    fn update_signal(&self, state: &mut MutexGuard<'_, State>) {
         let Some((reader, _)) = &self.pipe else { return };
         if !state.ready.is_empty() {
             state.signalled &= has_byte(reader);
@@ -166,7 +167,7 @@ impl CompletionQueue {
         tag: u64,
         outs: Outs,
     ) -> Result<i32, CallFailure> {
-        let (id, waker) = self.announce(tag);
+        let (id, waker) = self.register(tag);
         match table.backend().begin_async(request, waker)? {
             Err(arrived) => Ok(outs.put(arrived)),
             Ok(follower) => {
@@ -184,7 +185,7 @@ impl CompletionQueue {
                 return Err(freed());
             }
             if let Some((_, id)) = state.ready.pop_first() {
-                self.signal_others(&mut state);
+                self.update_signal(&mut state);
                 let Some(wait) = state.waits.get_mut(&id) else { continue };
                 wait.ready = None;
                 let Some(mut follower) = wait.follower.take() else { continue };
@@ -222,7 +223,7 @@ impl CompletionQueue {
 
 fn has_byte(reader: &PipeReader) -> bool {
     let mut reader = libc::pollfd { fd: reader.as_raw_fd(), events: libc::POLLIN, revents: 0 };
-    // SAFETY: one entry, a local, whose descriptor is open as long as the queue. It doesn't wait.
+    // SAFETY: the array is one local entry, whose descriptor the queue keeps open.
     unsafe { libc::poll(&raw mut reader, 1, 0) == 1 }
 }
 
@@ -253,7 +254,7 @@ fn freed() -> CallFailure {
 pub(super) unsafe fn share(
     queue: *const onceflight_queue,
 ) -> Result<Arc<CompletionQueue>, CallFailure> {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller upholds this function's safety contract.
     let queue = unsafe { queue.as_ref() }.ok_or_else(|| CallFailure::null("queue"))?;
     queue.0.check_fork()?;
     Ok(Arc::clone(&queue.0))
@@ -262,7 +263,7 @@ pub(super) unsafe fn share(
 /// Creates a queue that has a file descriptor.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_queue_new(queue: *mut *mut onceflight_queue) -> i32 {
-    // SAFETY: the same contract.
+    // SAFETY: the caller follows the header's rules for pointers.
     unsafe {
         make(queue, || {
             let (reader, writer) = std::io::pipe().map_err(|error| {
@@ -271,7 +272,7 @@ pub unsafe extern "C" fn onceflight_queue_new(queue: *mut *mut onceflight_queue)
                 );
                 CallFailure::from(Error::new(ErrorKind::Overloaded, detail))
             })?;
-            // SAFETY: the pipe's own descriptor, which is open.
+            // SAFETY: `reader` owns the descriptor, so it is open.
             if libc::fcntl(reader.as_raw_fd(), libc::F_SETFL, libc::O_NONBLOCK) == -1 {
                 let error = std::io::Error::last_os_error();
                 return Err(CallFailure::invalid(format!(
@@ -286,28 +287,28 @@ pub unsafe extern "C" fn onceflight_queue_new(queue: *mut *mut onceflight_queue)
 /// Creates a queue without a file descriptor, which is cheap enough to have one per thread.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_queue_new_blocking(queue: *mut *mut onceflight_queue) -> i32 {
-    // SAFETY: the same contract.
+    // SAFETY: the caller follows the header's rules for pointers.
     unsafe { make(queue, || Ok(None)) }
 }
 
 /// # Safety
-/// `queue` is NULL, or the caller's to write.
+/// `queue` is NULL or writable.
 unsafe fn make(
     queue: *mut *mut onceflight_queue,
     pipe: impl FnOnce() -> Result<Option<(PipeReader, PipeWriter)>, CallFailure>,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller upholds this function's safety contract.
         let out = unsafe { Out::reset(queue, std::ptr::null_mut(), "queue") }?;
         prepare_process();
-        let made = CompletionQueue {
+        let created = CompletionQueue {
             state: Mutex::new(State::default()),
             arrived: Condvar::default(),
             polled: Condvar::default(),
             pipe: pipe()?,
             generation: fork::enrol(),
         };
-        out.put(Box::into_raw(Box::new(onceflight_queue(Arc::new(made)))));
+        out.put(Box::into_raw(Box::new(onceflight_queue(Arc::new(created)))));
         Ok(ONCEFLIGHT_OK)
     })
 }
@@ -319,7 +320,7 @@ unsafe fn make(
 /// afterwards until it returns ONCEFLIGHT_E_TIMEOUT.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_queue_fd(queue: *const onceflight_queue) -> std::ffi::c_int {
-    // SAFETY: NULL, or a queue that the caller hasn't freed.
+    // SAFETY: the queue is NULL or live.
     let queue = unsafe { queue.as_ref() };
     queue.and_then(|queue| queue.0.pipe.as_ref()).map_or(-1, |(reader, _)| reader.as_raw_fd())
 }
@@ -336,8 +337,8 @@ pub unsafe extern "C" fn onceflight_queue_next(
     event: *mut onceflight_event,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers; the queue isn't freed before this call blocks, and from
-        // then on it is held by its `Arc`.
+        // SAFETY: the caller's pointers are valid. The queue is not freed before this call blocks,
+        // and from then on the `Arc` keeps it alive.
         let (out, queue) = unsafe { (OutFields::reset(event, "event")?, share(queue)?) };
         out.put(&queue.next(clock::after(clock::span(duration(timeout_ms))))?);
         Ok(ONCEFLIGHT_OK)
@@ -350,7 +351,7 @@ pub unsafe extern "C" fn onceflight_queue_next(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_queue_leave(queue: *const onceflight_queue, tag: u64) -> i32 {
     entry(|| {
-        // SAFETY: the caller's queue, for this call.
+        // SAFETY: the caller's queue is valid during this call.
         let queue = unsafe { share(queue) }?;
         let mut found = false;
         let mut state = queue.state.lock();
@@ -363,7 +364,7 @@ pub unsafe extern "C" fn onceflight_queue_leave(queue: *const onceflight_queue, 
             };
             if let Some(place) = wait.ready {
                 state.ready.remove(&place);
-                queue.signal_others(&mut state);
+                queue.update_signal(&mut state);
             }
             state.waits.remove(&id);
             found = true;
@@ -394,7 +395,7 @@ pub unsafe extern "C" fn onceflight_queue_free(queue: *mut onceflight_queue) {
         if queue.is_null() {
             return Ok(ONCEFLIGHT_OK);
         }
-        // SAFETY: it came from `onceflight_queue_new`, and the caller gives it up.
+        // SAFETY: the box came from `onceflight_queue_new`, and the caller transfers it.
         let queue = unsafe { Box::from_raw(queue) }.0;
         if queue.check_fork().is_err() {
             // The queue's locks may be held, and its followers belong to the parent's tables.
@@ -434,7 +435,7 @@ pub unsafe extern "C" fn onceflight_begin_async(
     response: *mut *mut onceflight_response,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call.
+        // SAFETY: the caller's pointers are valid during this call.
         let (outs, table, queue) =
             unsafe { (Outs::reset(lead, response)?, table_ref(table)?, share(queue)?) };
         table.check_fork()?;
@@ -457,11 +458,11 @@ pub unsafe extern "C" fn onceflight_begin_queued(
     response: *mut *mut onceflight_response,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call.
+        // SAFETY: the caller's pointers are valid during this call.
         let (outs, table, queue) =
             unsafe { (Outs::reset(lead, response)?, table_ref(table)?, share(queue)?) };
         table.check_fork()?;
-        // SAFETY: the caller's key, for this call.
+        // SAFETY: the caller's key is readable during this call.
         let key = unsafe { key_bytes(table.lengths(), key, key_len, "key") }?;
         queue.begin(table, &Parsed::plain(key, timeout(timeout_ms)), tag, outs)
     })
@@ -483,9 +484,9 @@ pub unsafe extern "C" fn onceflight_queue_take(
 ) -> i32 {
     let mut event =
         onceflight_event { struct_size: size_of::<onceflight_event>(), ..Versioned::zeroed() };
-    // SAFETY: the caller's queue, and an event of ours.
+    // SAFETY: the caller's queue is valid, and the event is a local variable.
     let taken = unsafe { onceflight_queue_next(queue, timeout_ms, &raw mut event) };
-    // SAFETY: each is NULL or the caller's to write.
+    // SAFETY: each pointer is NULL or writable.
     unsafe {
         put(tag, event.tag);
         put(outcome, event.outcome);
@@ -502,7 +503,7 @@ pub unsafe extern "C" fn onceflight_queue_take(
 /// `place` is NULL, or may be written.
 unsafe fn put<T>(place: *mut T, value: T) {
     if !place.is_null() {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller upholds this function's safety contract.
         unsafe { place.write(value) };
     }
 }
@@ -519,11 +520,12 @@ mod tests {
     use crate::ffi::table::{onceflight_table_free, onceflight_table_new};
     use crate::platform::signals::refused;
 
-    /// Catches a wait that never ends, for a leader whose lease no thread watches. (Where a table of another test has started
-    /// that thread, this shows nothing: nextest gives each test a process.)
+    /// Catches a wait that never ends, for a leader whose lease no thread watches. (Where a table
+    /// of another test has started that thread, this shows nothing: nextest gives each test a
+    /// process.)
     #[test]
     fn queue_reports_lost_leader_without_timer_thread() {
-        // On a machine that stalls, the lease may have passed before anybody waits.
+        // On a stalled machine, the lease may expire before the follower begins.
         assert!((0..12).any(|doubled| reports_lost_leader(5 << doubled)));
     }
 
@@ -535,7 +537,7 @@ mod tests {
         let (mut table, mut queue, mut lead, mut response) =
             (null_mut(), null_mut(), 0, null_mut());
         refused::set(Some("onceflight-timer"));
-        // SAFETY: all of them are the test's own, and live until it ends.
+        // SAFETY: the test owns all pointers, which are valid until it ends.
         unsafe {
             assert_eq!(ONCEFLIGHT_OK, onceflight_table_new(std::ptr::null(), &raw mut table));
             assert_eq!(ONCEFLIGHT_OK, onceflight_queue_new(&raw mut queue));

@@ -21,7 +21,7 @@ pub struct onceflight_event {
     pub response: *mut onceflight_response,
 }
 
-// SAFETY: repr(C), struct_size first, integers and a raw pointer.
+// SAFETY: the struct is `repr(C)`, begins with its size, and has only integers and pointers.
 unsafe impl Versioned for onceflight_event {
-    const FIRST: usize = size_of::<Self>();
+    const MIN_SIZE: usize = size_of::<Self>();
 }

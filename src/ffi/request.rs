@@ -54,8 +54,8 @@ pub struct onceflight_request {
 }
 
 impl onceflight_request {
-    /// Returns the request if it has this header's layout and overrides none of the table's options,
-    /// so that the fast path can handle it.
+    /// Returns the request if it has this header's layout and overrides none of the table's
+    /// options, so that the fast path can handle it.
     ///
     /// # Safety
     /// As for [`read`].
@@ -68,7 +68,7 @@ impl onceflight_request {
         if unsafe { request.cast::<usize>().read_unaligned() } != size_of::<Self>() {
             return None;
         }
-        // SAFETY: the caller's struct has the size of ours.
+        // SAFETY: the caller's struct has the same size as this library's.
         let it = unsafe { request.read_unaligned() };
         let is_plain = it.fingerprint.is_null()
             && it.fingerprint_len == 0
@@ -83,16 +83,16 @@ impl onceflight_request {
 }
 
 /// A larger size means that the struct was not initialized.
-const LARGEST: usize = 4096;
+const MAX_STRUCT_SIZE: usize = 4096;
 
 /// A struct whose first field is its size in the caller's header.
 ///
 /// # Safety
-/// `#[repr(C)]`, begins with a `usize`, and any bytes are a valid value.
+/// The type is `#[repr(C)]`, begins with a `usize`, and any bytes are a valid value.
 pub(super) unsafe trait Versioned: Copy {
     /// The smallest accepted size. When a release adds a field, this becomes that field's offset,
     /// which must not lie in the old trailing padding.
-    const FIRST: usize;
+    const MIN_SIZE: usize;
 
     fn zeroed() -> Self {
         // SAFETY: any bytes are a valid value.
@@ -100,14 +100,14 @@ pub(super) unsafe trait Versioned: Copy {
     }
 }
 
-// SAFETY: repr(C), struct_size first, integers and raw pointers only.
+// SAFETY: the struct is `repr(C)`, begins with its size, and has only integers and pointers.
 unsafe impl Versioned for onceflight_request {
     // Some languages report a struct's size without its trailing padding.
-    const FIRST: usize = std::mem::offset_of!(Self, flags) + size_of::<u32>();
+    const MIN_SIZE: usize = std::mem::offset_of!(Self, flags) + size_of::<u32>();
 }
 
 fn check_size<T: Versioned>(size: usize) -> Result<(), CallFailure> {
-    if size < T::FIRST || size > LARGEST {
+    if size < T::MIN_SIZE || size > MAX_STRUCT_SIZE {
         return Err(CallFailure::invalid(format!(
             "struct_size is {size}; set it with the struct's INIT macro, or to sizeof"
         )));
@@ -122,16 +122,16 @@ fn check_size<T: Versioned>(size: usize) -> Result<(), CallFailure> {
 pub(super) unsafe fn read<T: Versioned>(
     from: *const T,
     init: T,
-    what: &'static str,
+    argument: &'static str,
 ) -> Result<T, CallFailure> {
     if from.is_null() {
-        return Err(CallFailure::null(what));
+        return Err(CallFailure::null(argument));
     }
-    // SAFETY: not NULL; every such struct begins with its size.
+    // SAFETY: the pointer is not NULL, and the struct begins with its size.
     let size = unsafe { from.cast::<usize>().read_unaligned() };
     check_size::<T>(size)?;
     let mut value = init;
-    // SAFETY: the smaller of both sizes is within both; any bytes are valid.
+    // SAFETY: the copy is within both structs, and any bytes are a valid `T`.
     unsafe {
         std::ptr::copy_nonoverlapping(
             from.cast::<u8>(),
@@ -139,13 +139,13 @@ pub(super) unsafe fn read<T: Versioned>(
             size.min(size_of::<T>()),
         );
     }
-    // Fields of a newer header have to be 0, since this library can't do what they ask for.
-    // SAFETY: the caller says that `size` bytes are there.
+    // Fields from a newer header must be 0, because this library cannot honour them.
+    // SAFETY: the caller guarantees that `size` bytes are readable.
     let newer = (size_of::<T>()..size).any(|at| unsafe { from.cast::<u8>().add(at).read() } != 0);
     if newer {
         return Err(CallFailure::new(
             ONCEFLIGHT_E_UNSUPPORTED,
-            format!("{what} sets fields of a newer version of onceflight"),
+            format!("{argument} sets fields of a newer version of onceflight"),
         ));
     }
     Ok(value)
@@ -157,11 +157,11 @@ pub(super) struct OutFields<T>(*mut T);
 impl<T: Versioned> OutFields<T> {
     /// # Safety
     /// `to` is NULL, or points to as many bytes as its `struct_size` says, until the call returns.
-    pub unsafe fn reset(to: *mut T, what: &'static str) -> Result<Self, CallFailure> {
+    pub unsafe fn reset(to: *mut T, argument: &'static str) -> Result<Self, CallFailure> {
         if to.is_null() {
-            return Err(CallFailure::null(what));
+            return Err(CallFailure::null(argument));
         }
-        // SAFETY: not NULL; every such struct begins with its size.
+        // SAFETY: the pointer is not NULL, and the struct begins with its size.
         check_size::<T>(unsafe { to.cast::<usize>().read_unaligned() })?;
         let out = Self(to);
         out.put(&T::zeroed());
@@ -170,10 +170,10 @@ impl<T: Versioned> OutFields<T> {
 
     /// Writes the fields that the caller's header has, without `struct_size`.
     pub fn put(&self, value: &T) {
-        // SAFETY: `reset` has checked it; it begins with its size.
+        // SAFETY: `reset` has checked the pointer, and the struct begins with its size.
         let size = unsafe { self.0.cast::<usize>().read_unaligned() };
         let head = size_of::<usize>();
-        // SAFETY: the smaller of both sizes is within both; the size itself is left out.
+        // SAFETY: the copy is within both structs. It skips the size field.
         unsafe {
             std::ptr::copy_nonoverlapping(
                 std::ptr::from_ref(value).cast::<u8>().add(head),
@@ -223,12 +223,12 @@ impl<'a> Parsed<'a> {
         if (self.stale_for_ms, self.renew_before_ms) == (ONCEFLIGHT_DEFAULT, ONCEFLIGHT_DEFAULT) {
             return None;
         }
-        let usual = config.staleness;
-        let asked = Staleness {
-            stale_for: own(self.stale_for_ms).map_or(usual.stale_for, span),
-            renew_before: own(self.renew_before_ms).map_or(usual.renew_before, span),
+        let default = config.staleness;
+        let requested = Staleness {
+            stale_for: own(self.stale_for_ms).map_or(default.stale_for, span),
+            renew_before: own(self.renew_before_ms).map_or(default.renew_before, span),
         };
-        (asked != usual).then_some(asked)
+        (requested != default).then_some(requested)
     }
 }
 
@@ -245,30 +245,30 @@ pub(super) unsafe fn key_bytes<'a>(
     lengths: &Lengths,
     data: *const u8,
     len: usize,
-    what: &'static str,
+    argument: &'static str,
 ) -> Result<&'a [u8], CallFailure> {
     if data.is_null() || len > lengths.key {
-        check_unusual_key(data, len, lengths.key, what)?;
+        check_null_or_long_key(data, len, lengths.key, argument)?;
         return Ok(&[]);
     }
-    // SAFETY: the pointer is not NULL, the limit is below `isize::MAX`, and the caller promises that
-    // the bytes are readable.
+    // SAFETY: the pointer is not NULL, the limit is below `isize::MAX`, and the caller promises
+    // that the bytes are readable.
     Ok(unsafe { std::slice::from_raw_parts(data, len) })
 }
 
 /// Accepts only a NULL pointer with a length of 0. It is separate to keep the hot path short.
 #[cold]
-fn check_unusual_key(
+fn check_null_or_long_key(
     data: *const u8,
     len: usize,
     max: usize,
-    what: &'static str,
+    argument: &'static str,
 ) -> Result<(), CallFailure> {
     if len > max {
-        let detail = format!("the {what} has {len} bytes; max_key_len is {max}");
+        let detail = format!("the {argument} has {len} bytes; max_key_len is {max}");
         return Err(CallFailure::new(ONCEFLIGHT_E_TOO_LARGE, detail));
     }
-    if data.is_null() && len > 0 { Err(CallFailure::null(what)) } else { Ok(()) }
+    if data.is_null() && len > 0 { Err(CallFailure::null(argument)) } else { Ok(()) }
 }
 
 /// A request with the table's lease and ttl.
@@ -301,22 +301,22 @@ pub(super) unsafe fn parse<'a>(
         | ONCEFLIGHT_BACK_OFF
         | ONCEFLIGHT_NO_REFRESH;
     let init = plain(std::ptr::null(), 0, ONCEFLIGHT_FOREVER);
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller upholds this function's safety contract.
     let request = unsafe { read(request, init, "request") }?;
     if request.flags & !KNOWN != 0 {
         return Err(CallFailure::invalid(format!("flags {:#x} are unknown", request.flags)));
     }
     if request.lease_ms == 0 {
-        return Err(CallFailure::invalid("a lease of 0 ms would be over at once"));
+        return Err(CallFailure::invalid("a lease of 0 ms would expire immediately"));
     }
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller upholds this function's safety contract.
     let (key, fingerprint) = unsafe {
         (
             key_bytes(lengths, request.key, request.key_len, "key")?,
             key_bytes(lengths, request.fingerprint, request.fingerprint_len, "fingerprint")?,
         )
     };
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller upholds this function's safety contract.
     let http = unsafe { HttpName::read(request.http_name) }?;
     // A pointer that is not NULL means that there is a fingerprint, even an empty one.
     let fingerprint = (!request.fingerprint.is_null()).then_some(fingerprint);

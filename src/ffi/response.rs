@@ -8,7 +8,7 @@ use crate::platform::sanitizer;
 use crate::response::{BlockHead, Response};
 
 /// An immutable, reference-counted status and body. It is thread-safe, and may outlive its table.
-pub struct onceflight_response(#[allow(dead_code)] BlockHead); // only `borrow` reads it
+pub struct onceflight_response(#[allow(dead_code)] BlockHead); // Only `borrow` reads it.
 
 /// Converts one reference into a pointer for C.
 pub(super) fn into_handle(response: Response) -> *mut onceflight_response {
@@ -18,17 +18,17 @@ pub(super) fn into_handle(response: Response) -> *mut onceflight_response {
 /// Borrows the response behind a pointer, without changing its reference count.
 ///
 /// # Safety
-/// NULL, or a hold that the caller hasn't freed and doesn't free while the result is used.
+/// `handle` is NULL, or a reference that is not freed while the result is used.
 pub(super) unsafe fn borrow(handle: *const onceflight_response) -> Option<ManuallyDrop<Response>> {
     let head = NonNull::new(handle.cast_mut().cast::<BlockHead>())?;
-    // SAFETY: every handle comes from `into_handle`; this copy of the hold isn't dropped.
+    // SAFETY: every handle comes from `into_handle`, and this copy is never dropped.
     Some(ManuallyDrop::new(unsafe { Response::from_handle(head) }))
 }
 
 /// Returns the status that the leader set, or 0 for NULL.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_response_status(response: *const onceflight_response) -> i32 {
-    // SAFETY: the same contract.
+    // SAFETY: the caller follows the header's rules for pointers.
     unsafe { borrow(response) }.map_or(0, |response| response.status())
 }
 
@@ -37,14 +37,14 @@ pub unsafe extern "C" fn onceflight_response_status(response: *const onceflight_
 pub unsafe extern "C" fn onceflight_response_data(
     response: *const onceflight_response,
 ) -> *const u8 {
-    // SAFETY: the same contract.
+    // SAFETY: the caller follows the header's rules for pointers.
     unsafe { borrow(response) }.map_or([0u8; 0].as_ptr(), |response| response.data().as_ptr())
 }
 
 /// Returns the length of the body, or 0 for NULL.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_response_len(response: *const onceflight_response) -> usize {
-    // SAFETY: the same contract.
+    // SAFETY: the caller follows the header's rules for pointers.
     unsafe { borrow(response) }.map_or(0, |response| response.data().len())
 }
 
@@ -54,7 +54,7 @@ pub unsafe extern "C" fn onceflight_response_len(response: *const onceflight_res
 pub unsafe extern "C" fn onceflight_response_object(
     response: *const onceflight_response,
 ) -> *mut c_void {
-    // SAFETY: the same contract.
+    // SAFETY: the caller follows the header's rules for pointers.
     let object = unsafe { borrow(response) }.and_then(|response| response.object());
     object.map_or(std::ptr::null_mut(), |object| object.at)
 }
@@ -64,9 +64,9 @@ pub unsafe extern "C" fn onceflight_response_object(
 pub unsafe extern "C" fn onceflight_response_retain(
     response: *const onceflight_response,
 ) -> *mut onceflight_response {
-    // SAFETY: the same contract.
-    let held = unsafe { borrow(response) };
-    held.map_or(std::ptr::null_mut(), |response| into_handle(Response::clone(&response)))
+    // SAFETY: the caller follows the header's rules for pointers.
+    let borrowed = unsafe { borrow(response) };
+    borrowed.map_or(std::ptr::null_mut(), |response| into_handle(Response::clone(&response)))
 }
 
 /// Frees one reference to a response.
@@ -74,9 +74,9 @@ pub unsafe extern "C" fn onceflight_response_retain(
 pub unsafe extern "C" fn onceflight_response_free(response: *mut onceflight_response) {
     // Another thread may run the object's destructor, which must see this thread's accesses.
     sanitizer::release();
-    // SAFETY: the same contract, and the caller gives this hold up. What destroys an object is a C function, so
-    // nothing can unwind.
-    if let Some(held) = unsafe { borrow(response) } {
-        drop(ManuallyDrop::into_inner(held));
+    // SAFETY: the handle is NULL or live, and the caller transfers its reference. An object's
+    // destructor is a C function, so nothing can unwind.
+    if let Some(borrowed) = unsafe { borrow(response) } {
+        drop(ManuallyDrop::into_inner(borrowed));
     }
 }

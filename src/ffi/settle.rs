@@ -50,7 +50,7 @@ pub unsafe extern "C" fn onceflight_complete_for(
 ) -> i32 {
     entry(|| {
         let ttl = (ttl_ms != ONCEFLIGHT_DEFAULT).then(|| duration(ttl_ms));
-        // SAFETY: the same contract.
+        // SAFETY: the caller follows the header's rules for pointers.
         unsafe { complete(table, lead, status, data, len, ttl) }?;
         Ok(ONCEFLIGHT_OK)
     })
@@ -68,7 +68,7 @@ pub unsafe extern "C" fn onceflight_complete_counted(
     followers: *mut u64,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the same contract.
+        // SAFETY: the caller follows the header's rules for pointers.
         let (out, reached) = unsafe {
             (
                 Out::reset(followers, 0, "followers")?,
@@ -88,12 +88,12 @@ pub unsafe extern "C" fn onceflight_complete_event(
     table: *const onceflight_table,
     event: *const onceflight_event,
 ) -> i32 {
-    // SAFETY: NULL, or the caller's event, for this call.
+    // SAFETY: the event is NULL or valid during this call.
     let Some(event) = (unsafe { event.as_ref() }) else {
         return CallFailure::null("event").report();
     };
     let name = event.lead.to_ne_bytes();
-    // SAFETY: the same contract.
+    // SAFETY: the caller follows the header's rules for pointers.
     unsafe { onceflight_complete(table, event.lead, i32::MIN, name.as_ptr(), name.len()) }
 }
 
@@ -105,7 +105,7 @@ pub unsafe extern "C" fn onceflight_complete_unkept(
     lead: onceflight_lead,
     status: i32,
 ) -> i32 {
-    // SAFETY: the caller's table, for this call.
+    // SAFETY: the caller's table is valid during this call.
     unsafe { with_backend(table, |backend| backend.complete(lead, status, None, None).map(drop)) }
 }
 
@@ -139,7 +139,7 @@ pub unsafe extern "C" fn onceflight_cancel(
     table: *const onceflight_table,
     lead: onceflight_lead,
 ) -> i32 {
-    // SAFETY: the caller's table, for this call.
+    // SAFETY: the caller's table is valid during this call.
     unsafe { with_backend(table, |backend| backend.settle(lead, Settle::Cancel)) }
 }
 
@@ -154,7 +154,7 @@ pub unsafe extern "C" fn onceflight_abandon(
     table: *const onceflight_table,
     lead: onceflight_lead,
 ) -> i32 {
-    // SAFETY: the caller's table, for this call.
+    // SAFETY: the caller's table is valid during this call.
     unsafe { with_backend(table, |backend| backend.settle(lead, Settle::Abandon)) }
 }
 
@@ -173,7 +173,7 @@ pub unsafe extern "C" fn onceflight_cancel_with(
     data: *const u8,
     len: usize,
 ) -> i32 {
-    // SAFETY: the same contract.
+    // SAFETY: the caller follows the header's rules for pointers.
     unsafe { settle_with(table, lead, Settle::CancelWith, status, data, len) }
 }
 
@@ -192,7 +192,7 @@ pub unsafe extern "C" fn onceflight_abandon_with(
     data: *const u8,
     len: usize,
 ) -> i32 {
-    // SAFETY: the same contract.
+    // SAFETY: the caller follows the header's rules for pointers.
     unsafe { settle_with(table, lead, Settle::AbandonWith, status, data, len) }
 }
 
@@ -226,7 +226,7 @@ pub unsafe extern "C" fn onceflight_decline(
     table: *const onceflight_table,
     lead: onceflight_lead,
 ) -> i32 {
-    // SAFETY: the caller's table, for this call.
+    // SAFETY: the caller's table is valid during this call.
     unsafe { with_backend(table, |backend| backend.settle(lead, Settle::Decline)) }
 }
 
@@ -243,7 +243,7 @@ unsafe fn complete(
     len: usize,
     ttl: Option<Duration>,
 ) -> Result<usize, CallFailure> {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller upholds this function's safety contract.
     let table = unsafe { table_ref(table) }?;
     if let Some(memory) = table.memory()
         && !data.is_null()
@@ -254,7 +254,7 @@ unsafe fn complete(
         let data = unsafe { std::slice::from_raw_parts(data, len) };
         return Ok(memory.complete(lead, status, Some(data), ttl)?);
     }
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller upholds this function's safety contract.
     unsafe { complete_slow(table.into(), lead, status, data, len, ttl) }
 }
 
@@ -271,9 +271,9 @@ unsafe fn complete_slow(
     len: usize,
     ttl: Option<Duration>,
 ) -> Result<usize, CallFailure> {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller upholds this function's safety contract.
     let table = unsafe { table.as_ref() };
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller upholds this function's safety contract.
     let data = unsafe { response_bytes(table, lead, status, data, len, ttl) }?;
     Ok(table.backend().complete(lead, status, Some(data), ttl)?)
 }
@@ -294,7 +294,7 @@ pub(super) unsafe fn response_bytes<'a>(
     table
         .check_response_len(len)
         .inspect_err(|_| table.backend().note_oversized(lead, status, ttl))?;
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller upholds this function's safety contract.
     unsafe { bytes(data, len, "data") }
 }
 
@@ -309,9 +309,9 @@ unsafe fn settle_with(
     len: usize,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's table, for this call.
+        // SAFETY: the caller's table is valid during this call.
         let table = unsafe { table_ref(table) }?;
-        // SAFETY: the caller's bytes, for this call.
+        // SAFETY: the caller's bytes are readable during this call.
         let data = unsafe { limited_bytes(table, data, len, "data") }?;
         table.backend().settle(lead, how(Response::new(status, data)))?;
         Ok(ONCEFLIGHT_OK)
@@ -326,9 +326,9 @@ pub(super) unsafe fn limited_bytes<'a>(
     table: &Table,
     data: *const u8,
     len: usize,
-    what: &'static str,
+    argument: &'static str,
 ) -> Result<&'a [u8], CallFailure> {
     table.check_response_len(len)?;
-    // SAFETY: the caller's promise.
-    unsafe { bytes(data, len, what) }
+    // SAFETY: the caller upholds this function's safety contract.
+    unsafe { bytes(data, len, argument) }
 }

@@ -29,9 +29,9 @@ pub unsafe extern "C" fn onceflight_complete_async(
     tag: u64,
 ) -> i32 {
     let ttl = (ttl_ms != ONCEFLIGHT_DEFAULT).then(|| duration(ttl_ms));
-    // SAFETY: the caller's pointers, for this call.
+    // SAFETY: the caller's pointers are valid during this call.
     unsafe {
-        later(table, queue, tag, |table, waker| {
+        settle_on_queue(table, queue, tag, |table, waker| {
             let data = response_bytes(table, lead, status, data, len, ttl)?;
             Ok(table.backend().complete_async(lead, status, Some(data), ttl, waker)?)
         })
@@ -47,9 +47,9 @@ pub unsafe extern "C" fn onceflight_complete_unkept_async(
     queue: *const onceflight_queue,
     tag: u64,
 ) -> i32 {
-    // SAFETY: the same contract.
+    // SAFETY: the caller follows the header's rules for pointers.
     unsafe {
-        later(table, queue, tag, |table, waker| {
+        settle_on_queue(table, queue, tag, |table, waker| {
             Ok(table.backend().complete_async(lead, status, None, None, waker)?)
         })
     }
@@ -63,7 +63,7 @@ pub unsafe extern "C" fn onceflight_cancel_async(
     queue: *const onceflight_queue,
     tag: u64,
 ) -> i32 {
-    // SAFETY: the same contract.
+    // SAFETY: the caller follows the header's rules for pointers.
     unsafe { settle(table, lead, Settle::Cancel, queue, tag) }
 }
 
@@ -75,12 +75,12 @@ pub unsafe extern "C" fn onceflight_abandon_async(
     queue: *const onceflight_queue,
     tag: u64,
 ) -> i32 {
-    // SAFETY: the same contract.
+    // SAFETY: the caller follows the header's rules for pointers.
     unsafe { settle(table, lead, Settle::Abandon, queue, tag) }
 }
 
 /// # Safety
-/// As for `later`.
+/// As for `settle_on_queue`.
 unsafe fn settle(
     table: *const onceflight_table,
     lead: onceflight_lead,
@@ -88,9 +88,9 @@ unsafe fn settle(
     queue: *const onceflight_queue,
     tag: u64,
 ) -> i32 {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller upholds this function's safety contract.
     unsafe {
-        later(table, queue, tag, |table, waker| {
+        settle_on_queue(table, queue, tag, |table, waker| {
             Ok(table.backend().settle_async(lead, how, waker)?)
         })
     }
@@ -100,19 +100,19 @@ unsafe fn settle(
 ///
 /// # Safety
 /// As for `table_ref` and `share`.
-unsafe fn later(
+unsafe fn settle_on_queue(
     table: *const onceflight_table,
     queue: *const onceflight_queue,
     tag: u64,
     begin: impl FnOnce(&Table, Arc<dyn Waker>) -> Result<Option<EventFollower>, CallFailure>,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller upholds this function's safety contract.
         let table = unsafe { table_ref(table) }?;
         table.check_fork()?;
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller upholds this function's safety contract.
         let queue = unsafe { share(queue) }?;
-        let (wait, waker) = queue.announce(tag);
+        let (wait, waker) = queue.register(tag);
         let Some(pending) = begin(table, waker)? else { return Ok(ONCEFLIGHT_OK) };
         queue.park(wait, pending);
         Ok(ONCEFLIGHT_PENDING)

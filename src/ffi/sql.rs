@@ -81,12 +81,12 @@ pub unsafe extern "C" fn onceflight_sql(
         if size.is_null() {
             return Err(CallFailure::null("size"));
         }
-        // SAFETY: not NULL, and the caller's.
+        // SAFETY: the pointer is not NULL, and the caller guarantees that it is valid.
         let capacity = unsafe { size.replace(0) };
-        // SAFETY: the caller's texts, for this call.
+        // SAFETY: the caller's strings are valid during this call.
         let (url, statement) = unsafe { (text(url, "url")?, text(statement, "statement")?) };
         let found = find(&url.to_string_lossy(), &statement.to_string_lossy())?;
-        // SAFETY: the caller's buffer and size.
+        // SAFETY: the caller's buffer has `*size` writable bytes.
         let written = unsafe {
             size.write(capacity);
             write_text(&found, buffer, size)

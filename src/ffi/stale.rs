@@ -17,7 +17,7 @@ pub unsafe extern "C" fn onceflight_options_set_stale_for_ms(
     options: *mut onceflight_options,
     value: u64,
 ) -> i32 {
-    // SAFETY: the caller's pointer, as `set` wants it.
+    // SAFETY: `options` is NULL or live, and no other thread uses it.
     unsafe { set(options, "stale_for_ms", value) }
 }
 
@@ -28,7 +28,7 @@ pub unsafe extern "C" fn onceflight_options_set_renew_before_ms(
     options: *mut onceflight_options,
     value: u64,
 ) -> i32 {
-    // SAFETY: the caller's pointer, as `set` wants it.
+    // SAFETY: `options` is NULL or live, and no other thread uses it.
     unsafe { set(options, "renew_before_ms", value) }
 }
 
@@ -43,7 +43,7 @@ pub unsafe extern "C" fn onceflight_stale(
     response: *mut *mut onceflight_response,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call.
+        // SAFETY: the caller's pointers are valid during this call.
         let (out, table) =
             unsafe { (Out::reset(response, std::ptr::null_mut(), "response")?, table_ref(table)?) };
         table.check_fork()?;

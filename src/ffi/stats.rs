@@ -41,9 +41,9 @@ pub struct onceflight_stats {
     pub completed_bytes: u64,
 }
 
-// SAFETY: repr(C), struct_size first, integers only.
+// SAFETY: the struct is `repr(C)`, begins with its size, and has only integers.
 unsafe impl Versioned for onceflight_stats {
-    const FIRST: usize = size_of::<Self>();
+    const MIN_SIZE: usize = size_of::<Self>();
 }
 
 /// Returns the counters since the table was created, and its current gauges.
@@ -56,7 +56,7 @@ pub unsafe extern "C" fn onceflight_table_stats(
     stats: *mut onceflight_stats,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call.
+        // SAFETY: the caller's pointers are valid during this call.
         let (out, table) = unsafe { (OutFields::reset(stats, "stats")?, table_ref(table)?) };
         table.check_fork()?;
         let now: Stats = table.backend().stats();

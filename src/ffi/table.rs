@@ -30,7 +30,7 @@ pub unsafe extern "C" fn onceflight_table_new(
     options: *const onceflight_options,
     table: *mut *mut onceflight_table,
 ) -> i32 {
-    // SAFETY: the same contract.
+    // SAFETY: the caller follows the header's rules for pointers.
     unsafe { open(options, table, || Ok(None)) }
 }
 
@@ -50,7 +50,7 @@ pub unsafe extern "C" fn onceflight_table_open(
     options: *const onceflight_options,
     table: *mut *mut onceflight_table,
 ) -> i32 {
-    // SAFETY: the same contract; the URL ends with a NUL.
+    // SAFETY: the caller's pointers are valid, and the URL is NUL-terminated.
     unsafe {
         open(options, table, || {
             let url = text(url, "url")?.to_str();
@@ -61,16 +61,16 @@ pub unsafe extern "C" fn onceflight_table_open(
 }
 
 /// # Safety
-/// The pointers are NULL, or the options' and the place for a table; neither changes meanwhile.
+/// Each pointer is NULL or valid, and no other thread modifies its target during the call.
 unsafe fn open<'a>(
     options: *const onceflight_options,
     table: *mut *mut onceflight_table,
     url: impl FnOnce() -> Result<Option<&'a str>, CallFailure>,
 ) -> i32 {
     entry(|| {
-        // SAFETY: NULL, or the caller's to write.
+        // SAFETY: the pointer is NULL or writable.
         let out = unsafe { Out::reset(table, std::ptr::null_mut(), "table") }?;
-        // SAFETY: NULL, or options that the caller hasn't freed and doesn't change meanwhile.
+        // SAFETY: `options` is NULL or live, and is not modified during this call.
         let options = unsafe { options.as_ref() }.cloned().unwrap_or_default();
         prepare_process();
         let in_use = InUse::new();
@@ -87,7 +87,7 @@ unsafe fn open<'a>(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_table_close(table: *const onceflight_table) -> i32 {
     entry(|| {
-        // SAFETY: the caller's table, for this call.
+        // SAFETY: the caller's table is valid during this call.
         let table = unsafe { table_ref(table) }?;
         table.check_fork()?;
         table.backend().close();
@@ -106,7 +106,7 @@ pub unsafe extern "C" fn onceflight_table_close_wait(
     timeout_ms: u64,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's table, for this call.
+        // SAFETY: the caller's table is valid during this call.
         let table = unsafe { table_ref(table) }?;
         table.check_fork()?;
         table.backend().close();
@@ -125,8 +125,8 @@ pub unsafe extern "C" fn onceflight_table_close_wait(
 pub unsafe extern "C" fn onceflight_table_free(table: *mut onceflight_table) {
     entry(|| {
         if !table.is_null() {
-            // SAFETY: it came from `onceflight_table_new`, and the caller gives it up. Blocked
-            // threads and pending events hold the table's insides by an `Arc` of their own.
+            // SAFETY: the box came from `onceflight_table_new`, and the caller transfers it.
+            // Blocked threads and pending events have their own `Arc` of the table's state.
             drop(unsafe { Box::from_raw(table) });
         }
         Ok(ONCEFLIGHT_OK)
@@ -138,7 +138,7 @@ pub unsafe extern "C" fn onceflight_table_free(table: *mut onceflight_table) {
 pub(super) unsafe fn table_ref<'a>(
     table: *const onceflight_table,
 ) -> Result<&'a Table, CallFailure> {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller upholds this function's safety contract.
     unsafe { table.as_ref() }.map(|it| &it.table).ok_or_else(|| CallFailure::null("table"))
 }
 
@@ -151,7 +151,8 @@ pub(super) unsafe fn with_backend(
     call: impl FnOnce(&BackendRef<'_>) -> Result<(), Error>,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's promise. What blocks holds an `Arc` and not the table, which may be freed then.
+        // SAFETY: the caller upholds this function's safety contract. A call that blocks holds an
+        // `Arc` of the backend, so the table may be freed meanwhile.
         let backend = unsafe { table_ref(table) }?.backend();
         call(&backend)?;
         Ok(ONCEFLIGHT_OK)

@@ -9,4 +9,4 @@ control two-sqlites-are-one-owner onceflight-c test_nothing_is_done_twice_while_
 control two-sqlites-closing-unlocks onceflight-c test_closing_a_table_keeps_the_locks_of_sqlite3 $locks \
     's/let unlocked = self\.lock\(F_WRLCK\)/let unlocked = true/'
 control two-sqlites-child-keeps-locks onceflight-c test_a_child_keeps_no_lock_of_a_killed_parent $locks \
-    's/libc::close\(descriptor\.number\)/descriptor.number/'
+    's/libc::close\(descriptor\.fd\)/descriptor.fd/'

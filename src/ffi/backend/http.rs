@@ -125,7 +125,8 @@ impl MemoryBackend {
                         .is_some_and(|it| compare(mine, &it.0) == ReaderMatch::Same)
                 };
                 return match self.begin_own(name, parsed, waker.clone())? {
-                    // Meanwhile the other user has freed the key, and a retry of this request has got it.
+                    // The other user has released the key since, and a retry of this request has
+                    // claimed it.
                     Next::Have(Arrived::Lead(granted)) if is_mine() => {
                         self.begin_again(name, &granted, parsed, waker)
                     }

@@ -201,7 +201,7 @@ impl Table {
     /// Like `memory`, for the calls that share an object.
     pub fn for_objects(&self) -> Result<&MemoryBackend, Error> {
         self.memory().ok_or_else(|| {
-            Error::new(ErrorKind::Invalid, "a store can't keep an object: complete with bytes")
+            Error::new(ErrorKind::Invalid, "a store can't hold an object; complete with bytes")
         })
     }
 
@@ -288,7 +288,7 @@ fn open_store(url: &str, _: TableConfig, _: bool) -> Result<Arc<dyn Backend>, Er
 #[cold]
 fn too_long(len: usize, max: usize) -> CallFailure {
     let detail = format!(
-        "it has {len} bytes, and max_response_len is {max}; use a shorter one, or raise the limit"
+        "the data has {len} bytes, and max_response_len is {max}; use a shorter one, or raise the limit"
     );
     CallFailure::new(ONCEFLIGHT_E_TOO_LARGE, detail)
 }

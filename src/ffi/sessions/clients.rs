@@ -24,7 +24,7 @@ pub unsafe extern "C" fn onceflight_sessions_register(
     incarnation: *mut u64,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call.
+        // SAFETY: the caller's pointers are valid during this call.
         let (out, mut table, client, nonce) = unsafe {
             let out = Out::reset(incarnation, 0, "incarnation")?;
             let client = bytes(client, client_len, "client");
@@ -45,7 +45,7 @@ pub unsafe extern "C" fn onceflight_sessions_keep_alive(
     now_ms: u64,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call.
+        // SAFETY: the caller's pointers are valid during this call.
         let (mut table, client) = unsafe { (change(sessions)?, known(client, client_len)?) };
         table.keep_alive(client, incarnation, now_ms)?;
         Ok(ONCEFLIGHT_OK)
@@ -68,7 +68,7 @@ pub unsafe extern "C" fn onceflight_sessions_unregister_incarnation(
     incarnation: u64,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call.
+        // SAFETY: the caller's pointers are valid during this call.
         let (mut table, client) = unsafe { (change(sessions)?, known(client, client_len)?) };
         table.unregister_incarnation(client, incarnation)?;
         Ok(ONCEFLIGHT_OK)
@@ -88,7 +88,7 @@ pub unsafe extern "C" fn onceflight_sessions_unregister(
     client_len: usize,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call.
+        // SAFETY: the caller's pointers are valid during this call.
         let (mut table, client) = unsafe { (change(sessions)?, known(client, client_len)?) };
         table.unregister(client)?;
         Ok(ONCEFLIGHT_OK)
@@ -104,7 +104,7 @@ pub unsafe extern "C" fn onceflight_sessions_expire(
     expired: *mut u64,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call.
+        // SAFETY: the caller's pointers are valid during this call.
         let (out, mut table) = unsafe { (Out::reset(expired, 0, "expired")?, change(sessions)?) };
         out.put(table.expire(now_ms)?);
         Ok(ONCEFLIGHT_OK)

@@ -34,9 +34,9 @@ pub struct onceflight_session_limits {
     pub refuse_when_full: u64,
 }
 
-// SAFETY: repr(C), struct_size first, integers only.
+// SAFETY: the struct is `repr(C)`, begins with its size, and has only integers.
 unsafe impl Versioned for onceflight_session_limits {
-    const FIRST: usize = std::mem::offset_of!(Self, refuse_when_full);
+    const MIN_SIZE: usize = std::mem::offset_of!(Self, refuse_when_full);
 }
 
 pub(super) const DEFAULTS: onceflight_session_limits = onceflight_session_limits {
@@ -64,7 +64,7 @@ pub unsafe extern "C" fn onceflight_sessions_set_limits(
     limits: *const onceflight_session_limits,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call.
+        // SAFETY: the caller's pointers are valid during this call.
         let (mut table, limits) = unsafe { (change(sessions)?, read(limits, DEFAULTS, "limits")?) };
         let limits = set(table.limits(), &limits)?;
         table.set_limits(limits)?;
@@ -80,7 +80,7 @@ pub unsafe extern "C" fn onceflight_sessions_set_limits(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_upgrade(sessions: *mut onceflight_sessions) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointer, for this call.
+        // SAFETY: the caller's pointer is valid during this call.
         unsafe { change(sessions)? }.upgrade()?;
         Ok(ONCEFLIGHT_OK)
     })
@@ -92,8 +92,8 @@ pub(super) fn set(
     limits: &onceflight_session_limits,
 ) -> Result<Builder, CallFailure> {
     let set = |value: u64| (value != ONCEFLIGHT_DEFAULT).then_some(value);
-    if let Some(most) = set(limits.max_sessions) {
-        builder = builder.max_sessions(narrow(most, "max_sessions")?);
+    if let Some(max) = set(limits.max_sessions) {
+        builder = builder.max_sessions(narrow(max, "max_sessions")?);
     }
     if let Some(window) = set(limits.window) {
         builder = builder.window(narrow(window, "window")?);
@@ -101,14 +101,14 @@ pub(super) fn set(
     if let Some(timeout) = set(limits.timeout_ms) {
         builder = builder.timeout_ms(timeout);
     }
-    if let Some(most) = set(limits.max_response_len) {
-        builder = builder.max_response_len(count(most));
+    if let Some(max) = set(limits.max_response_len) {
+        builder = builder.max_response_len(count(max));
     }
-    if let Some(most) = set(limits.max_session_bytes) {
-        builder = builder.max_session_bytes(count(most));
+    if let Some(max) = set(limits.max_session_bytes) {
+        builder = builder.max_session_bytes(count(max));
     }
-    if let Some(most) = set(limits.max_bytes) {
-        builder = builder.max_bytes(count(most));
+    if let Some(max) = set(limits.max_bytes) {
+        builder = builder.max_bytes(count(max));
     }
     match limits.refuse_when_full {
         0 => Ok(builder),
@@ -119,9 +119,10 @@ pub(super) fn set(
     }
 }
 
-fn narrow(value: u64, what: &'static str) -> Result<u32, CallFailure> {
-    u32::try_from(value)
-        .map_err(|_| CallFailure::invalid(format!("{what} can't be {value}; that is too large")))
+fn narrow(value: u64, argument: &'static str) -> Result<u32, CallFailure> {
+    u32::try_from(value).map_err(|_| {
+        CallFailure::invalid(format!("{argument} can't be {value}; that is too large"))
+    })
 }
 
 fn count(value: u64) -> usize {

@@ -1,7 +1,8 @@
 //! The sessions of a replicated state machine, which applies its log to this table.
 //!
-//! A mutex lets any number of threads use the table. The caller has to apply the entries in the order of the log. A snapshot
-//! locks the table only while it is frozen, and is written with the table unlocked.
+//! A mutex lets any number of threads use the table. The caller has to apply the entries in the
+//! order of the log. A snapshot locks the table only while it is frozen, and is written with the
+//! table unlocked.
 
 mod clients;
 mod limits;
@@ -46,7 +47,7 @@ pub unsafe extern "C" fn onceflight_sessions_new(
 ) -> i32 {
     let (max_sessions, window) = (max_sessions.into(), window.into());
     let limits = onceflight_session_limits { max_sessions, window, timeout_ms, ..DEFAULTS };
-    // SAFETY: the same contract; the limits are a local.
+    // SAFETY: both functions have the same contract, and the limits are a local variable.
     unsafe { onceflight_sessions_with_limits(&raw const limits, sessions) }
 }
 
@@ -56,7 +57,7 @@ pub unsafe extern "C" fn onceflight_sessions_with_limits(
     limits: *const onceflight_session_limits,
     sessions: *mut *mut onceflight_sessions,
 ) -> i32 {
-    // SAFETY: the same contract, which is what each helper asks for.
+    // SAFETY: the header's rules for pointers cover the requirements of each helper.
     unsafe {
         make(sessions, || {
             let limits = read(limits, DEFAULTS, "limits")?;
@@ -69,11 +70,11 @@ pub unsafe extern "C" fn onceflight_sessions_with_limits(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_sessions_free(sessions: *mut onceflight_sessions) {
     entry(|| {
-        // SAFETY: NULL, or the caller's table.
+        // SAFETY: the table is NULL or live.
         let forked = unsafe { sessions.as_ref() }.is_none_or(onceflight_sessions::forked);
         // At the fork, another thread may have been changing the table.
         if !forked {
-            // SAFETY: it came from `make`, and the caller gives it up.
+            // SAFETY: the box came from `make`, and the caller transfers it.
             drop(unsafe { Box::from_raw(sessions) });
         }
         Ok(ONCEFLIGHT_OK)
@@ -87,7 +88,7 @@ pub unsafe extern "C" fn onceflight_sessions_start_clock(
     sessions: *const onceflight_sessions,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's table, for this call.
+        // SAFETY: the caller's table is valid during this call.
         let (now_ms, sessions) = unsafe { (lock(sessions)?.now_ms(), &*sessions) };
         *sessions.clock.lock() = ClusterClock::start(now_ms);
         Ok(ONCEFLIGHT_OK)
@@ -104,7 +105,7 @@ pub unsafe extern "C" fn onceflight_sessions_clock(
     now_ms: *mut u64,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call.
+        // SAFETY: the caller's pointers are valid during this call.
         let (out, log_ms, sessions) =
             unsafe { (Out::reset(now_ms, 0, "now_ms")?, lock(sessions)?.now_ms(), &*sessions) };
         out.put(sessions.clock.lock().now_ms().max(log_ms));
@@ -126,9 +127,9 @@ pub struct onceflight_session_stats {
     pub now_ms: u64,
 }
 
-// SAFETY: repr(C), struct_size first, integers only.
+// SAFETY: the struct is `repr(C)`, begins with its size, and has only integers.
 unsafe impl Versioned for onceflight_session_stats {
-    const FIRST: usize = size_of::<Self>();
+    const MIN_SIZE: usize = size_of::<Self>();
 }
 
 /// Returns the table's gauges.
@@ -138,7 +139,7 @@ pub unsafe extern "C" fn onceflight_sessions_stats(
     stats: *mut onceflight_session_stats,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call.
+        // SAFETY: the caller's pointers are valid during this call.
         let (out, table) = unsafe { (OutFields::reset(stats, "stats")?, lock(sessions)?) };
         out.put(&onceflight_session_stats {
             struct_size: 0,
@@ -164,7 +165,7 @@ pub unsafe extern "C" fn onceflight_sessions_snapshot(
     bytes: *mut *mut onceflight_response,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call.
+        // SAFETY: the caller's pointers are valid during this call.
         let (out, frozen) = unsafe {
             let out = Out::reset(bytes, std::ptr::null_mut(), "bytes")?;
             (out, change(sessions)?.freeze()?)
@@ -172,7 +173,7 @@ pub unsafe extern "C" fn onceflight_sessions_snapshot(
         let snapshot = frozen.to_bytes();
         if u32::try_from(snapshot.len()).is_err() {
             let detail = format!(
-                "the snapshot has {} bytes, and C can't get 4 GiB or more; lower max_bytes",
+                "the snapshot has {} bytes, and the C API is limited to less than 4 GiB; lower max_bytes",
                 snapshot.len()
             );
             return Err(CallFailure::new(ONCEFLIGHT_E_TOO_LARGE, detail));
@@ -190,25 +191,25 @@ pub unsafe extern "C" fn onceflight_sessions_restore(
     len: usize,
     sessions: *mut *mut onceflight_sessions,
 ) -> i32 {
-    // SAFETY: the caller's pointers, for this call.
+    // SAFETY: the caller's pointers are valid during this call.
     unsafe { make(sessions, || Ok(SessionTable::restore(bytes(data, len, "data")?)?)) }
 }
 
 /// # Safety
-/// `sessions` is NULL or the caller's to write.
+/// `sessions` is NULL or writable.
 unsafe fn make(
     sessions: *mut *mut onceflight_sessions,
     table: impl FnOnce() -> Result<SessionTable, CallFailure>,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller upholds this function's safety contract.
         let out = unsafe { Out::reset(sessions, std::ptr::null_mut(), "sessions") }?;
         prepare_process();
         let generation = fork::enrol();
         let table = table()?;
         let clock = Mutex::new(ClusterClock::start(table.now_ms()));
-        let made = onceflight_sessions { table: Mutex::new(table), clock, generation };
-        out.put(Box::into_raw(Box::new(made)));
+        let created = onceflight_sessions { table: Mutex::new(table), clock, generation };
+        out.put(Box::into_raw(Box::new(created)));
         Ok(ONCEFLIGHT_OK)
     })
 }
@@ -224,7 +225,7 @@ impl onceflight_sessions {
 unsafe fn lock<'a>(
     sessions: *const onceflight_sessions,
 ) -> Result<MutexGuard<'a, SessionTable>, CallFailure> {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller upholds this function's safety contract.
     let sessions = unsafe { sessions.as_ref() }.ok_or_else(|| CallFailure::null("sessions"))?;
     if sessions.forked() {
         return Err(CallFailure::from(ErrorKind::Forked));
@@ -239,7 +240,7 @@ unsafe fn lock<'a>(
 unsafe fn change<'a>(
     sessions: *const onceflight_sessions,
 ) -> Result<MutexGuard<'a, SessionTable>, CallFailure> {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller upholds this function's safety contract.
     let mut table = unsafe { lock(sessions)? };
     table.abandon_failed();
     Ok(table)
@@ -253,7 +254,7 @@ unsafe fn known<'a>(client: *const u8, len: usize) -> Result<&'a [u8], CallFailu
     if len > MAX_NAME {
         return Err(CallFailure::from(ErrorKind::Expired));
     }
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller upholds this function's safety contract.
     unsafe { bytes(client, len, "client") }
 }
 

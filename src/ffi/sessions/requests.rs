@@ -52,7 +52,7 @@ pub unsafe extern "C" fn onceflight_sessions_begin(
     response: *mut *mut onceflight_response,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call; a digest has 16 bytes, without alignment.
+        // SAFETY: the caller's pointers are valid during this call. A digest is 16 unaligned bytes.
         let (out, mut table, client, digest) = unsafe {
             let out = Out::reset(response, std::ptr::null_mut(), "response")?;
             let digest = digest.cast::<[u8; 16]>().as_ref();
@@ -86,7 +86,7 @@ pub unsafe extern "C" fn onceflight_sessions_record(
     len: usize,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call.
+        // SAFETY: the caller's pointers are valid during this call.
         let (mut table, client, data) = unsafe {
             let client = bytes(client, client_len, "client");
             (lock(sessions)?, client?, bytes(data, len, "data")?)
@@ -108,7 +108,7 @@ pub unsafe extern "C" fn onceflight_sessions_abandon(
     incarnation: u64,
     seq: u64,
 ) -> i32 {
-    // SAFETY: the same contract.
+    // SAFETY: the caller follows the header's rules for pointers.
     unsafe { end(sessions, (client, client_len), incarnation, seq, SessionTable::abandon) }
 }
 
@@ -126,12 +126,12 @@ pub unsafe extern "C" fn onceflight_sessions_fail(
     incarnation: u64,
     seq: u64,
 ) -> i32 {
-    // SAFETY: the same contract.
+    // SAFETY: the caller follows the header's rules for pointers.
     unsafe { end(sessions, (client, client_len), incarnation, seq, SessionTable::fail) }
 }
 
 /// # Safety
-/// That of the functions above.
+/// The pointers follow the header's rules.
 unsafe fn end(
     sessions: *const onceflight_sessions,
     (client, len): (*const u8, usize),
@@ -140,7 +140,7 @@ unsafe fn end(
     how: fn(&mut SessionTable, &SessionRequest<'_>) -> Result<(), Error>,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call.
+        // SAFETY: the caller's pointers are valid during this call.
         let (mut table, client) = unsafe { (lock(sessions)?, bytes(client, len, "client")?) };
         how(&mut table, &SessionRequest::new(client, incarnation, seq))?;
         Ok(ONCEFLIGHT_OK)
@@ -165,7 +165,7 @@ pub unsafe extern "C" fn onceflight_sessions_peek(
     response: *mut *mut onceflight_response,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call.
+        // SAFETY: the caller's pointers are valid during this call.
         let (out, table, client) = unsafe {
             let out = Out::reset(response, std::ptr::null_mut(), "response")?;
             (out, lock(sessions)?, known(client, client_len)?)
@@ -189,7 +189,7 @@ pub unsafe extern "C" fn onceflight_sessions_peek_request(
     response: *mut *mut onceflight_response,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call; a digest has 16 bytes, without alignment.
+        // SAFETY: the caller's pointers are valid during this call. A digest is 16 unaligned bytes.
         let (out, table, client, digest) = unsafe {
             let out = Out::reset(response, std::ptr::null_mut(), "response")?;
             let digest = digest.cast::<[u8; 16]>().as_ref();

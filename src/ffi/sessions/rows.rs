@@ -24,7 +24,7 @@ pub unsafe extern "C" fn onceflight_sessions_save(
     rows: *mut *mut onceflight_rows,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call.
+        // SAFETY: the caller's pointers are valid during this call.
         let (out, mut table) =
             unsafe { (Out::reset(rows, std::ptr::null_mut(), "rows")?, change(sessions)?) };
         let mut found = SavedRows::default();
@@ -37,7 +37,7 @@ pub unsafe extern "C" fn onceflight_sessions_save(
 /// Returns the number of rows, or 0 for NULL.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_rows_count(rows: *const onceflight_rows) -> usize {
-    // SAFETY: NULL, or the caller's rows, for this call.
+    // SAFETY: `rows` is NULL or valid during this call.
     unsafe { rows.as_ref() }.map_or(0, |rows| rows.0.rows.len())
 }
 
@@ -47,7 +47,7 @@ pub unsafe extern "C" fn onceflight_rows_count(rows: *const onceflight_rows) -> 
 /// onceflight_sessions_load skips them and the next save deletes them.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_rows_replace_all(rows: *const onceflight_rows) -> i32 {
-    // SAFETY: NULL, or the caller's rows, for this call.
+    // SAFETY: `rows` is NULL or valid during this call.
     unsafe { rows.as_ref() }.map_or(0, |rows| rows.0.replace_all.into())
 }
 
@@ -65,7 +65,7 @@ pub unsafe extern "C" fn onceflight_rows_at(
     row: *mut onceflight_slice,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call.
+        // SAFETY: the caller's pointers are valid during this call.
         let (client, row, rows) = unsafe {
             (Out::reset(client, NONE, "client"), Out::reset(row, NONE, "row"), rows.as_ref())
         };
@@ -77,13 +77,13 @@ pub unsafe extern "C" fn onceflight_rows_at(
                 rows.len()
             ))
         })?;
-        let (whose, what) = match found {
+        let (whose, argument) = match found {
             SavedRow::Table(row) => (NONE, slice(row)),
             SavedRow::Session(client, row) => (slice(client.get()), slice(row)),
             SavedRow::Deleted(client) => (slice(client.get()), NONE),
         };
         client.put(whose);
-        row.put(what);
+        row.put(argument);
         Ok(ONCEFLIGHT_OK)
     })
 }
@@ -99,7 +99,7 @@ fn slice(bytes: &[u8]) -> onceflight_slice {
 pub unsafe extern "C" fn onceflight_rows_free(rows: *mut onceflight_rows) {
     entry(|| {
         if !rows.is_null() {
-            // SAFETY: they came from `onceflight_sessions_save`, and the caller gives them up.
+            // SAFETY: the box came from `onceflight_sessions_save`, and the caller transfers it.
             drop(unsafe { Box::from_raw(rows) });
         }
         Ok(ONCEFLIGHT_OK)
@@ -117,7 +117,7 @@ pub unsafe extern "C" fn onceflight_sessions_load(
     count: usize,
     sessions: *mut *mut onceflight_sessions,
 ) -> i32 {
-    // SAFETY: the caller's pointers, for this call, which is what each helper asks for.
+    // SAFETY: the caller's pointers are valid during this call.
     unsafe {
         make(sessions, || {
             let table = bytes(table, table_len, "table");

@@ -27,9 +27,9 @@ pub struct onceflight_batch {
     firsts: Vec<usize>,
     states: Vec<KeyState>,
     /// The requests that need work, and that `next` has not returned yet.
-    unseen: Vec<usize>,
+    undelivered: Vec<usize>,
     /// The requests that `next` returned last, with their leads.
-    given: Vec<(usize, Option<u64>)>,
+    delivered: Vec<(usize, Option<u64>)>,
     max_response_len: usize,
 }
 
@@ -51,21 +51,21 @@ pub unsafe extern "C" fn onceflight_batch_new(
     batch: *mut *mut onceflight_batch,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call.
+        // SAFETY: the caller's pointers are valid during this call.
         let (out, table) =
             unsafe { (Out::reset(batch, ptr::null_mut(), "batch")?, table_ref(table)?) };
         table.check_fork()?;
-        let mut step = 0;
+        let mut stride = 0;
         if count > 0 {
-            // SAFETY: NULL, or the first of the caller's requests.
+            // SAFETY: `requests` is NULL or points to at least one request.
             let first = unsafe { read(requests, onceflight_request::zeroed(), "requests") }?;
             // Some languages report a struct's size without its trailing padding.
-            step = first.struct_size.next_multiple_of(align_of::<onceflight_request>());
+            stride = first.struct_size.next_multiple_of(align_of::<onceflight_request>());
         }
         // SAFETY: the caller has `count` requests, in an array of its own header's struct.
-        let request = |at: usize| unsafe { parse(requests.byte_add(at * step), table.lengths()) };
-        let made = onceflight_batch::new(table, (0..count).map(request).collect());
-        out.put(Box::into_raw(Box::new(made)));
+        let request = |at: usize| unsafe { parse(requests.byte_add(at * stride), table.lengths()) };
+        let created = onceflight_batch::new(table, (0..count).map(request).collect());
+        out.put(Box::into_raw(Box::new(created)));
         Ok(ONCEFLIGHT_OK)
     })
 }
@@ -87,7 +87,7 @@ pub unsafe extern "C" fn onceflight_batch_next(
     count: *mut usize,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call. No other thread uses the batch.
+        // SAFETY: the caller's pointers are valid during this call. No other thread uses the batch.
         let (out, batch) = unsafe { (Out::reset(count, 0, "count")?, batch.as_mut()) };
         let batch = batch.ok_or_else(|| CallFailure::null("batch"))?;
         if places.is_null() && !batch.states.is_empty() {
@@ -95,7 +95,7 @@ pub unsafe extern "C" fn onceflight_batch_next(
         }
         let (code, found) = batch.next(clock::from_now(timeout(timeout_ms)))?;
         for (at, place) in found.iter().enumerate() {
-            // SAFETY: no place is there twice, so there is room.
+            // SAFETY: the indices are distinct, and the array has an element for every request.
             unsafe { places.add(at).write(*place) };
         }
         out.put(if code == ONCEFLIGHT_LEAD { found.len() } else { 0 });
@@ -122,7 +122,7 @@ pub unsafe extern "C" fn onceflight_batch_complete(
     count: usize,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's batch, which no other thread uses.
+        // SAFETY: the batch is NULL or live, and no other thread uses it.
         let batch = unsafe { batch.as_mut() }.ok_or_else(|| CallFailure::null("batch"))?;
         batch.source.check_fork()?;
         if count > 0 && (places.is_null() || results.is_null()) {
@@ -130,15 +130,15 @@ pub unsafe extern "C" fn onceflight_batch_complete(
         }
         let mut all = Vec::new();
         for at in 0..count {
-            // SAFETY: not NULL, and the caller has `count` of each.
+            // SAFETY: the arrays are not NULL, and each has `count` elements.
             let (place, result) = unsafe { (places.add(at).read(), &*results.add(at)) };
-            // SAFETY: likewise.
+            // SAFETY: `statuses` is NULL or has `count` elements.
             let status = if statuses.is_null() { 0 } else { unsafe { statuses.add(at).read() } };
             // The length may be garbage, so it is checked before the bytes are read.
             let response = if result.len > batch.max_response_len {
                 Response::unkept(status)
             } else {
-                // SAFETY: the caller's bytes, for this call.
+                // SAFETY: the caller's bytes are readable during this call.
                 Response::new(status, unsafe { bytes(result.data, result.len, "a result") }?)
             };
             all.push((place, response));
@@ -167,12 +167,12 @@ pub unsafe extern "C" fn onceflight_batch_outcome(
     response: *mut *mut onceflight_response,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call.
+        // SAFETY: the caller's pointers are valid during this call.
         let (lead, response) = unsafe {
             (Out::reset(lead, 0, "lead"), Out::reset(response, ptr::null_mut(), "response"))
         };
         let (lead, response) = (lead?, response?);
-        // SAFETY: NULL, or the caller's batch.
+        // SAFETY: the batch is NULL or live.
         let batch = unsafe { batch.as_ref() }.ok_or_else(|| CallFailure::null("batch"))?;
         let first = *batch.firsts.get(place).ok_or_else(|| {
             CallFailure::invalid(format!(
@@ -181,8 +181,9 @@ pub unsafe extern "C" fn onceflight_batch_outcome(
             ))
         })?;
         match &batch.states[first] {
-            // `next` hands out all of `unseen` at once, so it has either every missing key or none.
-            KeyState::Missing(_) if !batch.unseen.is_empty() => Ok(ONCEFLIGHT_PENDING),
+            // `next` hands out all of `undelivered` at once, so it has either every missing key or
+            // none.
+            KeyState::Missing(_) if !batch.undelivered.is_empty() => Ok(ONCEFLIGHT_PENDING),
             KeyState::Missing(Some(number)) if first == place => {
                 lead.put(*number);
                 Ok(ONCEFLIGHT_LEAD)
@@ -203,12 +204,12 @@ pub unsafe extern "C" fn onceflight_batch_outcome(
 pub unsafe extern "C" fn onceflight_batch_free(batch: *mut onceflight_batch) {
     entry(|| {
         if !batch.is_null() {
-            // SAFETY: it came from `onceflight_batch_new`, and the caller gives it up.
+            // SAFETY: the box came from `onceflight_batch_new`, and the caller transfers it.
             let mut batch = unsafe { Box::from_raw(batch) };
             if batch.source.check_fork().is_ok() {
                 batch.close();
             } else {
-                mem::forget(batch); // the parent's locks may be held for ever here
+                mem::forget(batch); // A thread of the parent may have held its locks.
             }
         }
         Ok(ONCEFLIGHT_OK)
@@ -229,8 +230,9 @@ impl onceflight_batch {
             }
         }
         let (source, outcomes) = table.backend().begin_batch(distinct);
-        let (unseen, given, max_response_len) = (Vec::new(), Vec::new(), table.lengths().response);
-        let mut batch = Self { source, firsts, states, unseen, given, max_response_len };
+        let (undelivered, delivered, max_response_len) =
+            (Vec::new(), Vec::new(), table.lengths().response);
+        let mut batch = Self { source, firsts, states, undelivered, delivered, max_response_len };
         batch.record(outcomes);
         batch
     }
@@ -238,7 +240,7 @@ impl onceflight_batch {
     fn record(&mut self, outcomes: Outcomes) {
         for (place, outcome) in outcomes {
             let state = outcome.map_or_else(|it| KeyState::Failed(it.into()), KeyState::from);
-            self.unseen.extend(matches!(state, KeyState::Missing(_)).then_some(place));
+            self.undelivered.extend(matches!(state, KeyState::Missing(_)).then_some(place));
             self.states[place] = state;
         }
     }
@@ -247,20 +249,20 @@ impl onceflight_batch {
     fn next(&mut self, until: Moment) -> Result<(i32, Vec<usize>), Error> {
         self.source.check_fork()?;
         self.abandon();
-        let mut is_late = false;
-        while self.unseen.is_empty() {
+        let mut timed_out = false;
+        while self.undelivered.is_empty() {
             match self.source.awaited() {
                 None => return Ok((ONCEFLIGHT_OK, Vec::new())),
-                Some(place) if is_late => return Ok((ONCEFLIGHT_PENDING, vec![place])),
+                Some(place) if timed_out => return Ok((ONCEFLIGHT_PENDING, vec![place])),
                 Some(_) => {}
             }
             let outcomes = self.source.next(until);
             self.record(outcomes);
-            is_late = clock::passed(until);
+            timed_out = clock::passed(until);
         }
-        let mut places = mem::take(&mut self.unseen);
+        let mut places = mem::take(&mut self.undelivered);
         places.sort_unstable();
-        self.given = places.iter().map(|place| (*place, self.lead(*place))).collect();
+        self.delivered = places.iter().map(|place| (*place, self.lead(*place))).collect();
         Ok((ONCEFLIGHT_LEAD, places))
     }
 
@@ -269,19 +271,22 @@ impl onceflight_batch {
     }
 
     fn complete(&mut self, all: &[(usize, Response)]) -> Result<(), CallFailure> {
-        let once = firsts(all.iter().map(|(place, _)| place));
+        let first_uses = firsts(all.iter().map(|(place, _)| place));
         for (at, (place, _)) in all.iter().enumerate() {
-            let is_given = self.given.binary_search_by_key(place, |it| it.0).is_ok();
-            if once[at] != at || !is_given || !matches!(self.states[*place], KeyState::Missing(_)) {
+            let is_delivered = self.delivered.binary_search_by_key(place, |it| it.0).is_ok();
+            if first_uses[at] != at
+                || !is_delivered
+                || !matches!(self.states[*place], KeyState::Missing(_))
+            {
                 return Err(CallFailure::invalid(format!(
-                    "request {place} needs no result; pass each place once that onceflight_batch_next has named"
+                    "request {place} needs no result; pass each index that onceflight_batch_next returned exactly once"
                 )));
             }
         }
         // Oversized responses are left out here, and handled by `too_large`.
         let with_leads = all.iter().filter_map(|(place, it)| Some((self.lead(*place)?, it)));
-        let fitting: Vec<_> = with_leads.filter(|(_, it)| it.is_kept()).collect();
-        let mut saved = self.source.complete(&fitting).into_iter();
+        let within_limit: Vec<_> = with_leads.filter(|(_, it)| it.is_kept()).collect();
+        let mut saved = self.source.complete(&within_limit).into_iter();
         let mut first = Ok(());
         for (place, response) in all {
             let result = match self.lead(*place) {
@@ -300,18 +305,19 @@ impl onceflight_batch {
 
     /// Records that the work of an oversized response was done, and returns its error.
     fn too_large(&self, lead: Option<u64>, unkept: &Response) -> CallFailure {
-        let noted = lead.map_or(Ok(()), |lead| self.source.complete_oversized(lead, unkept));
+        let recorded = lead.map_or(Ok(()), |lead| self.source.complete_oversized(lead, unkept));
         let max = self.max_response_len;
         let detail = format!(
             "a result has more bytes than max_response_len, {max}; use a shorter one, or raise the limit"
         );
-        noted.map_or_else(CallFailure::from, |()| CallFailure::new(ONCEFLIGHT_E_TOO_LARGE, detail))
+        recorded
+            .map_or_else(CallFailure::from, |()| CallFailure::new(ONCEFLIGHT_E_TOO_LARGE, detail))
     }
 
     /// Abandons the leads that `next` returned and that the caller has not settled.
     fn abandon(&mut self) {
         let mut leads = Vec::new();
-        for (place, lead) in mem::take(&mut self.given) {
+        for (place, lead) in mem::take(&mut self.delivered) {
             leads.extend(lead);
             if matches!(self.states[place], KeyState::Missing(_)) {
                 let detail = "the caller gave no result for this request";
@@ -325,7 +331,7 @@ impl onceflight_batch {
     fn close(&mut self) {
         self.abandon();
         // The caller never received these leads, so their work has not started.
-        self.source.cancel(self.unseen.iter().filter_map(|it| self.lead(*it)).collect());
+        self.source.cancel(self.undelivered.iter().filter_map(|it| self.lead(*it)).collect());
     }
 }
 

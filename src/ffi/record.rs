@@ -15,10 +15,10 @@ pub unsafe extern "C" fn onceflight_stored(
     key_len: usize,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's table, for this call.
+        // SAFETY: the caller's table is valid during this call.
         let table = unsafe { table_ref(table) }?;
         table.check_fork()?;
-        // SAFETY: the caller's key, for this call.
+        // SAFETY: the caller's key is readable during this call.
         let key = unsafe { key_bytes(table.lengths(), key, key_len, "key") }?;
         Ok(table.backend().has_record(key)?.into())
     })
@@ -35,9 +35,9 @@ pub unsafe extern "C" fn onceflight_forget(
     key_len: usize,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's table, for this call.
+        // SAFETY: the caller's table is valid during this call.
         let table = unsafe { table_ref(table) }?;
-        // SAFETY: the caller's key, for this call.
+        // SAFETY: the caller's key is readable during this call.
         let key = unsafe { key_bytes(table.lengths(), key, key_len, "key") }?;
         table.backend().forget(key)?;
         Ok(ONCEFLIGHT_OK)
@@ -58,14 +58,14 @@ pub unsafe extern "C" fn onceflight_forget_response(
     response: *const onceflight_response,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call.
+        // SAFETY: the caller's pointers are valid during this call.
         let (table, response) = unsafe { (table_ref(table)?, borrow(response)) };
         let response = response.ok_or_else(|| CallFailure::null("response"))?;
-        // SAFETY: the caller's key, for this call.
+        // SAFETY: the caller's key is readable during this call.
         let key = unsafe { key_bytes(table.lengths(), key, key_len, "key") }?;
         let memory = table.memory().ok_or_else(|| {
             let detail =
-                "a table over a store can't drop one response only; call onceflight_forget";
+                "a store-backed table can't remove one specific response; call onceflight_forget";
             CallFailure::new(ONCEFLIGHT_E_UNSUPPORTED, detail)
         })?;
         // Two live responses never have their bytes at the same address.

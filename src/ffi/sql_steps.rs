@@ -1,4 +1,4 @@
-//! Steps in SQL that the caller runs on a connection of its own.
+//! SQL statements that the caller executes step by step on its own connection.
 
 use std::ffi::{CString, c_char};
 use std::{mem, ptr};
@@ -72,14 +72,14 @@ pub unsafe extern "C" fn onceflight_steps_new(
     steps: *mut *mut onceflight_steps,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's place and texts, for this call.
+        // SAFETY: the caller's out-parameter and strings are valid during this call.
         let (out, database, verb) = unsafe {
             let out = Out::reset(steps, ptr::null_mut(), "steps")?;
             (out, text(database, "database")?, text(verb, "verb")?)
         };
         let steps = Steps::new(&database.to_string_lossy(), &verb.to_string_lossy())?;
-        let made = onceflight_steps { steps, given: Vec::new(), sql: None, values: Vec::new() };
-        out.put(Box::into_raw(Box::new(made)));
+        let created = onceflight_steps { steps, given: Vec::new(), sql: None, values: Vec::new() };
+        out.put(Box::into_raw(Box::new(created)));
         Ok(ONCEFLIGHT_OK)
     })
 }
@@ -99,16 +99,16 @@ pub unsafe extern "C" fn onceflight_steps_put(
     len: usize,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's handle, which no other thread uses.
+        // SAFETY: the handle is NULL or live, and no other thread uses it.
         let steps = unsafe { steps.as_mut() }.ok_or_else(|| CallFailure::null("steps"))?;
         let value = match kind {
             ONCEFLIGHT_SQL_NULL => SqlValue::Null,
             ONCEFLIGHT_SQL_INTEGER => SqlValue::Int(number),
-            // SAFETY: the caller's bytes, for this call.
+            // SAFETY: the caller's bytes are readable during this call.
             ONCEFLIGHT_SQL_BYTES => SqlValue::Bytes(unsafe { bytes(data, len, "data") }?.to_vec()),
             _ => return Err(CallFailure::invalid(format!("{kind} isn't one of ONCEFLIGHT_SQL_…"))),
         };
-        // SAFETY: the caller's text, for this call.
+        // SAFETY: the caller's string is valid during this call.
         let name = unsafe { text(name, "name") }.map(|name| name.to_string_lossy().into_owned());
         steps.given.push((name.unwrap_or_default(), value));
         Ok(ONCEFLIGHT_OK)
@@ -129,10 +129,11 @@ pub unsafe extern "C" fn onceflight_steps_put(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_steps_next(steps: *mut onceflight_steps, count: i64) -> i32 {
     entry(|| {
-        // SAFETY: the caller's handle, which no other thread uses.
+        // SAFETY: the handle is NULL or live, and no other thread uses it.
         let steps = unsafe { steps.as_mut() }.ok_or_else(|| CallFailure::null("steps"))?;
         (steps.sql, steps.values) = (None, Vec::new());
-        let c_text = |text: String| CString::new(text).unwrap_or_default(); // ours have no NUL
+        // No statement contains a NUL.
+        let c_text = |text: String| CString::new(text).unwrap_or_default();
         let values = match steps.steps.next(mem::take(&mut steps.given), count.try_into().ok())? {
             Step::Query(sql, params) => {
                 steps.sql = Some(c_text(sql));
@@ -150,7 +151,7 @@ pub unsafe extern "C" fn onceflight_steps_next(steps: *mut onceflight_steps, cou
 /// Parameters are written as `:name`, and each occurs once. Bind bytes as binary data, not as text.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_steps_sql(steps: *const onceflight_steps) -> *const c_char {
-    // SAFETY: NULL, or the caller's handle.
+    // SAFETY: the handle is NULL or live.
     let sql = unsafe { steps.as_ref() }.and_then(|steps| steps.sql.as_ref());
     sql.map_or(ptr::null(), |sql| sql.as_ptr())
 }
@@ -171,9 +172,9 @@ pub unsafe extern "C" fn onceflight_steps_get(
         len: 0,
     };
     entry(|| {
-        // SAFETY: the caller's place, for this call.
+        // SAFETY: the caller's out-parameter is writable during this call.
         let out = unsafe { Out::reset(value, NOTHING, "value") }?;
-        // SAFETY: NULL, or the caller's handle.
+        // SAFETY: the handle is NULL or live.
         let steps = unsafe { steps.as_ref() }.ok_or_else(|| CallFailure::null("steps"))?;
         let Some((name, value)) = steps.values.get(index) else { return Ok(0) };
         let named = onceflight_value { name: name.as_ptr(), ..NOTHING };
@@ -195,7 +196,7 @@ pub unsafe extern "C" fn onceflight_steps_get(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn onceflight_steps_free(steps: *mut onceflight_steps) {
     if !steps.is_null() {
-        // SAFETY: it comes from `onceflight_steps_new`, and the caller gives it up.
+        // SAFETY: the box came from `onceflight_steps_new`, and the caller transfers it.
         drop(unsafe { Box::from_raw(steps) });
     }
 }

@@ -70,9 +70,9 @@ pub struct onceflight_http_answer {
     pub signs: u64,
 }
 
-// SAFETY: repr(C), struct_size first, integers and raw pointers only.
+// SAFETY: the struct is `repr(C)`, begins with its size, and has only integers and pointers.
 unsafe impl Versioned for onceflight_http_answer {
-    const FIRST: usize = size_of::<Self>();
+    const MIN_SIZE: usize = size_of::<Self>();
 }
 
 /// The decision about a response. Initialize it with ONCEFLIGHT_HTTP_VERDICT_INIT.
@@ -95,9 +95,9 @@ pub struct onceflight_http_verdict {
     pub told: [c_char; 32],
 }
 
-// SAFETY: repr(C), struct_size first, integers and a raw pointer.
+// SAFETY: the struct is `repr(C)`, begins with its size, and has only integers and pointers.
 unsafe impl Versioned for onceflight_http_verdict {
-    const FIRST: usize = std::mem::offset_of!(Self, keep) + size_of::<i32>();
+    const MIN_SIZE: usize = std::mem::offset_of!(Self, keep) + size_of::<i32>();
 }
 
 /// Settles a lead according to its HTTP response. Unless `table` is NULL, the lead has ended
@@ -123,7 +123,7 @@ pub unsafe extern "C" fn onceflight_http_settle(
     body_len: usize,
 ) -> i32 {
     let answer = &plain(keep, status, (head, head_len), (body, body_len));
-    // SAFETY: the caller's pointers, for this call.
+    // SAFETY: the caller's pointers are valid during this call.
     unsafe { onceflight_http_settle_answer(table, lead, http, null(), answer, null_mut()) }
 }
 
@@ -143,7 +143,7 @@ pub unsafe extern "C" fn onceflight_http_settle_for(
     body_len: usize,
 ) -> i32 {
     let answer = &plain(keep, status, (head, head_len), (body, body_len));
-    // SAFETY: the caller's pointers, for this call.
+    // SAFETY: the caller's pointers are valid during this call.
     unsafe { onceflight_http_settle_answer(table, lead, http, request, answer, null_mut()) }
 }
 
@@ -159,21 +159,21 @@ pub unsafe extern "C" fn onceflight_http_settle_answer(
     verdict: *mut onceflight_http_verdict,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointer, for this call.
+        // SAFETY: the caller's pointer is valid during this call.
         let table = unsafe { table::table_ref(table)? };
         let max_len = table.lengths().http_response;
-        let mut lead = Numbered { backend: table.backend(), lead, max_len };
+        let mut lead = LeadById { backend: table.backend(), lead, max_len };
         let settled = (|| -> Result<_, CallFailure> {
-            // SAFETY: the caller's pointers, for this call.
-            let (out, decided) = unsafe {
+            // SAFETY: the caller's pointers are valid during this call.
+            let (out, classified) = unsafe {
                 let out = (!verdict.is_null()).then(|| OutFields::reset(verdict, "verdict"));
-                (out.transpose()?, decide(http, request, answer, max_len)?)
+                (out.transpose()?, classify(http, request, answer, max_len)?)
             };
             if let Some(out) = out {
-                out.put(&verdict_of(&decided.settlement));
+                out.put(&verdict_of(&classified.settlement));
             }
-            decided.settlement.carry_out(&mut lead)?;
-            Ok(decided.fault)
+            classified.settlement.carry_out(&mut lead)?;
+            Ok(classified.validity)
         })();
         if settled.is_err() {
             // The client still receives its response, so the next attempt must learn of this one.
@@ -201,7 +201,7 @@ pub unsafe extern "C" fn onceflight_http_judge(
     verdict: *mut onceflight_http_verdict,
 ) -> i32 {
     let answer = plain(keep, status, (head, head_len), (body, body_len));
-    // SAFETY: the caller's pointers, for this call.
+    // SAFETY: the caller's pointers are valid during this call.
     unsafe { onceflight_http_judge_answer(http, request, &raw const answer, verdict) }
 }
 
@@ -214,20 +214,20 @@ pub unsafe extern "C" fn onceflight_http_judge_answer(
     verdict: *mut onceflight_http_verdict,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointer, for this call.
+        // SAFETY: the caller's pointer is valid during this call.
         let out = unsafe { OutFields::reset(verdict, "verdict") }?;
         let (ttl_ms, keep) = (ONCEFLIGHT_DEFAULT, ONCEFLIGHT_HTTP_MAY_HAVE_HAPPENED);
         out.put(&onceflight_http_verdict { ttl_ms, keep, ..Versioned::zeroed() });
-        // SAFETY: the caller's pointers, for this call.
-        let Decided { settlement, fault } =
-            unsafe { decide(http, request, answer, usize::MAX - 1) }?;
+        // SAFETY: the caller's pointers are valid during this call.
+        let Classified { settlement, validity } =
+            unsafe { classify(http, request, answer, usize::MAX - 1) }?;
         let record =
             Response::new(settlement.status, settlement.record.as_deref().unwrap_or(NOT_KEPT));
         out.put(&onceflight_http_verdict {
             record: into_handle(record),
             ..verdict_of(&settlement)
         });
-        fault.map(|()| ONCEFLIGHT_OK)
+        validity.map(|()| ONCEFLIGHT_OK)
     })
 }
 
@@ -242,33 +242,34 @@ fn plain(
     onceflight_http_answer { struct_size, status, keep, head, head_len, body, body_len, ..answer }
 }
 
-struct Decided {
+struct Classified {
     settlement: Settlement,
     /// The first error in the response. The request was executed regardless.
-    fault: Result<(), CallFailure>,
+    validity: Result<(), CallFailure>,
 }
 
 /// Classifies a response. A body above `max_len` is not read, because its length may be garbage.
 ///
 /// # Safety
-/// As for `http_ref` and `read`; `request` is NULL, or as for `HttpRequest::read`; the answer's bytes are readable.
-unsafe fn decide(
+/// As for `http_ref` and `read`; `request` is NULL, or as for `HttpRequest::read`; the answer's
+/// bytes are readable.
+unsafe fn classify(
     http: *const onceflight_http,
     request: *const onceflight_http_request,
     answer: *const onceflight_http_answer,
     max_len: usize,
-) -> Result<Decided, CallFailure> {
-    // SAFETY: the caller's promise.
+) -> Result<Classified, CallFailure> {
+    // SAFETY: the caller upholds this function's safety contract.
     let (rules, it, request) = unsafe {
         let request = (!request.is_null()).then(|| HttpRequest::read(request)).transpose()?;
         (&http_ref(http)?.rules, read(answer, Versioned::zeroed(), "answer")?, request)
     };
-    // SAFETY: the caller's promise.
-    let read = |data, len, what| unsafe { bytes(data, len, what) };
+    // SAFETY: the caller upholds this function's safety contract.
+    let read = |data, len, argument| unsafe { bytes(data, len, argument) };
     let body = (it.body_len <= max_len).then(|| read(it.body, it.body_len, "body")).transpose()?;
     let head = read(it.head, it.head_len, "head")?;
     let trailers = read(it.trailers, it.trailers_len, "trailers")?;
-    let (fields, fault) = match lines(head).and_then(|head| Ok((head, lines(trailers)?))) {
+    let (fields, validity) = match lines(head).and_then(|head| Ok((head, lines(trailers)?))) {
         Ok(fields) => (Some(fields), Ok(())),
         Err(failure) => (None, Err(failure)),
     };
@@ -283,9 +284,9 @@ unsafe fn decide(
     let headers = fields.as_ref().map_or(&[][..], |(headers, _)| headers);
     let status = status(it.status);
     // An invalid status is treated as a success.
-    let counted = status.as_ref().copied().unwrap_or_default();
-    let mut answer = AppAnswer::new(request.as_ref(), counted, headers, content);
-    answer.keep_by_status = chosen(it.keep)?;
+    let effective = status.as_ref().copied().unwrap_or_default();
+    let mut answer = AppAnswer::new(request.as_ref(), effective, headers, content);
+    answer.keep_by_status = explicit_decision(it.keep)?;
     answer.on_doubt.at_most_once = has(ONCEFLIGHT_HTTP_AT_MOST_ONCE);
     answer.signs = Signs {
         shows_errors: has(ONCEFLIGHT_HTTP_SHOWS_ERRORS),
@@ -296,12 +297,12 @@ unsafe fn decide(
     };
     let mut settlement = rules.settlement(&answer);
     settlement.status = it.status;
-    let fault = status.and(fault).and_then(|()| Ok(answer.check()?));
-    Ok(Decided { settlement, fault })
+    let validity = status.and(validity).and_then(|()| Ok(answer.check()?));
+    Ok(Classified { settlement, validity })
 }
 
-/// The application's own decision, if it has made one.
-fn chosen(keep: i32) -> Result<Option<Keep>, CallFailure> {
+/// Returns the application's own decision, if it has made one.
+fn explicit_decision(keep: i32) -> Result<Option<Keep>, CallFailure> {
     match keep {
         ONCEFLIGHT_HTTP_USUAL => Ok(None),
         ONCEFLIGHT_HTTP_KEEP => Ok(Some(Keep::Response)),
@@ -319,7 +320,7 @@ fn lines(text: &[u8]) -> Result<Vec<HeaderField<'_>>, CallFailure> {
         // The message omits the header's value, which may be a secret.
         let name = String::from_utf8_lossy(line.split(|&byte| byte == b':').next().unwrap_or(line));
         CallFailure::invalid(format!(
-            "the response isn't kept, because its line {name:?} isn't a header; write \"Name: value\", without control characters"
+            "the response wasn't stored, because its line {name:?} isn't a header; write \"Name: value\", without control characters"
         ))
     })
 }
@@ -328,29 +329,29 @@ fn lines(text: &[u8]) -> Result<Vec<HeaderField<'_>>, CallFailure> {
 fn verdict_of(settlement: &Settlement) -> onceflight_http_verdict {
     let verdict = settlement.verdict;
     let ms = |ttl: Duration| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-    let mut told = [0; 32];
+    let mut header = [0; 32];
     let text = settlement.for_proxy.iter().flat_map(http::HeaderValue::as_bytes);
-    for (to, &byte) in told[..31].iter_mut().zip(text) {
+    for (to, &byte) in header[..31].iter_mut().zip(text) {
         *to = c_char::from_ne_bytes([byte]);
     }
     onceflight_http_verdict {
         ttl_ms: verdict.ttl.map_or(ONCEFLIGHT_DEFAULT, |ttl| ms(ttl).min(ONCEFLIGHT_DEFAULT - 1)),
         keep: code_of(verdict.keep),
         undoes: verdict.undoes.into(),
-        told,
+        told: header,
         ..Versioned::zeroed()
     }
 }
 
 /// A lead that is identified by its ID.
-struct Numbered<'t> {
+struct LeadById<'t> {
     backend: BackendRef<'t>,
     lead: u64,
     /// The maximum length of a record.
     max_len: usize,
 }
 
-impl Settles for Numbered<'_> {
+impl Settles for LeadById<'_> {
     fn complete(&mut self, status: i32, data: &[u8], ttl: Option<Duration>) -> Result<(), Error> {
         let data = if data.len() <= self.max_len { data } else { NOT_KEPT };
         self.backend.complete(self.lead, status, Some(data), ttl).map(drop)

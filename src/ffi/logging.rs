@@ -16,7 +16,7 @@ use crate::platform::clock;
 use crate::platform::sync::{Condvar, Mutex, StaticMutex, static_mutex};
 
 /// The capacity of the queue. A full queue drops its oldest line.
-const KEPT: usize = 256;
+const CAPACITY: usize = 256;
 
 static QUEUE: StaticMutex<Option<Arc<Queue>>> = static_mutex!(None);
 static LISTENER: Listener = Listener { _has_an_address: 0 };
@@ -42,7 +42,7 @@ impl Log for Listener {
         }
         let queue = queue();
         let mut events = queue.events.lock();
-        if events.len() == KEPT {
+        if events.len() == CAPACITY {
             events.pop_front();
         }
         events.push_back(record.args().to_string());
@@ -87,7 +87,7 @@ pub unsafe extern "C" fn onceflight_log_next(
             }
             events = queue.arrived.wait(events, until);
         }
-        // SAFETY: the caller's buffer and size, for this call.
+        // SAFETY: the caller's buffer has `*size` writable bytes.
         let code = unsafe { write_text(&events[0], buffer, size) };
         if code != ONCEFLIGHT_OK {
             return Err(CallFailure::new(

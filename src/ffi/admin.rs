@@ -1,4 +1,4 @@
-//! What operators do with the records of a table over a store.
+//! Operator calls that inspect and evict the records of a store-backed table.
 
 use std::any::Any;
 use std::fmt::Write;
@@ -31,9 +31,9 @@ pub unsafe extern "C" fn onceflight_evict(
     key_len: usize,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's table, for this call.
+        // SAFETY: the caller's table is valid during this call.
         let table = unsafe { table_ref(table) }?;
-        // SAFETY: the caller's bytes, for this call.
+        // SAFETY: the caller's bytes are readable during this call.
         let (scope, key) = unsafe {
             (bytes(scope, scope_len, "scope")?, key_bytes(table.lengths(), key, key_len, "key")?)
         };
@@ -59,7 +59,7 @@ pub unsafe extern "C" fn onceflight_inspect(
     max: usize,
     records: *mut *mut onceflight_response,
 ) -> i32 {
-    // SAFETY: the same contract.
+    // SAFETY: the caller follows the header's rules for pointers.
     unsafe {
         list(table, records, |shared| {
             let scope = &shared.config().scope;
@@ -85,7 +85,7 @@ pub unsafe extern "C" fn onceflight_list_scope(
     max: usize,
     records: *mut *mut onceflight_response,
 ) -> i32 {
-    // SAFETY: the same contract.
+    // SAFETY: the caller follows the header's rules for pointers.
     unsafe {
         list(table, records, |shared| {
             let found = shared.list_scope(bytes(scope, scope_len, "scope")?, max)?;
@@ -107,7 +107,7 @@ pub unsafe extern "C" fn onceflight_evict_scope(
     count: *mut u64,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's pointers, for this call.
+        // SAFETY: the caller's pointers are valid during this call.
         let (out, table, scope) = unsafe {
             (Out::reset(count, 0, "count")?, table_ref(table)?, bytes(scope, scope_len, "scope")?)
         };
@@ -127,7 +127,7 @@ pub unsafe extern "C" fn onceflight_undecided(
     max: usize,
     records: *mut *mut onceflight_response,
 ) -> i32 {
-    // SAFETY: the same contract.
+    // SAFETY: the caller follows the header's rules for pointers.
     unsafe {
         list(table, records, |shared| {
             Ok(shared.undecided(max)?.iter().map(undecided_json).collect())
@@ -136,14 +136,14 @@ pub unsafe extern "C" fn onceflight_undecided(
 }
 
 /// # Safety
-/// `table` as for `table_ref`; `records` is NULL, or the caller's to write.
+/// `table` as for `table_ref`; `records` is NULL or writable.
 unsafe fn list(
     table: *const onceflight_table,
     records: *mut *mut onceflight_response,
     read: impl FnOnce(&StoreTable) -> Result<Vec<String>, CallFailure>,
 ) -> i32 {
     entry(|| {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller upholds this function's safety contract.
         let (out, table) =
             unsafe { (Out::reset(records, std::ptr::null_mut(), "records")?, table_ref(table)?) };
         let shared = stored(table)?;
@@ -157,7 +157,7 @@ unsafe fn list(
 fn stored(table: &Table) -> Result<Arc<StoreTable>, CallFailure> {
     let backend: &dyn Any = &*table.backend();
     let store = backend.downcast_ref::<StoreBackend>().ok_or_else(|| {
-        let detail = "this is for tables over a store; in memory, forget drops a key";
+        let detail = "this call needs a store-backed table; in memory, use forget to remove a key";
         CallFailure::new(ONCEFLIGHT_E_UNSUPPORTED, detail)
     })?;
     Ok(Arc::clone(&store.table))
@@ -204,7 +204,7 @@ fn json_string(text: Option<&str>) -> String {
 
 fn digits(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}"); // a String takes all
+        let _ = write!(text, "{byte:02x}"); // Writing to a `String` cannot fail.
         text
     })
 }
