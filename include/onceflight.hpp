@@ -92,8 +92,8 @@
 #define ONCEFLIGHT_EXCEPTIONS 0
 #define ONCEFLIGHT_FAIL(...) return __VA_ARGS__
 #define ONCEFLIGHT_TRY(...) \
-    if (const auto tried = __VA_ARGS__; !tried) \
-    return tried.error()
+    if (const auto call_result = __VA_ARGS__; !call_result) \
+    return call_result.error()
 #define ONCEFLIGHT_LET(name, ...) \
     auto name##_or_error = __VA_ARGS__; \
     if (!name##_or_error) \
@@ -316,14 +316,14 @@ private:
 namespace detail {
 
 template <typename Bytes>
-Body body_of(Bytes &&made)
+Body to_body(Bytes &&produced)
 {
     if constexpr (std::is_convertible_v<Bytes, Body>)
-        return std::forward<Bytes>(made);
+        return std::forward<Bytes>(produced);
     else if constexpr (std::is_convertible_v<Bytes, std::string>)
-        return {0, std::forward<Bytes>(made)};
+        return {0, std::forward<Bytes>(produced)};
     else
-        return {0, std::string(std::string_view(std::forward<Bytes>(made)))};
+        return {0, std::string(std::string_view(std::forward<Bytes>(produced)))};
 }
 
 template <auto Free>
@@ -554,7 +554,7 @@ namespace detail {
 
 /// Unwraps the result of a call, for use in a constructor.
 template <typename T>
-T must(Fallible<T> &&result)
+T unwrap(Fallible<T> &&result)
 {
 #if ONCEFLIGHT_EXCEPTIONS
     return std::move(result);
@@ -567,18 +567,18 @@ T must(Fallible<T> &&result)
 class Setters {
 public:
 #if ONCEFLIGHT_EXCEPTIONS
-    [[noreturn]] void refuse(const Error &error) { throw error; }
+    [[noreturn]] void reject(const Error &error) { throw error; }
     void check() const noexcept {}
 #else
-    void refuse(const Error &error)
+    void reject(const Error &error)
     {
-        if (first_)
-            first_ = error;
+        if (first_error_)
+            first_error_ = error;
     }
-    Expected<void> check() const { return first_; }
+    Expected<void> check() const { return first_error_; }
 
 private:
-    Expected<void> first_;
+    Expected<void> first_error_;
 #endif
 };
 
@@ -609,14 +609,14 @@ inline Fallible<void> check(std::int32_t code)
 
 /// Converts to milliseconds. The standard conversion would overflow silently.
 template <typename Time>
-constexpr milliseconds exact(const Time &time)
+constexpr milliseconds checked_ms(const Time &time)
 {
     using Milliseconds = std::chrono::duration<long double, std::milli>;
     if (time == (Time::max)())
         return forever;
     if (Milliseconds(time) >= Milliseconds(forever) || Milliseconds(time) < Milliseconds((milliseconds::min)()))
 #if ONCEFLIGHT_EXCEPTIONS
-        throw Error(ONCEFLIGHT_E_INVALID, "this duration has too many milliseconds: for no limit, use onceflight::forever");
+        throw Error(ONCEFLIGHT_E_INVALID, "this duration overflows in milliseconds: for no limit, use onceflight::forever");
 #else
         return time < Time::zero() ? (milliseconds::min)() : forever;
 #endif
@@ -656,24 +656,24 @@ inline std::optional<std::string_view> view(const onceflight_slice &slice) noexc
 }
 
 /// Converts a timeout for the C API. A negative one has already expired, and becomes 0.
-inline std::uint64_t count(milliseconds left) noexcept
+inline std::uint64_t to_ms(milliseconds timeout) noexcept
 {
-    if (left == forever)
+    if (timeout == forever)
         return ONCEFLIGHT_FOREVER;
-    return left.count() < 0 ? 0 : static_cast<std::uint64_t>(left.count());
+    return timeout.count() < 0 ? 0 : static_cast<std::uint64_t>(timeout.count());
 }
 
-inline Error negative()
+inline Error negative_duration()
 {
     return Error(ONCEFLIGHT_E_INVALID, "this duration is negative");
 }
 
-/// Like `count`, but rejects a negative duration.
-inline Fallible<std::uint64_t> positive(milliseconds time)
+/// Like `to_ms`, but rejects a negative duration.
+inline Fallible<std::uint64_t> non_negative_ms(milliseconds time)
 {
     if (time.count() < 0)
-        ONCEFLIGHT_FAIL(negative());
-    return count(time);
+        ONCEFLIGHT_FAIL(negative_duration());
+    return to_ms(time);
 }
 
 } // namespace detail
@@ -687,7 +687,7 @@ public:
     constexpr Duration() noexcept : milliseconds(0) {}
     template <typename Rep, typename Period,
               typename = std::enable_if_t<std::is_convertible_v<std::chrono::duration<Rep, Period>, milliseconds>>>
-    constexpr Duration(const std::chrono::duration<Rep, Period> &time) : milliseconds(detail::exact(time))
+    constexpr Duration(const std::chrono::duration<Rep, Period> &time) : milliseconds(detail::checked_ms(time))
     {
     }
 };
@@ -705,14 +705,14 @@ public:
     Options() : handle_(onceflight_options_new()) {}
     Options(const Options &other) : Setters(other), handle_(onceflight_options_new())
     {
-        for (const auto &[setter, value] : other.chosen_)
+        for (const auto &[setter, value] : other.settings_)
             set(setter, value);
     }
     Options(Options &&) noexcept = default;
     Options &operator=(Options other) noexcept
     {
         std::swap(handle_, other.handle_);
-        std::swap(chosen_, other.chosen_);
+        std::swap(settings_, other.settings_);
         Setters::operator=(other);
         return *this;
     }
@@ -777,19 +777,19 @@ private:
     Options &set(Setter setter, std::uint64_t value)
     {
         if (const auto code = setter(handle_.get(), value); code < 0)
-            refuse(Error(code, detail::last_error(code)));
-        chosen_.emplace_back(setter, value);
+            reject(Error(code, detail::last_error(code)));
+        settings_.emplace_back(setter, value);
         return *this;
     }
     Options &set(Setter setter, Duration time)
     {
         if (time.count() < 0)
-            refuse(detail::negative());
-        return set(setter, detail::count(time));
+            reject(detail::negative_duration());
+        return set(setter, detail::to_ms(time));
     }
 
     std::unique_ptr<onceflight_options, detail::Deleter<onceflight_options_free>> handle_;
-    std::vector<std::pair<Setter, std::uint64_t>> chosen_; // Replayed by the copy constructor.
+    std::vector<std::pair<Setter, std::uint64_t>> settings_; // Replayed by the copy constructor.
 };
 
 /// A key, with options that apply to one call.
@@ -818,9 +818,9 @@ struct Request {
             raw.fingerprint = detail::bytes(*fingerprint);
             raw.fingerprint_len = fingerprint->size();
         }
-        raw.timeout_ms = detail::count(timeout);
-        raw.lease_ms = lease ? detail::count(*lease) : ONCEFLIGHT_DEFAULT;
-        raw.ttl_ms = ttl ? detail::count(*ttl) : ONCEFLIGHT_DEFAULT;
+        raw.timeout_ms = detail::to_ms(timeout);
+        raw.lease_ms = lease ? detail::to_ms(*lease) : ONCEFLIGHT_DEFAULT;
+        raw.ttl_ms = ttl ? detail::to_ms(*ttl) : ONCEFLIGHT_DEFAULT;
         raw.flags = (same_thread ? std::uint32_t{ONCEFLIGHT_SAME_THREAD} : 0U) |
                     (recover ? std::uint32_t{ONCEFLIGHT_RECOVER} : 0U);
         return raw;
@@ -848,7 +848,7 @@ public:
 
     /// Caches the object for `time` instead of the request's or the table's TTL. With zero, only
     /// the followers receive it.
-    [[nodiscard]] Cached ttl(Duration time) const noexcept { return {object_, detail::count(time), weight_}; }
+    [[nodiscard]] Cached ttl(Duration time) const noexcept { return {object_, detail::to_ms(time), weight_}; }
     /// Counts `bytes` towards `max_completed_bytes`. An object that outweighs the whole limit is
     /// shared with the followers, but not cached.
     [[nodiscard]] Cached weight(std::size_t bytes) const noexcept { return {object_, ttl_ms_, bytes}; }
@@ -880,9 +880,9 @@ public:
     Lead(Lead &&other) noexcept : table_(std::move(other.table_)), id_(std::exchange(other.id_, 0)) {}
     Lead &operator=(Lead &&other) noexcept
     {
-        Lead taken(std::move(other));
-        std::swap(table_, taken.table_);
-        std::swap(id_, taken.id_);
+        Lead moved(std::move(other));
+        std::swap(table_, moved.table_);
+        std::swap(id_, moved.id_);
         return *this;
     }
     ~Lead()
@@ -900,52 +900,53 @@ public:
     /// the lead is still unsettled.
     Fallible<void> complete(std::int32_t status, std::string_view body)
     {
-        return settled(onceflight_complete(table_.get(), id_, status, detail::bytes(body), body.size()));
+        return check_settled(onceflight_complete(table_.get(), id_, status, detail::bytes(body), body.size()));
     }
     /// Like `complete`, and returns the number of followers in this process.
     Fallible<std::uint64_t> complete_counted(std::int32_t status, std::string_view body)
     {
         std::uint64_t followers = 0;
         const auto code = onceflight_complete_counted(table_.get(), id_, status, detail::bytes(body), body.size(), &followers);
-        ONCEFLIGHT_TRY(settled(code));
+        ONCEFLIGHT_TRY(check_settled(code));
         return followers;
     }
     /// Like `complete`, with its own TTL. With zero, only the followers receive the response.
     Fallible<void> complete_for(std::int32_t status, std::string_view body, Duration ttl)
     {
-        return settled(onceflight_complete_for(table_.get(), id_, status, detail::bytes(body), body.size(), detail::count(ttl)));
+        return check_settled(
+            onceflight_complete_for(table_.get(), id_, status, detail::bytes(body), body.size(), detail::to_ms(ttl)));
     }
     /// Records that the work was done, without a response. Other callers receive
     /// ONCEFLIGHT_E_NOT_KEPT.
     Fallible<void> complete_unkept(std::int32_t status)
     {
-        return settled(onceflight_complete_unkept(table_.get(), id_, status));
+        return check_settled(onceflight_complete_unkept(table_.get(), id_, status));
     }
     /// Reports that the work had no effect. By default, the first follower becomes the leader.
-    Fallible<void> cancel() { return settled(onceflight_cancel(table_.get(), id_)); }
+    Fallible<void> cancel() { return check_settled(onceflight_cancel(table_.get(), id_)); }
     /// Reports that the work had no effect, and gives the followers in this process a response that
     /// is not cached.
     Fallible<void> cancel_with(std::int32_t status, std::string_view body)
     {
-        return settled(onceflight_cancel_with(table_.get(), id_, status, detail::bytes(body), body.size()));
+        return check_settled(onceflight_cancel_with(table_.get(), id_, status, detail::bytes(body), body.size()));
     }
     /// Reports that the work may have taken effect. The first follower becomes the leader, unless
     /// the table has `at_most_once`.
-    Fallible<void> abandon() { return settled(onceflight_abandon(table_.get(), id_)); }
+    Fallible<void> abandon() { return check_settled(onceflight_abandon(table_.get(), id_)); }
     /// Reports that the work may have taken effect, and gives the followers in this process a
     /// response that is not cached.
     Fallible<void> abandon_with(std::int32_t status, std::string_view body)
     {
-        return settled(onceflight_abandon_with(table_.get(), id_, status, detail::bytes(body), body.size()));
+        return check_settled(onceflight_abandon_with(table_.get(), id_, status, detail::bytes(body), body.size()));
     }
     /// Declines to share the result, so that each follower does the work itself.
-    Fallible<void> decline() { return settled(onceflight_decline(table_.get(), id_)); }
+    Fallible<void> decline() { return check_settled(onceflight_decline(table_.get(), id_)); }
 
     /// Returns the number of callers in this process that wait for this lead.
     [[nodiscard]] std::uint64_t followers() const noexcept { return onceflight_followers(table_.get(), id_); }
 
     /// Extends the lease, so that it expires `lease` from now.
-    Fallible<void> renew(Duration lease) { return detail::check(onceflight_renew(table_.get(), id_, detail::count(lease))); }
+    Fallible<void> renew(Duration lease) { return detail::check(onceflight_renew(table_.get(), id_, detail::to_ms(lease))); }
     /// Saves progress for the next leader, in case this one is lost.
     Fallible<void> checkpoint(std::string_view bytes)
     {
@@ -987,13 +988,13 @@ private:
     Lead(Handle table, onceflight_lead id) : table_(id == 0 ? nullptr : std::move(table)), id_(id) {}
 
     /// Marks the lead as settled if `code` says so, which keeps the destructor from abandoning it.
-    std::int32_t noted(std::int32_t code) noexcept
+    std::int32_t update(std::int32_t code) noexcept
     {
         if (code == ONCEFLIGHT_OK || code == ONCEFLIGHT_E_STALE)
             id_ = 0;
         return code;
     }
-    Fallible<void> settled(std::int32_t code) { return detail::check(noted(code)); }
+    Fallible<void> check_settled(std::int32_t code) { return detail::check(update(code)); }
 
     Handle table_;
     onceflight_lead id_ = 0;
@@ -1048,7 +1049,7 @@ struct Event {
 /// Delivers outcomes to an event loop, so that no thread blocks for a follower.
 class Queue {
 public:
-    explicit Queue(const Table &table) : Queue(detail::must<Queue>(create(table))) {}
+    explicit Queue(const Table &table) : Queue(detail::unwrap<Queue>(create(table))) {}
     /// Like the constructor, but reports errors when exceptions are disabled.
     [[nodiscard]] static Fallible<Queue> create(const Table &table)
     {
@@ -1073,7 +1074,7 @@ public:
     [[nodiscard]] Fallible<std::optional<Event>> next(Duration timeout = {}) const
     {
         onceflight_event event = ONCEFLIGHT_EVENT_INIT;
-        const auto code = onceflight_queue_next(handle_.get(), detail::count(timeout), &event);
+        const auto code = onceflight_queue_next(handle_.get(), detail::to_ms(timeout), &event);
         if (code == ONCEFLIGHT_E_TIMEOUT)
             return std::nullopt;
         ONCEFLIGHT_TRY(detail::check(code));
@@ -1109,8 +1110,8 @@ public:
     SessionLimits &timeout(Duration time)
     {
         if (time.count() < 0)
-            refuse(detail::negative());
-        return set(&onceflight_session_limits::timeout_ms, detail::count(time));
+            reject(detail::negative_duration());
+        return set(&onceflight_session_limits::timeout_ms, detail::to_ms(time));
     }
     SessionLimits &max_response_len(std::uint64_t bytes) { return set(&onceflight_session_limits::max_response_len, bytes); }
     SessionLimits &max_session_bytes(std::uint64_t bytes) { return set(&onceflight_session_limits::max_session_bytes, bytes); }
@@ -1149,7 +1150,7 @@ struct SessionRequest {
 /// that have applied the same log therefore have the same sessions.
 class Sessions {
 public:
-    explicit Sessions(const SessionLimits &limits = {}) : Sessions(detail::must<Sessions>(create(limits))) {}
+    explicit Sessions(const SessionLimits &limits = {}) : Sessions(detail::unwrap<Sessions>(create(limits))) {}
     /// Like the constructor, but reports errors when exceptions are disabled.
     [[nodiscard]] static Fallible<Sessions> create(const SessionLimits &limits = {})
     {
@@ -1171,7 +1172,7 @@ public:
     Fallible<std::uint64_t> register_client(std::string_view client, std::string_view nonce, Duration now)
     {
         std::uint64_t incarnation = 0;
-        ONCEFLIGHT_LET(time, detail::positive(now));
+        ONCEFLIGHT_LET(time, detail::non_negative_ms(now));
         ONCEFLIGHT_TRY(detail::check(onceflight_sessions_register(get(), detail::bytes(client), client.size(), detail::bytes(nonce),
                                                                   nonce.size(), time, &incarnation)));
         return incarnation;
@@ -1192,9 +1193,9 @@ public:
             onceflight_sessions_fail(sessions, detail::bytes(request.client), request.client.size(), request.incarnation,
                                      request.seq);
         };
-        std::unique_ptr<onceflight_sessions, decltype(fail)> if_it_throws(get(), fail);
-        Body body = detail::body_of(std::forward<Work>(work)());
-        static_cast<void>(if_it_throws.release());
+        std::unique_ptr<onceflight_sessions, decltype(fail)> failure_guard(get(), fail);
+        Body body = detail::to_body(std::forward<Work>(work)());
+        static_cast<void>(failure_guard.release());
         ONCEFLIGHT_TRY(record(request, body.status, body.data));
         return Answer(Role::led, std::move(body));
     }
@@ -1205,7 +1206,7 @@ public:
     {
         onceflight_response *response = nullptr;
         ONCEFLIGHT_LET(digest, digest_of(request));
-        ONCEFLIGHT_LET(time, detail::positive(now));
+        ONCEFLIGHT_LET(time, detail::non_negative_ms(now));
         const auto code = onceflight_sessions_begin(get(), detail::bytes(request.client), request.client.size(),
                                                     request.incarnation, request.seq, request.ack, digest, time, &response);
         return replayed(code, response);
@@ -1250,7 +1251,7 @@ public:
     /// Restarts a session's timeout.
     Fallible<void> keep_alive(std::string_view client, std::uint64_t incarnation, Duration now)
     {
-        ONCEFLIGHT_LET(time, detail::positive(now));
+        ONCEFLIGHT_LET(time, detail::non_negative_ms(now));
         return detail::check(onceflight_sessions_keep_alive(get(), detail::bytes(client), client.size(), incarnation, time));
     }
 
@@ -1282,7 +1283,7 @@ public:
     Fallible<std::uint64_t> expire(Duration now)
     {
         std::uint64_t expired = 0;
-        ONCEFLIGHT_LET(time, detail::positive(now));
+        ONCEFLIGHT_LET(time, detail::non_negative_ms(now));
         ONCEFLIGHT_TRY(detail::check(onceflight_sessions_expire(get(), time, &expired)));
         return expired;
     }
@@ -1388,7 +1389,7 @@ private:
 
 namespace detail {
 
-inline std::uint8_t *sixteen(std::string &out)
+inline std::uint8_t *digest_buffer(std::string &out)
 {
     out.assign(16, '\0');
     return reinterpret_cast<std::uint8_t *>(out.data());
@@ -1405,7 +1406,7 @@ inline std::uint8_t *sixteen(std::string &out)
     std::string key;
     const auto raw = detail::slices(headers);
     ONCEFLIGHT_TRY(detail::check(onceflight_request_key(method.c_str(), url.c_str(), raw.data(), raw.size(), detail::bytes(body),
-                                                        body.size(), secret, detail::sixteen(key))));
+                                                        body.size(), secret, detail::digest_buffer(key))));
     return key;
 }
 
@@ -1416,7 +1417,7 @@ inline std::uint8_t *sixteen(std::string &out)
 {
     std::string digest;
     const auto raw = detail::slices(fields);
-    ONCEFLIGHT_TRY(detail::check(onceflight_fingerprint(raw.data(), raw.size(), secret, detail::sixteen(digest))));
+    ONCEFLIGHT_TRY(detail::check(onceflight_fingerprint(raw.data(), raw.size(), secret, detail::digest_buffer(digest))));
     return digest;
 }
 
@@ -1443,7 +1444,7 @@ inline std::uint8_t *sixteen(std::string &out)
     std::int32_t code = ONCEFLIGHT_E_BUFFER;
     while (code == ONCEFLIGHT_E_BUFFER) {
         line.resize(size);
-        code = onceflight_log_next(detail::count(timeout), line.data(), &size);
+        code = onceflight_log_next(detail::to_ms(timeout), line.data(), &size);
     }
     if (code == ONCEFLIGHT_E_TIMEOUT)
         return std::nullopt;
@@ -1460,7 +1461,7 @@ inline std::uint8_t *sixteen(std::string &out)
 namespace detail {
 
 /// The address of this variable identifies a type. It is not const, because linkers may merge
-/// constants.
+/// constants. Its name must not change, because plugins built with older headers share it.
 template <typename T>
 inline char type_mark = 0;
 
@@ -1485,7 +1486,8 @@ struct Type {
     const std::type_info *info;
 };
 
-/// The object that a response carries: a result or an exception, with its type.
+/// The object that a response carries: a result or an exception, with its type. Its layout must
+/// not change, because plugins built with older headers read it.
 struct Shared {
     static const Shared *in(const onceflight_response *response) noexcept
     {
@@ -1525,9 +1527,9 @@ using Failure = std::conditional_t<ONCEFLIGHT_EXCEPTIONS, std::exception_ptr, Er
 
 /// The return type of the work, which may take the lead as its argument.
 template <typename Work, bool takes_lead = std::is_invocable_v<Work, Lead &>>
-struct Returned : std::invoke_result<Work, Lead &> {};
+struct WorkResult : std::invoke_result<Work, Lead &> {};
 template <typename Work>
-struct Returned<Work, false> : std::invoke_result<Work> {};
+struct WorkResult<Work, false> : std::invoke_result<Work> {};
 
 /// Removes Expected from a type.
 template <typename T>
@@ -1539,10 +1541,10 @@ struct Unwrapped<Expected<T>> {
     using type = T;
 };
 template <typename Work>
-using Made = typename Unwrapped<typename Returned<Work>::type>::type;
+using WorkValue = typename Unwrapped<typename WorkResult<Work>::type>::type;
 
 template <typename Work>
-typename Returned<Work>::type call(Work &&work, Lead &lead)
+typename WorkResult<Work>::type call(Work &&work, Lead &lead)
 {
     if constexpr (std::is_invocable_v<Work, Lead &>)
         return std::invoke(std::forward<Work>(work), lead);
@@ -1553,15 +1555,15 @@ typename Returned<Work>::type call(Work &&work, Lead &lead)
 /// Calls the work and converts its value to `T`. `convert` receives a function that returns the
 /// value, because the value may not be movable.
 template <typename T, typename Work, typename Convert>
-Fallible<T> make(Work &&work, Lead &lead, const Convert &convert)
+Fallible<T> evaluate(Work &&work, Lead &lead, const Convert &convert)
 {
-    if constexpr (std::is_same_v<Made<Work>, typename Returned<Work>::type>) {
-        return convert([&]() -> Made<Work> { return detail::call(std::forward<Work>(work), lead); });
+    if constexpr (std::is_same_v<WorkValue<Work>, typename WorkResult<Work>::type>) {
+        return convert([&]() -> WorkValue<Work> { return detail::call(std::forward<Work>(work), lead); });
     } else {
         auto result = detail::call(std::forward<Work>(work), lead);
         if (!result)
             ONCEFLIGHT_FAIL(result.error());
-        return convert([&]() -> Made<Work> { return *std::move(result); });
+        return convert([&]() -> WorkValue<Work> { return *std::move(result); });
     }
 }
 
@@ -1571,7 +1573,7 @@ inline constexpr bool is_bytes = std::is_convertible_v<T, Body> || std::is_conve
                                  (std::is_convertible_v<T, std::string> && !std::is_convertible_v<T, double>);
 
 template <typename T>
-using Plain = std::remove_cv_t<std::remove_reference_t<T>>;
+using RemoveCvref = std::remove_cv_t<std::remove_reference_t<T>>;
 
 /// Removes Cached from a type.
 template <typename T>
@@ -1583,14 +1585,14 @@ struct Uncached<Cached<T>> {
     using type = T;
 };
 template <typename Work>
-using ObjectOf = typename Uncached<Plain<Made<Work>>>::type;
+using ObjectOf = typename Uncached<RemoveCvref<WorkValue<Work>>>::type;
 
 template <typename Work, typename Key>
-struct RunValue<Work, Key, std::enable_if_t<std::is_convertible_v<Key, Request> && !std::is_void_v<Made<Work>>>> {
-    using type = std::conditional_t<is_bytes<Made<Work>>, Answer, Result<ObjectOf<Work>>>;
+struct RunValue<Work, Key, std::enable_if_t<std::is_convertible_v<Key, Request> && !std::is_void_v<WorkValue<Work>>>> {
+    using type = std::conditional_t<is_bytes<WorkValue<Work>>, Answer, Result<ObjectOf<Work>>>;
 };
 template <typename Work, typename Key>
-struct RunVoid<Work, Key, std::enable_if_t<std::is_convertible_v<Key, Request> && std::is_void_v<Made<Work>>>> {
+struct RunVoid<Work, Key, std::enable_if_t<std::is_convertible_v<Key, Request> && std::is_void_v<WorkValue<Work>>>> {
     using type = Answer;
 };
 
@@ -1653,7 +1655,7 @@ inline std::unique_ptr<Shared> share(const Failure &failure) noexcept
 
 inline Table::Table() : Table(Options()) {}
 
-inline Table::Table(const Options &options) : Table(detail::must<Table>(create(options))) {}
+inline Table::Table(const Options &options) : Table(detail::unwrap<Table>(create(options))) {}
 
 inline Fallible<Table> Table::create()
 {
@@ -1683,9 +1685,9 @@ inline Fallible<Table> Table::open(const std::string &url, const Options &option
 
 inline Table &Table::operator=(Table &&other) noexcept
 {
-    Table taken(std::move(other));
-    std::swap(handle_, taken.handle_);
-    std::swap(stored_, taken.stored_);
+    Table moved(std::move(other));
+    std::swap(handle_, moved.handle_);
+    std::swap(stored_, moved.stored_);
     return *this;
 }
 
@@ -1708,18 +1710,18 @@ inline Fallible<Outcome> Table::begin(const Request &request) const
 template <typename Work, typename Key>
 Fallible<typename detail::RunValue<Work, Key>::type> Table::run(Key &&request, Work &&work, const char *caller) const
 {
-    using Made = detail::Made<Work>;
-    if constexpr (detail::is_bytes<Made>) {
+    using WorkValue = detail::WorkValue<Work>;
+    if constexpr (detail::is_bytes<WorkValue>) {
         return run_bytes(std::forward<Key>(request), caller, [&](Lead &lead) {
-            return detail::make<Body>(std::forward<Work>(work), lead, [](auto value) { return detail::body_of(value()); });
+            return detail::evaluate<Body>(std::forward<Work>(work), lead, [](auto value) { return detail::to_body(value()); });
         });
     } else {
         using Object = detail::ObjectOf<Work>;
-        static_assert(std::is_constructible_v<detail::Plain<Made>, Made> || !std::is_reference_v<Made>,
-                      "the work returns a reference to what can't be copied: return a pointer or a std::shared_ptr");
+        static_assert(std::is_constructible_v<detail::RemoveCvref<WorkValue>, WorkValue> || !std::is_reference_v<WorkValue>,
+                      "the work returns a reference to a type that can't be copied: return a pointer or a std::shared_ptr");
         return run_object<Object>(std::forward<Key>(request), caller, [&](Lead &lead) {
-            return detail::make<Cached<Object>>(std::forward<Work>(work), lead, [](auto value) -> Cached<Object> {
-                if constexpr (std::is_same_v<detail::Plain<decltype(value())>, Cached<Object>>)
+            return detail::evaluate<Cached<Object>>(std::forward<Work>(work), lead, [](auto value) -> Cached<Object> {
+                if constexpr (std::is_same_v<detail::RemoveCvref<decltype(value())>, Cached<Object>>)
                     return value();
                 else
                     return {std::shared_ptr<const Object>(new Object(value())), ONCEFLIGHT_DEFAULT, 0};
@@ -1732,7 +1734,7 @@ template <typename Work, typename Key>
 Fallible<typename detail::RunVoid<Work, Key>::type> Table::run(Key &&request, Work &&work, const char *caller) const
 {
     return run_bytes(std::forward<Key>(request), caller, [&](Lead &lead) {
-        return detail::make<Body>(std::forward<Work>(work), lead, [](auto value) { return value(), Body(); });
+        return detail::evaluate<Body>(std::forward<Work>(work), lead, [](auto value) { return value(), Body(); });
     });
 }
 
@@ -1744,7 +1746,7 @@ std::int32_t Table::begin_run(Key &&request, onceflight_lead &lead, onceflight_r
         raw.flags |= ONCEFLIGHT_SAME_THREAD | ONCEFLIGHT_BACK_OFF;
         return onceflight_begin_request(handle_.get(), &raw, &lead, &response);
     };
-    if constexpr (std::is_convertible_v<Key, std::string_view> && !std::is_base_of_v<Request, detail::Plain<Key>>) {
+    if constexpr (std::is_convertible_v<Key, std::string_view> && !std::is_base_of_v<Request, detail::RemoveCvref<Key>>) {
         const std::string_view key = std::forward<Key>(request);
         onceflight_request raw = ONCEFLIGHT_REQUEST_INIT;
         raw.key = detail::bytes(key);
@@ -1761,16 +1763,16 @@ Fallible<Answer> Table::run_bytes(Key &&request, const char *caller, const Make 
 {
     onceflight_lead id = 0;
     onceflight_response *owned = nullptr;
-    const auto begun = begin_run(std::forward<Key>(request), id, owned);
-    ONCEFLIGHT_TRY(detail::check(begun));
+    const auto outcome = begin_run(std::forward<Key>(request), id, owned);
+    ONCEFLIGHT_TRY(detail::check(outcome));
     if (owned != nullptr) {
         Response response(owned);
         ONCEFLIGHT_TRY(detail::check_bytes(response));
-        return Answer(begun == ONCEFLIGHT_SHARED ? Role::shared : Role::replayed, std::move(response));
+        return Answer(outcome == ONCEFLIGHT_SHARED ? Role::shared : Role::replayed, std::move(response));
     }
     Lead lead(handle_, id);
     ONCEFLIGHT_LET(body, attempt(lead, caller, make));
-    if (begun == ONCEFLIGHT_BYPASS)
+    if (outcome == ONCEFLIGHT_BYPASS)
         return Answer(Role::bypassed, std::move(body));
     std::uint64_t followers = 0;
     const auto code = onceflight_complete_counted(lead.table_.get(), lead.id_, body.status, detail::bytes(body.data),
@@ -1783,29 +1785,29 @@ template <typename Object, typename Key, typename Make>
 Fallible<Result<Object>> Table::run_object(Key &&request, const char *caller, const Make &make) const
 {
     if (stored_)
-        ONCEFLIGHT_FAIL(Error(ONCEFLIGHT_E_INVALID, "other processes can't share a C++ object: over a store, the work "
-                                                    "returns nothing, a Body, or bytes as a std::string or std::string_view"));
+        ONCEFLIGHT_FAIL(Error(ONCEFLIGHT_E_INVALID, "other processes can't share a C++ object: with a store, the work must "
+                                                    "return nothing, a Body, or bytes as a std::string or std::string_view"));
     // This must precede `begin`. It may wait for a plugin that is being loaded, and that plugin's
     // constructors may wait for this key.
     ONCEFLIGHT_TRY(detail::check(onceflight_keep_loaded(caller)));
     onceflight_lead id = 0;
     onceflight_response *owned = nullptr;
-    const auto begun = begin_run(std::forward<Key>(request), id, owned);
-    ONCEFLIGHT_TRY(detail::check(begun));
+    const auto outcome = begin_run(std::forward<Key>(request), id, owned);
+    ONCEFLIGHT_TRY(detail::check(outcome));
     if (owned != nullptr) {
-        ONCEFLIGHT_LET(theirs, detail::object_of<Object>(Response(owned)));
-        return Result<Object>(begun == ONCEFLIGHT_SHARED ? Role::shared : Role::replayed, std::move(theirs));
+        ONCEFLIGHT_LET(received, detail::object_of<Object>(Response(owned)));
+        return Result<Object>(outcome == ONCEFLIGHT_SHARED ? Role::shared : Role::replayed, std::move(received));
     }
     Lead lead(handle_, id);
-    ONCEFLIGHT_LET(made, attempt(lead, caller, make));
-    if (begun == ONCEFLIGHT_BYPASS)
-        return Result<Object>(Role::bypassed, std::move(made.object_));
-    auto shared = detail::Shared::of(made.object_);
+    ONCEFLIGHT_LET(produced, attempt(lead, caller, make));
+    if (outcome == ONCEFLIGHT_BYPASS)
+        return Result<Object>(Role::bypassed, std::move(produced.object_));
+    auto shared = detail::Shared::of(produced.object_);
     std::uint64_t followers = 0;
     const auto code = onceflight_complete_object_for(lead.table_.get(), lead.id_, shared.get(), detail::Shared::destroy,
-                                                     made.ttl_ms_, made.weight_, &followers);
+                                                     produced.ttl_ms_, produced.weight_, &followers);
     ONCEFLIGHT_LET(ran, finish(lead, detail::transfer(shared, code), 0, followers));
-    return Result<Object>(ran, std::move(made.object_));
+    return Result<Object>(ran, std::move(produced.object_));
 }
 
 /// Runs the work. If it fails, the followers receive the failure and the next attempt its message.
@@ -1824,10 +1826,10 @@ auto Table::attempt(Lead &lead, const char *caller, const Make &make) const -> d
         throw;
     }
 #else
-    auto made = make(lead);
-    if (!made)
-        fail(lead, made.error().what(), stored_ ? nullptr : detail::share(made.error()), caller);
-    return made;
+    auto produced = make(lead);
+    if (!produced)
+        fail(lead, produced.error().what(), stored_ ? nullptr : detail::share(produced.error()), caller);
+    return produced;
 #endif
 }
 
@@ -1849,7 +1851,7 @@ inline void Table::fail(Lead &lead, std::string_view text, std::unique_ptr<detai
     auto code = abandon(text.size());
     if (code == ONCEFLIGHT_E_TOO_LARGE)
         code = abandon(0);
-    lead.noted(detail::transfer(failure, code));
+    lead.update(detail::transfer(failure, code));
     if (followers > 0)
         onceflight_keep_loaded(caller);
 }
@@ -1863,7 +1865,7 @@ inline Fallible<Ran> Table::finish(Lead &lead, std::int32_t code, std::int32_t s
         ran.kept_ = false;
         code = onceflight_complete_oversized(lead.table_.get(), lead.id_, status);
     }
-    if (lead.noted(code) == ONCEFLIGHT_E_STALE || code == ONCEFLIGHT_E_STORE) {
+    if (lead.update(code) == ONCEFLIGHT_E_STALE || code == ONCEFLIGHT_E_STORE) {
         ran.role_ = code == ONCEFLIGHT_E_STALE ? Role::overtaken : Role::unrecorded;
         return ran;
     }
@@ -1896,11 +1898,11 @@ template <typename Value>
 Fallible<void> Table::insert(std::string_view key, Value &&value, [[maybe_unused]] std::size_t weight,
                              [[maybe_unused]] const char *caller) const
 {
-    using Object = detail::Plain<Value>;
+    using Object = detail::RemoveCvref<Value>;
     static_assert(std::is_same_v<Object, typename detail::Uncached<Object>::type>,
                   "insert always uses the table's TTL: pass the object itself, and its weight as the third argument");
     if constexpr (detail::is_bytes<Value>) {
-        const Body body = detail::body_of(std::forward<Value>(value));
+        const Body body = detail::to_body(std::forward<Value>(value));
         return detail::check(onceflight_insert(handle_.get(), detail::bytes(key), key.size(), body.status,
                                                detail::bytes(body.data), body.data.size()));
     } else {
@@ -1934,7 +1936,7 @@ inline Fallible<void> Table::close_wait() const
 
 inline Fallible<void> Table::close_wait(Duration wait) const
 {
-    return detail::check(onceflight_table_close_wait(handle_.get(), detail::count(wait)));
+    return detail::check(onceflight_table_close_wait(handle_.get(), detail::to_ms(wait)));
 }
 
 inline Fallible<onceflight_stats> Table::stats() const
